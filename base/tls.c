@@ -12,8 +12,6 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/tls_gcm.h"
-
 #define PATH_BYTES 512
 #define PSK_KEY_MAX 64
 #define PSK_FILE_MAX 65536 /* keys */
@@ -222,13 +220,30 @@ static int take_authority(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MA
 
 /* ---- contexts ---- */
 
+/* OpenSSL tells secrets as lines of a file for network analysers: which, of whom, and the secret. */
+static void take_secret(const char *line, const char *which, struct tls_secret *ret)
+{
+    if (strncmp(line, which, strlen(which)) == 0)
+        OPENSSL_hexstr2buf_ex(ret->bytes, sizeof ret->bytes, &ret->len, strrchr(line, ' ') + 1, '\0');
+}
+
+static void on_secret(const SSL *ssl, const char *line)
+{
+    struct tls_secrets *wanted = SSL_get_app_data(ssl);
+    if (!wanted)
+        return;
+    take_secret(line, "CLIENT_TRAFFIC_SECRET_0 ", &wanted->client);
+    take_secret(line, "SERVER_TRAFFIC_SECRET_0 ", &wanted->server);
+}
+
 static SSL_CTX *new_context(const struct tls *t)
 {
-    SSL_CTX *ctx = SSL_CTX_new_ex(NULL, tls_gcm_properties(), TLS_method());
+    SSL_CTX *ctx = SSL_CTX_new(TLS_method());
     if (!ctx)
         return NULL;
     SSL_CTX_set_options(ctx, SSL_OP_NO_TICKET | SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION | SSL_OP_CIPHER_SERVER_PREFERENCE | SSL_OP_PRIORITIZE_CHACHA);
     SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_OFF);
+    SSL_CTX_set_keylog_callback(ctx, on_secret);
     if (SSL_CTX_set_min_proto_version(ctx, t->cluster ? TLS1_3_VERSION : TLS1_2_VERSION) != 1 || SSL_CTX_set_num_tickets(ctx, 0) != 1 ||
         SSL_CTX_set_ciphersuites(ctx, SUITES) != 1 || SSL_CTX_set_cipher_list(ctx, CIPHERS) != 1 || SSL_CTX_set_dh_auto(ctx, 1) != 1) {
         SSL_CTX_free(ctx);
@@ -401,6 +416,12 @@ SSL *tls_session(struct tls *t, bool server)
     else if (ssl)
         SSL_set_connect_state(ssl);
     return ssl;
+}
+
+bool tls_session_want_secrets(SSL *ssl, struct tls_secrets *ret)
+{
+    *ret = (struct tls_secrets){0};
+    return SSL_set_app_data(ssl, ret) == 1;
 }
 
 /* The one value of that kind; "" when there is none, more than one, or one that does not fit: nobody is taken for less than he said. */

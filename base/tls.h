@@ -9,6 +9,7 @@
 #define TLS_SUBJECT_MAX 256
 #define TLS_PSK_NAME_MAX 128
 #define TLS_WHY_MAX 1024
+#define TLS_SECRET_MAX 48
 
 struct tls;
 
@@ -29,6 +30,14 @@ struct tls_identity {
     char how[128];              /* "TLSv1.3, TLS_AES_128_GCM_SHA256": for the log */
 };
 
+/* What each end's keys are made of behind a handshake of TLS 1.3 (RFC 8446 section 7.1, application_traffic_secret_0). */
+struct tls_secrets {
+    struct tls_secret {
+        uint8_t bytes[TLS_SECRET_MAX];
+        size_t len;
+    } client, server;
+};
+
 /* Reads the files. -errno, with what is wrong with which file. */
 MUST_USE int tls_new(const struct tls_options *o, struct tls **ret, char why[TLS_WHY_MAX]);
 /* Reads them again, for connections that begin from now on. When that fails, all stays as it was. */
@@ -43,6 +52,8 @@ const char *tls_identity_text(const struct tls_identity *who, char buf[TLS_SUBJE
 
 /* An OpenSSL session of these credentials, for whoever moves the bytes (tls_stream.c, tools). NULL: out of memory, or they have nothing for that end. */
 struct ssl_st *tls_session(struct tls *t, bool server);
+/* Before the handshake, which fills them in. False: out of memory. */
+MUST_USE bool tls_session_want_secrets(struct ssl_st *ssl, struct tls_secrets *ret);
 /* What the peer of a session has proved, when the handshake is over. */
 void tls_session_identity(struct ssl_st *ssl, struct tls_identity *ret);
 /* Why the last call on the session failed, as a sentence about the peer. */

@@ -69,7 +69,7 @@ void uconn_free(struct uconn *c)
     free(c->addresses);
     lookup_unref(c->lookup);
     free(c->carried);
-    free(c->ring_send);
+    free(c->armed);
     free(c->queue);
     free(c->window);
     free(c);

@@ -18,6 +18,7 @@
 #include <stdlib.h>
 #include <sys/socket.h>
 
+#include "base/tls_kernel.h"
 #include "base/tls_stream.h"
 
 #define IOVS_MAX 128
@@ -31,9 +32,11 @@ struct queued {
     uint32_t len;
 };
 
-struct ring_send {
+/* What one sendmsg() is given. */
+struct outgoing {
     struct msghdr msg;
     struct iovec iov[IOVS_MAX];
+    struct tls_kernel_control control;
 };
 
 struct uconn {
@@ -66,8 +69,8 @@ struct uconn {
     size_t unsent, low_water;
     struct buf *tx;
     uint32_t tx_off;
-    struct ring_send *ring_send;
-    struct timer linger; /* while connecting: until the next address's turn */
+    struct outgoing *armed; /* what the ring sends */
+    struct timer linger;    /* while connecting: until the next address's turn */
 
     /* both ends in this reactor (uring_pair.c) */
     bool paired;        /* no socket */
@@ -77,6 +80,7 @@ struct uconn {
 
     struct tls_stream *tls; /* NULL: none */
     size_t plain_left;      /* of what is queued, this much was said before TLS began */
+    bool sends_records;     /* what the socket was given last is TLS's, not the queue's */
 
     /* connecting */
     struct ureq connect;

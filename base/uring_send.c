@@ -1,7 +1,7 @@
 /* What a connection sends: segments queue up during a turn; at its end one sendmsg() takes as many as it can without
  * blocking, and the ring sends the rest.
  *
- * With TLS what is queued is sealed when it is sent. */
+ * With TLS what is queued is sealed when it is sent: here, or by the kernel. */
 #include "base/uring_conn_internal.h"
 
 #include <poll.h>
@@ -9,6 +9,11 @@
 #define TX_BYTES (16u << 10) /* a transmit buffer for copied bytes */
 /* So much the ring is given at a time: what was taken is known when all of it was, and who takes nothing is closed. */
 #define ARMED_BYTES ((size_t)1 << 20)
+
+static bool kernel_seals(const struct uconn *c)
+{
+    return c->tls && tls_stream_is_offloaded(c->tls);
+}
 
 static void queue_pop(struct uconn *c)
 {
@@ -162,7 +167,7 @@ static void linger(struct uconn *c)
     }
     if (c->paired)
         pair_finish(c);
-    else
+    else if (!kernel_seals(c)) /* which may hold back a record yet; TLS has said the end */
         shutdown(c->fd, SHUT_WR);
     uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
     uconn_arm_recv(c);
@@ -198,50 +203,61 @@ static unsigned gather(const struct uconn *c, struct iovec *iov, size_t max, siz
     return n;
 }
 
-/* What goes to the socket is TLS's, not the queue's. */
-static bool seals(const struct uconn *c)
+/* Makes the next records of what is queued. False: the kernel does that. */
+static bool seal(struct uconn *c, struct iovec *iov)
 {
-    return c->tls && !c->plain_left;
+    struct tls_stream *t = c->tls;
+    size_t bytes;
+    if (tls_stream_unsent(t) > 0 || c->unsent == 0)
+        return true;
+    if (!c->paired)
+        tls_stream_offload(t, c->fd);
+    if (!kernel_seals(c))
+        sent(c, tls_stream_write(t, iov, gather(c, iov, TLS_BUFFER_BYTES, &bytes)));
+    else if (tls_stream_may_pass(t))
+        return false;
+    if (t->failed && !c->finishing)
+        uconn_tls_failed(c);
+    return true;
 }
 
-/* What goes to the socket next, about `most` bytes of it. */
-static unsigned next_bytes(struct uconn *c, struct iovec *iov, size_t most, size_t *ret_bytes)
+/* What goes to the socket next, about `most` bytes of it. Returns how many. */
+static size_t next_bytes(struct uconn *c, struct outgoing *o, size_t most)
 {
-    if (!seals(c))
-        return gather(c, iov, c->plain_left && c->plain_left < most ? c->plain_left : most, ret_bytes);
     struct tls_stream *t = c->tls;
-    if (tls_stream_unsent(t) == 0) {
-        size_t bytes;
-        unsigned n = gather(c, iov, SIZE_MAX, &bytes);
-        sent(c, tls_stream_write(t, iov, n));
-        if (t->failed && !c->finishing)
-            uconn_tls_failed(c);
+    size_t bytes;
+    o->msg = (struct msghdr){.msg_iov = o->iov, .msg_iovlen = 1};
+    c->sends_records = t && !c->plain_left && seal(c, o->iov);
+    if (!c->sends_records) {
+        o->msg.msg_iovlen = gather(c, o->iov, c->plain_left && c->plain_left < most ? c->plain_left : most, &bytes);
+        return bytes;
     }
-    iov[0] = (struct iovec){t->out + t->out_at, tls_stream_unsent(t)};
-    *ret_bytes = iov[0].iov_len;
-    return iov[0].iov_len > 0;
+    o->iov[0] = (struct iovec){t->out + t->out_at, tls_stream_unsent(t)};
+    if (kernel_seals(c))
+        tls_kernel_set_type(&o->msg, &o->control, t->out_type);
+    return o->iov[0].iov_len;
 }
 
 /* The kernel took n of them. */
 static void went(struct uconn *c, size_t n)
 {
-    if (seals(c)) {
+    if (c->sends_records) {
         tls_stream_sent(c->tls, n);
         fell(c);
-    } else {
-        sent(c, n);
+        return;
     }
+    if (kernel_seals(c))
+        tls_stream_passed(c->tls, n);
+    sent(c, n);
 }
 
 static void arm_send(struct uconn *c)
 {
-    if (!c->ring_send)
-        c->ring_send = uconn_must(malloc(sizeof *c->ring_send));
-    size_t bytes;
-    c->ring_send->msg = (struct msghdr){.msg_iov = c->ring_send->iov};
-    c->ring_send->msg.msg_iovlen = next_bytes(c, c->ring_send->iov, ARMED_BYTES, &bytes);
+    if (!c->armed)
+        c->armed = uconn_must(malloc(sizeof *c->armed));
+    next_bytes(c, c->armed, ARMED_BYTES);
     struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->send);
-    io_uring_prep_sendmsg(sqe, c->fd, &c->ring_send->msg, MSG_NOSIGNAL | MSG_WAITALL);
+    io_uring_prep_sendmsg(sqe, c->fd, &c->armed->msg, MSG_NOSIGNAL | (kernel_seals(c) ? 0 : MSG_WAITALL)); /* its TLS refuses that flag */
     uring_sqe_set(sqe, &c->send);
     sqe->ioprio |= IORING_RECVSEND_POLL_FIRST; /* it is full: we have just tried */
     c->send_armed = true;
@@ -263,14 +279,13 @@ static ssize_t give(struct uconn *c, const struct msghdr *m)
 /* False: there is nothing to be sent (yet). */
 static bool try_send(struct uconn *c)
 {
-    struct iovec iov[IOVS_MAX];
+    struct outgoing o;
     while (c->state == CONN_OPEN && !c->send_armed) {
-        size_t bytes;
-        struct msghdr msg = {.msg_iov = iov};
-        msg.msg_iovlen = next_bytes(c, iov, SIZE_MAX, &bytes);
+        size_t bytes = next_bytes(c, &o, SIZE_MAX);
         if (bytes == 0)
             return false;
-        ssize_t n = give(c, &msg);
+        /* The kernel's TLS keeps back a record that a full socket does not take, and the end of the socket loses it: the last one waits for room. */
+        ssize_t n = kernel_seals(c) && c->sends_records ? -EAGAIN : give(c, &o.msg);
         if (n < 0 && n != -EAGAIN) {
             send_failed(c, (int)n);
             return true;
@@ -302,8 +317,9 @@ void uconn_say_end(struct uconn *c)
     if (!t || c->state != CONN_OPEN || c->send_armed || c->send_failed || tls_stream_unsent(t) > 0)
         return;
     tls_stream_end(t);
-    if (tls_stream_unsent(t) > 0)
-        (void)!send(c->fd, t->out + t->out_at, tls_stream_unsent(t), MSG_DONTWAIT | MSG_NOSIGNAL);
+    struct outgoing o;
+    if (tls_stream_unsent(t) > 0 && next_bytes(c, &o, SIZE_MAX) > 0)
+        (void)give(c, &o.msg);
 }
 
 static void sent_moving(struct uconn *c, int res)

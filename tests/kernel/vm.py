@@ -13,7 +13,7 @@ import time
 
 from qbdtest import SCALE, SKIPPED, Failure, require, say
 
-MODULES = ["virtio_pci", "virtio_net", "virtio_console", "crc32c-intel", "nbd", "tls", "chacha-x86_64", "poly1305-x86_64", "chacha20poly1305"]
+MODULES = ["virtio_pci", "virtio_net", "virtio_console", "crc32c-intel", "nbd", "tls", "aesni-intel", "chacha-x86_64", "poly1305-x86_64", "chacha20poly1305"]
 BOOT_SECONDS = 60
 LZ4_LEGACY_MAGIC = b"\x02\x21\x4c\x18"
 

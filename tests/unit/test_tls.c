@@ -14,7 +14,6 @@
 #include <sys/socket.h>
 #include <sys/un.h>
 
-#include "base/tls_stream.h"
 #include "tests/unit/tls_fixture.h"
 
 /* ---- the client, in a thread of its own ---- */
@@ -61,7 +60,7 @@ static int give_session(SSL *ssl, const EVP_MD *md, const unsigned char **id, si
 static SSL_CTX *caller_context(const struct caller *c)
 {
     char path[300];
-    SSL_CTX *ctx = SSL_CTX_new_ex(NULL, "provider=default", TLS_client_method()); /* not base/tls_gcm.c at both ends */
+    SSL_CTX *ctx = SSL_CTX_new(TLS_client_method());
     SSL_CTX_set_cipher_list(ctx, "ALL:@SECLEVEL=0");
     if (c->version) {
         SSL_CTX_set_min_proto_version(ctx, c->version);
@@ -343,47 +342,6 @@ static void who_takes_nothing_does_not_outlive_a_failure(void **state)
     end();
 }
 
-/* ---- keys that wear out ---- */
-
-static void carry(struct tls_stream *from, struct tls_stream *to)
-{
-    assert_true(tls_stream_feed(to, from->out + from->out_at, tls_stream_unsent(from)));
-    tls_stream_sent(from, tls_stream_unsent(from));
-}
-
-/* Two streams without sockets; the client takes another key after every third record. */
-static void a_key_seals_so_many_records(void **state)
-{
-    struct tls *t = tls_of("replica-1");
-    struct tls_stream *client = tls_stream_new(t, false), *server = tls_stream_new(t, true);
-    uint8_t text[1000], back[sizeof text];
-    assert_int_equal(tls_stream_open(client), 0);
-    assert_int_equal(tls_stream_open(server), 0);
-    for (unsigned i = 0; i < 4; i++) {
-        assert_int_equal(tls_stream_read(client, back, sizeof back), 0);
-        carry(client, server);
-        assert_int_equal(tls_stream_read(server, back, sizeof back), 0);
-        carry(server, client);
-    }
-    assert_true(client->ready && server->ready);
-    unsigned changes = 0;
-    for (unsigned i = 0; i < 20; i++) {
-        if (client->records_left > 3) {
-            client->records_left = 3;
-            changes++;
-        }
-        memset(text, (int)i, sizeof text);
-        assert_int_equal(tls_stream_write(client, &(struct iovec){text, sizeof text}, 1), sizeof text);
-        carry(client, server);
-        assert_int_equal(tls_stream_read(server, back, sizeof back), sizeof back);
-        assert_memory_equal(text, back, sizeof back);
-    }
-    assert_int_equal(changes, 7);
-    tls_stream_free(client);
-    tls_stream_free(server);
-    tls_free(t);
-}
-
 /* ---- files ---- */
 
 static void new_files_count_for_new_connections(void **state)
@@ -562,7 +520,6 @@ int main(void)
         TEST(garbage_of_any_kind_ends_it),
         TEST(a_handshake_that_stops_holds_nobody_up),
         TEST(who_takes_nothing_does_not_outlive_a_failure),
-        TEST(a_key_seals_so_many_records),
         TEST(new_files_count_for_new_connections),
         TEST(one_authority_takes_over_from_another),
         TEST(a_list_that_has_ended_lets_nobody_in),

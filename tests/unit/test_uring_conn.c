@@ -12,12 +12,12 @@
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <sys/socket.h>
+#include <sys/syscall.h>
 #include <sys/un.h>
 #include <sys/wait.h>
 #include <time.h>
 
-#include "base/tls.h"
-#include "base/uring.h"
+#include "base/uring_conn_internal.h"
 #include "tests/unit/tls_fixture.h"
 #include "tests/unit/uring_fixture.h"
 
@@ -922,6 +922,44 @@ static void a_reactor_may_be_freed_with_open_connections(void **state)
     assert_int_equal(client.n_closed + server.n_closed, 0);
 }
 
+/* ---- keys, which the kernel may have (tests/kernel/test_tls_offload.py) ---- */
+
+/* QBD_ONE_KEY: a kernel that takes no second key is used all the same. */
+int setsockopt(int fd, int level, int name, const void *value, socklen_t len)
+{
+    int r = (int)syscall(SYS_setsockopt, fd, level, name, value, len);
+    return r < 0 && errno == EBUSY && level == SOL_TLS && getenv("QBD_ONE_KEY") ? 0 : r;
+}
+
+static unsigned keys_used;
+static bool offloaded;
+
+static void wear_out(struct turn_hook *h)
+{
+    struct tls_stream *t = open_ends == 2 ? uconn_of(client.conn)->tls : NULL;
+    if (t && t->records_left > 3 && !getenv("QBD_ONE_KEY")) {
+        t->records_left = 3;
+        keys_used++;
+    }
+    offloaded |= t && tls_stream_is_offloaded(t);
+}
+
+static void keys_are_changed_on_the_way(void **state)
+{
+    static struct turn_hook hook = {.fn = wear_out};
+    reactor_add_hook(reactor, &hook);
+    client.to_send = server.to_receive = server.to_send = client.to_receive = 16 << 20;
+    client.when_received = server.when_received = finish_when_both_are_done;
+    begin(1);
+    run();
+    assert_int_equal(server.received, server.to_receive);
+    assert_int_equal(client.received, client.to_receive);
+    assert_true(keys_used > 2 || getenv("QBD_ONE_KEY"));
+    assert_int_equal(offloaded, tls_kernel_updates_keys());
+    print_message("sealed by the %s\n", offloaded ? "kernel" : "process");
+    end();
+}
+
 static int setup_secret(void **state)
 {
     secret = tls_of("replica-1");
@@ -1019,6 +1057,7 @@ int main(int argc, char **argv)
         SECRET(what_never_fits_the_window_ends_the_connection),
         SECRET(a_handler_may_close_in_a_callback),
         SECRET(last_words_are_heard),
+        SECRET(keys_are_changed_on_the_way),
         OWN(large_streams_flow_both_ways),
         OWN(what_the_socket_does_not_take_is_sent_later),
         OWN(finish_sends_everything_first),
