@@ -39,6 +39,12 @@ static uint64_t live_max(const struct store *s)
     return s->wal_dev->size_bytes / (ring_is_small(s) ? 8 : 4);
 }
 
+/* So much of the log is one cycle's. It is written back while as much again comes, and both must fit beside what is kept with room to spare. */
+static uint64_t cycle_bytes(const struct store *s)
+{
+    return s->wal_dev->size_bytes / 8;
+}
+
 bool store_dirty(const struct store *s)
 {
     return s->mutations != s->cycle.mutations || !overlay_is_empty(s, s->gen);
@@ -113,7 +119,8 @@ bool cycle_wanted(const struct store *s, bool groups)
     if (!s->ready || s->dead || c->state != CYCLE_IDLE)
         return false;
     uint64_t head = wal_head_lsn(s->wal);
-    if (head - s->root->redo_lsn > live_max(s) && head - c->started_head > s->wal_dev->size_bytes / 32) {
+    uint64_t live = head - s->root->redo_lsn;
+    if (live > cycle_bytes(s) && head - c->started_head > (live > live_max(s) ? cycle_bytes(s) / 4 : cycle_bytes(s))) {
         MARK("checkpoint: wanted by the WAL");
         return true;
     }
@@ -344,7 +351,7 @@ void cycle_start(struct store *s)
     s->trimmed = false;
     large_release_dropped(s, s->gen ^ 1u);
     write_back_begin(s);
-    write_pace_begin(s, live_max(s) / 2);
+    write_pace_begin(s, cycle_bytes(s));
     cycle_advance(s);
 }
 

@@ -13,11 +13,17 @@
 #define SPREAD_NS (10 * NS_PER_S)             /* a cycle that nothing drives takes so long at most, ... */
 #define LEAST_BYTES_PER_S (UINT64_C(8) << 20) /* ... and a small one as long as this takes */
 #define TICK_NS (2 * NS_PER_MS)
-#define LAG_BYTES (UINT64_C(2) << 20) /* behind by this much: twice as many operations at a time, and so on */
+#define LAG_BYTES (UINT64_C(256) << 10) /* behind by this much: twice as many operations at a time, and so on */
 
 static uint64_t part(uint64_t total, uint64_t used, uint64_t of)
 {
     return used >= of ? total : (uint64_t)((unsigned __int128)total * used / of);
+}
+
+/* A cycle is to be over just before the next one is due. Were it over much sooner, clients would have the disk in turns with it. */
+static uint64_t nearly(uint64_t bytes)
+{
+    return bytes - bytes / 16;
 }
 
 static void on_tick(struct timer *t)
@@ -39,7 +45,7 @@ void write_pace_begin(struct store *s, uint64_t wal_budget)
         p->total += (uint64_t)container_of(l, struct region, overlay_link[frozen])->n_overlay[frozen] * BLOCK_SIZE;
     p->began_ns = io_now(s->reactor);
     p->wal_lsn = s->cycle.started_head;
-    p->wal_budget = wal_budget < room ? wal_budget : room;
+    p->wal_budget = nearly(wal_budget < room ? wal_budget : room);
     p->fresh_taken = s->fresh_taken;
     p->fresh_budget = slabs_to_spare(s) / 8;
 }
@@ -97,7 +103,7 @@ static uint64_t due(const struct store *s)
         part(p->total, ns, SPREAD_NS),
         ns / NS_PER_MS * (rate / 1000),
         part(p->total, wal_head_lsn(s->wal) - p->wal_lsn, p->wal_budget),
-        part(p->total, overlay > copied ? overlay - copied : 0, s->options.overlay_bytes / 4),
+        part(p->total, overlay > copied ? overlay - copied : 0, nearly(s->options.overlay_bytes / 2)),
     };
     uint64_t most = 0;
     for (unsigned i = 0; i < sizeof by / sizeof by[0]; i++)

@@ -1,6 +1,8 @@
 /* An auditor of a store's disks that shares nothing with the store but the format: see t_audit in store_harness.h. */
 #include "tests/unit/store_harness.h"
 
+#include "replica/store/superblock.h"
+
 static bool crc_ok(const void *page, size_t at)
 {
     uint8_t copy[BLOCK_SIZE];
@@ -99,7 +101,11 @@ void t_audit(struct store_test *t, struct t_audit *ret)
     memset(ret, 0, sizeof *ret);
     struct root *r = &ret->root;
     read_root(t, r);
-    uint64_t slabs = t->sb.n_extents * (t->extent_bytes / SLAB_BYTES);
+    static uint8_t image[SUPERBLOCK_BYTES];
+    struct superblock sb; /* it may have grown since its start */
+    sim_disk_peek(t->superblock, 0, image, sizeof image);
+    assert_null(superblock_pick(image, &sb));
+    uint64_t slabs = sb.n_extents * (t->extent_bytes / SLAB_BYTES);
     uint8_t *reached = calloc(slabs, 1), *used = calloc(slabs, 1);
     for (uint32_t i = 0; i < r->n_bitmap_pages; i++) {
         read_page(t, r, r->bitmap_page0 + i, META_BITMAP, page);

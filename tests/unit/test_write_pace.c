@@ -7,7 +7,7 @@
 static void begin(struct store_test *t, uint64_t seed)
 {
     t_init(t, seed);
-    t->wal_bytes = 64u << 20;
+    t->wal_bytes = 128u << 20;
     t->extent_bytes = 64u << 20;
     t->capacity_bytes = t->n_extents * t->extent_bytes;
     t->options = (struct store_options){.overlay_bytes = 64u << 20, .leaf_cache_bytes = 1u << 20};
@@ -131,6 +131,25 @@ static void test_never_too_late(void **state)
     check_never_too_late(6, 40 * NS_PER_MS);
 }
 
+/* Under a steady load each 2 MiB that come are met by about as much that is written back: not by nothing for a while, and then by twice as much. */
+static void test_as_evenly_as_writes_come(void **state)
+{
+    struct store_test t;
+    begin(&t, 9);
+    for (unsigned round = 0, block = 0; round < 64; round++) {
+        uint64_t before = t.store->write_back_bytes;
+        for (unsigned i = 0; i < 16; i++, block = (block + 32) % SIZE) {
+            store_note_client(t.store);
+            t_append(&t, 0, ENTRY_WRITE, block, 32);
+            t_commit_all(&t);
+            t_run(&t, 2 * NS_PER_MS);
+        }
+        if (round >= 16)
+            assert_in_range(t.store->write_back_bytes - before, 512 << 10, 3 << 20);
+    }
+    end(&t);
+}
+
 /* Peers keep for a jump what they log meanwhile: it can't wait. */
 static void note(void *user)
 {
@@ -190,6 +209,7 @@ int main(void)
         cmocka_unit_test(test_evenly_while_clients_are_there),
         cmocka_unit_test(test_the_rest_at_once_when_clients_go),
         cmocka_unit_test(test_never_too_late),
+        cmocka_unit_test(test_as_evenly_as_writes_come),
         cmocka_unit_test(test_a_drain_is_not_held_up),
         cmocka_unit_test(test_an_end_is_not_held_up),
         cmocka_unit_test(test_a_crash_on_the_way),
