@@ -12,15 +12,16 @@
 #include "base/tls.h"
 #include "nbdserver/nbd_proto.h"
 
-#define REPLY_TEXT_MAX 4096u /* an option's reply that is longer is none that a front end gives */
+#define REPLY_TEXT_MAX 4096u       /* an option's reply that is longer is none that a front end gives */
+#define CHUNK_BODY_MAX (64u << 10) /* nor is such a chunk, but for data */
 
-/* of a TRIM or ZERO: lengths have 32 bits here, and may have more at the client */
+/* lengths have 32 bits here, and may have more at the client */
 #define PART_MAX (UINT64_C(1) << 30)
 
 /* In the volume's part of a request that is here (export.h). */
 struct on_its_way {
     uint64_t cookie;                 /* 0: it is to be sent, as soon as nothing is doubted */
-    uint64_t done_bytes, part_bytes; /* a TRIM or ZERO goes part by part */
+    uint64_t done_bytes, part_bytes; /* a TRIM or ZERO goes part by part, a READ comes so */
 };
 static_assert(sizeof(struct on_its_way) <= sizeof(((struct export_request *)0)->scratch), "it fits");
 
@@ -60,22 +61,37 @@ static struct nbd_option_header option_header(uint32_t option, uint32_t length)
     };
 }
 
-static void send_starttls(struct nbd_link *l)
+/* One without data. */
+static void send_option(struct nbd_link *l, uint32_t option, enum nbd_link_state next)
 {
-    struct nbd_option_header h = option_header(NBD_OPT_STARTTLS, 0);
+    struct nbd_option_header h = option_header(option, 0);
     conn_send(l->conn, &(struct segment){NULL, &h, sizeof h}, 1);
-    l->state = NBD_LINK_STARTTLS;
+    l->state = next;
+}
+
+/* One of the export's name and `rest`. */
+static void send_named(struct nbd_link *l, uint32_t option, const void *rest, uint32_t rest_len, enum nbd_link_state next)
+{
+    uint32_t name_len = (uint32_t)strlen(l->export), be_len = htobe32(name_len);
+    struct nbd_option_header h = option_header(option, 4 + name_len + rest_len);
+    struct segment s[] = {{NULL, &h, sizeof h}, {NULL, &be_len, sizeof be_len}, {NULL, l->export, name_len}, {NULL, rest, rest_len}};
+    conn_send(l->conn, s, ARRAY_LEN(s));
+    l->state = next;
+}
+
+static void send_context(struct nbd_link *l)
+{
+    struct NBD_PACKED {
+        uint32_t queries, len;
+        char name[sizeof NBD_BASE_ALLOCATION];
+    } one = {htobe32(1), htobe32(sizeof one.name - 1), NBD_BASE_ALLOCATION};
+    send_named(l, NBD_OPT_SET_META_CONTEXT, &one, sizeof one - 1, NBD_LINK_CONTEXT);
 }
 
 static void send_go(struct nbd_link *l)
 {
-    uint32_t name_len = (uint32_t)strlen(l->export);
-    struct nbd_option_header h = option_header(NBD_OPT_GO, 4 + name_len + 2);
-    uint32_t be_len = htobe32(name_len);
     uint16_t infos = 0;
-    struct segment s[] = {{NULL, &h, sizeof h}, {NULL, &be_len, sizeof be_len}, {NULL, l->export, name_len}, {NULL, &infos, sizeof infos}};
-    conn_send(l->conn, s, ARRAY_LEN(s));
-    l->state = NBD_LINK_GO;
+    send_named(l, NBD_OPT_GO, &infos, sizeof infos, NBD_LINK_GO);
 }
 
 static size_t on_greeting(struct nbd_link *l, const uint8_t *data, size_t len)
@@ -91,9 +107,9 @@ static size_t on_greeting(struct nbd_link *l, const uint8_t *data, size_t len)
     }
     conn_send(l->conn, &(struct segment){NULL, &flags, sizeof flags}, 1);
     if (l->tls)
-        send_starttls(l);
+        send_option(l, NBD_OPT_STARTTLS, NBD_LINK_STARTTLS);
     else
-        send_go(l);
+        send_option(l, NBD_OPT_STRUCTURED_REPLY, NBD_LINK_STRUCTURED);
     return sizeof g;
 }
 
@@ -111,7 +127,12 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
         refused(l, l->state == NBD_LINK_STARTTLS ? "no TLS: " : "", data, len);
     } else if (l->state == NBD_LINK_STARTTLS) {
         conn_start_tls(l->conn, l->tls);
-        send_go(l);
+        send_option(l, NBD_OPT_STRUCTURED_REPLY, NBD_LINK_STRUCTURED);
+    } else if (l->state == NBD_LINK_STRUCTURED) {
+        send_context(l);
+    } else if (l->state == NBD_LINK_CONTEXT) {
+        if (type == NBD_REP_ACK)
+            send_go(l);
     } else if (type == NBD_REP_INFO && len == sizeof e) {
         memcpy(&e, data, sizeof e);
         if (be16toh(e.type) == NBD_INFO_EXPORT) {
@@ -140,7 +161,7 @@ static bool is_secure(struct nbd_link *l)
 static size_t on_reply_to_option(struct nbd_link *l, const uint8_t *data, size_t len)
 {
     struct nbd_option_reply h;
-    if (len < sizeof h || (l->tls && l->state == NBD_LINK_GO && !is_secure(l)))
+    if (len < sizeof h || (l->tls && l->state != NBD_LINK_STARTTLS && !is_secure(l)))
         return 0;
     memcpy(&h, data, sizeof h);
     uint32_t more = be32toh(h.length);
@@ -171,22 +192,71 @@ static void receive_piece(struct nbd_link *l)
     conn_recv_into(l->conn, r->data[l->piece]->data + r->data_off[l->piece], r->data_len[l->piece]);
 }
 
-/* Buffers as a volume would give them: the NBD side counts them among what it may hold. */
-static void begin_data(struct nbd_link *l, struct export_request *r)
+/* Of a READ that will be asked again. */
+static void drop_data(struct export_request *r)
 {
-    r->n_pieces = export_cut(r->offset, (uint32_t)r->length, r->data_off, r->data_len);
-    for (uint32_t i = 0; i < r->n_pieces; i++)
-        r->data[i] = buf_alloc_must(l->reactor->arena, r->data_off[i] + r->data_len[i]);
-    l->reading = r;
-    l->piece = 0;
-    receive_piece(l);
+    if (r->op != EXPORT_READ)
+        return;
+    for (; r->n_pieces > 0; r->n_pieces--)
+        buf_unref(r->data[r->n_pieces - 1]);
+    way_of(r)->done_bytes = 0;
+}
+
+/* The next bytes of a READ, in pieces as a volume would give them: the NBD side counts them among what it may hold. False: they are
+ * not that. A front end sends chunks in order, cut where pieces end, and says DONE with the last. */
+static bool take_content(struct nbd_link *l, struct export_request *r, uint64_t offset, uint32_t length, bool hole, bool done)
+{
+    struct on_its_way *w = way_of(r);
+    uint32_t off[EXPORT_PIECES_MAX], len[EXPORT_PIECES_MAX];
+    uint64_t left = r->length - w->done_bytes;
+    if (r->op != EXPORT_READ || offset != r->offset + w->done_bytes || length == 0 || length > left || done != (length == left))
+        return false;
+    uint32_t n = export_cut(offset, length, off, len);
+    if (n > EXPORT_PIECES_MAX - r->n_pieces)
+        return false;
+    l->piece = r->n_pieces;
+    for (uint32_t i = 0; i < n; i++, r->n_pieces++) {
+        r->data[r->n_pieces] = hole ? NULL : buf_alloc_must(l->reactor->arena, off[i] + len[i]);
+        r->data_off[r->n_pieces] = off[i];
+        r->data_len[r->n_pieces] = len[i];
+    }
+    w->done_bytes += length;
+    if (!hole) {
+        l->reading = r;
+        receive_piece(l);
+    } else if (done) {
+        answered(l, r, 0);
+    }
+    return true;
+}
+
+/* As many as there is room for, and none beyond what was asked. False: there are none. */
+static bool take_extents(struct nbd_link *l, struct export_request *r, const uint8_t *data, uint32_t len)
+{
+    struct nbd_extent e;
+    if (r->op != EXPORT_SPANS)
+        return false;
+    struct export_span *spans = (struct export_span *)(void *)r->data[0]->data;
+    uint64_t left = r->length;
+    uint32_t n = 0;
+    for (size_t at = sizeof(struct nbd_block_status); at + sizeof e <= len && n < r->most && left > 0; at += sizeof e) {
+        memcpy(&e, data + at, sizeof e);
+        if (e.length == 0)
+            return false;
+        spans[n] = (struct export_span){be32toh(e.length) < left ? be32toh(e.length) : left, be32toh(e.status) & (SPAN_HOLE | SPAN_ZERO)};
+        left -= spans[n++].length;
+    }
+    r->n_spans = n;
+    if (n > 0)
+        answered(l, r, 0);
+    return n > 0;
 }
 
 static struct export_request *find_sent(struct nbd_link *l, uint64_t cookie)
 {
     list_for_each(n, &l->sent) {
         struct export_request *r = container_of(n, struct export_request, link);
-        if (way_of(r)->cookie == cookie)
+        if (way_of(r)->cookie == cookie && cookie != 0)
             return r;
     }
     return NULL;
@@ -199,7 +269,7 @@ static void succeeded(struct nbd_link *l, struct export_request *r)
 {
     struct on_its_way *w = way_of(r);
     w->done_bytes += w->part_bytes;
-    if (w->done_bytes < r->length)
+    if (w->done_bytes < r->length && r->op != EXPORT_CACHE) /* of which the beginning counts */
         send_part(l, r);
     else
         answered(l, r, 0);
@@ -227,29 +297,79 @@ static void say_that_client_lives(struct nbd_link *l)
     conn_send(l->conn, &(struct segment){NULL, &flush, sizeof flush}, 1);
 }
 
+/* A reply that is an error, or says no more than that there was none. False: that is no answer to anything. */
+static bool take_result(struct nbd_link *l, uint64_t cookie, uint32_t error)
+{
+    struct export_request *r = find_sent(l, cookie);
+    if (cookie == NBD_LIFE_COOKIE) {
+        on_doubt(l, error);
+    } else if (!r || (error == NBD_SUCCESS && (r->op == EXPORT_READ || r->op == EXPORT_SPANS))) {
+        return false;
+    } else if (error == NBD_EAGAIN && l->doubted) {
+        drop_data(r);
+        way_of(r)->cookie = 0;
+    } else if (error == NBD_ESHUTDOWN) {
+        fail(l, "it is stopping"); /* what it had not done others can do */
+    } else if (error == NBD_SUCCESS) {
+        succeeded(l, r);
+    } else {
+        answered(l, r, error <= NBD_ESHUTDOWN ? (int)error : EIO);
+    }
+    return true;
+}
+
+/* body: all that follows its header, len bytes; but for data, which is still to come. */
+static bool take_chunk(struct nbd_link *l, const struct nbd_chunk *h, const uint8_t *body, uint32_t len)
+{
+    struct export_request *r = find_sent(l, h->cookie);
+    bool done = be16toh(h->flags) & NBD_REPLY_FLAG_DONE;
+    union {
+        struct nbd_offset_data data;
+        struct nbd_offset_hole hole;
+        struct nbd_error_chunk error;
+    } first = {.hole = {0}};
+    memcpy(&first, body, len < sizeof first ? len : sizeof first);
+    switch (be16toh(h->type)) {
+    case NBD_REPLY_TYPE_OFFSET_DATA:
+        return r && be32toh(h->length) > len && take_content(l, r, be64toh(first.data.offset), be32toh(h->length) - len, false, done);
+    case NBD_REPLY_TYPE_OFFSET_HOLE:
+        return r && len == sizeof first.hole && take_content(l, r, be64toh(first.hole.offset), be32toh(first.hole.size_bytes), true, done);
+    case NBD_REPLY_TYPE_BLOCK_STATUS:
+        return r && done && take_extents(l, r, body, len);
+    case NBD_REPLY_TYPE_NONE:
+        return done && take_result(l, h->cookie, NBD_SUCCESS);
+    case NBD_REPLY_TYPE_ERROR:
+        return done && first.error.error != NBD_SUCCESS && take_result(l, h->cookie, be32toh(first.error.error));
+    default:
+        return false;
+    }
+}
+
+static size_t on_chunk(struct nbd_link *l, const uint8_t *data, size_t len)
+{
+    struct nbd_chunk h;
+    if (len < sizeof h)
+        return 0;
+    memcpy(&h, data, sizeof h);
+    uint32_t body = be16toh(h.type) == NBD_REPLY_TYPE_OFFSET_DATA ? sizeof(struct nbd_offset_data) : be32toh(h.length);
+    if (body <= CHUNK_BODY_MAX && len < sizeof h + body)
+        return 0;
+    if (body <= CHUNK_BODY_MAX && take_chunk(l, &h, data + sizeof h, body))
+        return sizeof h + body;
+    fail(l, "it answers what nobody asked");
+    return sizeof h;
+}
+
 static size_t on_reply(struct nbd_link *l, const uint8_t *data, size_t len)
 {
     struct nbd_simple_reply h;
     if (len < sizeof h || l->reading)
         return 0;
     memcpy(&h, data, sizeof h);
-    bool is_reply = be32toh(h.magic) == NBD_SIMPLE_REPLY_MAGIC, is_doubt = is_reply && h.cookie == NBD_LIFE_COOKIE;
-    struct export_request *r = is_reply && !is_doubt ? find_sent(l, h.cookie) : NULL;
-    uint32_t error = be32toh(h.error);
-    if (is_doubt)
-        on_doubt(l, error);
-    else if (!r)
+    if (be32toh(h.magic) == NBD_STRUCTURED_REPLY_MAGIC)
+        return on_chunk(l, data, len);
+    if (be32toh(h.magic) != NBD_SIMPLE_REPLY_MAGIC || !take_result(l, h.cookie, be32toh(h.error)))
         fail(l, "it answers what nobody asked");
-    else if (error == NBD_EAGAIN && l->doubted)
-        way_of(r)->cookie = 0;
-    else if (error == NBD_ESHUTDOWN)
-        fail(l, "it is stopping"); /* what it had not done others can do */
-    else if (error == NBD_SUCCESS && r->op == EXPORT_READ)
-        begin_data(l, r);
-    else if (error == NBD_SUCCESS)
-        succeeded(l, r);
-    else
-        answered(l, r, error <= NBD_ESHUTDOWN ? (int)error : EIO);
     return sizeof h;
 }
 
@@ -286,20 +406,18 @@ static void on_filled(struct conn *c)
         return;
     }
     l->reading = NULL;
-    answered(l, r, 0);
+    if (way_of(r)->done_bytes == r->length)
+        answered(l, r, 0);
 }
 
 static void on_closed(struct conn *c, int err)
 {
     struct nbd_link *l = c->user;
-    struct export_request *r = l->reading;
     timer_cancel(l->reactor, &l->timer);
     if (l->state != NBD_LINK_CLOSING)
         snprintf(l->problem, sizeof l->problem, "%s", c->why ? c->why : err ? strerror(-err) : "it closed the connection");
-    for (uint32_t i = 0; r && i < r->n_pieces; i++)
-        buf_unref(r->data[i]);
-    if (r)
-        r->n_pieces = 0;
+    list_for_each(n, &l->sent)
+        drop_data(container_of(n, struct export_request, link));
     l->reading = NULL;
     l->conn = NULL;
     l->state = NBD_LINK_CLOSED;
@@ -363,8 +481,8 @@ void nbd_link_close(struct nbd_link *l)
 /* ---- requests ---- */
 
 static const uint16_t commands[] = {
-    [EXPORT_READ] = NBD_CMD_READ,         [EXPORT_WRITE] = NBD_CMD_WRITE, [EXPORT_TRIM] = NBD_CMD_TRIM,
-    [EXPORT_ZERO] = NBD_CMD_WRITE_ZEROES, [EXPORT_FLUSH] = NBD_CMD_FLUSH,
+    [EXPORT_READ] = NBD_CMD_READ,   [EXPORT_WRITE] = NBD_CMD_WRITE,        [EXPORT_TRIM] = NBD_CMD_TRIM,   [EXPORT_ZERO] = NBD_CMD_WRITE_ZEROES,
+    [EXPORT_FLUSH] = NBD_CMD_FLUSH, [EXPORT_SPANS] = NBD_CMD_BLOCK_STATUS, [EXPORT_CACHE] = NBD_CMD_CACHE,
 };
 
 static void send_part(struct nbd_link *l, struct export_request *r)
@@ -375,21 +493,23 @@ static void send_part(struct nbd_link *l, struct export_request *r)
     w->cookie = ++l->cookie;
     struct nbd_request_header h = {
         .magic = htobe32(NBD_REQUEST_MAGIC),
-        .flags = htobe16((r->flags & EXPORT_FUA ? NBD_CMD_FLAG_FUA : 0) | (r->flags & EXPORT_NO_HOLE ? NBD_CMD_FLAG_NO_HOLE : 0)),
+        .flags = htobe16((r->flags & EXPORT_FUA ? NBD_CMD_FLAG_FUA : 0) | (r->flags & EXPORT_NO_HOLE ? NBD_CMD_FLAG_NO_HOLE : 0) |
+                         (r->op == EXPORT_SPANS && r->most == 1 ? NBD_CMD_FLAG_REQ_ONE : 0)),
         .type = htobe16(commands[r->op]),
         .cookie = w->cookie,
         .offset = htobe64(r->offset + w->done_bytes),
         .length = htobe32((uint32_t)w->part_bytes),
     };
     struct segment s[1 + EXPORT_PIECES_MAX] = {{NULL, &h, sizeof h}};
-    for (uint32_t i = 0; i < r->n_pieces; i++)
+    uint32_t n = r->op == EXPORT_WRITE ? r->n_pieces : 0;
+    for (uint32_t i = 0; i < n; i++)
         s[1 + i] = (struct segment){r->data[i], r->data[i]->data + r->data_off[i], r->data_len[i]};
-    conn_send(l->conn, s, 1 + r->n_pieces);
+    conn_send(l->conn, s, 1 + n);
 }
 
 void nbd_link_send(struct nbd_link *l, struct export_request *r)
 {
-    assert(l->state == NBD_LINK_UP && r->op <= EXPORT_FLUSH && (r->op == EXPORT_WRITE) == (r->n_pieces > 0));
+    assert(l->state == NBD_LINK_UP && (r->op == EXPORT_WRITE || r->op == EXPORT_SPANS) == (r->n_pieces > 0));
     *way_of(r) = (struct on_its_way){0};
     list_push_back(&l->sent, &r->link);
     if (!l->doubted)

@@ -1,5 +1,5 @@
-/* A connection to another front end, as its NBD client (docs/frontends.md): simple replies, requests answered in any
- * order.
+/* A connection to another front end, as its NBD client (docs/frontends.md): structured replies and base:allocation,
+ * requests answered in any order.
  *
  * A request that was sent is the link's until it is answered or the link is closed; closed() gives back what was not
  * answered. */
@@ -21,7 +21,17 @@ struct nbd_link_handler {
     void (*closed)(struct nbd_link *l);
 };
 
-enum nbd_link_state { NBD_LINK_CLOSED, NBD_LINK_CONNECTING, NBD_LINK_GREETING, NBD_LINK_STARTTLS, NBD_LINK_GO, NBD_LINK_UP, NBD_LINK_CLOSING };
+enum nbd_link_state {
+    NBD_LINK_CLOSED,
+    NBD_LINK_CONNECTING,
+    NBD_LINK_GREETING,
+    NBD_LINK_STARTTLS,
+    NBD_LINK_STRUCTURED,
+    NBD_LINK_CONTEXT,
+    NBD_LINK_GO,
+    NBD_LINK_UP,
+    NBD_LINK_CLOSING
+};
 
 struct nbd_link {
     struct reactor *reactor;

@@ -124,7 +124,7 @@ static void client_link_closed(struct nbd_link *l)
     k->pumping = true;
     for (struct list *n; (n = list_pop_front(&l->sent));) {
         struct export_request *q = container_of(n, struct export_request, link);
-        if (q->op == EXPORT_READ && !q->abandoned) {
+        if ((q->op == EXPORT_READ || q->op == EXPORT_SPANS || q->op == EXPORT_CACHE) && !q->abandoned) {
             MARK("relay: a read is asked again");
             q->scratch[0] = io_now(k->relay->reactor);
             list_push_back(&again, n);
@@ -167,20 +167,6 @@ static struct relay_client *client_new(struct relay *r, struct export_client *cl
     return k;
 }
 
-/* What a standby can say by itself: a flush covers what was answered, which is chosen, hence durable; a hint may be
- * ignored; and of what is allocated it is always true that nothing is known. */
-static bool answer_here(struct export_request *q)
-{
-    if (q->op == EXPORT_SPANS) {
-        *(struct export_span *)q->data[0]->data = (struct export_span){.length = q->length};
-        q->n_spans = 1;
-    } else if (q->op != EXPORT_FLUSH && q->op != EXPORT_CACHE) {
-        return false;
-    }
-    answer(q, 0);
-    return true;
-}
-
 static void relay_submit(struct export *x, struct export_request *q)
 {
     struct relay *r = container_of(x, struct relay, export);
@@ -188,8 +174,8 @@ static void relay_submit(struct export *x, struct export_request *q)
     if (!k && r->own) {
         struct export *session = volume_export(r->volume);
         session->submit(session, q);
-    } else if (answer_here(q)) {
-        return;
+    } else if (q->op == EXPORT_FLUSH) {
+        answer(q, 0); /* it covers what was answered, which is chosen, hence durable */
     } else if (k || (k = client_new(r, q->client))) {
         q->scratch[0] = io_now(r->reactor);
         list_push_back(&k->queue, &q->link);

@@ -78,10 +78,19 @@ static void option_reply(struct stage *s, uint32_t type, const void *data, uint3
         say(s, data, len);
 }
 
+/* Structured replies, and the context. */
+static void agree(struct stage *s)
+{
+    greet(s);
+    option_reply(s, NBD_REP_ACK, NULL, 0, 0);
+    option_reply(s, NBD_REP_META_CONTEXT, "\0\0\0\1" NBD_BASE_ALLOCATION, 19, 19);
+    option_reply(s, NBD_REP_ACK, NULL, 0, 0);
+}
+
 static void accept_go(struct stage *s)
 {
     struct nbd_info_export e = {htobe16(NBD_INFO_EXPORT), htobe64(1 << 20), htobe16(NBD_FLAG_HAS_FLAGS)};
-    greet(s);
+    agree(s);
     assert_memory_equal(s->flags, "\0\0\0\1", 4);   /* nothing that only some servers offer */
     option_reply(s, NBD_REP_INFO, "\0\x11?", 3, 3); /* "MUST ignore information types that it does not recognize" */
     option_reply(s, NBD_REP_INFO, &e, sizeof e, sizeof e);
@@ -94,6 +103,25 @@ static void reply(struct stage *s, uint32_t magic, uint32_t error, uint64_t cook
 {
     struct nbd_simple_reply r = {htobe32(magic), htobe32(error), cookie};
     say(s, &r, sizeof r);
+}
+
+/* Of the first request; `more` bytes are said to follow the body. */
+static void chunk(struct stage *s, uint16_t type, bool done, const void *body, uint32_t len, uint32_t more)
+{
+    struct nbd_chunk h = {htobe32(NBD_STRUCTURED_REPLY_MAGIC), htobe16(done), htobe16(type), 1, htobe32(len + more)};
+    conn_send(s->conn, &(struct segment){NULL, &h, sizeof h}, 1);
+    say(s, body, len);
+}
+
+static void hole(struct stage *s, uint64_t offset, uint32_t length, bool done)
+{
+    struct nbd_offset_hole h = {htobe64(offset), htobe32(length)};
+    chunk(s, NBD_REPLY_TYPE_OFFSET_HOLE, done, &h, sizeof h, 0);
+}
+
+static void data_follows(struct stage *s, uint64_t offset, uint32_t length, bool done)
+{
+    chunk(s, NBD_REPLY_TYPE_OFFSET_DATA, done, &(uint64_t){htobe64(offset)}, 8, length);
 }
 
 /* ---- the link ---- */
@@ -174,7 +202,7 @@ static void handshakes_that_lead_nowhere(void **state)
     stage_free(s);
 
     s = stage_new();
-    greet(s);
+    agree(s);
     option_reply(s, NBD_REP_ACK, NULL, 0, 0);
     expect_end(s, "how large");
     stage_free(s);
@@ -260,7 +288,7 @@ static void an_end_amid_the_data(void **state)
     struct stage *s = stage_new();
     accept_go(s);
     send_read(s, (1 << 20) + 4096);
-    reply(s, NBD_SIMPLE_REPLY_MAGIC, 0, 1);
+    data_follows(s, 5000, (1 << 20) + 4096, true);
     say(s, data, sizeof data);
     assert_false(s->done);
     conn_close(s->conn);
@@ -269,6 +297,54 @@ static void an_end_amid_the_data(void **state)
     assert_int_equal(s->r.n_pieces, 0);
     list_remove(&s->r.link);
     stage_free(s);
+}
+
+/* Of 100 bytes at 5000 the first 5 have come. No read succeeds that was not answered byte for byte. */
+static void chunks_that_do_not_make_up_the_read(void **state)
+{
+    static const struct {
+        uint32_t offset, length, times;
+        bool done;
+    } wrong[] = {{5006, 95, 1, true},
+                 {5000, 95, 1, true},
+                 {5005, 94, 1, true},
+                 {5005, 96, 1, true},
+                 {5005, 95, 1, false},
+                 {5005, 0, 1, false},
+                 {5005, 1, EXPORT_PIECES_MAX, false},
+                 {.times = 0}};
+    for (size_t i = 0; i < ARRAY_LEN(wrong); i++) {
+        struct stage *s = stage_new();
+        accept_go(s);
+        send_read(s, 100);
+        data_follows(s, 5000, 5, false);
+        say(s, "hello", 5);
+        for (uint32_t k = 0; k < wrong[i].times; k++)
+            hole(s, wrong[i].offset + k, wrong[i].length, wrong[i].done);
+        if (wrong[i].times == 0)
+            reply(s, NBD_SIMPLE_REPLY_MAGIC, NBD_SUCCESS, 1);
+        expect_end(s, "nobody asked");
+        assert_true(!s->done && s->r.n_pieces == 0);
+        list_remove(&s->r.link);
+        stage_free(s);
+    }
+}
+
+static void extents_are_cut_to_what_was_asked(void **state)
+{
+    const uint32_t said[] = {htobe32(1), htobe32(4096), htobe32(0xff), htobe32(1 << 20), 0, htobe32(4096), 0};
+    for (uint32_t most = 1; most <= 3; most++) {
+        struct export_span spans[3] = {0}, want[3] = {{4096, SPAN_HOLE | SPAN_ZERO}, {most > 1 ? 100 : 0, 0}};
+        struct buf room = {.data = (uint8_t *)spans, .cap = sizeof spans, .refs = 2};
+        struct stage *s = stage_new();
+        accept_go(s);
+        s->r = (struct export_request){.op = EXPORT_SPANS, .length = 4196, .most = most, .n_pieces = 1, .data = {&room}, .done = on_done};
+        nbd_link_send(&s->link, &s->r);
+        chunk(s, NBD_REPLY_TYPE_BLOCK_STATUS, true, said, sizeof said, 0);
+        assert_true(s->done && s->r.error == 0 && s->r.n_spans == (most > 1 ? 2 : 1));
+        assert_memory_equal(spans, want, sizeof want);
+        stage_free(s);
+    }
 }
 
 static bool last_said(const struct stage *s, const void *p, size_t len)
@@ -351,6 +427,8 @@ int main(void)
         cmocka_unit_test(errors_are_the_requests),
         cmocka_unit_test(a_long_zeroing_goes_part_by_part),
         cmocka_unit_test(an_end_amid_the_data),
+        cmocka_unit_test(chunks_that_do_not_make_up_the_read),
+        cmocka_unit_test(extents_are_cut_to_what_was_asked),
         cmocka_unit_test(the_end_is_said_when_nothing_is_under_way),
         cmocka_unit_test(with_credentials_nothing_is_said_in_plain_text),
         cmocka_unit_test(a_holder_in_doubt_is_answered),
