@@ -296,8 +296,8 @@ static bool volume_say(struct volume *v, const struct proposer *p)
     } else if (v->held_since_ns != 0) {
         uint64_t tenths = v->held_until_ns > now ? (v->held_until_ns - now) / (NS_PER_S / 10) : 0;
         say(v, "volume %s is held by %s; its lease ends in %llu.%llu s", v->name, v->held_by, (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
-        /* Replicas that were restarted know no name: until the lease of a former life would be over, it may be that. */
-        return p->holder_name[0] ? strcmp(v->held_by, v->frontend_name) != 0 : now - v->held_since_ns > v->lease_ns;
+        /* Replicas that were restarted know no name: until the lease is seen to be renewed, it may be that of a former life. */
+        return p->holder_name[0] ? strcmp(v->held_by, v->frontend_name) != 0 : v->held_until_ns - v->held_since_ns > 2 * v->lease_ns;
     } else if ((unsigned)__builtin_popcount(v->unknown_at & ((1u << v->n_configured) - 1)) >= v->n_configured / 2 + 1) {
         v->absent = true;
         say(v, "volume %s does not exist on its replicas: qbd volume create --cluster FILE %s", v->name, v->name);
