@@ -11,6 +11,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/utf8.h"
 
 #define LINE_MAX_BYTES 199 /* inih reads no longer ones: it would cut them without a word */
 #define LEASE_MS_DEFAULT 2000
@@ -33,7 +34,8 @@ enum key {
     KEY_FLOOR = 128,
     KEY_CEILING = 256,
     KEY_TLS = 512,
-    KEY_READ_ONLY = 1024
+    KEY_READ_ONLY = 1024,
+    KEY_EXPORT = 2048
 };
 
 struct parser {
@@ -179,7 +181,7 @@ static int begin_volume(struct parser *p, const char *name, size_t len)
         return fail(p, p->line, "more than %d volumes", CONFIG_VOLUMES_MAX);
     struct volume_config *v = &c->volumes[c->n_volumes];
     memcpy(v->name, name, len);
-    if (config_find_volume(c, v->name))
+    if (config_find_export(c, name, len))
         return fail(p, p->line, "a second volume of the name %s", v->name);
     c->n_volumes++;
     p->section = SECTION_VOLUME;
@@ -338,6 +340,24 @@ static int add_client(struct parser *p, uint32_t volume, const char *value)
     return 0;
 }
 
+static int set_export(struct parser *p, struct volume_config *v, const char *value)
+{
+    size_t len = strlen(value);
+    for (size_t i = 0, n; i < len; i += n) {
+        n = utf8_sequence((const uint8_t *)value + i, len - i);
+        if (n == 0 || len >= sizeof v->export_name)
+            return fail(p, p->line, "export is up to %d bytes of UTF-8", CONFIG_EXPORT_MAX_BYTES - 1);
+    }
+    const char *at = strrchr(value, '@');
+    if (at && (strcmp(at, EXPORT_HOLDER_SUFFIX) == 0 || strcmp(at, EXPORT_STANDBY_SUFFIX) == 0))
+        return fail(p, p->line, "export ends with %s, which means something else", at);
+    const struct volume_config *other = config_find_export(p->c, value, len);
+    if (other && other != v)
+        return fail(p, p->line, "volume %s is exported under that name", other->name);
+    memcpy(v->export_name, value, len);
+    return 0;
+}
+
 static int set_volume(struct parser *p, const char *name, const char *value)
 {
     uint32_t i = p->c->n_volumes - 1;
@@ -366,9 +386,11 @@ static int set_volume(struct parser *p, const char *name, const char *value)
         v->read_only = strcmp(value, "yes") == 0;
         return v->read_only || strcmp(value, "no") == 0 ? 0 : fail(p, p->line, "read_only is yes or no");
     }
+    if (strcmp(name, "export") == 0)
+        return key_once(p, KEY_EXPORT, name) < 0 ? p->err : set_export(p, v, value);
     if (strcmp(name, "client") == 0)
         return add_client(p, i, value);
-    return fail(p, p->line, "unknown key %.64s of a volume: group, size, replicas, read_only and client exist", name);
+    return fail(p, p->line, "unknown key %.64s of a volume: group, size, replicas, read_only, export and client exist", name);
 }
 
 static int set_frontend(struct parser *p, const char *name, const char *value)
@@ -530,6 +552,19 @@ const struct volume_config *config_find_volume(const struct cluster_config *c, c
 {
     for (uint32_t i = 0; i < c->n_volumes; i++)
         if (strcmp(c->volumes[i].name, name) == 0)
+            return &c->volumes[i];
+    return NULL;
+}
+
+static bool is_text(const char *text, const void *bytes, size_t len)
+{
+    return len > 0 && strlen(text) == len && memcmp(text, bytes, len) == 0;
+}
+
+const struct volume_config *config_find_export(const struct cluster_config *c, const void *name, size_t len)
+{
+    for (uint32_t i = 0; i < c->n_volumes; i++)
+        if (is_text(c->volumes[i].name, name, len) || is_text(c->volumes[i].export_name, name, len))
             return &c->volumes[i];
     return NULL;
 }

@@ -2,7 +2,8 @@
  *
  *   [cluster]            id = UUID, lease_ms = 2000, copy_floor = 16M, copy_ceiling = 1G, tls = DIR
  *   [replica replica-1]  identity = UUID, address = unix:PATH | HOST:PORT
- *   [volume vol0]        group = 1, size = BYTES, replicas = replica-1 replica-2 replica-3, read_only = yes | no, client = subject DN | psk NAME (again for more)
+ *   [volume vol0]        group = 1, size = BYTES, replicas = replica-1 replica-2 replica-3, read_only = yes | no,
+ *                        export = TEXT, client = subject DN | psk NAME (again for more)
  *   [frontend fe-1]      address = unix:PATH | HOST:PORT   where NBD clients and other front ends reach it; fe-1: its --name
  */
 #ifndef QBD_BASE_CONFIG_H
@@ -17,6 +18,11 @@
 #define CONFIG_CLIENTS_MAX 256
 #define CONFIG_CLIENT_MAX_BYTES 184
 #define CONFIG_TLS_MAX_BYTES 400
+#define CONFIG_EXPORT_MAX_BYTES 192
+
+/* Behind a volume's name: from the front end's own session alone (docs/frontends.md). */
+#define EXPORT_HOLDER_SUFFIX "@holder"
+#define EXPORT_STANDBY_SUFFIX "@standby" /* the same, asked for by a front end that stands by, on behalf of a client */
 
 struct replica_config {
     char name[NAME_MAX_BYTES];
@@ -26,6 +32,7 @@ struct replica_config {
 
 struct volume_config {
     char name[NAME_MAX_BYTES];
+    char export_name[CONFIG_EXPORT_MAX_BYTES]; /* what NBD clients know it as besides, in UTF-8; or "" */
     uint64_t group;
     uint64_t size_bytes; /* a multiple of BLOCK_SIZE */
     bool read_only;      /* for clients */
@@ -62,6 +69,8 @@ MUST_USE int config_load(const char *path, struct cluster_config *ret, char why[
 const struct replica_config *config_find_replica(const struct cluster_config *c, const char *name);
 const struct replica_config *config_find_identity(const struct cluster_config *c, const struct uuid *identity);
 const struct volume_config *config_find_volume(const struct cluster_config *c, const char *name);
+/* By its name or its export name, which need not end with a NUL. */
+const struct volume_config *config_find_export(const struct cluster_config *c, const void *name, size_t len);
 /* Whether a client with that certificate's subject, or that key's name ("": it has none), may use the volume. Everybody may use one that names nobody. */
 bool config_client_may(const struct cluster_config *c, const char *volume, const char *subject, const char *psk);
 const struct frontend_config *config_find_frontend(const struct cluster_config *c, const char *name);

@@ -2,6 +2,8 @@
 #include "base/daemon.h"
 
 #include <errno.h>
+#include <grp.h>
+#include <pwd.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -116,6 +118,25 @@ void daemon_prepare(void)
     files.rlim_cur = files.rlim_max;
     if (setrlimit(RLIMIT_NOFILE, &files) < 0)
         log_debug("the limit of open files can't be raised: %s", strerror(errno));
+}
+
+int daemon_become(const char *user)
+{
+    if (!user)
+        return 0;
+    const struct passwd *who = getpwnam(user);
+    if (!who) {
+        log_error("--user %s: there is no such user", user);
+        return -ENOENT;
+    }
+    uid_t uid = who->pw_uid;
+    gid_t gid = who->pw_gid;
+    (void)setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){RLIM_INFINITY, RLIM_INFINITY}); /* for daemon_lock_memory(), which may not any more */
+    if (initgroups(user, gid) == 0 && setresgid(gid, gid, gid) == 0 && setresuid(uid, uid, uid) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0)
+        return 0;
+    int err = -errno;
+    log_error("--user %s: %s; start it as root, or as that user without --user", user, strerror(-err));
+    return err;
 }
 
 void daemon_lock_memory(bool whole)

@@ -29,7 +29,10 @@ void daemon_tls_reload(struct daemon_tls *d); /* for SIGHUP; the log says what c
  * (store.md §1), so the kernel is asked to let its allocations go without writing back through itself. And as many files may be open as the system
  * lets it. Says at debug level what is not permitted. */
 void daemon_prepare(void);
-/* To the same end, once all is set up: its memory stays. whole: also what has not been used yet, for a program that may lie on the device itself. */
+/* Behind that, and before anything is opened: gives up root for good, and is that user (NULL: stays who it is). -errno, with a line in the log. */
+MUST_USE int daemon_become(const char *user);
+#define DAEMON_USER_HELP "When root starts it: the user that it becomes before it opens anything"
+/* To the same end as daemon_prepare(), once all is set up: its memory stays. whole: also what has not been used yet, for a program that may lie on the device itself. */
 void daemon_lock_memory(bool whole);
 
 /* Tells the service manager (systemd's Type=notify) that it is up; without one does nothing. */

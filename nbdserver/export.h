@@ -7,6 +7,7 @@
 #define QBD_NBDSERVER_EXPORT_H
 
 #include "base/buf.h"
+#include "base/config.h"
 #include "base/list.h"
 #include "base/msg.h"
 
@@ -81,9 +82,6 @@ struct export
     void (*client_gone)(struct export * x, struct export_client * client);
     struct export *session; /* what NAME@holder means: the own session, and nobody else's. NULL: this export itself */
 };
-
-#define EXPORT_HOLDER_SUFFIX "@holder"
-#define EXPORT_STANDBY_SUFFIX "@standby" /* the same, asked for by a front end that stands by, on behalf of a client */
 
 struct export_list {
     struct export **export;

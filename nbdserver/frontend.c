@@ -14,7 +14,7 @@
 #define PAYLOAD_LIMIT_MIN (UINT64_C(34) << 20) /* one request of 32 MiB at any offset must fit */
 #define RETAIN_BYTES (UINT64_C(64) << 20)
 
-enum { OPT_STATUS = 256, OPT_LOG, OPT_SPIN, OPT_PAYLOAD, OPT_FAIL, OPT_THREADS, OPT_TLS, OPT_CERTIFICATES, OPT_PSK, OPT_ANY_CLIENT, OPT_TLS_AS };
+enum { OPT_STATUS = 256, OPT_LOG, OPT_SPIN, OPT_PAYLOAD, OPT_FAIL, OPT_THREADS, OPT_TLS, OPT_CERTIFICATES, OPT_PSK, OPT_ANY_CLIENT, OPT_TLS_AS, OPT_USER };
 
 static const struct argp_option options[] = {
     {"config", 'c', "FILE", 0, "The cluster's configuration", 0},
@@ -23,6 +23,7 @@ static const struct argp_option options[] = {
     {"listen", 'l', "ADDR", 0, "unix:PATH or HOST:PORT for NBD clients; again for more", 0},
     {"status", OPT_STATUS, "ADDR", 0, "unix:PATH or HOST:PORT on which qbd asks for the status and gives orders", 0},
     {"log-level", OPT_LOG, "LEVEL", 0, "error, warning, info or debug", 0},
+    {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"spin-us", OPT_SPIN, "N", 0, "Poll that many microseconds before sleeping: less latency for more CPU (default 0)", 0},
     {"threads", OPT_THREADS, "N", 0, "Spread the volumes over that many threads, at most one for each volume (default 1)", 0},
     {"payload-limit", OPT_PAYLOAD, "SIZE", 0, "Bound of the clients' data held in memory (default 128M)", 0},
@@ -78,6 +79,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_STATUS:
         a->status = arg;
+        return 0;
+    case OPT_USER:
+        a->user = arg;
         return 0;
     case OPT_LOG:
         daemon_take_log_level(state, arg, &a->log_level);
@@ -160,6 +164,10 @@ static int choose_volumes(struct frontend *f)
             a->volume[a->n_volumes++] = f->config.volumes[i].name;
     }
     for (unsigned i = 0; i < a->n_volumes; i++) {
+        if (!config_find_volume(&f->config, a->volume[i])) { /* now, while none of the others is held */
+            log_error("volume %s: the configuration does not have it", a->volume[i]);
+            return -1;
+        }
         bool again = false;
         for (unsigned k = 0; k < n; k++)
             again |= strcmp(a->volume[k], a->volume[i]) == 0;

@@ -9,7 +9,7 @@
 #include "nbdserver/team.h"
 
 struct frontend_arguments {
-    const char *config, *name, *status, *tls_as;
+    const char *config, *name, *status, *tls_as, *user;
     const char *listen[SERVICE_LISTENERS_MAX];
     unsigned n_listen;
     const char *volume[CONFIG_VOLUMES_MAX];

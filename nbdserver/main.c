@@ -33,10 +33,10 @@ static int run(struct frontend_arguments *a)
 {
     static const int signals[] = {SIGTERM, SIGINT, SIGHUP};
     const char *why;
-    if (frontend_load(&frontend, a, a->threads) < 0)
+    daemon_prepare();
+    if (daemon_become(a->user) < 0 || frontend_load(&frontend, a, a->threads) < 0)
         return 1;
     struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend), .spin_us = a->spin_us};
-    daemon_prepare();
     if (uring_team_new(frontend.n, &o, &threads, &why) < 0) {
         log_error("%s", why);
         return 1;

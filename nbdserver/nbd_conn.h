@@ -30,7 +30,7 @@ struct nbd_server {
     struct tls *tls;                 /* NULL: STARTTLS is not offered */
     bool tls_required;
     bool tls_is_cluster;                 /* of the cluster's authority: a certificate for a front end is one's of the cluster */
-    const struct cluster_config *access; /* who may use which export; NULL: everybody all */
+    const struct cluster_config *access; /* who may use which export, under which other name; NULL: everybody all */
     /* Limits; nbd_server_init sets defaults that may be changed before the first connection. */
     uint64_t payload_limit_bytes; /* of all connections: payload and replies held in memory, but for one request of each
                                      volume, and a small one of each client; above it sockets are not read. A quarter of the arena's limit is safe. */

@@ -5,8 +5,8 @@
  * client or a denial of service closes. */
 #include <stdio.h>
 
+#include "base/utf8.h"
 #include "nbdserver/nbd_option.h"
-#include "nbdserver/utf8.h"
 
 struct option {
     uint32_t number;
@@ -97,18 +97,28 @@ static bool take_suffix(struct bytes *name, const char *suffix)
     return true;
 }
 
-/* NAME@holder is NAME, but served by this front end's own session alone (docs/frontends.md). So is NAME@standby, which
+/* From what a client says to a volume's own name. NAME@holder is NAME, but served by this front end's own session alone (docs/frontends.md). So is NAME@standby, which
  * other front ends ask for. */
-static void take_suffixes(struct bytes *name, struct nbd_go *go)
+static void resolve_name(const struct nbd_server *s, struct bytes *name, struct nbd_go *go)
 {
     go->relayed = take_suffix(name, EXPORT_STANDBY_SUFFIX);
     go->holder_only = go->relayed || take_suffix(name, EXPORT_HOLDER_SUFFIX);
+    const struct volume_config *v = s->access ? config_find_export(s->access, name->at, name->len) : NULL;
+    if (v)
+        *name = (struct bytes){(const uint8_t *)v->name, strlen(v->name)};
+}
+
+/* And back: what clients are told. */
+static const char *public_name(const struct nbd_server *s, const char *name)
+{
+    const struct volume_config *v = s->access ? config_find_volume(s->access, name) : NULL;
+    return v && v->export_name[0] ? v->export_name : name;
 }
 
 /* Fills in go->export, NULL when there is none of that name. */
 static bool find_export(const struct nbd_server *s, struct bytes name, struct nbd_go *go)
 {
-    take_suffixes(&name, go);
+    resolve_name(s, &name, go);
     go->export = NULL;
     /* "A special, 'empty', name is reserved for a 'default' export". */
     if (name.len == 0) {
@@ -131,7 +141,7 @@ const char *option_export_name(const struct nbd_conn *c, struct bytes name)
     const struct nbd_directory *all = c->server->directory;
     struct nbd_go named = {0};
     if (all)
-        take_suffixes(&name, &named);
+        resolve_name(c->server, &name, &named);
     for (uint32_t i = 0; all && i < all->n; i++)
         if (strlen(all->place[i].name) == name.len && memcmp(all->place[i].name, name.at, name.len) == 0)
             return all->place[i].name;
@@ -140,7 +150,7 @@ const char *option_export_name(const struct nbd_conn *c, struct bytes name)
 }
 
 /* What the option calls the export; false: it is malformed, or names none, which its handler says. */
-static bool option_names(uint32_t option, struct bytes d, struct bytes *ret)
+static bool option_names(const struct nbd_server *s, uint32_t option, struct bytes d, struct bytes *ret)
 {
     *ret = d;
     if (option != NBD_OPT_EXPORT_NAME) {
@@ -148,7 +158,7 @@ static bool option_names(uint32_t option, struct bytes d, struct bytes *ret)
             return false;
         *ret = (struct bytes){d.at + 4, take_be32(d.at)};
     }
-    take_suffixes(ret, &(struct nbd_go){0});
+    resolve_name(s, ret, &(struct nbd_go){0});
     return true;
 }
 
@@ -157,7 +167,7 @@ static struct nbd_server *other_server(const struct nbd_conn *c, uint32_t option
 {
     const struct nbd_directory *all = c->server->directory;
     struct bytes name;
-    for (uint32_t i = 0; all && option_names(option, data, &name) && i < all->n; i++)
+    for (uint32_t i = 0; all && option_names(c->server, option, data, &name) && i < all->n; i++)
         if (strlen(all->place[i].name) == name.len && memcmp(all->place[i].name, name.at, name.len) == 0)
             return all->place[i].server == c->server ? NULL : all->place[i].server;
     return NULL;
@@ -227,8 +237,8 @@ static void send_infos(struct nbd_conn *c)
     }
     if (go->want_name) {
         uint16_t type = htobe16(NBD_INFO_NAME);
-        option_reply_2(c, go->option, NBD_REP_INFO, (struct bytes){(const uint8_t *)&type, sizeof type},
-                       (struct bytes){(const uint8_t *)x->name, strlen(x->name)});
+        const char *name = public_name(c->server, x->name);
+        option_reply_2(c, go->option, NBD_REP_INFO, (struct bytes){(const uint8_t *)&type, sizeof type}, (struct bytes){(const uint8_t *)name, strlen(name)});
     }
     if (go->want_description && x->description) {
         uint16_t type = htobe16(NBD_INFO_DESCRIPTION);
@@ -393,7 +403,7 @@ static void on_list(struct nbd_conn *c, uint32_t option, struct bytes data)
     for (uint32_t i = 0; i < (all ? all->n : l->n) && c->state != NBD_CLOSED; i++) {
         const char *name = all ? all->place[i].name : l->export[i] -> name;
         if (nbd_may_use(c, name))
-            send_server(c, option, name, all ? all->place[i].description : l->export[i] -> description);
+            send_server(c, option, public_name(c->server, name), all ? all->place[i].description : l->export[i] -> description);
     }
     if (c->state != NBD_CLOSED)
         option_ack(c, option);

@@ -1,5 +1,5 @@
 /* The session's state as JSON, for operators (qbd status). */
-#include "nbdserver/utf8.h"
+#include "base/utf8.h"
 #include "nbdserver/volume_internal.h"
 
 #include <stdarg.h>

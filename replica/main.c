@@ -32,6 +32,7 @@ struct arguments {
     uint64_t memory_bytes, overlay_bytes, leaf_cache_bytes, scrub_bytes_per_s;
     struct dev_slowness wal_slowness; /* for tests */
     enum log_level log_level;
+    const char *user;
     bool serves; /* a front end is beside it: */
     struct frontend_arguments frontend;
 };
@@ -50,7 +51,8 @@ enum {
     OPT_DIRECT,
     OPT_INJECT,
     OPT_THREADS,
-    OPT_SHARDS
+    OPT_SHARDS,
+    OPT_USER
 };
 
 static const struct argp_option options[] = {
@@ -59,6 +61,7 @@ static const struct argp_option options[] = {
     {"config", 'c', "FILE", 0, "The cluster's configuration (daemon)", 0},
     {"listen", 'l', "ADDR", 0, "unix:PATH or HOST:PORT (daemon; default: the configuration's address)", 0},
     {"log-level", OPT_LOG, "LEVEL", 0, "error, warning, info or debug", 0},
+    {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"overlay", OPT_OVERLAY, "SIZE", 0, "Applied blocks kept in memory before they are written back (default 256M)", 0},
     {"leaf-cache", OPT_LEAVES, "SIZE", 0, "Cache of the map's leaves (default 512M)", 0},
     {"scrub-rate", OPT_SCRUB, "SIZE", 0, "Bytes a second that are read back in the background (default 8M, more where a week would not do; 0: none)", 0},
@@ -132,6 +135,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case 'l':
         a->listen = arg;
+        return 0;
+    case OPT_USER:
+        a->user = arg;
         return 0;
     case OPT_LOG:
         daemon_take_log_level(state, arg, &a->log_level);
@@ -491,7 +497,6 @@ static int run_daemon(struct arguments *a)
         log_error("%s is not in %s, and no --listen was given", a->name, a->config);
         return 1;
     }
-    daemon_prepare();
     if (daemon_tls_open(&d.tls, &d.config, a->name) < 0 || make_threads(&d) < 0 || open_data(&d) < 0 || serve(&d) < 0)
         return 1;
     daemon_tls_watch(&d.tls, d.reactor[0]);
@@ -542,14 +547,16 @@ static void take_frontend(struct arguments *a, int argc, char **argv)
     own[2] = (char *)(uintptr_t)a->config;
     memcpy(own + 3, argv, (size_t)argc * sizeof *own);
     frontend_arguments(argc + 3, own, &a->frontend);
-    if (strcmp(a->frontend.config, a->config) != 0) {
-        fprintf(stderr, "qbd-replica: --config stands before the --: a front end beside a replica has the replica's\n");
+    if (strcmp(a->frontend.config, a->config) != 0 || a->frontend.user) {
+        fprintf(stderr, "qbd-replica: --config and --user stand before the --: a front end beside a replica has the replica's\n");
         exit(1);
     }
     if (a->threads > 1 || a->frontend.threads > 1) {
         fprintf(stderr, "qbd-replica: a replica and a front end in one process have one thread together: leave --threads away, or run two processes\n");
         exit(1);
     }
+    if (a->frontend.log_level != LOG_INFO) /* they have one log */
+        a->log_level = a->frontend.log_level;
     a->serves = true;
 }
 
@@ -575,6 +582,9 @@ int main(int argc, char **argv)
     if (own < argc)
         take_frontend(&a, argc - own - 1, argv + own + 1);
     log_open(a.name, a.log_level);
+    daemon_prepare();
+    if (daemon_become(a.user) < 0)
+        return 1;
     if (a.format)
         return run_format(&a);
     signal(SIGPIPE, SIG_IGN);

@@ -50,6 +50,8 @@ static void print_volume(FILE *f, const struct cluster_config *c, uint32_t volum
     print_number(f, "group", v->group);
     print_number(f, "size", v->size_bytes);
     print_key(f, "replicas", replicas);
+    if (v->export_name[0])
+        print_key(f, "export", v->export_name);
     if (v->read_only)
         print_key(f, "read_only", "yes");
     for (uint32_t i = 0; i < c->n_clients; i++) {

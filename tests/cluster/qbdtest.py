@@ -114,6 +114,13 @@ class Cluster:
         say(f"kill -9 {name}")
         self.qbd("kill", name)
 
+    def take(self, name):
+        """Ends it. Returns its command line: the test starts it in another way."""
+        with open(f"/proc/{self.pid(name)}/cmdline") as f:
+            argv = f.read().rstrip("\0").split("\0")
+        self.kill(name)
+        return argv
+
     def restart(self, name):
         say(f"restart {name}")
         self.qbd("restart", name)

@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+from pathlib import Path
 
 from qbdtest import BIN, SCALE, main, nbd_go, require, run, say, socket_path, verify, wait_until
 
@@ -10,13 +11,9 @@ from qbdtest import BIN, SCALE, main, nbd_go, require, run, say, socket_path, ve
 class Beside:
     """replica-1 and nbdserver-1 of a local cluster, as one process with the options of both."""
 
-    def __init__(self, t, c):
-        self.t, self.argv, self.log = t, [], t.path(f"{c.dir.rsplit('/', 1)[1]}.log")
-        for name in ("replica-1", "nbdserver-1"):
-            with open(f"/proc/{c.pid(name)}/cmdline") as f:
-                words = f.read().rstrip("\0").split("\0")
-            self.argv += words if not self.argv else ["--", *words[1:]]
-            c.kill(name)
+    def __init__(self, t, c, *more):
+        self.t, self.log = t, t.path(f"{c.dir.rsplit('/', 1)[1]}.log")
+        self.argv = [*c.take("replica-1"), "--", *c.take("nbdserver-1")[1:], *more]
         self.start()
 
     def start(self):
@@ -87,7 +84,23 @@ def speaks_tls(t):
     require(one.end(signal.SIGTERM) == 0, "it ends in order")
 
 
+def cannot_begin(t, name, *wrong):
+    """It holds nothing then, and its replica serves."""
+    c = t.cluster(name)
+    other = c.small("--nbdservers", 2).replace("nbdserver-1", "nbdserver-2")
+    c.kill("nbdserver-2")
+    one = Beside(t, c, *wrong)
+    wait_until("the log says so", lambda: "without a front end" in Path(one.log).read_text())
+    wait_until("nobody holds the volume", lambda: not status(c)["holder"])
+    c.restart("nbdserver-2")
+    wait_until("another front end takes it", lambda: nbd_go(socket_path(other), "vol0@holder")[0])
+    wait_up_to_date(c)
+    require(one.end(signal.SIGTERM) == 0, "it ends in order")
+
+
 def scenario(t):
+    cannot_begin(t, "volume", "--volume", "vol0", "--volume", "typo")
+    cannot_begin(t, "address", "--listen", "192.0.2.1:10809")
     works_and_ends(t)
     speaks_tls(t)
 

@@ -140,6 +140,9 @@ def options(c):
     else:
         raise AssertionError("an unknown export was described")
     h.set_export_name(name)
+    contexts = []
+    h.opt_list_meta_context(contexts.append)
+    assert contexts == ["base:allocation"], contexts
     h.opt_info()
     size, flags = h.get_size(), (h.can_fua(), h.can_df(), h.can_multi_conn())
     h.opt_go()
@@ -391,6 +394,24 @@ def block_status(c):
     assert allocation(h, 4 * MIB + 300 * 1024, 10, nbd.CMD_FLAG_REQ_ONE) == [(10, 0)]
     h.cache(8 * MIB, 1)
     assert map_of(h, 0, 16 * MIB) == want
+    h.shutdown()
+
+
+@check
+def chunks(c):
+    """a read has hole chunks where there are zeroes, and is one chunk with DF; FUA on a trim"""
+    nbd = libnbd()
+    h = connect(c)
+    h.pwrite(b"x" * 3 * MIB, 0)
+    h.trim(MIB, MIB, nbd.CMD_FLAG_FUA)
+
+    def read(flags):
+        got = []
+        assert h.pread_structured(3 * MIB, 0, lambda data, at, kind, error: got.append((at, len(data), kind)), flags) == b"x" * MIB + bytes(MIB) + b"x" * MIB
+        return sorted(got)
+
+    assert read(0) == [(0, MIB, nbd.READ_DATA), (MIB, MIB, nbd.READ_HOLE), (2 * MIB, MIB, nbd.READ_DATA)], read(0)
+    assert read(nbd.CMD_FLAG_DF) == [(0, 3 * MIB, nbd.READ_DATA)]
     h.shutdown()
 
 

@@ -1,6 +1,6 @@
 /* Text of others, which may be anything, where only UTF-8 may go. */
-#ifndef QBD_NBDSERVER_UTF8_H
-#define QBD_NBDSERVER_UTF8_H
+#ifndef QBD_BASE_UTF8_H
+#define QBD_BASE_UTF8_H
 
 #include <stddef.h>
 #include <stdint.h>

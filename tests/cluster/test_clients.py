@@ -1,0 +1,89 @@
+#!/usr/bin/python3
+"""All that tests/nbd/check_clients.py asks of the NBD side, of a real volume: at the front end that holds it, and through one that stands by. And what only a real one
+can show: a name of any UTF-8, what CACHE does, and a volume that is only read."""
+import errno
+import os
+import sys
+
+import nbd
+from qbdtest import extents, main, require, run, say, socket_path
+
+CHECK = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../nbd/check_clients.py")
+EXPORT = "Büro/データ 💾"
+MIB = 1 << 20
+
+
+def connect(uri, name):
+    h = nbd.NBD()
+    h.set_opt_mode(True)
+    h.set_full_info(True)
+    h.add_meta_context("base:allocation")
+    h.connect_unix(socket_path(uri))
+    listed = []
+    h.opt_list(lambda export, description: listed.append(export))
+    h.set_export_name(name)
+    h.opt_go()
+    require(listed == [EXPORT] and h.get_canonical_export_name() == EXPORT, f"it lists {listed}, and calls it {h.get_canonical_export_name()}")
+    require(h.get_export_description().endswith(" vol0") and h.can_meta_context("base:allocation"), "it is described, and tells its allocation")
+    return h
+
+
+def cache_brings_it_in(c, h):
+    files = [f for i in (1, 2, 3) for f in extents(c, f"replica-{i}")]
+
+    def cached():
+        return sum(int(n) for n in run(["fincore", "--bytes", "--noheadings", "--output=RES", *files]).stdout.split())
+
+    for path in files:
+        with open(path, "rb") as f:
+            os.posix_fadvise(f.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    before = cached()
+    h.cache(8 * MIB, 0)
+    require(cached() - before >= 8 * MIB, f"of 8 MiB {cached() - before} bytes are in the replicas' page cache")
+
+
+def is_only_read(h):
+    require(h.is_read_only() and not h.can_trim() and not h.can_zero(), "its flags say that it is only read")
+    h.set_strict_mode(0)
+    for change in (lambda: h.pwrite(b"x", 0), lambda: h.trim(MIB, 0), lambda: h.zero(MIB, 0)):
+        try:
+            change()
+            require(False, "it was changed")
+        except nbd.Error as e:
+            require(e.errnum == errno.EPERM, f"a change fails with {e}")
+
+
+def who_comes_early_is_served(c, uris):
+    """After a restart of all, replicas grant a lease to nobody for a while. Clients wait for its end, and are not told that somebody holds the volume."""
+    for _ in range(5):
+        c.qbd("stop")
+        c.start()
+        for uri in uris:
+            connect(uri, EXPORT)
+    require(not any("held by another" in c.log(f"nbdserver-{i}") for i in (1, 2)), "a front end took a lease that ran out for a holder's")
+
+
+def scenario(t):
+    c = t.cluster()
+    first = c.small("--nbdservers", 2)
+    uris = (first, first.replace("nbdserver-1", "nbdserver-2"))
+    for uri in uris:
+        r = run([sys.executable, CHECK, "--uri", uri], timeout=600, check=False)
+        say(r.stdout + r.stderr)
+        require(r.returncode == 0, f"a check of {uri} failed")
+    data = os.urandom(8 * MIB)
+    h = nbd.NBD()
+    h.connect_uri(first)
+    h.pwrite(data, 0)
+    h.shutdown()
+    c.edit_config("size =", f"export = {EXPORT}\nread_only = yes\nsize =")
+    who_comes_early_is_served(c, uris)
+    for uri in uris:
+        for name in (EXPORT, "vol0", ""):
+            h = connect(uri, name)
+            is_only_read(h)
+            require(h.pread(len(data), 0) == data, f"'{name}' has other data")
+        cache_brings_it_in(c, h)
+
+
+main(scenario)
