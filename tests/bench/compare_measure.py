@@ -160,9 +160,17 @@ def mixed(server, row, runtime, qbd):
 
 
 def one_turn(server, row, a, disk):
+    def load():
+        return mixed(server, row, a.runtime, a.qbd) if row.mixed else fio(server, row, a.runtime, a.size)
+
+    # A log takes the first small writes faster than it can go on: they are measured when write-back has to keep step.
+    warm_up = load() if row.writes and row.bs == "4k" else None
     meter = Meter(server, disk)
-    got = mixed(server, row, a.runtime, a.qbd) if row.mixed else fio(server, row, a.runtime, a.size)
+    got = load()
     cost = meter.read()
+    if warm_up:
+        got["warm_up_iops"] = warm_up["iops"]
+        got["write_payload_bytes"] += warm_up["write_payload_bytes"]
     n = max(1, got["ops"])
     got["cpu_us_per_op"] = sum(p["cpu_s"] for p in cost["processes"].values()) / n * 1e6
     got["switches_per_op"] = sum(p["switches"] for p in cost["processes"].values()) / n

@@ -162,7 +162,7 @@ def memory_table(results):
     last = list(results["rows"])[-1]
     for server in results["servers"]:
         for name, p in results["rows"][last][server]["turns"][-1]["cost"]["processes"].items():
-            lines.append(f"| {name} | {p['rss_bytes'] / MIB:.0f} | {p['rss_peak_bytes'] / MIB:.0f} |")
+            lines.append(f"| {server}: {name} | {p['rss_bytes'] / MIB:.0f} | {p['rss_peak_bytes'] / MIB:.0f} |")
     return "\n".join(lines)
 
 
@@ -176,7 +176,7 @@ def conditions_text(c):
 
 def text(results):
     parts = [("Conditions", conditions_text(results["conditions"]) + "\n\nAll over unix sockets, but for qbd-tcp and qbd-tls. Every write that qbd answers is durable on two disks' logs of three, and one that Ceph answers on three OSDs. The others (qemu-nbd with `--cache=none --aio=io_uring`) make 4 KiB writes durable by a flush after each (fio `--fsync=1`; "
-              "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). 1 MiB writes of qemu-nbd are not flushed at all, nbdkit's after every 8. After each turn of writes a server writes back what it put off before the next one's turn. nbdkit reads from the page cache, so do qbd's replicas up to 64 KiB (what they have read before; 1 MiB from the disk), qemu-nbd from its disk."),
+              "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). 1 MiB writes of qemu-nbd are not flushed at all, nbdkit's after every 8. Small writes are measured behind a warm-up of the same length, so with their write-back. After each turn of writes a server writes back what it put off before the next one's turn. nbdkit reads from the page cache, so do qbd's replicas up to 64 KiB (what they have read before; 1 MiB from the disk), qemu-nbd from its disk."),
              ("Targets", target_table(results)), ("Rates", rate_table(results)),
              ("Latency, µs", "*durable write*: as `qbd bench` measures it, from the write's start until its flush is answered (of qbd and Ceph: until the write is). All else is fio's, write and flush apart, but for the reads of the 70/30 row, which is a run of `qbd bench`.\n\n" + latency_table(results)),
              ("What it costs the servers", "All processes of a server together; disk writes and flushes are the whole disk's meanwhile. Bytes to disk: /proc/PID/io over the whole row, write-back afterwards included. nbdkit's threads end with their connections and take their context switches along, and what it writes is counted by pages of the cache and not by bytes: neither is told.\n\n" + cost_table(results)),

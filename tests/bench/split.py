@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 """What of a request's time at depth 1 is the disk's and what is the way: 4 KiB writes and reads of qbd (three replicas) and of qemu-nbd (one file, a flush after each write), in turns, on a disk and on tmpfs,
-where the way is all; and the disk's own durable appends of 8 KiB, as a replica's log makes them: one, two and three at once.
+where the way is all; and the disk's own durable appends of 8 KiB, as a replica's log makes them: one, two and three at once; and how many random writes it takes of three copies.
 
   tests/bench/split.py [--seconds 3] [--turns 3] [--bin DIR] [--dir DIR]
 
@@ -49,11 +49,19 @@ def on(a, where, make_qemu):
         return {s.key: {w: statistics.median(t[s.key][w] for t in turns) for w in ("write", "read")} for s in servers}
 
 
-def appends(a, writers):
+def disk_alone(a, *options):
     with tempfile.TemporaryDirectory(prefix="split.", dir=a.dir) as d:
-        out = call(["fio", "--name=log", "--ioengine=io_uring", "--rw=write", "--bs=8k", "--direct=1", "--sync=dsync", "--size=64m", "--overwrite=1", f"--numjobs={writers}", "--time_based",
-                    f"--runtime={int(a.seconds * 1000)}ms", "--group_reporting", "--output-format=json"], cwd=d)
-    return json.loads(out[out.index("{"):])["jobs"][0]["write"]["clat_ns"]["percentile"]["50.000000"] / 1000
+        out = call(["fio", "--name=disk", "--ioengine=io_uring", "--direct=1", "--overwrite=1", "--time_based", f"--runtime={int(a.seconds * 1000)}ms", "--group_reporting", "--output-format=json", *options], cwd=d)
+    return json.loads(out[out.index("{"):])["jobs"][0]["write"]
+
+
+def appends(a, writers):
+    return disk_alone(a, "--rw=write", "--bs=8k", "--sync=dsync", "--size=64m", f"--numjobs={writers}")["clat_ns"]["percentile"]["50.000000"] / 1000
+
+
+def three_copies(a):
+    """Writes a second that three files can each take in place, 32 at a time with a flush behind them: no server, no log."""
+    return disk_alone(a, "--rw=randwrite", "--bs=4k", "--iodepth=32", "--fdatasync=32", f"--size={max(16, int(a.seconds * 170))}m", "--numjobs=3")["iops"] / 3
 
 
 def arguments(description):
@@ -77,6 +85,7 @@ def main():
         for where, name in (("disk", "on the disk"), ("tmpfs", "without one")):
             print(f"| {title}, {name} | {got[where]['qbd'][workload]:.0f} | {got[where]['qemu-nbd'][workload]:.0f} |")
     print(f"\nDurable appends of 8 KiB, one, two and three at once: {', '.join(f'{appends(a, n):.0f}' for n in (1, 2, 3))} us")
+    print(f"Three copies of random 4 KiB writes, flushed 32 at a time, without any server: {', '.join(f'{three_copies(a):,.0f}' for _ in range(a.turns))} /s")
 
 
 if __name__ == "__main__":
