@@ -65,7 +65,7 @@ def who_comes_early_is_served(c, uris):
 
 def scenario(t):
     c = t.cluster()
-    first = c.small("--nbdservers", 2)
+    first = c.small("--nbdservers", 2).replace("nbdserver-2", "nbdserver-1")  # either may serve first
     uris = (first, first.replace("nbdserver-1", "nbdserver-2"))
     for uri in uris:
         r = run([sys.executable, CHECK, "--uri", uri], timeout=600, check=False)
