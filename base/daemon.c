@@ -81,7 +81,9 @@ int daemon_tls_open(struct daemon_tls *d, const struct cluster_config *config, c
         return 0;
     snprintf(dir, sizeof dir, "%s/%s", config->tls, name);
     int err = tls_new(&o, &d->tls, why);
-    if (err)
+    if (err == -EACCES)
+        log_error("%s (%s must be for the user that runs %s to read: docs/tls.md)", why, dir, name);
+    else if (err)
         log_error("%s (the configuration says tls, and qbd pki issue makes what %s needs)", why, name);
     return err;
 }
@@ -132,8 +134,10 @@ int daemon_become(const char *user)
     uid_t uid = who->pw_uid;
     gid_t gid = who->pw_gid;
     (void)setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){RLIM_INFINITY, RLIM_INFINITY}); /* for daemon_lock_memory(), which may not any more */
-    if (initgroups(user, gid) == 0 && setresgid(gid, gid, gid) == 0 && setresuid(uid, uid, uid) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0)
+    if (initgroups(user, gid) == 0 && setresgid(gid, gid, gid) == 0 && setresuid(uid, uid, uid) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0) {
+        (void)prctl(PR_SET_DUMPABLE, 1, 0, 0, 0); /* as if that user had started it: an assertion leaves a core */
         return 0;
+    }
     int err = -errno;
     log_error("--user %s: %s; start it as root, or as that user without --user", user, strerror(-err));
     return err;

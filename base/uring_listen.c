@@ -90,7 +90,7 @@ static int remove_stale(const struct sockaddr_un *un)
     int r = connect(fd, (const struct sockaddr *)un, sizeof *un) < 0 ? -errno : 0;
     close(fd);
     if (r != -ECONNREFUSED)
-        return -EADDRINUSE;
+        return r == -EACCES ? r : -EADDRINUSE; /* another user's may be either */
     return unlink(un->sun_path) < 0 && errno != ENOENT ? -errno : 0;
 }
 
