@@ -44,7 +44,7 @@ def cache_brings_it_in(c, h):
 
 def is_only_read(h):
     require(h.is_read_only() and not h.can_trim() and not h.can_zero(), "its flags say that it is only read")
-    h.set_strict_mode(0)
+    h.set_strict_mode(h.get_strict_mode() & 0x40)  # AUTO_FLAG stays: from 1.18 on, writes would lack PAYLOAD_LEN
     for change in (lambda: h.pwrite(b"x", 0), lambda: h.trim(MIB, 0), lambda: h.zero(MIB, 0)):
         try:
             change()

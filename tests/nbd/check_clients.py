@@ -65,7 +65,7 @@ def connect(c, structured=True, strict=True):
     if not structured:
         h.set_request_structured_replies(False)
     if not strict:
-        h.set_strict_mode(0)
+        h.set_strict_mode(h.get_strict_mode() & 0x40)  # AUTO_FLAG stays: from 1.18 on, writes would lack PAYLOAD_LEN
     h.connect_uri(c.uri)
     return h
 
