@@ -621,7 +621,7 @@ def fio_verify(c):
         raise Skip("fio has no nbd engine")
     for rw, bs in (("randwrite", "4k"), ("randrw", "512-96k"), ("write", "1m")):
         run("fio", "--name=verify", "--ioengine=nbd", f"--uri={c.uri}", "--size=24m", f"--rw={rw}", *(["--bs=" + bs] if "-" not in bs else ["--bsrange=" + bs, "--bs_unaligned=1"]),
-            "--iodepth=32", "--verify=crc32c", "--verify_fatal=1", "--do_verify=1", "--randseed=7", "--verify_backlog=64", "--group_reporting")
+            "--iodepth=32", "--verify=crc32c", "--verify_fatal=1", "--verify_state_save=0", "--do_verify=1", "--randseed=7", "--verify_backlog=64", "--group_reporting")
 
 
 # ---- the memory server ----
