@@ -145,11 +145,12 @@ static json_t *store_json(struct replica *r)
                   "redo_lsn", (json_int_t)st.wal.redo_lsn, "tail_lsn", (json_int_t)st.wal.tail_lsn, "batches", (json_int_t)st.wal.batches, "bytes",
                   (json_int_t)st.wal.bytes, "write_us", (json_int_t)(st.wal.write_ns_ewma / 1000), "torn_batches", (json_int_t)st.wal.torn_batches,
                   "rotten_batches", (json_int_t)st.wal.rotten_batches, "lost_slots", (json_int_t)st.wal.lost_slots);
-    return json_pack("{s:o, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b, s:b}", "wal", wal, "slabs_total", (json_int_t)st.slabs_total, "slabs_free",
-                     (json_int_t)st.slabs_free, "slabs_reserved", (json_int_t)st.slabs_reserved, "overlay_bytes", (json_int_t)st.overlay_bytes,
-                     "leaf_cache_bytes", (json_int_t)st.leaf_cache_bytes, "checkpoint", (json_int_t)st.checkpoint, "checkpoints_done",
-                     (json_int_t)st.checkpoints_done, "write_back_bytes", (json_int_t)st.write_back_bytes, "bad_blocks", (json_int_t)st.bad_blocks,
-                     "repaired_blocks", (json_int_t)st.repaired_blocks, "checkpointing", st.checkpointing, "growing", st.growing);
+    return json_pack("{s:o, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b, s:b}", "wal", wal, "slabs_total", (json_int_t)st.slabs_total,
+                     "slabs_free", (json_int_t)st.slabs_free, "slabs_reserved", (json_int_t)st.slabs_reserved, "overlay_bytes", (json_int_t)st.overlay_bytes,
+                     "overlay_peak_bytes", (json_int_t)st.overlay_peak_bytes, "leaf_cache_bytes", (json_int_t)st.leaf_cache_bytes, "checkpoint",
+                     (json_int_t)st.checkpoint, "checkpoints_done", (json_int_t)st.checkpoints_done, "write_back_bytes", (json_int_t)st.write_back_bytes,
+                     "bad_blocks", (json_int_t)st.bad_blocks, "repaired_blocks", (json_int_t)st.repaired_blocks, "checkpointing", st.checkpointing, "growing",
+                     st.growing);
 }
 
 /* A disk that came empty to the name of another one is nobody's replica until a rebuild makes it one. */

@@ -42,6 +42,8 @@ static const struct told replica_rows[] = {
     GAUGE("qbd_replica_store_reserved_bytes", "store.slabs_reserved", SLABS, "Free space that is promised to writes under way."),
     GAUGE("qbd_replica_store_growing", "store.growing", PLAIN, "1 while another extent file is being made."),
     GAUGE("qbd_replica_overlay_bytes", "store.overlay_bytes", PLAIN, "Applied writes in memory that are not written back to the extent files yet."),
+    GAUGE("qbd_replica_overlay_peak_bytes", "store.overlay_peak_bytes", PLAIN,
+          "The most that the overlay has held since the daemon started; of several shards the sum."),
     GAUGE("qbd_replica_leaf_cache_bytes", "store.leaf_cache_bytes", PLAIN, "Memory taken by the cache of the block map."),
     GAUGE("qbd_replica_memory_bytes", "counters.memory_bytes", PLAIN, "Buffers in use: the overlay, log entries, messages and reads under way."),
     GAUGE("qbd_replica_memory_held_bytes", "counters.memory_held_bytes", PLAIN, "What the buffers take of the system, with those kept for reuse."),

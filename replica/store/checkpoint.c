@@ -142,7 +142,7 @@ bool cycle_wanted(const struct store *s, bool groups)
         MARK("checkpoint: wanted by trimmed slabs");
         return true;
     }
-    /* A page keeps the buffer that it came in: few of them may hold much. Whoever was told that there is no room waits for this. */
+    /* Others may have most of the memory. Whoever was told that there is no room waits for this. */
     const struct arena *a = s->reactor->arena;
     bool worth_it = s->overlay_bytes[s->gen] > s->options.overlay_bytes / 16 || (s->told_full && s->overlay_bytes[s->gen] > 0);
     if (worth_it && arena_used_bytes(a) > arena_limit_bytes(a) / 4 * 3) {

@@ -8,7 +8,7 @@
  *  - a slab that a reference names, and that is replaced by another reference in the same generation, is mapped by no leaf and will be by none:
  *    it is dropped.
  *  - the active generation is newer than the frozen one, which is newer than the disk: readers look in that order.
- *  - pages refer to the entries' own payload; nothing is copied.
+ *  - a page of an entry has a buffer to itself, so that what is counted is what is held; a write of one block is not copied for that.
  *  - ranges that read as zero cost bits, and nothing at all where nothing was ever written. */
 #include "replica/store/store_internal.h"
 
@@ -38,18 +38,26 @@ void pool_drain(struct pool *p)
         free(pool_get(p));
 }
 
+static void count_bytes(struct store *s, uint64_t more)
+{
+    s->overlay_bytes[s->gen] += more;
+    uint64_t both = s->overlay_bytes[0] + s->overlay_bytes[1];
+    if (s->overlay_peak_bytes < both)
+        s->overlay_peak_bytes = both;
+}
+
 static struct oleaf *leaf_for_change(struct store *s, struct region *r, unsigned l)
 {
     if (!r->overlay[s->gen]) {
         r->overlay[s->gen] = pool_get(&s->oleaf_array_pool);
         memset(r->overlay[s->gen], 0, REGION_LEAVES * sizeof *r->overlay[0]);
-        s->overlay_bytes[s->gen] += REGION_LEAVES * sizeof *r->overlay[0];
+        count_bytes(s, REGION_LEAVES * sizeof *r->overlay[0]);
     }
     struct oleaf **o = &r->overlay[s->gen][l];
     if (!*o) {
         *o = pool_get(&s->oleaf_pool);
         memset(*o, 0, sizeof **o);
-        s->overlay_bytes[s->gen] += sizeof **o;
+        count_bytes(s, sizeof **o);
         if (r->n_overlay[s->gen]++ == 0)
             list_push_back(&s->overlay_regions[s->gen], &r->overlay_link[s->gen]);
     }
@@ -83,13 +91,13 @@ static void set_page(struct store *s, struct oleaf *o, unsigned i, struct buf *b
     if (!o->slab) {
         o->slab = pool_get(&s->slab_array_pool);
         memset(o->slab, 0, LEAF_SLABS * sizeof *o->slab);
-        s->overlay_bytes[s->gen] += LEAF_SLABS * sizeof *o->slab;
+        count_bytes(s, LEAF_SLABS * sizeof *o->slab);
     }
     struct oslab **os = &o->slab[i / SLAB_BLOCKS];
     if (!*os) {
         *os = pool_get(&s->oslab_pool);
         (*os)->mask = 0;
-        s->overlay_bytes[s->gen] += sizeof **os;
+        count_bytes(s, sizeof **os);
     }
     unsigned b = i % SLAB_BLOCKS;
     struct opage *p = &(*os)->page[b];
@@ -98,7 +106,7 @@ static void set_page(struct store *s, struct oleaf *o, unsigned i, struct buf *b
     } else {
         (*os)->mask |= (uint16_t)(1u << b);
         o->n_pages++;
-        s->overlay_bytes[s->gen] += BLOCK_SIZE;
+        count_bytes(s, BLOCK_SIZE);
         o->zero[i / 64] &= ~(UINT64_C(1) << (i % 64));
         o->trim[i / 64] &= ~(UINT64_C(1) << (i % 64));
         o->lost[i / 64] &= ~(UINT64_C(1) << (i % 64));
@@ -133,7 +141,7 @@ static void set_ref(struct store *s, struct oleaf *o, unsigned index, uint32_t s
     if (!o->ref) {
         o->ref = pool_get(&s->slab_array_pool);
         memset(o->ref, 0, LEAF_SLABS * sizeof *o->ref);
-        s->overlay_bytes[s->gen] += LEAF_SLABS * sizeof *o->ref;
+        count_bytes(s, LEAF_SLABS * sizeof *o->ref);
     }
     for (unsigned b = 0; b < SLAB_BLOCKS; b++)
         if (has_page(o, index * SLAB_BLOCKS + b))
@@ -148,7 +156,7 @@ static void set_ref(struct store *s, struct oleaf *o, unsigned index, uint32_t s
     } else {
         *ref = pool_get(&s->oref_pool);
         o->n_refs++;
-        s->overlay_bytes[s->gen] += sizeof **ref;
+        count_bytes(s, sizeof **ref);
     }
     (*ref)->slab = slab;
     (*ref)->mask = 0xffff;
@@ -199,13 +207,27 @@ void overlay_touch(struct store *s, struct region *r, unsigned l, unsigned chunk
     slabs_reserve_leaf(s, r, l);
 }
 
+/* A page of the entry's payload becomes block i. It must not keep a larger buffer alive, which the overlay's bound knows nothing of: the two ends
+ * of a large write would hold all of it. */
+static void apply_page(struct store *s, struct oleaf *o, unsigned i, const struct entry *e, uint32_t page, uint32_t crc)
+{
+    if (e->payload->cap == BLOCK_SIZE) {
+        set_page(s, o, i, e->payload, 0, crc);
+        return;
+    }
+    struct buf *own = buf_alloc_must(s->reactor->arena, BLOCK_SIZE);
+    memcpy(own->data, e->payload->data + e->payload_off + (size_t)page * BLOCK_SIZE, BLOCK_SIZE);
+    set_page(s, o, i, own, 0, crc);
+    buf_unref(own);
+}
+
 static void apply_pages(struct store *s, struct oleaf *o, unsigned first, unsigned n, const struct entry *e, uint32_t from)
 {
     /* Through a pointer: indexing u[0].crc itself tells the compiler that the only index is 0, and it makes one turn of
      * this loop. */
     const uint32_t *crc = e->u[0].crc;
     for (unsigned k = 0; k < n; k++)
-        set_page(s, o, first + k, e->payload, e->payload_off + (from + k) * BLOCK_SIZE, crc[from + k]);
+        apply_page(s, o, first + k, e, from + k, crc[from + k]);
 }
 
 static void apply_zero(struct store *s, struct oleaf *o, unsigned first, unsigned n, bool trim)
@@ -233,7 +255,7 @@ static void apply_ref(struct store *s, struct oleaf *o, unsigned first, unsigned
             continue;
         }
         uint32_t page = ref->compact && i >= end ? i - ref->n * SLAB_BLOCKS : i;
-        set_page(s, o, first + k, e->payload, e->payload_off + page * BLOCK_SIZE, crc[i]);
+        apply_page(s, o, first + k, e, page, crc[i]);
         k++;
     }
 }

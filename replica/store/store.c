@@ -732,6 +732,7 @@ void store_get_stats(const struct store *s, struct store_stats *ret)
         .slabs_reserved = s->slabs_reserved,
         .slabs_pending_free = s->n_pending,
         .overlay_bytes = s->overlay_bytes[0] + s->overlay_bytes[1],
+        .overlay_peak_bytes = s->overlay_peak_bytes,
         .leaf_cache_bytes = s->n_leaves * CACHED_LEAF_BYTES,
         .dirty_leaves = s->cycle.n_leaves,
         .checkpoint = s->root ? s->root->checkpoint : 0,

@@ -387,8 +387,8 @@ MUST_USE bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64
 struct store_stats {
     struct wal_stats wal;
     uint64_t slabs_total, slabs_free, slabs_reserved, slabs_pending_free;
-    uint64_t overlay_bytes, leaf_cache_bytes, dirty_leaves;
-    uint64_t checkpoint, checkpoints_done, write_back_bytes, large_bytes; /* large: written beside the WAL, once */
+    uint64_t overlay_bytes, overlay_peak_bytes, leaf_cache_bytes, dirty_leaves; /* peak: since it was opened */
+    uint64_t checkpoint, checkpoints_done, write_back_bytes, large_bytes;       /* large: written beside the WAL, once */
     uint64_t bad_blocks, repaired_blocks;
     bool checkpointing, growing;
 };

@@ -470,7 +470,8 @@ struct store {
     unsigned gen; /* the active one; the other is frozen or empty */
     struct list overlay_regions[2];
     uint64_t overlay_bytes[2];
-    bool trimmed; /* the active generation has a TRIM: its checkpoint may free slabs */
+    uint64_t overlay_peak_bytes; /* of both together */
+    bool trimmed;                /* the active generation has a TRIM: its checkpoint may free slabs */
     struct pool oleaf_pool, oslab_pool, slab_array_pool, oleaf_array_pool, reading_pool, oref_pool;
 
     /* large writes */

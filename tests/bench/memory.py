@@ -1,7 +1,8 @@
 #!/usr/bin/python3
-"""All daemons' memory through QBD_MINUTES (60) of mixed load: 4 KiB 70/30 at depth 32 all the time, 1 MiB writes and reads in sequence for some seconds every now and then, connections that come and go. Aims: a front end within 64 MiB
+"""All daemons' memory through QBD_MINUTES (60) of mixed load: 4 KiB 70/30 at depth 32 all the time, large writes (whole slabs, and not) and reads in sequence for some seconds every now and then, connections that come and go. Aims: a front end within 64 MiB
 and its payload window (128 MiB unless told otherwise), a replica within 128 MiB and its caches (overlay and leaves), flat.
 
+Peaks are high-water marks, the kernel's of the process and the replica's of its overlay: none falls between two samples.
 Flat: the median of the last quarter's samples is not more than 3 % (or 4 MiB) above that of the second quarter's; the first one is the caches' to fill. Prints the figures and a JSON line; QBD_OUT: a directory for memory.json and memory.svg (gnuplot).
 As a test (QBD_MINUTES below 10) it does not judge flatness: nothing is warm yet."""
 import json
@@ -21,6 +22,7 @@ MINUTES = float(os.environ.get("QBD_MINUTES", "60"))
 OUT = os.environ.get("QBD_OUT")
 SAMPLES = 240
 BURSTS = 20  # of large requests, spread over the run
+BURST_KINDS = (["seq-write", "--overwrite"], ["seq-read"], ["seq-write", "--overwrite", "--block-size", "1000K"])
 SIZE = os.environ.get("QBD_SIZE", "2G")
 FRONTEND_MIB, PAYLOAD_MIB, REPLICA_MIB = 64, 128, 128
 QBD = os.path.join(BIN, "qbd")
@@ -29,7 +31,7 @@ QBD = os.path.join(BIN, "qbd")
 def resident(pid):
     with open(f"/proc/{pid}/status") as f:
         s = dict(line.split(":", 1) for line in f)
-    return int(s["VmRSS"].split()[0]) * 1024
+    return {ours: int(s[theirs].split()[0]) * 1024 for ours, theirs in (("rss", "VmRSS"), ("rss_peak", "VmHWM"))}
 
 
 def metrics(c):
@@ -50,13 +52,14 @@ def sample(c, pids, began):
     m, got = metrics(c), {}
     for name, pid in pids.items():
         role = "replica" if name.startswith("replica") else "frontend"
-        caches = m.get(("qbd_replica_overlay_bytes", name), 0) + m.get(("qbd_replica_leaf_cache_bytes", name), 0)
-        got[name] = {"rss": resident(pid), "caches": caches, "buffers": m[f"qbd_{role}_memory_bytes", name], "buffers_held": m[f"qbd_{role}_memory_held_bytes", name]}
+        overlay, peak, leaves = (m.get((f"qbd_replica_{what}_bytes", name), 0) for what in ("overlay", "overlay_peak", "leaf_cache"))
+        got[name] = {**resident(pid), "caches": overlay + leaves, "caches_peak": peak + leaves,
+                     "buffers": m[f"qbd_{role}_memory_bytes", name], "buffers_held": m[f"qbd_{role}_memory_held_bytes", name]}
     return {"s": round(time.monotonic() - began, 1), "daemons": got}
 
 
 def burst(t, uri, k, seconds):
-    return t.popen([QBD, "bench", uri, "--workload", ("seq-write", "seq-read")[k % 2], *(["--overwrite"] if k % 2 == 0 else []), "--connections", "4", "--runtime", f"{seconds:.2f}", "--json", "--quiet"],
+    return t.popen([QBD, "bench", uri, "--workload", *BURST_KINDS[k % len(BURST_KINDS)], "--connections", "4", "--runtime", f"{seconds:.2f}", "--json", "--quiet"],
                    stdout=subprocess.DEVNULL)
 
 
@@ -86,10 +89,10 @@ def judge(samples, name):
     rss = [s["daemons"][name]["rss"] / MIB for s in samples]
     quarter = max(1, len(rss) // 4)
     early, late = statistics.median(rss[quarter:2 * quarter] or rss), statistics.median(rss[-quarter:])
-    caches = max(s["daemons"][name]["caches"] for s in samples) / MIB
+    most, caches = (max(s["daemons"][name][k] for s in samples) / MIB for k in ("rss_peak", "caches_peak"))
     limit = REPLICA_MIB + caches if name.startswith("replica") else FRONTEND_MIB + PAYLOAD_MIB
-    return {"first_mib": rss[0], "most_mib": max(rss), "second_quarter_mib": early, "last_quarter_mib": late, "caches_mib": caches, "limit_mib": limit,
-            "within": max(rss) <= limit, "flat": late <= max(early * 1.03, early + 4)}
+    return {"first_mib": rss[0], "most_mib": most, "second_quarter_mib": early, "last_quarter_mib": late, "caches_mib": caches, "limit_mib": limit,
+            "within": most <= limit, "flat": late <= max(early * 1.03, early + 4)}
 
 
 def plot(samples, names, path):

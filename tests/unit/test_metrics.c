@@ -31,7 +31,7 @@ static const char full_replica[] =
     "it\"}}],\"store\":{\"wal\":{\"head_lsn\":9000,\"durable_lsn\":8000,\"redo_lsn\":"
     "7000,\"tail_lsn\":1000,\"batches\":11,\"bytes\":12288,"
     "\"write_us\":1250,\"torn_batches\":1,\"rotten_batches\":2,\"lost_slots\":3},"
-    "\"slabs_total\":1024,\"slabs_free\":512,\"slabs_reserved\":8,\"overlay_bytes\":77,"
+    "\"slabs_total\":1024,\"slabs_free\":512,\"slabs_reserved\":8,\"overlay_bytes\":77,\"overlay_peak_bytes\":78,"
     "\"leaf_cache_bytes\":88,\"checkpoint\":4,\"checkpoints_done\":6,\"write_back_"
     "bytes\":99,\"bad_blocks\":5,\"repaired_blocks\":4,\"checkpointing\":true,"
     "\"growing\":false},\"counters\":{\"accepts\":1,\"reads\":2,\"catchup_entries\":3,"

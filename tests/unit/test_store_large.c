@@ -455,6 +455,41 @@ static void test_in_sequence_for_long(void **state)
     large_end(&t);
 }
 
+/* Large writes that begin and end within slabs, and small ones of which the next leaves one block: neither stays in memory as a whole. */
+static void test_overlay_holds_what_it_counts(void **state)
+{
+    struct store_test t;
+    t_init(&t, 27);
+    t.wal_bytes = 64u << 20;
+    t.extent_bytes = 128u << 20;
+    t.n_extents = 2;
+    t.capacity_bytes = t.n_extents * t.extent_bytes;
+    t.options = (struct store_options){.overlay_bytes = 32u << 20, .leaf_cache_bytes = 1u << 20};
+    t_format(&t);
+    t_start_ok(&t);
+    t_create(&t, 8192);
+    t_settle(&t);
+    uint64_t before = arena_used_bytes(t.store->reactor->arena);
+    for (unsigned i = 0; i < 8; i++)
+        t_append(&t, 0, ENTRY_WRITE, i * 256 + 1, 254);
+    for (unsigned i = 0; i < 64; i++)
+        t_append(&t, 0, ENTRY_WRITE, 4096 + i, 8);
+    t_run(&t, 100 * NS_PER_MS);
+    t_commit_all(&t);
+    t_run(&t, 100 * NS_PER_MS);
+    struct store_stats full, empty;
+    store_get_stats(t.store, &full);
+    assert_true(full.overlay_bytes >= (8 * 30 + 71) * BLOCK_SIZE);
+    assert_in_range(arena_used_bytes(t.store->reactor->arena) - before, 0, full.overlay_bytes + (128u << 10));
+
+    store_checkpoint(t.store);
+    t_run(&t, NS_PER_S);
+    store_get_stats(t.store, &empty);
+    assert_int_equal(empty.overlay_bytes, 0);
+    assert_int_equal(empty.overlay_peak_bytes, full.overlay_bytes);
+    large_end(&t);
+}
+
 /* Each volume's log keeps slabs that were replaced, for peers. Where several do, these are most of what is free, and the
  * store grows for large writes all the same. */
 static void test_several_volumes_for_long(void **state)
@@ -485,9 +520,8 @@ static void test_several_volumes_for_long(void **state)
     large_end(&t);
 }
 
-/* The ends of entries that went to disk once keep their buffers whole. Where these are what takes the memory, the overlay is small, and only a
- * checkpoint gives them back. */
-static void test_buffers_that_are_kept_for_their_ends(void **state)
+/* Where others have nearly all of the memory, a small overlay takes the rest, and only a checkpoint gives it back. */
+static void test_small_overlay_takes_the_last_memory(void **state)
 {
     struct store_test t;
     t_init(&t, 29);
@@ -500,13 +534,13 @@ static void test_buffers_that_are_kept_for_their_ends(void **state)
     t_start_ok(&t);
     t_create(&t, 50 * 256);
     t_settle(&t);
-    struct buf *others[100]; /* reads, say */
+    struct buf *others[111]; /* reads, say */
     for (unsigned i = 0; i < ARRAY_LEN(others); i++)
         others[i] = buf_alloc_must(t.r->arena, BUF_MAX_BYTES);
     unsigned n = 0;
     for (; store_has_room(t.store); n++) {
         assert_true(n < 50);
-        t_append_anyway(&t, 0, ENTRY_WRITE, n * 256, 15 * SLAB_BLOCKS + 1);
+        t_append_anyway(&t, 0, ENTRY_WRITE, n * 256, 2 * SLAB_BLOCKS - 1);
         t_commit_all(&t);
     }
     assert_true(n > 10);
@@ -537,7 +571,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_full_beside_what_waits_for_ever),
         cmocka_unit_test(test_in_sequence_for_long),
         cmocka_unit_test(test_several_volumes_for_long),
-        cmocka_unit_test(test_buffers_that_are_kept_for_their_ends),
+        cmocka_unit_test(test_small_overlay_takes_the_last_memory),
+        cmocka_unit_test(test_overlay_holds_what_it_counts),
         cmocka_unit_test(test_power_cut_at_every_event),
         cmocka_unit_test(test_kill_at_every_other_event),
     };
