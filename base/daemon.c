@@ -27,6 +27,16 @@ void daemon_arguments(const struct argp *argp, int argc, char **argv, void *inpu
     argp_parse(argp, argc, argv, 0, NULL, input);
 }
 
+void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us)
+{
+    const unsigned most = 100000;
+    char *end;
+    unsigned long n = strtoul(arg, &end, 10);
+    if (arg[0] < '0' || arg[0] > '9' || *end || n > most)
+        argp_error(state, "--spin-us: '%s' is not a number from 0 to %u", arg, most);
+    *ret_us = (unsigned)n;
+}
+
 void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret)
 {
     static const struct {

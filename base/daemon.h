@@ -11,6 +11,8 @@
 /* --version and arguments that both have. What is wrong ends the program, with a line that says so and status 1. */
 void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input);
 void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret);
+void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us);
+#define DAEMON_SPIN_HELP "While requests follow each other closely, poll for up to N microseconds before sleeping: less latency for more CPU (default 0)"
 void daemon_take_name(struct argp_state *state, const char *option, const char *arg, const char **ret);
 
 /* The credentials of a daemon. Says in the log when they will end soon, at once and every day. */

@@ -10,6 +10,7 @@
 #include "base/uring_internal.h"
 
 #include <errno.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -182,46 +183,51 @@ static bool has_kernel_work(struct uring *u)
     return io_uring_cq_ready(&u->ring) || (IO_URING_READ_ONCE(*u->ring.sq.kflags) & (IORING_SQ_TASKRUN | IORING_SQ_CQ_OVERFLOW));
 }
 
-/* Polls for completions until `until`. Only what the kernel completes in our context needs an entry, and TASKRUN says so. */
-static void spin(struct uring *u, uint64_t now, uint64_t timer_at)
+/* Polls for completions. Only what the kernel completes in our context needs an entry, and TASKRUN says so. Whoever is to answer may be waiting for
+ * this very processor: hence the yield. Returns the time. */
+static uint64_t poll_until(struct uring *u, uint64_t now, uint64_t until)
 {
-    uint64_t until = now + u->spin_ns < timer_at ? now + u->spin_ns : timer_at;
-    if (io_uring_sq_ready(&u->ring) && io_uring_submit(&u->ring) < 0)
-        return;
-    do {
-        for (unsigned i = 0; i < 16; i++) {
-            if (has_kernel_work(u))
-                return;
-            __builtin_ia32_pause();
-        }
-    } while (uring_now(&u->reactor) < until);
+    if (now >= until || (io_uring_sq_ready(&u->ring) && io_uring_submit(&u->ring) < 0))
+        return now;
+    while (now < until && !has_kernel_work(u)) {
+        uint64_t before = now;
+        sched_yield();
+        now = uring_now(&u->reactor);
+        spin_yielded(&u->spin, now, now - before);
+    }
+    return now;
+}
+
+/* Submits, and sleeps until something completes or it is `at` (UINT64_MAX: never). */
+static int sleep_until(struct uring *u, uint64_t now, uint64_t at)
+{
+    if (at == UINT64_MAX)
+        return io_uring_submit_and_wait(&u->ring, 1);
+    uint64_t ns = at > now ? at - now : 0;
+    struct __kernel_timespec ts = {.tv_sec = (int64_t)(ns / NS_PER_S), .tv_nsec = (long long)(ns % NS_PER_S)};
+    struct io_uring_cqe *cqe;
+    return io_uring_submit_and_wait_timeout(&u->ring, &cqe, 1, &ts, NULL);
+}
+
+static int poll_then_sleep(struct uring *u, uint64_t began, uint64_t at)
+{
+    uint64_t until = began + spin_window_ns(&u->spin, began);
+    uint64_t now = poll_until(u, began, until < at ? until : at);
+    int r = has_kernel_work(u) ? io_uring_submit_and_get_events(&u->ring) : sleep_until(u, now, at);
+    spin_waited(&u->spin, uring_now(&u->reactor) - began);
+    return r;
 }
 
 /* One kernel entry: submits, and waits unless there is something to do already. */
 static int enter(struct uring *u)
 {
-    int r;
-    bool wait = u->batch_next == u->batch_n && list_empty(&u->ready);
-    uint64_t at = timer_heap_next(&u->timers);
-    uint64_t now = wait && (at != UINT64_MAX || u->spin_ns) ? uring_now(&u->reactor) : 0;
-    if (wait && at <= now)
-        wait = false;
-    if (wait && u->spin_ns)
-        spin(u, now, at);
-    if (!wait && !io_uring_sq_ready(&u->ring) && !has_kernel_work(u))
-        return 0;
-    if (!wait || (u->spin_ns && has_kernel_work(u))) {
+    int r = 0;
+    bool idle = u->batch_next == u->batch_n && list_empty(&u->ready);
+    uint64_t at = timer_heap_next(&u->timers), now = idle ? uring_now(&u->reactor) : 0;
+    if (idle && now < at)
+        r = u->spin.max_ns ? poll_then_sleep(u, now, at) : sleep_until(u, now, at);
+    else if (io_uring_sq_ready(&u->ring) || has_kernel_work(u))
         r = io_uring_submit_and_get_events(&u->ring);
-    } else if (at == UINT64_MAX) {
-        r = io_uring_submit_and_wait(&u->ring, 1);
-    } else {
-        if (u->spin_ns)
-            now = uring_now(&u->reactor);
-        uint64_t ns = at > now ? at - now : 0;
-        struct __kernel_timespec ts = {.tv_sec = (int64_t)(ns / NS_PER_S), .tv_nsec = (long long)(ns % NS_PER_S)};
-        struct io_uring_cqe *cqe;
-        r = io_uring_submit_and_wait_timeout(&u->ring, &cqe, 1, &ts, NULL);
-    }
     if (r == -EINTR || r == -ETIME || r == -EAGAIN || r == -EBUSY)
         return 0;
     return r < 0 ? r : 0;
@@ -415,7 +421,7 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
         return -ENOMEM;
     }
     arena_use_huge_pages(u->reactor.arena);
-    u->spin_ns = (uint64_t)opt->spin_us * 1000;
+    u->spin.max_ns = (uint64_t)opt->spin_us * 1000;
     u->pairs = opt->pairs;
     u->jobs_event = u->mail_event = -1;
     pthread_mutex_init(&u->jobs_lock, NULL);

@@ -6,7 +6,7 @@
 
 struct uring_options {
     uint64_t arena_limit_bytes;
-    unsigned spin_us; /* poll for completions this long before sleeping; 0: never */
+    unsigned spin_us; /* poll for completions at most this long before sleeping (spin.h); 0: never */
     bool pairs;       /* io_connect() to the very address of a listener of this reactor takes no socket. Not for one of several: such connections cannot move */
 };
 

@@ -14,6 +14,7 @@
 #include <stdatomic.h>
 #include <sys/un.h>
 
+#include "base/spin.h"
 #include "base/timer.h"
 #include "base/uring.h"
 
@@ -33,7 +34,7 @@ struct uring_cqe {
 struct uring {
     struct reactor reactor; /* first */
     struct io_uring ring;
-    uint64_t spin_ns;
+    struct spin spin;
     bool pairs;         /* uring_options */
     uint64_t settle_ns; /* when the arena gives back next what it does not need */
     unsigned in_flight; /* submissions without a completion yet */

@@ -24,7 +24,7 @@ static const struct argp_option options[] = {
     {"status", OPT_STATUS, "ADDR", 0, "unix:PATH or HOST:PORT on which qbd asks for the status and gives orders", 0},
     {"log-level", OPT_LOG, "LEVEL", 0, "error, warning, info or debug", 0},
     {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
-    {"spin-us", OPT_SPIN, "N", 0, "Poll that many microseconds before sleeping: less latency for more CPU (default 0)", 0},
+    {"spin-us", OPT_SPIN, "N", 0, DAEMON_SPIN_HELP, 0},
     {"threads", OPT_THREADS, "N", 0, "Spread the volumes over that many threads, at most one for each volume (default 1)", 0},
     {"payload-limit", OPT_PAYLOAD, "SIZE", 0, "Bound of the clients' data held in memory (default 128M)", 0},
     {"fail-after", OPT_FAIL, "MS", 0,
@@ -87,7 +87,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         daemon_take_log_level(state, arg, &a->log_level);
         return 0;
     case OPT_SPIN:
-        a->spin_us = (unsigned)parse_number(state, "--spin-us", arg, 100000);
+        daemon_take_spin(state, arg, &a->spin_us);
         return 0;
     case OPT_THREADS:
         a->threads = (unsigned)parse_number(state, "--threads", arg, REACTORS_MAX);

@@ -5,7 +5,7 @@ import subprocess
 
 from compare_measure import ROWS
 
-QBD, QBD_BESIDE, QBD_TCP, QBD_TLS, QEMU, NBDKIT = "qbd", "qbd-beside", "qbd-tcp", "qbd-tls", "qemu-nbd", "nbdkit"
+QBD, QBD_BESIDE, QBD_SPIN, QBD_TCP, QBD_TLS, QEMU, NBDKIT = "qbd", "qbd-beside", "qbd-spin", "qbd-tcp", "qbd-tls", "qemu-nbd", "nbdkit"
 MIB = 1 << 20
 
 
@@ -88,7 +88,7 @@ def number(v, digits=0):
 
 def all_targets(results):
     """The same of all that were measured."""
-    return {who: targets(results, who) for who in (QBD, QBD_BESIDE) if who in results["servers"]} or {QBD: targets(results, QBD)}
+    return {who: targets(results, who) for who in (QBD, QBD_BESIDE, QBD_SPIN) if who in results["servers"]} or {QBD: targets(results, QBD)}
 
 
 def target_table(results):

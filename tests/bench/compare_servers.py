@@ -195,6 +195,24 @@ class QbdBeside(Qbd):
         return {**found, "replica-1": both} if both else found
 
 
+class QbdSpin(Qbd):
+    """Every daemon polls before it sleeps."""
+
+    key, name = "qbd-spin", "qbd, --spin-us 300, 3 copies"
+    daemons = ("replica-1", "replica-2", "replica-3", "nbdserver-1")
+
+    def start(self):
+        uri = super().start()
+        for argv in self.take(*self.daemons):
+            self.popen([*argv, "--spin-us", "300", "--log-level", "error"])
+        self.serves(uri)
+        return uri
+
+    def pids(self):
+        names = {f"{self.key}-{i}": name for i, name in enumerate(self.daemons)}
+        return {names.get(name, name): pid for name, pid in super().pids().items()}
+
+
 class QbdTcp(Qbd):
     """What TLS is compared with: the client comes over TCP, as one with TLS does. (The front end of several volumes listens on a unix socket.)"""
 
