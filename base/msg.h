@@ -85,6 +85,10 @@ static_assert(sizeof(struct run) == 40, "run has no padding");
 #define TRACE_KEPT 64u /* such samples that a daemon keeps */
 #define TRACE_TOLD 8u  /* ... and tells of in its status, the newest ones */
 
+/* A replica keeps READs of so many blocks in its page cache. Longer ones are a stream's, which the disk gives as fast as memory is copied, and which
+ * would drive out what is asked for again. */
+#define READ_CACHED_MAX_BLOCKS 16u
+
 #define RUNS_MAX 1024u
 #define LOST_MAX 4096u /* LOST slots that an acceptor may hold; with more it does not vote */
 

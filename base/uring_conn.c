@@ -43,7 +43,7 @@ void uconn_die(struct uconn *c, int err)
     uring_timer_cancel(c->conn.reactor, &c->linger);
     list_remove(&c->dirty);
     list_remove(&c->ready); /* on_closed is not for this turn */
-    if (c->paired) {
+    if (c->conn.paired) {
         pair_cut(c);
     } else if (c->ops) {
         /* Ends what the kernel may wait in on behalf of our operations; then takes them off its hands. */
@@ -177,8 +177,8 @@ static int connect_next(struct uconn *c)
         unsigned i = c->next_address++;
         const struct sockaddr *sa = &c->addresses->a[i].sa;
         address_format(sa, c->conn.peer);
-        c->paired = uconn_ring(c)->pairs && uring_listener_at(uconn_ring(c), c->conn.peer);
-        if (c->paired) {
+        c->conn.paired = uconn_ring(c)->pairs && uring_listener_at(uconn_ring(c), c->conn.peer);
+        if (c->conn.paired) {
             c->connect.fn = on_paired;
             c->ops++;
             uring_complete(uconn_ring(c), &c->connect, 0);
@@ -241,14 +241,14 @@ static void on_paired(struct ureq *q, int res, unsigned flags)
         snprintf(other->conn.peer, sizeof other->conn.peer, "%.80s (this process)", l->address);
         memcpy(c->conn.peer, other->conn.peer, sizeof c->conn.peer);
         other->state = CONN_OPEN;
-        other->paired = true;
+        other->conn.paired = true;
         other->twin = c;
         c->twin = other;
         l->on_accept(l, &other->conn);
         assert(other->conn.handler); /* io.h: on_accept sets it, even to close at once */
         uring_conn_start(&other->conn);
     } else if (c->state != CONN_DEAD) {
-        c->paired = false;
+        c->conn.paired = false;
         c->connect.fn = on_connected; /* its next address may take a socket */
         res = -ECONNREFUSED;
     }

@@ -73,7 +73,6 @@ struct uconn {
     struct timer linger;    /* while connecting: until the next address's turn */
 
     /* both ends in this reactor (uring_pair.c) */
-    bool paired;        /* no socket */
     struct uconn *twin; /* the other end; NULL: it has closed */
     uint8_t *wanted;    /* where the next bytes go, `asked` at most; NULL: it waits for none */
     bool silent;        /* it says nothing more */

@@ -45,7 +45,7 @@ void uconn_arm_recv(struct uconn *c)
     c->asked = len;
     c->recv_armed = true;
     c->ops++;
-    if (c->paired) {
+    if (c->conn.paired) {
         pair_recv(c, to);
         return;
     }

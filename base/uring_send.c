@@ -107,7 +107,7 @@ bool uring_conn_has_ended(const struct conn *conn)
 {
     const struct uconn *c = uconn_of(conn);
     struct pollfd p = {.fd = c->fd, .events = POLLRDHUP};
-    if (c->paired)
+    if (c->conn.paired)
         return c->state != CONN_OPEN || c->eof || pair_has_ended(c);
     return c->state != CONN_OPEN || c->eof || poll(&p, 1, 0) > 0; /* POLLHUP and POLLERR are told in any case */
 }
@@ -165,7 +165,7 @@ static void linger(struct uconn *c)
         uconn_die(c, c->err);
         return;
     }
-    if (c->paired)
+    if (c->conn.paired)
         pair_finish(c);
     else if (!kernel_seals(c)) /* which may hold back a record yet; TLS has said the end */
         shutdown(c->fd, SHUT_WR);
@@ -210,7 +210,7 @@ static bool seal(struct uconn *c, struct iovec *iov)
     size_t bytes;
     if (tls_stream_unsent(t) > 0 || c->unsent == 0)
         return true;
-    if (!c->paired)
+    if (!c->conn.paired)
         tls_stream_offload(t, c->fd);
     if (!kernel_seals(c))
         sent(c, tls_stream_write(t, iov, gather(c, iov, TLS_BUFFER_BYTES, &bytes)));
@@ -268,7 +268,7 @@ static void arm_send(struct uconn *c)
 static ssize_t give(struct uconn *c, const struct msghdr *m)
 {
     ssize_t n;
-    if (c->paired)
+    if (c->conn.paired)
         return pair_send(c, m->msg_iov, m->msg_iovlen);
     do
         n = sendmsg(c->fd, m, MSG_DONTWAIT | MSG_NOSIGNAL);
@@ -292,7 +292,7 @@ static bool try_send(struct uconn *c)
         }
         if (n > 0)
             went(c, (size_t)n);
-        if (n < (ssize_t)bytes && c->paired)
+        if (n < (ssize_t)bytes && c->conn.paired)
             return true;
         if (n < (ssize_t)bytes)
             arm_send(c);

@@ -23,10 +23,7 @@ static void session_begin(struct volume *v);
 /* splitmix64: jitter needs no better, and no system call per message. */
 uint64_t volume_random(struct volume *v)
 {
-    uint64_t z = v->random_state += UINT64_C(0x9E3779B97F4A7C15);
-    z = (z ^ z >> 30) * UINT64_C(0xBF58476D1CE4E5B9);
-    z = (z ^ z >> 27) * UINT64_C(0x94D049BB133111EB);
-    return z ^ z >> 31;
+    return mix_u64(v->random_state += UINT64_C(0x9E3779B97F4A7C15));
 }
 
 /* ---- the proposer ---- */

@@ -46,6 +46,19 @@
 static_assert(READ_PER_LINK_MAX < READ_ATTEMPTS_MAX, "one replica that hangs does not use up all attempts");
 static_assert(VOLUME_LINKS_MAX <= 32, "replicas of a volume fit a bit mask");
 
+static inline uint64_t max_u64(uint64_t a, uint64_t b)
+{
+    return a > b ? a : b;
+}
+
+/* SplitMix64's finaliser: each bit of the result depends on all of z. */
+static inline uint64_t mix_u64(uint64_t z)
+{
+    z = (z ^ z >> 30) * UINT64_C(0xBF58476D1CE4E5B9);
+    z = (z ^ z >> 27) * UINT64_C(0x94D049BB133111EB);
+    return z ^ z >> 31;
+}
+
 struct volume_read;
 
 /* Kinds of questions, by what an answer takes: 1 MiB takes longer than 4 KiB, which says nothing about the replica's health, and neither does a disk
@@ -66,6 +79,7 @@ struct read_attempt {
 /* What is known of a replica's answers of one class. */
 struct read_latency {
     uint64_t mean_ns, deviation_ns, sampled_ns; /* mean 0: none yet */
+    uint64_t steady_ns;                         /* the mean of many more answers: the last few say who is to be asked now, not where a cache is worth filling */
 };
 
 struct read_replica {
@@ -316,6 +330,12 @@ void trace_acked(struct volume_group *g, uint32_t link, uint64_t through);
 struct write_sample *trace_chosen(struct volume_group *g, uint64_t slot);
 void trace_replied(struct volume_group *g, struct write_sample *s);
 void trace_forget(struct write_trace *t);
+
+/* ---- volume_route.c ---- */
+enum read_class route_class(const struct volume_read *r);
+/* The replica that is to be asked next, of those not tried yet. VOLUME_LINKS_MAX: none. */
+uint32_t route_choose(const struct volume_group *g, const struct volume_read *r, uint64_t watermark, uint64_t now);
+void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns);
 
 /* ---- volume_read.c ---- */
 void read_init(struct volume_group *g);

@@ -1,4 +1,4 @@
-/* Reads: which replica, when another one too, and whether the answer is what was written.
+/* Reads: when a replica is asked (which: volume_route.c), when another one too, and whether the answer is what was written.
  *
  * A read is issued when the proposer's leases allow it (P8) with the highest chosen slot as its watermark; it goes to one replica and, when that one
  * is late, to a second as well. The first good answer wins; a late one finds its attempt without a read and is dropped. An answer that is not good
@@ -10,12 +10,6 @@
 #include "nbdserver/volume_internal.h"
 
 #define COOKIE_MARK (UINT64_C(1) << 63) /* tells a READ's cookie from others */
-#define LARGE_BLOCKS 16u
-
-static uint64_t max_u64(uint64_t a, uint64_t b)
-{
-    return a > b ? a : b;
-}
 
 /* ---- attempts ---- */
 
@@ -67,64 +61,6 @@ static void attempt_detach(struct read_attempt *a)
     assert(!"an attempt is one of its read's");
 }
 
-static void latency_sample(struct read_latency *l, uint64_t now, uint64_t sample)
-{
-    sample = max_u64(sample, 1);
-    if (l->mean_ns == 0) {
-        l->mean_ns = sample;
-        l->deviation_ns = sample / 2;
-    } else {
-        uint64_t off = sample > l->mean_ns ? sample - l->mean_ns : l->mean_ns - sample;
-        l->mean_ns = (l->mean_ns * 7 + sample) / 8;
-        l->deviation_ns = (l->deviation_ns * 3 + off) / 4;
-    }
-    l->sampled_ns = now;
-}
-
-/* What a further read there is expected to take: the mean, halved for each second since it was measured (or a replica that was slow once would never
- * be asked again), but never less than the age of the oldest one that it has not answered; times the queue. */
-static uint64_t replica_cost(const struct volume_group *g, uint32_t i, enum read_class class, uint64_t now)
-{
-    const struct read_replica *rr = &g->replica[i];
-    const struct read_latency *l = &rr->latency[class];
-    uint64_t idle_s = (now - l->sampled_ns) / NS_PER_S;
-    uint64_t cost = l->mean_ns >> (idle_s < 16 ? idle_s : 16);
-    if (!list_empty(&rr->outstanding)) {
-        const struct read_attempt *oldest = container_of(rr->outstanding.next, struct read_attempt, link);
-        cost = max_u64(cost, (now - oldest->sent_ns) / 2);
-    }
-    return max_u64(cost, 1000) * (rr->n_outstanding + 1);
-}
-
-static enum read_class class_of(const struct volume_read *r)
-{
-    return r->ask != MSG_READ ? READ_ASIDE : r->nblocks >= LARGE_BLOCKS ? READ_LARGE : READ_SMALL;
-}
-
-/* The cheapest replica not tried yet. Those that durably hold the watermark come first: the others may say BEHIND. VOLUME_LINKS_MAX: none. */
-static uint32_t choose_replica(const struct volume_group *g, const struct volume_read *r, uint64_t watermark, uint64_t now)
-{
-    uint32_t best = VOLUME_LINKS_MAX;
-    bool best_holds = false;
-    uint64_t best_cost = 0;
-    /* What is to be cached belongs where the reads that follow will go. */
-    enum read_class class = r->ask == MSG_CACHE ? READ_SMALL : class_of(r);
-    for (uint32_t i = 0; i < g->volume->n_links; i++) {
-        const struct proposer_replica *pr = &g->proposer->replica[i];
-        if (r->tried >> i & 1 || pr->stream != STREAM_OPEN || pr->needs_copy || !replica_link_is_up(&g->volume->link[i]) ||
-            g->replica[i].n_outstanding >= READ_PER_LINK_MAX)
-            continue;
-        bool holds = pr->acked >= watermark;
-        uint64_t cost = replica_cost(g, i, class, now);
-        if (best == VOLUME_LINKS_MAX || (holds && !best_holds) || (holds == best_holds && cost < best_cost)) {
-            best = i;
-            best_holds = holds;
-            best_cost = cost;
-        }
-    }
-    return best;
-}
-
 /* ---- sending ---- */
 
 static uint64_t range_block(const struct volume_read *r)
@@ -169,7 +105,7 @@ static void read_retry_later(struct volume_group *g, struct volume_read *r, uint
 
 static void read_send(struct volume_group *g, struct volume_read *r, uint32_t replica, uint64_t watermark, uint64_t now)
 {
-    enum read_class class = class_of(r);
+    enum read_class class = route_class(r);
     const struct read_latency *l = &g->replica[replica].latency[class];
     uint64_t patience = l->mean_ns ? 3 * (l->mean_ns + 3 * l->deviation_ns) : READ_HEDGE_UNKNOWN_NS;
 
@@ -226,7 +162,7 @@ static void read_try(struct volume_group *g, struct volume_read *r, uint64_t now
         }
         return;
     }
-    uint32_t replica = list_empty(&g->attempts_free) ? VOLUME_LINKS_MAX : choose_replica(g, r, watermark, now);
+    uint32_t replica = list_empty(&g->attempts_free) ? VOLUME_LINKS_MAX : route_choose(g, r, watermark, now);
     if (replica < VOLUME_LINKS_MAX) {
         if (r->n_attempts == 0)
             read_move(r, &g->reads_active);
@@ -485,7 +421,7 @@ const char *read_answer(struct volume_group *g, uint32_t replica, const struct m
         const char *wrong = r ? check_answer(r, m) : NULL;
         if (wrong)
             return wrong; /* the link is cut: the attempt fails with it */
-        latency_sample(&g->replica[replica].latency[a->class], now, now - a->sent_ns);
+        route_sample(&g->replica[replica].latency[a->class], now, now - a->sent_ns);
         g->replica[replica].answers++;
     }
     if (r)

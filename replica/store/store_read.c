@@ -18,8 +18,6 @@
 #include "base/mark.h"
 
 #define READ_GAP_BLOCKS 4u
-/* Longer ones are a stream's, which the disk gives as fast as memory is copied, and which would drive out what is asked for again. */
-#define READ_CACHED_MAX_BLOCKS 16u
 
 struct reading;
 

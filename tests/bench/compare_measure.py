@@ -191,7 +191,7 @@ def fill(server, size, uris):
 
 
 def read_all(server, size):
-    """Three times, one request after the other: each goes to the replica that answers first, and each replica has a cache of its own."""
+    """Three times, one request after the other: one that finds its replica slow goes to another, and each replica has a cache of its own."""
     if not server.was_read:
         call(["fio", "--name=read", "--ioengine=nbd", f"--uri={server.uri}", "--rw=read", "--bs=64k", "--iodepth=1", f"--size={size}", "--loops=3"], env=server.environment)
     server.was_read = True

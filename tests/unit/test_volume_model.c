@@ -214,7 +214,9 @@ static void rot(struct load *l)
     for (unsigned k = 0; k < 4; k++) {
         unsigned b = (unsigned)(REGION_START / BLOCK_SIZE + draw(l, REGION_BLOCKS)), i = (unsigned)draw(l, REPLICAS);
         l->rig->replica[i].bad[b] = draw(l, 2);
-        l->rig->replica[(i + 1) % REPLICAS].corrupt[b] = draw(l, 2); /* one of three stays good */
+        l->rig->replica[(i + 1) % REPLICAS].corrupt[b] = draw(l, 2);
+        struct fake_replica *good = &l->rig->replica[(i + 2) % REPLICAS]; /* also when a block is drawn twice */
+        good->bad[b] = good->corrupt[b] = false;
     }
     l->rig->replica[draw(l, REPLICAS)].behind += 2;
 }

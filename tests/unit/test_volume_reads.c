@@ -167,6 +167,100 @@ static void test_reads_spread_at_depth(void **state)
     rig_free(rig);
 }
 
+/* ---- homes ---- */
+
+#define MIBS (VOLUME_BYTES / MIB)
+#define USUAL_NS (400 * UINT64_C(1000))
+
+static void reads_take(struct rig *rig, unsigned replica, uint64_t ns)
+{
+    rig->replica[replica].read_ns = (struct sim_range){ns, ns};
+}
+
+/* Reads a block. Who was asked, as bits. */
+static unsigned asked_for(struct rig *rig, uint64_t offset)
+{
+    uint64_t before[REPLICAS];
+    unsigned asked = 0;
+    for (unsigned i = 0; i < REPLICAS; i++)
+        before[i] = rig->replica[i].n_reads;
+    check_value(rig, offset, BLOCK_SIZE, 0);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        asked |= (unsigned)(rig->replica[i].n_reads > before[i]) << i;
+    return asked;
+}
+
+/* After a while reads all over a MiB go to one replica, but for a rare look at another. */
+static unsigned home_of(struct rig *rig, unsigned mib)
+{
+    unsigned times[1u << REPLICAS] = {0};
+    for (unsigned i = 0; i < 1000; i++)
+        asked_for(rig, mib * MIB);
+    for (unsigned i = 0; i < 200; i++)
+        times[asked_for(rig, mib * MIB + i * BLOCK_SIZE)]++;
+    unsigned home = 0;
+    while (home < REPLICAS && times[1u << home] < 199)
+        home++;
+    assert_true(home < REPLICAS);
+    return home;
+}
+
+static struct rig *rig_of_equals(uint64_t seed)
+{
+    struct rig *rig = rig_attached(seed);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        reads_take(rig, i, USUAL_NS);
+    sim_run_for(rig->world, NS_PER_S);
+    return rig;
+}
+
+static void test_each_mib_has_a_home(void **state)
+{
+    struct rig *rig = rig_of_equals(961);
+    unsigned home[MIBS], homes = 0;
+    for (unsigned mib = 0; mib < MIBS; mib++) {
+        home[mib] = home_of(rig, mib);
+        homes |= 1u << home[mib];
+        uint64_t cached = rig->replica[home[mib]].n_cached;
+        assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_CACHE, mib * MIB, MIB, NULL, 0, 0)), 0);
+        assert_int_equal(rig->replica[home[mib]].n_cached - cached, MIB / BLOCK_SIZE);
+    }
+    assert_true(__builtin_popcount(homes) > 1);
+    cut(rig, 0, home[0]);
+    fake_replica_drop_sessions(&rig->replica[home[0]]);
+    for (unsigned mib = 0; mib < MIBS; mib++) /* the others keep theirs */
+        assert_int_equal(home_of(rig, mib) == home[mib], home[mib] != home[0]);
+    heal(rig, 0, home[0]);
+    rig_free(rig);
+}
+
+static void test_home_outlasts_a_hiccup_but_not_many(void **state)
+{
+    struct rig *rig = rig_of_equals(962);
+    unsigned home = home_of(rig, 0), hiccups = 0;
+    for (; hiccups < 20 && asked_for(rig, 0) == 1u << home; hiccups++) {
+        reads_take(rig, home, 50 * NS_PER_MS);
+        asked_for(rig, 0);
+        reads_take(rig, home, USUAL_NS);
+        sim_run_for(rig->world, 50 * NS_PER_MS);
+    }
+    assert_in_range(hiccups, 2, 8);
+    rig_free(rig);
+}
+
+static void test_slow_home_is_left_and_found_again(void **state)
+{
+    struct rig *rig = rig_of_equals(963);
+    unsigned home = home_of(rig, 0);
+    reads_take(rig, home, 5 * USUAL_NS);
+    assert_int_not_equal(home_of(rig, 0), home);
+    reads_take(rig, home, USUAL_NS);
+    assert_int_equal(home_of(rig, 0), home);
+    rig_free(rig);
+}
+
+/* ---- hedges, links, leases ---- */
+
 static unsigned long long status_number(struct rig_frontend *f, const char *key)
 {
     char json[16384];
@@ -248,6 +342,9 @@ int main(void)
         cmocka_unit_test(test_slow_read_is_hedged),
         cmocka_unit_test(test_mute_replica),
         cmocka_unit_test(test_reads_spread_at_depth),
+        cmocka_unit_test(test_each_mib_has_a_home),
+        cmocka_unit_test(test_home_outlasts_a_hiccup_but_not_many),
+        cmocka_unit_test(test_slow_home_is_left_and_found_again),
         cmocka_unit_test(test_hedging_has_a_budget),
         cmocka_unit_test(test_silent_link_is_made_anew),
         cmocka_unit_test(test_reads_wait_for_the_lease),
