@@ -223,7 +223,7 @@ mutation("leaf-written-in-place", "store.md §2 Map", "replica/store/write_back.
     ("        unsigned bit = !(b->region->entry->place >> b->number & 1);", "        unsigned bit = b->region->entry->place >> b->number & 1;"),
     ("    b->region->entry->place ^= UINT32_C(1) << b->number;\n", ""))
 mutation("leaf-has-no-other-slab", "store.md §2 Errors", "replica/store/write_back.c",
-    ("        b->failed = true;\n        cycle_advance(s);", "        store_fatal(s, (int)op->result, \"a leaf can't be written\");"))
+    ("        b->failed = true;\n        cycle_advance(s);", "        store_fatal(s, (int)op->result, \"a leaf can't be written\");"), seeds=(1, 2000))
 mutation("frozen-before-active", "store.md §2 Apply", "replica/store/overlay.c", ("overlay_leaf(r, s->gen ^ k, l);", "overlay_leaf(r, s->gen ^ 1u ^ k, l);"))
 mutation("zero-bit-survives-write", "store.md §2 Map", "replica/store/write_back.c",
     ("    uint16_t zero = (uint16_t)((slab_bits(p->zero, i) & ~(pages | refs)) | zeros);", "    uint16_t zero = (uint16_t)(slab_bits(p->zero, i) | zeros);"))
