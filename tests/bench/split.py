@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 """What of a request's time at depth 1 is the disk's and what is the way: 4 KiB writes and reads of qbd (three replicas) and of qemu-nbd (one file, a flush after each write), in turns, on a disk and on tmpfs,
-where the way is all; and the disk's own durable appends of 8 KiB, as a replica's log makes them: one, two and three at once; and how many random writes it takes of three copies.
+where the way is all; and the disk's own durable appends of 8 KiB, as a replica's log makes them: one, two and three at once; and how many random writes it takes of three copies, in place and as logs, beside qemu-nbd's one.
 
   tests/bench/split.py [--seconds 3] [--turns 3] [--bin DIR] [--dir DIR]
 
@@ -18,6 +18,7 @@ sys.dont_write_bytecode = True
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(0, HERE)
 
+from compare_measure import ROWS, fill, fio  # noqa: E402
 from compare_servers import QemuNbd, Qbd, call  # noqa: E402
 
 TMPFS = "/dev/shm"
@@ -64,6 +65,23 @@ def three_copies(a):
     return disk_alone(a, "--rw=randwrite", "--bs=4k", "--iodepth=32", "--fdatasync=32", f"--size={max(16, int(a.seconds * 170))}m", "--numjobs=3")["iops"] / 3
 
 
+def three_logs(a):
+    """Writes a second that three logs take with 32 under way, as two batches of a header and 16 blocks: no server, and nothing is ever written back."""
+    return disk_alone(a, "--rw=write", "--bs=68k", "--iodepth=2", "--sync=dsync", "--size=68m", "--numjobs=3")["iops"] * 16 / 3
+
+
+def one_copy(a):
+    """Writes a second of qemu-nbd as the comparison has them: 16 jobs, a flush after each."""
+    size = f"{max(16, int(a.seconds * 170))}M"
+    with tempfile.TemporaryDirectory(prefix="split.", dir=a.dir) as base:
+        server = QemuNbd(base, size, "64M")
+        try:
+            fill(server, size, [server.uri])
+            return fio(server, ROWS["w32"], a.seconds, size)["iops"]
+        finally:
+            server.end()
+
+
 def arguments(description):
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the servers end, too
     p = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -85,7 +103,9 @@ def main():
         for where, name in (("disk", "on the disk"), ("tmpfs", "without one")):
             print(f"| {title}, {name} | {got[where]['qbd'][workload]:.0f} | {got[where]['qemu-nbd'][workload]:.0f} |")
     print(f"\nDurable appends of 8 KiB, one, two and three at once: {', '.join(f'{appends(a, n):.0f}' for n in (1, 2, 3))} us")
-    print(f"Three copies of random 4 KiB writes, flushed 32 at a time, without any server: {', '.join(f'{three_copies(a):,.0f}' for _ in range(a.turns))} /s")
+    print("\n| durable 4 KiB writes at QD32, /s | qemu-nbd, 1 copy | no server: 3 copies in place | no server: 3 logs alone |\n|---|---:|---:|---:|")
+    for turn in range(a.turns):
+        print(f"| turn {turn + 1} | {one_copy(a):,.0f} | {three_copies(a):,.0f} | {three_logs(a):,.0f} |")
 
 
 if __name__ == "__main__":
