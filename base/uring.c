@@ -198,15 +198,35 @@ static uint64_t poll_until(struct uring *u, uint64_t now, uint64_t until)
     return now;
 }
 
-/* Submits, and sleeps until something completes or it is `at` (UINT64_MAX: never). */
+static void on_alarm(struct ureq *q, int res, unsigned flags)
+{
+    container_of(q, struct alarm, req)->at_ns = UINT64_MAX;
+}
+
+/* The ring is to wake us at `at` or before. An alarm that has rung cannot be moved: its completion wakes us then. */
+static void alarm_by(struct uring *u, uint64_t now, uint64_t at)
+{
+    struct alarm *a = &u->alarm;
+    if (a->at_ns <= at)
+        return;
+    uint64_t ns = at > now ? at - now : 0;
+    struct io_uring_sqe *sqe = uring_sqe(u, NULL);
+    a->after = (struct __kernel_timespec){.tv_sec = (int64_t)(ns / NS_PER_S), .tv_nsec = (long long)(ns % NS_PER_S)};
+    if (a->at_ns == UINT64_MAX) {
+        io_uring_prep_timeout(sqe, &a->after, 0, IORING_TIMEOUT_BOOTTIME);
+        uring_sqe_set(sqe, &a->req);
+    } else {
+        io_uring_prep_timeout_update(sqe, &a->after, (uintptr_t)&a->req, 0);
+        uring_sqe_set(sqe, NULL);
+    }
+    a->at_ns = at;
+}
+
+/* Submits, and sleeps until something completes, at most until `at` (UINT64_MAX: for ever). */
 static int sleep_until(struct uring *u, uint64_t now, uint64_t at)
 {
-    if (at == UINT64_MAX)
-        return io_uring_submit_and_wait(&u->ring, 1);
-    uint64_t ns = at > now ? at - now : 0;
-    struct __kernel_timespec ts = {.tv_sec = (int64_t)(ns / NS_PER_S), .tv_nsec = (long long)(ns % NS_PER_S)};
-    struct io_uring_cqe *cqe;
-    return io_uring_submit_and_wait_timeout(&u->ring, &cqe, 1, &ts, NULL);
+    alarm_by(u, now, at);
+    return io_uring_submit_and_wait(&u->ring, 1);
 }
 
 static int poll_then_sleep(struct uring *u, uint64_t began, uint64_t at)
@@ -228,7 +248,7 @@ static int enter(struct uring *u)
         r = u->spin.max_ns ? poll_then_sleep(u, now, at) : sleep_until(u, now, at);
     else if (io_uring_sq_ready(&u->ring) || has_kernel_work(u))
         r = io_uring_submit_and_get_events(&u->ring);
-    if (r == -EINTR || r == -ETIME || r == -EAGAIN || r == -EBUSY)
+    if (r == -EINTR || r == -EAGAIN || r == -EBUSY)
         return 0;
     return r < 0 ? r : 0;
 }
@@ -381,7 +401,7 @@ static int ring_init(struct io_uring *ring)
         IORING_SETUP_SINGLE_ISSUER | IORING_SETUP_DEFER_TASKRUN | IORING_SETUP_TASKRUN_FLAG, /* Linux 6.1 */
         IORING_SETUP_COOP_TASKRUN | IORING_SETUP_TASKRUN_FLAG,                               /* Linux 5.19: same meaning, more interruptions */
     };
-    const unsigned needed = IORING_FEAT_NODROP | IORING_FEAT_EXT_ARG | IORING_FEAT_SUBMIT_STABLE | IORING_FEAT_FAST_POLL;
+    const unsigned needed = IORING_FEAT_NODROP | IORING_FEAT_SUBMIT_STABLE | IORING_FEAT_FAST_POLL;
     int r = -EINVAL;
     for (unsigned i = 0; i < ARRAY_LEN(wanted) && r == -EINVAL; i++) {
         struct io_uring_params p = {
@@ -422,6 +442,7 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
     }
     arena_use_huge_pages(u->reactor.arena);
     u->spin.max_ns = (uint64_t)opt->spin_us * 1000;
+    u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
     u->pairs = opt->pairs;
     u->jobs_event = u->mail_event = -1;
     pthread_mutex_init(&u->jobs_lock, NULL);

@@ -31,6 +31,14 @@ struct uring_cqe {
     uint32_t flags;
 };
 
+/* The ring's one timeout, which stays set from one sleep to the next and is only ever moved forward. A timeout for each sleep has the processor's
+ * timer programmed twice a sleep, and in a virtual machine each time is an exit to its host. */
+struct alarm {
+    struct ureq req;
+    uint64_t at_ns; /* UINT64_MAX: it is not set */
+    struct __kernel_timespec after;
+};
+
 struct uring {
     struct reactor reactor; /* first */
     struct io_uring ring;
@@ -40,6 +48,7 @@ struct uring {
     unsigned in_flight; /* submissions without a completion yet */
     bool draining;      /* the reactor is being freed: completions are taken and nobody is called */
     struct timer_heap timers;
+    struct alarm alarm;
 
     /* Completions taken from the ring and not yet handled. */
     struct uring_cqe *batch;

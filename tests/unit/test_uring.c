@@ -63,6 +63,40 @@ static void timers_fire_in_order_and_never_early(void **state)
     assert_memory_equal(fired, expected, sizeof expected);
 }
 
+static unsigned n_turns;
+
+static void count_turn(struct turn_hook *h)
+{
+    n_turns++;
+}
+
+static void on_wake(struct timer *t)
+{
+    reactor->stopping = true;
+}
+
+static void on_nudge(int signo, void *user)
+{
+    timer_set(reactor, user, io_now(reactor) + NS_PER_MS);
+}
+
+/* The ring's alarm outlives a sleep. Here a signal ends the sleep for a late timer, and an early one is set: the alarm has to move. */
+static void a_timer_before_the_one_that_was_slept_for(void **state)
+{
+    static const int nudge[] = {SIGALRM};
+    struct timer late = {.fn = on_watchdog}, soon = {.fn = on_wake};
+    struct turn_hook counter = {.fn = count_turn};
+    n_turns = 0;
+    assert_int_equal(uring_on_signals(reactor, nudge, 1, on_nudge, &soon), 0);
+    reactor_add_hook(reactor, &counter);
+    timer_set(reactor, &late, io_now(reactor) + 60 * NS_PER_S);
+    ualarm(20000, 0);
+    assert_int_equal(uring_reactor_run(reactor), 0);
+    assert_in_range(n_turns, 2, 10);
+    timer_cancel(reactor, &late);
+    reactor->hooks = NULL;
+}
+
 static char hook_order[8];
 
 static void hook_a(struct turn_hook *h)
@@ -662,6 +696,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(timers_fire_in_order_and_never_early),
+        TEST(a_timer_before_the_one_that_was_slept_for),
         TEST(hooks_run_in_each_turn_in_their_order),
         TEST(chance_and_clocks),
         TEST(signals_come_through_the_loop),
