@@ -29,7 +29,7 @@ void daemon_arguments(const struct argp *argp, int argc, char **argv, void *inpu
 
 void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us)
 {
-    const unsigned most = 100000;
+    const unsigned most = 10000; /* less than between an idle daemon's ticks, or it would poll for those */
     char *end;
     unsigned long n = strtoul(arg, &end, 10);
     if (arg[0] < '0' || arg[0] > '9' || *end || n > most)
