@@ -130,9 +130,10 @@ uint32_t route_choose(const struct volume_group *g, const struct volume_read *r,
     /* What is to be cached belongs where the reads that follow will go. */
     enum read_class class = r->ask == MSG_CACHE ? READ_SMALL : route_class(r);
     uint32_t among = candidates(g, r, watermark), first = soonest(g, among, class, now);
-    /* A home that is slow is known by the others: each is asked once. */
-    if (!among || class != READ_SMALL || g->replica[first].latency[class].mean_ns == 0 || g->volume->link[first].peer.conn->paired)
+    if (!among || class != READ_SMALL || g->volume->link[first].peer.conn->paired)
         return first;
+    if (r->ask == MSG_READ && g->replica[first].latency[class].mean_ns == 0)
+        return first; /* a home that is slow is known by the others: each is asked once */
     uint32_t at = home(g, among, r->block, now);
     return at < VOLUME_LINKS_MAX && g->replica[at].n_outstanding < 2 * g->replica[first].n_outstanding + HOME_QUEUE_MORE ? at : first;
 }

@@ -234,6 +234,20 @@ static void test_each_mib_has_a_home(void **state)
     rig_free(rig);
 }
 
+/* As who warms a volume up before using it: nothing is known of any replica's reads yet. */
+static void test_what_is_cached_first_goes_home(void **state)
+{
+    struct rig *rig = rig_of_equals(961);
+    uint64_t expected[REPLICAS] = {0};
+    for (unsigned mib = 0; mib < MIBS; mib++)
+        assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_CACHE, mib * MIB, MIB, NULL, 0, 0)), 0);
+    for (unsigned mib = 0; mib < MIBS; mib++)
+        expected[home_of(rig, mib)] += MIB / BLOCK_SIZE;
+    for (unsigned i = 0; i < REPLICAS; i++)
+        assert_int_equal(rig->replica[i].n_cached, expected[i]);
+    rig_free(rig);
+}
+
 static void test_home_outlasts_a_hiccup_but_not_many(void **state)
 {
     struct rig *rig = rig_of_equals(962);
@@ -343,6 +357,7 @@ int main(void)
         cmocka_unit_test(test_mute_replica),
         cmocka_unit_test(test_reads_spread_at_depth),
         cmocka_unit_test(test_each_mib_has_a_home),
+        cmocka_unit_test(test_what_is_cached_first_goes_home),
         cmocka_unit_test(test_home_outlasts_a_hiccup_but_not_many),
         cmocka_unit_test(test_slow_home_is_left_and_found_again),
         cmocka_unit_test(test_hedging_has_a_budget),
