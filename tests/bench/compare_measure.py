@@ -10,6 +10,7 @@ import time
 from compare_servers import call
 
 TICKS = os.sysconf("SC_CLK_TCK")
+WARM_UP_RUNS = 5  # at most
 PERCENTILES = {"p50": "50.000000", "p99": "99.000000", "p99.9": "99.900000"}
 
 
@@ -18,10 +19,11 @@ class Row:
 
     The rate of the mixed row is that run's, too: among reads fio (3.33) flushes after each request, not after each write."""
 
-    def __init__(self, title, rw, bs, depth, jobs=1, extra=(), flushed=None, buffered=(), tool=None, volumes=1, again=False):
-        self.title, self.rw, self.bs, self.depth, self.jobs = title, rw, bs, depth, jobs
+    def __init__(self, title, label, rw, kib, depth, jobs=1, extra=(), flushed=None, buffered=(), tool=None, volumes=1, again=False):
+        self.title, self.label, self.rw, self.kib, self.depth, self.jobs = title, label, rw, kib, depth, jobs
         self.extra, self.flushed, self.buffered, self.tool, self.volumes = list(extra), flushed, list(buffered), tool, volumes
-        self.again = again  # all of it was read before
+        self.again = again  # all of it was read before; else nothing of it is in the page cache
+        self.small = kib == 4
         self.mixed = rw == "randrw"
         self.writes, self.reads = "write" in rw or self.mixed, "read" in rw or self.mixed
 
@@ -32,18 +34,21 @@ class Row:
 
 SPREAD = ["--fsync=1", "--numjobs=16", "--iodepth=2"]  # an fsync holds back its own job only
 ROWS = {
-    "w1": Row("4k random write, QD1", "randwrite", "4k", 1, flushed=["--fsync=1"], tool=(1, 1)),
-    "w32": Row("4k random write, QD32", "randwrite", "4k", 32, flushed=SPREAD, tool=(16, 2)),
-    "mixed": Row("4k random 70/30, QD32", "randrw", "4k", 32, tool=(16, 2)),
-    "r1": Row("4k random read, QD1", "randread", "4k", 1),
-    "r32": Row("4k random read, QD32", "randread", "4k", 32),
-    "r1a": Row("4k random read, QD1, of what was read before", "randread", "4k", 1, again=True),
-    "r32a": Row("4k random read, QD32, of what was read before", "randread", "4k", 32, again=True),
-    "sw": Row("1 MiB sequential write, QD8", "write", "1m", 8, buffered=["--fsync=8"]),
-    "sr": Row("1 MiB sequential read, QD8", "read", "1m", 8),
-    "w4c": Row("4k random write, 4 connections, QD8 each", "randwrite", "4k", 8, jobs=4, flushed=["--fsync=1"]),
-    "r4c": Row("4k random read, 4 connections, QD8 each", "randread", "4k", 8, jobs=4),
-    "w4v": Row("4k random write, 4 volumes, QD8 each", "randwrite", "4k", 8, flushed=["--fsync=1"], volumes=4),
+    "w1": Row("4k random write, QD1", "write QD1", "randwrite", 4, 1, flushed=["--fsync=1"], tool=(1, 1)),
+    "w32": Row("4k random write, QD32", "write QD32", "randwrite", 4, 32, flushed=SPREAD, tool=(16, 2)),
+    "w32h": Row("4k random write, QD32, within 32 MiB", "write QD32 hot", "randwrite", 4, 32, extra=["--size=32m"], flushed=SPREAD),
+    "mixed": Row("4k random 70/30, QD32", "70/30 QD32", "randrw", 4, 32, tool=(16, 2)),
+    "r1": Row("4k random read, QD1", "read QD1", "randread", 4, 1),
+    "r32": Row("4k random read, QD32", "read QD32", "randread", 4, 32),
+    "r1a": Row("4k random read, QD1, of what was read before", "read QD1 again", "randread", 4, 1, again=True),
+    "r32a": Row("4k random read, QD32, of what was read before", "read QD32 again", "randread", 4, 32, again=True),
+    "sw": Row("1 MiB sequential write, QD8", "write 1 MiB", "write", 1024, 8, buffered=["--fsync=8"]),
+    "sw64": Row("64 KiB sequential write, QD8", "write 64 KiB", "write", 64, 8, buffered=["--fsync=8"]),
+    "sw64u": Row("64 KiB sequential write, QD8, 4 KiB off", "write 64 KiB, off", "write", 64, 8, extra=["--offset=4k"], buffered=["--fsync=8"]),
+    "sr": Row("1 MiB sequential read, QD8", "read 1 MiB", "read", 1024, 8),
+    "w4c": Row("4k random write, 4 connections, QD8 each", "write 4 conn.", "randwrite", 4, 8, jobs=4, flushed=["--fsync=1"]),
+    "r4c": Row("4k random read, 4 connections, QD8 each", "read 4 conn.", "randread", 4, 8, jobs=4),
+    "w4v": Row("4k random write, 4 volumes, QD8 each", "write 4 vol.", "randwrite", 4, 8, flushed=["--fsync=1"], volumes=4),
 }
 
 
@@ -82,7 +87,7 @@ def disk_cost(disk):
         return {}
     with open(os.path.join(disk, "stat")) as f:
         x = [int(n) for n in f.read().split()]
-    return {"disk_writes": x[4], "disk_write_bytes": x[6] * 512, "disk_flushes": x[15] if len(x) > 15 else 0}
+    return {"disk_reads": x[0], "disk_writes": x[4], "disk_write_bytes": x[6] * 512, "disk_flushes": x[15] if len(x) > 15 else 0}
 
 
 class Meter:
@@ -123,8 +128,10 @@ def sync_latency(job):
 def fio(server, row, runtime, size):
     uris = server.volumes() if row.volumes > 1 else [server.uri]
     size = server.volume_size if row.volumes > 1 else size
-    argv = ["fio", "--name=global", "--ioengine=nbd", f"--rw={row.rw}", f"--bs={row.bs}", f"--iodepth={row.depth}", f"--numjobs={row.jobs}", f"--size={size}", "--time_based",
-            f"--runtime={int(runtime * 1000)}ms", "--randrepeat=0", "--norandommap", "--group_reporting", "--output-format=json", *row.options(server)]
+    argv = ["fio", "--name=global", "--ioengine=nbd", f"--rw={row.rw}", f"--bs={row.kib}k", f"--iodepth={row.depth}", f"--numjobs={row.jobs}", f"--size={size}", "--time_based",
+            f"--runtime={int(runtime * 1000)}ms", "--randrepeat=0", "--group_reporting", "--output-format=json", *row.options(server)]
+    if row.writes or row.again:
+        argv.append("--norandommap")  # else a job reads no block twice before it has read all
     for i, uri in enumerate(uris):
         argv += [f"--name=job{i}", f"--uri={uri}"]
     out = call(argv, env=server.environment)
@@ -159,23 +166,36 @@ def mixed(server, row, runtime, qbd):
     return {**{k: sum(s[k] for s in sides.values()) for k in ("iops", "mib_s", "ops")}, "write_payload_bytes": sides["write"]["bytes"], "read": sides["read"], "durable_write": sides["write"]}
 
 
+def warm_up(server, load):
+    """A log takes the first small writes faster than it can go on: they are measured when write-back has begun. Returns the runs that this took."""
+    def written_back():
+        return [c["write_back_bytes_total"] for c in server.counters().values()]
+
+    before, runs = written_back(), [load()]
+    while len(runs) < WARM_UP_RUNS and any(now == was for now, was in zip(written_back(), before)):
+        runs.append(load())
+    return runs
+
+
 def one_turn(server, row, a, disk):
     def load():
         return mixed(server, row, a.runtime, a.qbd) if row.mixed else fio(server, row, a.runtime, a.size)
 
-    # A log takes the first small writes faster than it can go on: they are measured when write-back has to keep step.
-    warm_up = load() if row.writes and row.bs == "4k" else None
+    if row.reads and not row.again:
+        server.evict()
+    warm = warm_up(server, load) if row.writes and row.small else []
     meter = Meter(server, disk)
     got = load()
     cost = meter.read()
-    if warm_up:
-        got["warm_up_iops"] = warm_up["iops"]
-        got["write_payload_bytes"] += warm_up["write_payload_bytes"]
+    if warm:
+        got["warm_up_iops"] = warm[0]["iops"]
+        got["write_payload_bytes"] += sum(w["write_payload_bytes"] for w in warm)
     n = max(1, got["ops"])
     got["cpu_us_per_op"] = sum(p["cpu_s"] for p in cost["processes"].values()) / n * 1e6
     got["switches_per_op"] = sum(p["switches"] for p in cost["processes"].values()) / n
     got["disk_flushes_per_op"] = cost["disk"].get("disk_flushes", 0) / n
     got["disk_writes_per_op"] = cost["disk"].get("disk_writes", 0) / n
+    got["disk_reads_per_op"] = cost["disk"].get("disk_reads", 0) / n
     got["cost"] = cost
     if cost["counters"]:
         got["log_writes_per_op"] = max(c["wal_batches_total"] for c in cost["counters"].values()) / n
@@ -192,7 +212,7 @@ def fill(server, size, uris):
 
 def read_all(server, size):
     """Three times, one request after the other: one that finds its replica slow goes to another, and each replica has a cache of its own."""
-    if not server.was_read:
+    if server.caches and not server.was_read:
         call(["fio", "--name=read", "--ioengine=nbd", f"--uri={server.uri}", "--rw=read", "--bs=64k", "--iodepth=1", f"--size={size}", "--loops=3"], env=server.environment)
     server.was_read = True
 

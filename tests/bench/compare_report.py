@@ -32,7 +32,7 @@ def worst_replica(results, who, row, key):
 
 def operations(results, who, row):
     turns = results["rows"].get(row, {}).get(who, {}).get("turns", [])
-    return sum(t["write_payload_bytes"] for t in turns) / 4096
+    return sum(t["write_payload_bytes"] for t in turns) / (ROWS[row].kib * 1024)
 
 
 def targets(results, who):
@@ -63,7 +63,8 @@ def targets(results, who):
     at_least("3, of what was read before", "4k read QD32: IOPS, of qemu-nbd's", 2.0, against(QEMU, "r32a", "iops"))
     at_least("4", "1 MiB sequential write: MiB/s, of qemu-nbd's", 0.45, against(QEMU, "sw", "mib_s"))
     at_least("4", "1 MiB sequential read: MiB/s, of qemu-nbd's", 1.0, against(QEMU, "sr", "mib_s"))
-    at_most("5", "1 MiB sequential write: bytes to disk per byte of payload, the worst replica", 1.1, worst_replica(results, who, "sw", "write_bytes_per_payload_byte"))
+    for row in ("sw", "sw64", "sw64u"):
+        at_most("5", f"{ROWS[row].title}: bytes to disk per byte of payload, the worst replica", 1.1, worst_replica(results, who, row, "write_bytes_per_payload_byte"))
     for row, limit in (("w1", 1.0), ("w32", 0.2)):
         n = operations(results, who, row)
         log_writes = worst_replica(results, who, row, "log_writes")
@@ -71,9 +72,9 @@ def targets(results, who):
     if who != QBD:
         return got
     for name, e in (results.get("slow_replica") or {}).items():
-        at_most("6", f"{name}: p50 of writes, of before", 1.2, e["ratios"]["p50"])
-        at_most("6", f"{name}: p99 of writes, of before", 1.2, e["ratios"]["p99"])
-        at_least("6", f"{name}: throughput of writes, of before", 1 / 1.2, e["ratios"]["iops"])
+        at_most("6", f"{name}: p50 of writes, of before (worst turn {e['worst']['p50']:.2f})", 1.2, e["ratios"]["p50"])
+        at_most("6", f"{name}: p99 of writes, of before (worst turn {e['worst']['p99']:.2f})", 1.2, e["ratios"]["p99"])
+        at_least("6", f"{name}: throughput of writes, of before (worst turn {e['worst']['iops']:.2f})", 1 / 1.2, e["ratios"]["iops"])
     if QBD_TLS in results["servers"]:
         at_least("TLS", "1 MiB sequential write: MiB/s, of qbd's without", 0.65, ratio(pick(results, "sw", QBD_TLS, "mib_s"), pick(results, "sw", QBD_TCP, "mib_s")))
         at_least("TLS", "4k QD32 write: IOPS, of qbd's without", 0.85, ratio(pick(results, "w32", QBD_TLS, "iops"), pick(results, "w32", QBD_TCP, "iops")))
@@ -106,7 +107,7 @@ def rate_table(results):
     lines = ["| | " + " | ".join(servers.values()) + " | qbd / qemu-nbd |", "|---|" + "---:|" * (len(servers) + 1)]
     for key in results["rows"]:
         row = ROWS[key]
-        unit, what = ("MiB/s", "mib_s") if row.bs == "1m" else ("/s", "iops")
+        unit, what = ("/s", "iops") if row.small else ("MiB/s", "mib_s")
         cells = [f"{number(pick(results, key, s, what))} {unit}" for s in servers]
         lines.append(f"| {row.title} | " + " | ".join(cells) + f" | {number(ratio(pick(results, key, QBD, what), pick(results, key, QEMU, what)), 2)} |")
     return "\n".join(lines)
@@ -134,15 +135,15 @@ def latency_table(results):
 
 
 def cost_table(results):
-    lines = ["| | server | CPU, µs a request | context switches a request | disk writes a request | disk flushes a request | bytes to disk per byte written |",
-             "|---|---|---:|---:|---:|---:|---:|"]
+    lines = ["| | server | CPU, µs a request | context switches a request | disk reads a request | disk writes a request | disk flushes a request | bytes to disk per byte written |",
+             "|---|---|---:|---:|---:|---:|---:|---:|"]
     for key in results["rows"]:
         for server, name in results["servers"].items():
             m = results["rows"][key][server]["median"]
             switches = None if server == NBDKIT else m["switches_per_op"]
             amplification = None if server == NBDKIT else results["rows"][key][server].get("bytes_per_payload_byte")
-            lines.append(f"| {ROWS[key].title} | {name} | {number(m['cpu_us_per_op'], 1)} | {number(switches, 2)} | {number(m.get('disk_writes_per_op'), 2)} | "
-                         f"{number(m.get('disk_flushes_per_op'), 2)} | {number(amplification, 2)} |")
+            lines.append(f"| {ROWS[key].title} | {name} | {number(m['cpu_us_per_op'], 1)} | {number(switches, 2)} | {number(m.get('disk_reads_per_op'), 2)} | "
+                         f"{number(m.get('disk_writes_per_op'), 2)} | {number(m.get('disk_flushes_per_op'), 2)} | {number(amplification, 2)} |")
     return "\n".join(lines)
 
 
@@ -151,7 +152,7 @@ def replica_table(results):
     for key in results["rows"]:
         n = operations(results, QBD, key)
         for name, r in sorted(results["rows"][key].get(QBD, {}).get("replicas", {}).items()):
-            writes = r["log_writes"] / n * (256 if ROWS[key].bs == "1m" else 1)
+            writes = r["log_writes"] / n
             lines.append(f"| {ROWS[key].title} | {name} | {number(r['write_bytes_per_payload_byte'], 2)} | {number(r['log_bytes_per_payload_byte'], 2)} | "
                          f"{number(r['write_back_bytes_per_payload_byte'], 2)} | {number(writes, 3)} |")
     return "\n".join(lines)
@@ -176,10 +177,10 @@ def conditions_text(c):
 
 def text(results):
     parts = [("Conditions", conditions_text(results["conditions"]) + "\n\nAll over unix sockets, but for qbd-tcp and qbd-tls. Every write that qbd answers is durable on two disks' logs of three, and one that Ceph answers on three OSDs. The others (qemu-nbd with `--cache=none --aio=io_uring`) make 4 KiB writes durable by a flush after each (fio `--fsync=1`; "
-              "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). 1 MiB writes of qemu-nbd are not flushed at all, nbdkit's after every 8. Small writes are measured behind a warm-up of the same length, so with their write-back. After each turn of writes a server writes back what it put off before the next one's turn. nbdkit reads from the page cache, so do qbd's replicas up to 64 KiB (what they have read before; 1 MiB from the disk), qemu-nbd from its disk."),
+              "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). Large writes of qemu-nbd are not flushed at all, nbdkit's after every 8. Small writes are measured behind a warm-up, which goes on until write-back has begun. After each turn of writes a server writes back what it put off before the next one's turn. Before a turn with reads a server's files leave the page cache, but in the rows of what was read before: there nbdkit and qbd's replicas read from it, and qemu-nbd from its disk as ever."),
              ("Targets", target_table(results)), ("Rates", rate_table(results)),
              ("Latency, µs", "*durable write*: as `qbd bench` measures it, from the write's start until its flush is answered (of qbd and Ceph: until the write is). All else is fio's, write and flush apart, but for the reads of the 70/30 row, which is a run of `qbd bench`.\n\n" + latency_table(results)),
-             ("What it costs the servers", "All processes of a server together; disk writes and flushes are the whole disk's meanwhile. Bytes to disk: /proc/PID/io over the whole row, write-back afterwards included. nbdkit's threads end with their connections and take their context switches along, and what it writes is counted by pages of the cache and not by bytes: neither is told.\n\n" + cost_table(results)),
+             ("What it costs the servers", "All processes of a server together; disk reads, writes and flushes are the whole disk's meanwhile. Bytes to disk: /proc/PID/io over the whole row, write-back afterwards included. nbdkit's threads end with their connections and take their context switches along, and what it writes is counted by pages of the cache and not by bytes: neither is told.\n\n" + cost_table(results)),
              ("Each replica", "Per byte and per write of the client's, over the whole row until nothing was left to write back.\n\n" + replica_table(results)),
              ("Memory", "At the end of the last row.\n\n" + memory_table(results))]
     return "# Comparison\n\nMade by tests/bench/compare; results.json has every turn.\n\n" + "\n\n".join(f"## {title}\n\n{body}" for title, body in parts) + "\n"
@@ -211,32 +212,24 @@ plot {bars}
     subprocess.run(["gnuplot"], input=script, text=True, check=True)
 
 
-def short(key):
-    row = ROWS[key]
-    what = "70/30" if row.mixed else "write" if row.writes else "read"
-    how = f"{row.jobs} conn." if row.jobs > 1 else f"{row.volumes} vol." if row.volumes > 1 else f"QD{row.depth}"
-    how += " again" if row.again else ""
-    return f"{what} {how}"
-
-
 def plots(results, out):
     """Says what it could not do."""
     if not shutil.which("gnuplot"):
         return "no plots: gnuplot is not installed (Debian: gnuplot-nox)"
     servers = results["servers"]
-    small, large = [k for k in results["rows"] if ROWS[k].bs == "4k"], [k for k in results["rows"] if ROWS[k].bs == "1m"]
+    small, large = [k for k in results["rows"] if ROWS[k].small], [k for k in results["rows"] if not ROWS[k].small]
     if small:
-        plot(os.path.join(out, "iops.svg"), "4 KiB requests a second (more is better)", "requests/s", [short(k) for k in small],
+        plot(os.path.join(out, "iops.svg"), "4 KiB requests a second (more is better)", "requests/s", [ROWS[k].label for k in small],
              {n: [pick(results, k, s, "iops") for k in small] for s, n in servers.items()})
     if large:
-        plot(os.path.join(out, "throughput.svg"), "1 MiB requests (more is better)", "MiB/s", [short(k) for k in large],
+        plot(os.path.join(out, "throughput.svg"), "Large requests in sequence (more is better)", "MiB/s", [ROWS[k].label for k in large],
              {n: [pick(results, k, s, "mib_s") for k in large] for s, n in servers.items()})
     writes = [k for k in results["rows"] if ROWS[k].tool]
     if writes:
         which = ("p50", "p99", "p99.9", "max")
-        plot(os.path.join(out, "durable-latency.svg"), "Durable 4 KiB write, flush included (less is better)", "microseconds", [f"{short(k)} {w}" for k in writes for w in which],
+        plot(os.path.join(out, "durable-latency.svg"), "Durable 4 KiB write, flush included (less is better)", "microseconds", [f"{ROWS[k].label} {w}" for k in writes for w in which],
              {n: [durable(results, k, s, w) for k in writes for w in which] for s, n in servers.items()}, log=True)
     if small:
-        plot(os.path.join(out, "cpu.svg"), "Server CPU for a 4 KiB request, all processes (less is better)", "microseconds", [short(k) for k in small],
+        plot(os.path.join(out, "cpu.svg"), "Server CPU for a 4 KiB request, all processes (less is better)", "microseconds", [ROWS[k].label for k in small],
              {n: [pick(results, k, s, "cpu_us_per_op") for k in small] for s, n in servers.items()})
     return None

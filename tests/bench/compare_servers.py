@@ -1,6 +1,7 @@
 """The servers that tests/bench/compare measures: each starts what it needs under a directory, names its export's URIs and its processes, and ends what it started.
 
 What a server's writes need to be durable when fio counts them is its `flush`: nothing for qbd, whose answer says so; a flush after each write for the others."""
+import contextlib
 import json
 import os
 import shutil
@@ -40,6 +41,7 @@ def stop(processes):
 class Server:
     flush = True     # its writes need a flush to be durable
     buffered = False  # its writes and reads go through the page cache
+    caches = True    # what it has read once
     copies = 1
     environment = None  # of the clients, or this process's
     was_read = False  # all of it
@@ -72,6 +74,14 @@ class Server:
     def settle(self):
         """Until what was written is where it will stay: it must not be written while another server is measured."""
         os.sync()
+
+    def evict(self):
+        """Its files leave the page cache."""
+        for folder, _, names in os.walk(self.dir):
+            for path in filter(os.path.isfile, (os.path.join(folder, n) for n in names)):
+                with contextlib.suppress(FileNotFoundError), open(path, "rb") as f:
+                    os.posix_fadvise(f.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        self.was_read = False
 
     def counters(self):
         """{replica: {counter: value}} of its own."""
@@ -274,6 +284,7 @@ class ThroughQemu(Server):
 class QemuNbd(ThroughQemu):
     key, name = "qemu-nbd", "qemu-nbd, 1 copy"
     options = ["--aio=io_uring"]
+    caches = False
 
 
 class Nbdkit(Server):

@@ -22,7 +22,8 @@ MINUTES = float(os.environ.get("QBD_MINUTES", "60"))
 OUT = os.environ.get("QBD_OUT")
 SAMPLES = 240
 BURSTS = 20  # of large requests, spread over the run
-BURST_KINDS = (["seq-write", "--overwrite"], ["seq-read"], ["seq-write", "--overwrite", "--block-size", "1000K"])
+BURST_KINDS = (["seq-write", "--overwrite"], ["seq-read"], ["seq-write", "--overwrite", "--block-size", "1000K"],
+               ["seq-write", "--overwrite", "--depth", "48"])  # more than the payload window
 SIZE = os.environ.get("QBD_SIZE", "2G")
 FRONTEND_MIB, PAYLOAD_MIB, REPLICA_MIB = 64, 128, 128
 QBD = os.path.join(BIN, "qbd")

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """What writes notice of ONE slow replica of three: stopped by SIGSTOP, or with a log that takes 50 times as long (qbd-replica --inject wal-slow=50). Aim: p50, p99 and throughput within 1.2 times of before.
 
-Before and after alternate, QBD_TURNS (3) times QBD_SECONDS (8) each; QD1 and QD32 of 4 KiB random writes by qbd bench. The stopped replica is let go on and is up to date again before the next turn begins. Prints the figures and
+Before and after alternate, QBD_TURNS (3) times QBD_SECONDS (8) each behind a warm-up; a ratio is the median of the turns' own. QD1 and QD32 of 4 KiB random writes by qbd bench. The stopped replica is let go on and is up to date again before the next turn begins. Prints the figures and
 a JSON line. As a test it only fails when requests are lost, or not answered while the replica is stopped: how busy the machine is must not decide it."""
 import json
 import os
@@ -98,16 +98,18 @@ def median(turns):
 def measure(c, uri, trouble, depth):
     before, after = [], []
     for _ in range(TURNS):
+        bench(uri, depth)  # write-back is under way then, and no longer that of what the slow one had missed
         before.append(bench(uri, depth))
         trouble.begin()
         after.append(bench(uri, depth))
         trouble.end()
         wait_up_to_date(c)
     b, a = median(before), median(after)
-    ratios = {k: a[k] / b[k] if b[k] else 0 for k in b}
+    pairs = [{k: y[k] / x[k] if x[k] else 0 for k in x} for x, y in zip(before, after)]
+    ratios, worst = median(pairs), {k: (min if k == "iops" else max)(p[k] for p in pairs) for k in b}
     say(f"{trouble.name}, QD{depth}: p50 {b['p50']:.0f} -> {a['p50']:.0f} us ({ratios['p50']:.2f}), p99 {b['p99']:.0f} -> {a['p99']:.0f} us ({ratios['p99']:.2f}), "
         f"{b['iops']:.0f} -> {a['iops']:.0f} /s ({ratios['iops']:.2f}), longest {b['max'] / 1000:.1f} -> {a['max'] / 1000:.1f} ms")
-    return {"before": b, "after": a, "ratios": ratios, "turns": {"before": before, "after": after}}
+    return {"before": b, "after": a, "ratios": ratios, "worst": worst, "turns": {"before": before, "after": after}}
 
 
 def fill(uri, t):

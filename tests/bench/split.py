@@ -30,6 +30,7 @@ class QemuNbdOnTmpfs(QemuNbd):
 
 def bench(a, server, workload):
     writes = workload == "write"
+    server.evict()
     r = json.loads(call([a.qbd, "bench", server.uri, "--workload", workload, "--depth", "1", "--runtime", str(a.seconds), "--json", "--quiet",
                          *(["--overwrite"] if writes else []), *(["--flush"] if writes and server.flush else [])]))
     server.settle()
@@ -57,7 +58,7 @@ def disk_alone(a, *options):
 
 
 def appends(a, writers):
-    return disk_alone(a, "--rw=write", "--bs=8k", "--sync=dsync", "--size=64m", f"--numjobs={writers}")["clat_ns"]["percentile"]["50.000000"] / 1000
+    return disk_alone(a, "--rw=write", "--bs=8k", "--sync=dsync", "--size=64m", "--lat_percentiles=1", f"--numjobs={writers}")["lat_ns"]["percentile"]["50.000000"] / 1000
 
 
 def three_copies(a):
