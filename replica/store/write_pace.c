@@ -4,13 +4,14 @@
  * needs its end that soon: room for the next writes is there while it runs. So while clients are there, what is written follows what is used up: when
  * the appends since its beginning have taken some part of the room in the log (or in the overlay) after which its end is needed, as large a part of
  * the cycle must have been written; and time alone brings it to an end as well. What a copy brought goes by time alone, twice as fast as the copy: it
- * waits for the room, and does not come in bursts. Operations are small and few at a time, more only when that is not enough.
+ * waits for the room, and does not come in bursts. Operations are small and one at a time, more only when somebody needs the room sooner: a disk
+ * that is merely slower than the clock gets no queue, behind which every append would wait.
  *
  * What always holds: no cycle waits for ever (each tick of the clock allows more), none is late for having been paced: where room is short, where
  * nobody is there, for a jump and at the end everything is allowed. */
 #include "replica/store/store_internal.h"
 
-#define SPREAD_NS (10 * NS_PER_S)             /* a cycle that nothing drives takes so long at most, ... */
+#define SPREAD_NS (10 * NS_PER_S)             /* a cycle that nothing drives takes so long, where the disk allows it, ... */
 #define LEAST_BYTES_PER_S (UINT64_C(8) << 20) /* ... and a small one as long as this takes */
 #define TICK_NS (2 * NS_PER_MS)
 #define LAG_BYTES (UINT64_C(256) << 10) /* behind by this much: twice as many operations at a time, and so on */
@@ -92,23 +93,32 @@ bool write_pace_is_gentle(const struct store *s)
     return store_has_clients(s) && !s->closing && !is_jumping(s) && !is_short_of_room(s) && !is_short_of_fresh(s);
 }
 
-/* So much is to have been written by now. */
+static uint64_t larger(uint64_t a, uint64_t b)
+{
+    return a > b ? a : b;
+}
+
+static bool has_copied(const struct store *s)
+{
+    return s->clean_bytes[s->gen ^ 1u] > 0;
+}
+
+/* So much is to have been written by now, for the room that appends have taken ... */
+static uint64_t due_by_room(const struct store *s)
+{
+    const struct write_pace *p = &s->cycle.pace;
+    uint64_t overlay = s->overlay_bytes[s->gen], copied = s->clean_bytes[s->gen];
+    return larger(part(p->total, wal_head_lsn(s->wal) - p->wal_lsn, p->wal_budget),
+                  part(p->total, overlay > copied ? overlay - copied : 0, nearly(s->options.overlay_bytes / 2)));
+}
+
+/* ... or for the time that has passed. */
 static uint64_t due(const struct store *s)
 {
     const struct write_pace *p = &s->cycle.pace;
-    uint64_t now = io_turn_now(s->reactor), overlay = s->overlay_bytes[s->gen], copied = s->clean_bytes[s->gen];
-    uint64_t ns = now > p->began_ns ? now - p->began_ns : 0;
-    uint64_t rate = LEAST_BYTES_PER_S + (s->clean_bytes[s->gen ^ 1u] > 0 ? 2 * s->copy_bytes_per_s : 0);
-    uint64_t by[] = {
-        part(p->total, ns, SPREAD_NS),
-        ns / NS_PER_MS * (rate / 1000),
-        part(p->total, wal_head_lsn(s->wal) - p->wal_lsn, p->wal_budget),
-        part(p->total, overlay > copied ? overlay - copied : 0, nearly(s->options.overlay_bytes / 2)),
-    };
-    uint64_t most = 0;
-    for (unsigned i = 0; i < sizeof by / sizeof by[0]; i++)
-        most = by[i] > most ? by[i] : most;
-    return most;
+    uint64_t now = io_turn_now(s->reactor), ns = now > p->began_ns ? now - p->began_ns : 0;
+    uint64_t rate = LEAST_BYTES_PER_S + (has_copied(s) ? 2 * s->copy_bytes_per_s : 0);
+    return larger(due_by_room(s), larger(part(p->total, ns, SPREAD_NS), ns / NS_PER_MS * (rate / 1000)));
 }
 
 bool write_pace_allows(struct store *s)
@@ -131,7 +141,7 @@ unsigned write_pace_depth(const struct store *s)
     unsigned most = s->options.write_back_depth, n = 1;
     if (!write_pace_is_gentle(s))
         return most;
-    uint64_t want = due(s), done = s->cycle.pace.done;
+    uint64_t want = has_copied(s) ? due(s) : due_by_room(s), done = s->cycle.pace.done;
     for (uint64_t lag = want > done ? want - done : 0; lag >= LAG_BYTES && n < most; lag /= 2)
         n *= 2;
     return n < most ? n : most;

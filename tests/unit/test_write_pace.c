@@ -150,6 +150,33 @@ static void test_as_evenly_as_writes_come(void **state)
     end(&t);
 }
 
+/* For so long with clients who write nothing. Returns the most operations that the cycle had under way. */
+static unsigned deepest(struct store_test *t, uint64_t ns)
+{
+    unsigned most = 0;
+    for (uint64_t end_ns = io_now(t->r) + ns; io_now(t->r) < end_ns;) {
+        store_note_client(t->store);
+        t_run(t, 10 * NS_PER_MS);
+        most = t->store->cycle.in_flight > most ? t->store->cycle.in_flight : most;
+    }
+    return most;
+}
+
+/* The log shares its disk with the extents: a queue there is what every append waits behind. Falling behind the clock is no reason for one. */
+static void test_a_slow_disk_gets_a_queue_only_for_room(void **state)
+{
+    struct store_test t;
+    uint64_t off;
+    begin(&t, 10);
+    for (unsigned i = 0; i < t.n_extents; i++)
+        sim_disk_timing(t_extent(&t, i * (t.extent_bytes / SLAB_BYTES), &off))->write_ns = (struct sim_range){50 * NS_PER_MS, 50 * NS_PER_MS};
+    begin_cycle(&t, 12);
+    assert_int_equal(deepest(&t, 2 * NS_PER_S), 1);
+    fill(&t, 12);
+    assert_int_equal(deepest(&t, NS_PER_S / 5), t.store->options.write_back_depth);
+    end(&t);
+}
+
 /* Peers keep for a jump what they log meanwhile: it can't wait. */
 static void note(void *user)
 {
@@ -210,6 +237,7 @@ int main(void)
         cmocka_unit_test(test_the_rest_at_once_when_clients_go),
         cmocka_unit_test(test_never_too_late),
         cmocka_unit_test(test_as_evenly_as_writes_come),
+        cmocka_unit_test(test_a_slow_disk_gets_a_queue_only_for_room),
         cmocka_unit_test(test_a_drain_is_not_held_up),
         cmocka_unit_test(test_an_end_is_not_held_up),
         cmocka_unit_test(test_a_crash_on_the_way),
