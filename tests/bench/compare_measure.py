@@ -22,7 +22,7 @@ class Row:
     def __init__(self, title, label, rw, kib, depth, jobs=1, extra=(), flushed=None, buffered=(), tool=None, volumes=1, again=False):
         self.title, self.label, self.rw, self.kib, self.depth, self.jobs = title, label, rw, kib, depth, jobs
         self.extra, self.flushed, self.buffered, self.tool, self.volumes = list(extra), flushed, list(buffered), tool, volumes
-        self.again = again  # all of it was read before; else nothing of it is in the page cache
+        self.again = again  # within --volume-size, all of which was read before; else nothing is in the page cache
         self.small = kib == 4
         self.mixed = rw == "randrw"
         self.writes, self.reads = "write" in rw or self.mixed, "read" in rw or self.mixed
@@ -166,6 +166,11 @@ def mixed(server, row, runtime, qbd):
     return {**{k: sum(s[k] for s in sides.values()) for k in ("iops", "mib_s", "ops")}, "write_payload_bytes": sides["write"]["bytes"], "read": sides["read"], "durable_write": sides["write"]}
 
 
+def read_before(server, size):
+    """Three times, one request after the other: one that finds its replica slow goes to another, and each replica has a cache of its own."""
+    call(["fio", "--name=read", "--ioengine=nbd", f"--uri={server.uri}", "--rw=read", "--bs=64k", "--iodepth=1", f"--size={size}", "--loops=3"], env=server.environment)
+
+
 def warm_up(server, load):
     """A log takes the first small writes faster than it can go on: they are measured when write-back has begun. Returns the runs that this took."""
     def written_back():
@@ -178,10 +183,14 @@ def warm_up(server, load):
 
 
 def one_turn(server, row, a, disk):
-    def load():
-        return mixed(server, row, a.runtime, a.qbd) if row.mixed else fio(server, row, a.runtime, a.size)
+    size = a.volume_size if row.again else a.size
 
-    if row.reads and not row.again:
+    def load():
+        return mixed(server, row, a.runtime, a.qbd) if row.mixed else fio(server, row, a.runtime, size)
+
+    if row.again:
+        read_before(server, size)  # before each turn: some hosts take back pages that were not used for a minute
+    elif row.reads:
         server.evict()
     warm = warm_up(server, load) if row.writes and row.small else []
     meter = Meter(server, disk)
@@ -208,13 +217,6 @@ def one_turn(server, row, a, disk):
 def fill(server, size, uris):
     for uri in uris:
         call(["fio", "--name=fill", "--ioengine=nbd", f"--uri={uri}", "--rw=write", "--bs=1m", "--iodepth=8", f"--size={size}", "--randrepeat=0", "--refill_buffers", "--end_fsync=1"], env=server.environment)
-
-
-def read_all(server, size):
-    """Three times, one request after the other: one that finds its replica slow goes to another, and each replica has a cache of its own."""
-    if server.caches and not server.was_read:
-        call(["fio", "--name=read", "--ioengine=nbd", f"--uri={server.uri}", "--rw=read", "--bs=64k", "--iodepth=1", f"--size={size}", "--loops=3"], env=server.environment)
-    server.was_read = True
 
 
 def median_of(turns):
@@ -244,9 +246,6 @@ def measure_row(servers, row, a, disk, say):
     if row.volumes > 1:
         for s in servers:
             fill(s, s.volume_size, s.volumes())
-    for s in servers:
-        if row.again:
-            read_all(s, a.size)
     meters = {}
     for s in servers:
         s.settle()

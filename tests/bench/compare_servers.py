@@ -41,10 +41,8 @@ def stop(processes):
 class Server:
     flush = True     # its writes need a flush to be durable
     buffered = False  # its writes and reads go through the page cache
-    caches = True    # what it has read once
     copies = 1
     environment = None  # of the clients, or this process's
-    was_read = False  # all of it
 
     def __init__(self, base, size, volume_size):
         self.size, self.volume_size = size, volume_size
@@ -81,7 +79,6 @@ class Server:
             for path in filter(os.path.isfile, (os.path.join(folder, n) for n in names)):
                 with contextlib.suppress(FileNotFoundError), open(path, "rb") as f:
                     os.posix_fadvise(f.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        self.was_read = False
 
     def counters(self):
         """{replica: {counter: value}} of its own."""
@@ -284,7 +281,6 @@ class ThroughQemu(Server):
 class QemuNbd(ThroughQemu):
     key, name = "qemu-nbd", "qemu-nbd, 1 copy"
     options = ["--aio=io_uring"]
-    caches = False
 
 
 class Nbdkit(Server):
