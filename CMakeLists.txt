@@ -23,6 +23,7 @@ include_directories(${CMAKE_SOURCE_DIR})
 if(QBD_SANITIZE)
   add_compile_options(-fsanitize=${QBD_SANITIZE} -fno-omit-frame-pointer -fno-sanitize-recover=all)
   add_link_options(-fsanitize=${QBD_SANITIZE})
+  string(APPEND CMAKE_C_FLAGS_DEBUG " -O1") # or each use of a local variable is checked, too
 endif()
 if(QBD_FUZZ)
   add_compile_options(-fsanitize=fuzzer-no-link)
