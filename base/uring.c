@@ -207,7 +207,7 @@ static void on_alarm(struct ureq *q, int res, unsigned flags)
 static void alarm_by(struct uring *u, uint64_t now, uint64_t at)
 {
     struct alarm *a = &u->alarm;
-    if (a->at_ns <= at)
+    if (at == UINT64_MAX || (now < a->at_ns && a->at_ns <= at)) /* one that is overdue may have been submitted late */
         return;
     uint64_t ns = at > now ? at - now : 0;
     struct io_uring_sqe *sqe = uring_sqe(u, NULL);
@@ -458,6 +458,9 @@ static void cancel_all(struct uring *u)
 {
     struct io_uring_sqe *sqe = uring_sqe(u, NULL);
     io_uring_prep_cancel64(sqe, 0, IORING_ASYNC_CANCEL_ANY | IORING_ASYNC_CANCEL_ALL);
+    uring_sqe_set(sqe, NULL);
+    sqe = uring_sqe(u, NULL); /* by name as well: older kernels may pass a timeout over */
+    io_uring_prep_timeout_remove(sqe, (uintptr_t)&u->alarm.req, 0);
     uring_sqe_set(sqe, NULL);
 }
 
