@@ -98,9 +98,13 @@ static uint64_t larger(uint64_t a, uint64_t b)
     return a > b ? a : b;
 }
 
-static bool has_copied(const struct store *s)
+/* A copy waits for room, and at its end for a checkpoint, whoever began the cycle that is in the way. */
+static bool is_copying(const struct store *s)
 {
-    return s->clean_bytes[s->gen ^ 1u] > 0;
+    for (unsigned i = 0; i < s->groups_end; i++)
+        if (s->groups[i] && s->groups[i]->needs_copy)
+            return true;
+    return false;
 }
 
 /* So much is to have been written by now, for the room that appends have taken ... */
@@ -117,7 +121,7 @@ static uint64_t due(const struct store *s)
 {
     const struct write_pace *p = &s->cycle.pace;
     uint64_t now = io_turn_now(s->reactor), ns = now > p->began_ns ? now - p->began_ns : 0;
-    uint64_t rate = LEAST_BYTES_PER_S + (has_copied(s) ? 2 * s->copy_bytes_per_s : 0);
+    uint64_t rate = LEAST_BYTES_PER_S + (s->clean_bytes[s->gen ^ 1u] > 0 ? 2 * s->copy_bytes_per_s : 0);
     return larger(due_by_room(s), larger(part(p->total, ns, SPREAD_NS), ns / NS_PER_MS * (rate / 1000)));
 }
 
@@ -141,7 +145,7 @@ unsigned write_pace_depth(const struct store *s)
     unsigned most = s->options.write_back_depth, n = 1;
     if (!write_pace_is_gentle(s))
         return most;
-    uint64_t want = has_copied(s) ? due(s) : due_by_room(s), done = s->cycle.pace.done;
+    uint64_t want = is_copying(s) ? due(s) : due_by_room(s), done = s->cycle.pace.done;
     for (uint64_t lag = want > done ? want - done : 0; lag >= LAG_BYTES && n < most; lag /= 2)
         n *= 2;
     return n < most ? n : most;
