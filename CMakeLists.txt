@@ -24,6 +24,7 @@ if(QBD_SANITIZE)
   add_compile_options(-fsanitize=${QBD_SANITIZE} -fno-omit-frame-pointer -fno-sanitize-recover=all)
   add_link_options(-fsanitize=${QBD_SANITIZE})
   string(APPEND CMAKE_C_FLAGS_DEBUG " -O1") # or each use of a local variable is checked, too
+  add_compile_options($<$<C_COMPILER_ID:GNU>:-Wno-maybe-uninitialized>) # the checks mislead it; the release build has that warning
 endif()
 if(QBD_FUZZ)
   add_compile_options(-fsanitize=fuzzer-no-link)
