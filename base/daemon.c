@@ -13,6 +13,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "base/spin.h"
 #include "base/tls.h"
 #include "base/version.h"
 
@@ -29,11 +30,10 @@ void daemon_arguments(const struct argp *argp, int argc, char **argv, void *inpu
 
 void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us)
 {
-    const unsigned most = 10000; /* less than between an idle daemon's ticks, or it would poll for those */
     char *end;
     unsigned long n = strtoul(arg, &end, 10);
-    if (arg[0] < '0' || arg[0] > '9' || *end || n > most)
-        argp_error(state, "--spin-us: '%s' is not a number from 0 to %u", arg, most);
+    if (arg[0] < '0' || arg[0] > '9' || *end || n > SPIN_US_MAX)
+        argp_error(state, "--spin-us: '%s' is not a number from 0 to %u", arg, SPIN_US_MAX);
     *ret_us = (unsigned)n;
 }
 

@@ -6,6 +6,8 @@
 
 #include "base/types.h"
 
+#define SPIN_US_MAX 10000u /* less than between an idle daemon's ticks, or it would poll for those */
+
 /* Begins as {.max_ns = ...}; with 0 it never polls. */
 struct spin {
     uint64_t max_ns;

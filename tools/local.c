@@ -1,6 +1,8 @@
 /* qbd local: the command line and the commands that only find, signal or remove. */
 #include "tools/local.h"
 
+#include "base/spin.h"
+
 #include <argp.h>
 #include <errno.h>
 #include <signal.h>
@@ -192,9 +194,9 @@ static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct 
 }
 
 enum {
+    RUN_OPTIONS = GIVEN_TIMEOUT | GIVEN_LOG_LEVEL | GIVEN_SPIN | GIVEN_BIN_DIR,
     START_OPTIONS = GIVEN_REPLICAS | GIVEN_NBDSERVERS | GIVEN_VOLUME | GIVEN_SIZE | GIVEN_LISTEN | GIVEN_WAL_SIZE | GIVEN_EXTENT_SIZE | GIVEN_THREADS |
-                    GIVEN_LEASE | GIVEN_TLS | GIVEN_TIMEOUT | GIVEN_LOG_LEVEL | GIVEN_BIN_DIR,
-    RUN_OPTIONS = GIVEN_TIMEOUT | GIVEN_LOG_LEVEL | GIVEN_BIN_DIR,
+                    GIVEN_LEASE | GIVEN_TLS | RUN_OPTIONS,
 };
 
 static const struct command commands[] = {
@@ -230,6 +232,7 @@ static const struct argp_option options[] = {
     {"tls", OPTION_KEY(GIVEN_TLS), NULL, 0, "start: everything over TLS, with an authority of the cluster's own", 0},
     {"timeout", OPTION_KEY(GIVEN_TIMEOUT), "SECONDS", 0, "start, restart, add: how long to wait (60)", 0},
     {"log-level", OPTION_KEY(GIVEN_LOG_LEVEL), "LEVEL", 0, "start, restart, add: error, warning, info or debug", 0},
+    {"spin-us", OPTION_KEY(GIVEN_SPIN), "N", 0, "start, restart, add: what this command starts polls for up to N microseconds before it sleeps (0)", 0},
     {"json", OPTION_KEY(GIVEN_JSON), NULL, 0, "status: for programs", 0},
     {"bin-dir", OPTION_KEY(GIVEN_BIN_DIR), "DIR", OPTION_HIDDEN, "Where the daemons' programs are", 0},
     {0},
@@ -331,6 +334,9 @@ static void parse_option(struct local_args *a, int key, char *arg, struct argp_s
         break;
     case GIVEN_LOG_LEVEL:
         a->log_level = arg;
+        break;
+    case GIVEN_SPIN:
+        a->spin_us = parse_number(state, "--spin-us", arg, SPIN_US_MAX);
         break;
     case GIVEN_BIN_DIR:
         a->bin_dir = arg;

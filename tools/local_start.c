@@ -20,6 +20,7 @@
 #define PROBE_TIMEOUT_MS 2000
 #define POLL_MS 20
 #define DISCARD_TIMEOUT_MS 10000
+#define ARGUMENTS_MAX 20
 #define COMPONENTS_MAX (CONFIG_REPLICAS_MAX + FRONTENDS_MAX)
 
 /* A component that this command started. */
@@ -83,10 +84,27 @@ static int check_alive(struct bring_up *b, const char *name, struct why *why)
     return 0;
 }
 
-static int start_component(struct bring_up *b, const char *name, char *const argv[], struct why *why)
+static void add_option(const char *argv[ARGUMENTS_MAX], const char *option, const char *value)
 {
+    unsigned n = 0;
+    while (argv[n])
+        n++;
+    assert(n + 2 < ARGUMENTS_MAX);
+    argv[n] = option;
+    argv[n + 1] = value;
+}
+
+/* argv: its own arguments, then NULLs. Those that both daemons take are added. */
+static int start_component(struct bring_up *b, const char *name, const char *argv[ARGUMENTS_MAX], struct why *why)
+{
+    char spin[12];
+    snprintf(spin, sizeof spin, "%" PRIu32, b->a->spin_us);
+    if (b->a->spin_us)
+        add_option(argv, "--spin-us", spin);
+    if (b->a->log_level)
+        add_option(argv, "--log-level", b->a->log_level);
     struct cluster_path log = cluster_path(b->d, "logs", name, ".log"), pid_file = cluster_path(b->d, "run", name, ".pid");
-    struct process_start s = {.cwd = b->d->dir, .log = log.s, .pid_file = pid_file.s, .argv = argv};
+    struct process_start s = {.cwd = b->d->dir, .log = log.s, .pid_file = pid_file.s, .argv = (char *const *)argv};
     assert(b->n < COMPONENTS_MAX);
     struct started *st = &b->started[b->n];
     st->pid = process_start(&s, why);
@@ -105,10 +123,8 @@ static int start_replica(struct bring_up *b, const struct replica_config *r, str
     struct cluster_path conf = cluster_path(b->d, "", "cluster.conf", ""), data = cluster_path(b->d, "data", r->name, "");
     char threads[12];
     snprintf(threads, sizeof threads, "%" PRIu32, b->d->threads);
-    const char *argv[] = {program,         "--config", conf.s,     "--dir",     data.s,  "--name",
-                          r->name,         "--listen", r->address, "--threads", threads, b->a->log_level ? "--log-level" : NULL,
-                          b->a->log_level, NULL};
-    return start_component(b, r->name, (char *const *)argv, why);
+    const char *argv[ARGUMENTS_MAX] = {program, "--config", conf.s, "--dir", data.s, "--name", r->name, "--listen", r->address, "--threads", threads};
+    return start_component(b, r->name, argv, why);
 }
 
 static int start_frontend(struct bring_up *b, const struct local_frontend *f, struct why *why)
@@ -118,23 +134,10 @@ static int start_frontend(struct bring_up *b, const struct local_frontend *f, st
         return -1;
     struct cluster_path conf = cluster_path(b->d, "", "cluster.conf", "");
     cluster_socket_address(b->d, f->name, "status", status);
-    const char *argv[] = {program,
-                          "--config",
-                          conf.s,
-                          "--volume",
-                          f->volume,
-                          "--name",
-                          f->name,
-                          "--listen",
-                          f->listen,
-                          "--status",
-                          status,
-                          "--tls",
-                          b->d->conf.tls[0] ? "required" : "off",
-                          b->a->log_level ? "--log-level" : NULL,
-                          b->a->log_level,
-                          NULL};
-    return start_component(b, f->name, (char *const *)argv, why);
+    const char *tls = b->d->conf.tls[0] ? "required" : "off";
+    const char *argv[ARGUMENTS_MAX] = {program,    "--config", conf.s,     "--volume", f->volume, "--name", f->name,
+                                       "--listen", f->listen,  "--status", status,     "--tls",   tls};
+    return start_component(b, f->name, argv, why);
 }
 
 /* A format is made beside its place and renamed to it: a data directory that is there is a whole one. */

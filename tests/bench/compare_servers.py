@@ -94,7 +94,7 @@ class Qbd(Server):
     key, name = "qbd", "qbd, 3 copies"
     flush, copies = False, 3
     address = None  # None: a unix socket
-    tls = []  # what start is told
+    options = []  # of qbd local start
     many = None
 
     def __init__(self, base, size, volume_size, bin_dir, threads=1, first=True):
@@ -110,7 +110,7 @@ class Qbd(Server):
     def start(self):
         self.cluster = os.path.join(self.dir, "cluster")
         return call([self.qbd, "local", "start", "--dir", self.cluster, "--size", self.size, "--threads", self.threads,
-                     "--listen", self.address or f"unix:{self.sockets}/first", *self.tls]).strip().splitlines()[-1].split(" ", 1)[1]
+                     "--listen", self.address or f"unix:{self.sockets}/first", *self.options]).strip().splitlines()[-1].split(" ", 1)[1]
 
     def take(self, *names):
         """Ends processes of the local cluster. Returns their command lines: they are started again in another way."""
@@ -206,18 +206,7 @@ class QbdSpin(Qbd):
     """Every daemon polls before it sleeps."""
 
     key, name = "qbd-spin", "qbd, --spin-us 300, 3 copies"
-    daemons = ("replica-1", "replica-2", "replica-3", "nbdserver-1")
-
-    def start(self):
-        uri = super().start()
-        for argv in self.take(*self.daemons):
-            self.popen([*argv, "--spin-us", "300", "--log-level", "error"])
-        self.serves(uri)
-        return uri
-
-    def pids(self):
-        names = {f"{self.key}-{i}": name for i, name in enumerate(self.daemons)}
-        return {names.get(name, name): pid for name, pid in super().pids().items()}
+    options = ["--spin-us", "300"]
 
 
 class QbdTcp(Qbd):
@@ -231,7 +220,7 @@ class QbdTls(QbdTcp):
     """The same with TLS everywhere: towards the client, between the front end and each replica."""
 
     key, name = "qbd-tls", "qbd over TLS, 3 copies"
-    tls = ["--tls"]
+    options = ["--tls"]
 
     def __init__(self, base, size, volume_size, bin_dir):
         super().__init__(base, size, volume_size, bin_dir)
