@@ -1,12 +1,14 @@
 /* The arena: buffers in size classes, carved from slabs, which are parts of chunks of memory.
  *
  * What always holds: a slab belongs to one class; its free buffers are in its own list, and it is in its class's list
- * of usable slabs exactly while it has a free buffer. A buffer with refs == 0 is in its slab's free list, any other is
+ * of usable slabs exactly while it has a free buffer and its chunk is not draining. A buffer with refs == 0 is in its slab's free list, any other is
  * not. A slab without a buffer in use goes to another class when that needs memory, so that a change of buffer sizes does
  * not hold the limit's worth of memory once per class; a chunk without a slab goes back to the system above the limit, or
  * when as much was not needed for a while.
  *
- * For chunks to become free at all, those that are nearly so are used last: a new slab goes where the least is free.
+ * For chunks to become free at all, those that are nearly so are used last: a new slab goes where the least is free. That is
+ * not enough after a burst, when each chunk has a few small buffers whose places are taken again as soon as they are free. So while more
+ * is held than needed, the emptiest chunks *drain*: nothing is taken from them, unless the alternative is to ask the system.
  *
  * A first touch of a page is a fault in the middle of a copy, dearer than the copy: hence chunks of the size of the
  * processor's large pages where the owner wants them, and reuse before anything new.
@@ -37,20 +39,23 @@
 #define CHUNK_UNITS_MAX 4u
 #define SETTLE_CALLS 30u /* what was in use so many calls ago, or twice as many, is needed still */
 #define SETTLE_SLABS 64u /* most that one call takes apart ... */
-#define SETTLE_CHUNKS 8u /* ... and gives back */
+#define SETTLE_CHUNKS 8u /* ... and gives back, and begins to drain */
+#define DRAINING (CHUNK_UNITS_MAX + 1)
 
 static_assert(UNIT_BYTES * CHUNK_UNITS_MAX == BUF_MAX_BYTES, "the largest buffer takes a whole chunk");
 
 struct buf_chunk {
-    struct list link; /* in arena.chunks[number of free units] */
+    struct list link; /* in arena.chunks */
     uint8_t *mem;
     uint32_t units;
     uint32_t free; /* a bit per unit */
+    bool draining;
+    struct buf_slab *slab[CHUNK_UNITS_MAX]; /* by its first unit */
 };
 
 struct buf_slab {
     struct list all;    /* in arena.slabs */
-    struct list usable; /* in arena.usable[class] while free != NULL, else by itself */
+    struct list usable; /* in arena.usable[class] while buffers may be taken from it, else by itself */
     struct list idle;   /* in arena.idle while n_used == 0, else by itself */
     struct buf *free;
     uint8_t *mem;
@@ -68,7 +73,7 @@ struct arena {
     uint64_t most_bytes[2]; /* of used_bytes: since the last SETTLE_CALLS ended, and in those */
     uint32_t n_settled;     /* calls since then */
     bool huge_pages;
-    struct list chunks[CHUNK_UNITS_MAX + 1]; /* by the number of free units */
+    struct list chunks[DRAINING + 1]; /* by the number of free units; those that drain apart */
     struct list slabs;
     struct list idle; /* slabs without a buffer in use */
     struct list usable[N_CLASSES];
@@ -98,7 +103,7 @@ struct arena *arena_new(uint64_t limit_bytes)
     if (!a)
         return NULL;
     a->limit_bytes = limit_bytes;
-    for (uint32_t n = 0; n <= CHUNK_UNITS_MAX; n++)
+    for (uint32_t n = 0; n <= DRAINING; n++)
         list_init(&a->chunks[n]);
     list_init(&a->slabs);
     list_init(&a->idle);
@@ -119,7 +124,7 @@ static void chunk_set_free(struct arena *a, struct buf_chunk *k, uint32_t free_u
 {
     k->free = free_units;
     list_remove(&k->link);
-    list_push_front(&a->chunks[__builtin_popcount(free_units)], &k->link);
+    list_push_front(&a->chunks[k->draining ? DRAINING : (uint32_t)__builtin_popcount(free_units)], &k->link);
 }
 
 /* The system's memory for a chunk: aligned to its own size when large pages are to back it. */
@@ -139,9 +144,14 @@ static uint8_t *chunk_memory(const struct arena *a, uint32_t bytes)
     return at + before;
 }
 
+static uint32_t chunk_bytes(const struct buf_chunk *k)
+{
+    return k->units * UNIT_BYTES;
+}
+
 static void chunk_free(struct arena *a, struct buf_chunk *k)
 {
-    uint32_t bytes = k->units * UNIT_BYTES;
+    uint32_t bytes = chunk_bytes(k);
     UNPOISON(k->mem, bytes);
     if (a->huge_pages)
         munmap(k->mem, bytes);
@@ -159,13 +169,13 @@ static struct buf_chunk *chunk_new(struct arena *a, uint32_t units)
         return NULL;
     *k = (struct buf_chunk){.units = a->huge_pages ? CHUNK_UNITS_MAX : units};
     list_init(&k->link);
-    k->mem = chunk_memory(a, k->units * UNIT_BYTES);
+    k->mem = chunk_memory(a, chunk_bytes(k));
     if (!k->mem) {
         free(k);
         return NULL;
     }
-    POISON(k->mem, k->units * UNIT_BYTES);
-    a->held_bytes += k->units * UNIT_BYTES;
+    POISON(k->mem, chunk_bytes(k));
+    a->held_bytes += chunk_bytes(k);
     chunk_set_free(a, k, (1u << k->units) - 1);
     return k;
 }
@@ -199,6 +209,11 @@ static uint8_t *units_find(struct arena *a, uint32_t n, struct buf_chunk **ret)
 
 /* ---- slabs ---- */
 
+static uint32_t first_unit(const struct buf_slab *s)
+{
+    return (uint32_t)((s->mem - s->chunk->mem) / UNIT_BYTES);
+}
+
 static void slab_free(struct arena *a, struct buf_slab *s)
 {
     struct buf_chunk *k = s->chunk;
@@ -206,7 +221,8 @@ static void slab_free(struct arena *a, struct buf_slab *s)
     list_remove(&s->usable);
     list_remove(&s->idle);
     if (k) {
-        chunk_set_free(a, k, k->free | ((1u << s->bytes / UNIT_BYTES) - 1) << (s->mem - k->mem) / UNIT_BYTES);
+        k->slab[first_unit(s)] = NULL;
+        chunk_set_free(a, k, k->free | ((1u << s->bytes / UNIT_BYTES) - 1) << first_unit(s));
     } else {
         a->held_bytes -= s->bytes;
         UNPOISON(s->mem, s->bytes);
@@ -225,16 +241,73 @@ static void slabs_trim(struct arena *a)
 /* Gives back chunks of which nothing is used, n at most, while more than `keep` is held. */
 static void chunks_trim(struct arena *a, uint64_t keep, uint32_t n)
 {
-    for (uint32_t i = 1; i <= CHUNK_UNITS_MAX; i++) {
+    for (uint32_t i = DRAINING; i >= 1; i--) {
         list_for_each_safe(l, &a->chunks[i]) {
             struct buf_chunk *k = container_of(l, struct buf_chunk, link);
             if (a->held_bytes <= keep || n == 0)
                 return;
-            if (k->units == i) {
+            if (k->free == (1u << k->units) - 1) {
                 chunk_free(a, k);
                 n--;
             }
         }
+    }
+}
+
+/* ---- giving back ---- */
+
+static void chunk_set_draining(struct arena *a, struct buf_chunk *k, bool on)
+{
+    k->draining = on;
+    chunk_set_free(a, k, k->free);
+    for (uint32_t i = 0; i < k->units; i++) {
+        struct buf_slab *s = k->slab[i];
+        if (s && on)
+            list_remove(&s->usable);
+        else if (s && s->free)
+            list_push_back(&a->usable[s->class_index], &s->usable);
+    }
+}
+
+static uint32_t chunk_used_bytes(const struct buf_chunk *k)
+{
+    uint32_t bytes = 0;
+    for (uint32_t i = 0; i < k->units; i++)
+        if (k->slab[i])
+            bytes += k->slab[i]->n_used * class_bytes(k->slab[i]->class_index);
+    return bytes;
+}
+
+/* Of those that don't drain yet. NULL: there is none. */
+static struct buf_chunk *emptiest_chunk(struct arena *a)
+{
+    struct buf_chunk *emptiest = NULL;
+    uint32_t least = UINT32_MAX;
+    for (uint32_t i = 0; i < DRAINING; i++) {
+        list_for_each(l, &a->chunks[i]) {
+            struct buf_chunk *k = container_of(l, struct buf_chunk, link);
+            uint32_t used = chunk_used_bytes(k);
+            if (used < least) {
+                least = used;
+                emptiest = k;
+            }
+        }
+    }
+    return emptiest;
+}
+
+/* Some more chunks begin to drain, as long as `keep` stays without them. */
+static void chunks_drain(struct arena *a, uint64_t keep)
+{
+    uint64_t staying = a->held_bytes;
+    list_for_each(l, &a->chunks[DRAINING])
+        staying -= chunk_bytes(container_of(l, struct buf_chunk, link));
+    for (uint32_t n = 0; n < SETTLE_CHUNKS; n++) {
+        struct buf_chunk *k = emptiest_chunk(a);
+        if (!k || staying < keep + chunk_bytes(k))
+            return;
+        staying -= chunk_bytes(k);
+        chunk_set_draining(a, k, true);
     }
 }
 
@@ -256,6 +329,7 @@ void arena_settle(struct arena *a)
         slab_free(a, container_of(l, struct buf_slab, idle));
     }
     chunks_trim(a, keep, SETTLE_CHUNKS);
+    chunks_drain(a, keep);
 }
 
 void arena_drop(struct arena *a)
@@ -290,7 +364,10 @@ uint64_t arena_limit_bytes(const struct arena *a)
     return a->limit_bytes;
 }
 
-/* Memory for a slab: what chunks have free, what other classes do not use, and something new at last. */
+/* ---- taking ---- */
+
+/* Memory for a slab: what chunks have free, what other classes do not use, and something new at last. NULL: the system has none, or was
+ * not asked, as chunks are draining. */
 static uint8_t *slab_memory(struct arena *a, uint32_t bytes, struct buf_chunk **ret)
 {
     uint32_t units = bytes / UNIT_BYTES;
@@ -299,7 +376,7 @@ static uint8_t *slab_memory(struct arena *a, uint32_t bytes, struct buf_chunk **
         slabs_trim(a);
         mem = units_find(a, units, ret);
     }
-    if (mem)
+    if (mem || !list_empty(&a->chunks[DRAINING]))
         return mem;
     if (a->held_bytes + bytes > a->limit_bytes) {
         slabs_trim(a);
@@ -335,6 +412,8 @@ static struct buf_slab *slab_new(struct arena *a, uint32_t c)
     s->n = n;
     s->bytes = bytes;
     s->class_index = c;
+    if (s->chunk)
+        s->chunk->slab[first_unit(s)] = s;
     for (uint32_t i = n; i-- > 0;) {
         s->buf[i] = (struct buf){.data = s->mem + (size_t)i * cap, .cap = cap, .arena = a, .slab = s, .next = s->free};
         s->free = &s->buf[i];
@@ -345,10 +424,20 @@ static struct buf_slab *slab_new(struct arena *a, uint32_t c)
     return s;
 }
 
+/* One with a free buffer. NULL: the system is out of memory. */
+static struct buf_slab *slab_usable(struct arena *a, uint32_t c)
+{
+    while (list_empty(&a->usable[c]) && !slab_new(a, c)) {
+        if (list_empty(&a->chunks[DRAINING]))
+            return NULL;
+        chunk_set_draining(a, container_of(a->chunks[DRAINING].next, struct buf_chunk, link), false);
+    }
+    return container_of(a->usable[c].next, struct buf_slab, usable);
+}
+
 static struct buf *alloc_class(struct arena *a, uint32_t c)
 {
-    struct list *usable = &a->usable[c];
-    struct buf_slab *s = list_empty(usable) ? slab_new(a, c) : container_of(usable->next, struct buf_slab, usable);
+    struct buf_slab *s = slab_usable(a, c);
     if (!s)
         return NULL;
     struct buf *b = s->free;
@@ -397,7 +486,7 @@ void buf_unref(struct buf *b)
     struct buf_slab *s = b->slab;
     struct arena *a = b->arena;
     POISON(b->data, b->cap);
-    if (!s->free)
+    if (!s->free && !(s->chunk && s->chunk->draining))
         list_push_front(&a->usable[s->class_index], &s->usable);
     b->next = s->free;
     s->free = b;

@@ -255,6 +255,62 @@ static void test_few_buffers_do_not_hold_much_memory(void **state)
     arena_free(a);
 }
 
+/* Small buffers of which each is replaced as soon as it is freed, at random, so that no slab ever becomes idle by itself. */
+struct churn {
+    struct arena *arena;
+    struct buf *buf[32 * MIB / 4096];
+    uint32_t x;
+};
+
+static void churn_second(struct churn *c)
+{
+    for (size_t n = 0; n < ARRAY_LEN(c->buf); n++) {
+        c->x = c->x * 1664525u + 1013904223u;
+        struct buf **b = &c->buf[(c->x >> 8) % ARRAY_LEN(c->buf)];
+        buf_unref(*b);
+        assert_non_null(*b = buf_alloc(c->arena, 4096));
+    }
+    arena_settle(c->arena);
+}
+
+/* Large buffers take three quarters of each chunk for a moment, and leave the small ones one slab in each. */
+static void churn_burst(struct churn *c)
+{
+    enum { LARGE = 512 << 10, SMALL_IN_LARGE = LARGE / 4096 };
+    static struct buf *large[3 * ARRAY_LEN(c->buf) / SMALL_IN_LARGE];
+    size_t n = 0;
+    for (size_t i = 0; i < ARRAY_LEN(c->buf); i++)
+        buf_unref(c->buf[i]);
+    for (size_t i = 0; i < ARRAY_LEN(c->buf); i++) {
+        for (size_t k = 0; k < 3 && i % SMALL_IN_LARGE == 0; k++)
+            assert_non_null(large[n++] = buf_alloc(c->arena, LARGE));
+        assert_non_null(c->buf[i] = buf_alloc(c->arena, 4096));
+    }
+    while (n)
+        buf_unref(large[--n]);
+}
+
+/* Memory is what it was soon after the burst is forgotten; and a burst that comes while chunks drain takes those, not more. */
+static void test_chunks_drain(void **state)
+{
+    static struct churn c = {.x = 1};
+    c.arena = arena_new(256 * MIB);
+    arena_use_huge_pages(c.arena);
+    churn_burst(&c);
+    uint64_t most = arena_held_bytes(c.arena);
+    assert_int_equal(most, 128 * MIB);
+    for (unsigned second = 0; second < 63; second++)
+        churn_second(&c);
+    churn_burst(&c);
+    assert_int_equal(arena_held_bytes(c.arena), most);
+    for (unsigned second = 0; second < 80; second++)
+        churn_second(&c);
+    assert_in_range(arena_held_bytes(c.arena), 32 * MIB, 38 * MIB);
+    for (size_t i = 0; i < ARRAY_LEN(c.buf); i++)
+        buf_unref(c.buf[i]);
+    arena_free(c.arena);
+}
+
 /* A crashed process's arena goes with what is in use. The leak sanitizer sees whether it does. */
 static void test_drop(void **state)
 {
@@ -279,6 +335,7 @@ int main(void)
         cmocka_unit_test(test_memory_comes_back),
         cmocka_unit_test(test_what_is_not_needed_is_given_back),
         cmocka_unit_test(test_few_buffers_do_not_hold_much_memory),
+        cmocka_unit_test(test_chunks_drain),
         cmocka_unit_test(test_drop),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
