@@ -132,6 +132,7 @@ struct volume_op {
     const uint8_t *sub_data;   /* ... to these, in the request's payload; NULL: to zeroes */
     struct entry *entry;       /* QUEUED: a reference, NULL until it is tried first; INFLIGHT: the proposer's, for comparison only */
     uint64_t slot;
+    uint64_t checksum_ns; /* of one that is traced */
     struct block_lock lock;
     struct volume_read read;
 };
@@ -174,7 +175,7 @@ struct write_trace {
     uint64_t n;                               /* samples ever */
     uint64_t chosen, acked[VOLUME_LINKS_MAX]; /* those before these are chosen, acknowledged by that link */
     uint32_t by;                              /* the link whose acknowledgement is being dealt with */
-    struct trace_part prepare, quorum, reply, ack[VOLUME_LINKS_MAX];
+    struct trace_part prepare, checksum /* a part of prepare */, quorum, reply, ack[VOLUME_LINKS_MAX];
     uint64_t decided[VOLUME_LINKS_MAX]; /* how often it was that link's acknowledgement that made the majority */
 };
 
@@ -322,6 +323,8 @@ void request_refuse(struct volume *v, struct export_request *r, int error);
 void request_fail(struct volume *v, struct export_request *r, int error);
 
 /* ---- volume_trace.c ---- */
+/* The time if the next slot is a sampled one, else 0. */
+uint64_t trace_clock(const struct volume_group *g);
 /* The op has its slot. */
 void trace_placed(struct volume_group *g, const struct volume_op *op);
 /* The link's replica has everything through that slot; what this makes chosen was decided by it. */

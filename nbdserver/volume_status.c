@@ -122,13 +122,15 @@ static void put_acks(struct json *j, const struct write_trace *t, uint32_t link)
     put_u64(j, "traced_decided", t->decided[link]);
 }
 
-/* Sums over all sampled writes, and the newest ones: [slot, blocks, prepare, quorum, reply, {replica: acknowledged after}], us; null: not yet. */
+/* Sums over all sampled writes, and the newest ones: [slot, blocks, prepare, quorum, reply, {replica: acknowledged after}, when it was
+ * placed], us, the last by this machine's clock; null: not yet. */
 static void put_trace(struct json *j, const struct volume *v)
 {
     const struct write_trace *t = &v->group[0].trace;
     put(j, "\"trace\":{\"every\":%u,", TRACE_EVERY);
     put_u64(j, "writes", t->quorum.n);
     put_u64(j, "prepare_us", t->prepare.ns / 1000);
+    put_u64(j, "checksum_us", t->checksum.ns / 1000);
     put_u64(j, "quorum_us", t->quorum.ns / 1000);
     put_u64(j, "reply_us", t->reply.ns / 1000);
     put(j, "\"samples\":[");
@@ -148,7 +150,7 @@ static void put_trace(struct json *j, const struct volume *v)
             put(j, "%s\"%s\":%llu", first ? "" : ",", v->link[k].replica->name, (unsigned long long)us_between(s->placed_ns, s->acked_ns[k]));
             first = false;
         }
-        put(j, "}]");
+        put(j, "},%llu]", (unsigned long long)(s->placed_ns / 1000));
     }
     put(j, "]},");
 }

@@ -25,6 +25,11 @@ void trace_forget(struct write_trace *t)
         t->acked[i] = t->n;
 }
 
+uint64_t trace_clock(const struct volume_group *g)
+{
+    return g->proposer->next % TRACE_EVERY == 0 ? io_now(g->volume->reactor) : 0;
+}
+
 void trace_placed(struct volume_group *g, const struct volume_op *op)
 {
     struct write_trace *t = &g->trace;
@@ -39,6 +44,7 @@ void trace_placed(struct volume_group *g, const struct volume_op *op)
     s->arrived_ns = request_state(op->request)->submitted_ns;
     s->placed_ns = io_now(g->volume->reactor);
     part_add(&t->prepare, s->arrived_ns, s->placed_ns);
+    part_add(&t->checksum, 0, op->checksum_ns);
 }
 
 void trace_acked(struct volume_group *g, uint32_t link, uint64_t through)

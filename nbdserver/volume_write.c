@@ -284,8 +284,10 @@ static bool op_make_entry(struct volume_op *op)
     e->group = op->group->id;
     if (op->kind == ENTRY_WRITE) {
         uint32_t *crc = entry_crcs(e);
+        uint64_t began_ns = trace_clock(op->group);
         for (uint32_t i = 0; i < op->nblocks; i++)
             crc[i] = crc32c(entry_block_data(e, i), BLOCK_SIZE);
+        op->checksum_ns = trace_clock(op->group) - began_ns;
     }
     op->entry = e;
     return true;

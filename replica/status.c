@@ -75,7 +75,14 @@ static json_t *lease_json(const struct replica_group *g, uint64_t now)
                      (json_int_t)((a->lease_until_ns - now) / NS_PER_MS));
 }
 
-/* Sums over all sampled entries, and the newest ones: [slot, receive, wait, disk, answer], us; null: not durable yet. */
+/* to_ns 0: not yet. */
+static json_t *us_json(uint64_t from_ns, uint64_t to_ns)
+{
+    return to_ns ? json_integer((json_int_t)((to_ns - from_ns) / 1000)) : json_null();
+}
+
+/* Sums over all sampled entries, and the newest ones: [slot, receive, wait, disk, answer, when it was received, and answered], us, the last two by this
+ * machine's clock; null: not durable yet. */
 static json_t *trace_json(const struct replica_group *g)
 {
     const struct accept_trace *t = &g->trace;
@@ -83,11 +90,9 @@ static json_t *trace_json(const struct replica_group *g)
     json_t *samples = json_array();
     for (uint64_t i = t->n - told; i < t->n; i++) {
         const struct accept_sample *s = &t->sample[i % TRACE_KEPT];
-        json_int_t slot = (json_int_t)s->slot, receive = (json_int_t)((s->appended_ns - s->received_ns) / 1000);
-        json_array_append_new(samples, !s->answered_ns ? json_pack("[I, I, n, n, n]", slot, receive)
-                                                       : json_pack("[I, I, I, I, I]", slot, receive, (json_int_t)((s->submitted_ns - s->appended_ns) / 1000),
-                                                                   (json_int_t)((s->durable_ns - s->submitted_ns) / 1000),
-                                                                   (json_int_t)((s->answered_ns - s->durable_ns) / 1000)));
+        json_array_append_new(samples, json_pack("[I, o, o, o, o, o, o]", (json_int_t)s->slot, us_json(s->received_ns, s->appended_ns),
+                                                 us_json(s->appended_ns, s->submitted_ns), us_json(s->submitted_ns, s->durable_ns),
+                                                 us_json(s->durable_ns, s->answered_ns), us_json(0, s->received_ns), us_json(0, s->answered_ns)));
     }
     return json_pack("{s:i, s:I, s:I, s:I, s:I, s:I, s:o}", "every", (int)TRACE_EVERY, "writes", (json_int_t)t->finished, "receive_us",
                      (json_int_t)(t->receive_ns / 1000), "wait_us", (json_int_t)(t->wait_ns / 1000), "disk_us", (json_int_t)(t->disk_ns / 1000), "answer_us",

@@ -134,6 +134,7 @@ static const struct told session_rows[] = {
     COUNTER("qbd_frontend_volume_read_retries_total", "read_retries", PLAIN, "Reads that it asked of another replica, as the first could not answer."),
     COUNTER("qbd_frontend_volume_traced_writes_total", "trace.writes", PLAIN, "Writes whose way was sampled (one slot in 64)."),
     COUNTER("qbd_frontend_volume_traced_prepare_seconds_total", "trace.prepare_us", MICRO, "Sampled writes: time until they were sent to the replicas."),
+    COUNTER("qbd_frontend_volume_traced_checksum_seconds_total", "trace.checksum_us", MICRO, "Sampled writes: the part of that which their checksums took."),
     COUNTER("qbd_frontend_volume_traced_quorum_seconds_total", "trace.quorum_us", MICRO,
             "Sampled writes: time until a majority of the replicas had them durable."),
     COUNTER("qbd_frontend_volume_traced_reply_seconds_total", "trace.reply_us", MICRO, "Sampled writes: time from there to the reply."),

@@ -1,7 +1,8 @@
 /* The command qbd trace: where writes spend their time now, and which member makes them slow.
  *
  * Front ends and replicas note the times of one write in 64, the same ones, by slot; their status has sums over them and the newest few. Asked twice,
- * the difference is the interval between. Of a replica that is remote nothing is compared but durations: clocks of two machines are not.
+ * the difference is the interval between. Of a replica that is remote nothing is compared but durations: clocks of two machines are not. So the ways
+ * there and back are told apart in a local cluster alone.
  *
  * What always holds: what a daemon did not tell is shown as "-", never guessed. */
 #include "tools/table.h"
@@ -19,6 +20,9 @@
 #define INTERVAL_DEFAULT_MS 1000u
 #define COLUMNS 10u
 #define PARTS 4u
+
+/* Where things stand in a sample of a front end (nbdserver/volume_status.c) and of a replica (replica/status.c). */
+enum { SAMPLE_SLOT = 0, FRONT_QUORUM = 3, FRONT_ACKS = 5, FRONT_PLACED_AT = 6, REPLICA_RECEIVED_AT = 5, REPLICA_ANSWERED_AT = 6 };
 
 static const char *const part_key[PARTS] = {"receive_us", "wait_us", "disk_us", "answer_us"};
 
@@ -100,12 +104,13 @@ struct part_report {
     const char *name;
     int64_t acks, decided;
     double ack_us, part_us[PARTS], ways_us;
+    double fan_out_us, way_back_us; /* of the newest samples alone */
 };
 
 struct volume_report {
     const char *volume, *frontend;
     int64_t writes;
-    double prepare_us, quorum_us, reply_us;
+    double receive_us, checksum_us, quorum_us, reply_us;
     uint32_t n_parts;
     struct part_report part[MEMBERS_MAX * 2];
     json_t *samples; /* borrowed: the front end's */
@@ -123,7 +128,46 @@ static json_t *group_trace(struct tracing *t, struct round *r, const char *repli
     return NULL;
 }
 
-static void report_part(struct tracing *t, struct part_report *p, uint64_t group, json_t *before, json_t *now)
+/* −1: not told. */
+static int64_t field(json_t *sample, size_t i)
+{
+    json_t *v = json_array_get(sample, i);
+    return json_is_integer(v) ? json_integer_value(v) : -1;
+}
+
+static json_t *sample_of(json_t *samples, int64_t slot)
+{
+    size_t i;
+    json_t *s;
+    json_array_foreach(samples, i, s)
+        if (field(s, SAMPLE_SLOT) == slot)
+            return s;
+    return NULL;
+}
+
+/* Of the samples that both ends tell whole. They have one clock. */
+static void report_ways(struct part_report *p, json_t *front_samples, json_t *replica_samples)
+{
+    int64_t n = 0, there = 0, back = 0;
+    size_t i;
+    json_t *front;
+    json_array_foreach(front_samples, i, front) {
+        json_t *replica = sample_of(replica_samples, field(front, SAMPLE_SLOT));
+        int64_t placed = field(front, FRONT_PLACED_AT), ack = json_number_or(json_array_get(front, FRONT_ACKS), p->name, -1);
+        int64_t received = field(replica, REPLICA_RECEIVED_AT), answered = field(replica, REPLICA_ANSWERED_AT);
+        if (placed < 0 || ack < 0 || answered < 0)
+            continue;
+        n++;
+        there += received > placed ? received - placed : 0; /* a turn of the replica may have begun before */
+        back += placed + ack > answered ? placed + ack - answered : 0;
+    }
+    if (n == 0)
+        return;
+    p->fan_out_us = (double)there / (double)n;
+    p->way_back_us = (double)back / (double)n;
+}
+
+static void report_part(struct tracing *t, struct part_report *p, uint64_t group, json_t *samples, json_t *before, json_t *now)
 {
     p->name = json_text_or(now, "name", "?");
     p->acks = more(before, now, "traced_acks");
@@ -136,6 +180,9 @@ static void report_part(struct tracing *t, struct part_report *p, uint64_t group
         own = p->part_us[k] < 0 ? -1 : own + p->part_us[k];
     }
     p->ways_us = p->ack_us < 0 || p->part_us[PARTS - 1] < 0 ? -1 : p->ack_us > own ? p->ack_us - own : 0;
+    p->fan_out_us = p->way_back_us = -1;
+    if (!t->args->which.file && p->acks > 0)
+        report_ways(p, samples, json_object_get(is, "samples"));
 }
 
 static void report_volume(struct tracing *t, struct volume_report *v, const char *frontend, json_t *before, json_t *now)
@@ -144,13 +191,15 @@ static void report_volume(struct tracing *t, struct volume_report *v, const char
     size_t i;
     *v = (struct volume_report){.frontend = frontend, .volume = json_text_or(now, "name", "?"), .samples = json_object_get(is, "samples")};
     v->writes = more(was, is, "writes");
-    v->prepare_us = mean(was, is, "prepare_us", "writes");
+    double prepare_us = mean(was, is, "prepare_us", "writes");
+    v->checksum_us = mean(was, is, "checksum_us", "writes");
+    v->receive_us = prepare_us < 0 || v->checksum_us < 0 ? prepare_us : prepare_us > v->checksum_us ? prepare_us - v->checksum_us : 0;
     v->quorum_us = mean(was, is, "quorum_us", "writes");
     v->reply_us = mean(was, is, "reply_us", "writes");
     json_array_foreach(json_object_get(now, "replicas"), i, replica) {
         if (v->n_parts == ARRAY_LEN(v->part))
             break;
-        report_part(t, &v->part[v->n_parts++], (uint64_t)json_number_or(now, "group", 0),
+        report_part(t, &v->part[v->n_parts++], (uint64_t)json_number_or(now, "group", 0), v->samples,
                     named(json_object_get(before, "replicas"), json_text_or(replica, "name", "")), replica);
     }
 }
@@ -191,6 +240,18 @@ static void print_parts(const struct volume_report *v)
         free(cells[i]);
 }
 
+static void print_ways(const struct volume_report *v)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < v->n_parts; i++) {
+        const struct part_report *p = &v->part[i];
+        if (p->fan_out_us >= 0)
+            printf("%s %s %.0f + %.0f", n++ ? "," : "ways of the newest, fan-out + acknowledgement:", p->name, p->fan_out_us, p->way_back_us);
+    }
+    if (n > 0)
+        printf("\n");
+}
+
 /* Of the newest samples the one that took longest: who was late? */
 static void print_slowest(const struct volume_report *v)
 {
@@ -198,16 +259,14 @@ static void print_slowest(const struct volume_report *v)
     json_t *s, *slowest = NULL;
     const char *name;
     json_t *us;
-    json_array_foreach(v->samples, i, s) {
-        json_t *quorum = json_array_get(s, 3), *most = json_array_get(slowest, 3);
-        if (json_is_integer(quorum) && (!slowest || json_integer_value(quorum) > json_integer_value(most)))
+    json_array_foreach(v->samples, i, s)
+        if (field(s, FRONT_QUORUM) > field(slowest, FRONT_QUORUM))
             slowest = s;
-    }
     if (!slowest)
         return;
-    printf("slowest of the newest %zu: slot %" JSON_INTEGER_FORMAT ", %" JSON_INTEGER_FORMAT " us to a majority;", json_array_size(v->samples),
-           json_integer_value(json_array_get(slowest, 0)), json_integer_value(json_array_get(slowest, 3)));
-    json_object_foreach(json_array_get(slowest, 5), name, us)
+    printf("slowest of the newest %zu: slot %" PRId64 ", %" PRId64 " us to a majority;", json_array_size(v->samples), field(slowest, SAMPLE_SLOT),
+           field(slowest, FRONT_QUORUM));
+    json_object_foreach(json_array_get(slowest, FRONT_ACKS), name, us)
         printf(" %s %" JSON_INTEGER_FORMAT, name, json_integer_value(us));
     printf("\n");
 }
@@ -219,8 +278,12 @@ static void print_volume(const struct volume_report *v)
         printf("%s\n", v->writes < 0 ? "it tells of no writes (it began just now)" : "no sampled write (one of 64 is)");
         return;
     }
-    printf("%" PRId64 " sampled writes; means in us: prepare %.1f, quorum %.1f, reply %.1f\n", v->writes, v->prepare_us, v->quorum_us, v->reply_us);
+    char *checksum = cell(v->checksum_us);
+    printf("%" PRId64 " sampled writes; means in us: receive %.1f, checksum %s, quorum %.1f, reply %.1f\n", v->writes, v->receive_us, checksum, v->quorum_us,
+           v->reply_us);
+    free(checksum);
     print_parts(v);
+    print_ways(v);
     print_slowest(v);
 }
 
@@ -236,7 +299,8 @@ static json_t *volume_json(const struct volume_report *v)
     json_t *replicas = json_array();
     json_t *o = json_pack("{s:s, s:s, s:I, s:o}", "name", v->volume, "frontend", v->frontend, "writes", (json_int_t)(v->writes < 0 ? 0 : v->writes), "replicas",
                           replicas);
-    set_real(o, "prepare_us", v->prepare_us);
+    set_real(o, "receive_us", v->receive_us);
+    set_real(o, "checksum_us", v->checksum_us);
     set_real(o, "quorum_us", v->quorum_us);
     set_real(o, "reply_us", v->reply_us);
     for (uint32_t i = 0; i < v->n_parts; i++) {
@@ -247,6 +311,8 @@ static json_t *volume_json(const struct volume_report *v)
         for (unsigned k = 0; k < PARTS; k++)
             set_real(r, part_key[k], p->part_us[k]);
         set_real(r, "ways_us", p->ways_us);
+        set_real(r, "fan_out_us", p->fan_out_us);
+        set_real(r, "way_back_us", p->way_back_us);
         json_array_append_new(replicas, r);
     }
     if (v->samples)
@@ -367,8 +433,8 @@ int command_trace(int argc, char **argv)
         .parser = parse,
         .args_doc = "[VOLUME]",
         .doc =
-            "Shows, again and again, where writes spent their time since the look before: in the front end (prepare: until a write has its slot; quorum: until a majority of the replicas has it; reply), and "
-            "at each replica: its acknowledgement came after so long, of which it was receiving, waiting for its log, writing its log (disk) and answering; the rest are the ways there and back. "
+            "Shows, again and again, where writes spent their time since the look before: in the front end (receive: until a write has its slot, without its checksum; quorum: until a majority of the replicas has it; reply), and "
+            "at each replica: its acknowledgement came after so long, of which it was receiving, waiting for its log, writing its log (disk) and answering; the rest are the ways there and back, which a local cluster tells apart. "
             "DECIDED: how often it was this replica's acknowledgement that made the majority.",
         .children = which_cluster_children,
     };

@@ -1,6 +1,7 @@
 """What tests/bench/compare found, for people: tables, the targets, plots (gnuplot)."""
 import os
 import shutil
+import statistics
 import subprocess
 
 from compare_measure import ROWS
@@ -23,6 +24,12 @@ def durable(results, row, server, which):
 
 def ratio(a, b):
     return a / b if a is not None and b else None
+
+
+def paired(results, row, a, b):
+    """Of the rates of two servers: each turn against its neighbour, as a machine's speed changes less from one to the next."""
+    turns = [results["rows"][row][s]["turns"] for s in (a, b)]
+    return statistics.median(x["iops"] / y["iops"] for x, y in zip(*turns))
 
 
 def worst_replica(results, who, row, key):
@@ -75,6 +82,9 @@ def targets(results, who):
         at_most("6", f"{name}: p50 of writes, of before (worst turn {e['worst']['p50']:.2f})", 1.2, e["ratios"]["p50"])
         at_most("6", f"{name}: p99 of writes, of before (worst turn {e['worst']['p99']:.2f})", 1.2, e["ratios"]["p99"])
         at_least("6", f"{name}: throughput of writes, of before (worst turn {e['worst']['iops']:.2f})", 1 / 1.2, e["ratios"]["iops"])
+    for server, name in results["servers"].items():
+        for row in results["rows"] if server.removeprefix(QBD + "-").isdigit() else ():
+            at_least("threads", f"{ROWS[row].title}: rate of {name}, of {results['servers'][QBD]}; median of the turns' own", 0.95, paired(results, row, server, QBD))
     if QBD_TLS in results["servers"]:
         at_least("TLS", "1 MiB sequential write: MiB/s, of qbd's without", 0.65, ratio(pick(results, "sw", QBD_TLS, "mib_s"), pick(results, "sw", QBD_TCP, "mib_s")))
         at_least("TLS", "4k QD32 write: IOPS, of qbd's without", 0.85, ratio(pick(results, "w32", QBD_TLS, "iops"), pick(results, "w32", QBD_TCP, "iops")))

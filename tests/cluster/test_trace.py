@@ -42,6 +42,10 @@ def scenario(t):
     v, replicas = trace(c)
     check_sums(v, replicas)
     require(len(replicas) == 3 and all(r["acks"] > 0 and r["disk_us"] > 0 for r in replicas.values()), f"three replicas acknowledge: {replicas}")
+    require(v["checksum_us"] > 0 and v["receive_us"] > 0, f"the front end's own parts: {v}")
+    longest = max(us for s in v["samples"] for us in s[5].values())
+    told = [r for r in replicas.values() if r["fan_out_us"] is not None]  # not of one that went on by eight samples between the two answers
+    require(told and all(0 < r["fan_out_us"] + r["way_back_us"] < longest for r in told), f"both ways lie within an acknowledgement's time: {v}")
     say(f"{v['writes']} sampled writes, {v['quorum_us']:.0f} us to a majority")
     text = run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "500"]).stdout
     require("replica-2" in text and "sampled writes" in text, f"for people: {text}")
@@ -56,6 +60,7 @@ def scenario(t):
     check_sums(v, replicas)
     r = replicas["replica-2"]
     require(r["acks"] > 0 and r["disk_us"] >= delay_us and r["ack_us"] >= delay_us, f"replica-2's log answers late: {r}")
+    require(all(x["fan_out_us"] is None for x in replicas.values()), f"clocks that may be two machines' are not compared: {replicas}")
     require(max(replicas[n]["disk_us"] for n in ("replica-1", "replica-3")) < r["disk_us"], f"the others' do not: {replicas}")
     require(r["decided"] * 2 <= v["writes"] and v["quorum_us"] < r["ack_us"], f"nobody waits for it: {v}")
     say(f"slow log: {r['disk_us']:.0f} us there, {v['quorum_us']:.0f} us to a majority")

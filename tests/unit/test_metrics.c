@@ -51,19 +51,20 @@ static const char good_replica[] = "{\"version\":\"0.1.0\",\"state\":\"up\",\"up
                                    "\"voters\":[\"00000000-0000-0000-0000-000000000001\",\"00000000-0000-0000-0000-"
                                    "000000000002\",\"00000000-0000-0000-0000-000000000003\"]}]}";
 
-static const char full_frontend[] = "{\"name\":\"fe-1\",\"version\":\"0.1.0\",\"uptime_ms\":4000,\"clients\":2,\"requests\":300,\"errors\":1,\"payload_"
-                                    "bytes\":4096,\"memory_bytes\":8192,\"memory_held_bytes\":16384,\"volumes\":["
-                                    "{\"name\":\"vol "
-                                    "\\\"0\\\"\",\"state\":\"attached\",\"requests\":3,\"requests_failed\":1,\"sessions\":2,\"entries\":50,\"reads\":"
-                                    "60,\"read_hedges\":7,\"read_retries\":8,"
-                                    "\"trace\":{\"every\":64,\"writes\":9,\"prepare_us\":30,\"quorum_us\":1800,\"reply_us\":5,\"samples\":[]},"
-                                    "\"no_space\":false,\"chosen\":1000,\"in_flight\":4,\"retained_bytes\":123,\"replicas\":["
-                                    "{\"name\":\"replica-2\",\"link\":\"waiting\",\"stream\":\"down\",\"acked\":1,\"connects\":9},"
-                                    "{\"name\":\"replica-2\",\"link\":\"up\",\"stream\":\"open\",\"acked\":999,\"applied\":998,\"lag\":1,\"free_"
-                                    "slabs\":2,\"unsent_bytes\":3,\"connects\":4,\"reads\":5,"
-                                    "\"reads_outstanding\":6,\"reads_bad\":7,\"reads_hedged\":8,\"read_us\":900,"
-                                    "\"traced_acks\":9,\"traced_ack_us\":1700,\"traced_decided\":3}]},{\"name\":\"vol "
-                                    "\\\"0\\\"\",\"state\":\"held\"}]}";
+static const char full_frontend[] =
+    "{\"name\":\"fe-1\",\"version\":\"0.1.0\",\"uptime_ms\":4000,\"clients\":2,\"requests\":300,\"errors\":1,\"payload_"
+    "bytes\":4096,\"memory_bytes\":8192,\"memory_held_bytes\":16384,\"volumes\":["
+    "{\"name\":\"vol "
+    "\\\"0\\\"\",\"state\":\"attached\",\"requests\":3,\"requests_failed\":1,\"sessions\":2,\"entries\":50,\"reads\":"
+    "60,\"read_hedges\":7,\"read_retries\":8,"
+    "\"trace\":{\"every\":64,\"writes\":9,\"prepare_us\":30,\"checksum_us\":4,\"quorum_us\":1800,\"reply_us\":5,\"samples\":[]},"
+    "\"no_space\":false,\"chosen\":1000,\"in_flight\":4,\"retained_bytes\":123,\"replicas\":["
+    "{\"name\":\"replica-2\",\"link\":\"waiting\",\"stream\":\"down\",\"acked\":1,\"connects\":9},"
+    "{\"name\":\"replica-2\",\"link\":\"up\",\"stream\":\"open\",\"acked\":999,\"applied\":998,\"lag\":1,\"free_"
+    "slabs\":2,\"unsent_bytes\":3,\"connects\":4,\"reads\":5,"
+    "\"reads_outstanding\":6,\"reads_bad\":7,\"reads_hedged\":8,\"read_us\":900,"
+    "\"traced_acks\":9,\"traced_ack_us\":1700,\"traced_decided\":3}]},{\"name\":\"vol "
+    "\\\"0\\\"\",\"state\":\"held\"}]}";
 
 /* ---- a page ---- */
 
