@@ -1,5 +1,6 @@
 """One measurement: fio (or qbd bench) against one server, and what the server's processes and the disk did meanwhile."""
 import json
+import mmap
 import os
 import platform
 import re
@@ -109,6 +110,39 @@ class Meter:
                 "counters": {r: {k: v - was_counters.get(r, {}).get(k, 0) for k, v in c.items() if k.endswith("_total")} for r, c in counters.items()}}
 
 
+class Rest:
+    """Some disks are slow for a while when much was written to them. Whoever is measured next is not to pay for that."""
+
+    PIECE, PIECES = 1 << 20, 32
+    PAUSE_S, PAUSES = 1, 8
+
+    def __init__(self, base):
+        self.path = os.path.join(base, "probe")
+        self.data = mmap.mmap(-1, self.PIECE)  # aligned
+        self.data.write(os.urandom(self.PIECE))
+        self.rested = statistics.median(self.probe() for _ in range(7))
+
+    def probe(self):
+        """MiB/s of a short durable write."""
+        fd = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_DIRECT)
+        try:
+            began = time.monotonic()
+            for _ in range(self.PIECES):
+                os.write(fd, self.data)
+            os.fdatasync(fd)
+            return self.PIECES / (time.monotonic() - began)
+        finally:
+            os.close(fd)
+
+    def take(self):
+        """Waits, but not for ever, until the disk has two thirds of the speed that it had before anything ran. Returns what part of that it has."""
+        for _ in range(self.PAUSES):
+            if (part := self.probe() / self.rested) >= 2 / 3:
+                break
+            time.sleep(self.PAUSE_S)
+        return part
+
+
 # ---- fio, and qbd bench for what fio cannot tell ----
 
 def latency(side):
@@ -182,20 +216,23 @@ def warm_up(server, load):
     return runs
 
 
-def one_turn(server, row, a, disk):
+def one_turn(server, row, a, disk, rest):
     size = a.volume_size if row.again else a.size
 
     def load():
         return mixed(server, row, a.runtime, a.qbd) if row.mixed else fio(server, row, a.runtime, size)
 
+    rested = rest.take() if row.writes else None
+    warm = warm_up(server, load) if row.writes and row.small else []
     if row.again:
         read_before(server, size)  # before each turn: some hosts take back pages that were not used for a minute
     elif row.reads:
         server.evict()
-    warm = warm_up(server, load) if row.writes and row.small else []
     meter = Meter(server, disk)
     got = load()
     cost = meter.read()
+    if rested:
+        got["disk_speed_before"] = rested
     if warm:
         got["warm_up_iops"] = warm[0]["iops"]
         got["write_payload_bytes"] += sum(w["write_payload_bytes"] for w in warm)
@@ -241,8 +278,8 @@ def per_replica(cost, payload):
     return got
 
 
-def measure_row(servers, row, a, disk, say):
-    """All turns of one row, A B C A B C."""
+def measure_row(servers, row, a, disk, rest, say):
+    """All turns of one row, A B C, C B A: nobody always follows the same one."""
     if row.volumes > 1:
         for s in servers:
             fill(s, s.volume_size, s.volumes())
@@ -254,8 +291,8 @@ def measure_row(servers, row, a, disk, say):
             meters[s.key] = Meter(s, disk)
     turns = {s.key: [] for s in servers}
     for i in range(a.turns):
-        for s in servers:
-            turns[s.key].append(one_turn(s, row, a, disk))
+        for s in reversed(servers) if i % 2 else servers:
+            turns[s.key].append(one_turn(s, row, a, disk, rest))
             if row.writes:
                 s.settle()
             say(f"  {row.title}: turn {i + 1}, {s.name}: {turns[s.key][-1]['iops']:.0f} /s")

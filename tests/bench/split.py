@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 """What of a request's time at depth 1 is the disk's and what is the way: 4 KiB writes and reads of qbd (three replicas) and of qemu-nbd (one file, a flush after each write), in turns, on a disk and on tmpfs,
-where the way is all; and the disk's own durable appends of 8 KiB, as a replica's log makes them: one, two and three at once; and how many random writes it takes of three copies, in place and as logs, beside qemu-nbd's one.
+where the way is all; and the disk's own durable appends of 8 KiB, as a replica's log makes them: one, two and three at once; a bare round trip between two processes; and how many random writes it takes of three copies, in place and as logs, beside qemu-nbd's one.
 
   tests/bench/split.py [--seconds 3] [--turns 3] [--bin DIR] [--dir DIR]
 
@@ -10,9 +10,11 @@ import contextlib
 import json
 import os
 import signal
+import socket
 import statistics
 import sys
 import tempfile
+import time
 
 sys.dont_write_bytecode = True
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -25,7 +27,7 @@ TMPFS = "/dev/shm"
 
 
 class QemuNbdOnTmpfs(QemuNbd):
-    options = ["--aio=threads"]
+    options = ["--aio=threads"]  # and through the page cache, which is all that there is
 
 
 def bench(a, server, workload):
@@ -59,6 +61,31 @@ def disk_alone(a, *options):
 
 def appends(a, writers):
     return disk_alone(a, "--rw=write", "--bs=8k", "--sync=dsync", "--size=64m", "--lat_percentiles=1", f"--numjobs={writers}")["lat_ns"]["percentile"]["50.000000"] / 1000
+
+
+def round_trip(a):
+    """us for 4 KiB there and a few bytes back over a unix socket, each end asleep on a processor of its own meanwhile, with Python's own few."""
+    here, there = socket.socketpair()
+    cpus, block, times = sorted(os.sched_getaffinity(0)), bytes(4096), []
+    pid = os.fork()
+    if pid == 0:
+        here.close()
+        os.sched_setaffinity(0, cpus[-1:])
+        while there.recv(len(block), socket.MSG_WAITALL):
+            there.send(b"ok")
+        os._exit(0)
+    there.close()
+    os.sched_setaffinity(0, cpus[:1])
+    with here:
+        while len(times) < 3000 * a.seconds:
+            time.sleep(0.0002)  # as long as a disk takes: the other processor halts
+            began = time.perf_counter()
+            here.send(block)
+            here.recv(2)
+            times.append(time.perf_counter() - began)
+    os.waitpid(pid, 0)
+    os.sched_setaffinity(0, cpus)
+    return statistics.median(times) * 1e6
 
 
 def three_copies(a):
@@ -104,6 +131,7 @@ def main():
         for where, name in (("disk", "on the disk"), ("tmpfs", "without one")):
             print(f"| {title}, {name} | {got[where]['qbd'][workload]:.0f} | {got[where]['qemu-nbd'][workload]:.0f} |")
     print(f"\nDurable appends of 8 KiB, one, two and three at once: {', '.join(f'{appends(a, n):.0f}' for n in (1, 2, 3))} us")
+    print(f"A bare round trip: {round_trip(a):.0f} us")
     print("\n| durable 4 KiB writes at QD32, /s | qemu-nbd, 1 copy | no server: 3 copies in place | no server: 3 logs alone |\n|---|---:|---:|---:|")
     for turn in range(a.turns):
         print(f"| turn {turn + 1} | {one_copy(a):,.0f} | {three_copies(a):,.0f} | {three_logs(a):,.0f} |")
