@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 """What of a request's time at depth 1 is the disk's and what is the way: 4 KiB writes and reads of qbd (three replicas) and of qemu-nbd (one file, a flush after each write), in turns, on a disk and on tmpfs,
-where the way is all; and the disk's own durable appends of 8 KiB, as a replica's log makes them: one, two and three at once; a bare round trip between two processes; and how many random writes it takes of three copies, in place and as logs, beside qemu-nbd's one.
+where the way is all; and the disk's own durable appends of 8 KiB, as a replica's log makes them: one, two and three at once; a bare round trip between two processes; and how many random writes it takes of three copies, in place and as logs, and large ones in sequence, beside qemu-nbd's one.
 
   tests/bench/split.py [--seconds 3] [--turns 3] [--bin DIR] [--dir DIR]
 
@@ -98,14 +98,19 @@ def three_logs(a):
     return disk_alone(a, "--rw=write", "--bs=68k", "--iodepth=2", "--sync=dsync", "--size=68m", "--numjobs=3")["iops"] * 16 / 3
 
 
-def one_copy(a):
-    """Writes a second of qemu-nbd as the comparison has them: 16 jobs, a flush after each."""
+def three_streams(a):
+    """MiB/s that three files can each take in sequence, durably, 1 MiB and eight at a time: no server."""
+    return disk_alone(a, "--rw=write", "--bs=1m", "--iodepth=8", "--sync=dsync", f"--size={max(16, int(a.seconds * 340))}m", "--numjobs=3")["iops"] / 3
+
+
+def one_copy(a, row="w32"):
+    """Writes a second of qemu-nbd as the comparison has them: small ones by 16 jobs with a flush after each, large ones not flushed."""
     size = f"{max(16, int(a.seconds * 170))}M"
     with tempfile.TemporaryDirectory(prefix="split.", dir=a.dir) as base:
         server = QemuNbd(base, size, "64M")
         try:
             fill(server, size, [server.uri])
-            return fio(server, ROWS["w32"], a.seconds, size)["iops"]
+            return fio(server, ROWS[row], a.seconds, size)["iops"]
         finally:
             server.end()
 
@@ -135,6 +140,9 @@ def main():
     print("\n| durable 4 KiB writes at QD32, /s | qemu-nbd, 1 copy | no server: 3 copies in place | no server: 3 logs alone |\n|---|---:|---:|---:|")
     for turn in range(a.turns):
         print(f"| turn {turn + 1} | {one_copy(a):,.0f} | {three_copies(a):,.0f} | {three_logs(a):,.0f} |")
+    print("\n| 1 MiB writes at QD8, MiB/s | qemu-nbd, 1 copy, not flushed | no server: 3 durable copies |\n|---|---:|---:|")
+    for turn in range(a.turns):
+        print(f"| turn {turn + 1} | {one_copy(a, 'sw'):,.0f} | {three_streams(a):,.0f} |")
 
 
 if __name__ == "__main__":
