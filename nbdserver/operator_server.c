@@ -79,7 +79,7 @@ static void on_status(struct operator_connection *c, const struct msg *m)
     struct buf *text = buf_alloc_must(s->reactor->arena, WIRE_BODY_MAX);
     struct msg answer = {.type = MSG_STATUS_REPLY, .cookie = m->cookie};
     answer.u.status_reply.json = (const char *)text->data;
-    answer.u.status_reply.len = (uint32_t)s->render(s->user, (char *)text->data, WIRE_BODY_MAX);
+    answer.u.status_reply.len = (uint32_t)s->render(s->user, (char *)text->data);
     wire_peer_send(&c->peer, &answer);
     buf_unref(text);
 }

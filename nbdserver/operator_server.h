@@ -18,8 +18,8 @@ struct operator_server {
     struct uuid cluster, identity; /* what HELLO says */
     struct tls *tls;               /* NULL: plain text */
     char name[NAME_MAX_BYTES];
-    /* Writes the JSON text; returns its length (<= cap). */
-    size_t (*render)(void *user, char *buf, size_t cap);
+    /* Writes the JSON text; returns its length. buf has WIRE_BODY_MAX bytes. */
+    size_t (*render)(void *user, char *buf);
     /* Who asked, for an answer that comes later. NULL, or: true when operator_server_status() answers, and not render(). */
     bool (*status)(void *user, struct operator_caller who);
     /* Where a replica lives. 0 or an errno; -EINPROGRESS: operator_server_address() answers. */

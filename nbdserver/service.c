@@ -58,33 +58,39 @@ void service_add_sums(const struct service *s, struct service_sums *to)
     to->memory_held_bytes += arena_held_bytes(s->reactor->arena);
 }
 
-size_t service_status_head(const struct service *s, const struct service_sums *sums, unsigned threads, const char *missing, char *buf, size_t cap)
+#define STATUS_HEAD_BYTES 1024u
+
+size_t service_status_head(const struct service *s, const struct service_sums *sums, unsigned threads, const char *missing, char *buf)
 {
     char members[64 + 8 * REACTORS_MAX] = "";
     if (threads > 1)
         snprintf(members, sizeof members, "\"threads\":%u,\"missing_threads\":[%s],", threads, missing);
     int rc = snprintf(
-        buf, cap,
+        buf, STATUS_HEAD_BYTES,
         "{\"name\":\"%s\",\"role\":\"nbdserver\",\"version\":\"%s\",\"pid\":%d,\"state\":\"%s\",\"uptime_ms\":%llu,"
         "%s\"clients\":%llu,\"requests\":%llu,\"errors\":%llu,\"payload_bytes\":%llu,\"memory_bytes\":%llu,\"memory_held_bytes\":%llu,\"volumes\":[",
         s->options.name, QBD_VERSION, s->options.pid, s->stopping ? "stopping" : "up", (unsigned long long)((io_now(s->reactor) - s->started_ns) / NS_PER_MS),
         members, (unsigned long long)sums->clients, (unsigned long long)sums->requests, (unsigned long long)sums->errors,
         (unsigned long long)sums->payload_bytes, (unsigned long long)sums->memory_bytes, (unsigned long long)sums->memory_held_bytes);
-    return rc < 0 || (size_t)rc + 2 > cap ? 0 : (size_t)rc;
+    assert(rc > 0 && (size_t)rc + 2 < STATUS_HEAD_BYTES); /* and its end */
+    return (size_t)rc;
 }
 
-static size_t render_status(void *user, char *buf, size_t cap)
+size_t service_status_share(uint32_t n_volumes)
+{
+    return (WIRE_BODY_MAX - STATUS_HEAD_BYTES) / n_volumes - 1; /* a comma */
+}
+
+static size_t render_status(void *user, char *buf)
 {
     struct service *s = user;
     struct service_sums sums = {0};
     service_add_sums(s, &sums);
-    size_t n = service_status_head(s, &sums, 1, "", buf, cap);
-    if (n == 0)
-        return 0;
-    for (uint32_t i = 0; i < s->n_volumes && cap - n > 64; i++) {
+    size_t n = service_status_head(s, &sums, 1, "", buf);
+    for (uint32_t i = 0; i < s->n_volumes; i++) {
         if (i > 0)
             buf[n++] = ',';
-        n += volume_status(s->volume[i].volume, buf + n, cap - n - 8);
+        n += volume_status(s->volume[i].volume, buf + n, service_status_share(s->n_volumes));
     }
     memcpy(buf + n, "]}", 2);
     return n + 2;

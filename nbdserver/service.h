@@ -88,8 +88,10 @@ struct service_sums {
     uint64_t clients, requests, errors, payload_bytes, memory_bytes, memory_held_bytes;
 };
 void service_add_sums(const struct service *s, struct service_sums *to);
-/* The status up to its list of volumes. missing: of the threads' numbers, as text; returns 0 when it does not fit. */
-size_t service_status_head(const struct service *s, const struct service_sums *sums, unsigned threads, const char *missing, char *buf, size_t cap);
+/* The status up to its list of volumes. missing: of the threads' numbers, as text. buf has WIRE_BODY_MAX bytes. */
+size_t service_status_head(const struct service *s, const struct service_sums *sums, unsigned threads, const char *missing, char *buf);
+/* Bytes of it for each of so many volumes: a status is one message, and none of them is to be left out. */
+size_t service_status_share(uint32_t n_volumes);
 struct volume *service_find_group(const struct service *s, uint64_t group); /* NULL: not here */
 /* All of its volumes hear where a replica lives. 0 or an errno. */
 int service_learn_address(struct service *s, const struct uuid *identity, const char *name, const char *address);

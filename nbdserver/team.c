@@ -60,7 +60,7 @@ struct part {
     struct service_sums sums;
     char *text;                        /* its volumes, one behind the other */
     size_t at[CONFIG_VOLUMES_MAX + 1]; /* where each begins, and the last ends */
-    uint32_t n;
+    size_t share;                      /* of the status, for each */
 };
 
 struct gathering {
@@ -76,15 +76,14 @@ static void say(struct part *p, struct service *s)
 {
     char *text = must(malloc(WIRE_BODY_MAX));
     service_add_sums(s, &p->sums);
-    for (uint32_t i = 0; i < s->n_volumes && WIRE_BODY_MAX - p->at[i] > 64; i++) {
-        p->at[i + 1] = p->at[i] + volume_status(s->volume[i].volume, text + p->at[i], WIRE_BODY_MAX - p->at[i]);
-        p->n = i + 1;
+    for (uint32_t i = 0; i < s->n_volumes; i++) {
+        p->at[i + 1] = p->at[i] + volume_status(s->volume[i].volume, text + p->at[i], p->share);
     }
     p->text = text;
 }
 
 /* The volumes stand in the order of the configuration, which goes round the members. */
-static size_t compose(const struct gathering *g, char *buf, size_t cap)
+static size_t compose(const struct gathering *g, char *buf)
 {
     const struct team *t = g->team;
     struct service_sums sums = {0};
@@ -103,19 +102,17 @@ static size_t compose(const struct gathering *g, char *buf, size_t cap)
         sums.memory_bytes += p->sums.memory_bytes;
         sums.memory_held_bytes += p->sums.memory_held_bytes;
     }
-    size_t n = service_status_head(first(t), &sums, t->n, missing, buf, cap), begin = n;
-    for (uint32_t v = 0; n > 0 && v < t->directory.n; v++) {
+    size_t n = service_status_head(first(t), &sums, t->n, missing, buf), begin = n;
+    for (uint32_t v = 0; v < t->directory.n; v++) {
         const struct part *p = &g->part[team_index(v, t->n)];
         uint32_t k = v / t->n;
-        if (!p->here || k >= p->n || p->at[k + 1] - p->at[k] + 8 > cap - n)
+        if (!p->here)
             continue;
         if (n > begin)
             buf[n++] = ',';
         memcpy(buf + n, p->text + p->at[k], p->at[k + 1] - p->at[k]);
         n += p->at[k + 1] - p->at[k];
     }
-    if (n == 0)
-        return 0;
     memcpy(buf + n, "]}", 2);
     return n + 2;
 }
@@ -126,7 +123,7 @@ static void answer(struct gathering *g)
     char *text = must(malloc(WIRE_BODY_MAX));
     g->answered = true;
     timer_cancel(s->reactor, &g->timeout);
-    operator_server_status(&s->operators, g->who, text, compose(g, text, WIRE_BODY_MAX));
+    operator_server_status(&s->operators, g->who, text, compose(g, text));
     free(text);
 }
 
@@ -164,6 +161,8 @@ bool team_status(struct team *t, struct operator_caller who)
     g->left = t->n - 1;
     g->timeout.fn = on_status_timeout;
     timer_set(s->reactor, &g->timeout, io_now(s->reactor) + TEAM_STATUS_WAIT_NS);
+    for (unsigned i = 0; i < t->n; i++)
+        g->part[i].share = service_status_share(t->directory.n);
     say(&g->part[0], s);
     g->part[0].here = true;
     for (unsigned i = 1; i < t->n; i++) {

@@ -50,7 +50,8 @@ MUST_USE int volume_learn_address(struct volume *v, const struct uuid *identity,
 MUST_USE int volume_members(struct volume *v, enum members_verb verb, const struct membership *m, void (*done)(void *user, int err, const char *text),
                             void *user, const char **text);
 
-/* JSON text of the session's state (proposer, links, latencies) into buf; returns its length. */
+/* JSON text of the session's state (proposer, links, latencies) into buf; returns its length. With little room it is less: the trace's samples go
+ * first, then its sums, the replicas' counters, the replicas. */
 size_t volume_status(const struct volume *v, char *buf, size_t cap);
 
 #endif

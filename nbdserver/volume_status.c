@@ -5,13 +5,15 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-#define TRACE_STATUS_ROOM (16u << 10) /* with less room samples are left out */
+/* How much is told: each one is the one before, and more. */
+enum detail { DETAIL_SESSION, DETAIL_REPLICAS, DETAIL_COUNTERS, DETAIL_TRACE, DETAIL_SAMPLES };
 
-/* Text grows in a buffer of fixed size; what does not fit makes `full`, and the whole is then replaced by an error, never cut. */
+/* Text grows in a buffer of fixed size; what does not fit makes `full`, and the whole is then told again in less detail, never cut. */
 struct json {
     char *buf;
     size_t len, cap;
     bool full;
+    enum detail detail;
 };
 
 PRINTF_LIKE(2, 3) static void put(struct json *j, const char *fmt, ...)
@@ -134,7 +136,7 @@ static void put_trace(struct json *j, const struct volume *v)
     put_u64(j, "quorum_us", t->quorum.ns / 1000);
     put_u64(j, "reply_us", t->reply.ns / 1000);
     put(j, "\"samples\":[");
-    uint64_t told = j->cap - j->len < TRACE_STATUS_ROOM ? 0 : t->n < TRACE_TOLD ? t->n : TRACE_TOLD;
+    uint64_t told = j->detail < DETAIL_SAMPLES ? 0 : t->n < TRACE_TOLD ? t->n : TRACE_TOLD;
     for (uint64_t i = t->n - told; i < t->n; i++) {
         const struct write_sample *s = &t->sample[i % TRACE_KEPT];
         put(j, "%s[%llu,%u,%llu,", i > t->n - told ? "," : "", (unsigned long long)s->slot, s->nblocks,
@@ -155,16 +157,34 @@ static void put_trace(struct json *j, const struct volume *v)
     put(j, "]},");
 }
 
-static void put_replica(struct json *j, const struct volume *v, uint32_t i)
+static void put_counters(struct json *j, const struct volume *v, uint32_t i)
 {
     const struct replica_link *l = &v->link[i];
     const struct volume_group *g = &v->group[0];
     const struct proposer_replica *pr = &g->proposer->replica[i];
     const struct read_replica *rr = &g->replica[i];
+    bool current = pr->stream == STREAM_OPEN;
+    put_u64(j, "acked", pr->acked);
+    put_u64(j, "applied", pr->applied);
+    put_u64(j, "lag", current && g->proposer->chosen > pr->received ? g->proposer->chosen - pr->received : 0);
+    put_u64(j, "free_slabs", pr->credits.slabs);
+    put_u64(j, "unsent_bytes", replica_link_is_up(l) ? conn_unsent(l->peer.conn) : 0);
+    put_u64(j, "connects", l->connects);
+    put_u64(j, "reads", rr->answers);
+    put_u64(j, "reads_outstanding", rr->n_outstanding);
+    put_u64(j, "reads_bad", rr->bad);
+    put_u64(j, "reads_hedged", rr->hedged);
+    put_u64(j, "read_us", rr->latency[0].mean_ns / 1000);
+}
+
+static void put_replica(struct json *j, const struct volume *v, uint32_t i)
+{
+    const struct replica_link *l = &v->link[i];
+    const struct volume_group *g = &v->group[0];
+    const struct proposer_replica *pr = &g->proposer->replica[i];
     const struct uuid *id = &l->replica->identity;
     bool voter = g->proposer->has_membership && membership_has_voter(&g->proposer->committed, id);
     char identity[37];
-    bool current = pr->stream == STREAM_OPEN;
     put(j, "{");
     put_key_string(j, "name", l->replica->name);
     put_key_string(j, "address", l->replica->address);
@@ -180,68 +200,73 @@ static void put_replica(struct json *j, const struct volume *v, uint32_t i)
                        : pr->needs_copy            ? "copying"
                        : pr->stream != STREAM_OPEN ? "catching up"
                                                    : "complete");
-    put_u64(j, "acked", pr->acked);
-    put_u64(j, "applied", pr->applied);
-    put_u64(j, "lag", current && g->proposer->chosen > pr->received ? g->proposer->chosen - pr->received : 0);
-    put_u64(j, "free_slabs", pr->credits.slabs);
-    put_u64(j, "unsent_bytes", replica_link_is_up(l) ? conn_unsent(l->peer.conn) : 0);
-    put_u64(j, "connects", l->connects);
-    put_u64(j, "reads", rr->answers);
-    put_u64(j, "reads_outstanding", rr->n_outstanding);
-    put_u64(j, "reads_bad", rr->bad);
-    put_u64(j, "reads_hedged", rr->hedged);
-    put_u64(j, "read_us", rr->latency[0].mean_ns / 1000);
-    put_acks(j, &g->trace, i);
+    if (j->detail >= DETAIL_COUNTERS)
+        put_counters(j, v, i);
+    if (j->detail >= DETAIL_TRACE)
+        put_acks(j, &g->trace, i);
     end_object(j);
 }
 
-size_t volume_status(const struct volume *v, char *buf, size_t cap)
+static void put_replicas(struct json *j, const struct volume *v)
 {
-    struct json j = {.buf = buf, .cap = cap};
+    put(j, "\"replicas\":[");
+    for (uint32_t i = 0, n = 0; i < v->n_links; i++) {
+        if (!v->link[i].replica || (v->removing >> i & 1))
+            continue;
+        if (n++ > 0)
+            put(j, ",");
+        put_replica(j, v, i);
+    }
+    put(j, "],");
+}
+
+static void put_volume(struct json *j, const struct volume *v)
+{
     const struct volume_group *g = &v->group[0];
     const struct proposer *p = g->proposer;
     uint64_t now = io_now(v->reactor);
     bool held = v->held_since_ns != 0;
     char id[37];
-    put(&j, "{");
-    put_key_string(&j, "name", v->name);
-    put_u64(&j, "size_bytes", v->export.size_bytes);
-    put_u64(&j, "group", g->id);
-    put_key_string(&j, "state", v->export.attached ? "attached" : v->export.refused ? "held" : "waiting");
-    put_key_string(&j, "sentence", v->export.state);
-    put_key_string(&j, "proposer_state", proposer_state_name(p->state));
-    put_key_string(&j, "proposer", uuid_format(&v->proposer_id, id));
-    put_u64(&j, "round", p->ballot.round);
-    put_key_string(&j, "holder", v->export.attached ? v->frontend_name : held ? v->held_by : "");
-    put_u64(&j, "holder_ms", held && v->held_until_ns > now ? (v->held_until_ns - now) / NS_PER_MS : 0);
-    put_u64(&j, "session_slot", p->session_slot);
-    put_u64(&j, "chosen", p->chosen);
-    put_u64(&j, "in_flight", p->next > p->chosen ? p->next - 1 - p->chosen : 0);
-    put_u64(&j, "retained_bytes", p->retained_bytes);
-    put_u64(&j, "requests", v->n_requests);
-    put_u64(&j, "requests_failed", v->requests_failed);
-    put_u64(&j, "sessions", v->sessions);
-    put_u64(&j, "entries", g->writes);
-    put_u64(&j, "reads", g->reads);
-    put_u64(&j, "read_hedges", g->hedges);
-    put_u64(&j, "read_retries", g->read_retries);
-    put(&j, "\"no_space\":%s,", g->no_space ? "true" : "false");
-    put_membership(&j, v, p);
-    put_trace(&j, v);
-    put(&j, "\"replicas\":[");
-    for (uint32_t i = 0, n = 0; i < v->n_links; i++) {
-        if (!v->link[i].replica || (v->removing >> i & 1))
-            continue;
-        if (n++ > 0)
-            put(&j, ",");
-        put_replica(&j, v, i);
+    put(j, "{");
+    put_key_string(j, "name", v->name);
+    put_u64(j, "size_bytes", v->export.size_bytes);
+    put_u64(j, "group", g->id);
+    put_key_string(j, "state", v->export.attached ? "attached" : v->export.refused ? "held" : "waiting");
+    put_key_string(j, "sentence", v->export.state);
+    put_key_string(j, "proposer_state", proposer_state_name(p->state));
+    put_key_string(j, "proposer", uuid_format(&v->proposer_id, id));
+    put_u64(j, "round", p->ballot.round);
+    put_key_string(j, "holder", v->export.attached ? v->frontend_name : held ? v->held_by : "");
+    put_u64(j, "holder_ms", held && v->held_until_ns > now ? (v->held_until_ns - now) / NS_PER_MS : 0);
+    put_u64(j, "session_slot", p->session_slot);
+    put_u64(j, "chosen", p->chosen);
+    put_u64(j, "in_flight", p->next > p->chosen ? p->next - 1 - p->chosen : 0);
+    put_u64(j, "retained_bytes", p->retained_bytes);
+    put_u64(j, "requests", v->n_requests);
+    put_u64(j, "requests_failed", v->requests_failed);
+    put_u64(j, "sessions", v->sessions);
+    put_u64(j, "entries", g->writes);
+    put_u64(j, "reads", g->reads);
+    put_u64(j, "read_hedges", g->hedges);
+    put_u64(j, "read_retries", g->read_retries);
+    put(j, "\"no_space\":%s,", g->no_space ? "true" : "false");
+    put_membership(j, v, p);
+    if (j->detail >= DETAIL_TRACE)
+        put_trace(j, v);
+    if (j->detail >= DETAIL_REPLICAS)
+        put_replicas(j, v);
+    end_object(j);
+}
+
+size_t volume_status(const struct volume *v, char *buf, size_t cap)
+{
+    for (int detail = DETAIL_SAMPLES; detail >= DETAIL_SESSION; detail--) {
+        struct json j = {.buf = buf, .cap = cap, .detail = (enum detail)detail};
+        put_volume(&j, v);
+        if (!j.full)
+            return j.len;
     }
-    put(&j, "]");
-    end_object(&j);
-    if (j.full) {
-        j.full = false;
-        j.len = 0;
-        put(&j, "{\"error\":\"status does not fit\"}");
-    }
-    return j.full ? 0 : j.len;
+    struct json j = {.buf = buf, .cap = cap};
+    put(&j, "{\"error\":\"status does not fit\"}");
+    return j.len;
 }

@@ -26,6 +26,14 @@ def check_sums(v, replicas):
     require(abs(sum(r["decided"] for r in replicas.values()) - v["writes"]) <= 1, f"every write is decided by one replica: {v}")
 
 
+def tells_all_stages(v):
+    """Not every look does: sums are whole microseconds, and a replica may go on by eight samples between the front end's answer and its own."""
+    told = [r for r in v["replicas"] if r["fan_out_us"] is not None]
+    longest = max(us for s in v["samples"] for us in s[5].values())
+    require(all(r["fan_out_us"] + r["way_back_us"] < longest for r in told), f"both ways lie within an acknowledgement's time: {v}")
+    return v["checksum_us"] and v["receive_us"] and any(r["fan_out_us"] and r["way_back_us"] for r in told)
+
+
 def with_slow_log(t, c, name, delay_us):
     """The replica again, with a log that answers late."""
     with open(f"/proc/{c.pid(name)}/cmdline") as f:
@@ -42,10 +50,7 @@ def scenario(t):
     v, replicas = trace(c)
     check_sums(v, replicas)
     require(len(replicas) == 3 and all(r["acks"] > 0 and r["disk_us"] > 0 for r in replicas.values()), f"three replicas acknowledge: {replicas}")
-    require(v["checksum_us"] > 0 and v["receive_us"] > 0, f"the front end's own parts: {v}")
-    longest = max(us for s in v["samples"] for us in s[5].values())
-    told = [r for r in replicas.values() if r["fan_out_us"] is not None]  # not of one that went on by eight samples between the two answers
-    require(told and all(0 < r["fan_out_us"] + r["way_back_us"] < longest for r in told), f"both ways lie within an acknowledgement's time: {v}")
+    wait_until("a look that tells all stages", lambda: tells_all_stages(trace(c, 500)[0]))
     say(f"{v['writes']} sampled writes, {v['quorum_us']:.0f} us to a majority")
     text = run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "500"]).stdout
     require("replica-2" in text and "sampled writes" in text, f"for people: {text}")

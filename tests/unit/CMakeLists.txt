@@ -56,7 +56,7 @@ unit_tests(replica* USES replica_harness)
 
 unit_tests(block_lock USES qbd_nbdserver)
 unit_tests(nbd_* USES nbd_harness)
-unit_tests(volume* USES volume_harness)
+unit_tests(volume* USES volume_harness PkgConfig::JANSSON)
 unit_tests(service team relay USES volume_harness nbd_harness PkgConfig::JANSSON)
 unit_tests(rebuild USES qbd_nbdserver qbd_replica qbd_sim)
 

@@ -304,13 +304,13 @@ static void silent_operators_make_room(void **state)
     end_within(&f, 10 * NS_PER_S);
 }
 
-static size_t (*real_render)(void *user, char *buf, size_t cap);
+static size_t (*real_render)(void *user, char *buf);
 static unsigned rendered;
 
-static size_t count_render(void *user, char *buf, size_t cap)
+static size_t count_render(void *user, char *buf)
 {
     rendered++;
-    return real_render(user, buf, cap);
+    return real_render(user, buf);
 }
 
 static bool has_answered_5000(void *user)
@@ -338,30 +338,28 @@ static void answers_that_nobody_takes_are_not_piled_up(void **state)
     end_within(&f, 10 * NS_PER_S);
 }
 
-/* However little room there is: whole JSON, or nothing; never a byte beyond. */
-static void a_status_that_does_not_fit_is_never_cut(void **state)
+/* As many as there may be, with the longest names: it is one message, and none is missing. */
+static void the_status_names_all_volumes(void **state)
 {
     struct front f;
-    begin(&f, 4);
-    unsigned whole = 0, without = 0, nothing = 0;
-    for (size_t cap = 1; cap < 6000; cap += cap < 400 ? 1 : 53) {
-        char *buf = malloc(cap); /* the sanitizer looks at its end */
-        size_t n = f.service.operators.render(f.service.operators.user, buf, cap);
-        assert_true(n <= cap);
-        if (n == 0) {
-            nothing++;
-        } else {
-            json_t *o = json_loadb(buf, n, 0, NULL);
-            if (!o)
-                fail_msg("%zu bytes: no JSON: %.*s", cap, (int)n, buf);
-            json_t *v = json_array_get(json_object_get(o, "volumes"), 0);
-            whole += v && json_object_get(v, "replicas");
-            without += !v || json_object_get(v, "error");
-            json_decref(o);
-        }
-        free(buf);
+    make(&f, 4);
+    struct cluster_config *c = &f.rig->config;
+    c->n_volumes = CONFIG_VOLUMES_MAX;
+    for (unsigned i = 0; i < CONFIG_VOLUMES_MAX; i++) {
+        c->volumes[i] = c->volumes[0];
+        c->volumes[i].group = 90 + i;
+        snprintf(c->volumes[i].name, NAME_MAX_BYTES, "%0*u", NAME_MAX_BYTES - 1, i);
+        assert_int_equal(service_add_volume(&f.service, c->volumes[i].name), 0);
     }
-    assert_true(whole > 0 && without > 0 && nothing > 0);
+    assert_int_equal(service_listen_status(&f.service, "frontend-1:9"), 0);
+    sim_run_for(f.rig->world, NS_PER_S);
+    char *buf = malloc(WIRE_BODY_MAX); /* the sanitizer looks at its end */
+    json_t *o = json_loadb(buf, f.service.operators.render(f.service.operators.user, buf), 0, NULL), *volumes = json_object_get(o, "volumes");
+    assert_int_equal(json_array_size(volumes), CONFIG_VOLUMES_MAX);
+    for (unsigned i = 0; i < CONFIG_VOLUMES_MAX; i++)
+        assert_string_equal(json_string_value(json_object_get(json_array_get(volumes, i), "name")), c->volumes[i].name);
+    json_decref(o);
+    free(buf);
     end_within(&f, 10 * NS_PER_S);
 }
 
@@ -479,7 +477,7 @@ int main(void)
         cmocka_unit_test(one_operator_too_many_is_dropped),
         cmocka_unit_test(silent_operators_make_room),
         cmocka_unit_test(answers_that_nobody_takes_are_not_piled_up),
-        cmocka_unit_test(a_status_that_does_not_fit_is_never_cut),
+        cmocka_unit_test(the_status_names_all_volumes),
         cmocka_unit_test(what_cannot_be_served_is_an_error),
         cmocka_unit_test(stopping_completes_what_is_under_way_and_lets_the_volume_go),
         cmocka_unit_test(without_a_majority_stopping_does_not_wait_for_ever),

@@ -38,13 +38,17 @@ static void add_volume(struct cluster_config *c, uint32_t at, const char *name, 
     c->n_volumes = at + 1;
 }
 
-static void begin(struct front *f, uint64_t seed)
+/* Those beyond the third have the longest names. */
+static void begin_with(struct front *f, uint64_t seed, uint32_t n_volumes)
 {
     static const char *const names[] = {"first", "vol0", "third"};
     memset(f, 0, sizeof *f);
     f->rig = rig_new(seed);
-    for (uint32_t i = 0; i < 3; i++)
-        add_volume(&f->rig->config, i, names[i], i == 1 ? GROUP : 90 + i);
+    for (uint32_t i = 0; i < n_volumes; i++) {
+        char name[NAME_MAX_BYTES];
+        snprintf(name, sizeof name, "%0*u", NAME_MAX_BYTES - 1, i);
+        add_volume(&f->rig->config, i, i < ARRAY_LEN(names) ? names[i] : name, i == 1 ? GROUP : 90 + i);
+    }
     f->h.w = f->rig->world;
     f->h.client_host = sim_reactor_new(f->rig->world, "client", UINT64_C(1) << 28);
     struct service_options o = {.config = &f->rig->config, .name = "frontend-1", .pid = 4711, .payload_limit_bytes = 64u << 20};
@@ -56,12 +60,17 @@ static void begin(struct front *f, uint64_t seed)
         service_init(services[i], sim_reactor_io(f->sim[i]), &o, &cb);
         services[i]->nbd.attach_wait_ns = 100 * NS_PER_MS;
     }
-    for (uint32_t i = 0; i < 3; i++)
-        assert_int_equal(service_add_volume(services[team_index(i, THREADS)], names[i]), 0);
+    for (uint32_t i = 0; i < n_volumes; i++)
+        assert_int_equal(service_add_volume(services[team_index(i, THREADS)], f->rig->config.volumes[i].name), 0);
     team_init(&f->team, services, THREADS);
     assert_int_equal(service_listen(services[0], "unix:/nbd"), 0);
     assert_int_equal(service_listen_status(services[0], "frontend-1:9"), 0);
     assert_true(sim_run_until(f->rig->world, is_attached, f, 20 * NS_PER_S));
+}
+
+static void begin(struct front *f, uint64_t seed)
+{
+    begin_with(f, seed, 3);
 }
 
 static bool is_stopped(void *user)
@@ -281,6 +290,25 @@ static int64_t number(const json_t *o, const char *key)
     return json_integer_value(json_object_get(o, key));
 }
 
+static void the_status_names_as_many_volumes_as_there_may_be(void **state)
+{
+    struct front f;
+    struct asker a;
+    begin_with(&f, 71, CONFIG_VOLUMES_MAX);
+    greet(&f, &a);
+    ask(&f, &a, (struct msg){.type = MSG_STATUS});
+    json_t *o = json_loads(a.json, 0, NULL), *volumes = json_object_get(o, "volumes");
+    assert_int_equal(json_array_size(volumes), CONFIG_VOLUMES_MAX);
+    for (unsigned i = 0; i < CONFIG_VOLUMES_MAX; i++) {
+        json_t *v = json_array_get(volumes, i);
+        assert_string_equal(json_string_value(json_object_get(v, "name")), f.rig->config.volumes[i].name);
+        assert_int_equal(json_array_size(json_object_get(v, "replicas")), REPLICAS);
+    }
+    json_decref(o);
+    let_go(&f, &a);
+    end(&f);
+}
+
 static void the_status_is_of_all_threads(void **state)
 {
     static const char *const names[] = {"first", "vol0", "third"};
@@ -389,6 +417,7 @@ int main(void)
         cmocka_unit_test(a_client_may_leave_on_its_way),
         cmocka_unit_test(who_moves_into_a_shutdown_is_refused),
         cmocka_unit_test(a_full_thread_refuses_who_comes),
+        cmocka_unit_test(the_status_names_as_many_volumes_as_there_may_be),
         cmocka_unit_test(the_status_is_of_all_threads),
         cmocka_unit_test(a_thread_that_does_not_answer_is_named),
         cmocka_unit_test(orders_go_to_the_thread_that_has_the_volume),

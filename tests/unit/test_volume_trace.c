@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include <cmocka.h>
+#include <jansson.h>
 
 #include "nbdserver/volume_internal.h"
 #include "tests/unit/volume_harness.h"
@@ -91,11 +92,34 @@ static void test_ring_goes_over_what_is_late(void **state)
     rig_free(rig);
 }
 
+/* As room gets less, one thing after the other is left out, and what is left is whole. */
+static void test_status_with_little_room(void **state)
+{
+    static const char *const goes[] = {"\"samples\":[[", "\"traced_acks\":", "\"reads_hedged\":", "\"replicas\":", "\"state\":\"attached\""};
+    static char text[1 << 16];
+    struct rig *rig = rig_attached(72);
+    write_until_slot(rig, TRACE_TOLD * TRACE_EVERY);
+    size_t room = sizeof text;
+    for (size_t gone = 0; gone <= ARRAY_LEN(goes); gone++) {
+        size_t n = volume_status(rig->frontend[0].volume, text, room);
+        assert_in_range(n, 1, room - 1);
+        text[n] = 0;
+        json_t *parsed = json_loads(text, 0, NULL);
+        assert_non_null(parsed);
+        json_decref(parsed);
+        for (size_t i = 0; i < ARRAY_LEN(goes); i++)
+            assert_int_equal(strstr(text, goes[i]) != NULL, i >= gone);
+        room = n;
+    }
+    rig_free(rig);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_each_sampled_slot_once),
         cmocka_unit_test(test_ring_goes_over_what_is_late),
+        cmocka_unit_test(test_status_with_little_room),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
