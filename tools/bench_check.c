@@ -183,8 +183,8 @@ static void report_check(const struct bench_options *o, const struct check *c)
         return;
     }
     char read[32], block[32];
-    printf("%s: %" PRIu64 " writes were acknowledged; %" PRIu64 " places of %s hold the last of them; %s read back.\n", c->wrong ? "WRONG" : "good",
-           c->j->h->acked, c->acked, bench_size(c->j->h->block_bytes, block), bench_size(c->blocks * BLOCK_SIZE, read));
+    printf("%s: %" PRIu64 " writes were acknowledged, to %" PRIu64 " places of %s; %s read back.\n", c->wrong ? "WRONG" : "good", c->j->h->acked, c->acked,
+           bench_size(c->j->h->block_bytes, block), bench_size(c->blocks * BLOCK_SIZE, read));
     if (c->uncertain)
         printf("%" PRIu64 " writes were never answered: %" PRIu64 " of them are there, which is as right as that the "
                "others are not.\n",

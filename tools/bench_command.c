@@ -347,10 +347,7 @@ static int ask_consent(const struct bench_options *o, struct why *why)
         return 0;
     if (bench_describe(o, what, sizeof what, why) < 0)
         return -1;
-    return because(why,
-                   "this would destroy %s. Nothing was written: say --overwrite if it may go, or choose a part of "
-                   "the volume with --offset and --size",
-                   what);
+    return because(why, "this would destroy %s. Nothing was written: say --overwrite if it may go; --offset and --size choose a part of the volume", what);
 }
 
 static int begin_journal(const struct bench_options *o, struct journal *j, struct why *why)

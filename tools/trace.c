@@ -109,7 +109,8 @@ struct part_report {
 
 struct volume_report {
     const char *volume, *frontend;
-    int64_t writes;
+    bool left_out; /* of a status that is short of room */
+    int64_t writes, waiting;
     double receive_us, checksum_us, quorum_us, reply_us;
     uint32_t n_parts;
     struct part_report part[MEMBERS_MAX * 2];
@@ -190,7 +191,9 @@ static void report_volume(struct tracing *t, struct volume_report *v, const char
     json_t *was = json_object_get(before, "trace"), *is = json_object_get(now, "trace"), *replica;
     size_t i;
     *v = (struct volume_report){.frontend = frontend, .volume = json_text_or(now, "name", "?"), .samples = json_object_get(is, "samples")};
+    v->left_out = !is;
     v->writes = more(was, is, "writes");
+    v->waiting = json_number_or(now, "in_flight", 0);
     double prepare_us = mean(was, is, "prepare_us", "writes");
     v->checksum_us = mean(was, is, "checksum_us", "writes");
     v->receive_us = prepare_us < 0 || v->checksum_us < 0 ? prepare_us : prepare_us > v->checksum_us ? prepare_us - v->checksum_us : 0;
@@ -231,7 +234,10 @@ static void print_parts(const struct volume_report *v)
         for (unsigned k = 0; k < PARTS; k++)
             c[4 + k] = cell(p->part_us[k]);
         c[8] = cell(p->ways_us);
-        bad |= asprintf(&c[9], "%.*s", slowest > 0 && p->ack_us > 0 ? (int)(p->ack_us * 20 / slowest) : 0, "####################") < 0;
+        if (p->acks == 0)
+            bad |= asprintf(&c[9], "acknowledged none") < 0;
+        else
+            bad |= asprintf(&c[9], "%.*s", slowest > 0 && p->ack_us > 0 ? (int)(p->ack_us * 20 / slowest) : 0, "####################") < 0;
         if (bad)
             abort();
     }
@@ -271,11 +277,23 @@ static void print_slowest(const struct volume_report *v)
     printf("\n");
 }
 
+static void print_why_not(const struct volume_report *v)
+{
+    if (v->left_out)
+        printf("no trace: this front end serves too many volumes for its status to hold it\n");
+    else if (v->writes < 0)
+        printf("it tells of no writes (it began just now)\n");
+    else if (v->waiting > 0)
+        printf("no sampled write was answered, and %" PRId64 " wait for a majority; if that lasts, qbd status says who is missing\n", v->waiting);
+    else
+        printf("no sampled write (every 64th is)\n");
+}
+
 static void print_volume(const struct volume_report *v)
 {
     printf("volume %s at %s: ", v->volume, v->frontend);
     if (v->writes <= 0) {
-        printf("%s\n", v->writes < 0 ? "it tells of no writes (it began just now)" : "no sampled write (one of 64 is)");
+        print_why_not(v);
         return;
     }
     char *checksum = cell(v->checksum_us);
@@ -299,6 +317,8 @@ static json_t *volume_json(const struct volume_report *v)
     json_t *replicas = json_array();
     json_t *o = json_pack("{s:s, s:s, s:I, s:o}", "name", v->volume, "frontend", v->frontend, "writes", (json_int_t)(v->writes < 0 ? 0 : v->writes), "replicas",
                           replicas);
+    json_object_set_new(o, "left_out", json_boolean(v->left_out));
+    json_object_set_new(o, "waiting", json_integer(v->waiting));
     set_real(o, "receive_us", v->receive_us);
     set_real(o, "checksum_us", v->checksum_us);
     set_real(o, "quorum_us", v->quorum_us);
@@ -341,7 +361,8 @@ static uint32_t report(struct tracing *t)
             const char *name = json_text_or(volume, "name", "?");
             if (a->volume && strcmp(a->volume, name) != 0)
                 continue;
-            report_volume(t, &v, a->frontends[i].name, named(json_object_get(t->round[0].frontends[i], "volumes"), name), volume);
+            report_volume(t, &v, json_text_or(t->round[1].frontends[i], "name", a->frontends[i].name),
+                          named(json_object_get(t->round[0].frontends[i], "volumes"), name), volume);
             n++;
             if (a->json)
                 json_array_append_new(volumes, volume_json(&v));
@@ -376,7 +397,7 @@ static const struct argp_option options[] = {
     {"interval", OPTION_INTERVAL, "MS", 0, "Time between two looks (default: 1000)", 1},
     {"count", OPTION_COUNT, "N", 0, "End after so many (default: go on; with --json: 1)", 1},
     {"json", OPTION_JSON, NULL, 0, "For programs: an object per look", 1},
-    {"frontend", OPTION_FRONTEND, "ADDR", 0, "The status address of a front end (a local cluster knows its own); again for more", 1},
+    {"frontend", OPTION_FRONTEND, "ADDR", 0, "A front end's --status address, not its NBD one (a local cluster knows its own); again for more", 1},
     {0},
 };
 
@@ -435,7 +456,7 @@ int command_trace(int argc, char **argv)
         .doc =
             "Shows, again and again, where writes spent their time since the look before: in the front end (receive: until a write has its slot, without its checksum; quorum: until a majority of the replicas has it; reply), and "
             "at each replica: its acknowledgement came after so long, of which it was receiving, waiting for its log, writing its log (disk) and answering; the rest are the ways there and back, which a local cluster tells apart. "
-            "DECIDED: how often it was this replica's acknowledgement that made the majority.",
+            "DECIDED: how often it was this replica's acknowledgement that made the majority. The bar is ACK AFTER.",
         .children = which_cluster_children,
     };
     static struct tracing t;

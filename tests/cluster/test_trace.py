@@ -77,6 +77,12 @@ def scenario(t):
     check_sums(v, replicas)
     r = replicas["replica-2"]
     require(r["acks"] == 0 and r["decided"] == 0 and r["disk_us"] is None and r["ack_us"] is None, f"it is not there: {r}")
+    text = run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "1500"]).stdout
+    require([line.split()[0] for line in text.splitlines() if "acknowledged none" in line] == ["replica-2"], f"it is named: {text}")
+
+    c.qbd("pause", "replica-3")
+    wait_until("a stall is not told as a volume that is idle", lambda: "wait for a majority" in run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "100"]).stdout)
+    c.qbd("resume", "replica-3")
     load.finish()
 
     wrong = subprocess.run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "10", "no-such-volume"], capture_output=True, text=True)
