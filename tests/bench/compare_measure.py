@@ -1,6 +1,5 @@
 """One measurement: fio (or qbd bench) against one server, and what the server's processes and the disk did meanwhile."""
 import json
-import mmap
 import os
 import platform
 import re
@@ -44,6 +43,7 @@ ROWS = {
     "r1a": Row("4k random read, QD1, of what was read before", "read QD1 again", "randread", 4, 1, again=True),
     "r32a": Row("4k random read, QD32, of what was read before", "read QD32 again", "randread", 4, 32, again=True),
     "sw": Row("1 MiB sequential write, QD8", "write 1 MiB", "write", 1024, 8, buffered=["--fsync=8"]),
+    "swu": Row("1 MiB sequential write, QD8, 4 KiB off", "write 1 MiB, off", "write", 1024, 8, extra=["--offset=4k"], buffered=["--fsync=8"]),
     "sw64": Row("64 KiB sequential write, QD8", "write 64 KiB", "write", 64, 8, buffered=["--fsync=8"]),
     "sw64u": Row("64 KiB sequential write, QD8, 4 KiB off", "write 64 KiB, off", "write", 64, 8, extra=["--offset=4k"], buffered=["--fsync=8"]),
     "sr": Row("1 MiB sequential read, QD8", "read 1 MiB", "read", 1024, 8),
@@ -111,36 +111,29 @@ class Meter:
 
 
 class Rest:
-    """Some disks are slow for a while when much was written to them. Whoever is measured next is not to pay for that."""
+    """A disk with a cache in front of it (a virtual machine's host, an SSD's fast cells) takes a burst at once, and stalls whoever writes when that is full. No short
+    probe shows how full it is. So what was written is counted, and is given time to drain: nobody is to pay for those who were measured before."""
 
-    PIECE, PIECES = 1 << 20, 32
-    PAUSE_S, PAUSES = 1, 8
+    CACHE_MIB = 10 << 10  # more than this is not thought to wait there
+    LEFT_MIB = 1 << 10    # so much may be there when a turn begins
 
-    def __init__(self, base):
-        self.path = os.path.join(base, "probe")
-        self.data = mmap.mmap(-1, self.PIECE)  # aligned
-        self.data.write(os.urandom(self.PIECE))
-        self.rested = statistics.median(self.probe() for _ in range(7))
+    def __init__(self, disk, drain_mib_s):
+        self.disk, self.drain_mib_s = disk, drain_mib_s
+        self.backlog_mib, self.written_mib, self.at = 0, self.written(), time.monotonic()
 
-    def probe(self):
-        """MiB/s of a short durable write."""
-        fd = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_DIRECT)
-        try:
-            began = time.monotonic()
-            for _ in range(self.PIECES):
-                os.write(fd, self.data)
-            os.fdatasync(fd)
-            return self.PIECES / (time.monotonic() - began)
-        finally:
-            os.close(fd)
+    def written(self):
+        return disk_cost(self.disk).get("disk_write_bytes", 0) / 2**20
 
     def take(self):
-        """Waits, but not for ever, until the disk has two thirds of the speed that it had before anything ran. Returns what part of that it has."""
-        for _ in range(self.PAUSES):
-            if (part := self.probe() / self.rested) >= 2 / 3:
-                break
-            time.sleep(self.PAUSE_S)
-        return part
+        """Returns the seconds that it waited."""
+        if not self.drain_mib_s:
+            return 0
+        written, now = self.written(), time.monotonic()
+        backlog = self.backlog_mib + written - self.written_mib - (now - self.at) * self.drain_mib_s
+        self.backlog_mib, self.written_mib, self.at = min(max(backlog, 0), self.CACHE_MIB), written, now
+        seconds = max(self.backlog_mib - self.LEFT_MIB, 0) / self.drain_mib_s
+        time.sleep(seconds)
+        return seconds
 
 
 # ---- fio, and qbd bench for what fio cannot tell ----
@@ -222,7 +215,7 @@ def one_turn(server, row, a, disk, rest):
     def load():
         return mixed(server, row, a.runtime, a.qbd) if row.mixed else fio(server, row, a.runtime, size)
 
-    rested = rest.take() if row.writes else None
+    rested = rest.take()
     warm = warm_up(server, load) if row.writes and row.small else []
     if row.again:
         read_before(server, size)  # before each turn: some hosts take back pages that were not used for a minute
@@ -231,8 +224,7 @@ def one_turn(server, row, a, disk, rest):
     meter = Meter(server, disk)
     got = load()
     cost = meter.read()
-    if rested:
-        got["disk_speed_before"] = rested
+    got["rest_before_s"] = rested
     if warm:
         got["warm_up_iops"] = warm[0]["iops"]
         got["write_payload_bytes"] += sum(w["write_payload_bytes"] for w in warm)
@@ -341,6 +333,6 @@ def conditions(a, base, disk, left_out):
         "disk": {"name": os.path.basename(disk), "rotational": read_line(os.path.join(queue, "rotational")), "write_cache": read_line(os.path.join(queue, "write_cache")),
                  "scheduler": (re.findall(r"\[(.*?)\]", read_line(os.path.join(queue, "scheduler"))) or ["?"])[0]} if disk else None,
         "versions": {"fio": first_line(["fio", "--version"]), "qemu-nbd": first_line(["qemu-nbd", "--version"]), "nbdkit": first_line(["nbdkit", "--version"]), "glusterfs": first_line(["glusterd", "--version"]), "ceph": first_line(["ceph-osd", "--version"])},
-        "runtime_s": a.runtime, "turns": a.turns, "size": a.size,
+        "runtime_s": a.runtime, "turns": a.turns, "size": a.size, "drain_mib_s": a.drain,
         "not_measured": left_out,
     }

@@ -68,7 +68,7 @@ def targets(results, who):
     at_least("3", "4k read QD32: IOPS, of qemu-nbd's", 2.0, against(QEMU, "r32", "iops"))
     at_least("4", "1 MiB sequential write: MiB/s, of qemu-nbd's", 0.45, against(QEMU, "sw", "mib_s"))
     at_least("4", "1 MiB sequential read: MiB/s, of qemu-nbd's", 1.0, against(QEMU, "sr", "mib_s"))
-    for row in ("sw", "sw64", "sw64u"):
+    for row in ("sw", "swu", "sw64", "sw64u"):
         at_most("5", f"{ROWS[row].title}: bytes to disk per byte of payload, the worst replica", 1.1, worst_replica(results, who, row, "write_bytes_per_payload_byte"))
     for row, limit in (("w1", 1.0), ("w32", 0.2)):
         n = operations(results, who, row)
