@@ -121,6 +121,17 @@ static int first_links(struct agent *a, int fds[NBD_LINKS_MAX], struct nbd_expor
     return because(why, "no front end serves %s: %s", a->volume, reasons(a, text, sizeof text));
 }
 
+/* The driver's own limit is 128 KiB. A file system's large writes begin at any block, and the two ends of each request go to disk twice
+ * (docs/large-writes.md). Requests longer than an entry save little more, and small ones wait behind them. */
+static void allow_large_requests(const struct agent *a)
+{
+    unsigned kib = ENTRY_MAX_BLOCKS * BLOCK_SIZE >> 10;
+    int rc = nbd_device_allow_requests(a->setup.index, kib);
+    if (rc < 0)
+        log_warning("%s keeps its limit for a request's length (%s): large writes are faster with %u in /sys/block/nbd%u/queue/max_sectors_kb", a->device,
+                    strerror(-rc), kib, (unsigned)a->setup.index);
+}
+
 static int connect_device(struct agent *a, struct why *why)
 {
     struct nbd_export x;
@@ -143,6 +154,7 @@ static int connect_device(struct agent *a, struct why *why)
         return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
     if (rc < 0)
         return because(why, "the kernel does not attach %s: %s; dmesg may say more", a->device, strerror(-rc));
+    allow_large_requests(a);
     log_info("volume %s is %s: %llu MiB, %u connections to %s", a->volume, a->device, (unsigned long long)x.size_bytes >> 20, a->n_links,
              a->frontend[a->serving].name);
     return 0;

@@ -259,7 +259,7 @@ int nbd_driver_wait(struct nbd_driver *d, uint32_t index, unsigned timeout_ms)
     return deaths.n < (int)NBD_LINKS_MAX ? deaths.n : (int)NBD_LINKS_MAX;
 }
 
-/* ---- what sysfs tells ---- */
+/* ---- sysfs ---- */
 
 /* Not by the command STATUS: it counts a device that somebody merely has open, as udev does now and then. */
 bool nbd_device_is_attached(uint32_t index)
@@ -306,6 +306,19 @@ struct nbd_work nbd_device_work(uint32_t index)
 uint64_t nbd_device_timeout_s(uint32_t index)
 {
     return read_number(index, "queue/io_timeout") / 1000;
+}
+
+int nbd_device_allow_requests(uint32_t index, unsigned kib)
+{
+    char path[64];
+    if (read_number(index, "queue/max_sectors_kb") >= kib)
+        return 0;
+    snprintf(path, sizeof path, "/sys/block/nbd%u/queue/max_sectors_kb", (unsigned)index);
+    FILE *f = fopen(path, "we");
+    if (!f)
+        return -errno;
+    fprintf(f, "%u\n", kib);
+    return fclose(f) == 0 ? 0 : -errno;
 }
 
 void nbd_device_backend(uint32_t index, char ret[NBD_BACKEND_BYTES])
