@@ -6,7 +6,8 @@
  *    disk (`loose`) until a leaf that maps it is written: what a crash leaves unreferred is free again.
  *  - its batch is held until the write is over, whether it came to anything or not; a value that could not be written
  *    goes to the WAL after all, and nothing from its first record on is reported durable before that.
- *  - slabs of an entry that is cut are given back when their write is over, and are free with the next root. */
+ *  - slabs of an entry that is cut are given back when their write is over, and are free with the next root.
+ *  - the run that is not yet submitted holds slabs of the open batch alone: it is submitted when that is closed, at the latest. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -14,11 +15,19 @@
 
 #include "base/mark.h"
 
-struct large_piece {
+#define RUN_FULL_SLABS 8u /* a write of so many is mostly transfer: nothing is gained by waiting for more */
+
+/* Neighbours on disk, of one entry or of several in a batch: one durable write. */
+struct large_run {
+    struct list link; /* in store.large_runs */
     struct io_op op;
-    struct iovec iov;
-    struct large_write *write;
-    uint32_t first, n; /* slabs of the entry: neighbours on disk */
+    uint32_t slab, n_slabs;
+    unsigned n_pieces;
+    struct iovec iov[RUN_FULL_SLABS];
+    struct large_piece {
+        struct large_write *write;
+        uint32_t first, n; /* slabs of the entry */
+    } piece[RUN_FULL_SLABS];
 };
 
 struct large_write {
@@ -32,8 +41,7 @@ struct large_write {
     uint32_t failed;     /* of the slabs, as bits */
     int err;
     bool cut;
-    unsigned pending, n_pieces;
-    struct large_piece piece[REF_SLABS_MAX];
+    uint32_t pending; /* slabs whose write is not over */
 };
 
 /* ---- slabs that are nobody's any more ---- */
@@ -204,18 +212,54 @@ static void write_over(struct large_write *w)
         store_schedule_kick(s);
 }
 
-static void on_piece(struct io_op *op)
+static void on_run(struct io_op *op)
 {
-    struct large_piece *p = container_of(op, struct large_piece, op);
-    struct large_write *w = p->write;
-    if (op->result < 0) {
-        w->err = (int)op->result;
-        w->failed |= ((UINT32_C(1) << p->n) - 1) << p->first;
-    } else {
-        w->store->large_bytes += (uint64_t)p->n * SLAB_BYTES;
+    struct large_run *run = container_of(op, struct large_run, op);
+    list_remove(&run->link);
+    MARK_IF(op->result < 0 && run->n_pieces > 1, "large: one write fails for several entries");
+    for (const struct large_piece *p = run->piece; p < run->piece + run->n_pieces; p++) {
+        struct large_write *w = p->write;
+        if (op->result < 0) {
+            w->err = (int)op->result;
+            w->failed |= ((UINT32_C(1) << p->n) - 1) << p->first;
+        } else {
+            w->store->large_bytes += (uint64_t)p->n * SLAB_BYTES;
+        }
+        w->pending -= p->n;
+        if (w->pending == 0)
+            write_over(w);
     }
-    if (--w->pending == 0)
-        write_over(w);
+    free(run);
+}
+
+void large_submit(struct store *s)
+{
+    struct large_run *run = s->open_run;
+    if (!run)
+        return;
+    MARK_IF(run->n_pieces > 1, "large: the slabs of several entries are one write");
+    s->open_run = NULL;
+    dev_write(slab_dev(s, run->slab), run->iov, run->n_pieces, slab_offset(s, run->slab), IO_DURABLE, &run->op);
+}
+
+/* n neighbours among the entry's slabs, from its first-th on. */
+static void add_piece(struct store *s, struct large_write *w, uint32_t first, uint32_t n)
+{
+    uint32_t slab = w->ref.slab[first];
+    if (s->open_run && !slab_follows(s, s->open_run->slab + s->open_run->n_slabs - 1, slab))
+        large_submit(s);
+    if (!s->open_run) {
+        s->open_run = store_calloc(1, sizeof *s->open_run);
+        *s->open_run = (struct large_run){.op.fn = on_run, .slab = slab};
+        list_push_back(&s->large_runs, &s->open_run->link);
+    }
+    struct large_run *run = s->open_run;
+    size_t block = ref_head(w->e->block) + first * SLAB_BLOCKS;
+    run->iov[run->n_pieces] = (struct iovec){w->e->payload->data + w->e->payload_off + block * BLOCK_SIZE, (size_t)n * SLAB_BYTES};
+    run->piece[run->n_pieces++] = (struct large_piece){w, first, n};
+    run->n_slabs += n;
+    if (run->n_slabs >= RUN_FULL_SLABS)
+        large_submit(s);
 }
 
 static void begin(struct store *s, struct group *g, struct entry *e, const struct slot_ref *ref, uint64_t token)
@@ -224,20 +268,11 @@ static void begin(struct store *s, struct group *g, struct entry *e, const struc
     if (!batch)
         return; /* the WAL is dead */
     struct large_write *w = store_calloc(1, sizeof *w);
-    *w = (struct large_write){.store = s, .group = g, .e = entry_ref(e), .batch = batch, .token = token, .ref = *ref};
+    *w = (struct large_write){.store = s, .group = g, .e = entry_ref(e), .batch = batch, .token = token, .ref = *ref, .pending = ref->n};
     list_push_back(&s->large_writes, &w->link);
-    uint32_t head = ref_head(e->block);
-    for (uint32_t i = 0; i < ref->n;) {
-        uint32_t n = slabs_neighbours(s, ref->slab + i, ref->n - i);
-        struct large_piece *p = &w->piece[w->n_pieces++];
-        *p = (struct large_piece){.op.fn = on_piece, .write = w, .first = i, .n = n};
-        p->iov = (struct iovec){e->payload->data + e->payload_off + ((size_t)head + i * SLAB_BLOCKS) * BLOCK_SIZE, (size_t)n * SLAB_BYTES};
-        i += n;
-    }
-    w->pending = w->n_pieces;
-    for (unsigned i = 0; i < w->n_pieces; i++) {
-        uint32_t slab = ref->slab[w->piece[i].first];
-        dev_write(slab_dev(s, slab), &w->piece[i].iov, 1, slab_offset(s, slab), IO_DURABLE, &w->piece[i].op);
+    for (uint32_t i = 0, n; i < ref->n; i += n) {
+        n = slabs_neighbours(s, ref->slab + i, ref->n - i);
+        add_piece(s, w, i, n);
     }
 }
 
@@ -337,6 +372,8 @@ void large_free(struct store *s)
         entry_unref(w->e);
         free(w);
     }
+    while ((n = list_pop_front(&s->large_runs)))
+        free(container_of(n, struct large_run, link));
     large_values_free(s);
     free(s->dropped[0]);
     free(s->dropped[1]);

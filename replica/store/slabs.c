@@ -213,10 +213,15 @@ void slab_settle(struct store *s, uint32_t slab)
     mark_bitmap_dirty(s, slab);
 }
 
+bool slab_follows(const struct store *s, uint32_t before, uint32_t slab)
+{
+    return slab == before + 1 && slab % s->slabs_per_extent != 0;
+}
+
 uint32_t slabs_neighbours(const struct store *s, const uint32_t *slab, uint32_t n)
 {
     uint32_t k = 1;
-    while (k < n && slab[k] == slab[0] + k && slab[k] % s->slabs_per_extent != 0)
+    while (k < n && slab_follows(s, slab[k - 1], slab[k]))
         k++;
     return k;
 }

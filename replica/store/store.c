@@ -143,6 +143,7 @@ void store_wal_placed(void *user, const struct entry *e, struct wal_place place)
 {
     struct store *s = user;
     struct group *g = store_group(s, e->group);
+    large_submit(s);
     if (!g || e->slot <= g->log.base.slot || e->slot > g->last)
         return; /* cut meanwhile */
     struct slot_info *i = log_slot(g, e->slot);
@@ -646,6 +647,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     s->slab_array_pool.size = LEAF_SLABS * sizeof(void *); /* of struct oslab * or struct oref * */
     s->oref_pool.size = sizeof(struct oref);
     list_init(&s->large_writes);
+    list_init(&s->large_runs);
     list_init(&s->value_reads);
     list_init(&s->readings);
     list_init(&s->witnesses);

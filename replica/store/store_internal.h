@@ -475,9 +475,10 @@ struct store {
     struct pool oleaf_pool, oslab_pool, slab_array_pool, oleaf_array_pool, reading_pool, oref_pool;
 
     /* large writes */
-    struct list large_writes, value_reads;
-    uint64_t n_value_slabs; /* that are being read */
-    uint32_t *dropped[2];   /* slabs that no leaf will map, by the overlay's generation: free with the root that has it */
+    struct list large_writes, large_runs, value_reads;
+    struct large_run *open_run; /* the newest, while it is not submitted */
+    uint64_t n_value_slabs;     /* that are being read */
+    uint32_t *dropped[2];       /* slabs that no leaf will map, by the overlay's generation: free with the root that has it */
     uint32_t n_dropped[2], cap_dropped[2];
     unsigned n_failed;              /* large writes that came to nothing, and whose values are not in the WAL yet */
     uint64_t hold_from, hold_until; /* tokens: records from `from` on (0: none) count as durable only when `until` is, and nothing has failed */
@@ -568,8 +569,9 @@ void slab_is_more(struct store *s, uint32_t slab);        /* that was taken so: 
 void slab_is_for_another(struct store *s, uint32_t slab); /* one does, with a root: itself, or what it replaces */
 /* Recovery: it was taken for a large write that counts. False: it is somebody else's. */
 MUST_USE bool slab_claim(struct store *s, uint32_t slab);
-void slab_settle(struct store *s, uint32_t slab); /* from loose to in use for good */
-/* How many, from the first on, follow each other on one device. */
+void slab_settle(struct store *s, uint32_t slab);                         /* from loose to in use for good */
+bool slab_follows(const struct store *s, uint32_t before, uint32_t slab); /* on one device */
+/* How many, from the first on, follow each other. */
 uint32_t slabs_neighbours(const struct store *s, const uint32_t *slab, uint32_t n);
 void slab_release(struct store *s, uint32_t slab); /* free when the next root is durable */
 void slabs_promote(struct store *s);               /* it is */
@@ -621,6 +623,8 @@ static inline void slab_mark_dirty(struct store *s, uint64_t slab)
 /* large.c */
 /* Writes the entry's whole slabs to fresh ones and appends its record, when that can be done. False: nothing was done. */
 MUST_USE bool large_append(struct store *s, struct group *g, struct entry *e, uint64_t token);
+/* Submits the slabs that wait for their neighbours: their batch is closed. */
+void large_submit(struct store *s);
 void large_forget(struct group *g, uint64_t slot, struct slot_info *i);
 void large_applied(struct store *s, struct group *g, const struct entry *e, struct slot_ref *ref);
 /* A cycle is over: what has waited for its commit since before is not about to give anything back. */

@@ -100,6 +100,62 @@ static void test_kill_at_every_other_event(void **state)
     crash_everywhere(SIM_KILL, 3000, 2);
 }
 
+static unsigned runs_in_flight(const struct store_test *t)
+{
+    unsigned n = 0;
+    list_for_each(l, &t->store->large_runs)
+        n++;
+    return n - (t->store->open_run != NULL);
+}
+
+/* Wherever in the volume they belong. A long one waits for nobody. */
+static void test_the_slabs_of_a_batch_are_one_write(void **state)
+{
+    struct store_test t;
+    large_begin(&t, 3);
+    large_set_durable_ns(&t, NS_PER_S);
+    for (unsigned i = 0; i < 5; i++)
+        t_append(&t, 0, ENTRY_WRITE, 500 * i, 31);
+    assert_int_equal(runs_in_flight(&t), 0);
+    t_run(&t, 10 * NS_PER_MS);
+    assert_true(runs_in_flight(&t) == 1 && !t.store->open_run);
+    for (unsigned i = 0; i < 9; i++)
+        t_append(&t, 0, ENTRY_WRITE, 32 * i, 16);
+    assert_true(runs_in_flight(&t) == 2 && t.store->open_run);
+    t.store->slab_cursor++; /* the next one is no neighbour */
+    t_append(&t, 0, ENTRY_WRITE, 1600, 16);
+    assert_int_equal(runs_in_flight(&t), 3);
+    t_settle(&t);
+    assert_int_equal(t.store->large_bytes, 15 * SLAB_BYTES);
+    t_crash(&t, SIM_POWER);
+    t_start_ok(&t);
+    assert_true(t.group[0].last == 15 && t.group[0].n_lost == 0);
+    large_end(&t);
+}
+
+/* All of them go to the WAL after all, but for one that was cut before its slab was even submitted. */
+static void test_one_write_fails_for_several_entries(void **state)
+{
+    struct store_test t;
+    large_begin(&t, 4);
+    sim_disk_fail(sim_dir_find(t.dir, "extents/00000"), SIM_WRITE, 0, 1, EIO);
+    for (unsigned i = 0; i < 3; i++)
+        t_append(&t, 0, ENTRY_WRITE, 160 * i, 18);
+    assert_int_equal(runs_in_flight(&t), 0);
+    t_cut(&t, 0, 3);
+    t_settle(&t);
+    assert_true(!large_slot(&t, 1)->ref && !large_slot(&t, 2)->ref && t.store->large_bytes == 0);
+    t_crash(&t, SIM_POWER);
+    t_start_ok(&t);
+    assert_true(t.group[0].last == 2 && t.group[0].n_lost == 0);
+    t_check_values(&t, 0);
+    t_commit_all(&t);
+    t_check_image(&t, 0);
+    t_stop(&t);
+    assert_int_equal(t.fatal, 0);
+    t_free(&t);
+}
+
 /* The value goes to the WAL after all; the slab is never used again. */
 static void test_slab_that_cannot_be_written(void **state)
 {
@@ -108,6 +164,7 @@ static void test_slab_that_cannot_be_written(void **state)
     struct sim_disk *extent = sim_dir_find(t.dir, "extents/00000");
     sim_disk_fail(extent, SIM_WRITE, 0, 1, EIO);
     t_append(&t, 0, ENTRY_WRITE, 8, 40);
+    t.store->slab_cursor++; /* the same batch, another write */
     t_append(&t, 0, ENTRY_WRITE, 100, 40);
     t_settle(&t);
     assert_null(large_slot(&t, 1)->ref);
@@ -560,6 +617,8 @@ int main(int argc, char **argv)
         cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_written_once),
+        cmocka_unit_test(test_the_slabs_of_a_batch_are_one_write),
+        cmocka_unit_test(test_one_write_fails_for_several_entries),
         cmocka_unit_test(test_slab_that_cannot_be_written),
         cmocka_unit_test(test_slab_that_cannot_be_written_behind_another),
         cmocka_unit_test(test_cut_slabs_come_back),

@@ -432,7 +432,7 @@ static void test_growth_without_room(void **state)
     for (unsigned i = 0; i < 100; i++) /* credit for less than half an extent is left */
         t_append(&t, 0, ENTRY_WRITE, 16 * i, 16);
     t_commit_all(&t);
-    t_run(&t, NS_PER_S);
+    t_run(&t, 3 * NS_PER_S); /* the attempt takes up to two */
     assert_int_equal(t.store->sb.n_extents, 1);
     assert_int_equal(t.group[0].credits.growing, 0);
     sim_dir_set_capacity(t.dir, UINT64_C(1) << 30); /* somebody made room */
