@@ -30,6 +30,9 @@
 #define OFFER_PAUSE_MS 10u
 #define OPENERS 20u
 #define TIMEOUT_MAX_S 60u
+/* In place of the driver's 128: the two ends of each request may go to disk twice (docs/large-writes.md section 10). Longer than an entry they save
+ * little more, and small ones wait behind them. */
+#define REQUEST_KIB (ENTRY_MAX_BLOCKS * BLOCK_SIZE >> 10)
 #define STUCK_MS 10000u /* beyond a request's timeout: then nobody waits for the news of dead connections */
 
 static volatile sig_atomic_t stop_asked, renew_asked;
@@ -121,17 +124,6 @@ static int first_links(struct agent *a, int fds[NBD_LINKS_MAX], struct nbd_expor
     return because(why, "no front end serves %s: %s", a->volume, reasons(a, text, sizeof text));
 }
 
-/* The driver's own limit is 128 KiB. A file system's large writes begin at any block, and the two ends of each request go to disk twice
- * (docs/large-writes.md). Requests longer than an entry save little more, and small ones wait behind them. */
-static void allow_large_requests(const struct agent *a)
-{
-    unsigned kib = ENTRY_MAX_BLOCKS * BLOCK_SIZE >> 10;
-    int rc = nbd_device_allow_requests(a->setup.index, kib);
-    if (rc < 0)
-        log_warning("%s keeps its limit for a request's length (%s): large writes are faster with %u in /sys/block/nbd%u/queue/max_sectors_kb", a->device,
-                    strerror(-rc), kib, (unsigned)a->setup.index);
-}
-
 static int connect_device(struct agent *a, struct why *why)
 {
     struct nbd_export x;
@@ -140,6 +132,7 @@ static int connect_device(struct agent *a, struct why *why)
         return -1;
     a->setup.size_bytes = a->size_bytes = x.size_bytes;
     a->setup.flags = x.flags;
+    int allowed = nbd_device_allow_requests(a->setup.index, REQUEST_KIB);
     int rc = nbd_driver_connect(&a->driver, &a->setup, fds, a->n_links);
     for (unsigned i = 0; i < OPENERS && rc == -EBUSY; i++) { /* whoever looks at all devices has this one open for a moment */
         sleep_ms(PAUSE_MS);
@@ -154,7 +147,9 @@ static int connect_device(struct agent *a, struct why *why)
         return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
     if (rc < 0)
         return because(why, "the kernel does not attach %s: %s; dmesg may say more", a->device, strerror(-rc));
-    allow_large_requests(a);
+    if (allowed < 0)
+        log_warning("%s keeps its limit for a request's length (%s): large writes are faster with %u in /sys/block/nbd%u/queue/max_sectors_kb", a->device,
+                    strerror(-allowed), REQUEST_KIB, (unsigned)a->setup.index);
     log_info("volume %s is %s: %llu MiB, %u connections to %s", a->volume, a->device, (unsigned long long)x.size_bytes >> 20, a->n_links,
              a->frontend[a->serving].name);
     return 0;

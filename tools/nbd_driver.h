@@ -61,7 +61,8 @@ struct nbd_work {
 };
 struct nbd_work nbd_device_work(uint32_t index);
 uint64_t nbd_device_timeout_s(uint32_t index); /* of its requests; 0: nobody knows */
-/* Its requests may be so long from now on, unless they may be longer already. */
+/* Its requests may be so long from now on, unless they may be longer already. Only before it is attached: Linux 6.11 and newer first wait for all
+ * requests under way, and the caller could offer no socket meanwhile. -ENOENT: the driver has not made the device yet. */
 MUST_USE int nbd_device_allow_requests(uint32_t index, unsigned kib);
 /* Who is behind an attached device: "" when nobody said (another client; Linux before 5.14). */
 void nbd_device_backend(uint32_t index, char ret[NBD_BACKEND_BYTES]);
