@@ -76,9 +76,8 @@ static void say(struct part *p, struct service *s)
 {
     char *text = must(malloc(WIRE_BODY_MAX));
     service_add_sums(s, &p->sums);
-    for (uint32_t i = 0; i < s->n_volumes; i++) {
+    for (uint32_t i = 0; i < s->n_volumes; i++)
         p->at[i + 1] = p->at[i] + volume_status(s->volume[i].volume, text + p->at[i], p->share);
-    }
     p->text = text;
 }
 

@@ -153,6 +153,7 @@ void store_wal_placed(void *user, const struct entry *e, struct wal_place place)
 
 void store_wal_error(void *user, int err)
 {
+    large_submit(user); /* its batch is never closed, and closing the store waits for it */
     store_fatal(user, err, "the WAL can't be written");
 }
 
