@@ -107,7 +107,7 @@ class Meter:
         grown = ("cpu_s", "switches", "write_bytes", "read_bytes")
         return {"processes": {n: {k: v - was_processes.get(n, {}).get(k, 0) if k in grown else v for k, v in c.items()} for n, c in processes.items()},
                 "disk": {k: v - was_disk[k] for k, v in disk.items()},
-                "counters": {r: {k: v - was_counters.get(r, {}).get(k, 0) for k, v in c.items() if k.endswith("_total")} for r, c in counters.items()}}
+                "counters": {r: {k: v - was_counters.get(r, {}).get(k, 0) for k, v in c.items() if k.endswith("_total") or k == "store_size_bytes"} for r, c in counters.items()}}
 
 
 class Rest:
@@ -124,14 +124,16 @@ class Rest:
     def written(self):
         return disk_cost(self.disk).get("disk_write_bytes", 0) / 2**20
 
-    def take(self):
-        """Returns the seconds that it waited."""
-        if not self.drain_mib_s:
-            return 0
+    def count(self):
+        """What was written since the last call may have been draining all that time: so call it before a burst that follows a pause."""
         written, now = self.written(), time.monotonic()
         backlog = self.backlog_mib + written - self.written_mib - (now - self.at) * self.drain_mib_s
         self.backlog_mib, self.written_mib, self.at = min(max(backlog, 0), self.CACHE_MIB), written, now
-        seconds = max(self.backlog_mib - self.LEFT_MIB, 0) / self.drain_mib_s
+
+    def take(self):
+        """Returns the seconds that it waited."""
+        self.count()
+        seconds = max(self.backlog_mib - self.LEFT_MIB, 0) / self.drain_mib_s if self.drain_mib_s else 0
         time.sleep(seconds)
         return seconds
 
@@ -266,7 +268,8 @@ def per_replica(cost, payload):
     got = {}
     for name, c in cost["counters"].items():
         got[name] = {"write_bytes_per_payload_byte": cost["processes"][name]["write_bytes"] / payload, "log_bytes_per_payload_byte": c["wal_written_bytes_total"] / payload,
-                     "write_back_bytes_per_payload_byte": c["write_back_bytes_total"] / payload, "log_writes": c["wal_batches_total"], "checkpoints": c["checkpoints_total"]}
+                     "write_back_bytes_per_payload_byte": c["write_back_bytes_total"] / payload, "new_extent_bytes_per_payload_byte": c["store_size_bytes"] / payload,
+                     "log_writes": c["wal_batches_total"], "checkpoints": c["checkpoints_total"]}
     return got
 
 
@@ -274,6 +277,7 @@ def measure_row(servers, row, a, disk, rest, say):
     """All turns of one row, A B C, C B A: nobody always follows the same one."""
     if row.volumes > 1:
         for s in servers:
+            rest.count()
             fill(s, s.volume_size, s.volumes())
     meters = {}
     for s in servers:

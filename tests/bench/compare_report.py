@@ -156,13 +156,13 @@ def cost_table(results):
 
 
 def replica_table(results):
-    lines = ["| | replica | bytes to disk per byte written | of it log | of it write-back | log writes a write |", "|---|---|---:|---:|---:|---:|"]
+    lines = ["| | replica | bytes to disk per byte written | of it log | of it write-back | of it zeroes for new extent files | log writes a write |", "|---|---|---:|---:|---:|---:|---:|"]
     for key in results["rows"]:
         n = operations(results, QBD, key)
         for name, r in sorted(results["rows"][key].get(QBD, {}).get("replicas", {}).items()):
             writes = r["log_writes"] / n
             lines.append(f"| {ROWS[key].title} | {name} | {number(r['write_bytes_per_payload_byte'], 2)} | {number(r['log_bytes_per_payload_byte'], 2)} | "
-                         f"{number(r['write_back_bytes_per_payload_byte'], 2)} | {number(writes, 3)} |")
+                         f"{number(r['write_back_bytes_per_payload_byte'], 2)} | {number(r['new_extent_bytes_per_payload_byte'], 2)} | {number(writes, 3)} |")
     return "\n".join(lines)
 
 
@@ -179,13 +179,13 @@ def conditions_text(c):
     disk = c["disk"]
     where = f"disk {disk['name']} ({disk['write_cache']} cache, scheduler {disk['scheduler']})" if disk else "no disk of its own"
     return (f"`{c['command']}`\n\n{c['date']}, commit {c['commit'][:12]}{' with changes' if c['changed_since'] else ''}. {c['cpus']} CPUs ({c['cpu']}), {c['memory_bytes'] / 2**30:.0f} GiB, Linux {c['kernel']}, {c['file_system']} "
-            f"on ONE {where}: all replicas, all other servers' files and the load share them. {', '.join(str(v) for v in c['versions'].values() if v)}. Volume {c['size']}, {c['turns']} turns of {c['runtime_s']:g} s each, in turns; medians. "
+            f"on ONE {where}: all replicas, all other servers' files and the load share them. {', '.join(str(v) for v in c['versions'].values() if v)}. Volume {c['size']}, {c['turns']} turns of {c['runtime_s']:g} s each, in turns; medians. Rests as for a drain of {c['drain_mib_s']:g} MiB/s (0: none). "
             f"Not measured: {'; '.join(c['not_measured']) or 'nothing'}.")
 
 
 def text(results):
     parts = [("Conditions", conditions_text(results["conditions"]) + "\n\nClients come over unix sockets, but for qbd-tcp and qbd-tls. qbd's front end reaches its replicas over unix sockets as well; GlusterFS (with its default options) and Ceph replicate over TCP, and wait for all three copies. Every write that qbd answers is durable on two disks' logs of three, and one that Ceph answers on three OSDs. The others (qemu-nbd with `--cache=none --aio=io_uring`) make 4 KiB writes durable by a flush after each (fio `--fsync=1`; "
-              "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). Large writes of qemu-nbd and GlusterFS are not flushed at all, nbdkit's after every 8. Small writes are measured behind a warm-up, which goes on until write-back has begun. After each turn of writes a server writes back what it put off before the next one's turn, which waits up to eight seconds for the disk to regain two thirds of its first speed (`disk_speed_before` in results.json). Before a turn with reads a server's files leave the page cache (Ceph's own cache stays), but in the rows of what was read before: there nbdkit and qbd's replicas read from it, and qemu-nbd from its disk as ever."),
+              "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). Large writes of qemu-nbd and GlusterFS are not flushed at all, nbdkit's after every 8. Small writes are measured behind a warm-up, which goes on until write-back has begun. After each turn of writes a server writes back what it put off before the next one's turn, which waits until what was written can have left the disk's cache (`--drain`; `rest_before_s` in results.json). Before a turn with reads a server's files leave the page cache (Ceph's own cache stays), but in the rows of what was read before: there nbdkit and qbd's replicas read from it, and qemu-nbd from its disk as ever."),
              ("Targets", target_table(results)), ("Rates", rate_table(results)),
              ("Latency, µs", "*durable write*: as `qbd bench` measures it, from the write's start until its flush is answered (of qbd and Ceph: until the write is). All else is fio's, write and flush apart, but for the reads of the 70/30 row, which is a run of `qbd bench`.\n\n" + latency_table(results)),
              ("What it costs the servers", "All processes of a server together; disk reads, writes and flushes are the whole disk's meanwhile. Bytes to disk: /proc/PID/io over the whole row, write-back afterwards included. nbdkit's threads end with their connections and take their context switches along, and what it writes is counted by pages of the cache and not by bytes: neither is told.\n\n" + cost_table(results)),
