@@ -456,7 +456,8 @@ int command_trace(int argc, char **argv)
         .doc =
             "Shows, again and again, where writes spent their time since the look before: in the front end (receive: until a write has its slot, without its checksum; quorum: until a majority of the replicas has it; reply), and "
             "at each replica: its acknowledgement came after so long, of which it was receiving, waiting for its log, writing its log (disk) and answering; the rest are the ways there and back, which a local cluster tells apart. "
-            "DECIDED: how often it was this replica's acknowledgement that made the majority. The bar is ACK AFTER.",
+            "DECIDED: how often it was this replica's acknowledgement that made the majority. The bar is ACK AFTER. "
+            "Only some writes are sampled; what is said of \"the newest\" samples may reach back before the last look.",
         .children = which_cluster_children,
     };
     static struct tracing t;
