@@ -1,6 +1,7 @@
 /* The command qbd metrics: a cluster's metrics for Prometheus, over HTTP or once (docs/metrics.md). */
 #include "tools/metrics_http.h"
 
+#include <errno.h>
 #include <stdlib.h>
 
 #define LISTEN_DEFAULT "127.0.0.1:10909"
@@ -63,8 +64,11 @@ static int print_once(struct metrics_source *s, struct why *why)
         return because(why, "out of memory");
     bool good = fwrite(text, 1, len, stdout) == len;
     good &= fflush(stdout) == 0;
+    int err = good ? 0 : errno;
     free(text);
-    return good ? 0 : because(why, "cannot write the metrics");
+    if (err && err != EPIPE) /* a reader that has seen enough, as head has, is no failure */
+        return because(why, "cannot write the metrics: %s", strerror(err));
+    return 0;
 }
 
 int command_metrics(int argc, char **argv)

@@ -179,6 +179,12 @@ def all_is_well(c, e, load):
     require({"qbd_replica_wal_written_bytes_total", "qbd_replica_accepts_total", "qbd_frontend_requests_total", "qbd_frontend_volume_entries_total"} <= rose, f"rose: {rose}")
     once = Page(run([QBD, "metrics", "--dir", c.dir, "--once"]).stdout)
     require(set(once.series) == set(e.page().series), "--once has other series")
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "w") as nobody_reads, open("/dev/full", "w") as full:
+        for out, says in ((nobody_reads, ""), (full, "qbd metrics: cannot write the metrics: No space left on device\n")):
+            r = subprocess.run([QBD, "metrics", "--dir", c.dir, "--once"], stdout=out, stderr=subprocess.PIPE, text=True, check=False)
+            require((r.returncode, r.stderr) == (int(bool(says)), says), f"--once into {out.name}: exit status {r.returncode}: {r.stderr}")
 
 
 def only_up(page, replica):
