@@ -6,7 +6,7 @@ endif()
 python_test(bench/kill_pause 600 kill_pause.py)
 set_tests_properties(bench/kill_pause PROPERTIES
   ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;QBD_TORTURE=$<TARGET_FILE:torture>;QBD_SCALE=${QBD_TEST_SCALE};PYTHONDONTWRITEBYTECODE=1")
-python_test(bench/compare_runs 600 compare --drain 0 --runtime 0.3 --turns 1 --size 64M --volume-size 64M
+python_test(bench/compare_runs 600 compare --drain 0 --runtime 0.3 --turns 1 --short-turns 2 --size 64M --volume-size 64M
   --rows w1,mixed,sr,w4v --servers qbd,qbd-beside,qbd-spin,qbd-tcp,qbd-tls,qemu-nbd,nbdkit --out ${CMAKE_CURRENT_BINARY_DIR}/compare.out --bin ${CMAKE_BINARY_DIR}/bin --dir ${CMAKE_CURRENT_BINARY_DIR})
 python_test(bench/split_runs 600 split.py --seconds 0.2 --turns 1 --bin ${CMAKE_BINARY_DIR}/bin --dir ${CMAKE_CURRENT_BINARY_DIR})
 set_tests_properties(bench/kill_pause bench/compare_runs bench/split_runs PROPERTIES LABELS bench)

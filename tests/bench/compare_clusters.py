@@ -53,7 +53,7 @@ def retry(fn, what, seconds=180):
 
 class Gluster(ThroughQemu):
     key, name = "glusterfs", "GlusterFS, 3 copies"
-    copies = 3
+    copies, stoppable = 3, False
 
     @staticmethod
     def missing():
@@ -111,7 +111,7 @@ class Ceph(ThroughQemu):
     """One monitor, three OSDs (BlueStore on files), RBD images; no manager: nothing here asks for statistics."""
 
     key, name = "ceph", "Ceph RBD, 3 copies"
-    copies = 3
+    copies, stoppable = 3, False
     flush = False  # an OSD answers when its journal has it, and librbd caches nothing under --cache=none
     OSD_GIB = 8
     PORT = 6789

@@ -91,6 +91,12 @@ def disk_cost(disk):
     return {"disk_reads": x[0], "disk_writes": x[4], "disk_write_bytes": x[6] * 512, "disk_flushes": x[15] if len(x) > 15 else 0}
 
 
+def stolen_s():
+    """For so long, on average, each processor of this virtual machine had work to do and its host did not let it (steal time, proc(5))."""
+    with open("/proc/stat") as f:
+        return int(f.readline().split()[8]) / TICKS / os.cpu_count()
+
+
 class Meter:
     """Differences over a time, per process and of the disk, and the server's own counters."""
 
@@ -180,12 +186,17 @@ def fio(server, row, runtime, size):
     return got
 
 
+def bench_argv(server, row, uri, runtime, qbd):
+    """A row of 4 KiB requests for qbd bench. A write is counted until it is durable: with its flush where one is needed."""
+    flush = server.flush and row.writes
+    connections, depth = row.tool if flush and row.tool else (row.jobs, row.depth)
+    workload = "mixed" if row.mixed else "write" if row.writes else "read"
+    return [qbd, "bench", uri, "--workload", workload, "--json", "--quiet", "--runtime", str(runtime), "--connections", str(connections), "--depth", str(depth),
+            *(["--overwrite"] if row.writes else []), *(["--flush"] if flush else [])]
+
+
 def bench(server, row, runtime, qbd):
-    """Writes of 4 KiB, or 30 of them among 70 reads, each counted until it is durable: with its flush where one is needed."""
-    connections, depth = row.tool if server.flush else (1, row.tool[0] * row.tool[1])
-    out = call([qbd, "bench", server.uri, "--workload", "mixed" if row.mixed else "write", "--overwrite", "--json", "--quiet", "--runtime", str(runtime), "--connections", str(connections), "--depth", str(depth),
-                *(["--flush"] if server.flush else [])])
-    report = json.loads(out)
+    report = json.loads(call(bench_argv(server, row, server.uri, runtime, qbd)))
     return {side: {k: report[side][k] for k in ("ops", "bytes", "iops", "mib_s", "latency_us")} for side in ("read", "write") if side in report}
 
 
@@ -224,7 +235,9 @@ def one_turn(server, row, a, disk, rest):
     elif row.reads:
         server.evict()
     meter = Meter(server, disk)
+    began, stolen = time.monotonic(), stolen_s()
     got = load()
+    got["stolen"] = (stolen_s() - stolen) / (time.monotonic() - began)
     cost = meter.read()
     got["rest_before_s"] = rested
     if warm:
@@ -275,10 +288,6 @@ def per_replica(cost, payload):
 
 def measure_row(servers, row, a, disk, rest, say):
     """All turns of one row, A B C, C B A: nobody always follows the same one."""
-    if row.volumes > 1:
-        for s in servers:
-            rest.count()
-            fill(s, s.volume_size, s.volumes())
     meters = {}
     for s in servers:
         s.settle()
@@ -337,6 +346,6 @@ def conditions(a, base, disk, left_out):
         "disk": {"name": os.path.basename(disk), "rotational": read_line(os.path.join(queue, "rotational")), "write_cache": read_line(os.path.join(queue, "write_cache")),
                  "scheduler": (re.findall(r"\[(.*?)\]", read_line(os.path.join(queue, "scheduler"))) or ["?"])[0]} if disk else None,
         "versions": {"fio": first_line(["fio", "--version"]), "qemu-nbd": first_line(["qemu-nbd", "--version"]), "nbdkit": first_line(["nbdkit", "--version"]), "glusterfs": first_line(["glusterd", "--version"]), "ceph": first_line(["ceph-osd", "--version"])},
-        "runtime_s": a.runtime, "turns": a.turns, "size": a.size, "drain_mib_s": a.drain,
+        "runtime_s": a.runtime, "turns": a.turns, "short_turns": a.short_turns, "size": a.size, "drain_mib_s": a.drain,
         "not_measured": left_out,
     }

@@ -1,13 +1,18 @@
 """What tests/bench/compare found, for people: tables, the targets, plots (gnuplot)."""
 import os
 import shutil
-import statistics
 import subprocess
 
 from compare_measure import ROWS
+from compare_short import interval
 
 QBD, QBD_BESIDE, QBD_SPIN, QBD_TCP, QBD_TLS, QEMU, NBDKIT = "qbd", "qbd-beside", "qbd-spin", "qbd-tcp", "qbd-tls", "qemu-nbd", "nbdkit"
 MIB = 1 << 20
+FIGURES = {"iops": "rate", "mean_us": "mean latency", "p99_us": "p99", "cpu_us_per_op": "server CPU a request"}  # of short turns
+# Targets that short turns can tell: number, row, figure, of whose, and the limit, which is a least for rates and a most for all else.
+SHORT_TARGETS = (("1", "w1", "mean_us", QEMU, 1.0), ("1", "w1", "p99_us", QEMU, 1.3), ("1 (stretch)", "w1", "mean_us", NBDKIT, 1.2), ("2", "w32", "iops", QEMU, 2.0),
+                 ("2", "w32", "cpu_us_per_op", QEMU, 0.8), ("3", "r1", "mean_us", QEMU, 0.7), ("3", "r32", "iops", QEMU, 2.0))
+THREADS_LEAST = 0.95  # of the rate with fewer
 
 
 def pick(results, row, server, *keys):
@@ -26,10 +31,8 @@ def ratio(a, b):
     return a / b if a is not None and b else None
 
 
-def paired(results, row, a, b):
-    """Of the rates of two servers: each turn against its neighbour, as a machine's speed changes less from one to the next."""
-    turns = [results["rows"][row][s]["turns"] for s in (a, b)]
-    return statistics.median(x["iops"] / y["iops"] for x, y in zip(*turns))
+def span(ends):
+    return f"{ends[0]:.2f} to {ends[1]:.2f}" if ends else "–"
 
 
 def worst_replica(results, who, row, key):
@@ -77,12 +80,8 @@ def targets(results, who):
     if who != QBD:
         return got
     for name, e in (results.get("slow_replica") or {}).items():
-        at_most("6", f"{name}: p50 of writes, of before (worst turn {e['worst']['p50']:.2f})", 1.2, e["ratios"]["p50"])
-        at_most("6", f"{name}: p99 of writes, of before (worst turn {e['worst']['p99']:.2f})", 1.2, e["ratios"]["p99"])
-        at_least("6", f"{name}: throughput of writes, of before (worst turn {e['worst']['iops']:.2f})", 1 / 1.2, e["ratios"]["iops"])
-    for server, name in results["servers"].items():
-        for row in results["rows"] if server.removeprefix(QBD + "-").isdigit() else ():
-            at_least("threads", f"{ROWS[row].title}: rate of {name}, of {results['servers'][QBD]}; median of the turns' own", 0.95, paired(results, row, server, QBD))
+        for judge, limit, figure, what in ((at_most, 1.2, "p50", "p50"), (at_most, 1.2, "p99", "p99"), (at_least, 1 / 1.2, "iops", "throughput")):
+            judge("6", f"{name}: {what} of writes, of before (half of the turns: {span(e['quartiles'][figure])})", limit, e["ratios"][figure])
     if QBD_TLS in results["servers"]:
         at_least("TLS", "1 MiB sequential write: MiB/s, of qbd's without", 0.65, ratio(pick(results, "sw", QBD_TLS, "mib_s"), pick(results, "sw", QBD_TCP, "mib_s")))
         at_least("TLS", "4k QD32 write: IOPS, of qbd's without", 0.85, ratio(pick(results, "w32", QBD_TLS, "iops"), pick(results, "w32", QBD_TCP, "iops")))
@@ -108,6 +107,42 @@ def target_table(results):
             lines.append(f"| {n} | {what} | {wanted} | {number(value, 2)} | {'not measured' if met is None else 'met' if met else '**missed**'} |")
         tables.append("\n".join(lines))
     return "\n\n".join(tables)
+
+
+def short_targets(results):
+    """(number, row, figure, whose, of whose, limit) of all that were measured."""
+    for who in results["servers"]:
+        if who.removeprefix(QBD + "-").isdigit():
+            yield from (("threads", row, "iops", who, QBD, THREADS_LEAST) for row in results["short"])
+        elif who in (QBD, QBD_BESIDE, QBD_SPIN, QBD_TCP):
+            yield from ((n, row, figure, who, other, limit) for n, row, figure, other, limit in SHORT_TARGETS if other in results["short"].get(row, {}))
+
+
+def short_target_table(results):
+    lines = ["| | what | whose | of | wanted | measured | in 19 of 20 samples | |", "|---|---|---|---|---:|---:|---:|---|"]
+    for n, row, figure, who, other, limit in short_targets(results):
+        ours, theirs = (results["short"][row][s] for s in (who, other))
+        value, least = ratio(ours["all"][figure], theirs["all"][figure]), figure == "iops"
+        ends = interval(ours["turns"], theirs["turns"], figure) if figure != "p99_us" else None
+        met = {round(v, 2) >= limit if least else round(v, 2) <= limit for v in ends or [value] if v is not None}
+        verdict = "met" if met == {True} else "**missed**" if met == {False} else "too close to tell"
+        lines.append(f"| {n} | {ROWS[row].title}: {FIGURES[figure]} | {who} | {other} | {'≥' if least else '≤'} {limit:.3g} | {number(value, 2)} | {span(ends)} | {verdict} |")
+    return "\n".join(lines)
+
+
+def short_table(results):
+    lines = ["| | server | requests a second | mean, µs | p50 | p99 | CPU, µs a request | disk reads a request | disk writes a request | stolen, % |", "|---|---|" + "---:|" * 8]
+    for key, servers in results["short"].items():
+        for server, measured in servers.items():
+            m = measured["all"]
+            cells = [number(m[k]) for k in ("iops", "mean_us", "p50_us", "p99_us")] + [number(m["cpu_us_per_op"], 1)] + [number(m.get(k), 2) for k in ("disk_reads_per_op", "disk_writes_per_op")]
+            lines.append(f"| {ROWS[key].title} | {results['servers'][server]} | " + " | ".join(cells) + f" | {number(100 * m['stolen'])} |")
+    return "\n".join(lines)
+
+
+def short_text(results):
+    return (f"{results['conditions']['short_turns']} turns of a quarter second for each, by `qbd bench`; a server is stopped but for its own turns, so that all meet the same minutes of the machine. "
+            "Figures are of all requests together. An interval is what the turns' own spread allows; another hour may give another.\n\n" + short_target_table(results) + "\n\n" + short_table(results))
 
 
 def rate_table(results):
@@ -143,15 +178,15 @@ def latency_table(results):
 
 
 def cost_table(results):
-    lines = ["| | server | CPU, µs a request | context switches a request | disk reads a request | disk writes a request | disk flushes a request | bytes to disk per byte written |",
-             "|---|---|---:|---:|---:|---:|---:|---:|"]
+    lines = ["| | server | CPU, µs a request | context switches a request | disk reads a request | disk writes a request | disk flushes a request | bytes to disk per byte written | stolen, % |",
+             "|---|---|" + "---:|" * 7]
     for key in results["rows"]:
         for server, name in results["servers"].items():
             m = results["rows"][key][server]["median"]
             switches = None if server == NBDKIT else m["switches_per_op"]
             amplification = None if server == NBDKIT else results["rows"][key][server].get("bytes_per_payload_byte")
             lines.append(f"| {ROWS[key].title} | {name} | {number(m['cpu_us_per_op'], 1)} | {number(switches, 2)} | {number(m.get('disk_reads_per_op'), 2)} | "
-                         f"{number(m.get('disk_writes_per_op'), 2)} | {number(m.get('disk_flushes_per_op'), 2)} | {number(amplification, 2)} |")
+                         f"{number(m.get('disk_writes_per_op'), 2)} | {number(m.get('disk_flushes_per_op'), 2)} | {number(amplification, 2)} | {number(100 * m['stolen'])} |")
     return "\n".join(lines)
 
 
@@ -184,11 +219,11 @@ def conditions_text(c):
 
 
 def text(results):
-    parts = [("Conditions", conditions_text(results["conditions"]) + "\n\nClients come over unix sockets, but for qbd-tcp and qbd-tls. qbd's front end reaches its replicas over unix sockets as well; GlusterFS (with its default options) and Ceph replicate over TCP, and wait for all three copies. Every write that qbd answers is durable on two disks' logs of three, and one that Ceph answers on three OSDs. The others (qemu-nbd with `--cache=none --aio=io_uring`) make 4 KiB writes durable by a flush after each (fio `--fsync=1`; "
+    parts = [("Conditions", conditions_text(results["conditions"]) + "\n\nClients come over unix sockets, and so does qbd's front end to its replicas; with qbd-tcp and qbd-tls both come over TCP. GlusterFS (with its default options) and Ceph replicate over TCP, and wait for all three copies. Every write that qbd answers is durable on two disks' logs of three, and one that Ceph answers on three OSDs. The others (qemu-nbd with `--cache=none --aio=io_uring`) make 4 KiB writes durable by a flush after each (fio `--fsync=1`; "
               "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). Large writes of qemu-nbd and GlusterFS are not flushed at all, nbdkit's after every 8. Small writes are measured behind a warm-up, which goes on until write-back has begun. After each turn of writes a server writes back what it put off before the next one's turn, which waits until what was written can have left the disk's cache (`--drain`; `rest_before_s` in results.json). Before a turn with reads a server's files leave the page cache (Ceph's own cache stays), but in the rows of what was read before: there nbdkit and qbd's replicas read from it, and qemu-nbd from its disk as ever."),
-             ("Targets", target_table(results)), ("Rates", rate_table(results)),
+             ("Targets", target_table(results)), *([("In short turns", short_text(results))] if results["short"] else []), ("Rates", rate_table(results)),
              ("Latency, µs", "*durable write*: as `qbd bench` measures it, from the write's start until its flush is answered (of qbd and Ceph: until the write is). All else is fio's, write and flush apart, but for the reads of the 70/30 row, which is a run of `qbd bench`.\n\n" + latency_table(results)),
-             ("What it costs the servers", "All processes of a server together; disk reads, writes and flushes are the whole disk's meanwhile. Bytes to disk: /proc/PID/io over the whole row, write-back afterwards included. nbdkit's threads end with their connections and take their context switches along, and what it writes is counted by pages of the cache and not by bytes: neither is told.\n\n" + cost_table(results)),
+             ("What it costs the servers", "All processes of a server together; disk reads, writes and flushes are the whole disk's meanwhile. Bytes to disk: /proc/PID/io over the whole row, write-back afterwards included. nbdkit's threads end with their connections and take their context switches along, and what it writes is counted by pages of the cache and not by bytes: neither is told. *Stolen*: the part of the processors' time that a virtual machine's host kept from it.\n\n" + cost_table(results)),
              ("Each replica", "Per byte and per write of the client's, over the whole row until nothing was left to write back.\n\n" + replica_table(results)),
              ("Memory", "At the end of the last row.\n\n" + memory_table(results))]
     return "# Comparison\n\nMade by tests/bench/compare; results.json has every turn.\n\n" + "\n\n".join(f"## {title}\n\n{body}" for title, body in parts) + "\n"

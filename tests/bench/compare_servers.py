@@ -4,7 +4,9 @@ What a server's writes need to be durable when fio counts them is its `flush`: n
 import contextlib
 import json
 import os
+import re
 import shutil
+import socket
 import subprocess
 import tempfile
 import time
@@ -27,6 +29,11 @@ def wait_for(path):
     raise SystemExit(f"{path} does not appear")
 
 
+def free_ports(n):
+    with contextlib.ExitStack() as held:
+        return [held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(n)]
+
+
 def stop(processes):
     for p in processes:
         p.terminate()
@@ -42,6 +49,7 @@ class Server:
     flush = True     # its writes need a flush to be durable
     buffered = False  # its writes and reads go through the page cache
     copies = 1
+    stoppable = True  # it bears SIGSTOP of all its processes for some seconds (compare_short.py)
     environment = None  # of the clients, or this process's
 
     def __init__(self, base, size, volume_size):
@@ -109,8 +117,11 @@ class Qbd(Server):
 
     def start(self):
         self.cluster = os.path.join(self.dir, "cluster")
-        return call([self.qbd, "local", "start", "--dir", self.cluster, "--size", self.size, "--threads", self.threads,
-                     "--listen", self.address or f"unix:{self.sockets}/first", *self.options]).strip().splitlines()[-1].split(" ", 1)[1]
+        return self.local_start("--size", self.size, "--threads", self.threads, "--listen", self.address or f"unix:{self.sockets}/first", *self.options)
+
+    def local_start(self, *options):
+        """Returns the URI."""
+        return call([self.qbd, "local", "start", "--dir", self.cluster, *options]).strip().splitlines()[-1].split(" ", 1)[1]
 
     def take(self, *names):
         """Ends processes of the local cluster. Returns their command lines: they are started again in another way."""
@@ -210,10 +221,23 @@ class QbdSpin(Qbd):
 
 
 class QbdTcp(Qbd):
-    """What TLS is compared with: the client comes over TCP, as one with TLS does. (The front end of several volumes listens on a unix socket.)"""
+    """TCP everywhere, as between hosts: from the client, and to the replicas. (The front end of several volumes listens on a unix socket.)"""
 
     key, name = "qbd-tcp", "qbd over TCP, 3 copies"
     address = "127.0.0.1:0"
+
+    def start(self):
+        """qbd local gives replicas unix sockets, and starts them again wherever its configuration says."""
+        super().start()
+        call([self.qbd, "local", "stop", "--dir", self.cluster])
+        conf, ports = os.path.join(self.cluster, "cluster.conf"), free_ports(self.copies)
+        with open(conf) as f:
+            text, n = re.subn(r"(?m)^address = unix:.*/replica-\d+\.sock$", lambda _: f"address = 127.0.0.1:{ports.pop()}", f.read())
+        if n != self.copies:
+            raise SystemExit(f"{conf}: the replicas' addresses are not as expected")
+        with open(conf, "w") as f:
+            f.write(text)
+        return self.local_start()
 
 
 class QbdTls(QbdTcp):

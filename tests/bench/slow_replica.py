@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """What writes notice of ONE slow replica of three: stopped by SIGSTOP, or with a log that takes 50 times as long (qbd-replica --inject wal-slow=50). Aim: p50, p99 and throughput within 1.2 times of before.
 
-Before and after alternate, QBD_TURNS (3) times QBD_SECONDS (8) each behind a warm-up; a ratio is the median of the turns' own. QD1 and QD32 of 4 KiB random writes by qbd bench. The stopped replica is let go on and is up to date again before the next turn begins. Prints the figures and
+Before and after alternate, QBD_TURNS (20) times QBD_SECONDS (1) each behind a warm-up; a ratio is the median of the turns' own. QD1 and QD32 of 4 KiB random writes by qbd bench. The stopped replica is let go on and is up to date again before the next turn begins. Prints the figures and
 a JSON line. As a test it only fails when requests are lost, or not answered while the replica is stopped: how busy the machine is must not decide it."""
 import json
 import os
@@ -14,8 +14,8 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 from qbdtest import BIN, fio, main, require, run, say, wait_until  # noqa: E402
 
-SECONDS = float(os.environ.get("QBD_SECONDS", "8"))
-TURNS = int(os.environ.get("QBD_TURNS", "3"))
+SECONDS = float(os.environ.get("QBD_SECONDS", "1"))
+TURNS = int(os.environ.get("QBD_TURNS", "20"))
 SLOWNESS = os.environ.get("QBD_INJECT", "wal-slow=50")
 SLOW = "replica-3"
 
@@ -106,10 +106,10 @@ def measure(c, uri, trouble, depth):
         wait_up_to_date(c)
     b, a = median(before), median(after)
     pairs = [{k: y[k] / x[k] if x[k] else 0 for k in x} for x, y in zip(before, after)]
-    ratios, worst = median(pairs), {k: (min if k == "iops" else max)(p[k] for p in pairs) for k in b}
+    ratios, quartiles = median(pairs), {k: [sorted(p[k] for p in pairs)[i] for i in (TURNS // 4, -1 - TURNS // 4)] for k in b}
     say(f"{trouble.name}, QD{depth}: p50 {b['p50']:.0f} -> {a['p50']:.0f} us ({ratios['p50']:.2f}), p99 {b['p99']:.0f} -> {a['p99']:.0f} us ({ratios['p99']:.2f}), "
         f"{b['iops']:.0f} -> {a['iops']:.0f} /s ({ratios['iops']:.2f}), longest {b['max'] / 1000:.1f} -> {a['max'] / 1000:.1f} ms")
-    return {"before": b, "after": a, "ratios": ratios, "worst": worst, "turns": {"before": before, "after": after}}
+    return {"before": b, "after": a, "ratios": ratios, "quartiles": quartiles, "turns": {"before": before, "after": after}}
 
 
 def fill(uri, t):
