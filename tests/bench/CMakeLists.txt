@@ -24,5 +24,5 @@ target_link_libraries(stalls PRIVATE Threads::Threads)
 foreach(name slow_replica memory)
   python_test(bench/${name}_runs 600 ${name}.py)
   set_tests_properties(bench/${name}_runs PROPERTIES LABELS bench
-    ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;QBD_SCALE=${QBD_TEST_SCALE};QBD_SECONDS=0.5;QBD_TURNS=1;QBD_MINUTES=0.2;QBD_SIZE=256M;PYTHONDONTWRITEBYTECODE=1")
+    ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;QBD_SCALE=${QBD_TEST_SCALE};QBD_SECONDS=0.25;QBD_TURNS=1;QBD_MINUTES=0.2;QBD_SIZE=256M;PYTHONDONTWRITEBYTECODE=1")
 endforeach()

@@ -213,11 +213,8 @@ def read_before(server, size):
 
 def warm_up(server, load):
     """A log takes the first small writes faster than it can go on: they are measured when write-back has begun. Returns the runs that this took."""
-    def written_back():
-        return [c["write_back_bytes_total"] for c in server.counters().values()]
-
-    before, runs = written_back(), [load()]
-    while len(runs) < WARM_UP_RUNS and any(now == was for now, was in zip(written_back(), before)):
+    before, runs = server.written_back(), [load()]
+    while len(runs) < WARM_UP_RUNS and any(now == was for now, was in zip(server.written_back(), before)):
         runs.append(load())
     return runs
 

@@ -12,7 +12,8 @@ FIGURES = {"iops": "rate", "mean_us": "mean latency", "p99_us": "p99", "cpu_us_p
 # Targets that short turns can tell: number, row, figure, of whose, and the limit, which is a least for rates and a most for all else.
 SHORT_TARGETS = (("1", "w1", "mean_us", QEMU, 1.0), ("1", "w1", "p99_us", QEMU, 1.3), ("1 (stretch)", "w1", "mean_us", NBDKIT, 1.2), ("2", "w32", "iops", QEMU, 2.0),
                  ("2", "w32", "cpu_us_per_op", QEMU, 0.8), ("3", "r1", "mean_us", QEMU, 0.7), ("3", "r32", "iops", QEMU, 2.0))
-THREADS_LEAST = 0.95  # of the rate with fewer
+THREADS_LEAST = 0.95    # of the rate with fewer
+TLS_SMALL_LEAST = 0.85  # of the rate without
 
 
 def pick(results, row, server, *keys):
@@ -81,10 +82,10 @@ def targets(results, who):
         return got
     for name, e in (results.get("slow_replica") or {}).items():
         for judge, limit, figure, what in ((at_most, 1.2, "p50", "p50"), (at_most, 1.2, "p99", "p99"), (at_least, 1 / 1.2, "iops", "throughput")):
-            judge("6", f"{name}: {what} of writes, of before (half of the turns: {span(e['quartiles'][figure])})", limit, e["ratios"][figure])
+            judge("6", f"{name}: {what} of writes, of before (half of {len(e['turns']['after'])} turns of {e['seconds']:g} s: {span(e['quartiles'][figure])})", limit, e["ratios"][figure])
     if QBD_TLS in results["servers"]:
         at_least("TLS", "1 MiB sequential write: MiB/s, of qbd's without", 0.65, ratio(pick(results, "sw", QBD_TLS, "mib_s"), pick(results, "sw", QBD_TCP, "mib_s")))
-        at_least("TLS", "4k QD32 write: IOPS, of qbd's without", 0.85, ratio(pick(results, "w32", QBD_TLS, "iops"), pick(results, "w32", QBD_TCP, "iops")))
+        at_least("TLS", "4k QD32 write: IOPS, of qbd's without", TLS_SMALL_LEAST, ratio(pick(results, "w32", QBD_TLS, "iops"), pick(results, "w32", QBD_TCP, "iops")))
     if not results.get("slow_replica"):
         got.append(("6", "one replica stopped, or its log slowed 50 times: p50, p99, throughput", "≤ 1.2", None, None))
     return got
@@ -109,25 +110,36 @@ def target_table(results):
     return "\n\n".join(tables)
 
 
-def short_targets(results):
-    """(number, row, figure, whose, of whose, limit) of all that were measured."""
+def short_aims(results):
+    """(number, row, figure, whose, of whose, limit)"""
     for who in results["servers"]:
         if who.removeprefix(QBD + "-").isdigit():
             yield from (("threads", row, "iops", who, QBD, THREADS_LEAST) for row in results["short"])
+        elif who == QBD_TLS:
+            yield "TLS", "w32", "iops", who, QBD_TCP, TLS_SMALL_LEAST
         elif who in (QBD, QBD_BESIDE, QBD_SPIN, QBD_TCP):
-            yield from ((n, row, figure, who, other, limit) for n, row, figure, other, limit in SHORT_TARGETS if other in results["short"].get(row, {}))
+            yield from ((n, row, figure, who, other, limit) for n, row, figure, other, limit in SHORT_TARGETS)
+
+
+def short_targets(results):
+    """Of those that were measured. `met` is None where the limit lies within the interval. A p99 has no interval, nor has anything in few turns."""
+    for n, row, figure, who, other, limit in short_aims(results):
+        if other not in results["short"].get(row, {}):
+            continue
+        ours, theirs = (results["short"][row][s] for s in (who, other))
+        value, least = ours["all"][figure] / theirs["all"][figure], figure == "iops"
+        ends = interval(ours["turns"], theirs["turns"], figure) if figure != "p99_us" else None
+        met = {round(v, 2) >= limit if least else round(v, 2) <= limit for v in ends or [value]}
+        yield {"target": n, "what": f"{ROWS[row].title}: {FIGURES[figure]}", "whose": who, "of": other, "wanted": f"{'≥' if least else '≤'} {limit:.3g}", "measured": value, "interval": ends,
+               "met": met.pop() if len(met) == 1 else None}
 
 
 def short_target_table(results):
-    lines = ["| | what | whose | of | wanted | measured | in 19 of 20 samples | |", "|---|---|---|---|---:|---:|---:|---|"]
-    for n, row, figure, who, other, limit in short_targets(results):
-        ours, theirs = (results["short"][row][s] for s in (who, other))
-        value, least = ratio(ours["all"][figure], theirs["all"][figure]), figure == "iops"
-        ends = interval(ours["turns"], theirs["turns"], figure) if figure != "p99_us" else None
-        met = {round(v, 2) >= limit if least else round(v, 2) <= limit for v in ends or [value] if v is not None}
-        verdict = "met" if met == {True} else "**missed**" if met == {False} else "too close to tell"
-        lines.append(f"| {n} | {ROWS[row].title}: {FIGURES[figure]} | {who} | {other} | {'≥' if least else '≤'} {limit:.3g} | {number(value, 2)} | {span(ends)} | {verdict} |")
-    return "\n".join(lines)
+    lines = []
+    for t in short_targets(results):
+        verdict = {True: "met", False: "**missed**", None: "too close to tell"}[t["met"]] + ("" if t["interval"] else ", by one figure")
+        lines.append("| " + " | ".join([*(t[k] for k in ("target", "what", "whose", "of", "wanted")), number(t["measured"], 2), span(t["interval"]), verdict]) + " |\n")
+    return "| | what | whose | of | wanted | measured | in 19 of 20 samples | |\n|---|---|---|---|---:|---:|---:|---|\n" + "".join(lines) + "\n" if lines else ""
 
 
 def short_table(results):
@@ -141,8 +153,8 @@ def short_table(results):
 
 
 def short_text(results):
-    return (f"{results['conditions']['short_turns']} turns of a quarter second for each, by `qbd bench`; a server is stopped but for its own turns, so that all meet the same minutes of the machine. "
-            "Figures are of all requests together. An interval is what the turns' own spread allows; another hour may give another.\n\n" + short_target_table(results) + "\n\n" + short_table(results))
+    return (f"{results['conditions']['short_turns']} turns of a quarter second for each, by `qbd bench`; a server is stopped but for its own turns, so that all meet the same minutes of the machine. Writes are measured when write-back has begun; there is no rest between these turns. "
+            "Figures are of all requests together. An interval is what the turns' own spread allows; another hour may give another.\n\n" + short_target_table(results) + short_table(results))
 
 
 def rate_table(results):

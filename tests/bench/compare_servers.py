@@ -92,6 +92,10 @@ class Server:
         """{replica: {counter: value}} of its own."""
         return {}
 
+    def written_back(self):
+        """Bytes, of each replica that has a log."""
+        return [c["write_back_bytes_total"] for c in self.counters().values()]
+
     def end(self):
         stop(self.processes)
         shutil.rmtree(self.sockets, ignore_errors=True)

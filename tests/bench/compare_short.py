@@ -1,7 +1,10 @@
 """Small requests in turns of a quarter second: for ratios that a machine with slow minutes cannot give in a few long turns.
 
 All servers are stopped (SIGSTOP) but the one whose turn it is, and that one runs only while its load does. So what a server has put off, its write-back, waits for its own
-next turn: it gets no time for free, and takes none from the others. The load is `qbd bench`, which starts in milliseconds; no request is under way across a stop."""
+next turn. The load is `qbd bench`; no request is under way across a stop.
+
+What this leaves: a stopped server's clock goes on, so what qbd paces by it comes in fewer turns, and after a stop of seconds it has a lease to renew. Connecting is in no turn's
+time, but in its CPU. The disk gets no rest between turns."""
 import collections
 import contextlib
 import json
@@ -15,8 +18,10 @@ from compare_measure import bench_argv, disk_cost, process_cost, stolen_s
 
 ROWS = ("w1", "w32", "r1", "r32", "w4v")  # those that a target is about
 TURN_S = 0.25
-WARM_UP_TURNS = 12  # of writes: a log takes the first ones faster than it can go on
-STRETCH_TURNS = 4   # so many neighbours are drawn together for an interval: they are not independent
+START_S = 0.02       # the load is started so long before its server goes on, and waits for it
+WARM_UP_ROUNDS = 80  # at most
+STRETCHES = 10       # an interval is drawn from tenths of a run: neighbours are not independent, and write-back has its cycles
+TURNS_LEAST = 40     # for an interval
 DRAWS = 1000
 
 
@@ -26,14 +31,23 @@ def send(pids, number):
             os.kill(pid, number)
 
 
-def load(server, row, a):
+@contextlib.contextmanager
+def running(pids):
+    send(pids, signal.SIGCONT)
+    yield
+    send(pids, signal.SIGSTOP)
+
+
+def load(server, pids, row, a):
     """What qbd bench says of each volume."""
     uris = server.volumes() if row.volumes > 1 else [server.uri]
-    running = [subprocess.Popen(bench_argv(server, row, uri, TURN_S, a.qbd), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) for uri in uris]
-    said = [p.communicate()[0] for p in running]
-    if any(p.returncode for p in running):
+    benches = [subprocess.Popen(bench_argv(server, row, uri, TURN_S, a.qbd), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) for uri in uris]
+    time.sleep(START_S * len(uris))
+    with running(pids):
+        said = [p.communicate()[0] for p in benches]
+    if any(p.returncode for p in benches):
         raise SystemExit(f"qbd bench against {server.name} failed")
-    return said
+    return [json.loads(text) for text in said]
 
 
 def one_turn(server, pids, row, a, disk):
@@ -43,13 +57,9 @@ def one_turn(server, pids, row, a, disk):
     if row.reads:
         server.evict()
     before = costs()
-    began = time.monotonic()
-    send(pids, signal.SIGCONT)
-    said = load(server, row, a)
-    send(pids, signal.SIGSTOP)
-    seconds = time.monotonic() - began
-    sides = [json.loads(text)["write" if row.writes else "read"] for text in said]
-    turn = {"seconds": seconds, "ops": sum(s["ops"] for s in sides), "latency_s": sum(s["ops"] * s["latency_us"]["mean"] for s in sides) / 1e6,
+    reports = load(server, pids, row, a)
+    sides = [r["write" if row.writes else "read"] for r in reports]
+    turn = {"seconds": max(r["seconds"] for r in reports), "ops": sum(s["ops"] for s in sides), "latency_s": sum(s["ops"] * s["latency_us"]["mean"] for s in sides) / 1e6,
             **{k: v - before[k] for k, v in costs().items()}}
     return {k: round(v, 6) for k, v in turn.items()}, [bucket for s in sides for bucket in s["histogram_us"]]
 
@@ -76,16 +86,29 @@ def figures(turns):
 
 
 def interval(turns, others, figure):
-    """Where the ratio of two servers' figure lies in 19 of 20 samples of their turns (the block bootstrap: Künsch, 1989). None: there are too few."""
-    starts = range(len(turns) - STRETCH_TURNS + 1)
-    if len(turns) < 4 * STRETCH_TURNS:
+    """Where the ratio of two servers' figure lies in 19 of 20 samples of their turns (the circular block bootstrap: Politis and Romano, 1992). None: there are too few."""
+    if len(turns) < TURNS_LEAST:
         return None
-    rng, ratios = random.Random(0), []
+    stretch, rng, ratios = len(turns) // STRETCHES, random.Random(0), []
     for _ in range(DRAWS):
-        drawn = [i + j for i in rng.choices(starts, k=len(turns) // STRETCH_TURNS) for j in range(STRETCH_TURNS)]
+        drawn = [(i + j) % len(turns) for i in rng.choices(range(len(turns)), k=STRETCHES) for j in range(stretch)]
         ratios.append(figures([turns[i] for i in drawn])[figure] / figures([others[i] for i in drawn])[figure])
     ratios.sort()
     return ratios[DRAWS // 40], ratios[-1 - DRAWS // 40]
+
+
+def warm_up(servers, pids, row, a):
+    """Until write-back has begun everywhere, as for long turns; but for no more rounds than are to be measured."""
+    def written_back(s):
+        with running(pids[s.key]):
+            return s.written_back()
+
+    before = {s.key: written_back(s) for s in servers}
+    for _ in range(min(WARM_UP_ROUNDS, a.short_turns)):
+        for s in servers:
+            load(s, pids[s.key], row, a)
+        if all(now > was for s in servers for now, was in zip(written_back(s), before[s.key])):
+            return
 
 
 def measure_row(servers, row, a, disk, rest, say):
@@ -98,12 +121,13 @@ def measure_row(servers, row, a, disk, rest, say):
     rest.take()
     try:
         send(everybody, signal.SIGSTOP)
-        for i in range(-min(WARM_UP_TURNS, a.short_turns) if row.writes else 0, a.short_turns):
+        if row.writes:
+            warm_up(servers, pids, row, a)
+        for i in range(a.short_turns):
             for s in random.Random(i).sample(servers, len(servers)):
                 turn, histogram = one_turn(s, pids[s.key], row, a, disk)
-                if i >= 0:
-                    turns[s.key].append(turn)
-                    histograms[s.key].append(histogram)
+                turns[s.key].append(turn)
+                histograms[s.key].append(histogram)
     finally:
         send(everybody, signal.SIGCONT)
     got = {}

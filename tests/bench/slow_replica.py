@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """What writes notice of ONE slow replica of three: stopped by SIGSTOP, or with a log that takes 50 times as long (qbd-replica --inject wal-slow=50). Aim: p50, p99 and throughput within 1.2 times of before.
 
-Before and after alternate, QBD_TURNS (20) times QBD_SECONDS (1) each behind a warm-up; a ratio is the median of the turns' own. QD1 and QD32 of 4 KiB random writes by qbd bench. The stopped replica is let go on and is up to date again before the next turn begins. Prints the figures and
+Before and after alternate, QBD_TURNS (20) times QBD_SECONDS (1) each behind a warm-up; a stop lasts four times as long, since what waits for the replica grows, in a quarter as many turns. A ratio is the median of the turns' own. QD1 and QD32 of 4 KiB random writes by qbd bench. The stopped replica is let go on and is up to date again before the next turn begins. Prints the figures and
 a JSON line. As a test it only fails when requests are lost, or not answered while the replica is stopped: how busy the machine is must not decide it."""
 import json
 import os
@@ -28,9 +28,9 @@ def wait_up_to_date(c):
     wait_until("all replicas are up to date", all_are, 120, 0.1)
 
 
-def bench(uri, depth):
-    r = json.loads(run([os.path.join(BIN, "qbd"), "bench", uri, "--workload", "write", "--overwrite", "--json", "--quiet", "--depth", str(depth), "--runtime", str(SECONDS)],
-                       timeout=SECONDS + 60).stdout)
+def bench(uri, depth, seconds):
+    r = json.loads(run([os.path.join(BIN, "qbd"), "bench", uri, "--workload", "write", "--overwrite", "--json", "--quiet", "--depth", str(depth), "--runtime", str(seconds)],
+                       timeout=seconds + 60).stdout)
     w = r["write"]
     require(r["lost"] == 0 and r["unanswered"] == 0, f"requests were lost: {r['lost']}")
     return {"iops": w["iops"], **{k: w["latency_us"][k] for k in ("mean", "p50", "p99", "p99.9", "max")}}
@@ -38,6 +38,7 @@ def bench(uri, depth):
 
 class Stopped:
     name = "stopped by SIGSTOP"
+    seconds, turns = 4 * SECONDS, max(TURNS // 4, 1)
 
     def __init__(self, c):
         self.c = c
@@ -56,6 +57,7 @@ class SlowLog:
     """The same daemon, started again by hand with --inject, and switched by SIGUSR1."""
 
     name = f"log slowed ({SLOWNESS})"
+    seconds, turns = SECONDS, TURNS
 
     def __init__(self, t, c):
         self.c = c
@@ -97,19 +99,19 @@ def median(turns):
 
 def measure(c, uri, trouble, depth):
     before, after = [], []
-    for _ in range(TURNS):
-        bench(uri, depth)  # write-back is under way then, and no longer that of what the slow one had missed
-        before.append(bench(uri, depth))
+    for _ in range(trouble.turns):
+        bench(uri, depth, trouble.seconds)  # write-back is under way then, and no longer that of what the slow one had missed
+        before.append(bench(uri, depth, trouble.seconds))
         trouble.begin()
-        after.append(bench(uri, depth))
+        after.append(bench(uri, depth, trouble.seconds))
         trouble.end()
         wait_up_to_date(c)
     b, a = median(before), median(after)
     pairs = [{k: y[k] / x[k] if x[k] else 0 for k in x} for x, y in zip(before, after)]
-    ratios, quartiles = median(pairs), {k: [sorted(p[k] for p in pairs)[i] for i in (TURNS // 4, -1 - TURNS // 4)] for k in b}
+    ratios, quartiles = median(pairs), {k: [sorted(p[k] for p in pairs)[i] for i in (len(pairs) // 4, -1 - len(pairs) // 4)] for k in b}
     say(f"{trouble.name}, QD{depth}: p50 {b['p50']:.0f} -> {a['p50']:.0f} us ({ratios['p50']:.2f}), p99 {b['p99']:.0f} -> {a['p99']:.0f} us ({ratios['p99']:.2f}), "
         f"{b['iops']:.0f} -> {a['iops']:.0f} /s ({ratios['iops']:.2f}), longest {b['max'] / 1000:.1f} -> {a['max'] / 1000:.1f} ms")
-    return {"before": b, "after": a, "ratios": ratios, "quartiles": quartiles, "turns": {"before": before, "after": after}}
+    return {"seconds": trouble.seconds, "before": b, "after": a, "ratios": ratios, "quartiles": quartiles, "turns": {"before": before, "after": after}}
 
 
 def fill(uri, t):
