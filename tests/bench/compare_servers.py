@@ -69,9 +69,15 @@ class Server:
         raise NotImplementedError
 
     def popen(self, argv):
-        p = subprocess.Popen(argv, stdin=subprocess.DEVNULL)
+        """In a session of its own: a process group with a stopped member gets SIGHUP when the shell that started it goes."""
+        p = subprocess.Popen(argv, stdin=subprocess.DEVNULL, start_new_session=True)
         self.processes.append(p)
         return p
+
+    def require_alive(self):
+        for p in self.processes:
+            if p.poll() is not None:
+                raise SystemExit(f"{self.name}: {p.args[0]} has ended by itself, with status {p.returncode}")
 
     def pids(self):
         """{name: pid} of all its processes."""

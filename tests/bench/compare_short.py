@@ -52,6 +52,7 @@ def load(server, pids, row, a):
 
 def one_turn(server, pids, row, a, disk):
     def costs():
+        server.require_alive()
         return {"cpu_s": sum(process_cost(p)["cpu_s"] for p in pids), "stolen_s": stolen_s(), **disk_cost(disk)}
 
     if row.reads:
