@@ -12,6 +12,7 @@
 #include "replica/shards.h"
 
 #define PAUSED_SAY_NS (10 * NS_PER_S)
+#define LOG_MIB_PER_GROUP 40u /* docs/store.md §2 "What waits for its commit" */
 
 struct replica_group *replica_find_group(struct replica *r, uint64_t group)
 {
@@ -261,11 +262,31 @@ static void on_store_ready(void *user, int err, const char *why)
         replica_begin(r);
 }
 
+static unsigned count_groups(const struct replica *r)
+{
+    unsigned n = 0;
+    list_for_each(p, &r->groups)
+        n++;
+    return n;
+}
+
+/* No reason to refuse anything: it takes front ends that all end with as much under way as they may. */
+static void warn_of_small_log(const struct replica *r)
+{
+    unsigned n = count_groups(r);
+    uint64_t mib = r->superblock.wal_bytes >> 20;
+    if (mib < (uint64_t)n * LOG_MIB_PER_GROUP)
+        log_warning("shard %u has %u volumes in a log of %llu MiB: should their front ends fail under load, writes to all of them may wait until "
+                    "some are served again; rebuild this replica with --wal-size %uM or more, or with more --shards",
+                    r->shard, n, (unsigned long long)mib, n * LOG_MIB_PER_GROUP);
+}
+
 void replica_begin(struct replica *r)
 {
     if (r->closing)
         return;
     r->ready = true;
+    warn_of_small_log(r);
     scrub_start(r);
     struct log_pos unknown = {0};
     list_for_each(p, &r->groups) {
@@ -397,10 +418,7 @@ static int refuse_create(struct replica *r, const struct replica_group *g, const
      * identity may have promised is not known here. */
     if (membership_has_voter(want, &r->superblock.identity) ? want->slot != 0 : !has_learner(want, &r->superblock.identity))
         return EPERM;
-    unsigned n = 0;
-    list_for_each(p, &r->groups)
-        n++;
-    return n >= GROUPS_MAX ? ENOSPC : 0;
+    return count_groups(r) >= GROUPS_MAX ? ENOSPC : 0;
 }
 
 /* CREATE is answered when the group's record is durable: until then nothing else is answered for it either, as all of it depends on later records. */
@@ -432,6 +450,7 @@ void replica_create_group(struct session *s, const struct msg *m)
         store_create_group(r->store, &rec, g->acceptor.seq);
         log_info("group %llu: created%s: %llu bytes, %u voters", (unsigned long long)g->id, st.needs_copy ? " as a learner" : "",
                  (unsigned long long)rec.size_blocks * BLOCK_SIZE, rec.membership.n_voters);
+        warn_of_small_log(r);
     }
     if (has_learner(&m->u.create.membership, &r->superblock.identity)) {
         g->copy.invited = true;

@@ -87,6 +87,32 @@ static struct rr *with_group(uint64_t seed, struct rr_probe **ret)
     return rr;
 }
 
+static void count_warnings(void *user, enum log_level level, const char *text)
+{
+    if (level != LOG_WARNING)
+        return;
+    assert_non_null(strstr(text, "has 2 volumes in a log of 64 MiB"));
+    assert_non_null(strstr(text, "--wal-size 80M"));
+    ++*(unsigned *)user;
+}
+
+static void a_shard_with_too_many_groups_for_its_log_says_so(void **state)
+{
+    struct rr *rr = begin(1);
+    unsigned warnings = 0;
+    log_set_sink(count_warnings, &warnings);
+    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    for (uint64_t g = 1; g <= SHARDS + 2; g++) {
+        assert_int_equal(create(tool, g, 8), 0);
+        assert_int_equal(warnings, g > SHARDS ? g - SHARDS : 0);
+    }
+    rr_stop(rr);
+    rr_start_ok(rr);
+    rr_run(rr, NS_PER_S);
+    assert_int_equal(warnings, 4); /* both shards once more */
+    rr_free(rr);
+}
+
 static void a_front_end_comes_to_its_group(void **state)
 {
     for (uint64_t seed = 10; seed < 16; seed++) {
@@ -542,6 +568,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(groups_go_to_the_emptiest_shard_and_stay),
+        cmocka_unit_test(a_shard_with_too_many_groups_for_its_log_says_so),
         cmocka_unit_test(a_front_end_comes_to_its_group),
         cmocka_unit_test(a_tool_goes_from_group_to_group),
         cmocka_unit_test(a_connection_may_break_on_its_way),
