@@ -1,19 +1,23 @@
 """What tests/bench/compare found, for people: tables, the targets, plots (gnuplot)."""
+import collections
 import os
 import shutil
 import subprocess
 
 from compare_measure import ROWS
-from compare_short import interval
+from compare_short import TURNS_LEAST, interval
 
-QBD, QBD_BESIDE, QBD_SPIN, QBD_TCP, QBD_TLS, QEMU, NBDKIT = "qbd", "qbd-beside", "qbd-spin", "qbd-tcp", "qbd-tls", "qemu-nbd", "nbdkit"
+QBD, QBD_TCP, QBD_TLS, QEMU, NBDKIT = "qbd", "qbd-tcp", "qbd-tls", "qemu-nbd", "nbdkit"
 MIB = 1 << 20
-FIGURES = {"iops": "rate", "mean_us": "mean latency", "p99_us": "p99", "cpu_us_per_op": "server CPU a request"}  # of short turns
-# Targets that short turns can tell: number, row, figure, of whose, and the limit, which is a least for rates and a most for all else.
-SHORT_TARGETS = (("1", "w1", "mean_us", QEMU, 1.0), ("1", "w1", "p99_us", QEMU, 1.3), ("1 (stretch)", "w1", "mean_us", NBDKIT, 1.2), ("2", "w32", "iops", QEMU, 2.0),
-                 ("2", "w32", "cpu_us_per_op", QEMU, 0.8), ("3", "r1", "mean_us", QEMU, 0.7), ("3", "r32", "iops", QEMU, 2.0))
-THREADS_LEAST = 0.95    # of the rate with fewer
-TLS_SMALL_LEAST = 0.85  # of the rate without
+FIGURES = {"iops": "rate", "mean_us": "mean latency", "p99_us": "p99", "cpu_us_per_op": "server CPU a request"}
+# A figure of a row, as a ratio to that of another server. The limit is a least for rates and a most for all else.
+Aim = collections.namedtuple("Aim", "target row figure of limit")
+AIMS = (Aim("1", "w1", "mean_us", QEMU, 1.0), Aim("1", "w1", "p99_us", QEMU, 1.3), Aim("1 (stretch)", "w1", "mean_us", NBDKIT, 1.2),
+        Aim("2", "w32", "iops", QEMU, 2.0), Aim("2", "w32", "cpu_us_per_op", QEMU, 0.8),
+        Aim("3", "r1", "mean_us", QEMU, 0.7), Aim("3", "r32", "iops", QEMU, 2.0),
+        Aim("4", "sw", "iops", QEMU, 0.45), Aim("4", "sr", "iops", QEMU, 1.0))
+TLS_AIMS = (Aim("TLS", "w32", "iops", QBD_TCP, 0.85), Aim("TLS", "sw", "iops", QBD_TCP, 0.65))
+THREADS_LEAST = 0.95  # of the rate with the first number of threads
 
 
 def pick(results, row, server, *keys):
@@ -46,101 +50,85 @@ def operations(results, who, row):
     return sum(t["write_payload_bytes"] for t in turns) / (ROWS[row].kib * 1024)
 
 
-def targets(results, who):
-    """[(number, what, wanted, measured or None, met)] for one of qbd's deployments: the ratios of issue "Three durable copies at the price of one"."""
-    got = []
-
-    # As they are printed, to two digits: 1.0003 log writes a write are one.
-    def at_most(number, what, limit, value):
-        got.append((number, what, f"≤ {limit:.3g}", value, None if value is None else round(value, 2) <= round(limit, 2)))
-
-    def at_least(number, what, limit, value):
-        got.append((number, what, f"≥ {limit:.3g}", value, None if value is None else round(value, 2) >= round(limit, 2)))
-
-    def against(server, row, *keys):
-        return ratio(pick(results, row, who, *keys), pick(results, row, server, *keys))
-
-    def durable_against(server, row, which):
-        return ratio(durable(results, row, who, which), durable(results, row, server, which))
-
-    at_most("1", "durable 4k QD1 write: mean latency, of qemu-nbd's write + flush", 1.0, durable_against(QEMU, "w1", "mean"))
-    at_most("1", "the same, p99", 1.3, durable_against(QEMU, "w1", "p99"))
-    at_most("1 (stretch)", "durable 4k QD1 write: mean latency, of nbdkit's write + flush", 1.2, durable_against(NBDKIT, "w1", "mean"))
-    at_least("2", "durable 4k QD32 write: IOPS, of qemu-nbd's with fsync, 16 jobs", 2.0, against(QEMU, "w32", "iops"))
-    at_most("2", "server CPU per durable 4k QD32 write, all daemons, of qemu-nbd's", 0.8, against(QEMU, "w32", "cpu_us_per_op"))
-    at_most("3", "4k read QD1: mean latency, of qemu-nbd's", 0.7, against(QEMU, "r1", "read", "latency_us", "mean"))
-    at_least("3", "4k read QD32: IOPS, of qemu-nbd's", 2.0, against(QEMU, "r32", "iops"))
-    at_least("4", "1 MiB sequential write: MiB/s, of qemu-nbd's", 0.45, against(QEMU, "sw", "mib_s"))
-    at_least("4", "1 MiB sequential read: MiB/s, of qemu-nbd's", 1.0, against(QEMU, "sr", "mib_s"))
-    for row in ("sw", "swu", "sw64", "sw64u"):
-        at_most("5", f"{ROWS[row].title}: bytes to disk per byte of payload, the worst replica", 1.1, worst_replica(results, who, row, "write_bytes_per_payload_byte"))
-    for row, limit in (("w1", 1.0), ("w32", 0.2)):
-        n = operations(results, who, row)
-        log_writes = worst_replica(results, who, row, "log_writes")
-        at_most("5", f"{ROWS[row].title}: durable log writes per write, the worst replica", limit, log_writes / n if n and log_writes is not None else None)
-    if who != QBD:
-        return got
-    for name, e in (results.get("slow_replica") or {}).items():
-        for judge, limit, figure, what in ((at_most, 1.2, "p50", "p50"), (at_most, 1.2, "p99", "p99"), (at_least, 1 / 1.2, "iops", "throughput")):
-            judge("6", f"{name}: {what} of writes, of before (half of {len(e['turns']['after'])} turns of {e['seconds']:g} s: {span(e['quartiles'][figure])})", limit, e["ratios"][figure])
-    if QBD_TLS in results["servers"]:
-        at_least("TLS", "1 MiB sequential write: MiB/s, of qbd's without", 0.65, ratio(pick(results, "sw", QBD_TLS, "mib_s"), pick(results, "sw", QBD_TCP, "mib_s")))
-        at_least("TLS", "4k QD32 write: IOPS, of qbd's without", TLS_SMALL_LEAST, ratio(pick(results, "w32", QBD_TLS, "iops"), pick(results, "w32", QBD_TCP, "iops")))
-    if not results.get("slow_replica"):
-        got.append(("6", "one replica stopped, or its log slowed 50 times: p50, p99, throughput", "≤ 1.2", None, None))
-    return got
-
-
 def number(v, digits=0):
     return "–" if v is None else f"{v:,.{digits}f}"
 
 
-def all_targets(results):
-    """The same of all that were measured."""
-    return {who: targets(results, who) for who in (QBD, QBD_BESIDE, QBD_SPIN) if who in results["servers"]} or {QBD: targets(results, QBD)}
+# ---- targets ----
+
+def verdict(value, limit, least, ends=None):
+    """As it is printed, to two digits: 1.0003 log writes a write are one. `ends`: of its interval, where it has one."""
+    if value is None:
+        return None
+    met = {round(v, 2) >= round(limit, 2) if least else round(v, 2) <= round(limit, 2) for v in ends or [value]}
+    return {"value": value, "interval": ends, "verdict": "too close to tell" if len(met) > 1 else "met" if met.pop() else "missed"}
 
 
-def target_table(results):
-    tables = []
-    for who, found in all_targets(results).items():
-        lines = [f"| {results['servers'].get(who, who)} | what | wanted | measured | |", "|---|---|---:|---:|---|"]
-        for n, what, wanted, value, met in found:
-            lines.append(f"| {n} | {what} | {wanted} | {number(value, 2)} | {'not measured' if met is None else 'met' if met else '**missed**'} |")
-        tables.append("\n".join(lines))
-    return "\n\n".join(tables)
+def target(name, what, limit, value, least=False, short=None):
+    return {"target": name, "what": what, "wanted": f"{'≥' if least else '≤'} {limit:.3g}", "long_turns": verdict(value, limit, least), "short_turns": short}
 
 
-def short_aims(results):
-    """(number, row, figure, whose, of whose, limit)"""
-    for who in results["servers"]:
-        if who.removeprefix(QBD + "-").isdigit():
-            yield from (("threads", row, "iops", who, QBD, THREADS_LEAST) for row in results["short"])
-        elif who == QBD_TLS:
-            yield "TLS", "w32", "iops", who, QBD_TCP, TLS_SMALL_LEAST
-        elif who in (QBD, QBD_BESIDE, QBD_SPIN, QBD_TCP):
-            yield from ((n, row, figure, who, other, limit) for n, row, figure, other, limit in SHORT_TARGETS)
+def in_long_turns(results, row, server, figure):
+    if figure in ("mean_us", "p99_us"):
+        return pick(results, row, server, "durable_write" if ROWS[row].writes else "read", "latency_us", figure.removesuffix("_us"))
+    return pick(results, row, server, figure)
 
 
-def short_targets(results):
-    """Of those that were measured. `met` is None where the limit lies within the interval. A p99 has no interval, nor has anything in few turns."""
-    for n, row, figure, who, other, limit in short_aims(results):
-        if other not in results["short"].get(row, {}):
-            continue
-        ours, theirs = (results["short"][row][s] for s in (who, other))
-        value, least = ours["all"][figure] / theirs["all"][figure], figure == "iops"
-        ends = interval(ours["turns"], theirs["turns"], figure) if figure != "p99_us" else None
-        met = {round(v, 2) >= limit if least else round(v, 2) <= limit for v in ends or [value]}
-        yield {"target": n, "what": f"{ROWS[row].title}: {FIGURES[figure]}", "whose": who, "of": other, "wanted": f"{'≥' if least else '≤'} {limit:.3g}", "measured": value, "interval": ends,
-               "met": met.pop() if len(met) == 1 else None}
+def aimed(results, who, aim):
+    least, short, servers = aim.figure == "iops", None, results["short"].get(aim.row, {})
+    if aim.of in servers:
+        ours, theirs = servers[who], servers[aim.of]
+        ends = interval(ours["turns"], theirs["turns"], aim.figure) if aim.figure != "p99_us" else None
+        short = verdict(ratio(ours["all"][aim.figure], theirs["all"][aim.figure]), aim.limit, least, ends)
+    value = ratio(*(in_long_turns(results, aim.row, s, aim.figure) for s in (who, aim.of)))
+    return target(aim.target, f"{ROWS[aim.row].title}: {FIGURES[aim.figure]}, of {aim.of}'s", aim.limit, value, least, short)
 
 
-def short_target_table(results):
-    lines = []
-    for t in short_targets(results):
-        verdict = {True: "met", False: "**missed**", None: "too close to tell"}[t["met"]] + ("" if t["interval"] else ", by one figure")
-        lines.append("| " + " | ".join([*(t[k] for k in ("target", "what", "whose", "of", "wanted")), number(t["measured"], 2), span(t["interval"]), verdict]) + " |\n")
-    return "| | what | whose | of | wanted | measured | in 19 of 20 samples | |\n|---|---|---|---|---:|---:|---:|---|\n" + "".join(lines) + "\n" if lines else ""
+def disk_targets(results, who):
+    for row in ("sw", "swu", "sw64", "sw64u"):
+        yield target("5", f"{ROWS[row].title}: bytes to disk per byte of payload, the worst replica", 1.1, worst_replica(results, who, row, "write_bytes_per_payload_byte"))
+    for row, limit in (("w1", 1.0), ("w32", 0.2)):
+        yield target("5", f"{ROWS[row].title}: durable log writes per write, the worst replica", limit, ratio(worst_replica(results, who, row, "log_writes"), operations(results, who, row)))
 
+
+def slow_replica_targets(results):
+    for name, e in (results.get("slow_replica") or {}).items():
+        for figure, what, limit in (("p50", "p50", 1.2), ("p99", "p99", 1.2), ("iops", "rate", 1 / 1.2)):
+            turns = f"half of {len(e['turns']['after'])} turns of {e['seconds']:g} s: {span(e['quartiles'][figure])}"
+            yield target("6", f"{name}: {what} of writes, of before ({turns})", limit, e["ratios"][figure], least=figure == "iops")
+
+
+def targets_of(results, who):
+    if who == QBD_TLS:
+        return [aimed(results, who, aim) for aim in TLS_AIMS]
+    if who.removeprefix(QBD + "-").isdigit():
+        return [aimed(results, who, Aim("threads", row, "iops", QBD, THREADS_LEAST)) for row in results["rows"]]
+    return [*(aimed(results, who, aim) for aim in AIMS), *disk_targets(results, who), *(slow_replica_targets(results) if who == QBD else ())]
+
+
+def targets(results):
+    """{one of qbd's deployments: what docs/performance.md wants of it, as far as it was measured}"""
+    return {who: [t for t in targets_of(results, who) if t["long_turns"] or t["short_turns"]] for who in results["servers"] if who.startswith(QBD)}
+
+
+def verdict_cell(v):
+    if not v:
+        return "–"
+    figure = number(v["value"], 2) + (f" ({span(v['interval'])})" if v["interval"] else "")
+    return f"{figure}, {'**missed**' if v['verdict'] == 'missed' else v['verdict']}"
+
+
+def target_text(results):
+    parts = ["*Long turns*: the ratio of medians. *Short turns*: of all their requests, and in brackets where it lies in 19 of 20 samples of them; a p99 has no such interval, "
+             f"nor has anything in less than {TURNS_LEAST} turns. What was not measured in this run is not listed."]
+    for who, found in results["targets"].items():
+        lines = [f"| {t['target']} | {t['what']} | {t['wanted']} | {verdict_cell(t['long_turns'])} | {verdict_cell(t['short_turns'])} |" for t in found]
+        if lines:
+            parts.append("\n".join([f"| {results['servers'][who]} | what | wanted | long turns | short turns |", "|---|---|---:|---|---|", *lines]))
+    return "\n\n".join(parts)
+
+
+# ---- tables ----
 
 def short_table(results):
     lines = ["| | server | requests a second | mean, µs | p50 | p99 | CPU, µs a request | disk reads a request | disk writes a request | stolen, % |", "|---|---|" + "---:|" * 8]
@@ -154,17 +142,23 @@ def short_table(results):
 
 def short_text(results):
     return (f"{results['conditions']['short_turns']} turns of a quarter second for each, by `qbd bench`; a server is stopped but for its own turns, so that all meet the same minutes of the machine. Writes are measured when write-back has begun; there is no rest between these turns. "
-            "Figures are of all requests together. An interval is what the turns' own spread allows; another hour may give another.\n\n" + short_target_table(results) + short_table(results))
+            "Figures are of all requests together. An interval is what the turns' own spread allows; another hour may give another.\n\n" + short_table(results))
 
 
 def rate_table(results):
     servers = results["servers"]
     lines = ["| | " + " | ".join(servers.values()) + " | qbd / qemu-nbd |", "|---|" + "---:|" * (len(servers) + 1)]
+
+    def line(title, unit, key, *keys):
+        rates = {s: pick(results, key, s, *keys) for s in servers}
+        lines.append(f"| {title} | " + " | ".join(f"{number(v)} {unit}" for v in rates.values()) + f" | {number(ratio(rates.get(QBD), rates.get(QEMU)), 2)} |")
+
     for key in results["rows"]:
         row = ROWS[key]
         unit, what = ("/s", "iops") if row.small else ("MiB/s", "mib_s")
-        cells = [f"{number(pick(results, key, s, what))} {unit}" for s in servers]
-        lines.append(f"| {row.title} | " + " | ".join(cells) + f" | {number(ratio(pick(results, key, QBD, what), pick(results, key, QEMU, what)), 2)} |")
+        line(row.title, unit, key, what)
+        if row.tool and not row.mixed:
+            line("the same by `qbd bench`", unit, key, "durable_write", what)
     return "\n".join(lines)
 
 
@@ -233,7 +227,7 @@ def conditions_text(c):
 def text(results):
     parts = [("Conditions", conditions_text(results["conditions"]) + "\n\nClients come over unix sockets, and so does qbd's front end to its replicas; with qbd-tcp and qbd-tls both come over TCP. GlusterFS (with its default options) and Ceph replicate over TCP, and wait for all three copies. Every write that qbd answers is durable on two disks' logs of three, and one that Ceph answers on three OSDs. The others (qemu-nbd with `--cache=none --aio=io_uring`) make 4 KiB writes durable by a flush after each (fio `--fsync=1`; "
               "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). Large writes of qemu-nbd and GlusterFS are not flushed at all, nbdkit's after every 8. Small writes are measured behind a warm-up, which goes on until write-back has begun. After each turn of writes a server writes back what it put off before the next one's turn, which waits until what was written can have left the disk's cache (`--drain`; `rest_before_s` in results.json). Before a turn with reads a server's files leave the page cache (Ceph's own cache stays), but in the rows of what was read before: there nbdkit and qbd's replicas read from it, and qemu-nbd from its disk as ever."),
-             ("Targets", target_table(results)), *([("In short turns", short_text(results))] if results["short"] else []), ("Rates", rate_table(results)),
+             ("Targets", target_text(results)), *([("In short turns", short_text(results))] if results["short"] else []), ("Rates", rate_table(results)),
              ("Latency, µs", "*durable write*: as `qbd bench` measures it, from the write's start until its flush is answered (of qbd and Ceph: until the write is). All else is fio's, write and flush apart, but for the reads of the 70/30 row, which is a run of `qbd bench`.\n\n" + latency_table(results)),
              ("What it costs the servers", "All processes of a server together; disk reads, writes and flushes are the whole disk's meanwhile. Bytes to disk: /proc/PID/io over the whole row, write-back afterwards included. nbdkit's threads end with their connections and take their context switches along, and what it writes is counted by pages of the cache and not by bytes: neither is told. *Stolen*: the part of the processors' time that a virtual machine's host kept from it.\n\n" + cost_table(results)),
              ("Each replica", "Per byte and per write of the client's, over the whole row until nothing was left to write back.\n\n" + replica_table(results)),
