@@ -17,7 +17,7 @@ AIMS = (Aim("1", "w1", "mean_us", QEMU, 1.0), Aim("1", "w1", "p99_us", QEMU, 1.3
         Aim("3", "r1", "mean_us", QEMU, 0.7), Aim("3", "r32", "iops", QEMU, 2.0),
         Aim("4", "sw", "iops", QEMU, 0.45), Aim("4", "sr", "iops", QEMU, 1.0))
 TLS_AIMS = (Aim("TLS", "w32", "iops", QBD_TCP, 0.85), Aim("TLS", "sw", "iops", QBD_TCP, 0.65))
-THREADS_LEAST = 0.95  # of the rate with the first number of threads
+THREADS_LEAST = 0.95  # of the rate with the fewest threads
 
 
 def pick(results, row, server, *keys):
@@ -57,10 +57,10 @@ def number(v, digits=0):
 # ---- targets ----
 
 def verdict(value, limit, least, ends=None):
-    """As it is printed, to two digits: 1.0003 log writes a write are one. `ends`: of its interval, where it has one."""
+    """`ends`: of its interval, where it has one."""
     if value is None:
         return None
-    met = {round(v, 2) >= round(limit, 2) if least else round(v, 2) <= round(limit, 2) for v in ends or [value]}
+    met = {v >= limit if least else v <= limit for v in ends or [value]}
     return {"value": value, "interval": ends, "verdict": "too close to tell" if len(met) > 1 else "met" if met.pop() else "missed"}
 
 
@@ -88,7 +88,8 @@ def disk_targets(results, who):
     for row in ("sw", "swu", "sw64", "sw64u"):
         yield target("5", f"{ROWS[row].title}: bytes to disk per byte of payload, the worst replica", 1.1, worst_replica(results, who, row, "write_bytes_per_payload_byte"))
     for row, limit in (("w1", 1.0), ("w32", 0.2)):
-        yield target("5", f"{ROWS[row].title}: durable log writes per write, the worst replica", limit, ratio(worst_replica(results, who, row, "log_writes"), operations(results, who, row)))
+        each = ratio(worst_replica(results, who, row, "log_writes"), operations(results, who, row))
+        yield target("5", f"{ROWS[row].title}: durable log writes per write, the worst replica", limit, each and round(each, 2))  # 1.0003 are one: not all are a client's
 
 
 def slow_replica_targets(results):
@@ -120,7 +121,7 @@ def verdict_cell(v):
 
 def target_text(results):
     parts = ["*Long turns*: the ratio of medians. *Short turns*: of all their requests, and in brackets where it lies in 19 of 20 samples of them; a p99 has no such interval, "
-             f"nor has anything in less than {TURNS_LEAST} turns. What was not measured in this run is not listed."]
+             f"nor has anything in less than {TURNS_LEAST} turns. A verdict without one is of a single figure, which the next run may overturn. What was not measured in this run is not listed."]
     for who, found in results["targets"].items():
         lines = [f"| {t['target']} | {t['what']} | {t['wanted']} | {verdict_cell(t['long_turns'])} | {verdict_cell(t['short_turns'])} |" for t in found]
         if lines:
@@ -204,7 +205,7 @@ def replica_table(results):
             writes = r["log_writes"] / n
             lines.append(f"| {ROWS[key].title} | {name} | {number(r['write_bytes_per_payload_byte'], 2)} | {number(r['log_bytes_per_payload_byte'], 2)} | "
                          f"{number(r['write_back_bytes_per_payload_byte'], 2)} | {number(r['new_extent_bytes_per_payload_byte'], 2)} | {number(writes, 3)} |")
-    return "\n".join(lines)
+    return "\n".join(lines) if lines[2:] else "Nothing was written to qbd in this run."
 
 
 def memory_table(results):
