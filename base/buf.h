@@ -20,7 +20,7 @@ struct buf {
     uint32_t refs; /* 0: free, in the arena's list */
     struct arena *arena;
     struct buf *next;      /* the arena's, while free */
-    struct buf_slab *slab; /* the memory that it was carved from */
+    struct buf_slab *slab; /* the memory that it was carved from; NULL: its owner has made it, for bytes that never change */
 };
 
 /* Bytes to be sent. With a buf, the reference is shared: whoever takes the segment takes a reference of its own for as

@@ -81,6 +81,7 @@ struct conn {
     void *user;
     uint64_t queued_bytes;               /* by conn_send(), ever: without conn_unsent(), what the other side took, or its kernel */
     bool abrupt;                         /* its owner's: conn_close() drops what the kernel has taken and not delivered, too */
+    bool peer_reads;                     /* its owner's: the other side is known to take bytes by copying them, never by splice(2) (docs/zero-copy.md) */
     bool paired;                         /* its other end is in this reactor: there is no socket */
     char peer[112];                      /* the address, for messages */
     const struct tls_identity *identity; /* who that is, as TLS has proved it; NULL without TLS, and until its handshake is over */
@@ -259,7 +260,8 @@ MUST_USE static inline int io_connect(struct reactor *r, const char *address, co
     return r->io->connect(r, address, h, user, ret);
 }
 
-/* Queues bytes, in order. Takes its own references. Never fails: errors come as on_closed. */
+/* Queues bytes, in order. Takes its own references, which may last until the other side has the bytes: beyond on_closed, too. Never fails: errors come as
+ * on_closed. */
 static inline void conn_send(struct conn *c, const struct segment *segs, unsigned n)
 {
     for (unsigned i = 0; i < n; i++)

@@ -151,8 +151,10 @@ static void handle(struct uring *u, struct uring_cqe cqe)
         uring_mail_take(u);
         return;
     }
-    assert(u->in_flight > 0);
-    u->in_flight--;
+    if (!(cqe.flags & IORING_CQE_F_NOTIF)) { /* which may take as long as a peer likes, and is not waited for */
+        assert(u->in_flight > 0);
+        u->in_flight--;
+    }
     if (cqe.user_data == 0)
         return;
     if (cqe.user_data & OP_TAG) {
@@ -444,6 +446,7 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
     u->spin.max_ns = (uint64_t)opt->spin_us * 1000;
     u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
     u->pairs = opt->pairs;
+    lender_init(u, opt->zero_copy);
     u->jobs_event = u->mail_event = -1;
     pthread_mutex_init(&u->jobs_lock, NULL);
     timer_heap_init(&u->timers);
@@ -488,6 +491,7 @@ void uring_reactor_free(struct reactor *r)
     struct uring *u = uring_of(r);
     drain(u);
     uring_conns_free(u);
+    lender_fini(u);
     uring_lookups_forget(u);
     io_uring_queue_exit(&u->ring);
     list_for_each_safe(l, &u->signals) {

@@ -19,9 +19,12 @@ void uconn_gone_if_idle(struct uconn *c)
     uconn_drop_queue(c);
     buf_unref(c->tx);
     c->tx = NULL;
-    if (c->fd >= 0)
+    if (!list_empty(&c->owed)) {
+        uconn_shut_lending(c);
+    } else if (c->fd >= 0) {
         close(c->fd);
-    c->fd = -1;
+        c->fd = -1;
+    }
     uconn_schedule(c);
 }
 
@@ -54,7 +57,7 @@ void uconn_die(struct uconn *c, int err)
         if (c->recv_armed)
             uconn_cancel(c, &c->recv);
         if (c->send_armed)
-            uconn_cancel(c, &c->send);
+            uconn_cancel(c, c->send_armed);
     }
     uconn_gone_if_idle(c);
 }
@@ -62,6 +65,9 @@ void uconn_die(struct uconn *c, int err)
 void uconn_free(struct uconn *c)
 {
     assert(c->ops == 0);
+    uconn_forget_loans(c);
+    if (c->fd >= 0)
+        close(c->fd);
     list_remove(&c->link);
     list_remove(&c->ready);
     list_remove(&c->dirty);
@@ -106,11 +112,20 @@ static struct uconn *conn_new(struct uring *u, int fd)
     c->conn.reactor = &u->reactor;
     c->fd = fd;
     c->recv.fn = uconn_on_recv;
-    c->send.fn = uconn_on_sent;
     c->linger.fn = on_linger;
     list_init(&c->ready);
     list_init(&c->dirty);
+    list_init(&c->loans);
+    list_init(&c->owed);
     list_push_back(&u->conns, &c->link);
+    return c;
+}
+
+struct uconn *uconn_new_closed(struct uring *u)
+{
+    struct uconn *c = uconn_must(conn_new(u, -1));
+    c->state = CONN_DEAD;
+    c->told_closed = true;
     return c;
 }
 
@@ -125,10 +140,11 @@ static void keep_alive(int fd)
     (void)setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &one, sizeof one);
 }
 
-static void tune(int fd, int family)
+static void tune(struct uconn *c, int family)
 {
-    int one = 1, bytes = UNIX_BUFFER_BYTES;
-    if (family != AF_UNIX) {
+    int fd = c->fd, one = 1, bytes = UNIX_BUFFER_BYTES;
+    c->is_unix = family == AF_UNIX;
+    if (!c->is_unix) {
         (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
         keep_alive(fd);
         return;
@@ -151,8 +167,8 @@ struct conn *uring_conn_accepted(struct uring *u, int fd, const char *local_addr
     socklen_t cred_len = sizeof cred;
     if (getpeername(fd, &peer.a[0].sa, &len) < 0)
         peer.a[0].sa.sa_family = AF_UNSPEC; /* gone already */
-    tune(fd, peer.a[0].sa.sa_family);
-    if (peer.a[0].sa.sa_family != AF_UNIX)
+    tune(c, peer.a[0].sa.sa_family);
+    if (!c->is_unix)
         address_format(&peer.a[0].sa, c->conn.peer);
     else if (getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &cred, &cred_len) == 0)
         snprintf(c->conn.peer, sizeof c->conn.peer, "%.80s (pid %d)", local_address, (int)cred.pid);
@@ -192,7 +208,7 @@ static int connect_next(struct uconn *c)
         if (c->fd >= 0)
             close(c->fd);
         c->fd = fd;
-        tune(fd, sa->sa_family);
+        tune(c, sa->sa_family);
         struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->connect);
         io_uring_prep_connect(sqe, fd, sa, c->addresses->len[i]);
         uring_sqe_set(sqe, &c->connect);
@@ -310,8 +326,11 @@ static void tell(struct uconn *c)
     if (c->state == CONN_DEAD) {
         if (c->ops)
             return;
-        c->conn.handler->on_closed(&c->conn, c->err);
-        uconn_free(c);
+        if (!c->told_closed)
+            c->conn.handler->on_closed(&c->conn, c->err);
+        c->told_closed = true;
+        if (list_empty(&c->loans))
+            uconn_free(c);
         return;
     }
     if (c->state == CONN_MOVING) {

@@ -2,8 +2,6 @@
  * received and not yet sent, and a message brings it there. */
 #include "base/uring_conn_internal.h"
 
-#include <unistd.h>
-
 static void arrived(struct reactor_msg *m)
 {
     struct uconn *c = container_of(m, struct uconn, move);
@@ -46,6 +44,8 @@ void uconn_leave(struct uconn *c)
         }
         assert(c->carried_len == c->unsent);
     }
+    if (!list_empty(&c->loans))
+        uconn_pass_loans(c, uconn_new_closed(uconn_ring(c)));
     uconn_drop_queue(c);
     buf_unref(c->tx);
     c->tx = NULL;
@@ -71,7 +71,7 @@ void uring_conn_move(struct conn *conn, struct reactor *to, void (*fn)(struct co
     if (c->recv_armed)
         uconn_cancel(c, &c->recv);
     if (c->send_armed)
-        uconn_cancel(c, &c->send);
+        uconn_cancel(c, c->send_armed);
     uconn_schedule(c); /* not from inside its own callback */
 }
 
@@ -80,8 +80,6 @@ bool uring_conn_drop_moved(struct reactor_msg *m)
     struct uconn *c = container_of(m, struct uconn, move);
     if (m->fn != arrived)
         return false;
-    if (c->fd >= 0)
-        close(c->fd);
     uconn_free(c);
     return true;
 }

@@ -240,6 +240,7 @@ void wire_peer_accept(struct wire_peer *p, struct conn *c, const struct wire_han
 {
     peer_init(p, h, user);
     p->conn = c;
+    c->peer_reads = true;
     c->handler = &peer_handler;
     c->user = p;
 }
@@ -248,7 +249,10 @@ int wire_peer_connect(struct wire_peer *p, struct reactor *r, const char *addres
 {
     peer_init(p, h, user);
     p->conn = NULL;
-    return io_connect(r, address, &peer_handler, p, &p->conn);
+    int err = io_connect(r, address, &peer_handler, p, &p->conn);
+    if (err == 0)
+        p->conn->peer_reads = true;
+    return err;
 }
 
 static void on_moved(struct conn *c)

@@ -187,12 +187,12 @@ def fio(server, row, runtime, size):
 
 
 def bench_argv(server, row, uri, runtime, qbd):
-    """A row of 4 KiB requests for qbd bench. A write is counted until it is durable: with its flush where one is needed."""
-    flush = server.flush and row.writes
+    """A row for qbd bench. A small write is counted until it is durable: with its flush where one is needed. A large one is flushed only out of a page cache."""
+    flush = row.writes and (server.flush if row.small else server.buffered)
     connections, depth = row.tool if flush and row.tool else (row.jobs, row.depth)
     workload = "mixed" if row.mixed else "write" if row.writes else "read"
-    return [qbd, "bench", uri, "--workload", workload, "--json", "--quiet", "--runtime", str(runtime), "--connections", str(connections), "--depth", str(depth),
-            *(["--overwrite"] if row.writes else []), *(["--flush"] if flush else [])]
+    return [qbd, "bench", uri, "--workload", workload if row.small else f"seq-{workload}", "--block-size", f"{row.kib}K", "--json", "--quiet", "--runtime", str(runtime),
+            "--connections", str(connections), "--depth", str(depth), *(["--overwrite"] if row.writes else []), *(["--flush"] if flush else [])]
 
 
 def bench(server, row, runtime, qbd):

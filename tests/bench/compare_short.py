@@ -1,10 +1,11 @@
-"""Small requests in turns of a quarter second: for ratios that a machine with slow minutes cannot give in a few long turns.
+"""Rows in turns of a quarter second: for ratios that a machine with slow minutes cannot give in a few long turns.
 
 All servers are stopped (SIGSTOP) but the one whose turn it is, and that one runs only while its load does. So what a server has put off, its write-back, waits for its own
 next turn. The load is `qbd bench`; no request is under way across a stop.
 
 What this leaves: a stopped server's clock goes on, so what qbd paces by it comes in fewer turns, and after a stop of seconds it has a lease to renew. Connecting is in no turn's
-time, but in its CPU. The disk gets no rest between turns."""
+time, but in its CPU. The disk gets no rest between turns. Large requests begin at the volume's start in each turn, so they go over the same few hundred MiB: a cache below
+the file system takes them all, where long turns may fill it."""
 import collections
 import contextlib
 import json
@@ -16,7 +17,7 @@ import time
 
 from compare_measure import bench_argv, disk_cost, process_cost, stolen_s
 
-ROWS = ("w1", "w32", "r1", "r32", "w4v")  # those that a target is about
+ROWS = ("w1", "w32", "r1", "r32", "sw", "sr", "w4v")  # those that a target is about
 TURN_S = 0.25
 START_S = 0.02       # the load is started so long before its server goes on, and waits for it
 WARM_UP_ROUNDS = 80  # at most
@@ -122,7 +123,7 @@ def measure_row(servers, row, a, disk, rest, say):
     rest.take()
     try:
         send(everybody, signal.SIGSTOP)
-        if row.writes:
+        if row.writes and row.small:
             warm_up(servers, pids, row, a)
         for i in range(a.short_turns):
             for s in random.Random(i).sample(servers, len(servers)):

@@ -33,18 +33,6 @@ static void on_accept(struct listener *l, struct conn *c)
     held = c;
 }
 
-static void stop_soon(struct timer *t)
-{
-    reactor->stopping = true;
-}
-
-static void run_for_ms(uint64_t ms)
-{
-    struct timer t = {.fn = stop_soon};
-    timer_set(reactor, &t, io_now(reactor) + ms * NS_PER_MS);
-    run();
-}
-
 static struct listener *listen_tcp(void)
 {
     struct listener *l;
@@ -56,7 +44,7 @@ static struct listener *listen_tcp(void)
 static void expect_end(void)
 {
     for (unsigned i = 0; i < 10000 && !conn_has_ended(held); i++)
-        run_for_ms(1);
+        run_for(NS_PER_MS);
     assert_true(conn_has_ended(held));
 }
 
@@ -74,7 +62,7 @@ static int connect_plain(const struct listener *l)
 static void fill(int fd)
 {
     static const char bytes[1 << 16];
-    for (unsigned full = 0; full < 5; run_for_ms(10), full++)
+    for (unsigned full = 0; full < 5; run_for(10 * NS_PER_MS), full++)
         while (send(fd, bytes, sizeof bytes, MSG_DONTWAIT) > 0)
             full = 0;
 }
@@ -85,7 +73,7 @@ static void who_was_shut_down_answers_with_a_reset(void **state)
     int fd = connect_plain(l);
     fill(fd);
     assert_int_equal(shutdown(fd, SHUT_RDWR), 0);
-    run_for_ms(50);
+    run_for(50 * NS_PER_MS);
     assert_false(conn_has_ended(held)); /* that stands behind what was not sent */
     conn_send(held, &(struct segment){NULL, "reply", 5}, 1);
     expect_end();
@@ -101,7 +89,7 @@ static void an_abrupt_end_overtakes_what_is_unsent(void **state)
     sender->abrupt = true;
     for (unsigned i = 0; i < 32; i++)
         conn_send(sender, &(struct segment){NULL, bytes, sizeof bytes}, 1);
-    run_for_ms(100);
+    run_for(100 * NS_PER_MS);
     assert_true(conn_unsent(sender) > 0);
     conn_close(sender);
     expect_end();

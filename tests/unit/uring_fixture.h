@@ -14,7 +14,7 @@
 static struct reactor *reactor;
 static char dir_path[] = "uring-test.XXXXXX";
 static unsigned spin_us;
-static bool pairs;
+static bool pairs, zero_copy;
 
 __attribute__((unused)) static const char *in_dir(const char *name)
 {
@@ -89,9 +89,21 @@ __attribute__((unused)) static void run(void)
     timer_cancel(reactor, &watchdog);
 }
 
+__attribute__((unused)) static void stop_soon(struct timer *t)
+{
+    reactor->stopping = true;
+}
+
+__attribute__((unused)) static void run_for(uint64_t ns)
+{
+    struct timer t = {.fn = stop_soon};
+    timer_set(reactor, &t, io_now(reactor) + ns);
+    run();
+}
+
 __attribute__((unused)) static int setup_reactor(void **state)
 {
-    struct uring_options opt = {.arena_limit_bytes = 256 << 20, .spin_us = spin_us, .pairs = pairs};
+    struct uring_options opt = {.arena_limit_bytes = 256 << 20, .spin_us = spin_us, .zero_copy = zero_copy, .pairs = pairs};
     const char *why = "";
     int r = uring_reactor_new(&opt, &reactor, &why);
     if (r < 0)
