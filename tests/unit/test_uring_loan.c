@@ -63,6 +63,7 @@ static void overwrite_what_is_free(void)
 
 static void go_on(void)
 {
+    timer_set(reactor, &uring_of(reactor)->lender.timer, io_now(reactor)); /* what can be given back is, at once */
     run_for(NS_PER_MS);
     overwrite_what_is_free();
 }
@@ -106,7 +107,7 @@ static void send_frames(struct link *l, unsigned n)
 /* In pieces that end anywhere in a frame. */
 static void read_up_to(struct link *l, uint64_t end)
 {
-    static uint8_t got[50000];
+    static uint8_t got[20000];
     for (unsigned tries = 0; l->read < end; go_on()) {
         ssize_t n = recv(l->fd, got, end - l->read < sizeof got ? end - l->read : sizeof got, MSG_DONTWAIT);
         assert_true(n > 0 || (n < 0 && errno == EAGAIN && tries++ < 20000));
