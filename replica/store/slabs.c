@@ -118,11 +118,6 @@ uint32_t slab_alloc(struct store *s)
     return slab;
 }
 
-static bool is_filled(const struct store *s, uint64_t slab)
-{
-    return !s->extents[slab / s->slabs_per_extent].unfilled;
-}
-
 #define RUN_SEARCH_SLABS 16384u /* 1 GiB */
 
 /* n neighbours in one extent, not far from the cursor; UINT64_MAX: none. */
@@ -135,7 +130,7 @@ static uint64_t find_run(const struct store *s, uint32_t n)
             i = 0;
         if (i % s->slabs_per_extent == 0)
             have = 0;
-        have = is_free(s, i, false) && is_filled(s, i) ? have + 1 : 0;
+        have = is_free(s, i, false) ? have + 1 : 0;
         if (have == n)
             return i + 1 - n;
     }
@@ -177,15 +172,14 @@ bool slabs_take_fresh(struct store *s, uint32_t n, uint32_t *ret)
     MARK_IF(run == UINT64_MAX && n > 1, "slabs: no neighbours for a large write");
     for (uint32_t i = 0; i < n; i++) {
         uint32_t slab = run == UINT64_MAX ? find_free(s, false) : take(s, run + i);
-        if (slab != SLAB_NONE && is_filled(s, slab)) {
+        if (slab != SLAB_NONE) {
             make_loose(s, slab);
             ret[i] = slab;
             continue;
         }
-        for (uint32_t k = 0; k < i + (slab != SLAB_NONE); k++) { /* as if nothing had been: nobody wrote to them */
-            uint32_t back = k < i ? ret[k] : slab;
-            make_firm(s, back);
-            bit_clear(s->used, back);
+        for (uint32_t k = 0; k < i; k++) { /* as if nothing had been: nobody wrote to them */
+            make_firm(s, ret[k]);
+            bit_clear(s->used, ret[k]);
             s->slabs_free++;
         }
         return false;
@@ -302,6 +296,16 @@ void slabs_reserve_block(struct store *s, struct region *r, uint64_t block)
     reserve_slab(s, r, block % REGION_BLOCKS / LEAF_BLOCKS, block % LEAF_BLOCKS / SLAB_BLOCKS);
 }
 
+#define TREND_SLABS 4096 /* how far back it looks: 256 MiB */
+#define TREND_SMALL 3    /* a new slab for small writes outweighs so many of large ones */
+
+static void note_trend(struct store *s, const struct entry *e, uint64_t reserved)
+{
+    uint32_t whole = ref_slabs(e->block, e->nblocks);
+    int64_t sum = s->large_trend + (whole > 0 ? (int64_t)whole : -TREND_SMALL * (int64_t)reserved);
+    s->large_trend = sum > TREND_SLABS ? TREND_SLABS : sum < -TREND_SLABS ? -TREND_SLABS : sum;
+}
+
 void slabs_reserve_entry(struct store *s, struct group *g, const struct entry *e, const struct slot_ref *ref)
 {
     if (e->kind != ENTRY_WRITE)
@@ -316,6 +320,7 @@ void slabs_reserve_entry(struct store *s, struct group *g, const struct entry *e
         else
             reserve_slab(s, r, slab % REGION_SLABS / LEAF_SLABS, slab % LEAF_SLABS);
     }
+    note_trend(s, e, s->slabs_reserved - before);
     if (s->slabs_reserved != before)
         store_schedule_kick(s);
 }
@@ -553,7 +558,7 @@ static void on_counted(struct keeper_request *q)
     superblock_of_shard(&q->now, s->shard, &s->sb);
     uint32_t n = s->sb.n_extents;
     s->extents = store_realloc(s->extents, n * sizeof *s->extents);
-    s->extents[n - 1] = (struct extent){.dev = s->create_op.dev, .unfilled = s->create_op.allocate_only};
+    s->extents[n - 1] = (struct extent){.dev = s->create_op.dev};
     uint64_t before = s->slabs_total;
     set_total(s);
     s->slabs_free += s->slabs_total - before; /* their bits are clear */
@@ -607,7 +612,7 @@ static uint64_t free_soon(const struct store *s)
     return s->slabs_free - kept + slabs_returning(s);
 }
 
-/* An extent is filled with zeroes before it counts. Clients notice that, on the same disk, unless it is done patiently; but writes wait when it comes
+/* An extent for small writes is filled with zeroes before it counts. Clients notice that, on the same disk, unless it is done patiently; but writes wait when it comes
  * too late. So as with write-back: as large a part of it is to be filled as of what is left for writes has been taken, and a fifth of that to spare. */
 void slabs_pace_growth(struct store *s)
 {
@@ -630,8 +635,9 @@ void slabs_maybe_grow(struct store *s)
     s->growing = true;
     atomic_store_explicit(&s->create_op.done_bytes, 0, memory_order_relaxed);
     slabs_pace_growth(s);
-    /* Nobody else writes, and the copy writes all of it in large pieces: zeroes before that would be a third of the disk's work. */
-    s->create_op.allocate_only = is_copied_to(s) && !store_has_clients(s);
+    /* Large writes will write all of it, or a copy beside which nobody writes: zeroes before that would be as much again. */
+    s->create_op.allocate_only = s->large_trend > 0 || (is_copied_to(s) && !store_has_clients(s));
+    MARK_IF(s->large_trend > 0, "slabs: an extent for large writes gets no zeroes");
     s->create_op.op.fn = on_created;
     dev_create(s->dir, name, s->sb.extent_bytes, &s->create_op);
 }

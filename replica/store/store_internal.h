@@ -287,8 +287,7 @@ static inline struct bad_leaf *bad_leaf(const struct region *r, unsigned l)
 
 struct extent {
     struct dev *dev;
-    bool dirty;    /* written since the last flush */
-    bool unfilled; /* allocated alone: a durable write to it takes long */
+    bool dirty; /* written since the last flush */
 };
 
 /* ---- the cycle: write-back, then checkpoint ---- */
@@ -447,6 +446,7 @@ struct store {
     uint64_t n_loose, n_more, n_kept_free;
     uint64_t fresh_taken, refs_applied; /* so many since the start */
     bool unvouched;                     /* the log refers to slabs since the last cycle began */
+    int64_t large_trend;                /* above 0: the slabs that were wanted lately were mostly for large writes */
     bool fresh_wanted;                  /* a large write found none: some are to be ahead of need from now on */
     struct kept_slab *kept_table;       /* kept_slabs.c: a hash table; cap is a power of two */
     uint32_t kept_cap, n_kept;

@@ -283,6 +283,14 @@ def per_replica(cost, payload):
     return got
 
 
+def first_fill(server, size_mib, disk):
+    """Of a new, thin volume, for which the store has to grow: no row shows that."""
+    meter = Meter(server, disk)
+    fill(server, f"{size_mib}M", [server.uri])
+    server.settle()
+    return per_replica(meter.read(), size_mib << 20)
+
+
 def measure_row(servers, row, a, disk, rest, say):
     """All turns of one row, A B C, C B A: nobody always follows the same one."""
     meters = {}

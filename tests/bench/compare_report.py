@@ -85,6 +85,8 @@ def aimed(results, who, aim):
 
 
 def disk_targets(results, who):
+    first = max(r["write_bytes_per_payload_byte"] for r in results["first_fill"][who].values())
+    yield target("5", "the new volume, filled by writes of 1 MiB: bytes to disk per byte of payload, the worst replica", 1.1, first)
     for row in ("sw", "swu", "sw64", "sw64u"):
         yield target("5", f"{ROWS[row].title}: bytes to disk per byte of payload, the worst replica", 1.1, worst_replica(results, who, row, "write_bytes_per_payload_byte"))
     for row, limit in (("w1", 1.0), ("w32", 0.2)):
@@ -198,7 +200,7 @@ def cost_table(results):
 
 
 def replica_table(results):
-    lines = ["| | replica | bytes to disk per byte written | of it log | of it write-back | of it zeroes for new extent files | log writes a write |", "|---|---|---:|---:|---:|---:|---:|"]
+    lines = ["| | replica | bytes to disk per byte written | of it log | of it write-back | new extent files, which get zeroes for small writes | log writes a write |", "|---|---|---:|---:|---:|---:|---:|"]
     for key in results["rows"]:
         n = operations(results, QBD, key)
         for name, r in sorted(results["rows"][key].get(QBD, {}).get("replicas", {}).items()):

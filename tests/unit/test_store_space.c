@@ -159,6 +159,42 @@ static void test_reservations(void **state)
     t_free(&t);
 }
 
+/* Writes of so many blocks from *at on, each in slabs of its own, until there are n more extents. Did the last get zeroes? */
+static bool grows_with_zeroes(struct store_test *t, uint64_t *at, uint32_t nblocks, unsigned n)
+{
+    for (uint64_t extents = t->store->sb.n_extents + n; t->store->sb.n_extents < extents; *at += nblocks < 16 ? 16 : nblocks) {
+        t_append(t, 0, ENTRY_WRITE, *at, nblocks);
+        t_commit_all(t);
+        t_run(t, 50 * NS_PER_MS);
+    }
+    return !t->store->create_op.allocate_only;
+}
+
+static void test_only_small_writes_get_zeroes(void **state)
+{
+    struct store_test t;
+    uint64_t at = 0;
+    t_init(&t, 61);
+    t.wal_bytes = 64u << 20;
+    t.n_extents = 1;
+    t.capacity_bytes = 12 * t.extent_bytes;
+    t_format(&t);
+    t_start_ok(&t);
+    t_create(&t, 24576);
+    t_settle(&t);
+    assert_false(grows_with_zeroes(&t, &at, 16, 1));
+    assert_true(grows_with_zeroes(&t, &at, 1, 2));
+    assert_true(grows_with_zeroes(&t, &at, 128, 1)); /* a few large ones change nothing */
+    assert_false(grows_with_zeroes(&t, &at, 128, 6));
+    t_crash(&t, SIM_POWER);
+    t_start_ok(&t);
+    t_commit_all(&t);
+    t_check_image(&t, 0);
+    t_stop(&t);
+    t_audit_clean(&t);
+    t_free(&t);
+}
+
 static void test_growth(void **state)
 {
     struct store_test t;
@@ -481,6 +517,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_trim_when_full),
         cmocka_unit_test(test_reservations),
         cmocka_unit_test(test_growth),
+        cmocka_unit_test(test_only_small_writes_get_zeroes),
         cmocka_unit_test(test_more_than_there_is),
         cmocka_unit_test(test_can_take),
         cmocka_unit_test(test_no_region_is_left),
