@@ -144,7 +144,7 @@ def short_table(results):
 
 
 def short_text(results):
-    return (f"{results['conditions']['short_turns']} turns of a quarter second for each, by `qbd bench`; a server is stopped but for its own turns, so that all meet the same minutes of the machine. Writes are measured when write-back has begun; there is no rest between these turns. "
+    return (f"{results['conditions']['short_turns']} turns of a quarter second for each, by `qbd bench`; a server is stopped but for its own turns, so that all meet the same minutes of the machine. Small writes are measured when write-back has begun. Large requests begin at the volume's start in each turn; of large writes nbdkit's alone are flushed, each. There is no rest between these turns. "
             "Figures are of all requests together. An interval is what the turns' own spread allows; another hour may give another.\n\n" + short_table(results))
 
 
