@@ -123,8 +123,9 @@ static void a_pause_does_not_hide_the_end_from_who_sends(void **state)
     conn_recv_pause(client.conn, true);
     conn_recv_pause(server.conn, true);
     client.paused = server.paused = true;
-    run_for(20 * NS_PER_MS);
-    assert_true(conn_unsent(client.conn) > 0);
+    do /* until the socket is full */
+        run_for(NS_PER_MS);
+    while (conn_unsent(client.conn) == 0);
     conn_close(server.conn);
     run();
     assert_true(client.err != 0 && client.err != -ECANCELED);

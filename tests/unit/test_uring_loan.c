@@ -86,6 +86,7 @@ static void open_link(struct link *l, enum kind kind)
         assert_int_equal(io_listen(reactor, address_of(kind), on_accept, NULL, &listener), 0);
     assert_int_equal(address_parse(listener->address, ADDRESS_CONNECT, &to), 0);
     *l = (struct link){.fd = address_socket(&to.a[0].sa)};
+    assert_int_equal(setsockopt(l->fd, SOL_SOCKET, SO_RCVBUF, &(int){PAYLOAD}, sizeof(int)), 0);
     assert_int_equal(connect(l->fd, &to.a[0].sa, to.len[0]), 0);
     UNTIL(accepted);
     l->conn = accepted;
