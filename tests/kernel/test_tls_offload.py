@@ -8,22 +8,15 @@ import sys
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(0, os.path.join(HERE, "../cluster"))
 
-from qbdtest import BIN, main, require, say  # noqa: E402
-from vm import VM, Kernel, initramfs  # noqa: E402
+from qbdtest import main, require  # noqa: E402
+from vm import Kernel, run_unit_tests  # noqa: E402
 
 
 def scenario(t):
     kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", os.path.join(os.getcwd(), "kernel")))
     updates_keys = [int(n) for n in kernel.version.split(".")[:2]] >= [6, 14]
-    initramfs(t.path("initrd"), kernel, os.path.join(HERE, "test_tls_offload.sh"), [os.path.join(BIN, "test_uring_conn")], {"UPDATES_KEYS": int(updates_keys)})
-    vm = VM(t, kernel, t.path("initrd"), "1G")
-    try:
-        vm.boot()
-        vm.run(say, 480)
-    finally:
-        vm.end()
-        print(vm.log(), flush=True)
-    require("sealed by the kernel" in vm.log(), "the kernel sealed nothing")
+    log = run_unit_tests(t, kernel, os.path.join(HERE, "test_tls_offload.sh"), ["test_uring_conn"], {"UPDATES_KEYS": int(updates_keys)})
+    require("sealed by the kernel" in log, "the kernel sealed nothing")
 
 
 main(scenario)
