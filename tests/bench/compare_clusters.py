@@ -121,7 +121,8 @@ class Ceph(ThroughQemu):
         return missing_for({"ceph-mon": "ceph-mon", "ceph-osd": "ceph-osd", "ceph": "ceph-common", "rbd": "ceph-common", "qemu-nbd": "qemu-utils"}, "rbd", Ceph.PORT)
 
     def ceph(self, *args):
-        return call(["ceph", "--conf", self.conf, "--connect-timeout", "10", *args])
+        """Again where it fails: like an OSD (all_up) it is refused now and then while the cluster is new. No command here minds being repeated."""
+        return retry(lambda: call(["ceph", "--conf", self.conf, "--connect-timeout", "10", *args]), f"the monitor answers to {' '.join(args)}")
 
     def begin(self):
         self.conf, self.restarts = os.path.join(self.dir, "ceph.conf"), 0
@@ -137,7 +138,6 @@ class Ceph(ThroughQemu):
         os.makedirs(os.path.join(self.dir, "mon"))
         call(["ceph-mon", "--conf", self.conf, "--mkfs", "-i", "a", "--monmap", monmap])
         self.popen(["ceph-mon", "--conf", self.conf, "-f", "-i", "a"])
-        retry(lambda: self.ceph("osd", "stat"), "the monitor answers")
         for _ in range(3):
             self.start_osd()
         retry(self.all_up, "three OSDs are up")
