@@ -92,12 +92,7 @@ def scenario(t):
             say(f"the longest write took {rest} ms, the other front end {frontends.takeover_ms:.0f} to take over")
             require(LEASE_MS / 2 < int(rest) < most, f"the longest write took {rest} ms, not {LEASE_MS // 2} to {most:.0f}")
 
-    try:
-        vm.boot()
-        vm.run(on_request, 240)
-    finally:
-        vm.end()
-        print(vm.log(), flush=True)
+    vm.run(on_request, 240)
 
 
 for program in ["fio", "strip", "qemu-system-x86_64", "lz4", "busybox"]:

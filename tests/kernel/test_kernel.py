@@ -48,12 +48,7 @@ def scenario(t):
             at = cluster.status()["commit"]
             wait_until("the guest's writes go on", lambda: cluster.status()["commit"] > at + 10, 30, 0.1)
 
-    try:
-        vm.boot()
-        vm.run(on_request, 360)
-    finally:
-        vm.end()
-        print(vm.log(), flush=True)
+    vm.run(on_request, 360)
     if cluster:
         cluster.wait_up_to_date()
 

@@ -173,7 +173,16 @@ class VM:
             return ["-accel", "kvm", "-cpu", "host"]
         return ["-accel", "tcg,thread=multi", "-cpu", "Westmere,+rdrand"]
 
-    def boot(self):
+    def run(self, on_request, timeout):
+        """Boots the guest, and serves its requests until it is done. Whatever happens, it is ended and its log is printed."""
+        try:
+            self._boot()
+            self._serve(on_request, timeout)
+        finally:
+            self.end()
+            print(self.log(), flush=True)
+
+    def _boot(self):
         """One emulated boot in a hundred hangs before init: try again once."""
         for attempt in (1, 2):
             try:
@@ -238,8 +247,7 @@ class VM:
     def answer(self, text="ok"):
         self.control.sendall(text.encode() + b"\n")
 
-    def run(self, on_request, timeout):
-        """Serves the guest's requests until it is done."""
+    def _serve(self, on_request, timeout):
         until = time.monotonic() + timeout * SCALE
         while True:
             line = self.request(max(1.0, until - time.monotonic()))
@@ -291,10 +299,5 @@ def run_unit_tests(t, kernel, script, programs, variables):
     """A guest that runs a script with these programs of the build, and asks for nothing. Returns what it printed."""
     initramfs(t.path("initrd"), kernel, script, [os.path.join(BIN, name) for name in programs], variables)
     vm = VM(t, kernel, t.path("initrd"), "1G")
-    try:
-        vm.boot()
-        vm.run(say, 480)
-    finally:
-        vm.end()
-        print(vm.log(), flush=True)
+    vm.run(say, 480)
     return vm.log()
