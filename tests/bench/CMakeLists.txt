@@ -7,12 +7,10 @@ python_test(bench/kill_pause 600 kill_pause.py)
 set_tests_properties(bench/kill_pause PROPERTIES
   ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;QBD_TORTURE=$<TARGET_FILE:torture>;QBD_SCALE=${QBD_TEST_SCALE};PYTHONDONTWRITEBYTECODE=1")
 set(places --bin ${CMAKE_BINARY_DIR}/bin --dir ${CMAKE_CURRENT_BINARY_DIR})
-set(briefly --drain 0 --runtime 0.3 --turns 1 --short-turns 2 --size 64M ${places})
-# Each cluster waits for its checkpoint behind each row that writes. So those that differ only in how they start are filled and read, and no more.
-python_test(bench/compare_runs 600 compare ${briefly} --rows w1,mixed,sr,w4v --servers qbd,qbd-tls,qemu-nbd,nbdkit --out ${CMAKE_CURRENT_BINARY_DIR}/compare.out)
-python_test(bench/compare_variants_run 600 compare ${briefly} --rows sr --servers qbd-beside,qbd-copy,qbd-spin,qbd-tcp)
+python_test(bench/compare_runs 600 compare --drain 0 --runtime 0.3 --turns 1 --short-turns 2 --size 64M --volume-size 64M
+  --rows w1,mixed,sr,w4v --servers qbd,qbd-beside,qbd-copy,qbd-spin,qbd-tcp,qbd-tls,qemu-nbd,nbdkit --out ${CMAKE_CURRENT_BINARY_DIR}/compare.out ${places})
 python_test(bench/split_runs 600 split.py --seconds 0.2 --turns 1 ${places})
-set_tests_properties(bench/kill_pause bench/compare_runs bench/compare_variants_run bench/split_runs PROPERTIES LABELS bench)
+set_tests_properties(bench/kill_pause bench/compare_runs bench/split_runs PROPERTIES LABELS bench)
 
 add_library(fio_tls MODULE fio_tls.c)
 target_link_libraries(fio_tls PRIVATE PkgConfig::LIBNBD)
