@@ -1,6 +1,7 @@
 /* The replica's STATUS: the truth for an operator, as JSON. What `qbd status --json` makes of it is in docs/operations.md. */
 #include "replica/replica_internal.h"
 
+#include "replica/problem.h"
 #include "replica/scrub_status.h"
 
 static enum group_state state_of(const struct replica_group *g)
@@ -111,6 +112,20 @@ static json_t *whole_json(const struct acceptor *a)
     return json_pack("{s:I, s:I, s:s}", "slot", (json_int_t)whole.slot, "round", (json_int_t)whole.e.round, "proposer", uuid_format(&whole.e.proposer, id));
 }
 
+/* The faults that concern one volume on this replica. */
+static json_t *group_problems(const struct replica_group *g)
+{
+    json_t *problems = json_array();
+    return problems;
+}
+
+/* The faults that concern every volume on this replica. */
+static json_t *replica_problems(const struct replica *r)
+{
+    json_t *problems = json_array();
+    return problems;
+}
+
 static json_t *group_json(struct replica_group *g, uint64_t now)
 {
     const struct acceptor *a = &g->acceptor;
@@ -132,6 +147,7 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     json_object_set_new(o, "learners", ids_json(a->committed.learner, a->committed.n_learners));
     if (a->has_uncommitted)
         json_object_set_new(o, "uncommitted_voters", ids_json(a->uncommitted.voter, a->uncommitted.n_voters));
+    json_object_set_new(o, "problems", group_problems(g));
     json_object_set_new(o, "trace", trace_json(g));
     if (g->replica->shards)
         json_object_set_new(o, "shard", json_integer(g->replica->shard));
@@ -193,6 +209,7 @@ json_t *replica_status(struct replica *r)
                           store_json(r), "counters", counters);
     if (r->last_error_ns)
         json_object_set_new(o, "last_disk_error", json_pack("{s:s, s:I}", "text", r->last_error, "ago_ms", (json_int_t)((now - r->last_error_ns) / NS_PER_MS)));
+    json_object_set_new(o, "problems", replica_problems(r));
     json_object_set_new(o, "scrub", scrub_json(r));
     return o;
 }

@@ -91,7 +91,7 @@ static void join_disk_error(json_t *all, json_t *part)
 
 json_t *status_join(json_t *const *part, unsigned n)
 {
-    static const char *const joined[] = {"groups", "store", "counters"};
+    static const char *const joined[] = {"groups", "problems", "store", "counters"};
     json_t *here[SHARDS_MAX], *all = json_copy(part[0]);
     json_t *stores = json_array();
     unsigned n_here = 0;
