@@ -121,7 +121,9 @@ static int first_links(struct agent *a, int fds[NBD_LINKS_MAX], struct nbd_expor
         return 0;
     while (n > 0)
         nbd_leave(fds[--n]);
-    return because(why, "no front end serves %s: %s", a->volume, reasons(a, text, sizeof text));
+    if (stop_asked)
+        return because(why, "interrupted; %s was not attached", a->device);
+    return because(why, "no front end serves %s: %s; %s was not attached", a->volume, reasons(a, text, sizeof text), a->device);
 }
 
 static int connect_device(struct agent *a, struct why *why)
@@ -204,7 +206,11 @@ static void allow_twice(struct agent *a)
     if (timeout_s <= a->setup.timeout_s)
         return;
     a->setup.timeout_s = timeout_s;
-    if (nbd_driver_adjust(&a->driver, &a->setup) == 0)
+    int rc = nbd_driver_adjust(&a->driver, &a->setup);
+    if (rc < 0)
+        log_warning("%s: requests are slow, but the kernel does not raise their timeout to %llu s: %s", a->device, (unsigned long long)timeout_s,
+                    strerror(-rc));
+    else
         log_info("%s: connections were given up because requests are slow; requests may take %llu s from now on", a->device, (unsigned long long)timeout_s);
 }
 
@@ -337,7 +343,12 @@ static int is_ours(struct agent *a, struct why *why)
         return because(why, "%s is in use (%s): take another one, or detach it first", a->device, backend[0] ? backend : "by another program");
     if (timeout_s > a->setup.timeout_s) /* an agent before made it grow */
         a->setup.timeout_s = timeout_s;
-    if (nbd_device_is_void(a->setup.index) || nbd_driver_adjust(&a->driver, &a->setup) == -EINVAL)
+    int rc = nbd_device_is_void(a->setup.index) ? -EINVAL : nbd_driver_adjust(&a->driver, &a->setup);
+    if (rc == -EPERM)
+        return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
+    if (rc < 0 && rc != -EINVAL)
+        log_warning("the kernel does not take the timeouts for %s: %s", a->device, strerror(-rc));
+    if (rc == -EINVAL)
         return because(why, "%s was detached by force, and somebody still has it open: end that first (lsblk %s shows where)", a->device, a->device);
     return 1;
 }
@@ -354,11 +365,16 @@ static int lock_device(const struct agent *a, struct why *why)
 {
     struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
     int fd = open_lock(a->setup.index);
-    if (fd >= 0 && fcntl(fd, F_SETLK, &lock) == 0)
+    if (fd < 0)
+        return because(why, "cannot open the lock file of %s in /run: %s%s", a->device, strerror(errno),
+                       errno == EACCES ? "; attaching a device needs root" : "");
+    if (fcntl(fd, F_SETLK, &lock) == 0)
         return fd;
-    because(why, errno == EAGAIN || errno == EACCES ? "another qbd attach looks after %s already" : "cannot lock %s in /run", a->device);
-    if (fd >= 0)
-        close(fd);
+    if (errno == EAGAIN || errno == EACCES)
+        because(why, "another qbd attach looks after %s already", a->device);
+    else
+        because(why, "cannot lock the lock file of %s in /run: %s", a->device, strerror(errno));
+    close(fd);
     return -1;
 }
 

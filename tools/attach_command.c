@@ -1,6 +1,7 @@
 /* The commands qbd attach and qbd detach: what they are told, and which front ends there are. */
 #include "tools/attach.h"
 #include "tools/disk_user.h"
+#include "tools/outcome.h"
 #include "tools/which_cluster.h"
 
 #include "base/log.h"
@@ -276,11 +277,13 @@ static int end_agent(uint32_t index, const char *device, struct why *why)
 {
     for (unsigned i = 0; i < 2; i++) {
         pid_t agent = agent_of(index);
-        if (agent > 0)
-            kill(agent, i == 0 ? SIGTERM : SIGKILL);
+        if (agent > 0 && kill(agent, i == 0 ? SIGTERM : SIGKILL) < 0 && errno != ESRCH)
+            return because(why, "cannot end qbd attach (pid %d), which looks after %s: %s", (int)agent, device, strerror(errno));
         if (agent == 0 || (agent > 0 && agent_has_ended(index, AGENT_MS)))
             return 0;
     }
+    if (agent_of(index) > 0)
+        return because(why, "qbd attach was sent SIGKILL and has not ended yet; %s is still attached. It is safe to give the same command again", device);
     return because(why, "qbd attach looks after %s in another container: end it there first", device);
 }
 
@@ -291,6 +294,7 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
     snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)index);
     if (!nbd_device_is_attached(index))
         return because(why, "%s is not attached", device);
+    outcome_if_interrupted("%s may still be attached. It is safe to give the same command again", device);
     if (!force) {
         pid_t child = start_reminder(index, device);
         fd = quiesce(index, device, why);
@@ -312,7 +316,12 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
         return because(why, "%s is in use, and the kernel does not let go of it (%s): end what uses it (lsblk %s shows where)", device, strerror(-rc), device);
     for (uint64_t until = now_ms() + (force ? LOOKERS_MS : DETACH_MS); nbd_device_is_attached(index) && now_ms() < until;)
         sleep_ms(10);
-    if (force && nbd_device_is_attached(index))
+    if (!force && nbd_device_is_attached(index))
+        return because(why,
+                       "%s is disconnected, but the kernel has not released it within %u s; it will when no process has the device open (lsblk %s). "
+                       "It is safe to give the same command again",
+                       device, DETACH_MS / 1000, device);
+    if (nbd_device_is_attached(index))
         fprintf(stderr, "qbd detach: whoever uses %s gets errors from now on; it can be attached again when that has ended (lsblk %s shows where)\n", device,
                 device);
     (void)!agent_has_ended(index, AGENT_MS); /* so that another one can be started at once */

@@ -91,7 +91,12 @@ int journal_open(struct journal *j, const char *path, struct why *why)
         journal_close(j);
         return -1;
     }
-    if (st.st_size < (off_t)HEADER_BYTES || map(j, (size_t)st.st_size, path, why) < 0 || !header_is_sane(j->h, (uint64_t)st.st_size)) {
+    bool has_header = st.st_size >= (off_t)HEADER_BYTES;
+    if (has_header && map(j, (size_t)st.st_size, path, why) < 0) {
+        journal_close(j);
+        return -1;
+    }
+    if (!has_header || !header_is_sane(j->h, (uint64_t)st.st_size)) {
         because(why, "%s is no journal of qbd bench --verify", path);
         journal_close(j);
         return -1;

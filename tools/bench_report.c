@@ -1,6 +1,7 @@
 /* What a run shows: a line a second while it lasts, and the report. */
 #include "tools/bench.h"
 
+#include <errno.h>
 #include <inttypes.h>
 #include <jansson.h>
 #include <stdio.h>
@@ -105,7 +106,7 @@ static int report_json(const struct bench_options *o, const struct bench_result 
         json_object_set_new(out, "error", json_string(r->error));
     int err = json_dumpf(out, stdout, JSON_INDENT(1) | JSON_REAL_PRECISION(9)) < 0 || putchar('\n') < 0 ? -1 : 0;
     json_decref(out);
-    return err ? because(why, "cannot write the report") : 0;
+    return err ? because(why, "cannot write the report: %s", strerror(errno)) : 0;
 }
 
 /* Rows from 1, 2, 5, 10, 20, ... us, each of the buckets that begin in it. */
@@ -188,5 +189,5 @@ int bench_report(const struct bench_options *o, const struct bench_result *r, st
         printf("%" PRIu64 " requests were never answered.\n", r->lost + r->unanswered);
     if (o->verify)
         printf("\nTo prove at any time that every acknowledged write is there: qbd bench --check --journal %s\n", o->journal_path);
-    return fflush(stdout) == 0 ? 0 : because(why, "cannot write the report");
+    return 0; /* outcome_check_stdout reports a failed write */
 }

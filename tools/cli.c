@@ -24,6 +24,16 @@ int because(struct why *why, const char *fmt, ...)
     return -1;
 }
 
+int why_append(struct why *why, const char *fmt, ...)
+{
+    struct why cause = *why, clause;
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(clause.text, sizeof clause.text, fmt, ap);
+    va_end(ap);
+    return because(why, "%s; %s", cause.text, clause.text);
+}
+
 /* getopt says its one line itself; the stream is where argp would add another. Without it argp does not exit, either. */
 void arguments_quiet(struct argp_state *state)
 {
@@ -61,8 +71,10 @@ void random_uuid(struct uuid *ret)
         ssize_t n = getrandom(ret->b + got, sizeof ret->b - got, 0);
         if (n > 0)
             got += (size_t)n;
-        else if (errno != EINTR)
-            abort();
+        else if (errno != EINTR) {
+            fprintf(stderr, "qbd: cannot get random numbers from the kernel: %s\n", strerror(errno));
+            exit(1);
+        }
     }
 }
 

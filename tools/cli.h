@@ -6,7 +6,7 @@
 
 #include <argp.h>
 
-#define WHY_MAX 512
+#define WHY_MAX 1024
 
 /* What went wrong, for the one line that a failing command prints. */
 struct why {
@@ -15,6 +15,8 @@ struct why {
 
 /* Sets the text; returns -1, so that "return because(why, ...)" reads well. */
 int because(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
+/* Adds "; " and a clause to the text that a failed call has set. Returns -1. */
+int why_append(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
 
 /* argp_parse, but a wrong command line costs one line and exit status 1 like every other failure. The parser calls
  * arguments_quiet at ARGP_KEY_INIT, and usage_error for what it finds itself. */

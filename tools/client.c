@@ -358,10 +358,10 @@ int nbd_choose_port(char *address, size_t cap, struct why *why)
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE}, *found;
     int gai = getaddrinfo(host, "0", &hints, &found);
     if (gai)
-        return because(why, "cannot resolve %s: %s", address, gai_strerror(gai));
+        return because(why, "cannot resolve %s: %s", address, stream_resolve_error(gai));
     struct sockaddr_in *a = (struct sockaddr_in *)found->ai_addr; /* IPv6 has the port in the same place */
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0), err = -1;
-    for (unsigned i = 0; i < PORT_TRIES && err < 0; i++) {
+    for (unsigned i = 0; fd >= 0 && i < PORT_TRIES && err < 0; i++) {
         struct uuid random;
         random_uuid(&random);
         a->sin_port = htons((uint16_t)(PORT_FIRST + (random.b[0] << 8 | random.b[1]) % PORTS));

@@ -34,8 +34,9 @@ int cluster_dir_locate(struct cluster_dir *d, const char *dir, bool *ret_exists,
     char cwd[PATH_MAX];
     memset(d, 0, sizeof *d);
     if (realpath(dir, d->dir)) {
-        *ret_exists = access(cluster_path(d, "", "local.json", "").s, F_OK) == 0;
-        return 0;
+        struct cluster_path local = cluster_path(d, "", "local.json", "");
+        *ret_exists = access(local.s, F_OK) == 0;
+        return *ret_exists || errno == ENOENT ? 0 : because(why, "cannot access %s: %s", local.s, strerror(errno));
     }
     if (errno != ENOENT)
         return because(why, "%s: %s", dir, strerror(errno));
@@ -196,9 +197,14 @@ int cluster_dir_lock(const struct cluster_dir *d, struct why *why)
         return because(why, "cannot open %s: %s", p.s, strerror(errno));
     uint64_t until = now_ms() + LOCK_WAIT_MS;
     while (flock(fd, LOCK_EX | LOCK_NB) < 0) {
-        if ((errno != EWOULDBLOCK && errno != EINTR) || now_ms() > until) {
+        bool held = errno == EWOULDBLOCK || errno == EINTR;
+        if (!held || now_ms() > until) {
+            if (held)
+                because(why, "another qbd command has held the lock %s for %d s", p.s, LOCK_WAIT_MS / 1000);
+            else
+                because(why, "cannot lock %s: %s", p.s, strerror(errno));
             close(fd);
-            return because(why, "another qbd local is at work on %s", d->dir);
+            return -1;
         }
         sleep_ms(20);
     }
@@ -249,9 +255,15 @@ int cluster_dir_load(struct cluster_dir *d, struct why *why)
 {
     struct cluster_path local = cluster_path(d, "", "local.json", ""), conf = cluster_path(d, "", "cluster.conf", "");
     json_error_t e;
-    json_t *o = json_load_file(local.s, 0, &e);
+    FILE *f = fopen(local.s, "re");
+    if (!f)
+        return errno == ENOENT ? because(why, "%s holds no local cluster", d->dir) : because(why, "cannot open %s: %s", local.s, strerror(errno));
+    json_t *o = json_loadf(f, 0, &e);
     if (!o)
-        return access(local.s, F_OK) < 0 ? because(why, "%s holds no local cluster", d->dir) : because(why, "%s: %s", local.s, e.text);
+        because(why, "cannot read %s: %s", local.s, ferror(f) ? strerror(errno) : e.text);
+    fclose(f);
+    if (!o)
+        return -1;
     bool good = local_from_json(d, o);
     json_decref(o);
     if (!good)
@@ -323,15 +335,17 @@ int cluster_dir_save(const struct cluster_dir *d, struct why *why)
     if (!name_frontends(d, &c))
         return because(why, "%s/cluster.conf has more than %d front ends: remove some", d->dir, CONFIG_FRONTENDS_MAX);
     int err = save_conf(d, &c);
-    if (!err)
-        err = save_local(d);
-    return err ? because(why, "cannot write the configuration in %s: %s", d->dir, strerror(-err)) : 0;
+    if (err)
+        return because(why, "cannot write %s/cluster.conf: %s", d->dir, strerror(-err));
+    err = save_local(d);
+    return err ? because(why, "cannot write %s/local.json: %s", d->dir, strerror(-err)) : 0;
 }
 
 bool cluster_replica_formatted(const struct cluster_dir *d, const char *replica)
 {
     struct stat st;
-    return lstat(cluster_path(d, "data", replica, "").s, &st) == 0; /* a link to a disk that is not mounted is no lost disk: its daemon says so */
+    /* A link to a disk that is not mounted, or a path that cannot be examined, is not a lost disk. The daemon reports the error. */
+    return lstat(cluster_path(d, "data", replica, "").s, &st) == 0 || errno != ENOENT;
 }
 
 int cluster_check_data(const struct cluster_dir *d, struct why *why)
@@ -361,6 +375,18 @@ struct local_frontend *cluster_find_frontend(struct cluster_dir *d, const char *
 struct process cluster_process(const struct cluster_dir *d, const char *component)
 {
     return process_find(cluster_path(d, "run", component, ".pid").s);
+}
+
+int cluster_check_processes(const struct cluster_dir *d, struct why *why)
+{
+    for (uint32_t i = 0; i < d->conf.n_replicas + d->n_frontends; i++) {
+        const char *name = i < d->conf.n_replicas ? d->conf.replicas[i].name : d->frontends[i - d->conf.n_replicas].name;
+        int error = cluster_process(d, name).error;
+        if (error)
+            return because(why, "cannot tell whether %s runs, because %s or /proc cannot be read: %s", name, cluster_path(d, "run", name, ".pid").s,
+                           strerror(error));
+    }
+    return 0;
 }
 
 void cluster_socket_address(const struct cluster_dir *d, const char *name, const char *suffix, char ret[CONFIG_ADDRESS_MAX])

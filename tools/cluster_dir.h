@@ -68,6 +68,8 @@ struct cluster_path cluster_path(const struct cluster_dir *d, const char *folder
 bool cluster_replica_formatted(const struct cluster_dir *d, const char *replica);
 struct local_frontend *cluster_find_frontend(struct cluster_dir *d, const char *name);
 struct process cluster_process(const struct cluster_dir *d, const char *component);
+/* -1 if it cannot be told whether some component runs. cluster_process reports such a component as gone. */
+MUST_USE int cluster_check_processes(const struct cluster_dir *d, struct why *why);
 /* "unix:RUN/NAME.SUFFIX" */
 void cluster_socket_address(const struct cluster_dir *d, const char *name, const char *suffix, char ret[CONFIG_ADDRESS_MAX]);
 

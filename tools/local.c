@@ -2,6 +2,7 @@
 #include "tools/local.h"
 
 #include "base/spin.h"
+#include "tools/outcome.h"
 
 #include <argp.h>
 #include <errno.h>
@@ -64,10 +65,16 @@ static int stop_some(const struct cluster_dir *d, const char *const names[], uin
         uint64_t now = now_ms();
         if (process_wait_gone(&p[i], now < until ? (unsigned)(until - now) : 0))
             continue;
-        if (process_signal(&p[i], SIGKILL) == 0 && process_wait_gone(&p[i], KILL_TIMEOUT_MS))
+        int e = process_signal(&p[i], SIGKILL);
+        if (e == -ESRCH)
+            continue;
+        if (e)
+            err = because(why, "cannot kill %s (pid %d): %s", names[i], (int)p[i].pid, strerror(-e));
+        else if (process_wait_gone(&p[i], KILL_TIMEOUT_MS))
             err = because(why, "%s (pid %d) did not stop within %d s and was killed", names[i], (int)p[i].pid, STOP_TIMEOUT_MS / 1000);
         else
-            err = because(why, "%s (pid %d) cannot be stopped", names[i], (int)p[i].pid);
+            err = because(why, "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting for a disk. It is safe to give the same command again",
+                          names[i], (int)p[i].pid);
     }
     return err;
 }
@@ -76,6 +83,7 @@ static int local_stop(struct cluster_dir *d, const struct local_args *a, struct 
 {
     const char *names[CONFIG_REPLICAS_MAX + FRONTENDS_MAX];
     uint32_t n = component_names(d, names);
+    outcome_if_interrupted("some daemons may be stopped or stopping. Give the same command again to stop the rest");
     int err = stop_some(d, names, d->n_frontends, why);
     if (stop_some(d, names + d->n_frontends, n - d->n_frontends, why) < 0)
         err = -1;
@@ -131,7 +139,7 @@ static int local_kill(struct cluster_dir *d, const struct local_args *a, struct 
     }
     for (uint32_t i = 0; i < n && !err; i++)
         if (!process_wait_gone(&p[i], KILL_TIMEOUT_MS))
-            err = because(why, "%s (pid %d) was sent SIGKILL but does not end", names[i], (int)p[i].pid);
+            err = because(why, "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting for a disk", names[i], (int)p[i].pid);
     return err;
 }
 
@@ -142,11 +150,11 @@ static int signal_one(struct cluster_dir *d, const char *name, int signal, enum 
     struct process p = cluster_process(d, name);
     int e = process_signal(&p, signal);
     if (e)
-        return because(why, e == -ESRCH ? "%s does not run" : "cannot signal %s", name);
+        return e == -ESRCH ? because(why, "%s does not run", name) : because(why, "cannot signal %s (pid %d): %s", name, (int)p.pid, strerror(-e));
     /* The signal is delivered to each thread in its own time. */
     for (uint64_t until = now_ms() + KILL_TIMEOUT_MS; cluster_process(d, name).state != want; sleep_ms(1))
         if (now_ms() > until)
-            return because(why, "%s (pid %d) does not follow the signal", name, (int)p.pid);
+            return because(why, "%s (pid %d) was sent the signal and has not followed it yet; it may still do so", name, (int)p.pid);
     return 0;
 }
 
@@ -183,14 +191,17 @@ static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct 
     /* Out of its place first: half a data directory must never be started. An empty one stays there as the word that
      * nothing is missing by accident. */
     struct cluster_path data = cluster_path(d, "data", a->name, ""), wiped = cluster_path(d, "data", a->name, ".wiped");
+    static const char unfinished[] = "the replica's data may be gone, in whole or in part. Give the same command again to finish";
+    outcome_if_interrupted("%s", unfinished);
     int err = file_remove_tree(wiped.s);
-    if (!err && rename(data.s, wiped.s) < 0 && errno != ENOENT)
-        err = -errno;
-    if (!err)
-        err = file_remove_tree(wiped.s);
-    if (!err && mkdir(wiped.s, 0755) < 0)
-        err = -errno;
-    return err ? because(why, "cannot remove %s: %s", data.s, strerror(-err)) : 0;
+    if (err)
+        return because(why, "cannot remove %s, which an earlier wipe left: %s", wiped.s, strerror(-err));
+    if (rename(data.s, wiped.s) < 0 && errno != ENOENT)
+        return because(why, "cannot rename %s: %s; nothing was changed", data.s, strerror(errno));
+    err = file_remove_tree(wiped.s);
+    if (err)
+        return because(why, "cannot remove %s: %s; %s", wiped.s, strerror(-err), unfinished);
+    return mkdir(wiped.s, 0755) < 0 ? because(why, "cannot make %s: %s; %s", wiped.s, strerror(errno), unfinished) : 0;
 }
 
 enum {
@@ -404,9 +415,13 @@ static int run(struct cluster_dir *d, const struct local_parse *p, struct why *w
     if (!exists)
         return because(why, "%s holds no local cluster", p->a.dir);
     int lock = -1;
+    if (p->command->changes)
+        outcome_if_interrupted("nothing was changed");
     if (p->command->changes && (lock = cluster_dir_lock(d, why)) < 0)
         return -1;
     int err = cluster_dir_load(d, why);
+    if (!err)
+        err = cluster_check_processes(d, why);
     if (!err)
         err = p->command->run(d, &p->a, why);
     if (lock >= 0)
@@ -432,7 +447,7 @@ int command_local(int argc, char **argv)
     struct why why = {""};
     parse_arguments(&argp, argc, argv, &p);
     if (run(&d, &p, &why) == 0)
-        return fflush(stdout) == 0 ? 0 : 1;
+        return 0;
     fprintf(stderr, "qbd: %s\n", why.text);
     return 1;
 }

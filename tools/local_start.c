@@ -1,14 +1,14 @@
 /* Bringing components of a local cluster up: formatting, starting, creating the volume, waiting until it serves.
  *
  * Nothing here starts a component that its caller did not ask for, and a component that dies while it is waited for
- * ends the wait with its last words. */
+ * ends the wait with the last error that it logged. */
 #include "tools/client.h"
 #include "tools/local.h"
+#include "tools/outcome.h"
 
 #include "base/log.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
@@ -27,7 +27,8 @@
 struct started {
     char name[NAME_MAX_BYTES];
     pid_t pid;
-    bool gone; /* and somebody was told */
+    off_t log_start; /* the size of its log before this start */
+    bool gone;       /* and somebody was told */
 };
 
 struct bring_up {
@@ -38,36 +39,9 @@ struct bring_up {
     struct started started[COMPONENTS_MAX];
 };
 
-/* The last line that a component logged, for the message about its end. */
-static void last_words(const char *log, char *buf, size_t cap)
+static int died(const struct bring_up *b, const struct started *s, int status, struct why *why)
 {
-    char tail[4097];
-    snprintf(buf, cap, "it logged nothing");
-    int fd = open(log, O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
-        return;
-    off_t size = lseek(fd, 0, SEEK_END);
-    off_t from = size > (off_t)sizeof tail - 1 ? size - (off_t)(sizeof tail - 1) : 0;
-    ssize_t n = pread(fd, tail, sizeof tail - 1, from);
-    close(fd);
-    while (n > 0 && tail[n - 1] == '\n')
-        n--;
-    if (n <= 0)
-        return;
-    tail[n] = '\0';
-    char *line = strrchr(tail, '\n');
-    line = line ? line + 1 : tail;
-    size_t len = strlen(line) < cap ? strlen(line) : cap - 1;
-    *(char *)mempcpy(buf, line, len) = '\0';
-}
-
-static int died(const struct bring_up *b, const char *name, int status, struct why *why)
-{
-    char end[64], words[256];
-    struct cluster_path log = cluster_path(b->d, "logs", name, ".log");
-    process_describe_exit(status, end, sizeof end);
-    last_words(log.s, words, sizeof words);
-    return because(why, "%s ended with %s; its log %s ends with: %s", name, end, log.s, words);
+    return process_explain_exit(s->name, status, cluster_path(b->d, "logs", s->name, ".log").s, s->log_start, why);
 }
 
 /* 0, or -1 when something that this command started has ended: that component, or with NULL any. It is told once. */
@@ -79,7 +53,7 @@ static int check_alive(struct bring_up *b, const char *name, struct why *why)
         if (s->gone || (name && strcmp(name, s->name) != 0) || !process_reap(s->pid, 0, &status))
             continue;
         s->gone = true;
-        return died(b, s->name, status, why);
+        return died(b, s, status, why);
     }
     return 0;
 }
@@ -109,6 +83,7 @@ static int start_component(struct bring_up *b, const char *name, const char *arg
     struct process_start s = {.cwd = b->d->dir, .log = log.s, .pid_file = pid_file.s, .argv = (char *const *)argv};
     assert(b->n < COMPONENTS_MAX);
     struct started *st = &b->started[b->n];
+    st->log_start = process_log_size(log.s);
     st->pid = process_start(&s, why);
     if (st->pid < 0)
         return -1;
@@ -143,7 +118,7 @@ static int start_frontend(struct bring_up *b, const struct local_frontend *f, st
 }
 
 /* A format is made beside its place and renamed to it: a data directory that is there is a whole one. */
-static pid_t begin_format(struct bring_up *b, const struct replica_config *r, struct why *why)
+static int begin_format(struct bring_up *b, const struct replica_config *r, struct started *ret, struct why *why)
 {
     char program[PATH_MAX], cluster[37], identity[37], wal[24], extent[24], shards[12];
     struct cluster_path new = cluster_path(b->d, "data", r->name, ".new"), log = cluster_path(b->d, "logs", r->name, ".log");
@@ -173,25 +148,33 @@ static pid_t begin_format(struct bring_up *b, const struct replica_config *r, st
                           shards,
                           NULL};
     struct process_start s = {.cwd = b->d->dir, .log = log.s, .discard_stdout = true, .argv = (char *const *)argv};
-    return process_start(&s, why);
+    s.dies_with_us = true; /* otherwise it would still write into the directory when an interrupted command is given again */
+    snprintf(ret->name, sizeof ret->name, "%s", r->name);
+    ret->log_start = process_log_size(log.s);
+    ret->pid = process_start(&s, why);
+    return ret->pid < 0 ? -1 : 0;
 }
 
-static int end_format(struct bring_up *b, const char *name, pid_t pid, struct why *why)
+static int end_format(struct bring_up *b, const struct started *format, struct why *why)
 {
+    const char *name = format->name;
     int status;
-    if (!process_reap(pid, b->a->timeout_ms, &status)) {
-        kill(pid, SIGKILL);
-        process_reap(pid, DISCARD_TIMEOUT_MS, &status);
-        return because(why, "formatting %s takes longer than %" PRIu32 " s", name, b->a->timeout_ms / 1000);
+    if (!process_reap(format->pid, b->a->timeout_ms, &status)) {
+        kill(format->pid, SIGKILL);
+        process_reap(format->pid, DISCARD_TIMEOUT_MS, &status);
+        return because(why, "formatting %s was stopped after %" PRIu32 " s (--timeout allows more)", name, b->a->timeout_ms / 1000);
     }
     if (status != 0)
-        return died(b, name, status, why);
+        return died(b, format, status, why);
+    process_print_warnings(cluster_path(b->d, "logs", name, ".log").s, format->log_start);
     struct cluster_path new = cluster_path(b->d, "data", name, ".new"), data = cluster_path(b->d, "data", name, "");
     if (rename(new.s, data.s) < 0)
         return because(why, "cannot rename %s: %s", new.s, strerror(errno));
-    int err = file_remove_tree(cluster_path(b->d, "data", name, ".wiped").s);
-    if (!err)
-        err = file_sync_dir(cluster_path(b->d, "data", "", "").s);
+    struct cluster_path wiped = cluster_path(b->d, "data", name, ".wiped");
+    int err = file_remove_tree(wiped.s);
+    if (err)
+        return because(why, "cannot remove %s: %s", wiped.s, strerror(-err));
+    err = file_sync_dir(cluster_path(b->d, "data", "", "").s);
     return err ? because(why, "cannot sync %s/data: %s", b->d->dir, strerror(-err)) : 0;
 }
 
@@ -209,7 +192,7 @@ static int format_missing(struct bring_up *b, struct replica_config *const repli
 {
     struct cluster_dir *d = b->d;
     bool changed = false;
-    pid_t pid[CONFIG_REPLICAS_MAX] = {0};
+    struct started format[CONFIG_REPLICAS_MAX] = {0};
     for (uint32_t i = 0; i < n; i++) {
         if (cluster_replica_formatted(d, replicas[i]->name) || !d->created)
             continue;
@@ -225,54 +208,57 @@ static int format_missing(struct bring_up *b, struct replica_config *const repli
     for (uint32_t i = 0; i < n && !err; i++) {
         if (cluster_replica_formatted(d, replicas[i]->name))
             continue;
-        pid[i] = begin_format(b, replicas[i], why);
-        err = pid[i] < 0 ? -1 : 0;
+        err = begin_format(b, replicas[i], &format[i], why);
     }
     for (uint32_t i = 0; i < n; i++) {
         struct why ignored;
-        if (pid[i] > 0 && end_format(b, replicas[i]->name, pid[i], err ? &ignored : why) < 0)
+        if (format[i].pid > 0 && end_format(b, &format[i], err ? &ignored : why) < 0)
             err = -1;
     }
     return err;
 }
 
-static int wait_replica(struct bring_up *b, const struct replica_config *r, struct why *why)
+/* Appends the last error of a component, if this command started it. Returns -1. */
+static int quote_error(const struct bring_up *b, const char *name, struct why *why)
+{
+    for (uint32_t i = 0; i < b->n; i++)
+        if (strcmp(b->started[i].name, name) == 0)
+            return process_quote_error(cluster_path(b->d, "logs", name, ".log").s, b->started[i].log_start, why);
+    return -1;
+}
+
+static int wait_component(struct bring_up *b, const char *name, const char *address, const struct uuid *identity, struct why *why)
 {
     struct why last = {""};
     for (;;) {
         struct client c;
-        if (client_open(&c, r->address, &b->d->conf.id, &r->identity, PROBE_TIMEOUT_MS, &last) == 0) {
+        if (client_open(&c, address, &b->d->conf.id, identity, PROBE_TIMEOUT_MS, &last) == 0) {
             client_close(&c);
             return 0;
         }
-        if (check_alive(b, r->name, why) < 0)
+        if (check_alive(b, name, why) < 0)
             return -1;
         if (now_ms() > b->until_ms)
-            return because(why, "%s does not answer within %" PRIu32 " s: %s (log: %s)", r->name, b->a->timeout_ms / 1000, last.text,
-                           cluster_path(b->d, "logs", r->name, ".log").s);
+            break;
         sleep_ms(POLL_MS);
     }
+    because(why, "%s does not answer within %" PRIu32 " s: %s", name, b->a->timeout_ms / 1000, last.text);
+    quote_error(b, name, why);
+    /* The daemons of a cluster that was never created are ended by the caller. */
+    return b->d->created ? why_append(why, "it keeps running, and may still come up") : -1;
+}
+
+static int wait_replica(struct bring_up *b, const struct replica_config *r, struct why *why)
+{
+    return wait_component(b, r->name, r->address, &r->identity, why);
 }
 
 static int wait_frontend(struct bring_up *b, const struct local_frontend *f, struct why *why)
 {
     static const struct uuid any;
     char status[CONFIG_ADDRESS_MAX];
-    struct why last = {""};
     cluster_socket_address(b->d, f->name, "status", status);
-    for (;;) {
-        struct client c;
-        if (client_open(&c, status, &b->d->conf.id, &any, PROBE_TIMEOUT_MS, &last) == 0) {
-            client_close(&c);
-            return 0;
-        }
-        if (check_alive(b, f->name, why) < 0)
-            return -1;
-        if (now_ms() > b->until_ms)
-            return because(why, "%s does not answer within %" PRIu32 " s: %s (log: %s)", f->name, b->a->timeout_ms / 1000, last.text,
-                           cluster_path(b->d, "logs", f->name, ".log").s);
-        sleep_ms(POLL_MS);
-    }
+    return wait_component(b, f->name, status, &any, why);
 }
 
 /* The volume's group at every founding member. The same content again is fine, so being interrupted is too. */
@@ -291,8 +277,10 @@ static int create_group(struct bring_up *b, struct why *why)
         m.u.create.membership = d->founding;
         int err = client_call(&c, &m, MSG_CREATED, &answer, &reason);
         client_close(&c);
-        if (err)
-            return because(why, "cannot create %s on %s: %s", v->name, r->name, reason.text);
+        if (err) {
+            because(why, "cannot create %s on %s: %s", v->name, r->name, reason.text);
+            return quote_error(b, r->name, why);
+        }
         if (answer.u.created.error)
             return because(why, "cannot create %s on %s: %s", v->name, r->name, strerror(abs(answer.u.created.error)));
     }
@@ -316,7 +304,9 @@ static int wait_serving(struct bring_up *b, const char *volume, const struct loc
         if (check_alive(b, NULL, why) < 0)
             return -1;
         if (now_ms() > b->until_ms)
-            return because(why, "%s does not serve within %" PRIu32 " s: %s", volume, b->a->timeout_ms / 1000, last.text);
+            return because(
+                why, "%s does not serve within %" PRIu32 " s: %s; the daemons keep running, so it may still come up. It is safe to give the same command again",
+                volume, b->a->timeout_ms / 1000, last.text);
         sleep_ms(POLL_MS);
     }
 }
@@ -476,7 +466,9 @@ static int discard(struct cluster_dir *d, struct why *why)
     for (uint32_t i = 0; i < d->conf.n_replicas; i++) {
         struct process p = cluster_process(d, d->conf.replicas[i].name);
         int e = process_signal(&p, SIGKILL);
-        if ((e && e != -ESRCH) || !process_wait_gone(&p, DISCARD_TIMEOUT_MS))
+        if (e && e != -ESRCH)
+            return because(why, "cannot kill %s (pid %d) of an interrupted start: %s", d->conf.replicas[i].name, (int)p.pid, strerror(-e));
+        if (!process_wait_gone(&p, DISCARD_TIMEOUT_MS))
             return because(why, "%s (pid %d) of an interrupted start cannot be ended", d->conf.replicas[i].name, (int)p.pid);
     }
     int err = remove_data(d);
@@ -528,7 +520,7 @@ static int load_or_found(struct cluster_dir *d, bool exists, const struct local_
     static struct cluster_dir old;
     struct local_args args = *a;
     if (exists) {
-        if (cluster_dir_load(d, why) < 0)
+        if (cluster_dir_load(d, why) < 0 || cluster_check_processes(d, why) < 0)
             return -1;
         if (d->created)
             return check_same(d, a, why) < 0 || cluster_check_data(d, why) < 0 || cluster_dir_prepare(d, why) < 0 ? -1 : take_changes(d, a, true, why);
@@ -544,9 +536,9 @@ static int load_or_found(struct cluster_dir *d, bool exists, const struct local_
     if (found_cluster(d, &args, why) < 0)
         return -1;
     int err = take_changes(d, &args, false, why);
-    struct why ignored;
-    if (err && discard(d, &ignored) < 0)
-        log_debug("%s", ignored.text);
+    struct why cleanup;
+    if (err && discard(d, &cleanup) < 0)
+        why_append(why, "%s", cleanup.text);
     return err;
 }
 
@@ -556,6 +548,7 @@ int local_start(struct cluster_dir *d, bool exists, const struct local_args *a, 
     char program[PATH_MAX];
     if (find_program(a->bin_dir, "qbd-replica", program, why) < 0 || find_program(a->bin_dir, "qbd-nbdserver", program, why) < 0)
         return -1;
+    outcome_if_interrupted("daemons that were started keep running. Give the same command again to finish, or use qbd local stop");
     if (!exists && (check_new(a, why) < 0 || cluster_dir_check_vacant(d, why) < 0 || cluster_dir_prepare(d, why) < 0))
         return -1;
     int lock = cluster_dir_lock(d, why);
@@ -564,21 +557,23 @@ int local_start(struct cluster_dir *d, bool exists, const struct local_args *a, 
     /* Another start may have founded the cluster while this one waited for the lock. */
     exists = exists || access(cluster_path(d, "", "local.json", "").s, F_OK) == 0;
     int err = load_or_found(d, exists, a, why);
-    struct why ignored, trouble = {""};
+    struct why cleanup, trouble = {""};
     if (!err && d->created && start_replicas(&b, &trouble) < 0) {
         b.until_ms = now_ms() + a->timeout_ms; /* the others may serve without it */
     } else if (!err && !d->created) {
         err = found_replicas(&b, why);
-        if (err && discard(d, &ignored) < 0)
-            log_debug("%s", ignored.text); /* the next start tries again */
+        if (err)
+            why_append(why, "%s", discard(d, &cleanup) < 0 ? cleanup.text : "the cluster was not created");
     }
     if (!err)
         err = start_frontends(&b, why);
     close(lock); /* what follows only waits; others may kill and restart meanwhile */
     const struct local_frontend *f = NULL;
     const char *volume = d->conf.volumes[0].name;
-    if (err || wait_serving(&b, volume, &f, why) < 0)
-        return trouble.text[0] ? because(why, "%s", trouble.text) : -1;
+    if (err || wait_serving(&b, volume, &f, why) < 0) {
+        struct why consequence = *why;
+        return trouble.text[0] ? because(why, "%s; %s", trouble.text, consequence.text) : -1;
+    }
     char uri[LOCAL_URI_MAX];
     struct cluster_path client;
     nbd_uri(f->listen, volume, local_tls_client(d, &client), uri, sizeof uri);
@@ -600,9 +595,23 @@ int local_restart(struct cluster_dir *d, const struct local_args *a, struct why 
         return because(why, "%s runs (pid %d)", a->name, (int)p.pid);
     if ((r && cluster_check_data(d, why) < 0) || cluster_dir_prepare(d, why) < 0)
         return -1;
+    outcome_if_interrupted("%s may have been started. It is safe to give the same command again", a->name);
     if (f)
         return start_frontend(&b, f, why) < 0 ? -1 : wait_frontend(&b, f, why);
     return format_missing(&b, &r, 1, why) < 0 || start_replica(&b, r, why) < 0 ? -1 : wait_replica(&b, r, why);
+}
+
+/* Takes the component that was added last out of the configuration again, and appends the outcome to `why`. Returns -1. */
+static int undo_add(struct cluster_dir *d, bool is_replica, const char *name, struct why *why)
+{
+    struct why failure;
+    if (is_replica)
+        d->conf.n_replicas--;
+    else
+        d->n_frontends--;
+    if (cluster_dir_save(d, &failure) < 0)
+        return why_append(why, "%s may be left in the configuration (%s): look at qbd local status before adding again", name, failure.text);
+    return why_append(why, "%s was not added", name);
 }
 
 int local_add(struct cluster_dir *d, const struct local_args *a, struct why *why)
@@ -619,22 +628,23 @@ int local_add(struct cluster_dir *d, const struct local_args *a, struct why *why
         err = cluster_add_frontend(d, d->conf.volumes[0].name, d->conf.tls[0], &f, why);
     else
         return because(why, "replica or nbdserver can be added, not %s", a->name);
-    if (err || cluster_dir_prepare(d, why) < 0 || cluster_dir_save(d, why) < 0)
+    if (err || cluster_dir_prepare(d, why) < 0)
         return -1;
-    if (d->conf.tls[0] && local_tls_add(d, r ? "replica" : "frontend", r ? r->name : f->name, why) < 0)
-        return -1;
-    if (r && format_missing(&b, &r, 1, why) < 0) {
-        struct why ignored;
-        d->conf.n_replicas--; /* the last one: as if nobody had asked for it */
-        if (cluster_dir_save(d, &ignored) < 0)
-            log_warning("%s", ignored.text);
-        return -1;
-    }
-    if (r && (start_replica(&b, r, why) < 0 || wait_replica(&b, r, why) < 0))
-        return -1;
-    if (f && (start_frontend(&b, f, why) < 0 || wait_frontend(&b, f, why) < 0))
-        return -1;
-    printf("%s\n", r ? r->name : f->name);
+    const char *name = r ? r->name : f->name;
+    if (d->conf.tls[0] && local_tls_add(d, r ? "replica" : "frontend", name, why) < 0)
+        return why_append(why, "%s was not added", name);
+    struct why advice;
+    because(&advice, "another qbd local add would add one more. If it does not run, start it with: qbd local restart %s --dir %s", name, shell_word(d->dir).s);
+    outcome_if_interrupted("%s may have been added (qbd local status shows it), and then %s", name, advice.text);
+    if (cluster_dir_save(d, why) < 0 || (r && format_missing(&b, &r, 1, why) < 0))
+        return undo_add(d, r != NULL, name, why);
+    if (r)
+        err = start_replica(&b, r, why) < 0 ? -1 : wait_replica(&b, r, why);
+    else
+        err = start_frontend(&b, f, why) < 0 ? -1 : wait_frontend(&b, f, why);
+    if (err)
+        return why_append(why, "%s was added, so %s", name, advice.text);
+    printf("%s\n", name);
     return 0;
 }
 

@@ -1,10 +1,13 @@
 /* qbd: the operator's command. Each sub-command parses its own arguments; this file only finds it. */
-#include "tools/cli.h"
+#include "tools/outcome.h"
 
 #include "base/version.h"
 
+#include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
 
 struct subcommand {
     const char *name;
@@ -35,9 +38,20 @@ static void usage(FILE *f)
     fprintf(f, "\nqbd COMMAND --help tells more about each.\n");
 }
 
+/* If the caller closed stdout or stderr, the next socket or file would get its number and receive our output. A read-only descriptor makes the
+ * writes fail instead. */
+static void reserve_standard_descriptors(void)
+{
+    for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
+        if (fcntl(fd, F_GETFD) < 0)
+            (void)!open("/dev/null", O_RDONLY);
+}
+
 int main(int argc, char **argv)
 {
+    reserve_standard_descriptors();
     signal(SIGPIPE, SIG_IGN);
+    on_exit(outcome_check_stdout, NULL);
     if (argc >= 2 && strcmp(argv[1], "--version") == 0) {
         puts(VERSION_TEXT);
         return 0;

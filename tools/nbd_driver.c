@@ -247,7 +247,11 @@ int nbd_driver_wait(struct nbd_driver *d, uint32_t index, unsigned timeout_ms)
     struct message m;
     struct deaths deaths = {.index = index};
     struct pollfd p = {.fd = mnl_socket_get_fd(d->events), .events = POLLIN};
-    for (int n = poll(&p, 1, (int)timeout_ms); n > 0; n = poll(&p, 1, 0)) {
+    for (int n = poll(&p, 1, (int)timeout_ms); n != 0; n = poll(&p, 1, 0)) {
+        if (n < 0 && errno != EINTR && errno != ENOMEM) /* the agent must outlast a shortage of memory */
+            return -errno;
+        if (n < 0)
+            break;
         ssize_t len = mnl_socket_recvfrom(d->events, m.b, sizeof m.b);
         if (len < 0 && errno == ENOBUFS)
             deaths.n = NBD_LINKS_MAX; /* some were lost */

@@ -35,7 +35,8 @@ const struct pki_kind *pki_find_kind(const char *unit)
 
 static int openssl_because(struct why *why, const char *what)
 {
-    const char *reason = ERR_reason_error_string(ERR_peek_error());
+    unsigned long error = ERR_peek_error();
+    const char *reason = ERR_SYSTEM_ERROR(error) ? strerror(ERR_GET_REASON(error)) : ERR_reason_error_string(error);
     ERR_clear_error();
     return because(why, "%s: %s", what, reason ? reason : "OpenSSL failed");
 }
@@ -43,14 +44,13 @@ static int openssl_because(struct why *why, const char *what)
 /* ---- files ---- */
 
 struct pem_path {
-    char s[PATH_MAX];
+    char s[PATH_MAX + 32]; /* a path that is too long stays too long, so the kernel reports ENAMETOOLONG */
 };
 
 static struct pem_path pem_path(const char *dir, const char *name)
 {
     struct pem_path p;
-    if (snprintf(p.s, sizeof p.s, "%s/%s.pem", dir, name) >= (int)sizeof p.s)
-        p.s[0] = 0; /* opening it fails */
+    snprintf(p.s, sizeof p.s, "%.*s/%.20s.pem", PATH_MAX, dir, name);
     return p;
 }
 
@@ -65,21 +65,28 @@ static bool give_to_owner(int fd, const char *dir)
 static int write_pem(const char *dir, const char *name, int (*put)(FILE *f, void *what), void *what, mode_t mode, struct why *why)
 {
     struct pem_path path = pem_path(dir, name), new = pem_path(dir, name);
-    if (strlen(new.s) + 5 > sizeof new.s)
-        return because(why, "the path %.100s... is too long", dir);
     strcat(new.s, ".new");
     unlink(new.s);
     int fd = open(new.s, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode);
-    FILE *f = fd < 0 ? NULL : fdopen(fd, "w");
-    if (!f)
+    if (fd < 0)
         return because(why, "cannot make %s: %s", new.s, strerror(errno));
-    bool good = give_to_owner(fd, dir) && put(f, what) && fflush(f) == 0 && fsync(fd) == 0;
-    good &= fclose(f) == 0;
-    if (good && rename(new.s, path.s) == 0)
-        return 0;
-    because(why, "cannot write %s: %s", path.s, strerror(errno));
-    unlink(new.s);
-    return -1;
+    FILE *f = fdopen(fd, "w");
+    int err = 0;
+    if (!f)
+        err = because(why, "cannot write %s: %s", path.s, strerror(errno));
+    else if (!give_to_owner(fd, dir))
+        err = because(why, "cannot give %s to the owner of its directory: %s", path.s, strerror(errno));
+    else if (!put(f, what))
+        err = openssl_because(why, path.s);
+    else if (fflush(f) != 0 || fsync(fd) < 0)
+        err = because(why, "cannot write %s: %s", path.s, strerror(errno));
+    if ((f ? fclose(f) : close(fd)) != 0 && !err)
+        err = because(why, "cannot write %s: %s", path.s, strerror(errno));
+    if (!err && rename(new.s, path.s) < 0)
+        err = because(why, "cannot replace %s: %s", path.s, strerror(errno));
+    if (err)
+        unlink(new.s);
+    return err;
 }
 
 static int put_key(FILE *f, void *key)
@@ -95,6 +102,12 @@ static int put_certificate(FILE *f, void *x)
 static int make_directory(const char *dir, struct why *why)
 {
     return mkdir(dir, 0700) == 0 || errno == EEXIST ? 0 : because(why, "cannot make %s: %s", dir, strerror(errno));
+}
+
+static int sync_directory(const char *dir, struct why *why)
+{
+    int err = file_sync_dir(dir);
+    return err ? because(why, "cannot sync %s: %s", dir, strerror(-err)) : 0;
 }
 
 /* ---- certificates ---- */
@@ -151,6 +164,8 @@ int pki_init(const char *dir, int days, struct why *why)
         return -1;
     if (access(pem_path(dir, "ca-key").s, F_OK) == 0)
         return because(why, "%s has an authority already; a new one would make all its certificates worthless (remove ca-key.pem if that is meant)", dir);
+    if (errno != ENOENT)
+        return because(why, "cannot tell whether %s has an authority: %s", dir, strerror(errno));
     EVP_PKEY *key = EVP_EC_gen("P-256");
     X509 *x = key ? new_certificate(key, "authority", "qbd cluster", NULL, days) : NULL;
     int err = -1;
@@ -158,8 +173,10 @@ int pki_init(const char *dir, int days, struct why *why)
         !add_extension(x, x, NID_key_usage, "critical,keyCertSign,cRLSign") || !add_extension(x, x, NID_subject_key_identifier, "hash") ||
         !X509_sign(x, key, EVP_sha256()))
         openssl_because(why, "cannot make an authority");
+    else if (write_pem(dir, "ca-cert", put_certificate, x, 0644, why) < 0 || write_pem(dir, "ca-key", put_key, key, 0600, why) < 0)
+        why_append(why, "no authority was made"); /* the key comes last, and only the key keeps the command from being repeated */
     else
-        err = write_pem(dir, "ca-cert", put_certificate, x, 0644, why) < 0 ? -1 : write_pem(dir, "ca-key", put_key, key, 0600, why);
+        err = sync_directory(dir, why);
     X509_free(x);
     EVP_PKEY_free(key);
     return err;
@@ -174,11 +191,11 @@ static void drop_authority(struct authority *a)
 static int load_authority(const char *dir, struct authority *ret, struct why *why)
 {
     struct pem_path key = pem_path(dir, "ca-key"), certificate = pem_path(dir, "ca-cert");
-    FILE *k = fopen(key.s, "re"), *c = fopen(certificate.s, "re");
+    FILE *k = fopen(key.s, "re"), *c = k ? fopen(certificate.s, "re") : NULL;
     int err = errno;
     *ret = (struct authority){k ? PEM_read_PrivateKey(k, NULL, NULL, NULL) : NULL, c ? PEM_read_X509(c, NULL, NULL, NULL) : NULL};
     if (!k || !c)
-        because(why, "%s: %s (qbd pki init makes an authority)", k ? certificate.s : key.s, strerror(err));
+        because(why, "%s: %s%s", k ? certificate.s : key.s, strerror(err), !k && err == ENOENT ? " (qbd pki init makes an authority)" : "");
     else if (!ret->key || !ret->certificate)
         openssl_because(why, ret->key ? certificate.s : key.s);
     if (k)
@@ -240,12 +257,11 @@ static int write_party(const char *dir, const struct authority *ca, EVP_PKEY *ke
 {
     if (make_directory(dir, why) < 0 || write_pem(dir, "ca-cert", put_certificate, ca->certificate, 0644, why) < 0)
         return -1;
-    if (server && (write_pem(dir, "server-key", put_key, key, 0600, why) < 0 || write_pem(dir, "server-cert", put_certificate, x, 0644, why) < 0))
-        return -1;
-    if (write_pem(dir, "client-key", put_key, key, 0600, why) < 0 || write_pem(dir, "client-cert", put_certificate, x, 0644, why) < 0)
-        return -1;
-    int err = file_sync_dir(dir);
-    return err ? because(why, "cannot sync %s: %s", dir, strerror(-err)) : 0;
+    if ((server && (write_pem(dir, "server-key", put_key, key, 0600, why) < 0 || write_pem(dir, "server-cert", put_certificate, x, 0644, why) < 0)) ||
+        write_pem(dir, "client-key", put_key, key, 0600, why) < 0 || write_pem(dir, "client-cert", put_certificate, x, 0644, why) < 0 ||
+        sync_directory(dir, why) < 0)
+        return why_append(why, "the keys and certificates in %s may not match now. Give the same command again before they are used", dir);
+    return 0;
 }
 
 int pki_issue(const char *dir, const struct pki_request *r, struct why *why)

@@ -2,6 +2,7 @@
 #include "tools/pki.h"
 
 #include "base/config.h"
+#include "tools/outcome.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -97,8 +98,11 @@ int command_pki(int argc, char **argv)
     struct arguments a = {0};
     struct why why;
     parse_arguments(&argp, argc, argv, &a);
-    if (strcmp(a.command, "init") == 0)
+    if (strcmp(a.command, "init") == 0) {
+        outcome_if_interrupted("the authority may have been made. It is safe to give the same command again, which never replaces an authority");
         return command_end(argv[0], pki_init(a.pki, a.request.days ? a.request.days : PKI_CA_DAYS, &why), &why);
+    }
+    outcome_if_interrupted("the keys and certificates of %s may not match now. Give the same command again before they are used", a.request.name);
     if (!a.request.days)
         a.request.days = PKI_DAYS;
     int err = pki_issue(a.pki, &a.request, &why);

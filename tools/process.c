@@ -11,16 +11,20 @@
 #include <stdlib.h>
 #include <sys/pidfd.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+/* Sets errno when it fails, as read_boot_id and read_stat do. ENODATA means that the content is missing or malformed. */
 static bool read_text(const char *path, char *buf, size_t cap)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
         return false;
     ssize_t n = read(fd, buf, cap - 1);
+    int err = n < 0 ? errno : ENODATA;
     close(fd);
+    errno = err;
     if (n <= 0)
         return false;
     buf[n] = '\0';
@@ -58,95 +62,110 @@ static bool read_stat(pid_t pid, char *ret_state, uint64_t *ret_start_ticks)
     return true;
 }
 
+/* After a failed read: 0 if errno shows that the process does not exist, otherwise errno. */
+static int error_unless_gone(void)
+{
+    return errno == ENOENT || errno == ESRCH || errno == ENODATA ? 0 : errno;
+}
+
 struct process process_find(const char *pid_file)
 {
-    struct process p = {.state = PROCESS_GONE};
-    char text[256], boot[64], now[64];
+    struct process gone = {.state = PROCESS_GONE};
+    char text[256], boot[64], now[64], state;
     int pid;
     unsigned long long start;
-    if (!read_text(pid_file, text, sizeof text) || sscanf(text, "%d %llu %63s", &pid, &start, boot) != 3 || pid <= 0)
-        return p;
-    char state;
     uint64_t start_now;
-    if (!read_boot_id(now) || strcmp(boot, now) != 0 || !read_stat(pid, &state, &start_now) || start_now != start || state == 'Z' || state == 'X')
-        return p;
-    p.state = state == 'T' || state == 't' ? PROCESS_PAUSED : PROCESS_RUNNING;
-    p.pid = pid;
-    p.start_ticks = start;
-    return p;
+    if (!read_text(pid_file, text, sizeof text))
+        return (struct process){.state = PROCESS_GONE, .error = error_unless_gone()};
+    if (sscanf(text, "%d %llu %63s", &pid, &start, boot) != 3 || pid <= 0)
+        return gone;
+    if (!read_boot_id(now))
+        return (struct process){.state = PROCESS_GONE, .error = errno};
+    if (strcmp(boot, now) != 0)
+        return gone;
+    if (!read_stat(pid, &state, &start_now))
+        return (struct process){.state = PROCESS_GONE, .error = error_unless_gone()};
+    if (start_now != start || state == 'Z' || state == 'X')
+        return gone;
+    return (struct process){.state = state == 'T' || state == 't' ? PROCESS_PAUSED : PROCESS_RUNNING, .pid = pid, .start_ticks = start};
 }
 
-/* In the child, before exec: whoever starts a daemon may die at any moment, so the daemon itself says who it is. */
-static int write_pid_file(const char *path)
+/* The step at which a child failed before exec. The strings exist before the fork, so the pointers are valid in the parent too. */
+struct start_failure {
+    const char *action, *object;
+    int error;
+};
+
+static struct start_failure failed_to(const char *action, const char *object)
 {
-    char state, boot[64], text[256], new[PATH_MAX];
-    uint64_t start;
-    if (!read_stat(getpid(), &state, &start) || !read_boot_id(boot))
-        return -EIO;
-    int len = snprintf(text, sizeof text, "%d %llu %s\n", (int)getpid(), (unsigned long long)start, boot);
-    snprintf(new, sizeof new, "%s.new", path);
-    int fd = open(new, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);
-    if (fd < 0)
-        return -errno;
-    bool ok = write(fd, text, (size_t)len) == len;
-    close(fd);
-    return ok && rename(new, path) == 0 ? 0 : -EIO;
+    return (struct start_failure){.action = action, .object = object, .error = errno};
 }
 
-static int become(const struct process_start *s, pid_t parent)
+/* In the child, before exec: the parent may die at any moment, so the daemon writes its own pid file. Sets errno when it fails. */
+static bool write_pid_file(const char *path, uint64_t start_ticks, const char *boot_id)
+{
+    char new[PATH_MAX];
+    snprintf(new, sizeof new, "%s.new", path);
+    int fd = open(new, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644); /* closed by exec or exit */
+    return fd >= 0 && dprintf(fd, "%d %llu %s\n", (int)getpid(), (unsigned long long)start_ticks, boot_id) > 0 && rename(new, path) == 0;
+}
+
+/* Returns only if the program could not be started. */
+static struct start_failure become(const struct process_start *s, pid_t parent)
 {
     sigset_t none;
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
     signal(SIGPIPE, SIG_DFL);
-    if (setsid() < 0 || chdir(s->cwd) < 0)
-        return -errno;
-    int in = open("/dev/null", O_RDONLY), out = open(s->log, O_WRONLY | O_CREAT | O_APPEND, 0644);
-    if (in < 0 || out < 0 || dup2(in, 0) < 0 || dup2(out, 2) < 0)
-        return -errno;
-    if (s->discard_stdout && (out = open("/dev/null", O_WRONLY)) < 0)
-        return -errno;
-    if (dup2(out, 1) < 0)
-        return -errno;
-    int err = s->pid_file ? write_pid_file(s->pid_file) : 0;
-    if (err)
-        return err;
-    if (s->dies_with_us && (prctl(PR_SET_PDEATHSIG, SIGTERM) < 0 || getppid() != parent))
-        return -ECHILD;
+    unsetenv("JOURNAL_STREAM"); /* the daemon logs to a file, even if this command logs to the journal */
+    if (setsid() < 0)
+        return failed_to("create", "a session");
+    if (chdir(s->cwd) < 0)
+        return failed_to("change to", s->cwd);
+    int null = open("/dev/null", O_RDWR);
+    if (null < 0)
+        return failed_to("open", "/dev/null");
+    int log = open(s->log, O_WRONLY | O_CREAT | O_APPEND, 0644);
+    if (log < 0)
+        return failed_to("open", s->log);
+    if (dup2(null, STDIN_FILENO) < 0 || dup2(s->discard_stdout ? null : log, STDOUT_FILENO) < 0 || dup2(log, STDERR_FILENO) < 0)
+        return failed_to("redirect output to", s->log);
+    char state, boot_id[64];
+    uint64_t start_ticks;
+    if (s->pid_file && (!read_stat(getpid(), &state, &start_ticks) || !read_boot_id(boot_id)))
+        return failed_to("read", "/proc");
+    if (s->pid_file && !write_pid_file(s->pid_file, start_ticks, boot_id))
+        return failed_to("write", s->pid_file);
+    if (s->dies_with_us && prctl(PR_SET_PDEATHSIG, SIGTERM) < 0)
+        return failed_to("set", "the parent-death signal");
+    if (s->dies_with_us && getppid() != parent)
+        _exit(127);
     /* Nothing of the caller's (a pipe that a script reads, a lock) may stay open in a daemon. */
     if (close_range(3, ~0u, CLOSE_RANGE_CLOEXEC) < 0)
-        return -errno;
+        return failed_to("close", "inherited descriptors");
     execv(s->argv[0], s->argv);
-    return -errno;
+    return failed_to("execute", "the program");
 }
 
 pid_t process_start(const struct process_start *s, struct why *why)
 {
-    int report[2];
+    int report[2]; /* a successful exec closes it without a word */
+    struct start_failure failure;
     if (pipe2(report, O_CLOEXEC) < 0)
-        return because(why, "cannot make a pipe: %s", strerror(errno));
-    fflush(NULL);
+        return because(why, "cannot start %s: cannot make a pipe: %s", s->argv[0], strerror(errno));
     pid_t parent = getpid(), pid = fork();
     if (pid == 0) {
-        int err = become(s, parent);
-        /* Only reached when the program could not be started: says why through the pipe, which exec would have closed.
-         */
-        if (write(report[1], &err, sizeof err) < 0)
-            _exit(126);
-        _exit(127);
+        failure = become(s, parent);
+        _exit(write(report[1], &failure, sizeof failure) < 0 ? 126 : 127);
     }
+    if (pid < 0)
+        because(why, "cannot start %s: cannot fork: %s", s->argv[0], strerror(errno));
     close(report[1]);
-    if (pid < 0) {
-        close(report[0]);
-        return because(why, "cannot fork: %s", strerror(errno));
-    }
-    int err = 0;
-    ssize_t n = read(report[0], &err, sizeof err);
-    close(report[0]);
-    if (n == (ssize_t)sizeof err) {
+    if (pid > 0 && TEMP_FAILURE_RETRY(read(report[0], &failure, sizeof failure)) == sizeof failure) {
         waitpid(pid, NULL, 0);
-        return because(why, "cannot start %s: %s", s->argv[0], strerror(-err));
+        pid = because(why, "cannot start %s: cannot %s %s: %s", s->argv[0], failure.action, failure.object, strerror(failure.error));
     }
+    close(report[0]);
     return pid;
 }
 
@@ -167,12 +186,79 @@ bool process_reap(pid_t child, unsigned timeout_ms, int *ret_status)
     }
 }
 
-void process_describe_exit(int status, char *buf, size_t cap)
+off_t process_log_size(const char *log)
+{
+    struct stat st;
+    return stat(log, &st) == 0 ? st.st_size : 0;
+}
+
+/* NULL, with errno set, if the log cannot be read. */
+static FILE *open_log(const char *log, off_t log_start)
+{
+    FILE *f = fopen(log, "re");
+    if (f && log_start <= process_log_size(log)) /* otherwise the log was truncated meanwhile */
+        fseeko(f, log_start, SEEK_SET);
+    return f;
+}
+
+/* Matches "TIME NAME LEVEL: TEXT" (base/log.c) and "PROGRAM: LEVEL: TEXT". Returns the line from the level on, or NULL. */
+static const char *at_level(const char *line, const char *level)
+{
+    for (unsigned words = 0; words < 2 && (line = strchr(line, ' ')); words++)
+        if (strncmp(++line, level, strlen(level)) == 0)
+            return line;
+    return NULL;
+}
+
+/* Text without a level comes from the argument parser, a failed assertion or the dynamic linker. It counts as an error, and its first line has the cause. */
+int process_quote_error(const char *log, off_t log_start, struct why *why)
+{
+    char last[WHY_MAX / 2] = "", *line = NULL;
+    size_t cap = 0;
+    bool in_plain_text = false;
+    FILE *f = open_log(log, log_start);
+    if (!f)
+        return why_append(why, "its log %s cannot be read: %s", log, strerror(errno));
+    while (getline(&line, &cap, f) > 0) {
+        line[strcspn(line, "\n")] = '\0';
+        if (!line[0])
+            continue;
+        const char *error = at_level(line, "error: ");
+        bool plain = !error && !at_level(line, "warning: ") && !at_level(line, "info: ") && !at_level(line, "debug: ");
+        if (error || (plain && !in_plain_text))
+            snprintf(last, sizeof last, "%s", error ? error : line);
+        in_plain_text = plain;
+    }
+    free(line);
+    fclose(f);
+    return last[0] ? why_append(why, "its log %s says \"%s\"", log, last) : why_append(why, "its log %s has no error from this start", log);
+}
+
+int process_explain_exit(const char *name, int status, const char *log, off_t log_start, struct why *why)
 {
     if (WIFSIGNALED(status))
-        snprintf(buf, cap, "signal %d, %s", WTERMSIG(status), strsignal(WTERMSIG(status)));
+        because(why, "%s ended with signal %d, %s", name, WTERMSIG(status), strsignal(WTERMSIG(status)));
     else
-        snprintf(buf, cap, "exit status %d", WEXITSTATUS(status));
+        because(why, "%s ended with exit status %d", name, WEXITSTATUS(status));
+    return process_quote_error(log, log_start, why);
+}
+
+void process_print_warnings(const char *log, off_t log_start)
+{
+    char *line = NULL;
+    size_t cap = 0;
+    FILE *f = open_log(log, log_start);
+    if (!f) {
+        fprintf(stderr, "qbd: warning: cannot read %s to look for warnings: %s\n", log, strerror(errno));
+        return;
+    }
+    while (getline(&line, &cap, f) > 0) {
+        const char *warning = at_level(line, "warning: ");
+        if (warning)
+            fprintf(stderr, "qbd: %.*s\n", (int)strcspn(warning, "\n"), warning);
+    }
+    free(line);
+    fclose(f);
 }
 
 /* A pidfd that is certain to mean p: opened first, then checked. -ESRCH when p is gone. */
@@ -185,11 +271,12 @@ static int open_checked(const struct process *p)
         return -errno;
     char state;
     uint64_t start;
-    if (!read_stat(p->pid, &state, &start) || start != p->start_ticks || state == 'Z') {
-        close(fd);
-        return -ESRCH;
-    }
-    return fd;
+    bool readable = read_stat(p->pid, &state, &start);
+    if (readable && start == p->start_ticks && state != 'Z')
+        return fd;
+    int err = readable ? 0 : error_unless_gone();
+    close(fd);
+    return err ? -err : -ESRCH;
 }
 
 int process_signal(const struct process *p, int signal)
@@ -229,7 +316,9 @@ int find_program(const char *dir, const char *name, char path[PATH_MAX], struct 
         self[n] = '\0';
         *strrchr(self, '/') = '\0';
     }
-    if (snprintf(path, PATH_MAX, "%s/%s", self, name) >= PATH_MAX || access(path, X_OK) < 0)
-        return because(why, "cannot find the program %s in %s", name, self);
+    if (snprintf(path, PATH_MAX, "%s/%s", self, name) >= PATH_MAX)
+        return because(why, "the path of %s in %.100s... is too long", name, self);
+    if (access(path, X_OK) < 0)
+        return because(why, "cannot run the program %s: %s", path, strerror(errno));
     return 0;
 }

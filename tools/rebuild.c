@@ -42,6 +42,9 @@ int rebuild_call_done(const char *address, struct rebuild *b, const struct uuid 
     if (client_open(&c, address, &b->conf.id, target, timeout_ms, why) < 0)
         return -1;
     int err = client_call(&c, m, MSG_DONE, &answer, why);
+    /* A replica's refusal to recover is final. A front end may report an error for a change that it has already proposed. */
+    if (m->type == MSG_RECOVER ? err < 0 || !answer.u.done.error : m->type == MSG_MEMBERS && m->u.members.verb >= MEMBERS_CHANGE)
+        b->change_sent = true;
     if (err == 0 && answer.u.done.error)
         err = because(why, "%s", answer.u.done.text[0] ? answer.u.done.text : strerror(answer.u.done.error));
     client_close(&c);
@@ -167,6 +170,8 @@ static int start_session(struct rebuild *b, struct why *why)
             return 0;
         if (!rebuild_session_runs(b, why))
             return -1;
+        if (rebuild_interrupted())
+            return because(why, "interrupted");
         if (now_ms() > until)
             return because(why, "%s cannot be attached within %u s: see %s/log", b->volume->name, SESSION_TIMEOUT_MS / 1000, b->session_dir);
         sleep_ms(POLL_MS);
@@ -190,46 +195,81 @@ static int tell_members(struct rebuild *b, const char *frontend, enum members_ve
     return rebuild_call_done(frontend, b, &any, &t, timeout_ms, why);
 }
 
-int rebuild_resize(struct rebuild *b, uint64_t size_blocks, bool shrink, struct why *why)
+/* The checks that come before any request is sent. */
+static int prepare_resize(struct rebuild *b, struct resize_request *request, struct why *why)
+{
+    rebuild_look(b);
+    if (rebuild_read_membership(b, why) < 0 || rebuild_check_majority(b, why) < 0)
+        return -1;
+    if (request->relative && rebuild_change_is_pending(b))
+        return because(why, "an earlier change of its size (now %llu bytes) or of its voters is still pending, so give an absolute size",
+                       (unsigned long long)b->size_blocks * BLOCK_SIZE);
+    uint64_t size_blocks = request->size_blocks + (request->relative ? b->size_blocks : 0);
+    if (size_blocks > GROUP_BLOCKS_MAX)
+        return because(why, "no volume can be that large");
+    request->size_blocks = size_blocks;
+    request->relative = false;
+    return 0;
+}
+
+static int check_direction(const struct rebuild *b, const struct resize_request *request, struct why *why)
+{
+    unsigned long long size_bytes = b->size_blocks * BLOCK_SIZE;
+    if (b->size_blocks > request->size_blocks && !request->shrink)
+        return because(why, "it is larger than that (%llu bytes): say --shrink if the data beyond the new end may be lost", size_bytes);
+    if (b->size_blocks < request->size_blocks && request->shrink)
+        return because(why, "it is smaller than that (%llu bytes): --shrink does not make it larger", size_bytes);
+    return 0;
+}
+
+/* Whether the replicas alone show that the request is fulfilled. If the volume had this size from the start, its front end must confirm that: it may be
+ * trimming for an earlier shrink, which the replicas do not know of yet. */
+static bool resize_is_done(struct rebuild *b, uint64_t old_blocks, uint64_t new_blocks)
 {
     char frontend[CONFIG_ADDRESS_MAX];
-    struct membership m = {.size_blocks = size_blocks};
-    uint64_t until = now_ms() + CHANGE_TIMEOUT_MS, beyond = 0;
-    bool troubled = false;
-    struct why last;
-    for (;;) {
-        rebuild_look(b);
-        bool known = rebuild_read_membership(b, &last) == 0;
-        if (known && b->size_blocks == size_blocks && rebuild_voters_know(b))
-            return 0;
-        if (known && b->size_blocks > size_blocks && !shrink)
-            return because(why, "%s is larger than that (%llu bytes): say --shrink if what lies beyond may be lost", b->volume->name,
-                           (unsigned long long)b->size_blocks * BLOCK_SIZE);
-        if (known && b->size_blocks < size_blocks && shrink)
-            return because(why, "%s is smaller than that (%llu bytes): --shrink does not make it larger", b->volume->name,
-                           (unsigned long long)b->size_blocks * BLOCK_SIZE);
-        if (rebuild_interrupted())
-            return because(why, "interrupted; whoever was asked may go on. To finish, ask for %llu bytes", (unsigned long long)size_blocks * BLOCK_SIZE);
-        if (known && shrink && beyond == 0) { /* many terabytes take their time to be trimmed: a millisecond for each entry at most */
-            beyond = (b->size_blocks - size_blocks) / ENTRY_MAX_RANGE_BLOCKS;
-            until += beyond;
-            if (beyond > RESIZE_LONG_MS) {
-                rebuild_note(b, "%s: waiting: what lies beyond its new end, %llu GiB, is trimmed first", b->volume->name,
-                             (unsigned long long)(b->size_blocks - size_blocks) >> 18);
-                troubled = true;
-            }
-        }
-        if (want_frontend(b, frontend, &last) == 0 && tell_members(b, frontend, shrink ? MEMBERS_SHRINK : MEMBERS_GROW, &m, RESIZE_LOOK_MS, &last) == 0) {
-            b->size_blocks = size_blocks;
+    struct why unreachable;
+    if (b->size_blocks != new_blocks || !rebuild_voters_know(b) || rebuild_change_is_pending(b))
+        return false;
+    return old_blocks != new_blocks || find_frontend(b, frontend, &unreachable) < 0 || !frontend[0];
+}
+
+int rebuild_resize(struct rebuild *b, struct resize_request *request, struct why *why)
+{
+    b->change_sent = false;
+    if (prepare_resize(b, request, why) < 0 || check_direction(b, request, why) < 0)
+        return -1;
+    char frontend[CONFIG_ADDRESS_MAX];
+    struct membership m = {.size_blocks = request->size_blocks};
+    uint64_t old_blocks = b->size_blocks, trimmed_blocks = request->shrink ? old_blocks - m.size_blocks : 0;
+    uint64_t trim_ms = trimmed_blocks / ENTRY_MAX_RANGE_BLOCKS; /* at most a millisecond for each entry */
+    uint64_t until = now_ms() + CHANGE_TIMEOUT_MS + trim_ms;
+    bool told = trim_ms > RESIZE_LONG_MS;
+    if (told)
+        rebuild_note(b, "%s: waiting: what lies beyond its new end, %llu GiB, is trimmed first", b->volume->name, (unsigned long long)trimmed_blocks >> 18);
+    if (resize_is_done(b, old_blocks, m.size_blocks))
+        return 0;
+    while (!rebuild_interrupted()) {
+        if (want_frontend(b, frontend, why) == 0 && !rebuild_interrupted() &&
+            tell_members(b, frontend, request->shrink ? MEMBERS_SHRINK : MEMBERS_GROW, &m, RESIZE_LOOK_MS, why) == 0) {
+            b->size_blocks = m.size_blocks;
             return 0;
         }
-        if (now_ms() > until)
-            return because(why, "%s could not be resized: %s%s", b->volume->name, last.text, shrink ? "; what lies beyond that size may be gone already" : "");
-        if (!troubled)
-            rebuild_note(b, "%s: waiting: %s", b->volume->name, last.text);
-        troubled = true;
         sleep_ms(POLL_MS);
+        rebuild_look(b);
+        bool known = rebuild_read_membership(b, why) == 0;
+        if (known && resize_is_done(b, old_blocks, m.size_blocks))
+            return 0;
+        if (known && check_direction(b, request, why) < 0)
+            return -1;
+        /* A missing majority replaces the front end's error in `why`, because it is the cause of that error. */
+        bool has_majority = known && rebuild_check_majority(b, why) == 0;
+        if ((!has_majority && !b->change_sent) || now_ms() > until)
+            return -1;
+        if (!told && !rebuild_interrupted())
+            rebuild_note(b, "%s: waiting: %s", b->volume->name, why->text);
+        told = true;
     }
+    return because(why, "interrupted");
 }
 
 /* Again after the front end was replaced: it knows of learners only what it was told. */
@@ -336,6 +376,15 @@ static int check_meanwhile(struct rebuild *b, struct why *why)
         rebuild_name_of(b, &b->leaving, id), b->volume->name, b->joining->name, b->joining->name);
 }
 
+static int voters_not_confirmed(const struct rebuild *b, const char *cause, struct why *why)
+{
+    if (b->change_sent)
+        return because(why, "%s: the new voters are not confirmed: %s; the change may still take effect. It is safe to give the same command again",
+                       b->volume->name, cause);
+    return because(why, "%s: the new voters could not be put in force: %s; this command did not change the voters. Give the same command again to finish",
+                   b->volume->name, cause);
+}
+
 static int change_voters(struct rebuild *b, struct why *why)
 {
     char frontend[CONFIG_ADDRESS_MAX];
@@ -352,7 +401,7 @@ static int change_voters(struct rebuild *b, struct why *why)
         if (same && rebuild_voters_know(b))
             return 0;
         if (rebuild_interrupted())
-            return because(why, "interrupted before the new voters were in force. Give the same command again to finish");
+            return voters_not_confirmed(b, "interrupted", why);
         if (!err && !same && turns_out_incomplete(b)) {
             rebuild_session_end(b, false); /* it may take hours: clients get in meanwhile */
             if (watch_copy(b, why) < 0)
@@ -369,11 +418,20 @@ static int change_voters(struct rebuild *b, struct why *why)
         if (err == 0 && !same)
             continue; /* the replicas say when they have heard of it */
         if (err == 0)
-            because(&last, "no majority of them has said yet that it knows them as committed; are enough of them up? Give the same command again then");
-        if (now_ms() > until)
-            return because(why, "%s: the new voters could not be put in force: %s", b->volume->name, last.text);
+            because(&last, "no majority of them has said yet that it knows them as committed");
+        if (now_ms() > until) {
+            struct why no_majority;
+            return voters_not_confirmed(b, rebuild_check_majority(b, &no_majority) < 0 ? no_majority.text : last.text, why);
+        }
         sleep_ms(POLL_MS);
     }
+}
+
+static int record_voters(struct rebuild *b, struct why *why)
+{
+    if (rebuild_record(b, why) == 0)
+        return 0;
+    return why_append(why, "the new voters are in force, but the configuration is not updated. Give the same command again to finish");
 }
 
 /* An earlier run has got so far. What is left is to see that enough voters know it, and to write it down. */
@@ -387,11 +445,12 @@ static int finish_done(struct rebuild *b, const struct rebuild_arguments *a, str
     if (!a->dry_run && change_voters(b, why) < 0)
         return -1;
     rebuild_say_done(b, a);
-    return a->dry_run ? 0 : rebuild_record(b, why);
+    return a->dry_run ? 0 : record_voters(b, why);
 }
 
 static int rebuild_volume(struct rebuild *b, const struct rebuild_arguments *a, struct why *why)
 {
+    b->change_sent = false;
     if (rebuild_is_done(b, a))
         return finish_done(b, a, why);
     if (rebuild_plan(b, a, why) < 0)
@@ -401,7 +460,7 @@ static int rebuild_volume(struct rebuild *b, const struct rebuild_arguments *a, 
         return 0;
     if (b->joining) {
         if (create_learner(b, why) < 0)
-            return -1;
+            return why_append(why, "the voters were not changed. It is safe to give the same command again");
         spread_address(b, b->joining);
         if (watch_copy(b, why) < 0)
             return -1;
@@ -415,7 +474,7 @@ static int rebuild_volume(struct rebuild *b, const struct rebuild_arguments *a, 
         if (r)
             spread_address(b, r->config);
     }
-    return rebuild_record(b, why);
+    return record_voters(b, why);
 }
 
 /* Only volumes that the change is about: those that vote with what leaves, or all when one is added. */

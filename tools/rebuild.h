@@ -33,6 +33,7 @@ struct rebuild {
     pid_t session;       /* of our own, or -1 */
     bool session_listed; /* its status address is the last of `frontend` */
     char session_dir[64];
+    off_t session_log_start;                       /* where the log of the current session begins, in bytes */
     struct replica_view view[CONFIG_REPLICAS_MAX]; /* of each replica in the configuration, turned to `volume` */
     /* the volume under way */
     const struct volume_config *volume;
@@ -40,6 +41,7 @@ struct rebuild {
     struct membership members, target;    /* in force; wanted */
     struct uuid leaving;                  /* zero: nobody */
     const struct replica_config *joining; /* NULL: nobody */
+    bool change_sent;                     /* a daemon may have received a request to change the voters or the size, so a failure has an unknown outcome */
 };
 
 struct copy_progress {
@@ -66,8 +68,16 @@ MUST_USE int rebuild_run(struct rebuild *b, const struct rebuild_arguments *a, s
 enum rebuild_link { REBUILD_LINK_UNKNOWN, REBUILD_LINK_DOWN, REBUILD_LINK_UP };
 enum rebuild_link rebuild_ask_link(struct rebuild *b, const struct uuid *identity);
 
-/* The volume `volume` gets this size, by the front end that holds it or by a session of our own, which is the caller's to end. 0 or -1. */
-MUST_USE int rebuild_resize(struct rebuild *b, uint64_t size_blocks, bool shrink, struct why *why);
+struct resize_request {
+    uint64_t size_blocks;
+    bool relative; /* size_blocks is to be added to the current size */
+    bool shrink;
+};
+
+/* Resizes `volume` through the front end that holds it, or through a session of our own, which the caller must end. 0 or -1.
+ * Before anything is sent, a relative request is rewritten as an absolute one. After a failure, b->change_sent tells whether the change may still
+ * take effect. */
+MUST_USE int rebuild_resize(struct rebuild *b, struct resize_request *request, struct why *why);
 
 /* rebuild_session.c: a front end without clients, for volume `volume`; where its status is. 0 or -1. */
 MUST_USE int rebuild_session_start(struct rebuild *b, char ret_status[CONFIG_ADDRESS_MAX], struct why *why);
@@ -92,6 +102,10 @@ MUST_USE int rebuild_aim(struct rebuild *b, struct why *why);
 void rebuild_say_plan(struct rebuild *b);
 /* Does a majority of the voters know the membership that was read? */
 bool rebuild_voters_know(struct rebuild *b);
+/* -1 if so many voters do not answer that no change can be committed; `why` names them. Voters that the configuration lacks count as answering. */
+MUST_USE int rebuild_check_majority(struct rebuild *b, struct why *why);
+/* Whether a replica holds a change of the voters or of the size that follows the membership that was read, and is not committed yet. */
+bool rebuild_change_is_pending(const struct rebuild *b);
 /* By an earlier run that was interrupted before it could say so. */
 bool rebuild_is_done(struct rebuild *b, const struct rebuild_arguments *a);
 void rebuild_say_done(struct rebuild *b, const struct rebuild_arguments *a);

@@ -3,6 +3,7 @@
 
 #include "base/log.h"
 
+#include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -24,7 +25,7 @@ int rebuild_load(struct rebuild *b, const struct which_cluster *which, const str
     for (unsigned i = 0; i < said->n; i++)
         snprintf(b->frontend[b->n_frontends++], CONFIG_ADDRESS_MAX, "%s", said->address[i]);
     if (which->file)
-        return realpath(which->file, b->conf_path.s) ? 0 : because(why, "cannot tell where %s is", which->file);
+        return realpath(which->file, b->conf_path.s) ? 0 : because(why, "cannot resolve the path %s: %s", which->file, strerror(errno));
     if (cluster_dir_prepare(&d, why) < 0)
         return -1;
     b->local = &d;

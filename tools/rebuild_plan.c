@@ -55,6 +55,33 @@ bool rebuild_voters_know(struct rebuild *b)
     return n >= b->members.n_voters / 2u + 1;
 }
 
+int rebuild_check_majority(struct rebuild *b, struct why *why)
+{
+    char missing[WHY_MAX / 2] = "";
+    unsigned n_missing = 0, n_voters = b->members.n_voters;
+    for (unsigned i = 0; i < n_voters; i++) {
+        const struct replica_view *r = rebuild_view_of(b, &b->members.voter[i]);
+        if (!r || r->group)
+            continue;
+        const char *cause = r->status ? "it does not serve the volume" : r->why.text[0] ? r->why.text : "its process is stopped or paused";
+        size_t used = strlen(missing);
+        snprintf(missing + used, sizeof missing - used, "%s%s: %.120s", n_missing++ ? ", " : "", r->config->name, cause);
+    }
+    if (n_voters - n_missing > n_voters / 2)
+        return 0;
+    return because(why, "no majority of its %u voters answers (%s)", n_voters, missing);
+}
+
+bool rebuild_change_is_pending(const struct rebuild *b)
+{
+    for (uint32_t i = 0; i < b->conf.n_replicas; i++) {
+        json_t *g = b->view[i].group;
+        if (json_object_get(g, "uncommitted_voters") && (uint64_t)json_number_or(g, "membership_slot", 0) == b->members.slot)
+            return true;
+    }
+    return false;
+}
+
 struct replica_view *rebuild_view_of(struct rebuild *b, const struct uuid *identity)
 {
     for (uint32_t i = 0; i < b->conf.n_replicas; i++)

@@ -1,4 +1,5 @@
 /* qbd rebuild: what a person sees while data is copied, and being interrupted. */
+#include "tools/outcome.h"
 #include "tools/rebuild.h"
 
 #include <inttypes.h>
@@ -86,5 +87,5 @@ void rebuild_note(const struct rebuild *b, const char *fmt, ...)
     vprintf(fmt, ap);
     va_end(ap);
     printf("\n");
-    fflush(stdout);
+    outcome_flush_stdout();
 }

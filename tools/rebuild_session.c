@@ -24,6 +24,7 @@ int rebuild_session_start(struct rebuild *b, char ret_status[CONFIG_ADDRESS_MAX]
     const char *argv[] = {program,       "--config", b->conf_path.s, "--volume", b->volume->name, "--name",
                           "qbd-rebuild", "--tls-as", "qbd",          "--status", ret_status,      NULL};
     struct process_start s = {.cwd = "/", .log = log, .argv = (char *const *)argv, .dies_with_us = true}; /* else it would hold the volume for ever */
+    b->session_log_start = process_log_size(log);
     b->session = process_start(&s, why);
     return b->session < 0 ? -1 : 0;
 }
@@ -34,7 +35,9 @@ bool rebuild_session_runs(struct rebuild *b, struct why *why)
     if (!process_reap(b->session, 0, &status))
         return true;
     b->session = -1;
-    because(why, "the session for %s ended: see %s/log", b->volume->name, b->session_dir);
+    char log[PATH_MAX];
+    snprintf(log, sizeof log, "%s/log", b->session_dir);
+    process_explain_exit("the front end of this command", status, log, b->session_log_start, why);
     return false;
 }
 

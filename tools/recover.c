@@ -3,6 +3,7 @@
  *
  * What was acknowledged with votes of the lost disks alone is gone; what the survivor has and was never acknowledged stays. The survivor is then the
  * only voter; qbd rebuild --add gives it company again. The old voters' disks must never serve again: they could form a majority of the old kind. */
+#include "tools/outcome.h"
 #include "tools/rebuild.h"
 
 #include "base/log.h"
@@ -165,11 +166,52 @@ static void say(struct rebuild *b, const char *from)
     }
 }
 
+static const char outcome_unknown[] =
+    "the recovery may still take effect, so do not start the disks that were given up. It is safe to give the same command again";
+
+static bool is_only_voter(const struct rebuild *b, const struct replica_config *r)
+{
+    return b->members.n_voters == 1 && uuid_equal(&b->members.voter[0], &r->identity);
+}
+
+/* An earlier run has recovered the volume, but the configuration still names the old voters. */
+static bool is_unfinished(const struct rebuild *b, const struct replica_config *survivor)
+{
+    return survivor && is_only_voter(b, survivor) && (b->volume->n_replicas != 1 || &b->conf.replicas[b->volume->replica[0]] != survivor);
+}
+
+/* Waits until the recovery is durable on the survivor, then updates the configuration. */
+static int finish(struct rebuild *b, const struct replica_config *survivor, struct why *why)
+{
+    for (uint64_t until = now_ms() + RECOVER_TIMEOUT_MS;; sleep_ms(POLL_MS)) {
+        rebuild_look(b);
+        if (rebuild_read_membership(b, why) < 0)
+            return why_append(why, "%s", outcome_unknown);
+        if (is_only_voter(b, survivor) && rebuild_voters_know(b))
+            break;
+        if (now_ms() > until)
+            return because(why, "%s has not confirmed that the recovery of %s is durable (its log may say why); %s", survivor->name, b->volume->name,
+                           outcome_unknown);
+    }
+    printf(
+        "%s: %s is its only voter now; qbd rebuild --add REPLICA makes more copies, on disks that were formatted anew: never on one that was given up, as it is\n",
+        b->volume->name, survivor->name);
+    if (rebuild_record(b, why) < 0)
+        return why_append(why, "the volume is recovered, but the configuration is not updated. Give the same command again to finish");
+    return 0;
+}
+
 static int recover(struct rebuild *b, const struct recover_arguments *a, struct why *why)
 {
     char id[37];
+    const struct replica_config *r = config_find_replica(&b->conf, a->from);
+    outcome_if_interrupted("nothing was changed by this command");
     rebuild_look(b);
-    if (rebuild_read_membership(b, why) < 0 || check(b, a->from, why) < 0)
+    if (rebuild_read_membership(b, why) < 0)
+        return -1;
+    if (a->accepted && is_unfinished(b, r))
+        return finish(b, r, why);
+    if (check(b, a->from, why) < 0)
         return -1;
     say(b, a->from);
     if (!a->accepted) {
@@ -181,26 +223,16 @@ static int recover(struct rebuild *b, const struct recover_arguments *a, struct 
     }
     if (check_given_up(b, a, why) < 0)
         return -1;
-    const struct replica_config *r = rebuild_view_named(b, a->from)->config;
     struct msg m = {.type = MSG_RECOVER, .group = b->volume->group, .target = r->identity};
     random_uuid(&m.ballot.proposer);
-    if (rebuild_call_done(r->address, b, &r->identity, &m, RECOVER_TIMEOUT_MS, why) < 0)
-        return -1;
-    uint64_t until = now_ms() + RECOVER_TIMEOUT_MS;
-    for (;;) {
-        rebuild_look(b);
-        if (rebuild_read_membership(b, why) < 0)
-            return -1;
-        if (b->members.n_voters == 1 && uuid_equal(&b->members.voter[0], &r->identity) && rebuild_voters_know(b))
-            break;
-        if (now_ms() > until)
-            return because(why, "%s does not say that its disk has it as the only voter of %s now: look at its log", a->from, b->volume->name);
-        sleep_ms(POLL_MS);
-    }
-    printf(
-        "%s: %s is its only voter now; qbd rebuild --add REPLICA makes more copies, on disks that were formatted anew: never on one that was given up, as it is\n",
-        b->volume->name, a->from);
-    return rebuild_record(b, why);
+    struct why cause;
+    outcome_if_interrupted("%s", outcome_unknown);
+    b->change_sent = false;
+    if (rebuild_call_done(r->address, b, &r->identity, &m, RECOVER_TIMEOUT_MS, &cause) == 0)
+        return finish(b, r, why);
+    if (b->change_sent)
+        return because(why, "%s has not confirmed the recovery of %s: %s; %s", r->name, b->volume->name, cause.text, outcome_unknown);
+    return because(why, "%s cannot recover %s: %s; nothing was changed by this command", r->name, b->volume->name, cause.text);
 }
 
 int command_recover(int argc, char **argv)

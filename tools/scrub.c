@@ -2,6 +2,7 @@
  *
  * The replicas do the work, each on its own; this command may be ended at any time and begun again. */
 #include "tools/scrub.h"
+#include "tools/outcome.h"
 #include "tools/table.h"
 
 #include "tools/which_cluster.h"
@@ -33,7 +34,8 @@ struct target {
     json_t *now, *last; /* of the status; borrowed from it, or NULL */
     json_t *status;
     bool over, failed;
-    struct why why; /* failed: why */
+    bool may_continue; /* failed: the replica may have the request, but does not answer */
+    struct why why;    /* failed: why */
 };
 
 static void human(uint64_t bytes, char *buf, size_t cap)
@@ -130,7 +132,9 @@ static void begin(const struct cluster_config *conf, struct target *t, uint64_t 
         t->pass = strtoll(answer.u.done.text, NULL, 10);
         t->failed = answer.u.done.error != 0 || t->pass <= 0;
         if (t->failed)
-            because(&t->why, "%s", answer.u.done.text);
+            because(&t->why, "%s", answer.u.done.text[0] ? answer.u.done.text : strerror(answer.u.done.error));
+    } else {
+        t->may_continue = true;
     }
     t->answered_ms = now_ms();
     client_close(&c);
@@ -149,6 +153,7 @@ static void look(const struct cluster_config *conf, struct target *t)
     if (!status) {
         if (now_ms() - t->answered_ms >= GONE_MS) {
             because(&t->why, "it went away: %s", why.text);
+            t->may_continue = true;
             give_up(t);
         }
         return;
@@ -191,7 +196,7 @@ static void print_progress(const struct target *t, uint32_t n, uint64_t started_
     human(ms ? done * 1000 / ms : 0, rate, sizeof rate);
     unsigned percent = total ? (unsigned)(done * 100 / total) : 0;
     printf("\r%3u %%  %s of %s  %s/s  %" PRIu32 " of %" PRIu32 " replicas done  %" PRIu64 " bad blocks found\033[K", percent, a, b, rate, over, n, bad);
-    fflush(stdout);
+    outcome_flush_stdout();
 }
 
 /* ---- the end ---- */
@@ -237,7 +242,10 @@ static bool print_summary(const struct cluster_config *conf, const struct target
         free(cells[i]);
     for (uint32_t i = 0; i < n; i++) {
         if (t[i].failed) {
-            printf("%s: not scrubbed: %s\n", t[i].config->name, t[i].why.text);
+            if (t[i].may_continue)
+                printf("%s: no result: %s; its scrub may still run. It is safe to give the same command again\n", t[i].config->name, t[i].why.text);
+            else
+                printf("%s: not scrubbed: %s\n", t[i].config->name, t[i].why.text);
             continue;
         }
         int64_t pages = json_number_or(t[i].last, "rewritten_pages", 0), skipped = json_number_or(t[i].last, "skipped_chunks", 0);
@@ -333,6 +341,8 @@ int command_scrub(int argc, char **argv)
     if (err)
         return command_end("qbd scrub", err, &why);
     uint32_t n = choose(&d.conf, v, t);
+    outcome_if_interrupted(
+        "replicas that have begun to scrub continue, and qbd status shows when they have finished. It is safe to give the same command again");
     for (uint32_t i = 0; i < n; i++)
         begin(&d.conf, &t[i], v ? v->group : 0, a.now);
     follow(&d.conf, t, n);

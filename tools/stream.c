@@ -40,6 +40,11 @@ static void limit_connect(int fd, uint64_t until_ms)
     setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &t, sizeof t);
 }
 
+const char *stream_resolve_error(int gai_error)
+{
+    return gai_error == EAI_SYSTEM ? strerror(errno) : gai_strerror(gai_error);
+}
+
 static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
 {
     struct sockaddr_un a = {.sun_family = AF_UNIX};
@@ -51,7 +56,7 @@ static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
         return because(why, "cannot make a socket: %s", strerror(errno));
     limit_connect(fd, until_ms);
     if (connect(fd, (struct sockaddr *)&a, sizeof a) < 0) {
-        because(why, "cannot connect to %s: %s", path, strerror(errno));
+        because(why, "cannot connect to %s: %s", path, errno == EAGAIN ? "timed out, because the daemon does not accept connections" : strerror(errno));
         close(fd);
         return -1;
     }
@@ -75,7 +80,7 @@ static int connect_tcp(const char *address, uint64_t until_ms, struct why *why)
     struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM}, *found = NULL;
     int err = getaddrinfo(host, colon + 1, &hints, &found);
     if (err)
-        return because(why, "cannot resolve %s: %s", address, gai_strerror(err));
+        return because(why, "cannot resolve %s: %s", address, stream_resolve_error(err));
     int fd = -1, last = 0;
     for (struct addrinfo *ai = found; ai && fd < 0; ai = ai->ai_next) {
         fd = socket(ai->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -99,15 +104,20 @@ static int connect_to(const char *address, uint64_t until_ms, struct why *why)
     return strncmp(address, "unix:", 5) == 0 ? connect_unix(address + 5, until_ms, why) : connect_tcp(address, until_ms, why);
 }
 
-/* Until the socket is ready, or the time is over (false). */
-static bool wait_ready(int fd, short events, uint64_t until_ms)
+/* 0 when the socket is ready, -1 when the time is over or poll fails. */
+static int wait_ready(int fd, short events, uint64_t until_ms, struct why *why)
 {
     struct pollfd p = {.fd = fd, .events = events};
     int n = -1;
     errno = EINTR;
     for (unsigned ms = left_ms(until_ms); ms && n < 0 && errno == EINTR; ms = left_ms(until_ms))
         n = poll(&p, 1, (int)ms);
-    return n > 0; /* the time is over even if more is there: it may come for ever */
+    if (n > 0)
+        return 0;
+    if (n < 0 && errno != EINTR)
+        return because(why, "cannot wait for the daemon: %s", strerror(errno));
+    /* The limit holds even if more data is there, because a peer may send for ever. */
+    return because(why, "%s", given_up ? "interrupted" : events == POLLIN ? "no answer in time" : "the daemon did not take the request in time");
 }
 
 /* ---- the command's credentials ---- */
@@ -190,9 +200,14 @@ void stream_close(struct stream *s)
 static int wait_for_tls(struct stream *s, int r, uint64_t until_ms, struct why *why)
 {
     char text[WHY_MAX - 64];
-    int what = SSL_get_error(s->ssl, r);
+    int socket_errno = errno, what = SSL_get_error(s->ssl, r);
     if (what == SSL_ERROR_WANT_READ || what == SSL_ERROR_WANT_WRITE)
-        return wait_ready(s->fd, what == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, until_ms) ? 0 : because(why, "no answer in time");
+        return wait_ready(s->fd, what == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, until_ms, why);
+    if (what == SSL_ERROR_SYSCALL && socket_errno != 0) {
+        bool closed = socket_errno == ECONNRESET || socket_errno == EPIPE;
+        return because(why, "%s%s: %s", closed ? "the daemon closed the connection" : "the connection failed",
+                       SSL_is_init_finished(s->ssl) ? "" : " where TLS begins", strerror(socket_errno));
+    }
     if (what == SSL_ERROR_ZERO_RETURN || (what == SSL_ERROR_SYSCALL && ERR_peek_error() == 0))
         return because(why, "the daemon closed the connection%s", SSL_is_init_finished(s->ssl) ? "" : " where TLS begins");
     tls_session_why(s->ssl, text, sizeof text);
@@ -202,8 +217,10 @@ static int wait_for_tls(struct stream *s, int r, uint64_t until_ms, struct why *
 static int shake_hands(struct stream *s, uint64_t until_ms, struct why *why)
 {
     int on = 1, r;
-    if (ioctl(s->fd, FIONBIO, &on) < 0 || SSL_set_fd(s->ssl, s->fd) != 1)
+    if (ioctl(s->fd, FIONBIO, &on) < 0)
         return because(why, "cannot prepare a socket for TLS: %s", strerror(errno));
+    if (SSL_set_fd(s->ssl, s->fd) != 1)
+        return because(why, "cannot prepare a socket for TLS: out of memory");
     while (ERR_clear_error(), (r = SSL_do_handshake(s->ssl)) != 1)
         if (wait_for_tls(s, r, until_ms, why) < 0)
             return -1;
@@ -283,8 +300,8 @@ int stream_send(struct stream *s, const void *p, size_t n, uint64_t until_ms, st
     if (s->ssl)
         return send_sealed(s, p, n, until_ms, why);
     for (const char *c = p; n;) {
-        if (!wait_ready(s->fd, POLLOUT, until_ms))
-            return because(why, "cannot send: %s", strerror(ETIMEDOUT));
+        if (wait_ready(s->fd, POLLOUT, until_ms, why) < 0)
+            return -1;
         ssize_t w = send(s->fd, c, n, MSG_NOSIGNAL | MSG_DONTWAIT);
         if (w < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
@@ -301,8 +318,8 @@ int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct w
     if (s->ssl)
         return recv_sealed(s, p, n, until_ms, why);
     for (char *c = p; n;) {
-        if (!wait_ready(s->fd, POLLIN, until_ms))
-            return because(why, "cannot receive: no answer in time");
+        if (wait_ready(s->fd, POLLIN, until_ms, why) < 0)
+            return -1;
         ssize_t r = recv(s->fd, c, n, MSG_DONTWAIT);
         if (r < 0 && (errno == EINTR || errno == EAGAIN))
             continue;

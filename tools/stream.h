@@ -19,6 +19,9 @@ MUST_USE int stream_load_tls(struct why *why);
 /* Reads them again; those from before stay when that fails. */
 MUST_USE int stream_renew_tls(struct why *why);
 
+/* The text for a result of getaddrinfo. Call it at once: it may need errno. */
+const char *stream_resolve_error(int gai_error);
+
 /* All of these: 0 or -1, within until_ms (now_ms()'s clock). */
 MUST_USE int stream_open(struct stream *s, const char *address, uint64_t until_ms, struct why *why);
 /* TLS from here on; who (or NULL) is filled in with whom it reached. */

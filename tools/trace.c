@@ -5,6 +5,7 @@
  * there and back are told apart in a local cluster alone.
  *
  * What always holds: what a daemon did not tell is shown as "-", never guessed. */
+#include "tools/outcome.h"
 #include "tools/table.h"
 #include "tools/view.h"
 #include "tools/which_cluster.h"
@@ -377,7 +378,7 @@ static uint32_t report(struct tracing *t)
         json_decref(o);
     }
     json_decref(volumes);
-    fflush(stdout);
+    outcome_flush_stdout();
     return n;
 }
 
@@ -479,7 +480,7 @@ int command_trace(int argc, char **argv)
         a.count = 1;
     round_take(&t, &t.round[0]);
     uint32_t shown = 0;
-    for (uint32_t i = 0; a.count == 0 || i < a.count; i++) {
+    for (uint32_t i = 0; (a.count == 0 || i < a.count) && !ferror(stdout); i++) {
         sleep_ms(a.interval_ms);
         round_take(&t, &t.round[1]);
         shown += report(&t);

@@ -11,6 +11,7 @@
 #include "base/config.h"
 #include "base/log.h"
 #include "tools/client.h"
+#include "tools/outcome.h"
 #include "tools/rebuild.h"
 
 #define TIMEOUT_MS 5000u
@@ -154,6 +155,7 @@ static int create(const struct arguments *a, struct why *why)
     const struct volume_config *v = config_find_volume(&dir.conf, a->name);
     if (!v)
         return because(why, "%s has no volume %s", a->which.file ? a->which.file : a->which.dir, a->name);
+    outcome_if_interrupted("nothing was changed");
     struct msg m = {.type = MSG_CREATE, .group = v->group, .u.create.size_blocks = v->size_bytes / BLOCK_SIZE};
     m.u.create.membership.n_voters = (uint8_t)v->n_replicas;
     for (uint32_t i = 0; i < v->n_replicas; i++)
@@ -168,10 +170,12 @@ static int create(const struct arguments *a, struct why *why)
             why,
             "%s exists, %s has been written to, and %s has lost it: format the disk of %s with a new identity, then qbd rebuild --lost %s; nothing was changed",
             v->name, found.written, found.missing, found.missing, found.missing);
+    static const char unfinished[] = "the volume may exist on some of its replicas. It is safe to give the same command again; do so before using the volume";
+    outcome_if_interrupted("%s", unfinished);
     for (uint32_t i = 0; i < v->n_replicas; i++) {
         const struct replica_config *r = &dir.conf.replicas[v->replica[i]];
         if (create_on(&dir.conf, r, &m, &cause) < 0)
-            return because(why, "cannot create %s on %s: %.300s; nothing is lost, run it again when that is mended", v->name, r->name, cause.text);
+            return because(why, "%s has not confirmed the creation of %s: %.300s; %s", r->name, v->name, cause.text, unfinished);
     }
     printf("volume %s (group %llu, %llu bytes) exists on %u replicas\n", v->name, (unsigned long long)v->group, (unsigned long long)v->size_bytes,
            v->n_replicas);
@@ -180,20 +184,34 @@ static int create(const struct arguments *a, struct why *why)
     return 0;
 }
 
+/* Ends the message with a command that has an absolute size. Repeating a relative size could grow the volume twice. */
+static int suggest_resize(const struct arguments *a, uint64_t size_blocks, struct why *why)
+{
+    char frontends[WHY_MAX] = "";
+    for (size_t i = 0, used = 0; i < a->frontends.n && used < sizeof frontends; i++)
+        used += (size_t)snprintf(frontends + used, sizeof frontends - used, " --frontend %s", shell_word(a->frontends.address[i]).s);
+    return why_append(why, "%sthis command is safe to repeat: qbd volume resize %s %llu%s %s %s%s",
+                      a->size[0] == '+' ? "do not repeat the relative size; " : "", a->name, (unsigned long long)size_blocks * BLOCK_SIZE,
+                      a->shrink ? " --shrink" : "", a->which.file ? "--cluster" : "--dir", shell_word(a->which.file ? a->which.file : a->which.dir).s,
+                      frontends);
+}
+
 static int resize_volume(struct rebuild *b, const struct arguments *a, struct why *why)
 {
-    uint64_t blocks = a->size_bytes / BLOCK_SIZE;
-    rebuild_look(b);
-    if (rebuild_read_membership(b, why) < 0)
-        return -1;
-    if (a->size[0] == '+')
-        blocks += b->size_blocks;
-    if (blocks > GROUP_BLOCKS_MAX)
-        return because(why, "no volume can be that large");
-    if (rebuild_resize(b, blocks, a->shrink, why) < 0)
-        return -1;
-    printf("volume %s has %llu bytes\n", b->volume->name, (unsigned long long)blocks * BLOCK_SIZE);
-    return rebuild_record(b, why);
+    struct resize_request request = {.size_blocks = a->size_bytes / BLOCK_SIZE, .relative = a->size[0] == '+', .shrink = a->shrink};
+    struct why cause;
+    if (rebuild_resize(b, &request, &cause) == 0) {
+        printf("volume %s has %llu bytes\n", a->name, (unsigned long long)request.size_blocks * BLOCK_SIZE);
+        if (rebuild_record(b, &cause) == 0)
+            return 0;
+        because(why, "%s is resized, but the configuration is not updated: %.500s", a->name, cause.text);
+    } else if (b->change_sent) {
+        because(why, "the resize of %s is not confirmed: %.500s; it may still take effect%s", a->name, cause.text,
+                a->shrink ? ", and the data beyond the new end may be gone already" : "");
+    } else {
+        return because(why, "%s cannot be resized: %s; nothing was changed by this command", a->name, cause.text);
+    }
+    return suggest_resize(a, request.size_blocks, why);
 }
 
 static int resize(const struct arguments *a, struct why *why)

@@ -24,6 +24,7 @@ endfunction()
 # "sanitized": those that the check also runs on the debug build; "threads": on the tsan build.
 cluster_test(torture_selftest 60)
 cluster_test(local 120)
+cluster_test(outcome 60)
 cluster_test(kill_each 180 sanitized)
 cluster_test(kill_all 240 sanitized)
 cluster_test(pause 180)

@@ -1,4 +1,4 @@
-/* What qbd rebuild and qbd recover do with what the daemons say, step by step. The daemons are a table here: replicas that answer, or not, with what
+/* What qbd rebuild, qbd volume resize and qbd recover do with what the daemons say, step by step. The daemons are a table here: replicas that answer, or not, with what
  * they have of some volumes, and a front end that puts the voters in force it is told. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -19,6 +19,7 @@
 #define N 6u /* replicas: 1 to 3 vote at first */
 #define VOLUMES 3u
 #define COPY_LOOKS 200u /* a copy takes longer than a change of the voters may */
+#define VOLUME_BLOCKS 16384u
 #define FRONTEND "fe:1"
 
 /* What one replica has of one volume. */
@@ -42,6 +43,13 @@ static struct {
     const char *talks_to;
     void (*at_look)(void);
     char said[4096];
+    uint64_t grown_blocks; /* the committed size is this much larger than the initial size */
+    bool pending;          /* the replicas hold a change that is not committed */
+    bool mute;             /* requests for a change arrive, but get no answer */
+    bool busy;             /* the front end refuses a resize, because it works on another one */
+    bool interrupted;
+    unsigned requests; /* for a change */
+    void (*at_request)(void);
 } w;
 
 /* ---- the world ---- */
@@ -97,7 +105,10 @@ static json_t *replica_says(unsigned i)
                               : copies   ? "copying"
                                          : "up to date",
                               "complete", p->complete && !copies, "membership_slot", (int)p->knows.slot, "membership_durable_slot",
-                              p->durable ? p->durable : (int)p->knows.slot, "size_bytes", (json_int_t)1 << 26, "voters", ids(&p->knows));
+                              p->durable ? p->durable : (int)p->knows.slot, "size_bytes", (json_int_t)(VOLUME_BLOCKS + w.grown_blocks) * BLOCK_SIZE, "voters",
+                              ids(&p->knows));
+        if (w.pending)
+            json_object_set_new(g, "uncommitted_voters", ids(&p->knows));
         json_object_set_new(g, "commit", json_integer(p->log));
         json_object_set_new(g, "last", json_integer(p->log));
         json_object_set_new(g, "whole", json_pack("{s:i, s:s, s:i}", "round", 1, "proposer", "", "slot", p->log));
@@ -159,9 +170,21 @@ static void put_in_force(unsigned v, const struct membership *m)
 
 int client_call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret, struct why *why)
 {
-    (void)c, (void)why;
+    (void)c;
     *ret = (struct msg){.type = answer};
-    if (m->type == MSG_CREATE) {
+    if (m->type == MSG_MEMBERS && m->u.members.verb >= MEMBERS_CHANGE) {
+        w.requests++;
+        if (w.at_request)
+            w.at_request();
+        if (w.mute)
+            return because(why, "no answer in time");
+    }
+    if (m->type == MSG_MEMBERS && m->u.members.verb == MEMBERS_GROW) {
+        if (w.busy)
+            ret->u.done.error = EBUSY;
+        else
+            w.grown_blocks = m->u.members.membership.size_blocks - VOLUME_BLOCKS;
+    } else if (m->type == MSG_CREATE) {
         struct part *p = &w.part[m->group - 1][index_of(w.talks_to)];
         if (!p->has)
             *p = (struct part){.has = true, .complete = true, .knows = m->u.create.membership, .log = 100};
@@ -179,6 +202,9 @@ int client_call(struct client *c, const struct msg *m, enum msg_type answer, str
         p->durable = 1; /* the record that it is committed comes later */
         w.durable_at = w.looks + 3;
         w.recovered = m->target;
+        w.requests++;
+        if (w.mute)
+            return because(why, "no answer in time");
     }
     return 0;
 }
@@ -225,7 +251,7 @@ void rebuild_show(struct rebuild *b, const struct copy_progress *p)
 
 bool rebuild_interrupted(void)
 {
-    return false;
+    return w.interrupted;
 }
 
 void rebuild_note(const struct rebuild *b, const char *fmt, ...)
@@ -508,6 +534,113 @@ static void a_volume_in_trouble_holds_up_no_other(void **state)
     assert_non_null(strstr(why.text, "no volume vol9"));
 }
 
+/* ---- outcomes ---- */
+
+static int resize(struct resize_request *request, struct why *why)
+{
+    w.b.volume = &w.b.conf.volumes[0];
+    int err = rebuild_resize(&w.b, request, why);
+    for (unsigned i = 0; i < w.b.conf.n_replicas; i++)
+        replica_view_drop(&w.b.view[i]);
+    print_message("%s\n", err ? why->text : "done");
+    return err;
+}
+
+static void lose_majority(void)
+{
+    lose(2);
+    lose(3);
+}
+
+static void interrupt(void)
+{
+    w.interrupted = true;
+}
+
+static void a_resize_without_a_majority_sends_nothing(void **state)
+{
+    struct resize_request request = {.size_blocks = 100, .relative = true};
+    struct why why;
+    begin(1, 3);
+    lose_majority();
+    assert_int_equal(resize(&request, &why), -1);
+    assert_non_null(strstr(why.text, "no majority of its 3 voters answers (replica-2: r2:7000 does not answer, replica-3"));
+    assert_false(w.b.change_sent);
+    assert_int_equal(w.requests, 0);
+    w.up[1] = true;
+    assert_int_equal(resize(&request, &why), 0);
+    assert_int_equal(w.grown_blocks, 100);
+}
+
+static void a_resize_without_an_answer_is_safe_to_repeat(void **state)
+{
+    static const struct {
+        void (*fault)(void);
+        const char *cause;
+    } cases[] = {{lose_majority, "no majority"}, {interrupt, "interrupted"}, {NULL, "no answer in time"}};
+    for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
+        struct resize_request request = {.size_blocks = 100, .relative = true};
+        struct why why;
+        begin(1, 3);
+        w.mute = true;
+        w.at_request = cases[i].fault;
+        assert_int_equal(resize(&request, &why), -1);
+        assert_non_null(strstr(why.text, cases[i].cause));
+        assert_true(w.b.change_sent);
+        begin(1, 3);
+        w.grown_blocks = 100; /* it took effect after all */
+        assert_int_equal(resize(&request, &why), 0);
+        assert_int_equal(w.grown_blocks, 100);
+    }
+}
+
+static void a_relative_resize_is_refused_while_a_change_is_pending(void **state)
+{
+    struct why why;
+    begin(1, 3);
+    w.pending = true;
+    assert_int_equal(resize(&(struct resize_request){.size_blocks = 100, .relative = true}, &why), -1);
+    assert_non_null(strstr(why.text, "still pending"));
+    assert_int_equal(w.requests, 0);
+}
+
+/* An operator tries to cancel an interrupted resize by asking for the old size. */
+static void the_old_size_is_not_confirmed_while_another_resize_runs(void **state)
+{
+    struct why why;
+    for (unsigned proposed = 0; proposed < 2; proposed++) {
+        begin(1, 3);
+        w.busy = true;
+        w.pending = proposed;
+        assert_int_equal(resize(&(struct resize_request){.size_blocks = VOLUME_BLOCKS}, &why), -1);
+    }
+}
+
+static void a_change_of_voters_without_an_answer_may_still_take_effect(void **state)
+{
+    struct why why;
+    begin(1, 4);
+    w.mute = true;
+    w.at_request = interrupt;
+    assert_int_equal(rebuild((struct rebuild_arguments){.add = "replica-4"}, &why), -1);
+    assert_non_null(strstr(why.text, "may still take effect"));
+    unsigned requests = w.requests;
+    assert_int_equal(rebuild((struct rebuild_arguments){.remove = "replica-3"}, &why), -1); /* interrupted from the start */
+    assert_non_null(strstr(why.text, "did not change the voters"));
+    assert_int_equal(w.requests, requests);
+}
+
+static void a_recovery_whose_answer_was_lost_is_finished_by_the_same_command(void **state)
+{
+    begin(1, 3);
+    lose_majority();
+    w.mute = true;
+    assert_int_equal(recover("replica-1"), 1);
+    assert_int_equal(recover("replica-1"), 0);
+    assert_int_equal(w.requests, 1);
+    assert_true(w.looks >= w.durable_at);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -522,6 +655,12 @@ int main(void)
         cmocka_unit_test(the_second_successor_of_a_lost_disk_is_not_added),
         cmocka_unit_test(a_joiner_that_turns_out_to_lack_much_is_waited_for),
         cmocka_unit_test(a_volume_in_trouble_holds_up_no_other),
+        cmocka_unit_test(a_resize_without_a_majority_sends_nothing),
+        cmocka_unit_test(a_resize_without_an_answer_is_safe_to_repeat),
+        cmocka_unit_test(a_relative_resize_is_refused_while_a_change_is_pending),
+        cmocka_unit_test(the_old_size_is_not_confirmed_while_another_resize_runs),
+        cmocka_unit_test(a_change_of_voters_without_an_answer_may_still_take_effect),
+        cmocka_unit_test(a_recovery_whose_answer_was_lost_is_finished_by_the_same_command),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
