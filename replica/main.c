@@ -542,7 +542,10 @@ static int run_format(struct arguments *a)
         fprintf(stderr, "qbd-replica: %s\n", why);
         return 1;
     }
-    printf("%s\n", uuid_format(&a->identity, id));
+    if (puts(uuid_format(&a->identity, id)) < 0 || fflush(stdout) != 0) {
+        fprintf(stderr, "qbd-replica: cannot write to standard output: %s; %s is formatted, and its identity is %s\n", strerror(errno), a->dir, id);
+        return 1;
+    }
     return 0;
 }
 

@@ -63,7 +63,10 @@ int rebuild_check_majority(struct rebuild *b, struct why *why)
         const struct replica_view *r = rebuild_view_of(b, &b->members.voter[i]);
         if (!r || r->group)
             continue;
-        const char *cause = r->status ? "it does not serve the volume" : r->why.text[0] ? r->why.text : "its process is stopped or paused";
+        const char *cause = r->status          ? "it does not serve the volume"
+                            : r->why.text[0]   ? r->why.text
+                            : r->process.error ? strerror(r->process.error)
+                                               : "its process is stopped or paused";
         size_t used = strlen(missing);
         snprintf(missing + used, sizeof missing - used, "%s%s: %.120s", n_missing++ ? ", " : "", r->config->name, cause);
     }

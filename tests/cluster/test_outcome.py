@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import tempfile
+import uuid
 
 from qbdtest import BIN, MIB, SCALE, main, require, run, say, wait_until
 
@@ -122,6 +123,11 @@ def lost_output(c):
     fails(run(["sh", "-c", 'exec "$@" >&-', "sh", QBD, "local", "uri", "--dir", c.dir], check=False), "standard output: Bad file descriptor")
 
 
+def format_with_lost_output(t):
+    command = [os.path.join(BIN, "qbd-replica"), "format", "--dir", t.path("disk"), "--cluster", str(uuid.uuid4()), "--name", "r", "--wal-size", "64M", "--extent-size", "64M"]
+    fails(run(["sh", "-c", 'exec "$@" >/dev/full', "sh", *command], check=False), "No space left on device", "is formatted, and its identity is")
+
+
 def pki_failures(t):
     def forbid_writes():
         signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
@@ -136,6 +142,7 @@ def pki_failures(t):
 
 def scenario(t):
     pki_failures(t)
+    format_with_lost_output(t)
     c = t.cluster("it's a cluster")
     c.start("--size", "64M", "--wal-size", "64M", "--extent-size", "64M")
     resize_without_majority(c)
