@@ -14,7 +14,8 @@
 #include <unistd.h>
 
 #include "base/spin.h"
-#include "base/tls.h"
+#include "base/thread.h"
+#include "base/uring.h"
 #include "base/version.h"
 
 #ifndef PR_SET_IO_FLUSHER
@@ -106,18 +107,41 @@ void daemon_tls_watch(struct daemon_tls *d, struct reactor *r)
         on_day(&d->timer);
 }
 
-void daemon_tls_reload(struct daemon_tls *d)
+static void read_credentials(void *arg)
 {
-    char why[TLS_WHY_MAX];
+    struct daemon_tls *d = arg;
+    d->reload_err = tls_reload(d->tls, d->reload_why);
+}
+
+static void on_credentials_read(void *arg)
+{
+    struct daemon_tls *d = arg;
+    d->reloading = false;
+    if (d->reload_err) {
+        log_error("%s TLS credentials stay as they were: %s", d->what, d->reload_why);
+    } else {
+        log_info("%s TLS credentials were read again; they count for new connections", d->what);
+        on_day(&d->timer);
+    }
+    if (d->reload_again)
+        daemon_tls_reload(d, d->reactor);
+}
+
+void daemon_tls_reload(struct daemon_tls *d, struct reactor *r)
+{
     if (!d->tls)
         return;
-    if (tls_reload(d->tls, why) < 0) {
-        log_error("%s TLS credentials stay as they were: %s", d->what, why);
+    d->reactor = r; /* the signal may come before daemon_tls_watch() */
+    d->timer.fn = on_day;
+    d->reload_again = d->reloading;
+    if (d->reloading) {
+        log_info("%s TLS credentials are still being read after an earlier SIGHUP; they will be read once more afterwards", d->what);
         return;
     }
-    log_info("%s TLS credentials were read again; they count for new connections", d->what);
-    if (d->reactor) /* else it is still starting, and daemon_tls_watch() comes */
-        on_day(&d->timer);
+    int err = uring_run_blocking(r, read_credentials, on_credentials_read, d);
+    d->reloading = err == 0;
+    if (err)
+        log_error("%s TLS credentials stay as they were: cannot start a thread to read them: %s; send SIGHUP again", d->what, strerror(-err));
 }
 
 void daemon_prepare(void)
@@ -162,14 +186,14 @@ void daemon_lock_memory(bool whole)
 }
 
 /* sd_notify(3): one datagram to the socket that $NOTIFY_SOCKET names, where '@' stands for an abstract one. */
-void daemon_tell_ready(void)
+static void *send_ready(void *arg)
 {
     static const char ready[] = "READY=1";
     const char *path = getenv("NOTIFY_SOCKET");
     struct sockaddr_un to = {.sun_family = AF_UNIX};
     size_t len = path ? strlen(path) : 0;
     if (len == 0 || len >= sizeof to.sun_path)
-        return;
+        return NULL;
     memcpy(to.sun_path, path, len);
     if (to.sun_path[0] == '@')
         to.sun_path[0] = '\0';
@@ -178,4 +202,12 @@ void daemon_tell_ready(void)
         log_warning("cannot tell the service manager that it is up: %s", strerror(errno));
     if (fd >= 0)
         close(fd);
+    return NULL;
+}
+
+/* The send sleeps while the manager's queue is full, and a datagram that is dropped instead would make the start time out. */
+void daemon_tell_ready(void)
+{
+    if (getenv("NOTIFY_SOCKET") && thread_start(send_ready, NULL) < 0)
+        send_ready(NULL);
 }

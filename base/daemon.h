@@ -7,6 +7,7 @@
 #include "base/config.h"
 #include "base/io.h"
 #include "base/log.h"
+#include "base/tls.h"
 
 /* --version and arguments that both have. What is wrong ends the program, with a line that says so and status 1. */
 void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input);
@@ -22,11 +23,15 @@ struct daemon_tls {
     const char *what; /* "the cluster's" */
     struct reactor *reactor;
     struct timer timer;
+    bool reloading, reload_again; /* a thread reads the files; another SIGHUP came meanwhile */
+    int reload_err;               /* the thread's result, with its reason */
+    char reload_why[TLS_WHY_MAX];
 };
 /* Those of a part of the cluster, when the configuration says `tls`. 0 or -errno, with a line in the log. */
 MUST_USE int daemon_tls_open(struct daemon_tls *d, const struct cluster_config *config, const char *name);
 void daemon_tls_watch(struct daemon_tls *d, struct reactor *r);
-void daemon_tls_reload(struct daemon_tls *d); /* for SIGHUP; the log says what came of it */
+/* For SIGHUP, in the loop of r. Reads the files again in another thread, and logs the outcome. */
+void daemon_tls_reload(struct daemon_tls *d, struct reactor *r);
 
 /* Before there are other threads, which inherit it: a daemon may sit under its own /dev/nbd0 and must never wait for page cache that waits for it
  * (store.md §1), so the kernel is asked to let its allocations go without writing back through itself. And as many files may be open as the system
@@ -38,7 +43,7 @@ MUST_USE int daemon_become(const char *user);
 /* To the same end as daemon_prepare(), once all is set up: its memory stays. whole: also what has not been used yet, for a program that may lie on the device itself. */
 void daemon_lock_memory(bool whole);
 
-/* Tells the service manager (systemd's Type=notify) that it is up; without one does nothing. */
+/* Tells the service manager (systemd's Type=notify) that it is up; without one does nothing. It does not wait for the manager. */
 void daemon_tell_ready(void);
 
 #endif

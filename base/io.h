@@ -107,6 +107,31 @@ struct dev_create_op {
     atomic_ulong done_bytes; /* how far it is; 0 until it is known */
 };
 
+/* Why a new process would not find a directory or its devices as this process has them open. A later value takes precedence. */
+enum dir_fault {
+    DIR_INTACT,
+    DIR_MOVED,     /* the name does not exist */
+    DIR_REPLACED,  /* the name leads to another file */
+    DIR_READ_ONLY, /* the file system accepts no writes */
+    DIR_FAILED,    /* the file system returns errors */
+    DIR_DELETED,   /* the file has no name at all: its data ends with this process */
+    DIR_TRUNCATED, /* the file is shorter than the device */
+};
+
+struct dir_finding {
+    enum dir_fault fault;
+    char name[NAME_MAX_BYTES]; /* of the first device with this fault; "" for the directory itself */
+    int err;                   /* DIR_FAILED: the positive errno; otherwise 0 */
+};
+
+/* The operation of dir_check(). Its result is 0, or -errno if a part of the check could not be made. The finding is valid in both cases. */
+struct dir_check_op {
+    struct io_op op;
+    struct dev **devs; /* the caller's; the array and the devices stay valid until the operation completes */
+    uint32_t n_devs;
+    struct dir_finding finding;
+};
+
 /* ---- the other reactors of the process ---- */
 
 #define REACTORS_MAX 16u
@@ -129,6 +154,7 @@ struct io_vtable {
     void (*dev_flush)(struct dev *, struct io_op *);
     void (*dev_discard)(struct dev *, uint64_t, uint64_t, struct io_op *);
     void (*dev_create)(struct dir *, const char *, uint64_t, struct dev_create_op *);
+    int (*dir_check)(struct dir *, struct dir_check_op *);
     int (*listen)(struct reactor *, const char *, void (*)(struct listener *, struct conn *), void *, struct listener **);
     void (*listener_close)(struct listener *);
     int (*connect)(struct reactor *, const char *, const struct conn_handler *, void *, struct conn **);
@@ -238,6 +264,13 @@ static inline void dev_discard(struct dev *d, uint64_t off, uint64_t len, struct
 static inline void dev_create(struct dir *d, const char *name, uint64_t size_bytes, struct dev_create_op *op)
 {
     d->reactor->io->dev_create(d, name, size_bytes, op);
+}
+
+/* Begins to check that the directory's path still leads to this directory, that each of op->devs is still the file of its name there, and that
+ * the file system accepts writes. Returns -errno if the check cannot begin; op->op.fn is not called then. */
+MUST_USE static inline int dir_check(struct dir *d, struct dir_check_op *op)
+{
+    return d->reactor->io->dir_check(d, op);
 }
 
 /* Addresses: "unix:/path", "HOST:PORT", "[v6]:PORT". -errno when it can't be bound (or parsed: -EINVAL; -EHOSTUNREACH: the host's name

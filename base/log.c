@@ -1,15 +1,15 @@
 /* The process's log for people. One line is one write(2), so that lines of several daemons on one terminal or file
- * don't mix. This is the one place of base/ with state of the whole process: there is one stderr. */
+ * don't mix. The log is the one part of base/ with state of the whole process: there is one stderr. */
 #include "base/log.h"
 
 #include <errno.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
-#include <unistd.h>
 
-#define LINE_MAX_BYTES 2048
+#include "base/log_queue.h"
 
 static struct {
     char name[NAME_MAX_BYTES];
@@ -68,25 +68,12 @@ static void flatten(char *s)
             *s = ' ';
 }
 
-static void write_all(const char *p, size_t n)
-{
-    while (n > 0) {
-        ssize_t done = write(STDERR_FILENO, p, n);
-        if (done < 0 && errno == EINTR)
-            continue;
-        if (done <= 0)
-            return; /* there is nowhere left to say so */
-        p += done;
-        n -= (size_t)done;
-    }
-}
-
 void log_write(enum log_level level, const char *fmt, ...)
 {
     if (level > the_log.max)
         return;
     int saved_errno = errno;
-    char line[LINE_MAX_BYTES];
+    char line[LOG_LINE_MAX_BYTES];
     size_t prefix = the_log.sink ? 0 : format_prefix(line, sizeof line, level);
     va_list ap;
     va_start(ap, fmt);
@@ -100,9 +87,57 @@ void log_write(enum log_level level, const char *fmt, ...)
     } else {
         size_t len = strlen(line);
         line[len++] = '\n';
-        write_all(line, len);
+        log_queue_put(line, len);
     }
     errno = saved_errno;
+}
+
+static size_t format_drop_notice(char line[LOG_LINE_MAX_BYTES], uint64_t count)
+{
+    size_t n = format_prefix(line, LOG_LINE_MAX_BYTES, LOG_WARNING);
+    return n + (size_t)snprintf(line + n, LOG_LINE_MAX_BYTES - n,
+                                "%llu log lines were dropped here because stderr did not accept them; check the reader of the log, or its disk\n",
+                                (unsigned long long)count);
+}
+
+static ssize_t write_stdio(void *cookie, const char *bytes, size_t len)
+{
+    for (size_t at = 0; at < len; at += LOG_LINE_MAX_BYTES)
+        log_queue_put(bytes + at, len - at < LOG_LINE_MAX_BYTES ? len - at : LOG_LINE_MAX_BYTES);
+    return (ssize_t)len;
+}
+
+static void on_crash(int signo)
+{
+    log_flush();
+    raise(signo); /* SA_RESETHAND has restored the default action */
+}
+
+static void flush_on_crash(int signo)
+{
+    struct sigaction before, action = {.sa_handler = on_crash, .sa_flags = SA_RESETHAND};
+    if (sigaction(signo, NULL, &before) == 0 && before.sa_handler == SIG_DFL) /* a sanitizer keeps its own handler */
+        sigaction(signo, &action, NULL);
+}
+
+int log_start_writer(void)
+{
+    static const int crashes[] = {SIGABRT, SIGSEGV, SIGBUS, SIGFPE, SIGILL};
+    tzset(); /* otherwise the first line's gmtime_r() reads /etc/localtime */
+    FILE *queued = fopencookie(NULL, "w", (cookie_io_functions_t){.write = write_stdio});
+    int err = queued ? log_queue_start(format_drop_notice) : -ENOMEM;
+    if (err) {
+        log_error("cannot start the thread that writes the log: %s; check the limits of memory and of threads (ulimit -u, TasksMax=)", strerror(-err));
+        if (queued)
+            fclose(queued);
+        return err;
+    }
+    setvbuf(queued, NULL, _IONBF, 0);
+    stderr = queued;
+    atexit(log_flush);
+    for (unsigned i = 0; i < ARRAY_LEN(crashes); i++)
+        flush_on_crash(crashes[i]);
+    return 0;
 }
 
 char *uuid_format(const struct uuid *u, char buf[37])

@@ -359,6 +359,7 @@ static const struct io_vtable uring_io = {
     .dev_flush = uring_dev_flush,
     .dev_discard = uring_dev_discard,
     .dev_create = uring_dev_create,
+    .dir_check = uring_dir_check,
     .listen = uring_listen,
     .listener_close = uring_listener_close,
     .connect = uring_connect,

@@ -20,6 +20,10 @@ void uring_reactor_free(struct reactor *r);
 /* Calls fn in the loop for each of the signals that arrives (they are blocked for the process). */
 MUST_USE int uring_on_signals(struct reactor *r, const int *signals, unsigned n, void (*fn)(int signo, void *user), void *user);
 
+/* Calls run(arg) in a new thread, where it may sleep, and afterwards done(arg) in the loop of r. Returns 0, or -errno and calls neither.
+ * uring_reactor_free() waits for run() and does not call done(). */
+MUST_USE int uring_run_blocking(struct reactor *r, void (*run)(void *arg), void (*done)(void *arg), void *arg);
+
 /* The reactors of a process: the first is the calling thread's, each other one has a thread of its own. With n == 1 there are no threads, and
  * nothing is as it would not be with uring_reactor_new(). What fails after that ends the process: there is no half-dead daemon. */
 struct uring_team;

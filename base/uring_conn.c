@@ -211,6 +211,8 @@ static int connect_next(struct uconn *c)
         tune(c, sa->sa_family);
         struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->connect);
         io_uring_prep_connect(sqe, fd, sa, c->addresses->len[i]);
+        if (c->is_unix) /* resolving the path may sleep on its file system, so a kernel worker does it */
+            sqe->flags |= IOSQE_ASYNC;
         uring_sqe_set(sqe, &c->connect);
         c->ops++;
         if (c->next_address < c->addresses->n)

@@ -230,6 +230,7 @@ int uring_dir_open(struct reactor *r, const char *path, struct dir **ret)
     }
     d->dir.reactor = r;
     strcpy(d->dir.path, path);
+    uring_dir_set_check_path(d);
     *ret = &d->dir;
     return 0;
 }

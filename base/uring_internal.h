@@ -9,6 +9,7 @@
 #include <liburing.h>
 #undef BLOCK_SIZE
 
+#include <limits.h>
 #include <netinet/in.h>
 #include <pthread.h>
 #include <stdatomic.h>
@@ -141,7 +142,12 @@ void uring_jobs_drain(struct uring *u);
 struct uring_dir {
     struct dir dir; /* first */
     int fd;
+    char check_path[PATH_MAX]; /* the path that dir_check() resolves */
 };
+
+/* uring_dir_check.c */
+void uring_dir_set_check_path(struct uring_dir *d);
+int uring_dir_check(struct dir *d, struct dir_check_op *op);
 
 struct uring_dev {
     struct dev dev; /* first */

@@ -84,9 +84,10 @@ static int remove_stale(const struct sockaddr_un *un)
         return errno == ENOENT ? 0 : -errno;
     if (!S_ISSOCK(st.st_mode))
         return -EADDRINUSE;
-    int fd = address_socket((const struct sockaddr *)un);
+    /* A blocking connect() would wait without limit for a stopped listener whose backlog is full. */
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0)
-        return fd;
+        return -errno;
     int r = connect(fd, (const struct sockaddr *)un, sizeof *un) < 0 ? -errno : 0;
     close(fd);
     if (r != -ECONNREFUSED)

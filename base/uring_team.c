@@ -55,6 +55,7 @@ static int run_ring(struct member *m)
     int err = uring_reactor_run(&m->ring->reactor);
     if (err < 0 && m->index > 0) {
         log_error("the event loop of thread %u failed: %s", m->index, strerror(-err));
+        log_flush();
         _exit(1); /* all or nobody */
     }
     return err;

@@ -330,8 +330,8 @@ int frontend_start(struct frontend *f, struct uring_team *threads)
 
 void frontend_reload_tls(struct frontend *f)
 {
-    daemon_tls_reload(&f->cluster_tls);
-    daemon_tls_reload(&f->client_tls);
+    daemon_tls_reload(&f->cluster_tls, uring_team_reactor(f->threads, 0));
+    daemon_tls_reload(&f->client_tls, uring_team_reactor(f->threads, 0));
 }
 
 void frontend_stop(struct frontend *f, void (*done)(void *user), void *user)

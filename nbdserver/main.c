@@ -34,7 +34,7 @@ static int run(struct frontend_arguments *a)
     static const int signals[] = {SIGTERM, SIGINT, SIGHUP};
     const char *why;
     daemon_prepare();
-    if (daemon_become(a->user) < 0 || frontend_load(&frontend, a, a->threads) < 0)
+    if (daemon_become(a->user) < 0 || log_start_writer() < 0 || frontend_load(&frontend, a, a->threads) < 0)
         return 1;
     struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend), .spin_us = a->spin_us, .zero_copy = !a->no_zero_copy};
     if (uring_team_new(frontend.n, &o, &threads, &why) < 0) {

@@ -65,13 +65,14 @@ size_t service_status_head(const struct service *s, const struct service_sums *s
     char members[64 + 8 * REACTORS_MAX] = "";
     if (threads > 1)
         snprintf(members, sizeof members, "\"threads\":%u,\"missing_threads\":[%s],", threads, missing);
-    int rc = snprintf(
-        buf, STATUS_HEAD_BYTES,
-        "{\"name\":\"%s\",\"role\":\"nbdserver\",\"version\":\"%s\",\"pid\":%d,\"state\":\"%s\",\"uptime_ms\":%llu,"
-        "%s\"clients\":%llu,\"requests\":%llu,\"errors\":%llu,\"payload_bytes\":%llu,\"memory_bytes\":%llu,\"memory_held_bytes\":%llu,\"volumes\":[",
-        s->options.name, QBD_VERSION, s->options.pid, s->stopping ? "stopping" : "up", (unsigned long long)((io_now(s->reactor) - s->started_ns) / NS_PER_MS),
-        members, (unsigned long long)sums->clients, (unsigned long long)sums->requests, (unsigned long long)sums->errors,
-        (unsigned long long)sums->payload_bytes, (unsigned long long)sums->memory_bytes, (unsigned long long)sums->memory_held_bytes);
+    int rc = snprintf(buf, STATUS_HEAD_BYTES,
+                      "{\"name\":\"%s\",\"role\":\"nbdserver\",\"version\":\"%s\",\"pid\":%d,\"state\":\"%s\",\"uptime_ms\":%llu,"
+                      "%s\"clients\":%llu,\"requests\":%llu,\"errors\":%llu,\"payload_bytes\":%llu,\"memory_bytes\":%llu,\"memory_held_bytes\":%llu,"
+                      "\"log_lines_dropped\":%llu,\"volumes\":[",
+                      s->options.name, QBD_VERSION, s->options.pid, s->stopping ? "stopping" : "up",
+                      (unsigned long long)((io_now(s->reactor) - s->started_ns) / NS_PER_MS), members, (unsigned long long)sums->clients,
+                      (unsigned long long)sums->requests, (unsigned long long)sums->errors, (unsigned long long)sums->payload_bytes,
+                      (unsigned long long)sums->memory_bytes, (unsigned long long)sums->memory_held_bytes, (unsigned long long)log_dropped_lines());
     assert(rc > 0 && (size_t)rc + 2 < STATUS_HEAD_BYTES); /* and its end */
     return (size_t)rc;
 }

@@ -12,6 +12,7 @@
 
 #include "base/daemon.h"
 #include "base/log.h"
+#include "base/thread.h"
 #include "nbdserver/frontend.h"
 #include "replica/store/datadir.h"
 #include "replica/shards.h"
@@ -19,6 +20,7 @@
 #define MEMORY_MIN (UINT64_C(256) << 20)
 #define SCRUB_INTERVAL_NS (86400 * NS_PER_S)
 #define CLOSE_BESIDE_NS (3 * NS_PER_S)
+#define FAILURE_RECORD_WAIT_MS 2000u
 #define FAILURES_MAX 3
 #define FAILURES_WINDOW_S 600
 
@@ -230,16 +232,36 @@ static void failures_path(const struct arguments *a, char path[512])
     snprintf(path, 512, "%s/failures", a->dir);
 }
 
-/* One line a failure: seconds since 1970 and what it was. Best effort: the disk is failing. */
+struct failure_record {
+    char path[512], what[256];
+    atomic_bool done;
+};
+
+static void *append_failure(void *arg)
+{
+    struct failure_record *record = arg;
+    FILE *f = fopen(record->path, "ae");
+    if (f) {
+        fprintf(f, "%lld %s\n", (long long)time(NULL), record->what);
+        fclose(f);
+    }
+    record->done = true;
+    return NULL;
+}
+
+/* Appends one line: seconds since 1970 and the failure. The disk is failing and may hang, so another thread writes, and the wait for it is
+ * limited. The caller exits afterwards, which is why the record is never freed. */
 static void record_failure(const struct arguments *a, const char *what)
 {
-    char path[512];
-    failures_path(a, path);
-    FILE *f = fopen(path, "ae");
-    if (!f)
+    struct failure_record *record = calloc(1, sizeof *record);
+    if (!record)
         return;
-    fprintf(f, "%lld %s\n", (long long)time(NULL), what);
-    fclose(f);
+    failures_path(a, record->path);
+    snprintf(record->what, sizeof record->what, "%s", what);
+    if (thread_start(append_failure, record) < 0)
+        return;
+    for (unsigned ms = 0; !record->done && ms < FAILURE_RECORD_WAIT_MS; ms++)
+        usleep(1000);
 }
 
 /* The last failure's text when there were FAILURES_MAX within the window; NULL otherwise. */
@@ -322,6 +344,7 @@ static void on_fatal(void *user, int err, const char *what)
     struct daemon *d = user;
     log_error("%s: %s; exiting (a restart recovers from the log)", what, strerror(-err));
     record_failure(d->arguments, what);
+    log_flush();
     _exit(1); /* nothing more may be written or answered */
 }
 
@@ -347,13 +370,14 @@ static void on_signal(int signo, void *user)
 {
     struct daemon *d = user;
     if (signo == SIGHUP) {
-        daemon_tls_reload(&d->tls);
+        daemon_tls_reload(&d->tls, d->reactor[0]);
         if (d->serving)
             frontend_reload_tls(&d->frontend);
         return;
     }
     if (!d->open && !d->serving) { /* nothing has been written or answered, and what opens the data runs the loop for itself */
         log_info("stopped (%s)", strsignal(signo));
+        log_flush();
         _exit(0);
     }
     if (d->stopping) {
@@ -604,5 +628,5 @@ int main(int argc, char **argv)
     if (a.format)
         return run_format(&a);
     signal(SIGPIPE, SIG_IGN);
-    return run_daemon(&a);
+    return log_start_writer() < 0 ? 1 : run_daemon(&a);
 }

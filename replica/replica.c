@@ -288,6 +288,7 @@ void replica_begin(struct replica *r)
     r->ready = true;
     warn_of_small_log(r);
     scrub_start(r);
+    storage_watch_start(r);
     struct log_pos unknown = {0};
     list_for_each(p, &r->groups) {
         struct replica_group *g = container_of(p, struct replica_group, link);
@@ -519,6 +520,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o, const
     r->superblock = *o->superblock;
     r->shards = o->shards;
     r->shard = o->devices.shard;
+    r->storage.dir = o->devices.dir;
     r->cb = *cb;
     r->pid = o->pid;
     r->started_ns = io_now(reactor);
@@ -577,7 +579,7 @@ static void on_store_closed(void *user)
 
 void replica_close_poll(struct replica *r)
 {
-    if (r->store_closed && !scrub_is_busy(r))
+    if (r->store_closed && !scrub_is_busy(r) && !r->storage.checking)
         r->closed(r->closed_user);
 }
 
@@ -594,6 +596,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     timer_cancel(r->reactor, &r->answers_timer);
     donate_log_stop(r);
     scrub_stop(r);
+    storage_watch_stop(r);
     list_for_each(p, &r->groups) {
         catchup_stop(container_of(p, struct replica_group, link));
         copy_stop(container_of(p, struct replica_group, link));
@@ -624,6 +627,7 @@ void replica_free(struct replica *r)
     if (r->store)
         store_free(r->store);
     repair_forget_all(r);
+    free(r->storage.check.devs);
     free(r->scrub);
     free(r->effects.effect);
     free(r->scratch);

@@ -9,6 +9,7 @@
 #include "consensus/acceptor.h"
 #include "replica/copy.h"
 #include "replica/replica.h"
+#include "replica/storage_watch.h"
 
 #define CATCHUP_PIECE_BYTES (4u << 20)
 #define CATCHUP_PIECE_ENTRIES 1024u
@@ -151,7 +152,7 @@ struct accept_trace {
     uint64_t finished, receive_ns, wait_ns, disk_ns, answer_ns; /* those that went all the way, and their sums */
 };
 
-enum group_state { GROUP_UP_TO_DATE, GROUP_LEARNER_COMPLETE, GROUP_BEHIND, GROUP_NEEDS_COPY, GROUP_COPYING, GROUP_RETIRED };
+enum group_state { GROUP_UP_TO_DATE, GROUP_LEARNER_COMPLETE, GROUP_BEHIND, GROUP_NEEDS_COPY, GROUP_COPYING, GROUP_RETIRED, GROUP_STORAGE_LOST };
 
 struct replica_group {
     struct list link;
@@ -218,6 +219,7 @@ struct replica {
     struct latency latency;
     struct pace pace;
     struct scrub *scrub;
+    struct storage_watch storage;
     bool store_closed;
     void (*closed)(void *user);
     void *closed_user;
@@ -264,6 +266,7 @@ struct json_t;
 void session_accept(struct listener *l, struct conn *c);
 void session_send_status(struct session *s, uint64_t cookie, struct json_t *status);
 void session_send_address_done(struct session *s, uint64_t cookie, int err);
+void session_close_frontends(struct replica *r);
 void session_hello(const struct replica *r, struct msg *m);
 void session_pause(struct session *s); /* reads from it, or not, as `paused`, `slow` and `asking` say */
 

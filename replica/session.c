@@ -70,6 +70,32 @@ static void refuse(struct session *s, const char *why)
     wire_peer_refuse(&s->peer, "%s: %s", s->replica->superblock.name, why);
 }
 
+/* This refusal is not logged: front ends retry all the time, and their lines would bury the error that explains it. */
+static void refuse_without_storage(struct session *s)
+{
+    s->replica->n_refused++;
+    wire_peer_refuse(&s->peer, "%s has lost its storage and does not vote; qbd status says what to do", s->replica->superblock.name);
+}
+
+/* Closing also discards the answers that are queued or wait for the disk. */
+void session_close_frontends(struct replica *r)
+{
+    list_for_each_safe(p, &r->sessions) {
+        struct session *s = container_of(p, struct session, link);
+        if (!s->greeted || s->role != ROLE_FRONTEND)
+            continue;
+        hold_drop(s, NULL);
+        wire_peer_close(&s->peer);
+    }
+}
+
+/* Whether the sender relies on this replica to remember the message after a restart. */
+static bool needs_storage(const struct msg *m)
+{
+    return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT || m->type == MSG_BEAT ||
+           m->type == MSG_FORCE;
+}
+
 static void on_hello(struct session *s, const struct msg *m)
 {
     struct replica *r = s->replica;
@@ -86,6 +112,10 @@ static void on_hello(struct session *s, const struct msg *m)
     s->foreign = !uuid_equal(&m->u.hello.cluster, &r->superblock.cluster);
     if (m->u.hello.role != ROLE_TOOL && s->foreign) {
         refuse(s, "it belongs to another cluster");
+        return;
+    }
+    if (r->storage.lost && m->u.hello.role == ROLE_FRONTEND) {
+        refuse_without_storage(s);
         return;
     }
     s->greeted = true;
@@ -277,6 +307,10 @@ static void dispatch(struct session *s, const struct msg *m)
     }
     if (!is_for_us(s, m)) {
         refuse(s, "a message was meant for another identity: the disk behind this name is not the one that the sender knows");
+        return;
+    }
+    if (r->storage.lost && (s->role == ROLE_FRONTEND || needs_storage(m))) {
+        refuse_without_storage(s);
         return;
     }
     if (m->type == MSG_ADDRESS) {

@@ -40,9 +40,10 @@ struct shards {
     /* Where groups are. The first's loop adds to them, everybody reads; one that is there stays as it is. */
     struct shard_place place[SHARDS_MAX * GROUPS_MAX];
     atomic_uint n_places;
-    unsigned n_groups[SHARDS_MAX]; /* the first's, as all that follows but where it says otherwise */
-    atomic_uint moving;            /* connections on their way; everybody's */
-    atomic_ullong last_pass;       /* of the scrubs; everybody's */
+    unsigned n_groups[SHARDS_MAX];                    /* the first's, as all that follows but where it says otherwise */
+    atomic_uint moving;                               /* connections on their way; everybody's */
+    atomic_ullong last_pass;                          /* of the scrubs; everybody's */
+    _Atomic enum dir_fault storage_fault[SHARDS_MAX]; /* each shard writes its own, and all shards read them */
     struct shard_start start[SHARDS_MAX];
     unsigned n_started;
     bool refused;

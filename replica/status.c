@@ -7,6 +7,8 @@
 static enum group_state state_of(const struct replica_group *g)
 {
     bool voter = membership_has_voter(&g->acceptor.committed, &g->acceptor.identity);
+    if (g->replica->storage.lost)
+        return GROUP_STORAGE_LOST;
     if (g->copy.retired || g->acceptor.retired)
         return GROUP_RETIRED;
     if (g->copy.phase == COPY_FILLING || g->copy.phase == COPY_COMPLETING)
@@ -31,9 +33,13 @@ enum group_state status_note_state(struct replica_group *g)
 static const char *state_text(enum group_state state)
 {
     static const char *const text[] = {
-        [GROUP_UP_TO_DATE] = "up to date", [GROUP_LEARNER_COMPLETE] = "learner, complete",
-        [GROUP_BEHIND] = "behind",         [GROUP_NEEDS_COPY] = "needs copy",
-        [GROUP_COPYING] = "copying",       [GROUP_RETIRED] = "not a member",
+        [GROUP_UP_TO_DATE] = "up to date",
+        [GROUP_LEARNER_COMPLETE] = "learner, complete",
+        [GROUP_BEHIND] = "behind",
+        [GROUP_NEEDS_COPY] = "needs copy",
+        [GROUP_COPYING] = "copying",
+        [GROUP_RETIRED] = "not a member",
+        [GROUP_STORAGE_LOST] = "storage lost",
     };
     return text[state];
 }
@@ -123,6 +129,7 @@ static json_t *group_problems(const struct replica_group *g)
 static json_t *replica_problems(const struct replica *r)
 {
     json_t *problems = json_array();
+    storage_watch_add_problem(r, problems);
     return problems;
 }
 
@@ -140,7 +147,7 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     json_object_set_new(o, "whole", whole_json(a));
     json_object_set_new(o, "holder", lease_json(g, now));
     json_object_set_new(o, "state_ms", json_integer((json_int_t)((now - g->state_since_ns) / NS_PER_MS)));
-    json_object_set_new(o, "complete", json_boolean(!a->needs_copy));
+    json_object_set_new(o, "complete", json_boolean(!a->needs_copy && state != GROUP_STORAGE_LOST));
     json_object_set_new(o, "membership_slot", json_integer((json_int_t)a->committed.slot));
     json_object_set_new(o, "membership_durable_slot", json_integer((json_int_t)store_durable_membership(g->replica->store, g->id)));
     json_object_set_new(o, "voters", ids_json(a->committed.voter, a->committed.n_voters));
@@ -177,6 +184,8 @@ static json_t *store_json(struct replica *r)
 /* A disk that came empty to the name of another one is nobody's replica until a rebuild makes it one. */
 static const char *daemon_state(const struct replica *r)
 {
+    if (r->storage.lost)
+        return "storage lost";
     const struct replica_config *c = config_find_replica(r->config, r->superblock.name);
     bool another = c && !uuid_equal(&c->identity, &r->superblock.identity);
     return another && list_empty(&r->groups) ? "not a member: needs rebuild" : "up";
@@ -203,6 +212,8 @@ json_t *replica_status(struct replica *r)
     json_object_set_new(counters, "bytes_unchanged", json_integer((json_int_t)unchanged));
     json_object_set_new(counters, "memory_bytes", json_integer((json_int_t)arena_used_bytes(r->reactor->arena)));
     json_object_set_new(counters, "memory_held_bytes", json_integer((json_int_t)arena_held_bytes(r->reactor->arena)));
+    if (r->shard == 0) /* the process has one log, and the counters of the shards are added up */
+        json_object_set_new(counters, "log_lines_dropped", json_integer((json_int_t)log_dropped_lines()));
     json_t *o = json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name", r->superblock.name, "role", "replica", "identity",
                           uuid_format(&r->superblock.identity, identity), "cluster", uuid_format(&r->superblock.cluster, cluster), "version", QBD_VERSION,
                           "pid", r->pid, "state", daemon_state(r), "uptime_ms", (json_int_t)((now - r->started_ns) / NS_PER_MS), "groups", groups, "store",

@@ -165,6 +165,8 @@ int command_attach(int argc, char **argv)
     struct why why;
     parse_arguments(&attach_argp, argc, argv, &a);
     log_open("qbd attach", LOG_INFO);
+    if (log_start_writer() < 0)
+        return 1;
     int err = prepare(&agent, &a, &why);
     if (!err)
         err = agent_run(&agent, &why);

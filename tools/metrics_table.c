@@ -47,6 +47,7 @@ static const struct told replica_rows[] = {
     GAUGE("qbd_replica_leaf_cache_bytes", "store.leaf_cache_bytes", PLAIN, "Memory taken by the cache of the block map."),
     GAUGE("qbd_replica_memory_bytes", "counters.memory_bytes", PLAIN, "Buffers in use: the overlay, log entries, messages and reads under way."),
     GAUGE("qbd_replica_memory_held_bytes", "counters.memory_held_bytes", PLAIN, "What the buffers take of the system, with those kept for reuse."),
+    COUNTER("qbd_replica_log_lines_dropped_total", "counters.log_lines_dropped", PLAIN, "Log lines dropped because stderr did not accept them."),
     COUNTER("qbd_replica_write_back_bytes_total", "store.write_back_bytes", PLAIN, "Bytes written back to the extent files."),
     COUNTER("qbd_replica_checkpoints_total", "store.checkpoints_done", PLAIN, "Checkpoints completed."),
     GAUGE("qbd_replica_checkpoint_running", "store.checkpointing", PLAIN, "1 while a checkpoint is under way."),
@@ -122,6 +123,7 @@ static const struct told frontend_rows[] = {
     GAUGE("qbd_frontend_payload_bytes", "payload_bytes", PLAIN, "Memory that requests under way hold for data."),
     GAUGE("qbd_frontend_memory_bytes", "memory_bytes", PLAIN, "Memory in use for requests, messages and retained entries."),
     GAUGE("qbd_frontend_memory_held_bytes", "memory_held_bytes", PLAIN, "What that takes of the system, with what is kept for reuse."),
+    COUNTER("qbd_frontend_log_lines_dropped_total", "log_lines_dropped", PLAIN, "Log lines dropped because stderr did not accept them."),
 };
 
 static const struct told session_rows[] = {

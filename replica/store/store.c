@@ -603,6 +603,20 @@ bool store_has_clients(const struct store *s)
 
 /* ---- life ---- */
 
+struct dev **store_list_devs(const struct store *s, uint32_t *ret_n)
+{
+    struct dev **devs = store_calloc(s->sb.n_extents + 3, sizeof *devs);
+    uint32_t n = 0;
+    if (s->keeper == &s->own_keeper)
+        devs[n++] = s->keeper->dev;
+    devs[n++] = s->meta;
+    devs[n++] = s->wal_dev;
+    for (uint32_t i = 0; i < s->sb.n_extents; i++)
+        devs[n++] = s->extents[i].dev;
+    *ret_n = n;
+    return devs;
+}
+
 int store_open(struct reactor *r, const struct store_devices *d, const struct superblock *sb, const struct store_options *o, const struct store_callbacks *cb,
                struct store **ret)
 {

@@ -77,6 +77,8 @@ MUST_USE int store_open(struct reactor *r, const struct store_devices *d, const 
                         const struct store_callbacks *cb, struct store **ret);
 /* Who has the superblock: for the stores of the other shards, which must be gone before this one is freed. */
 struct keeper *store_keeper(struct store *s);
+/* Returns all devices that this store has open, in an array of *ret_n elements that the caller frees. */
+struct dev **store_list_devs(const struct store *s, uint32_t *ret_n);
 /* Formats the devices (they are zero-filled): meta roots, group table; then, where d has it, the superblock with complete = 1: the shard
  * that has it comes last. done(err). */
 void store_format(struct reactor *r, const struct store_devices *d, const struct superblock *sb, void (*done)(void *user, int err), void *user);

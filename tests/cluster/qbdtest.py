@@ -63,6 +63,12 @@ def run(argv, timeout=120.0, check=True, **kw):
     return r
 
 
+def reactor_threads(pid):
+    """Counts the main thread and those named qbd-N, but no helper threads."""
+    names = run(["sh", "-c", f"cat /proc/{pid}/task/*/comm"], check=False).stdout.split()
+    return 1 + sum(name.removeprefix("qbd-").isdigit() for name in names)
+
+
 def fio(uri, name, *args):
     """Its command line. With --thread, as its job would be a process in a session of its own, which outlives it when it is killed."""
     return ["fio", f"--name={name}", "--thread", "--ioengine=nbd", f"--uri={uri}", *args]
@@ -190,7 +196,7 @@ class FrontEnd:
         return f"nbd+unix:///{volume}?socket={self.sock}"
 
     def threads(self):
-        return len(os.listdir(f"/proc/{self.process.pid}/task"))
+        return reactor_threads(self.process.pid)
 
     def end(self, how):
         self.process.send_signal(how)

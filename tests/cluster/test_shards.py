@@ -5,7 +5,7 @@ import json
 import os
 import signal
 
-from qbdtest import BIN, REPLICAS, FrontEnd, main, require, run, say, verify
+from qbdtest import BIN, REPLICAS, FrontEnd, main, reactor_threads, require, run, say, verify
 
 QBD = os.path.join(BIN, "qbd")
 VOLUMES = [f"many{i}" for i in range(5)]
@@ -50,7 +50,7 @@ def scenario(t):
         check_spread(front, name, 2)
         files = sorted(os.listdir(os.path.join(c.dir, "data", name)))
         require(files == ["extents.0", "extents.1", "meta.0", "meta.1", "superblock", "wal.0", "wal.1"], f"each shard has its own files: {files}")
-        require(len(os.listdir(f"/proc/{c.pid(name)}/task")) >= 2, f"{name} has two threads")
+        require(reactor_threads(c.pid(name)) >= 2, f"{name} has two threads")
     loads = {n: t.load(front.uri(n), "--depth", "8", "--max-len", "65536", "--rate", 200, model=n) for n in VOLUMES}
 
     def progress(n=150):

@@ -13,8 +13,12 @@ NOBODY = pwd.getpwnam("nobody")
 def has_no_privileges(pid):
     want = {"Uid": [str(NOBODY.pw_uid)] * 4, "Gid": [str(NOBODY.pw_gid)] * 4, "Groups": [str(NOBODY.pw_gid)], "CapPrm": ["0" * 16], "NoNewPrivs": ["1"]}
     for path in [f"/proc/{pid}/status", *glob.glob(f"/proc/{pid}/task/*/status")]:
-        with open(path) as f:
-            got = {key: value.split() for key, value in (line.split(":", 1) for line in f) if key in want}
+        try:
+            with open(path) as f:
+                got = {key: value.split() for key, value in (line.split(":", 1) for line in f) if key in want}
+        except (FileNotFoundError, ProcessLookupError):
+            require("/task/" in path, f"process {pid} has ended")
+            continue  # a helper thread that has ended
         require(got == want, f"{path}: {got}")
 
 

@@ -407,6 +407,8 @@ struct sim_dir_handle {
     struct dir dir;
     struct sim_dir *sim_dir;
     struct list node;
+    struct dir_check_op *check; /* under way, or NULL */
+    struct sim_ready checked;
 };
 
 struct sim_create {
@@ -427,8 +429,43 @@ struct dir *sim_dir_open(struct sim_reactor *r, struct sim_dir *d)
     h->dir.reactor = &r->r;
     strcpy(h->dir.path, d->path);
     h->sim_dir = d;
+    list_init(&h->checked.node);
     list_push_back(&r->dir_handles, &h->node);
     return &h->dir;
+}
+
+void sim_dir_set_fault(struct sim_dir *d, enum dir_fault fault, const char *name)
+{
+    assert(strlen(name) < sizeof d->finding.name);
+    d->finding = (struct dir_finding){.fault = fault, .err = fault == DIR_FAILED ? EIO : 0};
+    strcpy(d->finding.name, name);
+}
+
+static void check_tell(struct sim_ready *s)
+{
+    struct sim_dir_handle *h = container_of(s, struct sim_dir_handle, checked);
+    struct dir_check_op *op = h->check;
+    h->check = NULL;
+    op->op.fn(&op->op);
+}
+
+int sim_dir_check(struct dir *dir, struct dir_check_op *op)
+{
+    struct sim_dir_handle *h = container_of(dir, struct sim_dir_handle, dir);
+    struct sim_reactor *r = sim_reactor_of(dir->reactor);
+    const struct dir_finding *planted = &h->sim_dir->finding;
+    if (r->gone)
+        return 0;
+    assert(op->op.fn && !h->check);
+    bool found = planted->name[0] == 0;
+    for (uint32_t i = 0; i < op->n_devs; i++)
+        found = found || strcmp(op->devs[i]->name, planted->name) == 0;
+    op->op.result = 0;
+    op->finding = found ? *planted : (struct dir_finding){.fault = DIR_INTACT};
+    h->check = op;
+    h->checked.fn = check_tell;
+    sim_ready_add(r, &h->checked);
+    return 0;
 }
 
 static bool is_blank(const struct sim_disk *d)
@@ -616,6 +653,9 @@ void sim_dev_reap(struct sim_reactor *r)
         create_free(container_of(l, struct sim_create, node));
     for (struct list *l; (l = list_pop_front(&r->devs));)
         free(container_of(l, struct sim_dev, node));
-    for (struct list *l; (l = list_pop_front(&r->dir_handles));)
-        free(container_of(l, struct sim_dir_handle, node));
+    for (struct list *l; (l = list_pop_front(&r->dir_handles));) {
+        struct sim_dir_handle *h = container_of(l, struct sim_dir_handle, node);
+        list_remove(&h->checked.node);
+        free(h);
+    }
 }

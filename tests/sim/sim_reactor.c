@@ -320,6 +320,7 @@ static const struct io_vtable sim_vtable = {
     .dev_flush = sim_dev_flush,
     .dev_discard = sim_dev_discard,
     .dev_create = sim_dev_create,
+    .dir_check = sim_dir_check,
     .listen = sim_net_listen,
     .listener_close = sim_net_listener_close,
     .connect = sim_net_connect,

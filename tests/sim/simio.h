@@ -213,6 +213,9 @@ struct sim_dir *sim_dir_new(struct sim_world *w, const char *path, uint64_t capa
 void sim_dir_set_capacity(struct sim_dir *d, uint64_t capacity_bytes);
 uint64_t sim_dir_used(const struct sim_dir *d);
 uint64_t sim_dir_refused(const struct sim_dir *d); /* how often dev_create has said -ENOSPC */
+/* From now on dir_check() finds this fault: of the device `name` if the check includes it, or of the directory for "". Open devices keep
+ * working, as open files do. DIR_INTACT ends it. */
+void sim_dir_set_fault(struct sim_dir *d, enum dir_fault fault, const char *name);
 /* sim_disk_set_hook() of all its disks, also of those that are made later; and it hears of dev_create() (SIM_CREATE: the disk is NULL at submission, and at a
  * completion with an error). */
 void sim_dir_set_hook(struct sim_dir *d, void (*hook)(void *user, struct sim_disk *d, const struct sim_io_info *io), void *user);

@@ -1,10 +1,14 @@
 /* Log lines and uuids as text. */
 #include <errno.h>
+#include <fcntl.h>
 #include <setjmp.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/resource.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include <cmocka.h>
@@ -127,12 +131,92 @@ static void test_on_stderr(void **state)
     unlink(path);
 }
 
+#define FLOOD_LINES 20000u /* more than the queue and a pipe hold together */
+
+enum ending { END_EXIT, END_ASSERTION };
+
+/* Starts a process that logs into a pipe which is not being read. Returns when that process has logged everything and is about to end. */
+static pid_t start_flood(enum ending ending, FILE **ret_log)
+{
+    int lines[2], flooded[2];
+    char byte;
+    assert_int_equal(pipe(lines), 0);
+    assert_int_equal(pipe(flooded), 0);
+    fflush(NULL);
+    pid_t pid = fork();
+    assert_true(pid >= 0);
+    if (pid == 0) {
+        alarm(60);
+        setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+        signal(SIGABRT, SIG_DFL);
+        dup2(lines[1], STDERR_FILENO);
+        log_open("test", LOG_INFO);
+        if (log_start_writer() < 0)
+            _exit(2);
+        for (unsigned i = 0; i < FLOOD_LINES; i++)
+            log_info("line %u of the flood", i);
+        log_error("the last error");
+        if (log_dropped_lines() == 0 || fcntl(STDERR_FILENO, F_GETFL) & O_NONBLOCK || write(flooded[1], "x", 1) != 1)
+            _exit(3);
+        assert(ending != END_ASSERTION);
+        exit(0);
+    }
+    close(lines[1]);
+    close(flooded[1]);
+    assert_int_equal(read(flooded[0], &byte, 1), 1);
+    close(flooded[0]);
+    *ret_log = fdopen(lines[0], "r");
+    return pid;
+}
+
+static void expect_ending(pid_t pid, enum ending ending)
+{
+    int status;
+    assert_int_equal(waitpid(pid, &status, 0), pid);
+    assert_true(ending == END_EXIT ? status == 0 : WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT);
+}
+
+static void test_every_line_is_written_or_counted(void **state)
+{
+    for (enum ending ending = END_EXIT; ending <= END_ASSERTION; ending++) {
+        FILE *log;
+        char line[4096];
+        unsigned long written = 0, dropped = 0;
+        bool last_error = false, assertion = false;
+        pid_t pid = start_flood(ending, &log);
+        while (fgets(line, sizeof line, log)) {
+            written += strstr(line, "of the flood") != NULL;
+            if (strstr(line, "log lines were dropped"))
+                dropped += strtoul(strstr(line, ": ") + 2, NULL, 10);
+            last_error |= strstr(line, "the last error") != NULL;
+            assertion |= strstr(line, "ending != END_ASSERTION") != NULL;
+        }
+        expect_ending(pid, ending);
+        fclose(log);
+        assert_true(dropped > 0 && last_error);
+        assert_int_equal(written + dropped, FLOOD_LINES);
+        assert_int_equal(assertion, ending == END_ASSERTION);
+    }
+}
+
+static void test_a_stalled_reader_does_not_prevent_the_end(void **state)
+{
+    FILE *log[2];
+    pid_t exits = start_flood(END_EXIT, &log[0]), aborts = start_flood(END_ASSERTION, &log[1]);
+    expect_ending(exits, END_EXIT);
+    expect_ending(aborts, END_ASSERTION);
+    fclose(log[0]);
+    fclose(log[1]);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_uuid),
         cmocka_unit_test(test_uuid_malformed),
         cmocka_unit_test(test_levels_and_lines),
+        cmocka_unit_test(test_every_line_is_written_or_counted),
+        cmocka_unit_test(test_a_stalled_reader_does_not_prevent_the_end),
         cmocka_unit_test(test_on_stderr),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -36,7 +36,7 @@ static const char full_replica[] =
     "bytes\":99,\"bad_blocks\":5,\"repaired_blocks\":4,\"checkpointing\":true,"
     "\"growing\":false},\"counters\":{\"accepts\":1,\"reads\":2,\"catchup_entries\":3,"
     "\"donated_entries\":4,\"repairs_open\":5,\"refused\":6,\"images_served\":7,"
-    "\"bytes_copied\":8,\"bytes_unchanged\":9,\"memory_bytes\":10,\"memory_held_bytes\":11},\"last_disk_error\":{\"text\":\"EIO\","
+    "\"bytes_copied\":8,\"bytes_unchanged\":9,\"memory_bytes\":10,\"memory_held_bytes\":11,\"log_lines_dropped\":12},\"last_disk_error\":{\"text\":\"EIO\","
     "\"ago_ms\":60000},\"scrub\":{\"state\":\"running\",\"now\":{\"pass\":2,"
     "\"total_bytes\":1000,\"done_bytes\":250,\"rate_bytes_per_s\":8388608},\"last\":{"
     "\"pass\":1,\"verified_bytes\":5000,\"bad_blocks\":3,\"lost_blocks\":1,"
@@ -53,7 +53,7 @@ static const char good_replica[] = "{\"version\":\"0.1.0\",\"state\":\"up\",\"up
 
 static const char full_frontend[] =
     "{\"name\":\"fe-1\",\"version\":\"0.1.0\",\"uptime_ms\":4000,\"clients\":2,\"requests\":300,\"errors\":1,\"payload_"
-    "bytes\":4096,\"memory_bytes\":8192,\"memory_held_bytes\":16384,\"volumes\":["
+    "bytes\":4096,\"memory_bytes\":8192,\"memory_held_bytes\":16384,\"log_lines_dropped\":13,\"volumes\":["
     "{\"name\":\"vol "
     "\\\"0\\\"\",\"state\":\"attached\",\"requests\":3,\"requests_failed\":1,\"sessions\":2,\"entries\":50,\"reads\":"
     "60,\"read_hedges\":7,\"read_retries\":8,"
@@ -246,6 +246,8 @@ static void says_what_the_statuses_say(void **state)
         {"qbd_replica_memory_bytes", "replica=\"replica-2\"", "10"},
         {"qbd_replica_memory_held_bytes", "replica=\"replica-2\"", "11"},
         {"qbd_frontend_memory_held_bytes", "", "16384"},
+        {"qbd_replica_log_lines_dropped_total", "replica=\"replica-2\"", "12"},
+        {"qbd_frontend_log_lines_dropped_total", "", "13"},
         {"qbd_replica_scrub_running", "replica=\"replica-2\"", "1"},
         {"qbd_replica_scrub_done_bytes", "", "250"},
         {"qbd_replica_scrub_last_disowned_blocks", "", "1"},

@@ -143,10 +143,8 @@ static void close_drops_what_is_unsent(void **state)
         server.use_fill = client.use_fill = true;
         begin(where);
         /* Closes in the middle of everything: both queues full, a receive and a send in the kernel's hands. */
-        for (unsigned i = 0; i < 8; i++) {
-            reactor->stopping = true; /* one turn */
-            assert_int_equal(uring_reactor_run(reactor), 0);
-        }
+        while (server.received == 0)
+            run_for(NS_PER_MS / 10);
         client.in_call = true;
         conn_close(client.conn);
         client.in_call = false;

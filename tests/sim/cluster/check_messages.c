@@ -354,6 +354,15 @@ static void speaks_for_itself(struct ck_view *v, const struct wire_header *h, co
         VIEW_FAIL(v, "identity: it sends %s, and the group is not durable there", wire_type_name(h->type));
 }
 
+/* A vote from a replica whose files a restart would not find is not durable. */
+static void votes_with_storage(struct ck_view *v, const struct wire_header *h)
+{
+    uint64_t since = v->node->storage_gone_ns, now = sim_now(v->ck->cluster->world);
+    bool vote = h->type == MSG_PROMISE || h->type == MSG_OPENED || h->type == MSG_ACCEPTED || h->type == MSG_BEAT_ACK;
+    if (vote && since && now - since > STORAGE_NOTICED_NS)
+        VIEW_FAIL(v, "durability: it sends %s %llu ms after its storage has gone", wire_type_name(h->type), LLU((now - since) / NS_PER_MS));
+}
+
 static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_header *h, const uint8_t *body)
 {
     struct ballot b = ck_ballot_of(h);
@@ -364,6 +373,7 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
     if (h->type != MSG_HELLO && h->type != MSG_REFUSED)
         ck_view_started(v, wire_type_name(h->type) ? wire_type_name(h->type) : "a message");
     speaks_for_itself(v, h, body);
+    votes_with_storage(v, h);
     switch (h->type) {
     case MSG_PROMISE:
         on_promise(v, h, body);

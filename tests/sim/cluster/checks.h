@@ -5,6 +5,7 @@
  *  - a name (slot, e) has one value, proposed first by e's proposer; a slot has one chosen value; what is committed,
  * applied or copied anywhere is it.
  *  - what an answer rests on is durable: Promise, Opened, Accepted, BeatAck, Created, and the client's success.
+ *  - a replica stops voting within STORAGE_NOTICED_NS after its storage has gone.
  *  - promises never regress, over any crash.
  *  - quorums are those of the memberships that the chosen log holds: who begins a session has its promises, what is chosen has its
  * acknowledgements; new voters are proposed when they hold everything.

@@ -286,9 +286,20 @@ void cluster_start_node(struct node *n)
         cluster_fail(c, "%s: can't start: %s", n->host, strerror(-err));
 }
 
+void cluster_restore_storage(struct node *n)
+{
+    if (!n->storage_gone_ns)
+        return;
+    n->storage_gone_ns = 0;
+    sim_dir_set_fault(n->dir, DIR_INTACT, "");
+    if (n->idle_dir)
+        sim_dir_set_fault(n->idle_dir, DIR_INTACT, "");
+}
+
 void cluster_crash_node(struct node *n, enum sim_crash how)
 {
     struct cluster *c = n->cluster;
+    cluster_restore_storage(n);
     if (!n->reactor)
         return;
     *(how == SIM_KILL ? &c->count.kills : &c->count.power_cuts) += 1;
@@ -757,7 +768,7 @@ bool cluster_is_level(struct cluster *c)
         struct node *n = &c->node[i];
         if (n->absent)
             continue;
-        if (!n->ready && !n->refused)
+        if ((!n->ready && !n->refused) || (n->ready && n->replica->storage.lost))
             return false;
         if (n->replaced && n->ready && replica_find_group(n->replica, SIM_GROUP))
             cluster_fail(c, "%s is a new disk and takes part in a group that it was never made a member of", n->host);

@@ -15,6 +15,7 @@
 #define SIM_FRONTENDS 2
 #define SIM_SESSIONS 3 /* with the one that an operator's tool starts for a volume that nobody has */
 #define SIM_GROUP 1
+#define STORAGE_NOTICED_NS (3 * NS_PER_S) /* a replica may vote for this long after its storage has gone */
 #define SIM_KIB (UINT64_C(1) << 10)
 #define SIM_MIB (UINT64_C(1) << 20)
 
@@ -54,6 +55,7 @@ struct node {
     struct cluster_config config; /* as its process read it */
     bool refused;                 /* it does not serve with this disk any more */
     bool io_failed;               /* some operation on its disks failed: it may have set slabs aside for good */
+    uint64_t storage_gone_ns;     /* since when its process has been running without its storage; 0: the storage is there */
     bool restart_planned;
     unsigned starts;
 };
@@ -123,6 +125,8 @@ void cluster_free(struct cluster *c);
 
 void cluster_start_node(struct node *n);
 void cluster_crash_node(struct node *n, enum sim_crash how);
+/* Ends the fault of faults_storage.c. A crash does so too: the operator brings the files back before the next start. */
+void cluster_restore_storage(struct node *n);
 /* The disk is lost: the replica's process ends. */
 void cluster_lose_disk(struct node *n);
 /* A machine without a disk gets one: formatted under a new identity, then its replica starts. */

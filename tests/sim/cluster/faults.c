@@ -63,6 +63,7 @@ static const char *const names[FAULT_KINDS] = {
     [FAULT_REPAIR_STORM] = "storm of repairs",
     [FAULT_TORN_LOG] = "torn log, time after time",
     [FAULT_TAILS] = "stream to a tail that was not heard",
+    [FAULT_STORAGE_GONE] = "storage gone while running",
 };
 
 const char *fault_name(unsigned kind)
@@ -195,6 +196,8 @@ static void start_frontend(struct frontend *f)
 
 static void resume_node(struct node *n)
 {
+    if (n->paused && n->storage_gone_ns) /* a paused process notices nothing */
+        n->storage_gone_ns = sim_now(n->cluster->world);
     if (n->reactor && n->paused)
         sim_resume(n->reactor);
     n->paused = false;
@@ -466,6 +469,7 @@ void faults_draw(struct trial *r)
     faults_draw_theme(f);
     members_draw(f);
     resizes_draw(f);
+    faults_storage_draw(f);
 }
 
 void faults_start(struct trial *r)
@@ -478,6 +482,7 @@ void faults_start(struct trial *r)
         plan(r->faults);
     members_start(r);
     resizes_start(r);
+    faults_storage_start(r->faults);
 }
 
 void faults_stop(struct trial *r)
@@ -490,6 +495,7 @@ void faults_stop(struct trial *r)
     members_stop(r);
     resizes_stop(r);
     for (unsigned i = 0; i < c->n_nodes; i++) {
+        cluster_restore_storage(&c->node[i]);
         resume_node(&c->node[i]);
         start_node(&c->node[i]);
     }

@@ -55,6 +55,8 @@ enum fault {
     FAULT_REPAIR_STORM, /* data rots faster than it is repaired */
     FAULT_TORN_LOG,     /* a replica dies with WAL batches under way, time after time */
     FAULT_TAILS,        /* streams begin at replicas that were not heard, and hold more than was to be known */
+    /* drawn from a stream of its own (faults_storage.c) */
+    FAULT_STORAGE_GONE,
     FAULT_KINDS
 };
 

@@ -58,6 +58,8 @@ struct faults {
     uint64_t storm_writes[SIM_NODES]; /* of the WAL when somebody began to wait for the next one */
     enum theme theme;
     struct scene scene;
+    bool loses_storage;
+    struct fault_rng storage_rng;
 };
 
 struct faults *faults_of(struct trial *r);
@@ -88,6 +90,10 @@ void faults_late(struct faults *f, unsigned a, unsigned b, uint64_t late_ns, uin
 bool faults_storm(struct faults *f, struct fault_rng *g);
 /* A front end that prepares or starts a session, or NULL. */
 struct frontend *faults_find_rival(struct faults *f);
+
+/* faults_storage.c. The draw comes after the theme's, and may make the run longer. */
+void faults_storage_draw(struct faults *f);
+void faults_storage_start(struct faults *f);
 
 /* faults_theme.c: after the weights, which it may replace */
 void faults_draw_theme(struct faults *f);

@@ -383,6 +383,10 @@ mutation("lock-released-before-queue", "store.md §2: read-modify-write", "nbdse
      "    l->blockers = count_overlapping(&t->exclusive, l);"),
     ("    list_remove(&l->link);\n    unblock(&t->exclusive, l);\n    if (l->exclusive)\n        unblock(&t->shared, l);",
      "    bool was_exclusive = l->exclusive;\n    list_remove(&l->link);\n    if (was_exclusive) {\n        unblock(&t->exclusive, l);\n        unblock(&t->shared, l);\n    }"))
+mutation("storage-not-watched", "operations.md: a replica without storage does not vote", "replica/replica.c", ("    storage_watch_start(r);\n", ""),
+    seeds=(1, 1500))
+mutation("storage-of-other-shard-ignored", "operations.md: a replica without storage does not vote", "replica/storage_watch.c",
+    ("    bool lost = any_shard_has_fault(r);", "    bool lost = any_shard_has_fault(r) && r->storage.finding.fault != DIR_INTACT;"), seeds=(1, 3000), options=["--threads"])
 mutation("trim-rounds-outward", "docs/nbd.md", "nbdserver/volume_write.c",
     ("        if (first < last)\n            cut_range(v, r, ENTRY_TRIM, first, last - first);",
      "        if (first <= last)\n            cut_range(v, r, ENTRY_TRIM, at / BLOCK_SIZE, (end + BLOCK_SIZE - 1) / BLOCK_SIZE - at / BLOCK_SIZE);"))

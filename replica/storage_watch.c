@@ -1,0 +1,152 @@
+/* See storage_watch.h. */
+#include "replica/replica_internal.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/mark.h"
+#include "replica/problem.h"
+#include "replica/shards.h"
+
+#define TEXT_BYTES 640
+
+static void describe(const struct replica *r, char message[TEXT_BYTES], char advice[TEXT_BYTES])
+{
+    static const char *const happened[] = {
+        [DIR_MOVED] = "no longer exists under this name (it was renamed, or its file system was unmounted)",
+        [DIR_REPLACED] = "is no longer the one that this replica opened (it was replaced, or a file system was unmounted or mounted there)",
+        [DIR_READ_ONLY] = "is on a file system that has become read-only",
+        [DIR_FAILED] = "is on a file system that has failed or was shut down: ",
+        [DIR_DELETED] = "was deleted or replaced, and its data now exists only in the running daemon's open files",
+        [DIR_TRUNCATED] = "was truncated, which destroyed data",
+    };
+    const struct dir_finding *f = &r->storage.finding;
+    snprintf(message, TEXT_BYTES, "%s%s%s %s%s; the replica does not vote or acknowledge writes", r->storage.dir->path, f->name[0] ? "/" : "", f->name,
+             happened[f->fault], f->err ? strerror(f->err) : "");
+    if (f->fault == DIR_DELETED)
+        snprintf(advice, TEXT_BYTES,
+                 "Do not stop or restart this daemon or its host yet: that destroys the data. If a majority of the replicas is up to date, replace this "
+                 "one with qbd rebuild. Otherwise pause it (kill -STOP %d), copy each deleted file from /proc/%d/fd back to its name, end it with kill "
+                 "-KILL, and start it again. The commands are in docs/operations.md, \"When a replica's storage is gone\".",
+                 r->pid, r->pid);
+    else if (f->fault == DIR_TRUNCATED)
+        snprintf(advice, TEXT_BYTES, "Stop this daemon, format a new data directory, and replace the replica with qbd rebuild.");
+    else if (f->fault == DIR_MOVED || f->fault == DIR_REPLACED)
+        snprintf(advice, TEXT_BYTES,
+                 "Undo the rename, mount or unmount: the replica then resumes by itself. Do not put a copy there. If the original is lost, "
+                 "replace the replica with qbd rebuild.");
+    else
+        snprintf(advice, TEXT_BYTES,
+                 "Look for the cause in the kernel log. Stop this daemon, repair and mount the file system, and start the daemon again. If the disk "
+                 "has failed, replace the replica with qbd rebuild.");
+}
+
+/* A fault of the directory is found by every shard, and is reported by the first of them alone. */
+static bool reports_finding(const struct replica *r)
+{
+    if (r->storage.finding.fault == DIR_INTACT)
+        return false;
+    for (unsigned i = 0; r->shards && i < r->shard; i++)
+        if (r->shards->storage_fault[i] == r->storage.finding.fault)
+            return false;
+    return true;
+}
+
+void storage_watch_add_problem(const struct replica *r, json_t *problems)
+{
+    char message[TEXT_BYTES], advice[TEXT_BYTES];
+    if (reports_finding(r)) {
+        describe(r, message, advice);
+        problem_add(problems, "storage_lost", advice, "%s", message);
+    } else if (r->storage.check_err && r->shard == 0) {
+        problem_add(problems, "storage_unchecked", "Check the permissions of the data directory, and the daemon's limits of memory, threads and open files.",
+                    "cannot check that the files in %s still exist: %s", r->storage.dir->path, strerror(-r->storage.check_err));
+    }
+}
+
+static void take_finding(struct replica *r, const struct dir_finding *found)
+{
+    struct storage_watch *w = &r->storage;
+    char message[TEXT_BYTES], advice[TEXT_BYTES];
+    /* A truncated file may grow to its old size again, but its data does not return. */
+    if (w->finding.fault == DIR_TRUNCATED || (found->fault == w->finding.fault && strcmp(found->name, w->finding.name) == 0))
+        return;
+    w->finding = *found;
+    if (r->shards)
+        r->shards->storage_fault[r->shard] = found->fault;
+    if (reports_finding(r)) {
+        describe(r, message, advice);
+        log_error("storage lost: %s. %s", message, advice);
+    }
+}
+
+/* A restart needs the files of all shards, so all of them stop when one file is lost. */
+static bool any_shard_has_fault(const struct replica *r)
+{
+    for (unsigned i = 0; r->shards && i < r->shards->n; i++)
+        if (r->shards->storage_fault[i] != DIR_INTACT)
+            return true;
+    return r->storage.finding.fault != DIR_INTACT;
+}
+
+static void update_voting(struct replica *r)
+{
+    bool lost = any_shard_has_fault(r);
+    if (lost == r->storage.lost)
+        return;
+    r->storage.lost = lost;
+    MARK_IF(lost, "replica: its storage is lost");
+    MARK_IF(!lost, "replica: its storage is back");
+    if (lost)
+        session_close_frontends(r);
+    else if (r->shard == 0)
+        log_info("the files in %s are back in place: the replica votes again", r->storage.dir->path);
+}
+
+static void finish_check(struct replica *r, int err)
+{
+    struct storage_watch *w = &r->storage;
+    free(w->check.devs);
+    w->check.devs = NULL;
+    w->checking = false;
+    if (r->closing) {
+        replica_close_poll(r);
+        return;
+    }
+    if (err && err != w->check_err)
+        log_warning("cannot check that the files in %s still exist: %s; trying again every second", w->dir->path, strerror(-err));
+    w->check_err = err;
+    /* An incomplete check can prove a fault, but not the absence of one. */
+    if (!err || w->check.finding.fault > w->finding.fault)
+        take_finding(r, &w->check.finding);
+    update_voting(r);
+    timer_set(r->reactor, &w->timer, io_now(r->reactor) + STORAGE_CHECK_NS);
+}
+
+static void on_checked(struct io_op *op)
+{
+    finish_check(container_of(op, struct replica, storage.check.op), (int)op->result);
+}
+
+static void on_timer(struct timer *t)
+{
+    struct replica *r = container_of(t, struct replica, storage.timer);
+    struct storage_watch *w = &r->storage;
+    w->check = (struct dir_check_op){.op.fn = on_checked};
+    w->check.devs = store_list_devs(r->store, &w->check.n_devs);
+    w->checking = true;
+    int err = dir_check(w->dir, &w->check);
+    if (err)
+        finish_check(r, err);
+}
+
+void storage_watch_start(struct replica *r)
+{
+    r->storage.timer.fn = on_timer;
+    timer_set(r->reactor, &r->storage.timer, io_now(r->reactor) + STORAGE_CHECK_NS);
+}
+
+void storage_watch_stop(struct replica *r)
+{
+    timer_cancel(r->reactor, &r->storage.timer);
+}

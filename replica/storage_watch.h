@@ -1,0 +1,32 @@
+/* Checks every second that a restart would find the files that this replica has open (docs/operations.md, "When a replica's storage is gone").
+ *
+ * Writes to a deleted or detached file succeed, but they do not survive the process. While the storage of any shard is lost, the replica
+ * therefore serves no front end and casts no vote. It keeps running, because its descriptors may be the only way to the data, and it still
+ * sends data to other replicas. It votes again when the same files are back under their names. */
+#ifndef QBD_REPLICA_STORAGE_WATCH_H
+#define QBD_REPLICA_STORAGE_WATCH_H
+
+#include "base/io.h"
+
+#define STORAGE_CHECK_NS NS_PER_S /* from the end of one check to the start of the next */
+
+struct replica;
+struct json_t;
+
+struct storage_watch {
+    struct dir *dir;
+    struct timer timer;
+    struct dir_check_op check;
+    bool checking;
+    int check_err;              /* -errno if the last check was incomplete */
+    struct dir_finding finding; /* about the files of this shard */
+    bool lost;                  /* the storage of this shard or of another one */
+};
+
+void storage_watch_start(struct replica *r);
+/* A check that is under way still completes, and then calls replica_close_poll(). */
+void storage_watch_stop(struct replica *r);
+/* Appends this shard's finding, if any, to the JSON array of the status. */
+void storage_watch_add_problem(const struct replica *r, struct json_t *problems);
+
+#endif
