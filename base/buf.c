@@ -470,7 +470,10 @@ struct buf *buf_alloc_must(struct arena *a, size_t len)
     assert(len <= BUF_MAX_BYTES);
     struct buf *b = alloc_class(a, class_of(len));
     if (!b) {
-        fprintf(stderr, "out of memory: %zu bytes for work that must finish, %llu bytes in use\n", len, (unsigned long long)a->used_bytes);
+        fprintf(stderr,
+                "out of memory: the system refused %zu bytes for work that must finish, with %llu bytes in use; check ulimit -v and -d (LimitAS= and "
+                "LimitDATA= in the unit) and sysctl vm.overcommit_memory\n",
+                len, (unsigned long long)a->used_bytes);
         abort();
     }
     return b;

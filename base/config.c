@@ -412,8 +412,13 @@ static int set_frontend(struct parser *p, const char *name, const char *value)
 static char *read_line(char *to, int size, void *stream)
 {
     struct parser *p = stream;
-    if (p->err || !fgets(to, size, p->file))
+    if (p->err)
         return NULL;
+    if (!fgets(to, size, p->file)) {
+        if (ferror(p->file))
+            fail(p, p->line, "cannot be read: %s", strerror(errno));
+        return NULL;
+    }
     p->line++;
     size_t n = strlen(to);
     if (n == 0 || (to[n - 1] != '\n' && !feof(p->file))) {
@@ -489,8 +494,6 @@ static int parse(struct parser *p)
     int r = ini_parse_stream(read_line, p, on_key, p);
     if (p->err)
         return p->err;
-    if (ferror(p->file))
-        return fail(p, p->line, "cannot be read");
     if (r != 0)
         return fail(p, r > 0 ? (unsigned)r : p->line, "neither a section, nor KEY = VALUE, nor a comment");
     if (section_end(p) < 0)

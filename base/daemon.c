@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <grp.h>
 #include <pwd.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -13,6 +14,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "base/error.h"
 #include "base/spin.h"
 #include "base/thread.h"
 #include "base/uring.h"
@@ -141,14 +143,16 @@ void daemon_tls_reload(struct daemon_tls *d, struct reactor *r)
     int err = uring_run_blocking(r, read_credentials, on_credentials_read, d);
     d->reloading = err == 0;
     if (err)
-        log_error("%s TLS credentials stay as they were: cannot start a thread to read them: %s; send SIGHUP again", d->what, strerror(-err));
+        log_error("%s TLS credentials stay as they were: cannot read them: %s; send SIGHUP again", d->what, error_text_thread(err));
 }
+
+static int io_flusher_error; /* an errno, for daemon_finish_setup() */
 
 void daemon_prepare(void)
 {
     struct rlimit files;
-    if (prctl(PR_SET_IO_FLUSHER, 1, 0, 0, 0) < 0)
-        log_debug("PR_SET_IO_FLUSHER is not permitted here");
+    signal(SIGXFSZ, SIG_IGN);
+    io_flusher_error = prctl(PR_SET_IO_FLUSHER, 1, 0, 0, 0) < 0 ? errno : 0;
     if (getrlimit(RLIMIT_NOFILE, &files) < 0)
         return;
     files.rlim_cur = files.rlim_max;
@@ -160,10 +164,12 @@ int daemon_become(const char *user)
 {
     if (!user)
         return 0;
+    errno = 0;
     const struct passwd *who = getpwnam(user);
     if (!who) {
-        log_error("--user %s: there is no such user", user);
-        return -ENOENT;
+        int err = errno ? -errno : -ENOENT;
+        log_error("--user %s: %s%s", user, err == -ENOENT ? "there is no such user" : "cannot look up the user: ", err == -ENOENT ? "" : error_text(err));
+        return err;
     }
     uid_t uid = who->pw_uid;
     gid_t gid = who->pw_gid;
@@ -177,12 +183,43 @@ int daemon_become(const char *user)
     return err;
 }
 
-void daemon_lock_memory(bool whole)
+int daemon_lock_memory(bool whole)
 {
     struct rlimit lock = {RLIM_INFINITY, RLIM_INFINITY};
     /* Under a limit, MCL_FUTURE would make later allocations fail: without the right to lift it nothing is locked. */
     if (setrlimit(RLIMIT_MEMLOCK, &lock) < 0 || mlockall(MCL_CURRENT | MCL_FUTURE | (whole ? 0 : MCL_ONFAULT)) < 0)
-        log_debug("mlockall is not permitted here");
+        return -errno;
+    return 0;
+}
+
+static void warn_of_memory_limit(int resource, const char *name, uint64_t buffer_bytes)
+{
+    struct rlimit limit;
+    if (getrlimit(resource, &limit) == 0 && limit.rlim_cur < buffer_bytes)
+        log_warning("the process may use %llu MiB of memory (%s), but its buffers may grow to %llu MiB: it can run out of memory under load; raise the limit",
+                    (unsigned long long)(limit.rlim_cur >> 20), name, (unsigned long long)(buffer_bytes >> 20));
+}
+
+/* Says that a protection against memory pressure is on, or why it is not. */
+static const char *protection_text(int err, const char *needs, char text[80])
+{
+    if (!err)
+        return "on";
+    snprintf(text, 80, "off (%s)", err == -EPERM ? needs : strerror(-err));
+    return text;
+}
+
+void daemon_finish_setup(struct reactor *r, unsigned n_threads, const struct daemon_tls *cluster_tls)
+{
+    char reactor[200], locking[80], flusher[80];
+    uint64_t buffer_bytes = n_threads * arena_limit_bytes(r->arena);
+    int lock_error = daemon_lock_memory(false);
+    uring_describe(r, reactor, sizeof reactor);
+    log_info("running with %u thread%s, %s, cluster TLS %s, memory locking %s, I/O flusher mode %s", n_threads, n_threads == 1 ? "" : "s", reactor,
+             cluster_tls->tls ? "on" : "off", protection_text(lock_error, "needs LimitMEMLOCK=infinity", locking),
+             protection_text(-io_flusher_error, "needs CAP_SYS_RESOURCE", flusher));
+    warn_of_memory_limit(RLIMIT_AS, "ulimit -v, LimitAS= in the unit", buffer_bytes);
+    warn_of_memory_limit(RLIMIT_DATA, "ulimit -d, LimitDATA= in the unit", buffer_bytes);
 }
 
 /* sd_notify(3): one datagram to the socket that $NOTIFY_SOCKET names, where '@' stands for an abstract one. */

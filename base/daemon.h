@@ -35,13 +35,16 @@ void daemon_tls_reload(struct daemon_tls *d, struct reactor *r);
 
 /* Before there are other threads, which inherit it: a daemon may sit under its own /dev/nbd0 and must never wait for page cache that waits for it
  * (store.md §1), so the kernel is asked to let its allocations go without writing back through itself. And as many files may be open as the system
- * lets it. Says at debug level what is not permitted. */
+ * lets it. A file that outgrows RLIMIT_FSIZE gives an error from now on, instead of a fatal signal. */
 void daemon_prepare(void);
 /* Behind that, and before anything is opened: gives up root for good, and is that user (NULL: stays who it is). -errno, with a line in the log. */
 MUST_USE int daemon_become(const char *user);
 #define DAEMON_USER_HELP "When root starts it: the user that it becomes before it opens anything"
-/* To the same end as daemon_prepare(), once all is set up: its memory stays. whole: also what has not been used yet, for a program that may lie on the device itself. */
-void daemon_lock_memory(bool whole);
+/* To the same end as daemon_prepare(), once all is set up: its memory stays. whole: also what has not been used yet, for a program that may lie on the device itself.
+ * Returns 0, or -errno if the memory is not locked. */
+int daemon_lock_memory(bool whole);
+/* Locks the memory, and logs the settings that the daemon really runs with. r is the first of its n_threads reactors. */
+void daemon_finish_setup(struct reactor *r, unsigned n_threads, const struct daemon_tls *cluster_tls);
 
 /* Tells the service manager (systemd's Type=notify) that it is up; without one does nothing. It does not wait for the manager. */
 void daemon_tell_ready(void);

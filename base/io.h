@@ -85,8 +85,8 @@ struct conn {
     bool paired;                         /* its other end is in this reactor: there is no socket */
     char peer[112];                      /* the address, for messages */
     const struct tls_identity *identity; /* who that is, as TLS has proved it; NULL without TLS, and until its handshake is over */
-    /* in on_closed: what is wrong with the peer, as a sentence, when it is TLS that ended the connection (-EPROTO) or its host's name cannot be
-     * resolved (-EHOSTUNREACH); else NULL */
+    /* in on_closed: what is wrong with the peer, as a sentence, when it is TLS that ended the connection (-EPROTO). Also set while the
+     * lookup of its host's name is unanswered. Else NULL */
     const char *why;
 };
 
@@ -95,12 +95,16 @@ struct listener {
     void (*on_accept)(struct listener *l, struct conn *c); /* must set c->handler and c->user, or conn_close(c) after setting them */
     void *user;
     char address[112]; /* as bound: a TCP port 0 is replaced by the real one */
+    /* 0, or the -errno that keeps connections from being accepted. When descriptors run out, a reserved one still admits one connection at a
+     * time, so that its owner can say why. on_accept then sees the error here. */
+    int error;
 };
 
 /* An operation that makes a new device; result 0 or -errno, dev on success. */
 struct dev_create_op {
     struct io_op op;
     struct dev *dev;
+    const char *why;    /* on failure: a static sentence where the errno alone would mislead, else NULL */
     bool allocate_only; /* no zeroes are written first: the caller is about to write most of it */
     /* the caller's, also while it is under way: beside the reactor's own use of its disks, a break this many times as long as each piece of work */
     atomic_uint patience;
@@ -273,8 +277,8 @@ MUST_USE static inline int dir_check(struct dir *d, struct dir_check_op *op)
     return d->reactor->io->dir_check(d, op);
 }
 
-/* Addresses: "unix:/path", "HOST:PORT", "[v6]:PORT". -errno when it can't be bound (or parsed: -EINVAL; -EHOSTUNREACH: the host's name
- * cannot be resolved). */
+/* Addresses: "unix:/path", "HOST:PORT", "[v6]:PORT". -errno when it can't be bound (or parsed: -EINVAL; -ENXIO: the host's name
+ * is not known; -EREMOTEIO: no name server answers). Connections fail with the same codes. base/error.h has the texts. */
 MUST_USE static inline int io_listen(struct reactor *r, const char *address, void (*on_accept)(struct listener *, struct conn *), void *user,
                                      struct listener **ret)
 {

@@ -7,6 +7,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/error.h"
+
 /* ---- keys ---- */
 
 static const EVP_MD *hash_of(const struct tls_keys *k)
@@ -27,7 +29,7 @@ static void expand(const struct tls_keys *k, const char *label, uint8_t *to, siz
     info[2] = (uint8_t)n;
     info[3 + n + 1] = 1; /* the block's number; the context's length, 0, stands before it */
     if (!HMAC(hash_of(k), k->secret, (int)secret_bytes(k), info, 3 + (size_t)n + 2, block, NULL))
-        abort();
+        error_out_of_memory();
     memcpy(to, block, len);
     OPENSSL_cleanse(block, sizeof block);
 }

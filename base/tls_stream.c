@@ -10,6 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/error.h"
 #include "base/tls_kernel.h"
 
 #define RECORD_ROOM (TLS_CONTENT_MAX + 256u) /* for a record of any cipher, with a KeyUpdate and an alert */
@@ -74,7 +75,7 @@ static void make_methods(void)
     source = BIO_meth_new(BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "records that came");
     sink = BIO_meth_new(BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "records to be sent");
     if (!source || !sink)
-        abort();
+        error_out_of_memory();
     BIO_meth_set_create(source, bio_created);
     BIO_meth_set_read(source, source_read);
     BIO_meth_set_ctrl(source, source_control);

@@ -10,6 +10,7 @@
 #include "base/uring_internal.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <sched.h>
 #include <signal.h>
 #include <stdio.h>
@@ -18,6 +19,8 @@
 #include <sys/signalfd.h>
 #include <time.h>
 #include <unistd.h>
+
+#include "base/error.h"
 
 #define SQ_ENTRIES 1024u
 #define CQ_ENTRIES 8192u
@@ -376,25 +379,40 @@ static const struct io_vtable uring_io = {
     .post = uring_post,
 };
 
+/* The sysctl and a seccomp filter give the same errno. */
+static const char *why_forbidden(void)
+{
+    char setting = '0';
+    int fd = open("/proc/sys/kernel/io_uring_disabled", O_RDONLY | O_CLOEXEC);
+    if (fd >= 0) {
+        (void)!read(fd, &setting, 1);
+        close(fd);
+    }
+    if (setting == '2')
+        return "io_uring is turned off on this machine: set sysctl kernel.io_uring_disabled=0";
+    if (setting == '1')
+        return "io_uring is restricted on this machine: add this user to the group in sysctl kernel.io_uring_group, or set kernel.io_uring_disabled=0 (a seccomp filter gives the same error)";
+    return "io_uring is forbidden by a seccomp filter or a security module: allow io_uring_setup, io_uring_enter and io_uring_register "
+           "in the container's profile or in SystemCallFilter= of the unit";
+}
+
 static const char *why_no_ring(int err)
 {
+    static char text[200]; /* reactors are made one after the other */
     switch (err) {
     case -ENOSYS:
         return "this kernel has no io_uring (or a seccomp profile hides it): qbd needs Linux 5.19 or newer with CONFIG_IO_URING; "
                "in a container allow io_uring_setup, io_uring_enter and io_uring_register in its seccomp profile";
     case -EPERM:
     case -EACCES:
-        return "io_uring is forbidden here: set sysctl kernel.io_uring_disabled=0 (or 1 and add this user to "
-               "kernel.io_uring_group), and in a container allow io_uring_* in its seccomp profile";
+        return why_forbidden();
     case -ENOMEM:
-        return "io_uring has no memory for its rings: raise the memlock limit (ulimit -l, LimitMEMLOCK= in the unit) or free memory";
-    case -EMFILE:
-    case -ENFILE:
-        return "io_uring has no file descriptor left: raise the limit of open files (ulimit -n, LimitNOFILE= in the unit)";
+        return "io_uring has no memory for its rings: raise the memlock limit (ulimit -l, LimitMEMLOCK= in the unit) or the address space limit (ulimit -v), or free memory";
     case -EINVAL:
         return "this kernel's io_uring is too old: qbd needs Linux 5.19 or newer (6.1 or newer performs best)";
     default:
-        return "io_uring cannot be set up";
+        snprintf(text, sizeof text, "io_uring cannot be set up: %s", error_text(err));
+        return text;
     }
 }
 
@@ -417,6 +435,9 @@ static int ring_init(struct io_uring *ring)
             r = -EINVAL;
         }
     }
+    /* A seccomp filter may allow the setup and forbid the use. */
+    if (r == 0 && (r = io_uring_get_events(ring)) < 0)
+        io_uring_queue_exit(ring);
     if (r == 0)
         (void)io_uring_register_ring_fd(ring); /* saves a descriptor look-up per entry; not needed */
     return r;
@@ -456,6 +477,17 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
         list_init(lists[i]);
     *ret = &u->reactor;
     return 0;
+}
+
+void uring_describe(struct reactor *r, char *text, size_t size)
+{
+    const struct uring *u = uring_of(r);
+    const char *zero_copy = u->lender.most_bytes == 0 ? "off" : u->lender.to_tcp ? "on" : "on unix sockets only (TCP needs CAP_IPC_LOCK)";
+    char polling[32] = "off";
+    if (u->spin.max_ns)
+        snprintf(polling, sizeof polling, "up to %llu us", (unsigned long long)(u->spin.max_ns / 1000));
+    snprintf(text, size, "buffers up to %llu MiB per thread, polling %s, zero-copy sends %s%s", (unsigned long long)(arena_limit_bytes(r->arena) >> 20),
+             polling, zero_copy, u->ring.flags & IORING_SETUP_DEFER_TASKRUN ? "" : " (the kernel is older than Linux 6.1)");
 }
 
 static void cancel_all(struct uring *u)

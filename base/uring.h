@@ -14,6 +14,8 @@ struct uring_options {
 /* Makes the reactor of the calling thread. -errno; on failure *ret_why (static or leaked once) is one line for an operator: what is missing and how
  * to enable it (ENOSYS, EPERM by seccomp or kernel.io_uring_disabled, ENOMEM by memlock, kernel too old for a flag). */
 MUST_USE int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, const char **ret_why);
+/* Writes the settings that are in effect, which may be less than the options asked for, as part of a log line. */
+void uring_describe(struct reactor *r, char *text, size_t size);
 /* Runs until reactor->stopping. */
 int uring_reactor_run(struct reactor *r);
 void uring_reactor_free(struct reactor *r);

@@ -54,7 +54,23 @@ static int split(const char *s, enum address_use use, char host[256], char port[
     return 0;
 }
 
-/* -EINVAL: it is no address; -EHOSTUNREACH: its host's name cannot be resolved (now). */
+/* The codes differ from those of connect(), so that a failed lookup is never reported as a fault of the network. */
+static int lookup_error(int gai_error, int system_error)
+{
+    /* glibc reports an unknown name when it had no descriptor to read /etc/hosts or to ask a name server. */
+    if (system_error == EMFILE || system_error == ENFILE || (gai_error == EAI_SYSTEM && system_error != 0 && system_error != EAGAIN))
+        return -system_error;
+    if (gai_error == EAI_MEMORY)
+        return -ENOMEM;
+    return gai_error == EAI_AGAIN || gai_error == EAI_FAIL || gai_error == EAI_SYSTEM ? -EREMOTEIO : -ENXIO;
+}
+
+bool address_is_unusable(int err)
+{
+    return err == -EAFNOSUPPORT || err == -EADDRNOTAVAIL || err == -ENETUNREACH;
+}
+
+/* The errors are those of io_listen(). */
 int address_parse(const char *s, enum address_use use, struct addresses *ret)
 {
     if (strncmp(s, "unix:", 5) == 0)
@@ -72,10 +88,13 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
         if (use == ADDRESS_AT_ONCE)
             return -EAGAIN;
         hints.ai_flags &= ~AI_NUMERICHOST;
+        errno = 0;
         r = getaddrinfo(host, port, &hints, &found);
+        if (r != 0)
+            return lookup_error(r, errno);
     }
     if (r != 0)
-        return r == EAI_MEMORY ? -ENOMEM : is_number ? -EINVAL : -EHOSTUNREACH;
+        return r == EAI_MEMORY ? -ENOMEM : -EINVAL;
     ret->n = 0;
     for (struct addrinfo *a = found; a && ret->n < ADDRESSES_MAX; a = a->ai_next) {
         if (a->ai_addrlen > sizeof ret->a[0] || (a->ai_family != AF_INET && a->ai_family != AF_INET6))

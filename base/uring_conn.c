@@ -7,6 +7,8 @@
 #include <netinet/tcp.h>
 #include <unistd.h>
 
+#include "base/error.h"
+
 #define NEXT_ADDRESS_NS (NS_PER_S / 2) /* a host's address that is silent for so long makes way for its next one: owners wait 2 s for all of them */
 #define UNIX_BUFFER_BYTES (4 << 20)    /* unix sockets don't tune their buffers themselves */
 
@@ -185,10 +187,15 @@ void uring_conn_start(struct conn *conn)
 
 static void on_paired(struct ureq *q, int res, unsigned flags);
 
-/* Begins with the next address; -errno when no socket can be made for any. */
+static void note_connect_error(struct uconn *c, int err)
+{
+    if (!c->connect_err || address_is_unusable(c->connect_err))
+        c->connect_err = err;
+}
+
+/* Begins with the next address. When none is left, returns the -errno of the attempts. */
 static int connect_next(struct uconn *c)
 {
-    int err = -EADDRNOTAVAIL;
     while (c->next_address < c->addresses->n) {
         unsigned i = c->next_address++;
         const struct sockaddr *sa = &c->addresses->a[i].sa;
@@ -202,7 +209,7 @@ static int connect_next(struct uconn *c)
         }
         int fd = address_socket(sa);
         if (fd < 0) {
-            err = fd;
+            note_connect_error(c, fd);
             continue;
         }
         if (c->fd >= 0)
@@ -219,7 +226,7 @@ static int connect_next(struct uconn *c)
             uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + NEXT_ADDRESS_NS);
         return 0;
     }
-    return err;
+    return c->connect_err;
 }
 
 static void on_connected(struct ureq *q, int res, unsigned flags)
@@ -232,8 +239,9 @@ static void on_connected(struct ureq *q, int res, unsigned flags)
     }
     uring_timer_cancel(c->conn.reactor, &c->linger);
     if (res < 0) {
+        note_connect_error(c, res == -ECANCELED ? -ETIMEDOUT : res);
         if (connect_next(c) < 0)
-            uconn_die(c, res == -ECANCELED ? -ETIMEDOUT : res);
+            uconn_die(c, c->connect_err);
         return;
     }
     c->state = CONN_OPEN;
@@ -282,8 +290,7 @@ static void on_looked_up(struct ureq *q, int res, unsigned flags)
         return;
     }
     int err = res < 0 ? res : lookup_result(c->lookup, c->addresses);
-    if (err == -EHOSTUNREACH)
-        c->conn.why = "its host's name cannot be resolved";
+    c->conn.why = NULL;
     c->connect.fn = on_connected;
     if (err == 0)
         err = connect_next(c);
@@ -309,6 +316,7 @@ int uring_connect(struct reactor *r, const char *address, const struct conn_hand
     if (c->addresses && is_name) {
         err = lookup_begin(uring_of(r), address, &c->connect, &c->lookup);
         c->ops += err == 0;
+        c->conn.why = error_text_connect(-EREMOTEIO);
     } else if (c->addresses) {
         *c->addresses = as;
         err = connect_next(c);

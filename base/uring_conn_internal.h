@@ -48,7 +48,8 @@ struct uconn {
     int fd;
     enum conn_state state;
     int err;
-    unsigned ops; /* in flight */
+    int connect_err; /* the most telling failure among the addresses tried so far */
+    unsigned ops;    /* in flight */
     bool is_unix, finishing, lingering, presenting;
     bool told_closed;
 

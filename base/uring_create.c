@@ -15,8 +15,11 @@
 #include <sys/file.h>
 #include <sys/ioctl.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <time.h>
 #include <unistd.h>
+
+#include "base/error.h"
 
 #define FILL_BYTES (1u << 20)
 #define FILL_PATIENT_BYTES (128u << 10) /* a piece, when breaks are made */
@@ -31,8 +34,9 @@ struct job {
     char name[NAME_MAX_BYTES];
     uint64_t size_bytes;
     bool allocate_only;
-    int result;    /* a descriptor, or -errno */
-    int cached_fd; /* uring_dev.cached_fd */
+    int result;      /* a descriptor, or -errno */
+    int cached_fd;   /* uring_dev.cached_fd */
+    const char *why; /* dev_create_op.why */
 };
 
 static uint64_t monotonic_ns(void)
@@ -156,9 +160,11 @@ static int take(struct job *j, int parent, const char *leaf)
     struct stat st;
     int fd = openat(parent, leaf, O_RDWR | O_DIRECT | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0)
-        return errno == ENOENT ? -ENOENT : -EEXIST;
+        return errno == EISDIR || errno == ELOOP ? -EEXIST : -errno;
     int err = 0;
-    if (flock(fd, LOCK_EX | LOCK_NB) < 0 || fstat(fd, &st) < 0 || !S_ISREG(st.st_mode) || (uint64_t)st.st_size != j->size_bytes)
+    if (flock(fd, LOCK_EX | LOCK_NB) < 0 || fstat(fd, &st) < 0)
+        err = errno == EWOULDBLOCK ? -EEXIST : -errno;
+    else if (!S_ISREG(st.st_mode) || (uint64_t)st.st_size != j->size_bytes)
         err = -EEXIST;
     if (!err)
         err = zero_fill(j, fd, true);
@@ -188,14 +194,21 @@ static int make(struct job *j)
     fd = openat(parent, tmp, O_RDWR | O_CREAT | O_DIRECT | O_CLOEXEC, 0600);
     if (fd < 0) {
         err = -errno;
+        if (err == -EINVAL) {
+            j->why = error_text_dev_open(err);
+            unlinkat(parent, tmp, 0); /* the kernel creates the file before it refuses O_DIRECT */
+        }
         close(parent);
         return err;
     }
     err = fill(j, fd);
-    if (err == 0 && renameat2(parent, tmp, parent, leaf, RENAME_NOREPLACE) < 0)
+    if (err == 0 && renameat2(parent, tmp, parent, leaf, RENAME_NOREPLACE) < 0) {
         err = -errno;
-    else if (err == 0 && fsync(parent) < 0)
+        if (err == -EINVAL)
+            j->why = "the file system cannot rename a file without replacing another (RENAME_NOREPLACE); use ext4 or xfs";
+    } else if (err == 0 && fsync(parent) < 0) {
         err = -errno;
+    }
     if (err < 0) {
         if (err != -EWOULDBLOCK)
             unlinkat(parent, tmp, 0);
@@ -206,12 +219,23 @@ static int make(struct job *j)
     return fd;
 }
 
+static const char *explain(const struct job *j)
+{
+    struct statvfs fs;
+    if (j->result == -ENOSPC && fstatvfs(j->dir_fd, &fs) == 0 && fs.f_files > 0 && fs.f_favail == 0)
+        return "the file system has no free inode (see df -i)";
+    if (j->result == -EEXIST)
+        return "a file of that name exists already, and it is locked, holds data or has another size";
+    return j->result == -EWOULDBLOCK ? "another process is creating the same file" : j->why;
+}
+
 static void *job_run(void *arg)
 {
     struct job *j = arg;
     uint64_t one = 1;
     pthread_setname_np(pthread_self(), "qbd-create");
     j->result = make(j);
+    j->why = explain(j);
     j->cached_fd = j->result < 0 ? -1 : uring_open_cached(j->dir_fd, j->name, j->result);
     pthread_mutex_lock(&j->u->jobs_lock);
     list_remove(&j->link);
@@ -236,6 +260,7 @@ static void job_finish(struct job *j)
     struct dev_create_op *op = j->op;
     pthread_join(j->thread, NULL);
     op->dev = NULL;
+    op->why = j->why;
     op->op.result = j->result < 0 ? j->result : 0;
     if (j->result >= 0) {
         struct uring_dev *d = uring_dev_new(&j->u->reactor, j->result, j->name, j->size_bytes, false);
@@ -302,6 +327,7 @@ static void on_failed(struct ureq *q, int res, unsigned flags)
     struct failed_create *f = container_of(q, struct failed_create, req);
     struct dev_create_op *op = f->op;
     op->dev = NULL;
+    op->why = error_text_thread(f->err);
     op->op.result = f->err;
     bool draining = f->u->draining;
     free(f);

@@ -20,6 +20,9 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/error.h"
+#include "base/log.h"
+
 #define LOCK_POLL_MS 5
 #define RETRIES_MAX 16
 
@@ -44,8 +47,18 @@ struct rest {
     struct iovec iov[];
 };
 
+/* The daemon never cancels a disk operation. The kernel does, when it cannot start a worker thread for it. */
+static void explain_cancellation(void)
+{
+    static atomic_flag logged = ATOMIC_FLAG_INIT;
+    if (!atomic_flag_test_and_set(&logged))
+        log_error("io_uring canceled a disk operation, which is no fault of the disk: %s", error_text_thread(-EAGAIN));
+}
+
 static void complete(struct io_op *op, int64_t result)
 {
+    if (result == -ECANCELED)
+        explain_cancellation();
     op->result = result;
     op->link = NULL;
     op->fn(op);
@@ -135,7 +148,7 @@ static int rest_advance(struct rest *r, int res)
         return res < 0 ? res : -EIO; /* 0: beyond the end of the device */
     size_t took = res > 0 ? (size_t)res / BLOCK_SIZE * BLOCK_SIZE : 0;
     if (took == 0 && ++r->retries > RETRIES_MAX)
-        return -EIO;
+        return res < 0 ? res : -EIO;
     r->done += (int64_t)took;
     r->off += took;
     unsigned i = 0;
@@ -292,7 +305,7 @@ static int device_size(int fd, uint64_t *ret, bool *ret_block_device)
     if (S_ISBLK(st.st_mode))
         return ioctl(fd, BLKGETSIZE64, ret) < 0 ? -errno : 0;
     if (!S_ISREG(st.st_mode))
-        return -EINVAL;
+        return -ENOTBLK;
     *ret = (uint64_t)st.st_size;
     return 0;
 }
@@ -303,8 +316,13 @@ int uring_dev_open(struct dir *dir, const char *name, unsigned lock_wait_ms, str
     if (!uring_name_is_valid(name))
         return -EINVAL;
     int fd = openat(d->fd, name, O_RDWR | O_DIRECT | O_CLOEXEC);
-    if (fd < 0)
-        return -errno; /* EINVAL: the file system has no direct I/O */
+    if (fd < 0) {
+        struct stat st;
+        int err = -errno;
+        /* EINVAL is to mean that the file system has no direct I/O, but a pipe or a character device refuses O_DIRECT as well. */
+        bool special = err == -EINVAL && fstatat(d->fd, name, &st, 0) == 0 && !S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode);
+        return special ? -ENOTBLK : err;
+    }
     uint64_t size = 0;
     bool is_block_device = false;
     int err = lock(fd, lock_wait_ms);

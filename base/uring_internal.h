@@ -182,6 +182,8 @@ enum address_use { ADDRESS_LISTEN, ADDRESS_CONNECT, ADDRESS_AT_ONCE /* to connec
 MUST_USE int address_parse(const char *s, enum address_use use, struct addresses *ret);
 void address_format(const struct sockaddr *sa, char to[112]);
 int address_socket(const struct sockaddr *sa);
+/* The error only says that this machine cannot use that address, as with IPv6 turned off. Another address of the host gives the better cause. */
+bool address_is_unusable(int err);
 
 /* uring_lookup.c: q completes when the result is there. What it returns in *ret is the caller's until lookup_unref(); not before q has completed. */
 struct lookup;

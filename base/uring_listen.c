@@ -4,10 +4,14 @@
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/eventfd.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
+
+#include "base/error.h"
+#include "base/log.h"
 
 #define BACKLOG 512
 #define RETRY_NS (100 * NS_PER_MS) /* after an accept that failed for lack of something */
@@ -22,6 +26,9 @@ struct ulistener {
     struct list link;
     struct timer retry;
     int fd;
+    int reserve_fd; /* closed to accept a connection when no other descriptor is left; -1: not held */
+    struct error_filter log_filter;
+    bool error_logged;
     bool armed, closing;
     char path[sizeof(((struct sockaddr_un *)0)->sun_path)]; /* "" for TCP */
     dev_t path_dev;
@@ -39,6 +46,8 @@ static void arm(struct ulistener *ul)
 static void listener_gone(struct ulistener *ul)
 {
     close(ul->fd);
+    if (ul->reserve_fd >= 0)
+        close(ul->reserve_fd);
     list_remove(&ul->link);
     free(ul);
 }
@@ -46,6 +55,42 @@ static void listener_gone(struct ulistener *ul)
 static void on_retry(struct timer *t)
 {
     arm(container_of(t, struct ulistener, retry));
+}
+
+/* Returns 0, or -errno when the process has no descriptor to spare. */
+static int take_reserve(struct ulistener *ul)
+{
+    if (ul->reserve_fd < 0)
+        ul->reserve_fd = eventfd(0, EFD_CLOEXEC);
+    return ul->reserve_fd < 0 ? -errno : 0;
+}
+
+static void set_error(struct ulistener *ul, int err)
+{
+    ul->l.error = err;
+    if (err && error_filter_admits(&ul->log_filter, uring_now(ul->l.reactor), error_text(err))) {
+        log_error("cannot accept connections on %s: %s", ul->l.address, error_text(err));
+        ul->error_logged = true;
+    } else if (!err && ul->error_logged) {
+        log_info("accepting connections on %s again", ul->l.address);
+        ul->error_logged = false;
+    }
+}
+
+static void accept_failed(struct ulistener *ul, int err)
+{
+    bool at_once = err == -EINTR || err == -EAGAIN || err == -ECONNABORTED || err == -EPROTO;
+    if (!at_once)
+        set_error(ul, err);
+    if ((err == -EMFILE || err == -ENFILE) && ul->reserve_fd >= 0) {
+        close(ul->reserve_fd);
+        ul->reserve_fd = -1;
+        at_once = true;
+    }
+    if (at_once)
+        arm(ul);
+    else
+        uring_timer_set(ul->l.reactor, &ul->retry, uring_now(ul->l.reactor) + RETRY_NS);
 }
 
 static void on_accepted(struct ureq *q, int res, unsigned flags)
@@ -60,17 +105,16 @@ static void on_accepted(struct ureq *q, int res, unsigned flags)
         return;
     }
     if (res < 0) {
-        bool at_once = res == -EINTR || res == -EAGAIN || res == -ECONNABORTED || res == -EPROTO;
-        if (at_once)
-            arm(ul);
-        else
-            uring_timer_set(&u->reactor, &ul->retry, uring_now(&u->reactor) + RETRY_NS);
+        accept_failed(ul, res);
         return;
     }
+    set_error(ul, take_reserve(ul));
     arm(ul);
     struct conn *c = uring_conn_accepted(u, res, ul->l.address);
-    if (!c)
+    if (!c) {
+        set_error(ul, -ENOMEM);
         return;
+    }
     ul->l.on_accept(&ul->l, c);
     assert(c->handler); /* io.h: on_accept sets it, even to close at once */
     uring_conn_start(c);
@@ -83,7 +127,7 @@ static int remove_stale(const struct sockaddr_un *un)
     if (lstat(un->sun_path, &st) < 0)
         return errno == ENOENT ? 0 : -errno;
     if (!S_ISSOCK(st.st_mode))
-        return -EADDRINUSE;
+        return -ENOTSOCK;
     /* A blocking connect() would wait without limit for a stopped listener whose backlog is full. */
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0)
@@ -135,9 +179,12 @@ fail:
 
 static int bind_any(struct ulistener *ul, const struct addresses *as)
 {
-    int err = -EINVAL;
-    for (unsigned i = 0; i < as->n && err < 0; i++)
-        err = bind_one(ul, &as->a[i].sa, as->len[i]);
+    int err = -EADDRNOTAVAIL;
+    for (unsigned i = 0; i < as->n && err < 0; i++) {
+        int result = bind_one(ul, &as->a[i].sa, as->len[i]);
+        if (result == 0 || address_is_unusable(err))
+            err = result;
+    }
     return err;
 }
 
@@ -159,6 +206,8 @@ int uring_listen(struct reactor *r, const char *address, void (*on_accept)(struc
         free(ul);
         return err;
     }
+    ul->reserve_fd = -1;
+    (void)take_reserve(ul); /* without it the first accept fails, and reports why */
     ul->l.reactor = r;
     ul->l.on_accept = on_accept;
     ul->l.user = user;

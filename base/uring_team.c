@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/error.h"
 #include "base/log.h"
 
 enum order { ORDER_NONE, ORDER_OPEN, ORDER_CALL, ORDER_RUN, ORDER_FREE };
@@ -175,17 +176,18 @@ int uring_team_new(unsigned n, const struct uring_options *opt, struct uring_tea
         struct member *m = &t->member[i];
         m->team = t;
         m->index = i;
-        t->why = "no thread can be started";
         if (i > 0)
             err = start_thread(m);
-        if (err)
+        if (err) {
+            t->why = error_text_thread(err);
             break;
+        }
         t->n = i + 1;
         err = order_one(m, ORDER_OPEN);
     }
     if (!err && n > 1) {
-        t->why = "the reactors cannot be told of each other";
         err = introduce(t);
+        t->why = error_text(err);
     }
     if (err) {
         *ret_why = t->why;

@@ -35,11 +35,11 @@ struct proposer_effect proposer_message(const struct proposer *p, uint32_t i, en
     return e;
 }
 
-void proposer_disconnect(struct step *x, uint32_t i)
+void proposer_disconnect(struct step *x, uint32_t i, const char *why)
 {
     assert(proposer_linked(x->p, i));
     x->p->replica[i].stream = STREAM_DOWN;
-    struct proposer_effect e = {.type = PROPOSER_DISCONNECT, .link = i};
+    struct proposer_effect e = {.type = PROPOSER_DISCONNECT, .link = i, .why = why};
     x->sink->fn(x->sink, &e);
     proposer_forget_asked(x, i, false);
 }
@@ -153,7 +153,7 @@ static void on_nack(struct step *x, uint32_t i, const struct msg *m)
 static bool hear_round(struct step *x, uint32_t i, const struct ballot *b)
 {
     if (b->round > BALLOT_ROUND_MAX) {
-        proposer_disconnect(x, i);
+        proposer_disconnect(x, i, "protocol violation: it reported an impossible ballot");
         return false;
     }
     if (b->round > x->p->max_round)

@@ -184,6 +184,7 @@ enum proposer_effect_type {
 struct proposer_effect {
     enum proposer_effect_type type;
     uint32_t link;
+    const char *why; /* DISCONNECT: a static sentence for the operator */
     uint64_t slot;
     struct entry *entry;
     struct uuid identity;

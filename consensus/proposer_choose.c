@@ -307,7 +307,7 @@ void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m)
     ok = ok && proposer_copy_log(r, &m->u.promise.base, m->u.promise.n_runs, m->u.promise.runs, m->u.promise.n_lost, m->u.promise.lost, &m->u.promise.commit);
     if (!ok) {
         r->has_log = false;
-        proposer_disconnect(x, i);
+        proposer_disconnect(x, i, "protocol violation: its promise describes an invalid log");
         return;
     }
     r->has_promised = true;

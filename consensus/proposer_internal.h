@@ -40,7 +40,7 @@ static inline void proposer_send(struct step *x, const struct proposer_effect *e
     x->sink->fn(x->sink, e);
 }
 /* Drops the link: nothing from it counts until LINK_UP. */
-void proposer_disconnect(struct step *x, uint32_t i);
+void proposer_disconnect(struct step *x, uint32_t i, const char *why);
 void proposer_beat(struct step *x);
 void proposer_want_links(struct step *x, const struct membership *m); /* to those of its voters to whom there is none */
 /* A lease granted in answer to what was sent at t_ns (P8). */

@@ -221,7 +221,7 @@ void proposer_on_mismatch(struct step *x, uint32_t i, const struct msg *m)
         return;
     if (!proposer_copy_log(r, &m->u.mismatch.base, m->u.mismatch.n_runs, m->u.mismatch.runs, m->u.mismatch.n_lost, m->u.mismatch.lost, &m->u.mismatch.commit)) {
         r->has_log = false;
-        proposer_disconnect(x, i);
+        proposer_disconnect(x, i, "protocol violation: it described an invalid log");
         return;
     }
     if (m->u.mismatch.commit.slot > r->commit)
@@ -280,7 +280,7 @@ static void forget(struct step *x)
         uint64_t from = r->received > p->floor ? r->received : p->floor;
         if (r->stream == STREAM_OPEN && r->received < p->chosen && is_tight(p, p->bytes_total - bytes_through(p, from), p->next - from)) {
             MARK("proposer: replica cut off, too far behind");
-            proposer_disconnect(x, i);
+            proposer_disconnect(x, i, "disconnected because it fell too far behind (its disk or the network is too slow, or it hangs)");
         }
     }
     uint64_t slot = p->floor;
@@ -350,7 +350,7 @@ void proposer_on_accepted(struct step *x, uint32_t i, const struct msg *m)
     struct proposer_replica *r = &p->replica[i];
     uint64_t through = m->u.accepted.through;
     if (through >= (r->stream == STREAM_OPEN ? r->next : p->next)) {
-        proposer_disconnect(x, i); /* nobody ever sent it that */
+        proposer_disconnect(x, i, "protocol violation: it acknowledged an entry that was never sent to it");
         return;
     }
     r->credits = m->u.accepted.credits;

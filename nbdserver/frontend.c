@@ -257,6 +257,8 @@ int frontend_load(struct frontend *f, struct frontend_arguments *a, unsigned thr
     if (choose_volumes(f) < 0 || daemon_tls_open(&f->cluster_tls, &f->config, a->tls_as) < 0 || open_client_tls(f) < 0)
         return -1;
     f->n = threads < a->n_volumes ? threads : a->n_volumes;
+    if (f->n < threads)
+        log_warning("--threads %u: using only %u, because a volume is served by one thread", threads, f->n);
     return 0;
 }
 

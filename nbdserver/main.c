@@ -4,6 +4,7 @@
  * SIGHUP makes it read its TLS credentials again. */
 #include <signal.h>
 
+#include "base/error.h"
 #include "base/log.h"
 #include "nbdserver/frontend.h"
 
@@ -43,12 +44,12 @@ static int run(struct frontend_arguments *a)
     }
     int rc = uring_on_signals(uring_team_reactor(threads, 0), signals, ARRAY_LEN(signals), on_signal, NULL);
     if (rc < 0) {
-        log_error("can't receive signals: %s", strerror(-rc));
+        log_error("can't receive signals: %s", error_text(rc));
         return 1;
     }
     if (frontend_start(&frontend, threads) < 0)
         return 1;
-    daemon_lock_memory(false);
+    daemon_finish_setup(uring_team_reactor(threads, 0), frontend.n, &frontend.cluster_tls);
     signal(SIGPIPE, SIG_IGN); /* whoever reads the log may go before us */
     daemon_tell_ready();      /* listening: clients that come now wait until their volume is attached */
     rc = uring_team_run(threads);

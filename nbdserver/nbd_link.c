@@ -8,6 +8,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
+#include "base/error.h"
 #include "base/mark.h"
 #include "base/tls.h"
 #include "nbdserver/nbd_proto.h"
@@ -414,7 +415,9 @@ static void on_closed(struct conn *c, int err)
 {
     struct nbd_link *l = c->user;
     timer_cancel(l->reactor, &l->timer);
-    if (l->state != NBD_LINK_CLOSING)
+    if (l->state == NBD_LINK_CONNECTING && err)
+        snprintf(l->problem, sizeof l->problem, "%s", error_text_connect(err));
+    else if (l->state != NBD_LINK_CLOSING)
         snprintf(l->problem, sizeof l->problem, "%s", c->why ? c->why : err ? strerror(-err) : "it closed the connection");
     list_for_each(n, &l->sent)
         drop_data(container_of(n, struct export_request, link));
@@ -434,7 +437,7 @@ static void on_timer(struct timer *t)
         return;
     }
     MARK("standby: the holder does not greet");
-    fail(l, "no answer in time");
+    fail(l, "%s", l->state == NBD_LINK_CONNECTING ? error_text_timeout(l->conn, false, false) : "no answer in time");
 }
 
 void nbd_link_init(struct nbd_link *l, struct reactor *r, const struct nbd_link_handler *h, void *user)
@@ -448,7 +451,7 @@ bool nbd_link_open(struct nbd_link *l, const char *address, const char *export)
     assert(l->state == NBD_LINK_CLOSED && list_empty(&l->sent));
     int rc = io_connect(l->reactor, address, &handler, l, &l->conn);
     if (rc < 0) {
-        snprintf(l->problem, sizeof l->problem, "%s", strerror(-rc));
+        snprintf(l->problem, sizeof l->problem, "%s", error_text_connect(rc));
         return false;
     }
     l->conn->abrupt = true; /* R4: what is on its way ends with its client */

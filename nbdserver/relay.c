@@ -65,7 +65,7 @@ static void client_connect(struct relay_client *k)
     if (list_empty(&k->queue) || r->scout.state != NBD_LINK_UP || now < k->next_open_ns)
         return;
     k->next_open_ns = now + LOOK_NS; /* the holder may have no room for more clients */
-    if (!nbd_link_open(&k->to_holder, r->holder->address, r->holder_export))
+    if (!nbd_link_open(&k->to_holder, r->holder->address, r->holder_export) && error_filter_admits(&r->log_filter, now, k->to_holder.problem))
         log_warning("volume %s: cannot connect to %s: %s", r->export.name, r->holder->name, k->to_holder.problem);
 }
 

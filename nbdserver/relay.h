@@ -3,6 +3,7 @@
 #ifndef QBD_NBDSERVER_RELAY_H
 #define QBD_NBDSERVER_RELAY_H
 
+#include "base/error.h"
 #include "nbdserver/nbd_link.h"
 #include "nbdserver/volume.h"
 
@@ -32,6 +33,7 @@ struct relay {
     uint64_t looked_ns, awake_ns; /* when it was updated last; and for the first time after this process had been stopped */
     struct list clients;          /* those that had requests while the volume was not held here */
     struct timer timer;
+    struct error_filter log_filter;
 };
 
 /* The volume is open. */

@@ -13,15 +13,12 @@ static void link_connect(struct replica_link *l);
 /* Remembers why the link is down. The same reason again and again is one log line, not one a second. */
 PRINTF_LIKE(2, 3) static void link_problem(struct replica_link *l, const char *fmt, ...)
 {
-    char text[sizeof l->problem];
     va_list ap;
     va_start(ap, fmt);
-    vsnprintf(text, sizeof text, fmt, ap);
+    vsnprintf(l->problem, sizeof l->problem, fmt, ap);
     va_end(ap);
-    if (strcmp(text, l->problem) == 0)
-        return;
-    memcpy(l->problem, text, sizeof text);
-    log_warning("volume %s: %s (%s): %s", l->volume, l->replica->name, l->replica->address, text);
+    if (error_filter_admits(&l->log_filter, io_now(l->reactor), l->problem))
+        log_warning("volume %s: %s (%s): %s", l->volume, l->replica->name, l->replica->address, l->problem);
 }
 
 static void link_retry_later(struct replica_link *l)
@@ -114,6 +111,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         l->heard_ns = io_now(l->reactor);
         l->connects++;
         l->problem[0] = 0;
+        l->log_filter = (struct error_filter){0};
         log_info("volume %s: connected to %s (%s)", l->volume, l->replica->name, l->peer.conn->peer);
         l->handler->up(l);
     }
@@ -139,8 +137,10 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
             link_problem(l, l->peer.violation ? "protocol violation: %s" : "%s", reason);
         else if (was_up)
             link_problem(l, "connection lost: %s", err ? strerror(-err) : "closed by the replica");
+        else if (l->state == LINK_HELLO)
+            link_problem(l, "it ended the connection without a greeting (%s); its log says why", err ? strerror(-err) : "end of stream");
         else
-            link_problem(l, "cannot connect: %s", err ? strerror(-err) : "closed by the replica");
+            link_problem(l, "cannot connect: %s", error_text_connect(err));
     }
     link_retry_later(l);
     if (was_up)
@@ -160,7 +160,7 @@ static void link_connect(struct replica_link *l)
     l->state = LINK_CONNECTING;
     int rc = wire_peer_connect(&l->peer, l->reactor, l->replica->address, &link_wire, l);
     if (rc < 0) {
-        link_problem(l, "cannot connect: %s", strerror(-rc));
+        link_problem(l, "cannot connect: %s", error_text_connect(rc));
         link_retry_later(l);
         return;
     }
@@ -181,7 +181,7 @@ static void on_timer(struct timer *t)
     case LINK_CONNECTING:
     case LINK_HELLO:
         MARK("link: no answer in time");
-        link_problem(l, "no answer within %u ms", (unsigned)(LINK_HELLO_TIMEOUT_NS / NS_PER_MS));
+        link_problem(l, "cannot connect: %s", error_text_timeout(l->peer.conn, l->state == LINK_HELLO, l->tls));
         link_close(l);
         break;
     case LINK_UP: /* being stopped: it had its time to send the rest */

@@ -7,6 +7,7 @@
 #define QBD_NBDSERVER_REPLICA_LINK_H
 
 #include "base/config.h"
+#include "base/error.h"
 #include "base/wire.h"
 
 #define LINK_BACKOFF_MIN_NS (20 * NS_PER_MS)
@@ -45,6 +46,7 @@ struct replica_link {
     uint64_t heard_ns; /* the last message */
     uint64_t connects;
     char problem[320]; /* why it is down, for log and status; "" when up or not tried yet */
+    struct error_filter log_filter;
 };
 
 void replica_link_init(struct replica_link *l, struct reactor *r, const struct replica_config *replica, const struct uuid *cluster,

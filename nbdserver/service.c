@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/error.h"
 #include "base/log.h"
 #include "nbdserver/team.h"
 
@@ -296,7 +297,7 @@ int service_add_volume(struct service *s, const char *name)
     sv->service = s;
     int rc = volume_open(s->reactor, &o, &cb, &sv->volume);
     if (rc < 0) {
-        log_error("volume %s: %s", name, rc == -ENOENT ? "the configuration does not have it" : strerror(-rc));
+        log_error("volume %s: %s", name, rc == -ENOENT ? "the configuration does not have it" : error_text(rc));
         return rc;
     }
     s->export[s->n_volumes++] = open_relay(sv) ? &sv->relay.export : volume_export(sv->volume);
@@ -309,10 +310,11 @@ int service_listen(struct service *s, const char *address)
     assert(s->n_listeners < SERVICE_LISTENERS_MAX);
     int rc = io_listen(s->reactor, address, on_accept, s, &s->listener[s->n_listeners]);
     if (rc < 0) {
-        log_error("can't listen on %s: %s", address, strerror(-rc));
+        log_error("can't listen on %s: %s", address, error_text_listen(rc));
         return rc;
     }
-    log_info("listening on %s", s->listener[s->n_listeners++]->address);
+    const char *tls = !s->nbd.tls ? "off" : s->nbd.tls_required ? "required" : "optional";
+    log_info("listening on %s for NBD clients, TLS %s", s->listener[s->n_listeners++]->address, tls);
     return 0;
 }
 
@@ -328,7 +330,9 @@ int service_listen_status(struct service *s, const char *address)
     s->operators.tls = s->options.cluster_tls;
     int rc = operator_server_open(&s->operators, s->reactor, address);
     if (rc < 0)
-        log_error("can't listen on %s: %s", address, strerror(-rc));
+        log_error("can't listen on %s: %s", address, error_text_listen(rc));
+    else
+        log_info("listening on %s for status requests", s->operators.listener->address);
     s->has_status = rc == 0;
     return rc;
 }

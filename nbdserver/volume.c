@@ -38,6 +38,7 @@ static void on_effect(struct proposer_sink *sink, const struct proposer_effect *
         break;
     case PROPOSER_DISCONNECT:
         g->disconnect |= 1u << e->link;
+        g->disconnect_why[e->link] = e->why;
         break;
     case PROPOSER_CHOSEN:
         if (e->slot > g->chosen) {
@@ -440,7 +441,7 @@ static void group_pump(struct volume_group *g)
     struct volume *v = g->volume;
     for (uint32_t i = 0; g->disconnect != 0; i++, g->disconnect &= ~(1u << (i - 1)))
         if (g->disconnect >> i & 1)
-            replica_link_drop(&v->link[i], "cut: it is too far behind, or answered against the protocol");
+            replica_link_drop(&v->link[i], g->disconnect_why[i]);
     if (g->want_session)
         group_give_session_entry(g);
     if (g->proposer->state == PROPOSER_FENCED)
@@ -591,7 +592,7 @@ static void drop_silent_links(struct volume *v, bool serving)
     for (uint32_t i = 0; i < v->n_links && now - v->awake_ns > most; i++)
         if (v->link[i].replica && replica_link_is_up(&v->link[i]) && now - v->link[i].heard_ns > most) {
             MARK("volume: silent link dropped");
-            replica_link_drop(&v->link[i], "no sign of life");
+            replica_link_drop(&v->link[i], "no sign of life (its host or daemon hangs, or the network drops packets)");
         }
 }
 

@@ -190,6 +190,7 @@ struct volume_group {
     uint64_t chosen;     /* highest that the sink told */
     uint64_t chosen_ns;  /* ... when */
     uint32_t disconnect; /* links, as bits */
+    const char *disconnect_why[VOLUME_LINKS_MAX];
     bool want_session, state_changed;
     struct timer due_timer; /* the proposer has entries that wait to be sent */
     /* writes */

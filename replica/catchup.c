@@ -221,6 +221,7 @@ static void on_timer(struct timer *t)
         set_timer(g, CATCHUP_TIMEOUT_NS);
     } else if (c->state == CATCHUP_CONNECTING || c->state == CATCHUP_RECEIVING) {
         MARK("catchup: a peer did not answer in time");
+        peer_timed_out(c->peer);
         peer_is_silent(g);
     }
 }

@@ -309,6 +309,7 @@ void copy_fill_tick(struct replica_group *g)
         struct copy_request *rq = container_of(l, struct copy_request, link);
         if (rq->state == COPY_ASKED && now - rq->asked_ns >= COPY_ANSWER_NS) {
             MARK("copy: a donor did not answer in time");
+            peer_timed_out(rq->peer);
             c->hopeless_until_ns[rq->peer->index] = now + COPY_HOPELESS_NS;
             copy_image_failed(rq, COPY_INCOMPLETE_NS);
         }
@@ -327,10 +328,12 @@ void copy_fill_tick(struct replica_group *g)
         if (rq->state == COPY_TO_ASK)
             copy_image_ask(rq); /* may be the end of it */
     }
-    if (c->verdict.state == VERDICT_ASKED && now - c->verdict.asked_ns >= COPY_ANSWER_NS)
+    if (c->verdict.state == VERDICT_ASKED && now - c->verdict.asked_ns >= COPY_ANSWER_NS) {
+        peer_timed_out(c->verdict.peer);
         verdict_failed(g, COPY_INCOMPLETE_NS);
-    else if (c->verdict.state == VERDICT_TO_ASK)
+    } else if (c->verdict.state == VERDICT_TO_ASK) {
         ask_verdict(g);
+    }
     if (c->round_over)
         rest(g);
     walk(g);

@@ -68,6 +68,8 @@ void copy_list_begin(struct replica_group *g)
 void copy_list_timeout(struct replica_group *g)
 {
     MARK("copy: a donor did not list in time");
+    if (g->copy.cookie)
+        peer_timed_out(g->copy.donor);
     try_next(g);
 }
 

@@ -69,7 +69,7 @@ static void on_accept(struct listener *l, struct conn *c)
 {
     struct failed_session *s = calloc(1, sizeof *s);
     if (!s)
-        abort();
+        error_out_of_memory();
     s->failed = l->user;
     wire_peer_accept(&s->peer, c, &handler, s);
     newcomer_came(&s->failed->newcomers, &s->newcomer, &s->peer);

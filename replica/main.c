@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/daemon.h"
+#include "base/error.h"
 #include "base/log.h"
 #include "base/thread.h"
 #include "nbdserver/frontend.h"
@@ -141,6 +142,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->config = arg;
         return 0;
     case 'l':
+        if (strlen(arg) >= CONFIG_ADDRESS_MAX)
+            argp_error(state, "--listen: %s", strncmp(arg, "unix:", 5) == 0 ? error_text_listen(-ENAMETOOLONG) : "the address is too long");
         a->listen = arg;
         return 0;
     case OPT_USER:
@@ -251,13 +254,13 @@ static void *append_failure(void *arg)
 
 /* Appends one line: seconds since 1970 and the failure. The disk is failing and may hang, so another thread writes, and the wait for it is
  * limited. The caller exits afterwards, which is why the record is never freed. */
-static void record_failure(const struct arguments *a, const char *what)
+static void record_failure(const struct arguments *a, const char *what, int err)
 {
     struct failure_record *record = calloc(1, sizeof *record);
     if (!record)
         return;
     failures_path(a, record->path);
-    snprintf(record->what, sizeof record->what, "%s", what);
+    snprintf(record->what, sizeof record->what, "%s: %s", what, strerror(-err));
     if (thread_start(append_failure, record) < 0)
         return;
     for (unsigned ms = 0; !record->done && ms < FAILURE_RECORD_WAIT_MS; ms++)
@@ -328,12 +331,12 @@ static void on_ready(void *user, int err, const char *why)
 {
     struct daemon *d = user;
     if (err) {
-        log_error("can't serve: %s", why ? why : strerror(-err));
+        log_error("can't serve: %s", why ? why : error_text(err));
         d->exit_status = 1;
         stop_now(d);
         return;
     }
-    log_info("ready, listening on %s", d->arguments->listen);
+    log_info("ready, listening on %s", replica_bound_address(d->shards.replica[0]));
     begin_frontend(d);
     daemon_tell_ready();
 }
@@ -342,8 +345,8 @@ static void on_ready(void *user, int err, const char *why)
 static void on_fatal(void *user, int err, const char *what)
 {
     struct daemon *d = user;
-    log_error("%s: %s; exiting (a restart recovers from the log)", what, strerror(-err));
-    record_failure(d->arguments, what);
+    log_error("%s: %s; exiting (a restart recovers from the log)", what, error_text(err));
+    record_failure(d->arguments, what, err);
     log_flush();
     _exit(1); /* nothing more may be written or answered */
 }
@@ -452,11 +455,16 @@ static int open_data(struct daemon *d)
         log_error("%s", why);
         return err;
     }
+    const char *warning = datadir_volatile_warning(a->dir);
+    if (warning)
+        log_warning("%s %s", a->dir, warning);
+    if (d->n < a->threads)
+        log_warning("--threads %u: using only %u, because a shard is served by one thread (see --shards of qbd-replica format)", a->threads, d->n);
     if (self && !uuid_equal(&self->identity, &d->data.superblock.identity))
         log_warning("this disk's identity is not the one that the configuration gives %s: it is a new disk and holds no group until a rebuild", a->name);
     err = make_slow(d);
     if (err)
-        log_error("can't take signals: %s", strerror(-err));
+        log_error("can't take signals: %s", error_text(err));
     return err;
 }
 
@@ -470,17 +478,19 @@ static int serve(struct daemon *d)
         log_error("failed %d times within %d minutes (%s): staying up only to say so; look at the disk, then remove %s/failures", FAILURES_MAX,
                   FAILURES_WINDOW_S / 60, failed, a->dir);
         err = replica_open_failed(d->reactor[0], &d->data.superblock, a->listen, d->tls.tls, getpid(), failed);
-        if (!err) {
-            begin_frontend(d);
-            daemon_tell_ready(); /* as far as it will be */
+        if (err) {
+            log_error("can't listen on %s: %s", a->listen, error_text_listen(err));
+            return err;
         }
+        begin_frontend(d);
+        daemon_tell_ready(); /* as far as it will be */
     } else {
         shards_init(&d->shards, d->data.superblock.shard_count, &cb);
         err = uring_team_each(d->team, open_shards, d);
         d->open = !err;
     }
     if (err)
-        log_error("can't start: %s", strerror(-err));
+        log_error("can't start: %s", error_text(err));
     return err;
 }
 
@@ -514,7 +524,7 @@ static int make_threads(struct daemon *d)
         d->reactor[i] = uring_team_reactor(d->team, i);
     err = uring_on_signals(d->reactor[0], signals, ARRAY_LEN(signals), on_signal, d);
     if (err < 0)
-        log_error("can't take signals");
+        log_error("can't take signals: %s", error_text(err));
     return err;
 }
 
@@ -537,7 +547,7 @@ static int run_daemon(struct arguments *a)
     if (daemon_tls_open(&d.tls, &d.config, a->name) < 0 || make_threads(&d) < 0 || open_data(&d) < 0 || serve(&d) < 0)
         return 1;
     daemon_tls_watch(&d.tls, d.reactor[0]);
-    daemon_lock_memory(false);
+    daemon_finish_setup(d.reactor[0], d.n, &d.tls);
     int err = uring_team_run(d.team);
     if (err < 0) {
         log_error("the event loop failed: %s", strerror(-err));
@@ -566,6 +576,9 @@ static int run_format(struct arguments *a)
         fprintf(stderr, "qbd-replica: %s\n", why);
         return 1;
     }
+    const char *warning = datadir_volatile_warning(a->dir);
+    if (warning)
+        fprintf(stderr, "qbd-replica: warning: %s %s\n", a->dir, warning);
     if (puts(uuid_format(&a->identity, id)) < 0 || fflush(stdout) != 0) {
         fprintf(stderr, "qbd-replica: cannot write to standard output: %s; %s is formatted, and its identity is %s\n", strerror(errno), a->dir, id);
         return 1;

@@ -54,27 +54,35 @@ static void on_open(struct wire_peer *w)
 {
     struct peer *p = w->user;
     struct msg hello;
+    p->established = true;
     session_hello(p->replica, &hello);
     wire_peer_send(w, &hello);
 }
 
-static void on_hello(struct peer *p, const struct msg *m)
+/* NULL if the HELLO comes from the expected replica. */
+static const char *check_hello(const struct peer *p, const struct msg *m)
 {
-    if (m->u.hello.version != WIRE_VERSION || !uuid_equal(&m->u.hello.cluster, &p->replica->superblock.cluster) ||
-        !uuid_equal(&m->u.hello.identity, &p->config.identity)) {
-        log_warning("%s at %s is not the replica that the configuration names (a wiped disk is a new identity); not asking it", p->config.name,
-                    p->config.address);
-        wire_peer_close(&p->wire);
-        return;
-    }
+    if (m->u.hello.version != WIRE_VERSION)
+        return "it speaks another protocol version";
+    if (!uuid_equal(&m->u.hello.cluster, &p->replica->superblock.cluster))
+        return "it belongs to another cluster; check the address in the configuration";
+    if (!uuid_equal(&m->u.hello.identity, &p->config.identity))
+        return "its identity is not the one in the configuration: another daemon or a newly formatted disk answers there";
     const char *wrong = wire_check_identity(p->wire.conn->identity, m);
     if (p->replica->tls && !wrong && strcmp(m->u.hello.name, p->config.name) != 0)
-        wrong = "another replica answers there";
+        return "another replica answers there";
+    return wrong;
+}
+
+static void on_hello(struct peer *p, const struct msg *m)
+{
+    const char *wrong = check_hello(p, m);
     if (wrong) {
-        log_warning("%s at %s: %s; not asking it", p->config.name, p->config.address, wrong);
+        peer_set_problem(p, "%s", wrong);
         wire_peer_close(&p->wire);
         return;
     }
+    p->problem[0] = 0;
     if (!p->group && m->u.hello.features & HELLO_SHARDS) {
         split(p);
         return;
@@ -87,34 +95,46 @@ static void on_hello(struct peer *p, const struct msg *m)
 static void on_msg(struct wire_peer *w, const struct msg *m, struct buf *payload)
 {
     struct peer *p = w->user;
+    if (m->type == MSG_REFUSED) {
+        peer_set_problem(p, "refused: %s", m->u.refused.reason);
+        p->refused = true;
+        return;
+    }
     if (p->state != PEER_UP) {
         if (m->type == MSG_HELLO)
             on_hello(p, m);
-        else if (m->type == MSG_REFUSED)
-            log_warning("%s refused us: %s", p->config.name, m->u.refused.reason);
         return;
     }
+    struct replica_group *g = replica_find_group(p->replica, m->group);
+    peer_note_answer(p, g, m);
     if (m->type == MSG_IMAGE_REPLY || m->type == MSG_NACK)
         repair_on_answer(p, m, payload);
     if (m->type == MSG_DIGESTS_REPLY || m->type == MSG_CRCS_REPLY || m->type == MSG_NACK)
         scrub_on_answer(p, m);
-    if (m->type == MSG_REFUSED) {
-        log_warning("%s refused us: %s", p->config.name, m->u.refused.reason);
-        return;
-    }
-    struct replica_group *g = replica_find_group(p->replica, m->group);
     if (!g)
         return;
     catchup_on_msg(g, p, m);
     copy_on_msg(g, p, m, payload);
 }
 
+static void note_closed(struct peer *p, int err, const char *reason)
+{
+    const char *how = err ? strerror(-err) : "end of stream";
+    if (reason)
+        peer_set_problem(p, p->wire.violation ? "protocol violation: %s" : "%s", reason);
+    else if (p->state == PEER_UP)
+        peer_set_problem(p, "connection lost: %s", how);
+    else if (p->established)
+        peer_set_problem(p, "it ended the connection without a greeting (%s); its log says why", how);
+    else
+        peer_set_problem(p, "cannot connect: %s", error_text_connect(err));
+}
+
 static void on_closed(struct wire_peer *w, int err, const char *reason)
 {
     struct peer *p = w->user;
-    if (reason)
-        log_warning("%s: connection ended: %s", p->config.name, reason);
-    (void)err;
+    if (err != -ECANCELED && !p->refused) /* else the reason is recorded already */
+        note_closed(p, err, reason);
     p->state = PEER_DOWN;
     p->retry_at_ns = io_now(p->replica->reactor) + CATCHUP_RETRY_NS;
     timer_cancel(p->replica->reactor, &p->timeout);
@@ -127,6 +147,8 @@ static const struct wire_handler handler = {.on_open = on_open, .on_msg = on_msg
 static void on_timeout(struct timer *t)
 {
     struct peer *p = container_of(t, struct peer, timeout);
+    if (!p->wire.closing)
+        peer_set_problem(p, "cannot connect: %s", error_text_timeout(p->wire.conn, p->established, p->replica->tls));
     wire_peer_close(&p->wire); /* on_closed follows */
 }
 
@@ -137,7 +159,10 @@ void peer_want(struct peer *p)
         return;
     p->config = p->replica->peers[p->index].config; /* where it lives may have changed */
     p->wire.verify_payload = true;
-    if (wire_peer_connect(&p->wire, p->replica->reactor, p->config.address, &handler, p) < 0) {
+    p->established = p->refused = false;
+    int err = wire_peer_connect(&p->wire, p->replica->reactor, p->config.address, &handler, p);
+    if (err < 0) {
+        peer_set_problem(p, "cannot connect: %s", error_text_connect(err));
         p->retry_at_ns = now + PEER_CONNECT_TIMEOUT_NS;
         return;
     }

@@ -56,6 +56,7 @@ void repair_wanted(struct replica_group *g, uint64_t block, uint32_t nblocks)
             if (!rp)
                 return; /* the next read finds it again */
             rp->group = g;
+            rp->since_ns = io_now(r->reactor);
             rp->block = block;
             rp->nblocks = n;
             list_push_back(&r->repairs, &rp->link);
@@ -104,8 +105,10 @@ void repair_run(struct replica *r)
     list_for_each(l, &r->repairs) {
         struct repair *rp = container_of(l, struct repair, link);
         unsigned n = peers_of_group(rp->group);
-        if (rp->cookie && io_now(r->reactor) - rp->asked_ns >= REPAIR_TIMEOUT_NS)
+        if (rp->cookie && io_now(r->reactor) - rp->asked_ns >= REPAIR_TIMEOUT_NS) {
+            peer_timed_out(rp->peer);
             rp->cookie = 0; /* it hangs; what it says later is dropped */
+        }
         if (rp->open)
             look_ahead(rp);
         if (rp->cookie || rp->open || n == 0)

@@ -164,7 +164,8 @@ static void say_held(struct replica *r)
     if (no_regions)
         log_error("the map has no place for another region: this replica falls behind; rebuild it with more --shards, where each has a map of its own");
     else if (full)
-        log_error("no space is left for writes: this replica falls behind until its file system has room for another extent");
+        log_error("no space is left for writes, so this replica falls behind: %s",
+                  store_grow_error(r->store) ? store_grow_error(r->store) : "the store has reached its capacity (see --capacity of qbd-replica format)");
     else if (out)
         log_info("streams are held back until another extent is there");
     else
@@ -238,11 +239,13 @@ int replica_listen(struct replica *r, char why[256])
 {
     int err = io_listen(r->reactor, r->listen_address, session_accept, r, &r->listener);
     if (err)
-        snprintf(why, 256, "can't listen on %s: %s", r->listen_address,
-                 err == -EADDRINUSE     ? "it is in use by another process"
-                 : err == -EHOSTUNREACH ? "its host cannot be resolved"
-                                        : strerror(-err));
+        snprintf(why, 256, "can't listen on %.112s: %s", r->listen_address, error_text_listen(err));
     return err;
+}
+
+const char *replica_bound_address(const struct replica *r)
+{
+    return r->listener->address;
 }
 
 static void on_store_ready(void *user, int err, const char *why)

@@ -36,6 +36,8 @@ struct replica_callbacks {
 };
 
 MUST_USE int replica_open(struct reactor *r, const struct replica_options *o, const struct replica_callbacks *cb, struct replica **ret);
+/* The address that the listener is bound to. Valid for the first shard, from a successful on_ready until replica_close(). */
+const char *replica_bound_address(const struct replica *r);
 /* Clean stop: no new work, a checkpoint, then done. */
 void replica_close(struct replica *r, void (*done)(void *user), void *user);
 void replica_free(struct replica *r);

@@ -3,6 +3,7 @@
 #define QBD_REPLICA_REPLICA_INTERNAL_H
 
 #include "base/crc32c.h"
+#include "base/error.h"
 #include "base/log.h"
 #include "base/newcomers.h"
 #include "base/wire.h"
@@ -20,6 +21,7 @@
 #define CATCHUP_WAY_NS (6 * NS_PER_S)     /* ... for so long: the next one that is asked finds the line free as well */
 #define CATCHUP_DECIDE_NS (10 * NS_PER_S) /* so long a voter that can't be asked may have what the others' logs have no more */
 #define PEER_CONNECT_TIMEOUT_NS (2 * NS_PER_S)
+#define PEER_PROBLEM_BYTES 256u
 #define REPAIRS_MAX 512u /* a group takes no more of them than it leaves free */
 #define REPAIR_TRIES_MAX 64u
 #define REPAIR_RETRY_NS (500 * NS_PER_MS)
@@ -36,6 +38,7 @@ struct session {
     struct replica *replica;
     uint32_t id; /* the acceptor's `link`; never reused while the process lives */
     bool greeted;
+    int accept_error;         /* listener.error when it was accepted: it holds the reserved descriptor, which is for tools */
     bool foreign;             /* a tool of another cluster: it gets the status, nothing else */
     uint64_t group;           /* of the last frame, where there are several shards and this one has it; 0: look where it is */
     struct newcomer newcomer; /* until it said HELLO, and again once it was refused */
@@ -91,6 +94,11 @@ struct peer {
     enum { PEER_DOWN, PEER_CONNECTING, PEER_UP } state;
     uint64_t retry_at_ns;
     struct timer timeout;
+    bool established;                 /* the attempt under way has a connection, and waits for the HELLO */
+    bool refused; /* the peer sent REFUSED, and closes the connection next */
+    char problem[PEER_PROBLEM_BYTES]; /* why the last attempt or request failed; "" once the peer answers */
+    struct error_filter log_filter;
+    bool problem_logged;
 };
 
 struct catchup {
@@ -130,7 +138,7 @@ struct repair {
     uint64_t block;
     uint32_t nblocks;
     uint64_t cookie; /* of the peer read under way; 0: none */
-    uint64_t asked_ns;
+    uint64_t since_ns, asked_ns;
     struct peer *peer;
     unsigned tries;
     uint32_t open;     /* blocks handed to the store and not yet installed */
@@ -164,7 +172,9 @@ struct replica_group {
     struct list deferred;      /* struct deferred, in order of `after` */
     struct list waiting_reads; /* struct pending_read */
     uint32_t n_waiting_reads;
-    struct peer *own_peers[CONFIG_REPLICAS_MAX]; /* by their index, where replica.peers[index].apart; NULL: not yet made */
+    struct peer *own_peers[CONFIG_REPLICAS_MAX];    /* by their index, where replica.peers[index].apart; NULL: not yet made */
+    const char *peer_obstacle[CONFIG_REPLICAS_MAX]; /* by their index: why the last answer was of no use, or NULL */
+    uint64_t peer_helped_ns;                        /* when some peer last gave a useful answer */
     struct catchup catchup;
     struct copy copy;
     uint32_t n_repairs;     /* of replica.repairs */
@@ -193,7 +203,8 @@ struct replica {
     struct list sessions;
     uint32_t n_sessions;
     struct newcomers newcomers;
-    struct list owing; /* sessions that have much to take */
+    struct error_filter session_log_filter; /* a daemon that is refused tries again and again */
+    struct list owing;                      /* sessions that have much to take */
     struct timer answers_timer;
     struct list donations; /* of the log, that wait for their turn (donate_log.c) */
     struct timer donations_timer;
@@ -321,6 +332,16 @@ unsigned peers_of_group(const struct replica_group *g);
 /* Begins to connect when down (unless it failed just now). */
 void peer_want(struct peer *p);
 void peers_free_own(struct replica_group *g);
+
+/* peer_problem.c */
+/* Records why the peer cannot be used, and logs it unless the same cause was logged before. */
+PRINTF_LIKE(2, 3) void peer_set_problem(struct peer *p, const char *fmt, ...);
+/* A request got no answer in time. */
+void peer_timed_out(struct peer *p);
+/* Call it for each answer, before the answer is processed. g is NULL if this replica does not have the message's group. */
+void peer_note_answer(struct peer *p, struct replica_group *g, const struct msg *m);
+/* Reports a catch-up, copy or repair that has made no progress for a while because no peer helps. g->state must be current. */
+void peer_add_problems(const struct replica_group *g, struct json_t *problems);
 
 /* catchup.c */
 void catchup_init(struct replica_group *g);

@@ -63,10 +63,19 @@ void session_hello(const struct replica *r, struct msg *m)
     memcpy(m->u.hello.name, r->superblock.name, sizeof m->u.hello.name);
 }
 
+/* The address is no part of the cause, because each attempt comes from another port. */
+static bool is_new_failure(struct replica *r, const char *name, const char *why)
+{
+    char cause[NAME_MAX_BYTES + 256];
+    snprintf(cause, sizeof cause, "%s: %s", name, why);
+    return error_filter_admits(&r->session_log_filter, io_now(r->reactor), cause);
+}
+
 static void refuse(struct session *s, const char *why)
 {
     s->replica->n_refused++;
-    log_warning("refused %s (%s): %s", s->name[0] ? s->name : "a peer", s->peer.conn ? s->peer.conn->peer : "gone", why);
+    if (is_new_failure(s->replica, s->name, why))
+        log_warning("refused %s (%s): %s", s->name[0] ? s->name : "a peer", s->peer.conn ? s->peer.conn->peer : "gone", why);
     wire_peer_refuse(&s->peer, "%s: %s", s->replica->superblock.name, why);
 }
 
@@ -108,6 +117,7 @@ static void on_hello(struct session *s, const struct msg *m)
         refuse(s, wrong);
         return;
     }
+    memcpy(s->name, m->u.hello.name, sizeof s->name);
     /* A tool may ask any replica for its status; everybody else must be of this cluster. */
     s->foreign = !uuid_equal(&m->u.hello.cluster, &r->superblock.cluster);
     if (m->u.hello.role != ROLE_TOOL && s->foreign) {
@@ -118,11 +128,14 @@ static void on_hello(struct session *s, const struct msg *m)
         refuse_without_storage(s);
         return;
     }
+    if (m->u.hello.role != ROLE_TOOL && s->accept_error) {
+        refuse(s, error_text(s->accept_error));
+        return;
+    }
     s->greeted = true;
     newcomer_left(&r->newcomers, &s->newcomer);
     s->role = (enum node_role)m->u.hello.role;
     s->identity = m->u.hello.identity;
-    memcpy(s->name, m->u.hello.name, sizeof s->name);
     struct msg hello;
     session_hello(r, &hello);
     wire_peer_send(&s->peer, &hello);
@@ -397,8 +410,9 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
     struct session *s = p->user;
     if (s->newcomer.dropped) {
         s->replica->n_refused++;
-        log_warning("a connection was closed that did not say HELLO, or did not take its refusal, in time, or there were too many such");
-    } else if (reason)
+        if (is_new_failure(s->replica, "", "no HELLO"))
+            log_warning("a connection was closed that did not say HELLO, or did not take its refusal, in time, or there were too many such");
+    } else if (reason && is_new_failure(s->replica, s->name, reason))
         log_warning("%s: connection ended: %s", s->name[0] ? s->name : "a peer", reason);
     else
         log_debug("%s: connection ended (%s)", s->name[0] ? s->name : "a peer", err ? strerror(-err) : "end of stream");
@@ -415,7 +429,8 @@ static bool arrive(struct session *s, struct replica *r)
     enter(s, r);
     if (!room) {
         r->n_refused++;
-        log_warning("closed the connection of %s: shard %u has %u already", s->name, r->shard, r->n_sessions - 1);
+        if (is_new_failure(r, s->name, "too many connections"))
+            log_warning("closed the connection of %s: shard %u has %u already", s->name, r->shard, r->n_sessions - 1);
     }
     if (!room || r->closing)
         wire_peer_close(&s->peer);
@@ -464,13 +479,17 @@ static const struct wire_handler shard_handler = {.on_header = on_header, .on_ms
 void session_accept(struct listener *l, struct conn *c)
 {
     struct replica *r = l->user;
-    struct session *s = has_room(r) ? calloc(1, sizeof *s) : NULL;
+    bool room = has_room(r);
+    struct session *s = room ? calloc(1, sizeof *s) : NULL;
     if (!s) {
+        const char *why = room ? error_text(-ENOMEM) : "too many connections";
         r->n_refused++;
-        log_warning("refused %s: there are %u connections already", c->peer, r->n_sessions);
+        if (is_new_failure(r, "", why))
+            log_warning("refused %s, with %u connections open: %s", c->peer, r->n_sessions, why);
         newcomer_refuse(c);
         return;
     }
+    s->accept_error = l->error;
     s->peer.verify_payload = true;
     list_init(&s->held);
     list_init(&s->owing);

@@ -122,6 +122,9 @@ static json_t *whole_json(const struct acceptor *a)
 static json_t *group_problems(const struct replica_group *g)
 {
     json_t *problems = json_array();
+    peer_add_problems(g, problems);
+    if (g->copy.phase != COPY_NONE && g->copy.refused)
+        problem_add(problems, "copy_refused", "Replace this replica with qbd rebuild.", "cannot copy the volume: %s", g->copy.refused);
     return problems;
 }
 
@@ -130,6 +133,13 @@ static json_t *replica_problems(const struct replica *r)
 {
     json_t *problems = json_array();
     storage_watch_add_problem(r, problems);
+    const char *grow_error = store_grow_error(r->store);
+    if (grow_error)
+        problem_add(problems, "cannot_grow", "Remove the cause before the existing extent files are full. The replica tries again every 30 seconds.", "%s",
+                    grow_error);
+    if (r->listener && r->listener->error)
+        problem_add(problems, "cannot_accept", "Raise the limit and restart the replica. Until then, front ends and peers cannot open new connections to it.",
+                    "cannot accept connections on %s: %s", r->listener->address, error_text(r->listener->error));
     return problems;
 }
 

@@ -60,7 +60,7 @@ void storage_watch_add_problem(const struct replica *r, json_t *problems)
         problem_add(problems, "storage_lost", advice, "%s", message);
     } else if (r->storage.check_err && r->shard == 0) {
         problem_add(problems, "storage_unchecked", "Check the permissions of the data directory, and the daemon's limits of memory, threads and open files.",
-                    "cannot check that the files in %s still exist: %s", r->storage.dir->path, strerror(-r->storage.check_err));
+                    "cannot check that the files in %s still exist: %s", r->storage.dir->path, error_text_thread(r->storage.check_err));
     }
 }
 
@@ -114,7 +114,7 @@ static void finish_check(struct replica *r, int err)
         return;
     }
     if (err && err != w->check_err)
-        log_warning("cannot check that the files in %s still exist: %s; trying again every second", w->dir->path, strerror(-err));
+        log_warning("cannot check that the files in %s still exist: %s; trying again every second", w->dir->path, error_text_thread(err));
     w->check_err = err;
     /* An incomplete check can prove a fault, but not the absence of one. */
     if (!err || w->check.finding.fault > w->finding.fault)

@@ -343,7 +343,7 @@ void cycle_start(struct store *s)
     if (!c->root)
         c->root = aligned_alloc(BLOCK_SIZE, sizeof *c->root);
     if (!c->root)
-        abort();
+        error_out_of_memory();
     *c->root = *s->root;
     c->root->checkpoint++;
     c->read_epoch = s->read_epoch++;

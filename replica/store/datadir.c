@@ -3,12 +3,17 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/magic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/file.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
+#include <sys/sysmacros.h>
+#include <sys/vfs.h>
 #include <unistd.h>
 
+#include "base/error.h"
 #include "base/log.h"
 #include "replica/store/salvage.h"
 #include "replica/store/superblock.h"
@@ -49,15 +54,17 @@ static void on_read(struct salvage *s)
     container_of(s, struct reading, salvage)->reactor->stopping = true;
 }
 
-/* Runs the reactor for this one read: nothing else lives in it yet. False: it gave nothing. */
-static bool read_at(struct dev *dev, uint64_t off, struct buf *to, uint32_t len)
+/* Runs the reactor for this one read: nothing else lives in it yet. Returns 0, or -errno if no page could be read. */
+static int read_at(struct dev *dev, uint64_t off, struct buf *to, uint32_t len)
 {
     struct reading rd = {.reactor = dev->reactor};
     salvage_read(&rd.salvage, dev, off, to->data, len, on_read);
     dev->reactor->stopping = false;
-    uring_reactor_run(dev->reactor);
+    int err = uring_reactor_run(dev->reactor);
     dev->reactor->stopping = false;
-    return !rd.salvage.err && rd.salvage.n_damaged < len / BLOCK_SIZE;
+    if (!err)
+        err = rd.salvage.err;
+    return !err && rd.salvage.n_damaged == len / BLOCK_SIZE ? -EIO : err;
 }
 
 /* What another version made, in any copy: however little of the rest makes sense, it is not ours to overwrite. */
@@ -75,11 +82,15 @@ static bool is_foreign(const void *image)
 /* NULL, or why there is none that can be used. */
 static const char *read_superblock(struct dev *dev, struct superblock *ret, bool *ret_foreign)
 {
+    static _Thread_local char unreadable[100];
     struct buf *b = buf_alloc_must(dev->reactor->arena, SUPERBLOCK_BYTES);
     const char *why = "it is too short";
     if (dev->size_bytes >= SUPERBLOCK_BYTES) {
-        why = "it can't be read";
-        if (read_at(dev, 0, b, SUPERBLOCK_BYTES)) {
+        int err = read_at(dev, 0, b, SUPERBLOCK_BYTES);
+        if (err) {
+            snprintf(unreadable, sizeof unreadable, "it can't be read: %s", strerror(-err));
+            why = unreadable;
+        } else {
             why = superblock_pick(b->data, ret);
             *ret_foreign = is_foreign(b->data);
         }
@@ -97,8 +108,9 @@ static int wal_is_blank(struct dir *dir, const char *name)
     struct buf *b = buf_alloc_must(dir->reactor->arena, BLOCK_SIZE);
     int blank = 1;
     for (uint64_t off = 0; blank == 1 && off < WAL_BLANK_BYTES && off < dev->size_bytes; off += BLOCK_SIZE) {
-        if (!read_at(dev, off, b, BLOCK_SIZE))
-            blank = -EIO;
+        err = read_at(dev, off, b, BLOCK_SIZE);
+        if (err)
+            blank = err;
         for (uint32_t i = 0; blank == 1 && i < BLOCK_SIZE; i++)
             if (b->data[i])
                 blank = 0;
@@ -249,7 +261,7 @@ static int check_geometry(const struct datadir_geometry *g, char why[256])
 
 static int held(const char *path, int err, char why[256])
 {
-    snprintf(why, 256, "%s: %s", path, err == -EWOULDBLOCK ? "a running daemon holds it" : strerror(-err));
+    snprintf(why, 256, "%s: %s", path, err == -EWOULDBLOCK ? "a running daemon holds it" : error_text_dev_open(err));
     return err;
 }
 
@@ -289,7 +301,7 @@ static int remove_file(const char *path, const char *name, char why[256])
     if (unlink(file) == 0 || errno == ENOENT)
         return 0;
     int err = -errno;
-    snprintf(why, 256, "can't remove %s/%s, which an interrupted format left: %s", path, name, strerror(-err));
+    snprintf(why, 256, "can't remove %s/%s, which an interrupted format left: %s", path, name, error_text(err));
     return err;
 }
 
@@ -344,11 +356,13 @@ static int format_locked(struct format *f, const char *path, const struct datadi
     }
     format_step(f);
     f->reactor->stopping = false;
-    uring_reactor_run(f->reactor);
+    err = uring_reactor_run(f->reactor);
     f->reactor->stopping = false;
-    if (f->err)
-        snprintf(why, 256, "formatting %s failed at %s: %s", path, f->what, strerror(-f->err));
-    return f->err;
+    if (!err)
+        err = f->err;
+    if (err)
+        snprintf(why, 256, "formatting %s failed at %s: %s", path, f->what, f->create.why ? f->create.why : error_text(err));
+    return err;
 }
 
 int datadir_format(struct reactor *r, const char *path, const struct uuid *cluster, const struct uuid *identity, const char *name,
@@ -359,21 +373,21 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
         return err;
     if (mkdir(path, 0700) < 0 && errno != EEXIST) {
         err = -errno;
-        snprintf(why, 256, "can't make %s: %s", path, strerror(-err));
+        snprintf(why, 256, "can't make %s: %s", path, error_text(err));
         return err;
     }
     struct format f = {.reactor = r, .sb = {.cluster = *cluster, .identity = *identity}};
     strncpy(f.sb.name, name, sizeof f.sb.name - 1);
     err = uring_dir_open(r, path, &f.dir);
     if (err) {
-        snprintf(why, 256, "can't open %s: %s", path, strerror(-err));
+        snprintf(why, 256, "can't open %s: %s", path, error_text(err));
         return err;
     }
     /* Two at once would remove each other's files. */
     int lock = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (lock < 0 || flock(lock, LOCK_EX | LOCK_NB) < 0) {
         err = -errno;
-        snprintf(why, 256, "%s: %s", path, err == -EWOULDBLOCK ? "it is being formatted already" : strerror(-err));
+        snprintf(why, 256, "%s: %s", path, err == -EWOULDBLOCK ? "it is being formatted already" : error_text(err));
     } else {
         err = format_locked(&f, path, g, why);
     }
@@ -399,7 +413,7 @@ static int open_dev(struct dir *d, const char *path, const char *name, struct de
     else if (err == -ENOENT)
         snprintf(why, 256, "%s/%s is missing", path, name);
     else if (err)
-        snprintf(why, 256, "can't open %s/%s: %s", path, name, strerror(-err));
+        snprintf(why, 256, "can't open %s/%s: %s", path, name, error_text_dev_open(err));
     return err;
 }
 
@@ -497,8 +511,22 @@ static int open_dir(struct datadir *d, unsigned shard, struct reactor *r, const 
 {
     int err = uring_dir_open(r, path, &d->shard[shard].dir);
     if (err)
-        snprintf(why, 256, "can't open %s: %s", path, strerror(-err));
+        snprintf(why, 256, "can't open %s: %s", path, error_text(err));
     return err;
+}
+
+/* The kernel refuses writes beyond the limit even inside an existing file. The daemon would fail later, and blame the disk. */
+static int check_file_size_limit(const struct superblock *sb, const char *path, char why[256])
+{
+    struct rlimit limit;
+    uint64_t largest = (2 + 2 * (uint64_t)sb->meta_pages) * BLOCK_SIZE;
+    largest = largest < sb->wal_bytes ? sb->wal_bytes : largest;
+    largest = largest < sb->extent_bytes ? sb->extent_bytes : largest;
+    if (getrlimit(RLIMIT_FSIZE, &limit) < 0 || limit.rlim_cur >= largest)
+        return 0;
+    snprintf(why, 256, "%s has files of %llu bytes, but this process may only write the first %llu; raise the limit (ulimit -f, LimitFSIZE= in the unit)", path,
+             (unsigned long long)largest, (unsigned long long)limit.rlim_cur);
+    return -EFBIG;
 }
 
 int datadir_open(struct reactor *const *reactors, unsigned n, const char *path, const struct uuid *cluster, const char *name, struct datadir *ret,
@@ -511,6 +539,8 @@ int datadir_open(struct reactor *const *reactors, unsigned n, const char *path, 
     err = open_superblock(&d, path, why);
     if (!err)
         err = check_owner(&d.superblock, path, cluster, name, why);
+    if (!err)
+        err = check_file_size_limit(&d.superblock, path, why);
     for (unsigned i = 1; i < d.superblock.shard_count && !err; i++)
         err = open_dir(&d, i, reactors[i % n], path, why);
     for (unsigned i = 0; i < d.superblock.shard_count && !err; i++)
@@ -522,6 +552,30 @@ int datadir_open(struct reactor *const *reactors, unsigned n, const char *path, 
     open_cached(&d, path);
     *ret = d;
     return 0;
+}
+
+/* zram has no fixed device number, so the name in sysfs decides. */
+static bool is_on_ram_disk(const char *path)
+{
+    struct stat st;
+    char link[64], target[256] = "";
+    if (stat(path, &st) < 0)
+        return false;
+    snprintf(link, sizeof link, "/sys/dev/block/%u:%u", major(st.st_dev), minor(st.st_dev));
+    return readlink(link, target, sizeof target - 1) > 0 && (strstr(target, "/virtual/block/zram") || strstr(target, "/virtual/block/ram"));
+}
+
+const char *datadir_volatile_warning(const char *path)
+{
+    struct statfs fs;
+    if (statfs(path, &fs) < 0)
+        return NULL;
+    uint32_t type = (uint32_t)fs.f_type;
+    if (type == TMPFS_MAGIC || type == RAMFS_MAGIC || is_on_ram_disk(path))
+        return "is in memory (tmpfs, ramfs or a RAM disk): the replica's data does not survive a reboot; use ext4 or xfs on a disk, except for tests";
+    if (type == OVERLAYFS_SUPER_MAGIC)
+        return "is on an overlay file system: in a container or a live system the replica's data is deleted with it; use ext4 or xfs on a disk, except for tests";
+    return NULL;
 }
 
 unsigned datadir_count_shards(const char *path)

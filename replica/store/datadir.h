@@ -23,6 +23,9 @@ struct datadir_geometry {
 MUST_USE int datadir_format(struct reactor *r, const char *path, const struct uuid *cluster, const struct uuid *identity, const char *name,
                             const struct datadir_geometry *g, char why[256]);
 
+/* NULL, or a warning that the directory's file system does not keep its data, as tmpfs does not across a reboot. */
+const char *datadir_volatile_warning(const char *path);
+
 /* How many shards it has, for who must know that before there is a reactor; 1 when it can't be told: datadir_open() says why. */
 unsigned datadir_count_shards(const char *path);
 /* Locks and opens everything; none of the n reactors runs. Shard k is for reactors[k % n]. cluster, name: what the caller expects. -errno and why:

@@ -15,6 +15,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/error.h"
 #include "base/mark.h"
 
 static uint64_t bitmap_slabs(const struct store *s)
@@ -565,14 +566,34 @@ static void on_counted(struct keeper_request *q)
     store_schedule_kick(s);
 }
 
+const char *store_grow_error(const struct store *s)
+{
+    return s->grow_error[0] ? s->grow_error : NULL;
+}
+
+/* Logs each change of the outcome, not each retry. */
+static void note_create_result(struct store *s, const struct dev_create_op *c)
+{
+    char text[sizeof s->grow_error] = "";
+    if (c->op.result < 0)
+        snprintf(text, sizeof text, "cannot create the extent file %s/%05u (%llu MiB): %s", s->folder, s->sb.n_extents,
+                 (unsigned long long)(s->sb.extent_bytes >> 20), c->why ? c->why : error_text((int)c->op.result));
+    if (strcmp(text, s->grow_error) == 0)
+        return;
+    if (text[0])
+        log_warning("%s; trying again every %u s", text, (unsigned)(GROW_RETRY_NS / NS_PER_S));
+    else
+        log_info("extent files can be created again");
+    memcpy(s->grow_error, text, sizeof text);
+}
+
 static void on_created(struct io_op *op)
 {
     struct dev_create_op *c = container_of(op, struct dev_create_op, op);
     struct store *s = container_of(c, struct store, create_op);
+    note_create_result(s, c);
     if (op->result < 0) {
         MARK("slabs: no room for another extent");
-        if (op->result != -ENOSPC)
-            log_warning("another extent can't be made: %s", strerror(-op->result));
         /* No room for another extent now: go on with what there is, credits say so. */
         s->growing = false;
         s->grow_blocked = true;
@@ -628,8 +649,10 @@ void slabs_maybe_grow(struct store *s)
 {
     if (s->growing || s->closing || s->dead || !s->ready || !slabs_can_grow(s))
         return;
-    if (free_soon(s) >= s->slabs_reserved + reserve(s) + lead(s))
+    if (free_soon(s) >= s->slabs_reserved + reserve(s) + lead(s)) {
+        s->grow_error[0] = 0; /* the extent is no longer needed */
         return;
+    }
     char name[32];
     snprintf(name, sizeof name, "%s/%05u", s->folder, s->sb.n_extents);
     s->growing = true;

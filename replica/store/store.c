@@ -12,7 +12,7 @@ void *store_calloc(size_t n, size_t size)
 {
     void *p = calloc(n ? n : 1, size);
     if (!p)
-        abort(); /* half an index is worse than a restart */
+        error_out_of_memory(); /* half an index is worse than a restart */
     return p;
 }
 
@@ -20,7 +20,7 @@ void *store_realloc(void *p, size_t size)
 {
     p = realloc(p, size);
     if (!p)
-        abort();
+        error_out_of_memory();
     return p;
 }
 
@@ -56,7 +56,7 @@ struct group *store_group_new(struct store *s, const struct wal_group *wg, unsig
     g->since = GROUP_SINCE_NONE;
     g->image = aligned_alloc(BLOCK_SIZE, sizeof *g->image);
     if (!g->image)
-        abort();
+        error_out_of_memory();
     memset(g->image, 0, sizeof *g->image);
     s->groups[page] = g;
     if (s->groups_end <= page)
@@ -650,7 +650,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
         s->options.write_back_depth = WRITE_BACK_DEPTH_MAX;
     s->leaf_pages = arena_new(UINT64_MAX);
     if (!s->leaf_pages)
-        abort();
+        error_out_of_memory();
     s->leaves_max = s->options.leaf_cache_bytes / CACHED_LEAF_BYTES;
     s->extents = store_calloc(own.n_extents, sizeof *s->extents);
     for (uint32_t i = 0; i < own.n_extents; i++)
@@ -676,7 +676,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     struct wal_callbacks wcb = {.on_durable = store_wal_durable, .on_placed = store_wal_placed, .on_error = store_wal_error, .user = s};
     s->wal = wal_new(r, d->wal, sb->salt, &wcb);
     if (!s->wal)
-        abort();
+        error_out_of_memory();
     if (s->options.wal_small_in_flight)
         wal_set_small_in_flight(s->wal, s->options.wal_small_in_flight);
     s->hook.fn = turn;

@@ -395,6 +395,8 @@ struct store_stats {
     bool checkpointing, growing;
 };
 void store_get_stats(const struct store *s, struct store_stats *ret);
+/* A sentence that says why the extent file that the store needs cannot be created, or NULL. Valid until the caller returns to the reactor. */
+const char *store_grow_error(const struct store *s);
 /* The slot of the membership in force, once it would be known to be committed after a power cut as well; until then 0. */
 uint64_t store_durable_membership(const struct store *s, uint64_t group);
 /* The applied slot of a group; 0 when unknown. */

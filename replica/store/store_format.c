@@ -130,7 +130,7 @@ void store_format(struct reactor *r, const struct store_devices *d, const struct
     f->user = user;
     f->buffer = aligned_alloc(BLOCK_SIZE, 2 * CHUNK_PAGES * BLOCK_SIZE);
     if (!f->buffer)
-        abort();
+        error_out_of_memory();
     f->root = (struct root){.checkpoint = 1, .tail_seq = 1, .redo_seq = 1};
     struct superblock own;
     superblock_of_shard(sb, d->shard, &own);

@@ -21,6 +21,7 @@
 #ifndef QBD_REPLICA_STORE_INTERNAL_H
 #define QBD_REPLICA_STORE_INTERNAL_H
 
+#include "base/error.h"
 #include "base/crc32c.h"
 #include "replica/store/store.h"
 #include "replica/store/keeper.h"
@@ -441,6 +442,7 @@ struct store {
     struct dev_create_op create_op;
     struct keeper_request count;
     bool growing, grow_blocked;
+    char grow_error[256]; /* store_grow_error(); "": none */
     /* bitmaps: taken by a large write and mapped by no leaf yet; of these, that no root will give one back for, as far as is known; in kept_table */
     uint8_t *loose, *more, *kept;
     uint64_t n_loose, n_more, n_kept_free;

@@ -282,7 +282,7 @@ void opening_begin(struct store *s)
     o->buffer = aligned_alloc(BLOCK_SIZE, 2 * CHUNK_PAGES * BLOCK_SIZE);
     s->root = aligned_alloc(BLOCK_SIZE, sizeof *s->root);
     if (!o->buffer || !s->root)
-        abort();
+        error_out_of_memory();
     memset(s->root, 0, sizeof *s->root);
     s->opening = o;
     o->flush.wish = KEEPER_FLUSH;

@@ -56,7 +56,7 @@ static struct wal_write *write_get(struct wal *w)
     struct list *n = list_pop_front(&w->spare);
     struct wal_write *b = n ? container_of(n, struct wal_write, link) : malloc(sizeof *b);
     if (!b)
-        abort();
+        error_out_of_memory();
     list_init(&b->link);
     b->w = w;
     b->desc = NULL;

@@ -245,7 +245,7 @@ struct wal_group_state *wal_states_get(struct wal_states *s, uint64_t group)
         s->cap = s->cap ? s->cap * 2 : 16;
         s->state = realloc(s->state, s->cap * sizeof s->state[0]);
         if (!s->state)
-            abort();
+            error_out_of_memory();
     }
     g = &s->state[s->n++];
     *g = (struct wal_group_state){.group = group};
@@ -355,7 +355,7 @@ void wal_index_push(struct wal_index *x, const struct wal_position *p, uint32_t 
         uint32_t cap = x->cap ? x->cap * 2 : 1024;
         struct wal_index_entry *more = malloc(cap * sizeof *more);
         if (!more)
-            abort();
+            error_out_of_memory();
         for (uint32_t i = 0; i < x->n; i++)
             more[i] = *wal_index_at(x, i);
         free(x->entry);

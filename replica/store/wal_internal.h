@@ -3,6 +3,7 @@
 #ifndef QBD_REPLICA_WAL_INTERNAL_H
 #define QBD_REPLICA_WAL_INTERNAL_H
 
+#include "base/error.h"
 #include "base/crc32c.h"
 #include "replica/store/wal.h"
 

@@ -699,7 +699,7 @@ static void survey_note(struct wal_recovery *r, const struct wal_batch *b)
         r->cap_sightings = r->cap_sightings ? r->cap_sightings * 2 : 64;
         r->sighting = realloc(r->sighting, r->cap_sightings * sizeof r->sighting[0]);
         if (!r->sighting)
-            abort();
+            error_out_of_memory();
     }
     r->sighting[r->n_sightings++] = (struct sighting){
         .lsn = b->lsn,
@@ -778,7 +778,7 @@ void wal_recover(struct wal *w, const struct root *root, const struct wal_replay
     assert(w->state == WAL_NEW);
     struct wal_recovery *r = calloc(1, sizeof *r);
     if (!r)
-        abort();
+        error_out_of_memory();
     w->state = WAL_RECOVERING;
     w->recovery = r;
     w->redo_lsn = r->root_redo_lsn = root->redo_lsn;

@@ -41,7 +41,7 @@ endfunction()
 
 unit_tests(uring_conn uring_team tls* USES qbd_tools) # qbd pki's code makes their certificates
 set_property(TEST unit/test_uring_team APPEND PROPERTY LABELS threads) # the check runs it on the tsan build, too
-unit_tests(buf config crc32c entry log spin timer uring* USES qbd_base)
+unit_tests(buf config crc32c entry error log spin timer uring* USES qbd_base)
 unit_tests(wire* USES wire_samples)
 unit_tests(simio simnet simmove USES qbd_sim)
 

@@ -3,6 +3,7 @@
 #include "tests/unit/replica_harness.h"
 
 #include <errno.h>
+#include <jansson.h>
 
 #define BEHIND 20u /* slots that the peers have */
 
@@ -413,6 +414,79 @@ static void a_peer_that_does_not_answer_is_left_for_the_other(void **state)
     rr_free(rr);
 }
 
+static bool status_has(struct rr *rr, const char *text)
+{
+    char *json = rr_status(rr);
+    bool yes = strstr(json, text) != NULL;
+    free(json);
+    return yes;
+}
+
+static void assert_names_peer(struct rr *rr, unsigned i, const char *cause)
+{
+    char text[400];
+    snprintf(text, sizeof text, "%s (%s): %s", rr->config.replicas[i].name, rr->config.replicas[i].address, cause);
+    if (!status_has(rr, text))
+        fail_msg("the status lacks \"%s\": %s", text, rr_status(rr));
+}
+
+static void count_peer_warnings(void *user, enum log_level level, const char *text)
+{
+    *(unsigned *)user += level == LOG_WARNING && strncmp(text, "peer ", 5) == 0;
+}
+
+/* One peer is down, and the other has the fault of the row. */
+static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
+{
+    static const struct {
+        int how;
+        bool cut, other_identity;
+        unsigned warnings;
+        const char *code, *cause;
+    } rows[] = {
+        {GIVE, true, false, 2, "catchup_stalled", "cannot connect: the connection attempt timed out"},
+        {GIVE, false, true, 2, "catchup_stalled", "its identity is not the one in the configuration"},
+        {SAY_NOTHING, false, false, 2, "catchup_stalled", "it is connected but does not answer requests"},
+        {SAY_UNKNOWN, false, false, 1, "catchup_stalled", "it does not have this volume"},
+        {SAY_TOO_OLD, false, false, 1, "copy_stalled", "it needs a copy itself"},
+    };
+    for (unsigned i = 0; i < ARRAY_LEN(rows); i++) {
+        unsigned warnings = 0;
+        struct rr *rr = behind(400 + i);
+        struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
+        log_set_sink(count_peer_warnings, &warnings);
+        donor.how = rows[i].how;
+        donor.wrong_asks = UINT32_MAX;
+        rr->donor_identity[1].b[5] ^= rows[i].other_identity;
+        rr_donor(rr, 1, serve);
+        if (rows[i].cut)
+            sim_cut_one_way(rr->world, "r1", "others");
+        rr_beat(p, 3, BEHIND);
+        rr_run(rr, 5 * NS_PER_S);
+        assert_true(rows[i].cut || !status_has(rr, "_stalled")); /* a peer that restarts is no problem */
+        rr_run(rr, 100 * NS_PER_S);
+        log_set_sink(NULL, NULL);
+        assert_int_equal(warnings, rows[i].warnings);
+        if (rows[i].cut)
+            sim_heal(rr->world, "r1", "others");
+        json_t *status = replica_status(rr->replica);
+        json_t *problem = json_array_get(json_object_get(json_array_get(json_object_get(status, "groups"), 0), "problems"), 0);
+        assert_non_null(problem);
+        assert_string_equal(json_string_value(json_object_get(problem, "code")), rows[i].code);
+        const char *message = json_string_value(json_object_get(problem, "message"));
+        if (!strstr(message, rows[i].cause) || !strstr(message, rr->config.replicas[1].address) || !strstr(message, rr->config.replicas[2].address))
+            fail_msg("row %u: %s", i, message);
+        json_decref(status);
+
+        rr->donor_identity[1].b[5] ^= rows[i].other_identity;
+        donor.wrong_asks = 0;
+        rr_applied(rr, BEHIND);
+        rr_run(rr, 30 * NS_PER_S);
+        assert_false(status_has(rr, "_stalled"));
+        rr_free(rr);
+    }
+}
+
 static void one_that_ends_lets_go_of_everything(void **state)
 {
     for (unsigned ms = 0; ms < 40; ms += 3) { /* in the middle of whatever it does */
@@ -668,6 +742,28 @@ static void damaged_blocks_come_back_from_a_peer(void **state)
     }
 }
 
+static void a_stalled_repair_names_each_peer_and_its_cause(void **state)
+{
+    uint8_t fill, got;
+    struct rr *rr = rotten(410, &fill);
+    donor.image = IMAGE_BEHIND;
+    donor.wrong_images = UINT32_MAX;
+    donor.fill = fill;
+    rr_donor(rr, 1, serve);
+    rr_run(rr, 20 * NS_PER_S);
+    assert_true(is_damaged(rr, &got));
+    rr_run(rr, 5 * NS_PER_S);
+    assert_false(status_has(rr, "repair_stalled"));
+    rr_run(rr, 10 * NS_PER_S);
+    assert_true(status_has(rr, "repair_stalled"));
+    assert_names_peer(rr, 1, "it is behind itself");
+    assert_names_peer(rr, 2, "cannot connect: Connection refused");
+    donor.wrong_images = 0;
+    check_repaired(rr, fill);
+    assert_false(status_has(rr, "repair_stalled"));
+    rr_free(rr);
+}
+
 /* Whether it died or hangs: what it was asked is asked elsewhere. */
 static void a_peer_that_goes_silent_is_not_waited_for(void **state)
 {
@@ -781,6 +877,8 @@ int main(void)
         cmocka_unit_test(who_knows_none_of_the_voters_looks_around),
         cmocka_unit_test(a_replica_that_does_not_vote_is_not_asked_without_need),
         cmocka_unit_test(a_peer_that_does_not_answer_is_left_for_the_other),
+        cmocka_unit_test(a_stalled_catchup_names_each_peer_and_its_cause),
+        cmocka_unit_test(a_stalled_repair_names_each_peer_and_its_cause),
         cmocka_unit_test(one_that_ends_lets_go_of_everything),
         cmocka_unit_test(it_gives_what_is_committed_and_no_more),
         cmocka_unit_test(it_says_when_its_log_does_not_reach_back),

@@ -671,7 +671,8 @@ static void forbidden(int error, const char *says)
 static void a_kernel_without_io_uring_gives_one_clear_line(void **state)
 {
     forbidden(ENOSYS, "CONFIG_IO_URING");
-    forbidden(EPERM, "kernel.io_uring_disabled=0");
+    forbidden(EPERM, "seccomp");
+    forbidden(EBUSY, strerror(EBUSY));
     forbidden(ENOMEM, "memlock");
     forbidden(EINVAL, "too old");
     forbidden(EMFILE, "ulimit -n");

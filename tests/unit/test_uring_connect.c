@@ -151,7 +151,7 @@ static void a_name_server_that_is_silent_holds_nobody_up(void **state)
     assert_int_equal(stayed.n_closed, 0);
     atomic_store(&stuck, false);
     run();
-    assert_int_equal(stayed.err, -EHOSTUNREACH);
+    assert_int_equal(stayed.err, -ENXIO);
     assert_int_equal(stayed.n_open, 0);
     assert_int_equal(atomic_load(&n_lookups), 1);
     /* Who gives up sooner than the name server answers finds the answer when it comes again. */
@@ -163,7 +163,7 @@ static void a_name_server_that_is_silent_holds_nobody_up(void **state)
         if (i == 0)
             conn_close(next.conn);
         run();
-        assert_int_equal(next.err, i == 0 ? -ECANCELED : -EHOSTUNREACH);
+        assert_int_equal(next.err, i == 0 ? -ECANCELED : -ENXIO);
     }
     assert_int_equal(atomic_load(&n_lookups), 2);
 }
@@ -236,7 +236,7 @@ static void listeners_replace_stale_sockets_and_no_others(void **state)
     unlink(un.sun_path);
     FILE *f = fopen(un.sun_path, "w");
     fclose(f);
-    assert_int_equal(io_listen(reactor, address, on_accept, &server, &second), -EADDRINUSE);
+    assert_int_equal(io_listen(reactor, address, on_accept, &server, &second), -ENOTSOCK);
     listener_close(listener);
     assert_int_equal(lstat(un.sun_path, &st), 0);
     unlink(un.sun_path);
