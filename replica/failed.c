@@ -1,4 +1,5 @@
-/* A replica whose WAL or disk failed again and again: it stays up only to say so (store.md §2 "Errors"), instead of restarting for ever. */
+/* A replica that has lost durable state, or whose disk failed again and again (store.md §2 "Lost state", "Errors"). A restart would not help, so it
+ * stays up to report the reason. It never votes. */
 #include "replica/replica_internal.h"
 
 #include <jansson.h>

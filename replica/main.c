@@ -306,6 +306,7 @@ struct daemon {
     struct daemon_tls tls;
     struct frontend frontend; /* if arguments->serves */
     bool open, serving, stopping;
+    char lost[512]; /* the reason in the status of a replica that has lost durable state; empty otherwise */
     struct timer late;
     int exit_status;
 };
@@ -327,9 +328,38 @@ static void begin_frontend(struct daemon *d)
         log_error("the replica goes on without a front end; mend what is wrong, then restart");
 }
 
+/* Answers status requests with `reason` and refuses everything else. */
+static int stay_up_failed(struct daemon *d, const char *reason)
+{
+    d->open = false;
+    int err = replica_open_failed(d->reactor[0], &d->data.superblock, d->arguments->listen, d->tls.tls, getpid(), reason);
+    if (err) {
+        log_error("can't listen on %s to report the failure: %s", d->arguments->listen, error_text_listen(err));
+        return err;
+    }
+    begin_frontend(d);
+    daemon_tell_ready(); /* as far as it will be */
+    return 0;
+}
+
+static void note_lost_state(struct daemon *d, const char *evidence)
+{
+    snprintf(d->lost, sizeof d->lost, "state lost, does not vote: %s. Stop this daemon, give it an empty disk, and run `qbd rebuild --lost %s`", evidence,
+             d->arguments->name);
+    log_error("%s", d->lost);
+}
+
 static void on_ready(void *user, int err, const char *why)
 {
     struct daemon *d = user;
+    if (err == -EBADMSG) {
+        note_lost_state(d, why);
+        if (stay_up_failed(d, d->lost) < 0) {
+            d->exit_status = 1;
+            stop_now(d);
+        }
+        return;
+    }
     if (err) {
         log_error("can't serve: %s", why ? why : error_text(err));
         d->exit_status = 1;
@@ -451,6 +481,10 @@ static int open_data(struct daemon *d)
     char why[256];
     /* The configured identity may be that of a lost disk whose successor starts under the same name: it comes up, is no member of anything, and says so. */
     int err = datadir_open(d->reactor, d->n, a->dir, &d->config.id, a->name, &d->data, why);
+    if ((err == -ENOENT || err == -EBADMSG) && datadir_peek(a->dir, &d->data.superblock)) {
+        note_lost_state(d, why);
+        return 0;
+    }
     if (err < 0) {
         log_error("%s", why);
         return err;
@@ -472,23 +506,17 @@ static int serve(struct daemon *d)
 {
     struct arguments *a = d->arguments;
     struct replica_callbacks cb = {.on_ready = on_ready, .on_fatal = on_fatal, .user = d};
+    if (d->lost[0])
+        return stay_up_failed(d, d->lost);
     char *failed = failed_too_often(a);
-    int err;
     if (failed) {
         log_error("failed %d times within %d minutes (%s): staying up only to say so; look at the disk, then remove %s/failures", FAILURES_MAX,
                   FAILURES_WINDOW_S / 60, failed, a->dir);
-        err = replica_open_failed(d->reactor[0], &d->data.superblock, a->listen, d->tls.tls, getpid(), failed);
-        if (err) {
-            log_error("can't listen on %s: %s", a->listen, error_text_listen(err));
-            return err;
-        }
-        begin_frontend(d);
-        daemon_tell_ready(); /* as far as it will be */
-    } else {
-        shards_init(&d->shards, d->data.superblock.shard_count, &cb);
-        err = uring_team_each(d->team, open_shards, d);
-        d->open = !err;
+        return stay_up_failed(d, failed);
     }
+    shards_init(&d->shards, d->data.superblock.shard_count, &cb);
+    int err = uring_team_each(d->team, open_shards, d);
+    d->open = !err;
     if (err)
         log_error("can't start: %s", error_text(err));
     return err;

@@ -28,7 +28,8 @@ struct replica_options {
 };
 
 struct replica_callbacks {
-    /* Recovery is over and the listener is open (err 0), or the daemon can't serve: why is a sentence. */
+    /* Recovery is over and the listener is open (err 0), or the daemon can't serve: why is a sentence. -EBADMSG: it has lost
+     * durable state and must never vote with this disk again. */
     void (*on_ready)(void *user, int err, const char *why);
     /* A WAL or flush error: exit; redo repairs on restart (store.md §2 "Errors"). */
     void (*on_fatal)(void *user, int err, const char *what);
@@ -42,7 +43,8 @@ const char *replica_bound_address(const struct replica *r);
 void replica_close(struct replica *r, void (*done)(void *user), void *user);
 void replica_free(struct replica *r);
 
-/* A replica that failed too often in a short time stays up only to say so: it answers STATUS with the reason and refuses everything else. */
+/* For a replica that has lost durable state, or failed too often in a short time: it answers STATUS with the reason and refuses everything else.
+ * `why` is kept by reference. */
 MUST_USE int replica_open_failed(struct reactor *r, const struct superblock *sb, const char *listen_address, struct tls *tls, int pid, const char *why);
 
 #endif

@@ -227,15 +227,24 @@ static int quote_error(const struct bring_up *b, const char *name, struct why *w
     return -1;
 }
 
+/* A replica that has failed stays up to report the reason. Takes the reference to `status`. */
+static int check_not_failed(const struct bring_up *b, const char *name, json_t *status, struct why *why)
+{
+    const char *state = json_string_value(json_object_get(status, "state")), *reason = json_string_value(json_object_get(status, "reason"));
+    int err = 0;
+    if (state && reason && strcmp(state, "failed") == 0)
+        err = because(why, "%s runs only to report an error: %s (log: %s)", name, reason, cluster_path(b->d, "logs", name, ".log").s);
+    json_decref(status);
+    return err;
+}
+
 static int wait_component(struct bring_up *b, const char *name, const char *address, const struct uuid *identity, struct why *why)
 {
     struct why last = {""};
     for (;;) {
-        struct client c;
-        if (client_open(&c, address, &b->d->conf.id, identity, PROBE_TIMEOUT_MS, &last) == 0) {
-            client_close(&c);
-            return 0;
-        }
+        json_t *status = client_status(address, &b->d->conf.id, identity, PROBE_TIMEOUT_MS, &last);
+        if (status)
+            return check_not_failed(b, name, status, why);
         if (check_alive(b, name, why) < 0)
             return -1;
         if (now_ms() > b->until_ms)

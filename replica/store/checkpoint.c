@@ -474,6 +474,9 @@ static void fix_positions(struct store *s)
     struct wal_stats wal;
     wal_get_stats(s->wal, &wal);
     r->durable_seq = c->cut.seq - 1; /* slabs that this root frees may be written over: nobody looks at them for the sake of these */
+    r->durable_crc = c->cut.prev_crc;
+    r->identity = s->sb.identity;
+    r->shard = s->shard;
     r->incarnation = wal.incarnation;
     r->start_lsn = wal.start_lsn;
     r->n_groups = 0;

@@ -501,9 +501,12 @@ static int open_superblock(struct datadir *d, const char *path, char why[256])
     if (text)
         snprintf(why, 256, "%s: superblock: %s", path, text);
     /* An interrupted format leaves no superblock; but neither does one that was lost, over whose data nobody should be told to format. */
-    if (!foreign && is_blank(first->dir) == 1)
+    int blank = foreign ? -1 : is_blank(first->dir);
+    if (blank == 1)
         snprintf(why, 256, "%s is not formatted (%s): mount its file system if that is missing, else run qbd-replica format", path,
                  text ? text : "or that was interrupted");
+    if (blank == 0)
+        snprintf(why + strlen(why), 256 - strlen(why), "; state lost, does not vote: replace the disk (qbd rebuild --lost)");
     return err ? err : -EBADMSG;
 }
 
@@ -578,21 +581,25 @@ const char *datadir_volatile_warning(const char *path)
     return NULL;
 }
 
-unsigned datadir_count_shards(const char *path)
+bool datadir_peek(const char *path, struct superblock *ret)
 {
     char file[512];
-    struct superblock sb = {.shard_count = 1};
     snprintf(file, sizeof file, "%s/superblock", path);
     uint8_t *image = calloc(1, SUPERBLOCK_BYTES);
     int fd = open(file, O_RDONLY | O_CLOEXEC);
     for (off_t at = 0; image && fd >= 0 && at < SUPERBLOCK_BYTES; at += SUPERBLOCK_STRIDE)
-        (void)!pread(fd, image + at, sizeof sb, at); /* one that can't be read stays blank */
-    if (image)
-        (void)superblock_pick(image, &sb);
+        (void)!pread(fd, image + at, sizeof *ret, at); /* one that can't be read stays blank */
+    bool found = image && !superblock_pick(image, ret);
     if (fd >= 0)
         close(fd);
     free(image);
-    return sb.shard_count;
+    return found;
+}
+
+unsigned datadir_count_shards(const char *path)
+{
+    struct superblock sb;
+    return datadir_peek(path, &sb) ? sb.shard_count : 1;
 }
 
 void datadir_close(struct datadir *d)

@@ -26,10 +26,13 @@ MUST_USE int datadir_format(struct reactor *r, const char *path, const struct uu
 /* NULL, or a warning that the directory's file system does not keep its data, as tmpfs does not across a reboot. */
 const char *datadir_volatile_warning(const char *path);
 
+/* Reads the superblock without a lock or a reactor. False: there is no usable one. */
+bool datadir_peek(const char *path, struct superblock *ret);
 /* How many shards it has, for who must know that before there is a reactor; 1 when it can't be told: datadir_open() says why. */
 unsigned datadir_count_shards(const char *path);
 /* Locks and opens everything; none of the n reactors runs. Shard k is for reactors[k % n]. cluster, name: what the caller expects. -errno and why:
- * another cluster's, another replica's, an unknown format, held by a running daemon, not there. */
+ * another cluster's, another replica's, an unknown format, held by a running daemon, not there. -ENOENT or -EBADMSG although the superblock
+ * is usable: another file is missing or truncated. */
 MUST_USE int datadir_open(struct reactor *const *reactors, unsigned n, const char *path, const struct uuid *cluster, const char *name, struct datadir *ret,
                           char why[256]);
 void datadir_close(struct datadir *d);

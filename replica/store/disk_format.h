@@ -51,9 +51,10 @@ static inline uint32_t ref_slabs(uint64_t block, uint32_t nblocks)
 #define SUPERBLOCK_STRIDE (16u << 10)
 
 /* Feature masks: an unknown bit in incompat: refuse; in ro_compat: refuse to write (refuse, here); in compat: ignore. */
-#define FEATURE_INCOMPAT_WRITE_REF UINT64_C(1)                                   /* the WAL may hold WRITE_REF records; without it none is written */
-#define FEATURE_INCOMPAT_SHARDS UINT64_C(2)                                      /* there is more than one shard */
-#define FEATURES_INCOMPAT (FEATURE_INCOMPAT_WRITE_REF | FEATURE_INCOMPAT_SHARDS) /* that this version knows */
+#define FEATURE_INCOMPAT_WRITE_REF UINT64_C(1)  /* the WAL may hold WRITE_REF records; without it none is written */
+#define FEATURE_INCOMPAT_SHARDS UINT64_C(2)     /* there is more than one shard */
+#define FEATURE_INCOMPAT_SHARD_SALT UINT64_C(4) /* each shard's WAL has its own salt: see superblock_of_shard() */
+#define FEATURES_INCOMPAT (FEATURE_INCOMPAT_WRITE_REF | FEATURE_INCOMPAT_SHARDS | FEATURE_INCOMPAT_SHARD_SALT) /* that this version knows */
 struct superblock {
     uint64_t magic;
     uint32_t version;
@@ -95,13 +96,16 @@ struct root {
     uint32_t n_groups;
     uint32_t bitmap_page0, n_bitmap_pages;
     uint32_t regions_page0, n_region_pages;
-    uint32_t meta_crc; /* of the CRCs of all logical pages in force, in their order: a write of one that never came to its place is seen */
-    uint32_t reserved32;
+    uint32_t meta_crc;    /* of the CRCs of all logical pages in force, in their order: a write of one that never came to its place is seen */
+    uint32_t durable_crc; /* header CRC of batch durable_seq: identifies that batch even when it is damaged */
     /* All batches of the WAL <= durable_seq are durable, and what they did is in this checkpoint; `incarnation` was the newest one, with its START at
      * start_lsn. */
     uint64_t durable_seq, incarnation, start_lsn;
     uint8_t place[META_PAGES_MAX / 8];
-    uint8_t pad[1928];
+    /* The replica and shard that this meta belongs to. An all-zero identity: not recorded. */
+    struct uuid identity;
+    uint32_t shard;
+    uint8_t pad[1908];
 };
 static_assert(sizeof(struct root) == BLOCK_SIZE, "root is one page");
 

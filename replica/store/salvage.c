@@ -99,3 +99,8 @@ void salvage_read(struct salvage *s, struct dev *dev, uint64_t off, void *to, ui
     *s = (struct salvage){.fn = fn, .dev = dev, .to = to, .off = off, .len = len};
     begin(s, off, len, on_all);
 }
+
+bool salvage_is_filler(const uint8_t *page)
+{
+    return page[0] == DAMAGED_BYTE && memcmp(page, page + 1, BLOCK_SIZE - 1) == 0;
+}

@@ -22,5 +22,7 @@ struct salvage {
 
 /* Reads len bytes at off, as dev_read does; fn follows. Nothing else may write to the device meanwhile. */
 void salvage_read(struct salvage *s, struct dev *dev, uint64_t off, void *to, uint64_t len, void (*fn)(struct salvage *s));
+/* Is this the filler that salvage_read() puts in the place of an unreadable 4 KiB page? */
+bool salvage_is_filler(const uint8_t *page);
 
 #endif

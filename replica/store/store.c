@@ -674,7 +674,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     list_init(&s->overlay_regions[1]);
     s->idle_timer.fn = idle;
     struct wal_callbacks wcb = {.on_durable = store_wal_durable, .on_placed = store_wal_placed, .on_error = store_wal_error, .user = s};
-    s->wal = wal_new(r, d->wal, sb->salt, &wcb);
+    s->wal = wal_new(r, d->wal, own.salt, &wcb);
     if (!s->wal)
         error_out_of_memory();
     if (s->options.wal_small_in_flight)

@@ -59,10 +59,12 @@ struct store_group_state {
 
 struct store_callbacks {
     void (*on_group)(void *user, const struct store_group_state *s); /* each group, before on_ready */
-    void (*on_ready)(void *user, int err, const char *why);          /* recovery is over; only now answer anybody */
-    void (*on_durable)(void *user, uint64_t group, uint64_t seq);    /* the group's persist records with seq <= this are durable */
-    void (*on_applied)(void *user, uint64_t group, uint64_t slot);   /* applied advanced (called in the turn of store_commit or later) */
-    void (*on_trimmed)(void *user, uint64_t group, uint64_t floor);  /* the log's floor rose (ACCEPTOR_TRIM) */
+    /* Recovery is over; only now answer anybody. -EBADMSG: the files show that durable state is lost, and `why` gives the evidence. Other
+     * errors are I/O errors, which a later start may not have. */
+    void (*on_ready)(void *user, int err, const char *why);
+    void (*on_durable)(void *user, uint64_t group, uint64_t seq);   /* the group's persist records with seq <= this are durable */
+    void (*on_applied)(void *user, uint64_t group, uint64_t slot);  /* applied advanced (called in the turn of store_commit or later) */
+    void (*on_trimmed)(void *user, uint64_t group, uint64_t floor); /* the log's floor rose (ACCEPTOR_TRIM) */
     void (*on_credits)(void *user, uint64_t group, const struct credits *c);
     void (*on_copy_room)(void *user, uint64_t group); /* what a copy had brought is written back: there is room for more of it */
     /* A block is damaged: data (crc), leaf (unreadable). Repair it: fetch an image from a peer and store_repair it. Not called for what is unknown

@@ -42,7 +42,7 @@ static void on_root(struct io_op *op)
         return;
     }
     f->sb.complete = 1;
-    f->sb.features_incompat |= FEATURE_INCOMPAT_WRITE_REF | (f->sb.shard_count > 1 ? FEATURE_INCOMPAT_SHARDS : 0);
+    f->sb.features_incompat |= FEATURE_INCOMPAT_WRITE_REF | (f->sb.shard_count > 1 ? FEATURE_INCOMPAT_SHARDS | FEATURE_INCOMPAT_SHARD_SALT : 0);
     f->sb.generation++;
     superblock_seal(&f->sb);
     superblock_write(f->devices.superblock, &f->sb, on_superblock, f);
@@ -131,7 +131,7 @@ void store_format(struct reactor *r, const struct store_devices *d, const struct
     f->buffer = aligned_alloc(BLOCK_SIZE, 2 * CHUNK_PAGES * BLOCK_SIZE);
     if (!f->buffer)
         error_out_of_memory();
-    f->root = (struct root){.checkpoint = 1, .tail_seq = 1, .redo_seq = 1};
+    f->root = (struct root){.checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = sb->identity, .shard = d->shard};
     struct superblock own;
     superblock_of_shard(sb, d->shard, &own);
     if (!layout(&own, &f->root) || d->meta->size_bytes < meta_place(sb->meta_pages, 0)) {

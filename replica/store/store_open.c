@@ -73,6 +73,10 @@ static const char *root_problem(const struct store *s, const struct root *r)
         return "its layout is impossible";
     if (r->tail_lsn > r->redo_lsn || r->tail_lsn % BLOCK_SIZE || r->redo_lsn % BLOCK_SIZE || r->tail_seq == 0)
         return "its WAL positions are impossible";
+    if (!uuid_is_zero(&r->identity) && !uuid_equal(&r->identity, &s->sb.identity))
+        return "the file belongs to another replica";
+    if (!uuid_is_zero(&r->identity) && r->shard != s->shard)
+        return "the file belongs to another shard";
     return NULL;
 }
 
@@ -156,6 +160,19 @@ static const char *take_regions(struct store *s, uint32_t index, const struct re
     return NULL;
 }
 
+/* An extent is used only after the superblock counts it. With an older superblock the store would create that extent again, over its data. */
+static bool uses_uncounted_slabs(const struct store *s)
+{
+    uint64_t end = (uint64_t)s->root->n_bitmap_pages * BITMAP_BITS;
+    for (uint64_t slab = s->slabs_total; slab < end; slab++) {
+        if (slab % 8 == 0 && s->used[slab / 8] == 0)
+            slab += 7;
+        else if (bit_get(s->used, slab))
+            return true;
+    }
+    return false;
+}
+
 static const char *take_page(struct store *s, uint32_t page, const uint8_t *p)
 {
     const struct root *r = s->root;
@@ -170,9 +187,10 @@ static const char *take_page(struct store *s, uint32_t page, const uint8_t *p)
         return take_regions(s, page - r->regions_page0, (const void *)p);
     const struct bitmap_page *b = (const void *)p;
     memcpy(s->used + (size_t)(page - r->bitmap_page0) * sizeof b->used, b->used, sizeof b->used);
-    if (page + 1 == r->regions_page0)
-        slabs_count(s);
-    return NULL;
+    if (page + 1 < r->regions_page0)
+        return NULL;
+    slabs_count(s);
+    return uses_uncounted_slabs(s) ? "uses extent files that the superblock does not count, so the superblock is older than meta" : NULL;
 }
 
 static void read_pages(struct opening *o);
@@ -182,7 +200,7 @@ static void on_pages(struct salvage *v)
     struct opening *o = container_of(v, struct opening, salvage);
     struct store *s = o->store;
     if (v->err) {
-        opening_done(s, v->err, "meta: the checkpoint can't be read: %s; if this lasts, make the replica anew from its peers", strerror(-v->err));
+        opening_done(s, v->err, "meta: the checkpoint can't be read: %s; if this lasts, replace the disk (qbd rebuild --lost)", strerror(-v->err));
         return;
     }
     for (uint32_t i = 0; i < CHUNK_PAGES && o->page + i < s->n_meta_pages; i++) {
@@ -191,8 +209,7 @@ static void on_pages(struct salvage *v)
             continue;
         const char *why = take_page(s, page, o->buffer + (2 * (size_t)i + bit_get(s->root->place, page)) * BLOCK_SIZE);
         if (why) {
-            opening_done(s, -EBADMSG, "meta: page %u of checkpoint %llu %s: make the replica anew from its peers", page,
-                         (unsigned long long)s->root->checkpoint, why);
+            opening_done(s, -EBADMSG, "meta: page %u of checkpoint %llu %s", page, (unsigned long long)s->root->checkpoint, why);
             return;
         }
     }
@@ -205,11 +222,10 @@ static void read_pages(struct opening *o)
     struct store *s = o->store;
     if (o->page >= s->n_meta_pages) {
         if (crc32c(s->meta_crc, s->n_meta_pages * sizeof s->meta_crc[0]) != s->root->meta_crc)
-            opening_done(s, -EBADMSG, "meta: a page of checkpoint %llu was never written to its place: make the replica anew from its peers",
-                         (unsigned long long)s->root->checkpoint);
+            opening_done(s, -EBADMSG, "meta: a page of checkpoint %llu was never written to its place", (unsigned long long)s->root->checkpoint);
         else if (o->n_groups != s->root->n_groups)
-            opening_done(s, -EBADMSG, "meta: checkpoint %llu has %u groups instead of %u: make the replica anew from its peers",
-                         (unsigned long long)s->root->checkpoint, o->n_groups, s->root->n_groups);
+            opening_done(s, -EBADMSG, "meta: checkpoint %llu has %u groups instead of %u", (unsigned long long)s->root->checkpoint, o->n_groups,
+                         s->root->n_groups);
         else
             replay_begin(s);
         return;
@@ -241,7 +257,7 @@ static void on_roots(struct salvage *v)
     }
     const char *why = best ? root_problem(s, best) : "both roots are damaged";
     if (why) {
-        opening_done(s, -EBADMSG, "meta: no usable checkpoint (%s): make the replica anew from its peers", why);
+        opening_done(s, -EBADMSG, "meta: no usable checkpoint (%s)", why);
         return;
     }
     *s->root = *best;

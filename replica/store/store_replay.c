@@ -391,13 +391,13 @@ static void settle(struct store *s)
         const char *problem = settle_log(g);
         if (problem) {
             MARK("replay: refused, the log makes no sense");
-            opening_done(s, -EBADMSG, "wal: the log of group %llu %s: make the replica anew from its peers", (unsigned long long)g->id, problem);
+            opening_done(s, -EBADMSG, "wal: the log of group %llu %s", (unsigned long long)g->id, problem);
             return;
         }
     }
     if (s->replay_misrefers || !claim_refs(s)) {
         MARK("replay: refused, a slab has two owners");
-        opening_done(s, -EBADMSG, "wal: it refers to a slab that is another's: make the replica anew from its peers");
+        opening_done(s, -EBADMSG, "wal: it refers to a slab that is another's");
         return;
     }
     s->ready = true;
@@ -468,8 +468,7 @@ static void on_done(void *user, int err, const char *why)
         return;
     if (s->replay_unknown) {
         MARK("replay: refused, creation of a group lost");
-        opening_done(s, -EBADMSG, "wal: it has entries of group %llu, whose creation is lost: make the replica anew from its peers",
-                     (unsigned long long)s->replay_unknown);
+        opening_done(s, -EBADMSG, "wal: it has entries of group %llu, whose creation is lost", (unsigned long long)s->replay_unknown);
         return;
     }
     /* Rot of the newest batches can end the WAL before redo: what they held below the checkpoint's position is in the

@@ -36,6 +36,8 @@ void superblock_of_shard(const struct superblock *s, unsigned shard, struct supe
     *ret = *s;
     ret->n_extents = *superblock_extents(ret, shard);
     ret->capacity_bytes = s->capacity_bytes / s->shard_count;
+    if (s->features_incompat & FEATURE_INCOMPAT_SHARD_SALT) /* so that no shard accepts the batches of another shard */
+        ret->salt[0] ^= (uint8_t)shard;
 }
 
 static bool shards_are_sane(const struct superblock *s)

@@ -50,7 +50,7 @@ struct wal_replay {
     bool (*slab_place)(void *user, uint32_t slab, struct dev **ret_dev, uint64_t *ret_off);
     /* The i-th of the devices that slabs are on; NULL: no more. */
     struct dev *(*slab_dev)(void *user, uint32_t i);
-    /* err 0: the START batch is durable and the WAL accepts appends. Else -errno and why. */
+    /* err 0: the START batch is durable and the WAL accepts appends. Else -errno and why; -EBADMSG: durable batches are lost. */
     void (*on_done)(void *user, int err, const char *why);
     void *user;
 };

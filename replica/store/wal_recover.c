@@ -6,9 +6,10 @@
  * "Calling a batch rot because a later one is valid while several were in flight" and "calling rot a torn tail" are both wrong
  * (protocol.md).
  *
- * The root in force vouches for batches, too. All that they did is in its checkpoint: where one of them is unreadable and nothing follows, the log
- * ends there as if it were torn. What they had cut then seems to stand: whoever is told of batches from before a checkpoint holds them against it
- * (wal_replay_is_covered).
+ * The root in force vouches for batches, too. No crash can remove them. If the log ends before the last of them, and no trace of that batch is left,
+ * the file was zeroed or replaced, and later batches may be gone as well: the state is lost (store.md §2 "Lost state"). If that batch is only damaged,
+ * the log ends there as if it were torn, because the checkpoint contains its effects. Entries that the damaged batches had cut then reappear, so the
+ * caller checks batches from before the checkpoint against it (wal_replay_is_covered).
  *
  * A batch that refers to slabs (WRITE_REF) is as good as they are, as long as nobody vouches for it: they are read and held against its checksums. What
  * somebody vouches for is not looked at: later entries may have been written over it in place, and what is rotten in it is found by who reads it.
@@ -27,6 +28,10 @@
 #include "base/mark.h"
 #include "replica/store/salvage.h"
 #include "replica/store/wal_internal.h"
+
+/* A run of zeroes of this many maximal batches is not the result of a crash. A ring that has been written once has a header at least every maximal batch,
+ * and a crash can erase the old headers only under the WAL_IN_FLIGHT_MAX batches that it tears. */
+#define BLANK_RUN_BATCHES (2 * WAL_IN_FLIGHT_MAX)
 
 /* A header of this WAL in this lap, beyond the place where the walk stopped first. */
 struct sighting {
@@ -64,8 +69,9 @@ struct wal_recovery {
     } refs;
     struct {
         uint64_t seq, incarnation, start_lsn;
-    } vouched;    /* by the root */
-    bool covered; /* what is being told: the root vouches for its batch */
+        uint32_t crc; /* of batch seq */
+    } vouched;        /* by the root */
+    bool covered;     /* what is being told: the root vouches for its batch */
     uint32_t flush_next;
     bool refers; /* some batch does: the slabs must be flushed, as what is read of them may not be durable */
 
@@ -76,6 +82,10 @@ struct wal_recovery {
     uint32_t n_sightings, cap_sightings;
     uint64_t proven_seq;
     uint64_t max_incarnation;
+    bool saw_vouched;     /* the header of the last batch that the root vouches for is there, perhaps damaged */
+    bool saw_header;      /* a page beyond the first of the ring looks like a header for its place, whatever its salt */
+    uint64_t blank_bytes; /* length of the run of zeroes that ends at survey_lsn */
+    uint64_t blank_lsn;   /* start of the first run of BLANK_RUN_BATCHES; UINT64_MAX: none */
 
     /* the window: what was read last */
     struct buf *window;
@@ -127,7 +137,7 @@ static void refuse(struct wal_recovery *r, int err, const char *fmt, ...)
 static void refuse_stale_root(struct wal_recovery *r, uint64_t lsn)
 {
     MARK("recovery: refused, stale root");
-    refuse(r, -EIO, "the newest checkpoint's root is damaged: the WAL at LSN %" PRIu64 " was written after a later one than is left; replace this replica",
+    refuse(r, -EBADMSG, "the batch at LSN %" PRIu64 " was written after a later checkpoint than meta has: the newest root is damaged, or meta is an older copy",
            lsn);
 }
 
@@ -232,7 +242,7 @@ static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, str
     /* All of it has to be in memory before a checkpoint can take any of it out again. */
     int err = entry_decode_must(a, wal_record_body(rec), rec->body_bytes, &e, &used);
     if (err) {
-        refuse(r, err, "an entry in the WAL at LSN %" PRIu64 " cannot be taken: it is malformed", place.desc_lsn);
+        refuse(r, -EBADMSG, "an entry in the WAL at LSN %" PRIu64 " cannot be taken: it is malformed", place.desc_lsn);
         return false;
     }
     if (payload) {
@@ -371,7 +381,7 @@ static void refs_next(struct wal_recovery *r)
     uint64_t off, at;
     uint32_t i = r->refs.slab, k = 1;
     if (!r->replay.slab_place || !r->replay.slab_place(r->replay.user, slab[i], &dev, &off)) {
-        refuse(r, -EIO, "the WAL batch at LSN %" PRIu64 " refers to slab %" PRIu32 ", which is not there", r->refs.batch->lsn, slab[i]);
+        refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " refers to slab %" PRIu32 ", which is not there", r->refs.batch->lsn, slab[i]);
         return;
     }
     while (i + k < n && slab[i + k] == slab[i] + k && r->replay.slab_place(r->replay.user, slab[i + k], &next, &at) && next == dev)
@@ -480,7 +490,7 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
         if (rec->flags & WAL_ECHO)
             continue;
         if (!wal_front_note(w->open_front, rec)) {
-            refuse(r, -EIO, "the WAL batch at LSN %" PRIu64 " breaks the rules of its format", b->lsn);
+            refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " breaks the rules of its format", b->lsn);
             return false;
         }
         wal_states_note(&w->states, rec);
@@ -607,8 +617,8 @@ static bool skip_rotten(struct wal_recovery *r)
     if (!next) {
         MARK("recovery: refused, damage beyond what neighbours tell");
         /* Rather no service from this replica than one that forgot what it promised. */
-        refuse(r, -EIO, "WAL batch %" PRIu64 " at byte %" PRIu64 " was durable and is damaged beyond what its neighbours tell: replace this replica",
-               r->next.seq, r->next.lsn % r->w->wal_bytes);
+        refuse(r, -EBADMSG, "WAL batch %" PRIu64 " at byte %" PRIu64 " was durable and is damaged beyond what its neighbours tell", r->next.seq,
+               r->next.lsn % r->w->wal_bytes);
         return false;
     }
     MARK("recovery: unreadable batch skipped");
@@ -638,6 +648,39 @@ static bool is_followed(const struct wal_recovery *r)
     for (uint32_t i = 0; i < r->n_sightings; i++)
         if (!r->sighting[i].stale && r->sighting[i].lsn > r->next.lsn)
             return true;
+    return false;
+}
+
+/* One bad sector in the last batch that the root vouches for. The page at r->next must be in the window. */
+static bool last_vouched_is_unreadable(const struct wal_recovery *r)
+{
+    size_t len;
+    const uint8_t *page = window_at(r, r->next.lsn, &len);
+    return r->next.seq == r->vouched.seq && salvage_is_filler(page) && (len == BLOCK_SIZE || !salvage_is_filler(page + BLOCK_SIZE));
+}
+
+/* The log seems to end at r->next. Refuses, and returns true, if no crash can have left it like that. */
+static bool refuse_lost_end(struct wal_recovery *r, bool vouched)
+{
+    if (vouched && !r->saw_vouched && !last_vouched_is_unreadable(r)) {
+        MARK("recovery: refused, batches of the checkpoint are missing");
+        refuse(r, -EBADMSG,
+               "batches %" PRIu64 " to %" PRIu64
+               " were durable at the last checkpoint and are missing: the file was zeroed, or replaced by an older or foreign one",
+               r->next.seq, r->vouched.seq);
+        return true;
+    }
+    if (r->next.lsn == 0 && r->saw_header) { /* nothing else is written before the first START is durable */
+        MARK("recovery: refused, batches without a first one");
+        refuse(r, -EBADMSG, "it holds batches, but the first one is not valid: the file is damaged, or belongs to another replica or shard");
+        return true;
+    }
+    if (r->blank_lsn <= r->next.lsn + r->w->batch_max_bytes) {
+        MARK("recovery: refused, the log ends in a run of zeroes");
+        refuse(r, -EBADMSG, "the log ends in a run of zeroes at byte %" PRIu64 ", where batches had been written: a part of the file was zeroed",
+               r->blank_lsn % r->w->wal_bytes);
+        return true;
+    }
     return false;
 }
 
@@ -675,6 +718,8 @@ static void walk(struct wal_recovery *r)
         good = good && (!refers || r->refs.good);
         bool in_checkpoint = !ok && r->next.seq > r->proven_seq && !is_followed(r);
         if (!good && (!vouched || in_checkpoint)) { /* a torn tail */
+            if (refuse_lost_end(r, root_vouches(r, r->next.seq, incarnation)))
+                return;
             MARK_IF(vouched, "recovery: the log ends before what the root vouches for");
             MARK("recovery: torn tail cut");
             MARK_IF(r->gap, "recovery: torn tail behind an unreadable batch");
@@ -746,6 +791,28 @@ static void survey_end(struct wal_recovery *r)
     walk(r);
 }
 
+/* Collects the evidence for refuse_lost_end() from the page at survey_lsn. */
+static void survey_page(struct wal_recovery *r, const uint8_t *page)
+{
+    const struct wal_batch *b = (const void *)page;
+    if (b->crc == r->vouched.crc && (b->magic == WAL_MAGIC || (b->lsn == r->survey_lsn && b->seq == r->vouched.seq)))
+        r->saw_vouched = true;
+    r->saw_header |= r->survey_lsn > 0 && b->magic == WAL_MAGIC && b->lsn % r->w->wal_bytes == r->survey_lsn;
+    bool written_before = r->survey_lsn >= r->w->wal_bytes; /* format fills the ring with zeroes */
+    bool blank = written_before && page[0] == 0 && memcmp(page, page + 1, BLOCK_SIZE - 1) == 0;
+    r->blank_bytes = blank ? r->blank_bytes + BLOCK_SIZE : 0;
+    if (r->blank_lsn == UINT64_MAX && r->blank_bytes >= (uint64_t)BLANK_RUN_BATCHES * r->w->batch_max_bytes)
+        r->blank_lsn = r->survey_lsn + BLOCK_SIZE - r->blank_bytes;
+}
+
+/* Is the page at survey_lsn a batch of a later lap than the root's tail allows? */
+static bool is_laps_ahead(const struct wal_recovery *r, const uint8_t *page, size_t len)
+{
+    const struct wal *w = r->w;
+    uint64_t lsn = ((const struct wal_batch *)(const void *)page)->lsn;
+    return lsn > r->survey_lsn && (lsn - r->survey_lsn) % w->wal_bytes == 0 && wal_check_batch(w->salt, w->wal_bytes, lsn, page, len) == WAL_CHECK_OK;
+}
+
 static void survey(struct wal_recovery *r)
 {
     while (r->survey_lsn < r->limit_lsn) {
@@ -763,10 +830,11 @@ static void survey(struct wal_recovery *r)
         if (c == WAL_CHECK_OK && r->survey_lsn > r->next.lsn)
             survey_note(r, b);
         const uint8_t *page = window_at(r, r->survey_lsn, &len);
-        if (c == WAL_CHECK_BAD && wal_check_batch(r->w->salt, r->w->wal_bytes, r->survey_lsn + r->w->wal_bytes, page, len) == WAL_CHECK_OK) {
-            refuse_stale_root(r, r->survey_lsn + r->w->wal_bytes); /* a lap ahead of what the root's tail allows */
+        if (c == WAL_CHECK_BAD && is_laps_ahead(r, page, len)) {
+            refuse_stale_root(r, ((const struct wal_batch *)(const void *)page)->lsn);
             return;
         }
+        survey_page(r, page);
         /* Page by page also behind a good header: a PAD's pages, or a torn batch's, may hold something older. */
         r->survey_lsn += BLOCK_SIZE;
     }
@@ -783,6 +851,8 @@ void wal_recover(struct wal *w, const struct root *root, const struct wal_replay
     w->recovery = r;
     w->redo_lsn = r->root_redo_lsn = root->redo_lsn;
     r->vouched.seq = root->durable_seq;
+    r->vouched.crc = root->durable_crc;
+    r->blank_lsn = UINT64_MAX;
     r->vouched.incarnation = root->incarnation;
     r->vouched.start_lsn = root->start_lsn;
     r->max_incarnation = root->incarnation;

@@ -91,9 +91,9 @@ static void refusals_are_sentences(void **state)
     refused(&s, "formatting was interrupted; format it again");
 
     s = make(1);
-    s.features_incompat = 0x14;
+    s.features_incompat = 0x18;
     superblock_seal(&s);
-    refused(&s, "unknown incompatible features 0x14");
+    refused(&s, "unknown incompatible features 0x18");
 
     s = make(1);
     s.features_ro_compat = 0x8;

@@ -191,8 +191,8 @@ static void two_in_a_row(void **state)
             flip(&f, &x.b[i + 1], at2);
             if (desc1 && desc2) {
                 /* Nothing names what the first one held. */
-                assert_int_equal(t_start(&f), -EIO);
-                assert_non_null(strstr(f.why, "replace this replica"));
+                assert_int_equal(t_start(&f), -EBADMSG);
+                assert_non_null(strstr(f.why, "was durable and is damaged"));
                 refused++;
             } else {
                 rot_is_told(&x, &f, 2);
@@ -227,7 +227,7 @@ static void a_rotten_stretch_is_refused(void **state)
         for (uint64_t at = from; at < x.b[1 + n].lsn; at += BLOCK_SIZE)
             sim_disk_poke(f.disk, at, zero, BLOCK_SIZE);
         if (1 + n < x.n) {
-            assert_int_equal(t_start(&f), -EIO);
+            assert_int_equal(t_start(&f), -EBADMSG);
             assert_true(f.why[0] != 0);
         }
         t_free(&f);
@@ -309,7 +309,7 @@ static void rot_and_a_torn_tail_at_once(void **state)
             f.durable = 0;
             int err = t_start(&f);
             if (desc && mask && !(mask & 1)) {
-                assert_int_equal(err, -EIO); /* its only witness is torn */
+                assert_int_equal(err, -EBADMSG); /* its only witness is torn */
             } else {
                 assert_int_equal(err, 0);
                 struct model *m = model_of(f.got, f.n_got);
@@ -404,7 +404,7 @@ static void rot_around_a_pad(void **state)
     t_fork(&f, &x.t, x.image);
     flip(&f, &x.b[pad - 1], 60);
     flip(&f, &x.b[pad], 60);
-    assert_int_equal(t_start(&f), -EIO);
+    assert_int_equal(t_start(&f), -EBADMSG);
     t_free(&f);
     rotten_free(&x);
 }

@@ -59,7 +59,7 @@ static void a_stale_batch_is_no_witness(void **state)
     t_fork(&g, &f, image);
     sim_disk_flip(g.disk, start + 30, 1);
     sim_disk_flip(g.disk, start + BLOCK_SIZE + 30, 1);
-    assert_int_equal(t_start(&g), -EIO);
+    assert_int_equal(t_start(&g), -EBADMSG);
     t_free(&g);
     free(image);
     free(mix);
@@ -129,7 +129,7 @@ static void a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root(void **sta
         t_crash(&t, SIM_POWER);
         struct root newest = t.root;
         t.root = old;
-        assert_int_equal(t_start(&t), -EIO);
+        assert_int_equal(t_start(&t), -EBADMSG);
         assert_non_null(strstr(t.why, "root"));
         t_crash(&t, SIM_POWER);
         t.root = newest;
@@ -256,7 +256,7 @@ static void garbage_is_survived(void **state)
         }
         int err = t_start(&f);
         if (err)
-            assert_int_equal(err, -EIO);
+            assert_int_equal(err, -EBADMSG);
         t_free(&f);
         rotten_free(&x);
     }

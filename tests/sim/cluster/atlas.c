@@ -16,7 +16,7 @@ struct node *atlas_choose(struct atlas *a, struct fault_rng *g)
 {
     unsigned any = (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1);
     struct node *n = &a->cluster->node[a->beyond ? any : a->victim];
-    return n->formatting || n->replaced || n->absent ? NULL : n;
+    return n->formatting || n->replaced || n->absent || a->damage[n->index] & DAMAGE_STATE ? NULL : n;
 }
 
 /* It holds all that is chosen, or will have it from those that do; and knows by its disk who votes, unless the operator was told that a majority does. */
@@ -174,13 +174,23 @@ static void take_batch(struct sim_disk *wal, const struct batches *all, uint32_t
         ret->len = BLOCK_SIZE;
 }
 
-static bool find_proven(struct node *n, struct batches *all)
+/* The superblock as the shard with the group sees it. */
+static bool read_superblock(struct node *n, struct superblock *ret)
 {
     static uint8_t image[SUPERBLOCK_BYTES];
+    struct superblock all;
+    sim_disk_peek(sim_dir_find(n->dir, "superblock"), 0, image, sizeof image);
+    if (superblock_pick(image, &all))
+        return false;
+    superblock_of_shard(&all, n->shard, ret);
+    return true;
+}
+
+static bool find_proven(struct node *n, struct batches *all)
+{
     struct superblock sb;
     struct sim_disk *wal = sim_dir_find(n->dir, "wal");
-    sim_disk_peek(sim_dir_find(n->dir, "superblock"), 0, image, sizeof image);
-    if (superblock_pick(image, &sb))
+    if (!read_superblock(n, &sb))
         return false;
     find_batches(wal, sb.salt, all);
     keep_proven(all, sim_disk_size(wal));
@@ -268,14 +278,12 @@ static void stakes_in_memory(const struct store *st, uint64_t proven_lsn, struct
 
 static void find_stakes(struct node *n, struct stakes *s)
 {
-    static uint8_t image[SUPERBLOCK_BYTES];
     struct superblock sb;
     struct batches all = {0};
     struct sim_disk *wal = sim_dir_find(n->dir, "wal");
     const struct store *st = n->replica && n->replica->store && n->replica->store->ready ? n->replica->store : NULL;
     memset(s, 0, sizeof *s);
-    sim_disk_peek(sim_dir_find(n->dir, "superblock"), 0, image, sizeof image);
-    if (!superblock_pick(image, &sb))
+    if (read_superblock(n, &sb))
         find_batches(wal, sb.salt, &all);
     uint64_t proven = 0, proven_lsn = 0;
     for (uint32_t i = 0; i < all.n; i++)
@@ -451,5 +459,5 @@ void atlas_damaged(struct atlas *a, const struct node *n, enum damage what)
 
 bool atlas_excuses_refusal(const struct atlas *a, const struct node *n)
 {
-    return a->damage[n->index] & (DAMAGE_WAL | DAMAGE_META | DAMAGE_SUPERBLOCK);
+    return a->damage[n->index] & (DAMAGE_WAL | DAMAGE_META | DAMAGE_SUPERBLOCK | DAMAGE_STATE);
 }

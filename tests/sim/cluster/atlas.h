@@ -18,6 +18,7 @@ enum damage {
     DAMAGE_SUPERBLOCK = 4, /* all copies */
     DAMAGE_DATA = 8,
     DAMAGE_LEAF = 16,
+    DAMAGE_STATE = 32, /* faults_lost.c */
 };
 
 struct atlas {

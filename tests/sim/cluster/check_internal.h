@@ -135,9 +135,10 @@ struct ck_view {
     struct ck_reference *reference; /* by slab: the newest durable record that refers to it */
     uint32_t n_references;
     unsigned starts;
-    bool want_start; /* a process runs whose START batch was not seen yet */
-    bool damaged;    /* what was durable may be lost: what is missing proves nothing */
-    bool gone;       /* its machine has another disk now, or none */
+    bool want_start;  /* a process runs whose START batch was not seen yet */
+    bool damaged;     /* what was durable may be lost: what is missing proves nothing */
+    bool gone;        /* its machine has another disk now, or none; or `lost` */
+    const char *lost; /* how it lost durable state; NULL: it did not */
 };
 
 struct ck_stream {

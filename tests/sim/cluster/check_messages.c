@@ -368,6 +368,8 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
     struct ballot b = ck_ballot_of(h);
     ck_view_alive(v);
     ck_view_advance(v);
+    if (v->lost && h->type != MSG_HELLO && h->type != MSG_REFUSED)
+        VIEW_FAIL(v, "lost state: it takes part in the protocol (%s) after a loss that its files show: %s", wire_type_name(h->type), v->lost);
     if (v->ck->cluster->broken || v->gone)
         return;
     if (h->type != MSG_HELLO && h->type != MSG_REFUSED)

@@ -36,6 +36,8 @@ void ck_view_alive(struct ck_view *v)
     if (superblock_pick(image, &sb))
         return;
     memcpy(v->salt, sb.salt, sizeof v->salt);
+    if (sb.features_incompat & FEATURE_INCOMPAT_SHARD_SALT)
+        v->salt[0] ^= (uint8_t)v->node->shard;
     v->gone = v->gone || !uuid_equal(&sb.identity, &v->identity);
     v->told = true; /* whoever starts has read it */
 }

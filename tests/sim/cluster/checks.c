@@ -188,6 +188,13 @@ void checks_damage(struct checks *ck, unsigned node)
     v->damaged = true;
 }
 
+void checks_state_lost(struct checks *ck, unsigned node, const char *how)
+{
+    struct ck_view *v = ck_view_of(ck, node);
+    v->lost = how;
+    v->damaged = v->gone = true;
+}
+
 bool checks_is_damaged(struct checks *ck, unsigned node)
 {
     const struct ck_view *v = ck->of_node[node];

@@ -6,7 +6,7 @@
  * applied or copied anywhere is it.
  *  - what an answer rests on is durable: Promise, Opened, Accepted, BeatAck, Created, and the client's success.
  *  - a replica stops voting within STORAGE_NOTICED_NS after its storage has gone.
- *  - promises never regress, over any crash.
+ *  - promises never regress, over any crash. A replica whose files show a loss of durable state never votes again.
  *  - quorums are those of the memberships that the chosen log holds: who begins a session has its promises, what is chosen has its
  * acknowledgements; new voters are proposed when they hold everything.
  *  - a disk answers under its own identity, and counts only while what is durable there says that it is complete; what is donated is
@@ -41,6 +41,8 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
 /* Call it before this replica's disks are damaged (rot, lost or misdirected writes): from then on it may have lost what
  * was durable there, as long as what it says is true. */
 void checks_damage(struct checks *ck, unsigned node);
+/* This replica has lost durable state, and its files show it. From now on it may send nothing but a refusal. `how` is kept by reference. */
+void checks_state_lost(struct checks *ck, unsigned node, const char *how);
 /* Was that said of the disk that it has? */
 bool checks_is_damaged(struct checks *ck, unsigned node);
 /* How far the log of this replica is committed by what is durable there. */

@@ -64,6 +64,12 @@ static const char *const names[FAULT_KINDS] = {
     [FAULT_TORN_LOG] = "torn log, time after time",
     [FAULT_TAILS] = "stream to a tail that was not heard",
     [FAULT_STORAGE_GONE] = "storage gone while running",
+    [FAULT_BLANK_WAL] = "WAL of zeroes",
+    [FAULT_ZEROED_RUN] = "run of zeroes in the WAL",
+    [FAULT_OLDER_WAL] = "older WAL",
+    [FAULT_OLDER_META] = "older meta",
+    [FAULT_FOREIGN_WAL] = "another replica's WAL",
+    [FAULT_FOREIGN_META] = "another replica's meta",
 };
 
 const char *fault_name(unsigned kind)
@@ -483,6 +489,7 @@ void faults_start(struct trial *r)
     members_start(r);
     resizes_start(r);
     faults_storage_start(r->faults);
+    faults_lost_start(r->faults);
 }
 
 void faults_stop(struct trial *r)
@@ -519,6 +526,7 @@ void faults_free(struct trial *r)
     for (struct list *l; (l = list_pop_front(&r->faults->actions));)
         free(container_of(l, struct fault_action, link));
     free(r->faults->disk);
+    free(r->faults->lost);
     free(r->faults);
     r->faults = NULL;
 }

@@ -57,6 +57,13 @@ enum fault {
     FAULT_TAILS,        /* streams begin at replicas that were not heard, and hold more than was to be known */
     /* drawn from a stream of its own (faults_storage.c) */
     FAULT_STORAGE_GONE,
+    /* losses of durable state (faults_lost.c) */
+    FAULT_BLANK_WAL,
+    FAULT_ZEROED_RUN,
+    FAULT_OLDER_WAL,
+    FAULT_OLDER_META,
+    FAULT_FOREIGN_WAL,
+    FAULT_FOREIGN_META,
     FAULT_KINDS
 };
 
@@ -76,6 +83,7 @@ enum theme {
     THEME_COPY,    /* logs that reach back hardly at all: who was away must copy, again and again. Never drawn: nearly all seeds copy now and then */
     THEME_MEMBERS, /* voters are replaced, added and removed, and disks are lost for good. A share of the ordinary runs does so, too */
     THEME_RESIZE,  /* the volume's size changes all the time, with the faults of `members`. A share of the ordinary runs does so, too */
+    THEME_LOST,    /* a replica loses durable state, between frequent checkpoints. One does so in a share of the ordinary runs, too */
     THEMES
 };
 

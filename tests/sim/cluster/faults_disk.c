@@ -271,6 +271,11 @@ struct node *faults_victim(struct faults *f, struct fault_rng *g)
     return atlas_choose(&f->disk->atlas, g);
 }
 
+void faults_note_lost_state(struct faults *f, struct node *n)
+{
+    atlas_damaged(&f->disk->atlas, n, DAMAGE_STATE);
+}
+
 /* Slabs of large writes are values, too. */
 static unsigned rot_references(struct faults *f, struct node *n, struct fault_rng *g, const struct spot *batch)
 {
@@ -585,6 +590,8 @@ static bool on_node_failed(void *user, struct node *n, bool refused, int err, co
     bool rotten = refused && atlas_excuses_refusal(&f->disk->atlas, n), full = is_out_of_space(f, n, refused, err);
     fault_say(f, "%s %s: %s (%d)", n->host, refused ? "can't start" : "ended", what, err);
     if (!had_errors && !rotten && !full)
+        return false;
+    if (!had_errors && f->disk->atlas.damage[n->index] & DAMAGE_STATE && err != -EBADMSG) /* the daemon would not report it as lost state */
         return false;
     fault_count(f, refused ? FAULT_REFUSED_START : FAULT_RESTART_AFTER_ERROR);
     cluster_crash_node(n, SIM_KILL);

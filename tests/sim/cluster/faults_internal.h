@@ -52,8 +52,9 @@ struct faults {
     uint32_t cut[FAULT_HOSTS][FAULT_HOSTS];           /* how many faults hold the link from a to b down */
     uint64_t reset_at_byte[FAULT_HOSTS][FAULT_HOSTS]; /* armed */
     struct faults_disk *disk;
-    bool storm;      /* one is under way */
-    bool storm_rots; /* ... and WALs rot in it */
+    struct faults_lost *lost; /* NULL: no replica loses its state in this run */
+    bool storm;               /* one is under way */
+    bool storm_rots;          /* ... and WALs rot in it */
     uint64_t rival_until_ns;
     uint64_t storm_writes[SIM_NODES]; /* of the WAL when somebody began to wait for the next one */
     enum theme theme;
@@ -98,6 +99,9 @@ void faults_storage_start(struct faults *f);
 /* faults_theme.c: after the weights, which it may replace */
 void faults_draw_theme(struct faults *f);
 
+/* faults_lost.c: decides whether a replica loses durable state in this run, and schedules it. */
+void faults_lost_start(struct faults *f);
+
 /* faults_scene.c. False: one is being played already. */
 bool faults_scene(struct faults *f, enum fault kind, struct fault_rng *g);
 
@@ -115,6 +119,8 @@ bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g);
 void faults_disk_stop(struct faults *f);
 /* The replica that damage may hit, or NULL. */
 struct node *faults_victim(struct faults *f, struct fault_rng *g);
+/* The replica has lost durable state: it may refuse to start, and gets no further damage that could hide the evidence. */
+void faults_note_lost_state(struct faults *f, struct node *n);
 /* Its newest batches rot, `batches` of those that are proven durable. Returns how many did. */
 unsigned faults_rot_newest(struct faults *f, struct node *n, struct fault_rng *g, unsigned batches);
 /* Up to so many of its data pages rot. */

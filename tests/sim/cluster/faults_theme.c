@@ -8,7 +8,7 @@
 static const char *const names[THEMES] = {
     [THEME_NONE] = "none",     [THEME_ROT] = "rot",         [THEME_STALE] = "stale",           [THEME_ANSWERS] = "answers", [THEME_CROWD] = "crowd",
     [THEME_REPAIR] = "repair", [THEME_TORN] = "torn",       [THEME_SLOW_READS] = "slow-reads", [THEME_TAILS] = "tails",     [THEME_SCRUB] = "scrub",
-    [THEME_COPY] = "copy",     [THEME_MEMBERS] = "members", [THEME_RESIZE] = "resize",
+    [THEME_COPY] = "copy",     [THEME_MEMBERS] = "members", [THEME_RESIZE] = "resize",         [THEME_LOST] = "lost",
 };
 
 const char *theme_name(unsigned theme)
@@ -192,6 +192,10 @@ void faults_draw_theme(struct faults *f)
     case THEME_MEMBERS:
     case THEME_RESIZE:
         draw_members(f, &g);
+        break;
+    case THEME_LOST:
+        only(f, FAULT_FRONTEND_KILL, 500 * NS_PER_MS);
+        small_overlay(f, &g);
         break;
     default:
         assert(!"a theme of no known name");

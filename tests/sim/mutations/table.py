@@ -190,6 +190,14 @@ mutation("torn-taken-for-rot", "wrong 11", "replica/store/wal_recover.c",
      "        if (!s[i].stale && s[i].seq > r->proven_seq)\n            r->proven_seq = s[i].seq;"))
 mutation("rot-taken-for-torn", "wrong 11", "replica/store/wal_recover.c",
     ("        if (!good && (!vouched || in_checkpoint)) {", "        if (!good) {"))
+mutation("missing-batches-taken-for-torn", "store.md §2 Lost state", "replica/store/wal_recover.c",
+    ("    if (vouched && !r->saw_vouched && !last_vouched_is_unreadable(r)) {", "    if (false) {"), options=theme("lost"))
+mutation("any-header-taken-for-the-last-batch", "store.md §2 Lost state", "replica/store/wal_recover.c",
+    ("    if (b->crc == r->vouched.crc && (b->magic", "    if ((b->magic"), options=theme("lost"))
+mutation("older-meta-believed", "store.md §2 Lost state", "replica/store/wal_recover.c",
+    ("    if (b->redo_lsn > r->root_redo_lsn) {", "    if (false) {"), options=theme("lost"))
+mutation("foreign-meta-believed", "store.md §2 Lost state", "replica/store/store_open.c",
+    ("    if (!uuid_is_zero(&r->identity) && !uuid_equal(&r->identity, &s->sb.identity))", "    if (false)"), options=theme("lost"))
 mutation("chain-not-checked", "store.md §2 Recovery (2)", "replica/store/wal_recover.c",
     ("    if (b->seq != r->next.seq || b->prev_lsn != r->next.prev_lsn || b->prev_crc != r->next.prev_crc)\n        return false;\n", ""),
     ("    return b->flags & WAL_START ? b->incarnation > r->incarnation : b->incarnation == r->incarnation && b->start_lsn == r->start_lsn;",

@@ -1,0 +1,59 @@
+#!/usr/bin/python3
+"""A replica whose files show a loss of durable state stays up without voting, gives the reason, and can be replaced as the reason says."""
+import os
+
+from qbdtest import main, require, run, say, verify
+
+
+def copy(source, target):
+    run(["cp", "--sparse=always", source, target])
+
+
+def write(t, uri):
+    load = t.load(uri, "--depth", 4, "--rate", 400)
+    load.wait_progress(50)
+    load.finish()
+
+
+def require_lost(c, evidence):
+    before = len(c.log("replica-2"))
+    r = c.qbd("restart", "replica-2", check=False)
+    say(r.stderr.strip())
+    status = c.component("replica-2")["status"]
+    require(r.returncode == 1 and status["state"] == "failed", f"exit status {r.returncode}, {status}")
+    for where, text in (("qbd local restart", r.stderr), ("the status", status["reason"]), ("the log", c.log("replica-2")[before:])):
+        for words in ("state lost, does not vote", evidence, "qbd rebuild --lost replica-2"):
+            require(words in text, f"{where} does not say '{words}': {text}")
+
+
+def scenario(t):
+    c = t.cluster()
+    uri = c.start("--size", "64M", "--wal-size", "64M", "--extent-size", "64M")
+    write(t, uri)
+    c.qbd("stop")
+    data, others = (os.path.join(c.dir, "data", name) for name in ("replica-2", "replica-1"))
+    for name, damage, evidence in (("wal", lambda f: os.truncate(f, 1 << 20), "shorter"), ("extents/00000", os.remove, "is missing"),
+                                   ("meta", lambda f: copy(os.path.join(others, "meta"), f), "another replica")):
+        file = os.path.join(data, name)
+        copy(file, t.path("saved"))
+        damage(file)
+        require_lost(c, evidence)
+        c.kill("replica-2")
+        copy(t.path("saved"), file)
+
+    os.truncate(os.path.join(data, "wal"), 0)
+    os.truncate(os.path.join(data, "wal"), 64 << 20)
+    require_lost(c, "were durable at the last checkpoint")
+    c.qbd("start", check=False)
+    c.wait_up_to_date(2)
+    require(c.replica("replica-2")["state"] == "failed", f"{c.replica('replica-2')}")
+
+    c.kill("replica-2")
+    c.qbd("wipe", "replica-2")
+    c.restart("replica-2")
+    c.tool("rebuild", "--lost", "replica-2")
+    c.wait_up_to_date()
+    verify(uri, t.path("model"))
+
+
+main(scenario)
