@@ -110,12 +110,14 @@ static ssize_t write_stdio(void *cookie, const char *bytes, size_t len)
 static void on_crash(int signo)
 {
     log_flush();
-    raise(signo); /* SA_RESETHAND has restored the default action */
+    /* Only now: with the default action, a second thread that crashes would end the process before the reason is written. */
+    signal(signo, SIG_DFL);
+    raise(signo);
 }
 
 static void flush_on_crash(int signo)
 {
-    struct sigaction before, action = {.sa_handler = on_crash, .sa_flags = SA_RESETHAND};
+    struct sigaction before, action = {.sa_handler = on_crash};
     if (sigaction(signo, NULL, &before) == 0 && before.sa_handler == SIG_DFL) /* a sanitizer keeps its own handler */
         sigaction(signo, &action, NULL);
 }

@@ -57,6 +57,7 @@ struct session {
     enum node_role role;
     struct uuid identity;
     char name[NAME_MAX_BYTES];
+    char address[ADDRESS_MAX_BYTES]; /* for messages, also after the connection is gone */
 };
 
 /* An answer that waits for a record to become durable (acceptor_effect.after). */
@@ -95,7 +96,7 @@ struct peer {
     uint64_t retry_at_ns;
     struct timer timeout;
     bool established;                 /* the attempt under way has a connection, and waits for the HELLO */
-    bool refused; /* the peer sent REFUSED, and closes the connection next */
+    bool refused;                     /* the peer sent REFUSED, and closes the connection next */
     char problem[PEER_PROBLEM_BYTES]; /* why the last attempt or request failed; "" once the peer answers */
     struct error_filter log_filter;
     bool problem_logged;

@@ -75,7 +75,7 @@ static void refuse(struct session *s, const char *why)
 {
     s->replica->n_refused++;
     if (is_new_failure(s->replica, s->name, why))
-        log_warning("refused %s (%s): %s", s->name[0] ? s->name : "a peer", s->peer.conn ? s->peer.conn->peer : "gone", why);
+        log_warning("refused %s (%s): %s", s->name[0] ? s->name : "a peer", s->address, why);
     wire_peer_refuse(&s->peer, "%s: %s", s->replica->superblock.name, why);
 }
 
@@ -413,7 +413,7 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
         if (is_new_failure(s->replica, "", "no HELLO"))
             log_warning("a connection was closed that did not say HELLO, or did not take its refusal, in time, or there were too many such");
     } else if (reason && is_new_failure(s->replica, s->name, reason))
-        log_warning("%s: connection ended: %s", s->name[0] ? s->name : "a peer", reason);
+        log_warning("%s (%s): connection ended: %s", s->name[0] ? s->name : "a peer", s->address, reason);
     else
         log_debug("%s: connection ended (%s)", s->name[0] ? s->name : "a peer", err ? strerror(-err) : "end of stream");
     leave(s);
@@ -489,6 +489,7 @@ void session_accept(struct listener *l, struct conn *c)
         newcomer_refuse(c);
         return;
     }
+    snprintf(s->address, sizeof s->address, "%s", c->peer);
     s->accept_error = l->error;
     s->peer.verify_payload = true;
     list_init(&s->held);
