@@ -48,6 +48,7 @@ enum msg_type {
     MSG_DIGESTS_REPLY,
     MSG_CRCS,
     MSG_CRCS_REPLY,
+    MSG_HISTORY, /* both the request and its answer: each carries the sender's committed history */
     /* operator */
     MSG_CREATE = 80,
     MSG_CREATED,
@@ -79,6 +80,28 @@ struct run {
     uint64_t first, last;
 };
 static_assert(sizeof(struct run) == 40, "run has no padding");
+
+#define HISTORY_RUNS 32u
+
+/* The newest runs of a committed log, oldest first. They are kept after the log itself is trimmed, so that replicas can compare their logs. Slots and
+ * ballots rise strictly. There is a gap where a copy skipped slots. The layout is fixed: it is used on the wire and on disk. */
+struct log_history {
+    uint64_t n;
+    struct run run[HISTORY_RUNS]; /* zero from n on */
+};
+static_assert(sizeof(struct log_history) == 8 + HISTORY_RUNS * sizeof(struct run), "log_history has no padding");
+
+static inline bool log_history_is_valid(const struct log_history *h)
+{
+    if (h->n > HISTORY_RUNS)
+        return false;
+    for (uint64_t i = 0; i < h->n; i++) {
+        const struct run *r = &h->run[i];
+        if (r->first == 0 || r->last < r->first || (i > 0 && (r->first <= r[-1].last || ballot_compare(&r->e, &r[-1].e) <= 0)))
+            return false;
+    }
+    return true;
+}
 
 /* Front ends and replicas note when a write came and went if its slot is a multiple of this: the same ones at both ends. */
 #define TRACE_EVERY 64u
@@ -368,6 +391,11 @@ struct msg {
             uint64_t applied, changed_at; /* as of a chunk_digest */
             const uint32_t *crc;          /* nblocks; CRC32C_ZERO_BLOCK for what reads as zero */
         } crcs_reply;
+        struct {
+            uint32_t outvoted; /* 1: the sender has stopped voting, because too many voters contradict its log */
+            uint32_t reserved;
+            const struct log_history *log;
+        } history;
         struct {
             uint64_t size_blocks;
             struct membership membership; /* slot 0 */

@@ -33,6 +33,7 @@ static size_t frame_bound(const struct msg *m)
 }
 
 static_assert(sizeof(struct wire_value) + WIRE_ENTRY_MAX <= BODY_SCRATCH, "an entry's body is a small one");
+static_assert(sizeof(struct wire_history) <= BODY_SCRATCH, "a HISTORY's body is a small one");
 static_assert(sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <= BODY_SCRATCH, "a DATA's body is a small one");
 static_assert(sizeof(struct wire_image_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <= BODY_SCRATCH, "an IMAGE_REPLY's body is a small one");
 

@@ -118,6 +118,7 @@ static const struct codec codecs[] = {
     [MSG_CRCS] = {"CRCS", FIXED(crcs)},
     [MSG_CRCS_REPLY] = {"CRCS_REPLY", sizeof(struct wire_crcs_reply), sizeof(struct wire_crcs_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t), 0,
                         wire_encode_crcs_reply, wire_decode_crcs_reply},
+    [MSG_HISTORY] = {"HISTORY", FIXED(history)},
     [MSG_CREATE] = {"CREATE", FIXED(create)},
     [MSG_CREATED] = {"CREATED", FIXED(created)},
     [MSG_STATUS] = {"STATUS", EMPTY},

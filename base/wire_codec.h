@@ -68,6 +68,7 @@ WIRE_CODEC(chunks);
 WIRE_CODEC(chunks_reply);
 WIRE_CODEC(image);
 WIRE_CODEC(image_reply);
+WIRE_CODEC(history);
 
 /* wire_scrub.c */
 WIRE_CODEC(digests);

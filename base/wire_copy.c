@@ -222,3 +222,27 @@ const char *wire_decode_image_reply(const struct body *b, struct msg *m)
     m->u.image_reply.payload_len = b->payload_len;
     return NULL;
 }
+
+/* ---- histories ---- */
+
+size_t wire_encode_history(const struct msg *m, uint8_t *to)
+{
+    const struct log_history *log = m->u.history.log;
+    assert(log->n <= HISTORY_RUNS);
+    struct wire_history w = {.outvoted = m->u.history.outvoted ? 1 : 0, .log.n = log->n};
+    memcpy(w.log.run, log->run, log->n * sizeof log->run[0]);
+    memcpy(to, &w, sizeof w);
+    return sizeof w;
+}
+
+const char *wire_decode_history(const struct body *b, struct msg *m)
+{
+    const struct wire_history *w = (const void *)b->p;
+    if (w->outvoted > 1 || w->reserved != 0 || !log_history_is_valid(&w->log) ||
+        !is_zero(w->log.run + w->log.n, (HISTORY_RUNS - w->log.n) * sizeof w->log.run[0]))
+        return "a malformed HISTORY";
+    m->u.history.outvoted = w->outvoted;
+    m->u.history.reserved = 0;
+    m->u.history.log = &w->log;
+    return NULL;
+}

@@ -282,6 +282,13 @@ struct wire_crcs_reply {
 };
 static_assert(sizeof(struct wire_crcs_reply) == 32, "wire_crcs_reply has no padding");
 
+struct wire_history {
+    uint32_t outvoted;
+    uint32_t reserved;
+    struct log_history log;
+};
+static_assert(sizeof(struct wire_history) == 1296, "wire_history has no padding");
+
 struct wire_scrub {
     uint32_t flags;
     uint32_t reserved;

@@ -157,6 +157,68 @@ bool paxos_log_valid(const struct paxos_log *l)
     return paxos_runs_valid(&l->base, l->n, l->run);
 }
 
+void log_history_add(struct log_history *h, const struct log_pos *pos)
+{
+    struct run *newest = h->n > 0 ? &h->run[h->n - 1] : NULL;
+    if (pos->slot <= (newest ? newest->last : 0))
+        return;
+    int c = newest ? ballot_compare(&pos->e, &newest->e) : 1;
+    if (c == 0) {
+        newest->last = pos->slot;
+        return;
+    }
+    if (c < 0) /* Ballots never fall along a log, so the older runs belong to a log that was given up. */
+        memset(h, 0, sizeof *h);
+    if (h->n == HISTORY_RUNS)
+        memmove(h->run, h->run + 1, --h->n * sizeof h->run[0]);
+    h->run[h->n++] = (struct run){.e = pos->e, .first = pos->slot, .last = pos->slot};
+}
+
+/* Ballots never fall along a log. Two runs therefore conflict when the one with the lower ballot reaches the first slot of the other. */
+static uint64_t conflict_with_run(const struct log_history *h, const struct run *other)
+{
+    for (uint64_t i = 0; i < h->n; i++) {
+        int c = ballot_compare(&h->run[i].e, &other->e);
+        const struct run *low = c < 0 ? &h->run[i] : other, *high = c < 0 ? other : &h->run[i];
+        if (c != 0 && low->last >= high->first)
+            return high->first;
+    }
+    return 0;
+}
+
+uint64_t log_history_conflict_at(const struct log_history *h, const struct log_pos *pos)
+{
+    return pos->slot == 0 ? 0 : conflict_with_run(h, &(struct run){.e = pos->e, .first = pos->slot, .last = pos->slot});
+}
+
+uint64_t log_history_conflict(const struct log_history *a, const struct log_history *b)
+{
+    uint64_t lowest = 0;
+    for (uint64_t i = 0; i < b->n; i++) {
+        uint64_t slot = conflict_with_run(a, &b->run[i]);
+        if (slot != 0 && (lowest == 0 || slot < lowest))
+            lowest = slot;
+    }
+    return lowest;
+}
+
+/* A ballot proposes only one log, so an entry of the same ballot at the same or a later slot vouches for all of `prefix`. */
+static bool is_prefix(const struct log_history *prefix, const struct log_history *h)
+{
+    if (prefix->n == 0)
+        return true;
+    const struct run *newest = &prefix->run[prefix->n - 1];
+    for (uint64_t i = 0; i < h->n; i++)
+        if (ballot_equal(&h->run[i].e, &newest->e) && h->run[i].last >= newest->last)
+            return true;
+    return false;
+}
+
+bool log_history_agree(const struct log_history *a, const struct log_history *b)
+{
+    return is_prefix(a, b) || is_prefix(b, a);
+}
+
 uint32_t paxos_lower_bound(const uint64_t *list, uint32_t n, uint64_t slot)
 {
     uint32_t lo = 0, hi = n;

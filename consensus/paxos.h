@@ -44,6 +44,16 @@ void paxos_log_trim(struct paxos_log *l, uint64_t slot);
 /* Gaps, order, bounds: for the whole-state checks. */
 bool paxos_log_valid(const struct paxos_log *l);
 
+/* Notes that `pos` is committed. Positions are added in the order of the log; a position at or below the newest one is ignored. When the history is
+ * full, its oldest run is dropped. */
+void log_history_add(struct log_history *h, const struct log_pos *pos);
+/* Compares committed positions with a committed history (protocol.md D1). Returns a slot at which the two logs are proven to hold different entries, or
+ * 0 if there is no proof. The logs may also differ below that slot. */
+uint64_t log_history_conflict_at(const struct log_history *h, const struct log_pos *pos);
+uint64_t log_history_conflict(const struct log_history *a, const struct log_history *b);
+/* True if one log is proven to be a prefix of the other. Histories that do not overlap may neither agree nor conflict. */
+bool log_history_agree(const struct log_history *a, const struct log_history *b);
+
 /* The index of the first element >= slot in an ascending list. */
 uint32_t paxos_lower_bound(const uint64_t *list, uint32_t n, uint64_t slot);
 

@@ -78,7 +78,7 @@ static bool must_copy(struct replica_group *g)
 {
     const struct catchup *c = &g->catchup;
     unsigned asked = (unsigned)__builtin_popcount(c->asked), voters = 0, too_old = 0;
-    if (c->too_old == 0)
+    if (c->too_old == 0 || divergence_is_unresolved(g))
         return false;
     for (uint32_t i = 0; i < g->replica->n_peers; i++) {
         bool votes = membership_has_voter(&g->acceptor.committed, &g->replica->peers[i].config.identity);
@@ -237,7 +237,7 @@ void catchup_wanted(struct replica_group *g, const struct log_pos *target)
     struct catchup *c = &g->catchup;
     if (target->slot > c->target.slot)
         c->target = *target;
-    if (c->state != CATCHUP_IDLE || g->replica->closing)
+    if (c->state != CATCHUP_IDLE || g->replica->closing || divergence_is_outvoted(g))
         return;
     forget_round(c);
     try_next_peer(g);

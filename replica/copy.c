@@ -198,6 +198,10 @@ static void jump(struct replica_group *g)
         copy_give_way(g, 0);
         return;
     }
+    if (divergence_is_unresolved(g)) { /* D2: the donor may be on the other side even if it has no proof of that itself. */
+        copy_give_way(g, COPY_REFUSED_NS);
+        return;
+    }
     struct store_jump j = {
         .to = c->at, .membership = c->membership, .keep_log = paxos_log_holds(&g->acceptor.log, &c->at), .listing = c->listing, .n = c->n_listing};
     j.anew = !j.keep_log && is_history_doubtful(g);

@@ -14,6 +14,7 @@
 static void peer_changed(struct peer *p)
 {
     list_for_each(l, &p->replica->groups) {
+        divergence_peer_changed(container_of(l, struct replica_group, link), p);
         catchup_peer_changed(container_of(l, struct replica_group, link), p);
         copy_peer_changed(container_of(l, struct replica_group, link), p);
     }
@@ -106,12 +107,18 @@ static void on_msg(struct wire_peer *w, const struct msg *m, struct buf *payload
         return;
     }
     struct replica_group *g = replica_find_group(p->replica, m->group);
+    struct msg refusal;
+    if (g && !divergence_admits_answer(p, g, m)) {
+        /* Every requester already handles a NACK as "this peer cannot help". */
+        refusal = (struct msg){.type = MSG_NACK, .cookie = m->cookie, .group = m->group};
+        m = &refusal;
+    }
     peer_note_answer(p, g, m);
     if (m->type == MSG_IMAGE_REPLY || m->type == MSG_NACK)
         repair_on_answer(p, m, payload);
     if (m->type == MSG_DIGESTS_REPLY || m->type == MSG_CRCS_REPLY || m->type == MSG_NACK)
         scrub_on_answer(p, m);
-    if (!g)
+    if (!g || m->type == MSG_HISTORY)
         return;
     catchup_on_msg(g, p, m);
     copy_on_msg(g, p, m, payload);
@@ -231,7 +238,15 @@ void peers_free_own(struct replica_group *g)
 
 static bool may_help(const struct replica_group *g, const struct peer *p)
 {
+    if (divergence_excludes(g, &p->config.identity))
+        return false;
     return g->catchup.anybody || membership_has_voter(&g->acceptor.committed, &p->config.identity);
+}
+
+struct peer *peer_at(struct replica_group *g, uint32_t index)
+{
+    struct peer *p = &g->replica->peers[index];
+    return p->apart ? own_peer(g, p) : p;
 }
 
 struct peer *peer_of_group(struct replica_group *g, unsigned i)
@@ -239,7 +254,7 @@ struct peer *peer_of_group(struct replica_group *g, unsigned i)
     struct replica *r = g->replica;
     for (uint32_t k = 0; k < r->n_peers; k++)
         if (may_help(g, &r->peers[k]) && i-- == 0)
-            return r->peers[k].apart ? own_peer(g, &r->peers[k]) : &r->peers[k];
+            return peer_at(g, k);
     return NULL;
 }
 

@@ -92,7 +92,7 @@ void peer_note_answer(struct peer *p, struct replica_group *g, const struct msg 
         return;
     switch (m->type) {
     case MSG_NACK:
-        note_obstacle(g, p, "it does not have this volume");
+        note_obstacle(g, p, m->u.holder.unknown ? "it does not have this volume" : "its log has diverged");
         break;
     case MSG_CATCHUP_ENTRY:
         note_obstacle(g, p, NULL);

@@ -295,6 +295,7 @@ void replica_begin(struct replica *r)
     struct log_pos unknown = {0};
     list_for_each(p, &r->groups) {
         struct replica_group *g = container_of(p, struct replica_group, link);
+        divergence_start(g);
         copy_resume(g);
         catchup_wanted(g, &unknown);
     }
@@ -452,6 +453,7 @@ void replica_create_group(struct session *s, const struct msg *m)
         g = replica_add_group(r, &st);
         g->acceptor.seq++; /* its record is the group's first */
         store_create_group(r->store, &rec, g->acceptor.seq);
+        divergence_start(g);
         log_info("group %llu: created%s: %llu bytes, %u voters", (unsigned long long)g->id, st.needs_copy ? " as a learner" : "",
                  (unsigned long long)rec.size_blocks * BLOCK_SIZE, rec.membership.n_voters);
         warn_of_small_log(r);
@@ -603,6 +605,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     list_for_each(p, &r->groups) {
         catchup_stop(container_of(p, struct replica_group, link));
         copy_stop(container_of(p, struct replica_group, link));
+        divergence_stop(container_of(p, struct replica_group, link));
     }
     peers_close(r);
     list_for_each_safe(p, &r->sessions) {

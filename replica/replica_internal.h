@@ -161,7 +161,14 @@ struct accept_trace {
     uint64_t finished, receive_ns, wait_ns, disk_ns, answer_ns; /* those that went all the way, and their sums */
 };
 
-enum group_state { GROUP_UP_TO_DATE, GROUP_LEARNER_COMPLETE, GROUP_BEHIND, GROUP_NEEDS_COPY, GROUP_COPYING, GROUP_RETIRED, GROUP_STORAGE_LOST };
+enum group_state { GROUP_UP_TO_DATE, GROUP_LEARNER_COMPLETE, GROUP_BEHIND, GROUP_NEEDS_COPY, GROUP_COPYING, GROUP_DIVERGED, GROUP_RETIRED, GROUP_STORAGE_LOST };
+
+/* divergence.c. The findings themselves are durable: store_divergence(). */
+struct divergence {
+    uint32_t unasked;       /* a bit for each index of replica.peers: HISTORY is sent when the connection is up */
+    uint64_t frontend_slot; /* the last Beat contradicted the own committed log at this slot; 0: it did not */
+    struct timer timer;
+};
 
 struct replica_group {
     struct list link;
@@ -178,6 +185,7 @@ struct replica_group {
     uint64_t peer_helped_ns;                        /* when some peer last gave a useful answer */
     struct catchup catchup;
     struct copy copy;
+    struct divergence divergence;
     uint32_t n_repairs;     /* of replica.repairs */
     enum group_state state; /* as last looked at, for status */
     uint64_t state_since_ns;
@@ -330,6 +338,8 @@ int peers_learn(struct replica *r, const struct uuid *identity, const char *name
  * or all (catchup.anybody). */
 struct peer *peer_of_group(struct replica_group *g, unsigned i);
 unsigned peers_of_group(const struct replica_group *g);
+/* The connection that this group uses to replica.peers[index]. */
+struct peer *peer_at(struct replica_group *g, uint32_t index);
 /* Begins to connect when down (unless it failed just now). */
 void peer_want(struct peer *p);
 void peers_free_own(struct replica_group *g);
@@ -358,6 +368,25 @@ void catchup_stop(struct replica_group *g);
 void catchup_hold(struct replica_group *g);
 /* Begins anew, in a while: whether anything is missing, and whose log has it. */
 void catchup_release(struct replica_group *g, uint64_t in_ns);
+
+/* divergence.c: committed logs that contradict each other (protocol.md D1 to D3) */
+void divergence_start(struct replica_group *g);
+void divergence_stop(struct replica_group *g);
+/* Too many voters contradict this replica: it takes no part in the group until an operator decides. */
+bool divergence_is_outvoted(const struct replica_group *g);
+/* This replica is outvoted, or it contradicts a voter that is not. */
+bool divergence_is_unresolved(const struct replica_group *g);
+/* No data may be taken from this replica, or given to it. */
+bool divergence_excludes(const struct replica_group *g, const struct uuid *identity);
+/* Both look at a message before it is handled. False: the request must be refused, or the answer must not be used. */
+bool divergence_admits_request(struct session *s, struct replica_group *g, const struct msg *m);
+bool divergence_admits_answer(struct peer *p, struct replica_group *g, const struct msg *m);
+/* Sends HISTORY to a peer that is up. Its answer arrives before the answer to any later request. */
+void divergence_ask(struct replica_group *g, struct peer *p);
+void divergence_on_history(struct session *s, struct replica_group *g, const struct msg *m);
+void divergence_peer_changed(struct replica_group *g, struct peer *p);
+/* Appends `log_diverged` to the JSON array if there is a contradiction. */
+void divergence_report(const struct replica_group *g, struct json_t *problems);
 
 /* donate_log.c */
 void donate_log_init(struct replica *r);

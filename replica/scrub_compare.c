@@ -33,6 +33,9 @@ static void ask(struct scrub *sc, struct scrub_answer *a)
     else
         m.u.crcs.block = (uint64_t)sc->region * REGION_BLOCKS + sc->chunk * CHUNK_BLOCKS;
     a->cookie = m.cookie;
+    struct replica_group *g = scrub_group(sc);
+    if (g && sc->state == SCRUB_CRCS) /* Data that differs because the logs differ must not be repaired (D2). */
+        divergence_ask(g, a->peer);
     wire_peer_send(&a->peer->wire, &m);
 }
 

@@ -346,7 +346,14 @@ static void dispatch(struct session *s, const struct msg *m)
         nack_unknown(s, m);
         return;
     }
+    if (!divergence_admits_request(s, g, m)) {
+        wire_peer_send(&s->peer, &(struct msg){.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .target = m->ballot.proposer, .ballot = m->ballot});
+        return;
+    }
     switch (m->type) {
+    case MSG_HISTORY:
+        divergence_on_history(s, g, m);
+        return;
     case MSG_RECOVER:
         replica_recover_group(s, g, m);
         return;

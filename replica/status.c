@@ -11,6 +11,9 @@ static enum group_state state_of(const struct replica_group *g)
         return GROUP_STORAGE_LOST;
     if (g->copy.retired || g->acceptor.retired)
         return GROUP_RETIRED;
+    /* A replica in a front end's stream is on the side that is being served. */
+    if (g->acceptor.stream == ACCEPTOR_NO_LINK && (divergence_is_unresolved(g) || g->divergence.frontend_slot != 0))
+        return GROUP_DIVERGED;
     if (g->copy.phase == COPY_FILLING || g->copy.phase == COPY_COMPLETING)
         return GROUP_COPYING;
     if (g->acceptor.needs_copy || g->copy.phase != COPY_NONE)
@@ -40,6 +43,7 @@ static const char *state_text(enum group_state state)
         [GROUP_COPYING] = "copying",
         [GROUP_RETIRED] = "not a member",
         [GROUP_STORAGE_LOST] = "storage lost",
+        [GROUP_DIVERGED] = "diverged",
     };
     return text[state];
 }
@@ -122,6 +126,7 @@ static json_t *whole_json(const struct acceptor *a)
 static json_t *group_problems(const struct replica_group *g)
 {
     json_t *problems = json_array();
+    divergence_report(g, problems);
     peer_add_problems(g, problems);
     if (g->copy.phase != COPY_NONE && g->copy.refused)
         problem_add(problems, "copy_refused", "Replace this replica with qbd rebuild.", "cannot copy the volume: %s", g->copy.refused);

@@ -264,6 +264,7 @@ static const struct {
     {"behind", "behind"},
     {"needs copy", "needs_copy"},
     {"copying", "copying"},
+    {"diverged", "diverged"},
     {"learner, complete", "learner_complete"},
     {"failed", "failed"},
     {"not a member", "not_a_member"},

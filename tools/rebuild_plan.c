@@ -111,6 +111,8 @@ unsigned rebuild_complete_voters(struct rebuild *b, const struct uuid *except)
     unsigned n = 0;
     for (unsigned i = 0; i < b->members.n_voters; i++) {
         struct replica_view *r = rebuild_view_of(b, &b->members.voter[i]);
+        if (r && strcmp(json_text_or(r->group, "state", ""), "diverged") == 0)
+            continue;
         if (r && r->group && !(except && uuid_equal(except, &b->members.voter[i])) && json_is_true(json_object_get(r->group, "complete")))
             n++;
     }

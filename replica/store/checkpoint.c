@@ -302,6 +302,8 @@ static void take_image(struct group *g)
     p->committed = g->committed;
     p->uncommitted = g->uncommitted;
     p->retired = g->retired;
+    p->history = g->history;
+    p->divergence = g->divergence;
     p->needs_copy = g->needs_copy;
     p->since = g->since;
     p->jump = g->jump;

@@ -121,7 +121,17 @@ struct meta_header {
 };
 static_assert(sizeof(struct meta_header) == 64, "meta_header has no padding");
 
-#define GROUP_TAIL_RUNS 80u
+/* The voters whose committed logs contradict this replica's (protocol.md D1 to D3). All zero: there are none. */
+struct divergence_record {
+    uint64_t slot;                      /* the logs differ at this slot, and perhaps below it */
+    uint8_t peer_outvoted[MEMBERS_MAX]; /* 1: peer[i] has said that it no longer votes */
+    uint8_t outvoted;                   /* 1: this replica no longer votes */
+    uint64_t n_peers;
+    struct uuid peer[MEMBERS_MAX];
+};
+static_assert(sizeof(struct divergence_record) == 136, "divergence_record has no padding");
+
+#define GROUP_TAIL_RUNS 44u
 #define GROUP_SINCE_NONE UINT64_MAX
 
 /* A group at checkpoint `header.checkpoint`: all of ST1 that is not in the WAL from redo on. */
@@ -142,6 +152,9 @@ struct group_page {
      * here: the WAL from redo on names the rest. */
     uint32_t n_tail;
     struct run tail[GROUP_TAIL_RUNS];
+    struct log_history history; /* ends at `applied` */
+    struct divergence_record divergence;
+    uint64_t reserved_history[2];
     uint64_t since;         /* lowest applied slot from which a jump of the copy under way started; GROUP_SINCE_NONE: none was made */
     uint64_t jump;          /* slot that the last jump led to; 0: none ever */
     uint32_t scrub_next;    /* the scrub's pass goes on with this region; 0: none is under way */

@@ -325,6 +325,7 @@ void store_apply(struct store *s, struct group *g, uint64_t through)
         else if (e->kind == ENTRY_MEMBER)
             apply_membership(s, g, e);
         g->applied++;
+        log_history_add(&g->history, &(struct log_pos){.slot = g->applied, .e = e->e});
         if (i->ref)
             large_applied(s, g, e, i->ref);
         if (!i->pinned) {
@@ -364,6 +365,25 @@ uint64_t store_applied(const struct store *s, uint64_t group)
 {
     const struct group *g = store_group(s, group);
     return g ? g->applied : 0;
+}
+
+const struct log_history *store_history(const struct store *s, uint64_t group)
+{
+    return &store_group(s, group)->history;
+}
+
+const struct divergence_record *store_divergence(const struct store *s, uint64_t group)
+{
+    return &store_group(s, group)->divergence;
+}
+
+void store_set_divergence(struct store *s, uint64_t group, const struct divergence_record *d)
+{
+    store_group(s, group)->divergence = *d;
+    if (s->dead)
+        return;
+    store_touch(s);
+    store_checkpoint(s);
 }
 
 /* ---- values ---- */

@@ -403,6 +403,11 @@ const char *store_grow_error(const struct store *s);
 uint64_t store_durable_membership(const struct store *s, uint64_t group);
 /* The applied slot of a group; 0 when unknown. */
 uint64_t store_applied(const struct store *s, uint64_t group);
+/* The newest runs of the log that this replica has applied. The group must exist. The pointer is valid as long as the store is. */
+const struct log_history *store_history(const struct store *s, uint64_t group);
+/* The group's divergence record, likewise. Setting it starts the checkpoint that makes it durable. */
+const struct divergence_record *store_divergence(const struct store *s, uint64_t group);
+void store_set_divergence(struct store *s, uint64_t group, const struct divergence_record *d);
 /* Starts a checkpoint now (tests, clean stop). */
 void store_checkpoint(struct store *s);
 

@@ -167,6 +167,8 @@ struct group {
     void (*complete_fn)(void *user, int err);
     void *needs_copy_user, *drain_user, *jump_user, *complete_user;
     struct store_scrub_place scrub;
+    struct log_history history; /* ends at `applied` */
+    struct divergence_record divergence;
     uint64_t n_disowned; /* blocks, in memory alone: while there are any, a restart scrubs from the beginning and finds them again */
     /* the checkpoint under way */
     struct group_page *image;           /* as of the freeze; 4 KiB-aligned */

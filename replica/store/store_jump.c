@@ -144,6 +144,9 @@ static void move_log(struct store *s, struct group *g, const struct store_jump *
 {
     uint64_t c = j->to.slot;
     g->applied = c;
+    if (j->anew)
+        memset(&g->history, 0, sizeof g->history);
+    log_history_add(&g->history, &j->to);
     if (j->keep_log) {
         MARK("jump: the log's tail stays");
         log_raise_floor(g, c);

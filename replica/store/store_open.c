@@ -114,7 +114,7 @@ static const char *take_group(struct store *s, uint32_t page, const struct group
         return NULL;
     bool no_slot = p->applied.slot > UINT64_MAX / 2; /* the next ones must be numbers, too */
     if (store_group(s, p->group) || !membership_ok(&p->committed) || p->floor.slot > p->applied.slot || p->n_tail > GROUP_TAIL_RUNS ||
-        p->jump > p->applied.slot || no_slot)
+        p->jump > p->applied.slot || no_slot || !log_history_is_valid(&p->history) || p->divergence.n_peers > MEMBERS_MAX)
         return "holds impossible values";
     struct wal_group wg = {.group = p->group, .size_blocks = p->size_blocks, .membership = p->committed};
     struct group *g = store_group_new(s, &wg, page);
@@ -122,6 +122,9 @@ static const char *take_group(struct store *s, uint32_t page, const struct group
     g->max_lease_ns = p->max_lease_ns;
     g->needs_copy = p->needs_copy;
     g->retired = p->retired;
+    g->history = p->history;
+    log_history_add(&g->history, &p->applied);
+    g->divergence = p->divergence;
     g->since = p->since;
     g->jump = p->jump;
     g->scrub = (struct store_scrub_place){.next = p->scrub_next, .passes = p->scrub_passes, .done_at = p->scrub_done_at};

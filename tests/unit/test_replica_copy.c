@@ -227,6 +227,8 @@ static void serve(struct rr_probe *p, const struct msg *m)
     case MSG_IMAGE:
         on_image(p, m);
         break;
+    case MSG_HISTORY:
+        break;
     default:
         fail_msg("a donor is sent a %s", wire_type_name(m->type));
     }

@@ -117,6 +117,8 @@ static void serve(struct rr_probe *p, const struct msg *m)
         wire_peer_send(&p->peer, &(struct msg){.type = MSG_REGIONS_REPLY, .cookie = m->cookie, .group = m->group, .u.regions_reply.status = DONOR_INCOMPLETE});
         return;
     }
+    if (m->type == MSG_HISTORY)
+        return;
     assert_int_equal(m->type, MSG_CATCHUP);
     bool wrong = donor.asked++ < donor.wrong_asks;
     if (!wrong || donor.how < SAY_TOO_OLD)
@@ -864,6 +866,85 @@ static void one_volume_does_not_take_all_repairs(void **state)
     rr_free(rr);
 }
 
+/* ---- committed logs that contradict each other ---- */
+
+/* The replica commits slots 1 to 3 under round 1. */
+static struct rr_probe *commit_own_log(struct rr *rr)
+{
+    rr_start_ok(rr);
+    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
+    rr_create(rr, p);
+    rr_prepare(p, 1, 0);
+    rr_open(p, 1, (struct log_pos){0});
+    for (uint64_t slot = 1; slot <= 3; slot++)
+        rr_accept(p, 1, rr_entry(rr, slot, 1, slot, 1, 0x11), slot);
+    rr_applied(rr, 3);
+    return p;
+}
+
+/* A donor that has committed an entry of round 3 at slot 2. */
+static void serve_other_log(struct rr_probe *p, const struct msg *m)
+{
+    if (m->type == MSG_HISTORY) {
+        struct log_history log = {.n = 1, .run = {{.e = rr_ballot(3), .first = 2, .last = 2}}};
+        wire_peer_send(&p->peer, &(struct msg){.type = MSG_HISTORY, .group = m->group, .u.history.log = &log});
+        return;
+    }
+    assert_int_equal(m->type, MSG_CATCHUP);
+    struct msg e = {.type = MSG_CATCHUP_END, .cookie = m->cookie, .group = m->group};
+    e.u.catchup_end.status = CATCHUP_TOO_OLD;
+    e.u.catchup_end.through = e.u.catchup_end.commit = (struct log_pos){.slot = 2, .e = rr_ballot(3)};
+    wire_peer_send(&p->peer, &e);
+}
+
+static void a_replica_that_both_peers_contradict_stops_voting(void **state)
+{
+    struct rr *rr = rr_new(1);
+    commit_own_log(rr);
+    rr_stop(rr);
+    rr_donor(rr, 1, serve_other_log);
+    rr_donor(rr, 2, serve_other_log);
+    rr_start_ok(rr);
+    rr_run(rr, 2 * CATCHUP_DECIDE_NS);
+    assert_true(divergence_is_outvoted(rr_group(rr)));
+    assert_false(rr_group(rr)->acceptor.needs_copy);
+    rr_crash(rr, SIM_POWER);
+    rr_start_ok(rr);
+    assert_true(status_has(rr, "log_diverged") && status_has(rr, "\"diverged\""));
+    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
+    rr_say(p, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(9)});
+    rr_take(p, MSG_NACK);
+    assert_int_equal(rr_group(rr)->acceptor.promised.round, 1);
+    rr_free(rr);
+}
+
+static void one_contradicting_peer_is_reported_and_outvotes_no_replica(void **state)
+{
+    struct rr *rr = rr_new(1);
+    commit_own_log(rr);
+    rr_stop(rr);
+    rr_donor(rr, 1, serve_other_log);
+    rr_start_ok(rr);
+    rr_run(rr, 2 * CATCHUP_DECIDE_NS);
+    assert_true(status_has(rr, "log_diverged") && status_has(rr, "\"diverged\""));
+    assert_false(rr_group(rr)->acceptor.needs_copy);
+    rr_prepare(rr_greet(rr, ROLE_FRONTEND), 9, 0);
+    assert_int_equal(rr_group(rr)->acceptor.promised.round, 9);
+    rr_free(rr);
+}
+
+static void a_contradicting_front_end_is_reported_without_peers(void **state)
+{
+    struct rr *rr = rr_new(1);
+    struct rr_probe *p = commit_own_log(rr);
+    rr_prepare(p, 3, 0);
+    rr_say(p, (struct msg){.type = MSG_BEAT, .ballot = rr_ballot(3), .u.beat = {.lease_ns = 10 * NS_PER_S, .commit = {.slot = 2, .e = rr_ballot(3)}}});
+    rr_run(rr, 2 * NS_PER_S);
+    assert_true(status_has(rr, "log_diverged") && status_has(rr, "\"diverged\""));
+    assert_false(divergence_is_outvoted(rr_group(rr)));
+    rr_free(rr);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -890,6 +971,9 @@ int main(void)
         cmocka_unit_test(an_image_from_ahead_is_caught_up_to),
         cmocka_unit_test(a_write_heals_as_well),
         cmocka_unit_test(one_volume_does_not_take_all_repairs),
+        cmocka_unit_test(a_replica_that_both_peers_contradict_stops_voting),
+        cmocka_unit_test(one_contradicting_peer_is_reported_and_outvotes_no_replica),
+        cmocka_unit_test(a_contradicting_front_end_is_reported_without_peers),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -92,6 +92,10 @@ static void assert_same(const struct msg *a, const struct msg *b)
             assert_null(b->u.crcs_reply.crc);
         x.u.crcs_reply.crc = y.u.crcs_reply.crc = NULL;
         break;
+    case MSG_HISTORY:
+        assert_memory_equal(a->u.history.log, b->u.history.log, sizeof *a->u.history.log);
+        x.u.history.log = y.u.history.log = NULL;
+        break;
     case MSG_STATUS_REPLY:
         assert_memory_equal(a->u.status_reply.json, b->u.status_reply.json, a->u.status_reply.len);
         x.u.status_reply.json = y.u.status_reply.json = NULL;
@@ -127,7 +131,7 @@ static void every_type_has_a_sample(void **state)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 45);
+    assert_int_equal(types, 46);
 }
 
 static void every_message_comes_back_as_it_was(void **state)

@@ -424,6 +424,10 @@ static void make_scrub_samples(void)
     m = sample(MSG_CRCS_REPLY);
     m->u.crcs_reply.status = DONOR_BUSY;
     m->u.crcs_reply.block = 79 * ENTRY_MAX_BLOCKS;
+    static const struct log_history history = {.n = 2, .run = {{.e.round = 1, .first = 1, .last = 9}, {.e.round = 4, .first = 20, .last = 20}}};
+    m = sample(MSG_HISTORY);
+    m->u.history.outvoted = 1;
+    m->u.history.log = &history;
     sample(MSG_RECOVER);
     m = sample(MSG_SCRUB);
     m->u.scrub.flags = SCRUB_AT_FULL_RATE;

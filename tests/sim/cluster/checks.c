@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/crc32c.h"
+#include "replica/replica_internal.h"
 #include "tests/sim/cluster/check_internal.h"
 
 #define SAMPLE_NS (20 * NS_PER_MS)
@@ -151,6 +152,17 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
 
 /* ---- life ---- */
 
+/* Unless damage goes beyond a minority, no replica forgets an acknowledgement, so every report of a contradiction is a false alarm. */
+static void sample_divergence(struct checks *ck)
+{
+    for (unsigned i = 0; i < ck->cluster->n_nodes && !ck->cluster->beyond; i++) {
+        const struct node *n = &ck->cluster->node[i];
+        const struct replica_group *g = n->ready && n->replica ? replica_find_group(n->replica, SIM_GROUP) : NULL;
+        if (g && (g->divergence.frontend_slot != 0 || store_divergence(n->replica->store, SIM_GROUP)->n_peers > 0))
+            CK_FAIL(ck, "divergence: %s reports a contradiction, and all committed logs agree", n->host);
+    }
+}
+
 static void sample(void *user)
 {
     struct checks *ck = user;
@@ -158,6 +170,7 @@ static void sample(void *user)
         return;
     ck_sample_memory(ck);
     ck_sample_leases(ck);
+    sample_divergence(ck);
     sim_at(ck->cluster->world, sim_now(ck->cluster->world) + SAMPLE_NS, sample, ck);
 }
 

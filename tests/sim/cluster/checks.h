@@ -19,6 +19,7 @@
  * space.
  *  - a replica whose disks nothing ever happened to says of no block that it is damaged; its scrub finds nothing.
  *  - no scrub finds that replicas differ at equal slots: nothing makes them differ under good checksums.
+ *  - no replica reports that committed logs contradict each other.
  *  - memory stays within its stated bounds.
  *
  * Nothing here changes what happens in a run: to its history only the moments are added at which memory is sampled. The

@@ -64,6 +64,8 @@ enum fault {
     FAULT_OLDER_META,
     FAULT_FOREIGN_WAL,
     FAULT_FOREIGN_META,
+    /* the theme `restore` alone (restore.c) */
+    FAULT_RESTORED_DISK,
     FAULT_KINDS
 };
 
@@ -84,6 +86,7 @@ enum theme {
     THEME_MEMBERS, /* voters are replaced, added and removed, and disks are lost for good. A share of the ordinary runs does so, too */
     THEME_RESIZE,  /* the volume's size changes all the time, with the faults of `members`. A share of the ordinary runs does so, too */
     THEME_LOST,    /* a replica loses durable state, between frequent checkpoints. One does so in a share of the ordinary runs, too */
+    THEME_RESTORE, /* a restored disk votes, so that committed logs contradict each other. Never drawn: the usual checkers cannot hold */
     THEMES
 };
 

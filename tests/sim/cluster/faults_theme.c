@@ -8,7 +8,7 @@
 static const char *const names[THEMES] = {
     [THEME_NONE] = "none",     [THEME_ROT] = "rot",         [THEME_STALE] = "stale",           [THEME_ANSWERS] = "answers", [THEME_CROWD] = "crowd",
     [THEME_REPAIR] = "repair", [THEME_TORN] = "torn",       [THEME_SLOW_READS] = "slow-reads", [THEME_TAILS] = "tails",     [THEME_SCRUB] = "scrub",
-    [THEME_COPY] = "copy",     [THEME_MEMBERS] = "members", [THEME_RESIZE] = "resize",         [THEME_LOST] = "lost",
+    [THEME_COPY] = "copy",     [THEME_MEMBERS] = "members", [THEME_RESIZE] = "resize",         [THEME_LOST] = "lost",       [THEME_RESTORE] = "restore",
 };
 
 const char *theme_name(unsigned theme)
@@ -196,6 +196,12 @@ void faults_draw_theme(struct faults *f)
     case THEME_LOST:
         only(f, FAULT_FRONTEND_KILL, 500 * NS_PER_MS);
         small_overlay(f, &g);
+        break;
+    case THEME_RESTORE:
+        draw_copy(f, &g); /* for its short logs */
+        memset(f->weight, 0, sizeof f->weight);
+        f->total = 0;
+        s->sizes.scrub_interval_ns *= 20; /* These runs last long. */
         break;
     default:
         assert(!"a theme of no known name");

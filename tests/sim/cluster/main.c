@@ -62,7 +62,7 @@ static const struct argp_option options[] = {
     {"storms", KEY_STORMS, NULL, 0, "No faults but storms of take-overs, as a quarter of all seeds has it", 3},
     {"threads", KEY_THREADS, NULL, 0, "Front ends have two threads, and clients' connections go from one to the other", 3},
     {"theme", KEY_THEME, "NAME", 0,
-     "Every run has this theme: none, rot, stale, answers, crowd, repair, torn, slow-reads, tails, scrub, copy, members, resize or lost", 3},
+     "Every run has this theme: none, rot, stale, answers, crowd, repair, torn, slow-reads, tails, scrub, copy, members, resize, lost or restore", 3},
     {0},
 };
 

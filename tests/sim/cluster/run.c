@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "tests/sim/cluster/members.h"
 #include "tests/sim/cluster/resizes.h"
+#include "tests/sim/cluster/restore.h"
 
 #define LIVENESS_NS (120 * NS_PER_S)
 #define BEYOND_NS (20 * NS_PER_S)
@@ -244,10 +245,13 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     faults_start(&r);
     uint64_t length = o->fault_ns ? o->fault_ns : r.scale.fault_ns;
     ret->fault_ns = length;
-    if (!r.cluster->broken)
+    if (!r.cluster->broken && o->theme == THEME_RESTORE) {
+        restore_play(&r);
+    } else if (!r.cluster->broken) {
         sim_run_until(r.world, is_broken, &r, length);
-    if (!r.cluster->broken)
-        finish(&r);
+        if (!r.cluster->broken)
+            finish(&r);
+    }
     fill_result(&r, ret);
     r.cluster->on_session_ended = NULL;
     workload_free(&r);

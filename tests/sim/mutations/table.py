@@ -377,6 +377,16 @@ mutation("value-of-a-slab-in-use", "docs/large-writes.md, invariant 6", "replica
 mutation("loose-slab-in-the-bitmap", "docs/large-writes.md, invariant 2", "replica/store/slabs.c",
     ("& ~(s->pending[off + i] | s->loose[off + i]);", "& ~s->pending[off + i];"))
 
+# ---- committed logs that contradict each other ----
+
+mutation("contradiction-unnoticed", "D1", "consensus/paxos.c",
+    ("        if (c != 0 && low->last >= high->first)", "        if (c != 0 && low->last >= high->first && false)"), seeds=(1, 20), options=theme("restore"))
+mutation("contradiction-false-alarm", "D1", "consensus/paxos.c",
+    ("        if (c != 0 && low->last >= high->first)", "        if (c != 0 && low->last + 1 >= high->first)"))
+mutation("contradiction-forgotten", "D3", "replica/store/checkpoint.c", ("    p->divergence = g->divergence;\n", ""), seeds=(1, 20), options=theme("restore"))
+mutation("contradiction-repaired", "D2", "replica/divergence.c",
+    ("    return d.outvoted || find_peer(&d, identity) < d.n_peers;", "    return d.n_peers > MEMBERS_MAX;"), seeds=(1, 100), options=theme("restore"))
+
 # ---- the front end ----
 
 mutation("answered-when-sent", "P5", "nbdserver/volume_write.c",

@@ -1,0 +1,87 @@
+#!/usr/bin/python3
+"""A replica's directory is restored from an older copy and votes, so acknowledged writes are undone. When the replica that still has those writes
+returns, the contradiction is reported and neither side is overwritten. Both documented ways out are tried: keep the majority, and keep the outvoted replica."""
+import json
+import os
+import shutil
+import time
+
+from qbdtest import main, require, run, say, wait_until
+
+
+def group(c, name):
+    return c.component(name)["status"]["groups"][0]
+
+
+def reports(c, name, state):
+    g = group(c, name)
+    return g["state"] == state and any(p["code"] == "log_diverged" for p in g["problems"])
+
+
+def diverge(t, c):
+    """Afterwards replica-1 holds the file "lost", and the other two hold the file "kept"."""
+    uri = c.start("--size", "64M", "--wal-size", "64M", "--extent-size", "64M")
+    c.qbd("stop")
+    directory, image = os.path.join(c.dir, "data", "replica-2"), t.path("image")
+    run(["cp", "-a", "--sparse=always", directory, image])
+    c.start()
+    c.kill("replica-3")
+    t.write_random(uri, "lost", 2)
+    wait_until("replica-1 knows that the writes are committed", lambda: (g := group(c, "replica-1"))["applied"] == g["last"] == group(c, "replica-2")["last"])
+    c.qbd("stop")
+    shutil.rmtree(directory)
+    os.rename(image, directory)
+    for name in ("replica-2", "replica-3", "nbdserver-1"):
+        c.restart(name)
+    t.write_random(uri, "kept", 2)
+    c.restart("replica-1")
+    wait_until("all replicas report the contradiction",
+               lambda: reports(c, "replica-1", "diverged") and reports(c, "replica-2", "up to date") and reports(c, "replica-3", "up to date"))
+    require("DIVERGED" in c.log("replica-1"), "the log names the contradiction")
+    require(c.tool("status", "--check", check=False).returncode != 0, f"the check passes: {json.dumps(c.status())}")
+    t.compare(uri, "kept")
+    return uri
+
+
+def keep_the_majority(t):
+    c = t.cluster("majority")
+    uri = diverge(t, c)
+    c.kill("replica-1")
+    c.qbd("wipe", "replica-1")
+    c.restart("replica-1")
+    c.tool("rebuild", "--lost", "replica-1")
+    c.wait_up_to_date(3)
+    require(not any(group(c, f"replica-{i}")["problems"] for i in (1, 2, 3)), "a problem is still reported after the rebuild")
+    t.compare(uri, "kept")
+    c.qbd("stop")
+    say("the majority was kept")
+
+
+def keep_the_outvoted_replica(t):
+    c = t.cluster("outvoted")
+    diverge(t, c)
+    c.qbd("stop")
+    c.restart("replica-1")
+    require(reports(c, "replica-1", "diverged"), "a restart without peers forgets the contradiction")
+    for _ in range(120):
+        r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", check=False)
+        if r.returncode == 0 or "lease" not in r.stderr:
+            break
+        time.sleep(0.5)  # A restarted replica waits for the leases that it may have granted.
+    require(r.returncode == 0, f"the recovery: {r.stdout} {r.stderr}")
+    for name in ("replica-2", "replica-3"):
+        c.qbd("wipe", name)
+    uri = c.start()
+    t.compare(uri, "lost")
+    c.tool("rebuild", "--add", "replica-2")
+    c.wait_up_to_date(2)
+    require(not group(c, "replica-1")["problems"], "a problem is still reported after the recovery")
+    say("the outvoted replica was kept, with the writes that the others had lost")
+
+
+def scenario(t):
+    keep_the_majority(t)
+    keep_the_outvoted_replica(t)
+
+
+main(scenario)
