@@ -6,6 +6,7 @@
 #define QBD_BASE_MSG_H
 
 #include "base/entry.h"
+#include "base/report.h"
 
 enum msg_type {
     /* session */
@@ -34,6 +35,10 @@ enum msg_type {
     MSG_CACHE, /* as READ, but only to have the blocks in the replica's memory: answered by DATA without data */
     MSG_SPANS,
     MSG_SPANS_REPLY,
+    /* health (docs/health.md) */
+    MSG_REPORT = 56, /* front end -> replica; it is not answered */
+    MSG_PROBE,       /* front end -> replica, with PROBE_BYTES of padding */
+    MSG_PROBE_ACK,   /* likewise, in the other direction */
     /* replica <-> replica */
     MSG_CATCHUP = 64,
     MSG_CATCHUP_ENTRY,
@@ -427,6 +432,7 @@ struct msg {
             const char *json; /* not NUL-terminated */
             uint32_t len;
         } status_reply;
+        const struct report *report;
     } u;
 };
 

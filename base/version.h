@@ -2,7 +2,7 @@
 #ifndef QBD_BASE_VERSION_H
 #define QBD_BASE_VERSION_H
 
-#define WIRE_VERSION 3 /* of what daemons and tools say to each other (base/wire.h) */
+#define WIRE_VERSION 4 /* of what daemons and tools say to each other (base/wire.h) */
 #define DISK_VERSION 3 /* of what a replica's disk holds (replica/store/disk_format.h) */
 
 #define VERSION_TEXT_OF(protocol, disk) "qbd " QBD_VERSION ", protocol " #protocol ", disk format " #disk

@@ -26,6 +26,8 @@ static size_t frame_bound(const struct msg *m)
     case MSG_STATUS_REPLY:
     case MSG_REGIONS_REPLY:
     case MSG_SPANS_REPLY:
+    case MSG_PROBE:
+    case MSG_PROBE_ACK:
         return sizeof(struct wire_header) + WIRE_BODY_MAX;
     default:
         return sizeof(struct wire_header) + BODY_SCRATCH;

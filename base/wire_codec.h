@@ -61,6 +61,10 @@ WIRE_CODEC(catchup);
 WIRE_CODEC(catchup_entry);
 WIRE_CODEC(catchup_end);
 
+/* wire_report.c; probe: of PROBE and PROBE_ACK */
+WIRE_CODEC(report);
+WIRE_CODEC(probe);
+
 /* wire_copy.c */
 WIRE_CODEC(regions);
 WIRE_CODEC(regions_reply);

@@ -78,6 +78,8 @@ struct export
     uint32_t n_busy;        /* connections that use it now */
     uint64_t payload_bytes; /* its part of what the server counts */
     bool held_up;           /* some of its clients wait for memory, or did in the last turn */
+    uint64_t failed_ns;     /* when a valid request last failed; 0: never */
+    int failed_error;       /* ... and its errno */
     /* NULL, or told once: no request of that client comes any more. Those under way say themselves whether they are abandoned. */
     void (*client_gone)(struct export * x, struct export_client * client);
     struct export *session; /* what NAME@holder means: the own session, and nobody else's. NULL: this export itself */

@@ -307,6 +307,32 @@ static void on_stall_timer(struct timer *t)
         timer_set(s->reactor, &s->stall_timer, now + NBD_STALL_CHECK_NS);
 }
 
+static uint64_t waiting_since(const struct nbd_conn *c)
+{
+    if (c->state == NBD_ATTACHING)
+        return c->go.since_ns;
+    if (!list_empty(&c->requests))
+        return container_of(c->requests.next, struct nbd_request, link)->submitted_ns;
+    return c->state == NBD_ADMISSION ? c->header_ns : 0;
+}
+
+struct nbd_waiters nbd_server_waiters(const struct nbd_server *s, const struct export *session)
+{
+    struct nbd_waiters w = {0};
+    list_for_each(n, &s->connections) {
+        const struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        struct export *x = c->state == NBD_ATTACHING ? c->go.export : c->export;
+        if (c->state == NBD_CLOSED || !x || nbd_volume_of(x) != session)
+            continue;
+        uint64_t since = waiting_since(c);
+        w.n_connected += !c->relayed;
+        w.waits_for_memory |= c->state == NBD_ADMISSION;
+        if (since != 0 && (w.oldest_ns == 0 || since < w.oldest_ns))
+            w.oldest_ns = since;
+    }
+    return w;
+}
+
 /* ---- closing ---- */
 
 /* What is with the export goes on without the connection. */

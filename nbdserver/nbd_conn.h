@@ -69,6 +69,14 @@ void nbd_server_accept(struct nbd_server *s, struct conn *c);
 /* attached, refused or state of x changed: clients that wait for it are looked at now (a slow poll finds out
  * otherwise). */
 void nbd_server_export_changed(struct nbd_server *s, const struct export *x);
+/* The clients of one volume, for its health report. */
+struct nbd_waiters {
+    uint32_t n_connected;
+    uint64_t oldest_ns;    /* since when the oldest request or handshake has waited for the server; 0: none waits */
+    bool waits_for_memory; /* some request waits for admission */
+};
+/* `session` is the volume's own export, not a relay in front of it. */
+struct nbd_waiters nbd_server_waiters(const struct nbd_server *s, const struct export *session);
 /* Closes all transmission-phase connections of this export (fenced: P7). NULL: of all. */
 void nbd_server_drop(struct nbd_server *s, const struct export *x, const char *why);
 /* Graceful: new requests are not read, requests under way complete, then connections close; drained is called once, at

@@ -86,6 +86,7 @@ struct nbd_request {
     struct nbd_conn *conn; /* NULL: gone, no reply */
     struct export *volume; /* counts the charge, too */
     struct nbd_header header;
+    uint64_t submitted_ns;
     uint64_t charge; /* bytes counted in server->payload_bytes */
 };
 
@@ -144,6 +145,7 @@ struct nbd_conn {
     uint64_t submitted_ns;    /* the last one */
     uint64_t unsent_charge;
     struct nbd_header header;    /* ADMISSION, DRAIN: the request */
+    uint64_t header_ns;          /* ADMISSION: when it arrived */
     struct nbd_request *payload; /* PAYLOAD: the WRITE, its piece and how much of that is there */
     uint32_t piece;
     bool filling; /* conn_recv_into is under way */

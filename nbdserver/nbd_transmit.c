@@ -87,6 +87,17 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
 
 /* ---- hand-over ---- */
 
+/* Only the storage's own failures matter for health. A write beyond the end of a volume that has just shrunk is not one. */
+static void note_failure(const struct nbd_conn *c, const struct nbd_request *r)
+{
+    struct export *volume = nbd_volume_of(c->export);
+    int error = r->x.error;
+    if (error != EIO && error != ENOMEM && (error != ENOSPC || r->x.offset + r->x.length > c->export->size_bytes))
+        return;
+    volume->failed_ns = io_turn_now(c->server->reactor);
+    volume->failed_error = error;
+}
+
 static void on_done(struct export_request *x)
 {
     struct nbd_request *r = container_of(x, struct nbd_request, x);
@@ -94,6 +105,8 @@ static void on_done(struct export_request *x)
     if (c) {
         list_remove(&r->link);
         nbd_share_give(c, &r->header);
+        if (x->error)
+            note_failure(c, r);
         if (x->error == EXPORT_IN_DOUBT)
             nbd_give_up(c, "its front end lost the volume's holder while it wrote"); /* it may have been written, or not */
         else
@@ -109,6 +122,7 @@ static void on_done(struct export_request *x)
 
 static void submit(struct nbd_conn *c, struct nbd_request *r)
 {
+    r->submitted_ns = io_turn_now(c->server->reactor);
     list_push_back(&c->requests, &r->link);
     nbd_share_take(c, &r->header);
     c->export->submit(c->export, &r->x); /* may be done, and c closed, when this returns */
@@ -374,6 +388,7 @@ static void on_request(struct nbd_conn *c, const struct nbd_header *h)
         return;
     }
     c->header = *h;
+    c->header_ns = io_turn_now(c->server->reactor);
     c->state = NBD_ADMISSION;
     if (!nbd_admit(c))
         nbd_wait_for_memory(c);

@@ -10,6 +10,33 @@
 #include "base/log.h"
 #include "nbdserver/team.h"
 
+static void report(struct served_volume *sv)
+{
+    struct service *s = sv->service;
+    const struct export *session = volume_export(sv->volume);
+    if (s->closing_volumes)
+        return;
+    struct nbd_waiters w = nbd_server_waiters(&s->nbd, session);
+    struct volume_clients clients = {
+        .export = sv->has_relay ? &sv->relay.export : session,
+        /* Stopping disconnects the clients. They then wait for another front end, which the last report has to say. */
+        .n_connected = s->stopping ? sv->clients_at_stop : w.n_connected,
+        .oldest_ns = w.oldest_ns,
+        .waits_for_memory = w.waits_for_memory,
+        .failed_ns = session->failed_ns,
+        .error = session->failed_error,
+    };
+    volume_report(sv->volume, &clients);
+}
+
+static void on_report_timer(struct timer *t)
+{
+    struct service *s = container_of(t, struct service, report_timer);
+    for (uint32_t i = 0; i < s->n_volumes; i++)
+        report(&s->volume[i]);
+    timer_set(s->reactor, t, io_now(s->reactor) + REPORT_INTERVAL_NS);
+}
+
 static void on_relay_state(void *user, struct relay *r)
 {
     struct service *s = user;
@@ -20,6 +47,7 @@ static void on_state(void *user, struct volume *v)
 {
     struct served_volume *sv = user;
     struct service *s = sv->service;
+    report(sv); /* first, so that the status knows of the front end when a client's handshake ends */
     nbd_server_export_changed(&s->nbd, volume_export(v));
     if (sv->has_relay)
         relay_update(&sv->relay);
@@ -183,6 +211,7 @@ static void close_volumes(struct service *s)
         return;
     s->closing_volumes = true;
     timer_cancel(s->reactor, &s->drain_timer);
+    timer_cancel(s->reactor, &s->report_timer);
     for (uint32_t i = 0; i < s->n_volumes; i++) {
         if (s->volume[i].has_relay)
             relay_close(&s->volume[i].relay);
@@ -209,6 +238,11 @@ void service_stop(struct service *s)
 {
     assert(!s->stopping);
     s->stopping = true;
+    for (uint32_t i = 0; i < s->n_volumes; i++) {
+        struct served_volume *sv = &s->volume[i];
+        sv->clients_at_stop = nbd_server_waiters(&s->nbd, volume_export(sv->volume)).n_connected;
+        report(sv);
+    }
     for (unsigned i = 0; i < s->n_listeners; i++)
         listener_close(s->listener[i]);
     s->n_listeners = 0;
@@ -246,6 +280,8 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     if (cb)
         s->cb = *cb;
     s->started_ns = io_now(r);
+    s->report_timer.fn = on_report_timer;
+    timer_set(r, &s->report_timer, s->started_ns + REPORT_INTERVAL_NS);
     nbd_server_init(&s->nbd, r);
     s->nbd.tls = o->client_tls;
     s->nbd.tls_required = o->tls_required;
@@ -302,6 +338,7 @@ int service_add_volume(struct service *s, const char *name)
     }
     s->export[s->n_volumes++] = open_relay(sv) ? &sv->relay.export : volume_export(sv->volume);
     s->nbd.exports = (struct export_list){.export = s->export, .n = s->n_volumes, .default_export = s->n_volumes == 1 ? s->export[0] -> name : NULL};
+    report(sv); /* each link sends it as soon as it is up */
     return 0;
 }
 

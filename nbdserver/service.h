@@ -46,6 +46,7 @@ struct served_volume {
     struct volume *volume;
     bool has_relay; /* other front ends are known, which may hold the volume */
     struct relay relay;
+    uint32_t clients_at_stop;
 };
 
 struct service {
@@ -62,7 +63,7 @@ struct service {
     uint32_t n_volumes, n_closed;
     struct listener *listener[SERVICE_LISTENERS_MAX];
     unsigned n_listeners;
-    struct timer drain_timer;
+    struct timer drain_timer, report_timer;
     uint64_t started_ns;
     bool stopping, closing_volumes, stopped;
 };

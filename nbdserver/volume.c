@@ -179,8 +179,7 @@ static void drop_abandoned(struct volume *v)
     }
 }
 
-/* It reads what none of the replicas that are there could give. */
-static bool reads_in_vain(struct export_request *r)
+bool request_reads_in_vain(struct export_request *r)
 {
     list_for_each(p, &request_state(r)->ops) {
         const struct volume_read *read = &container_of(p, struct volume_op, of_request)->read;
@@ -208,7 +207,7 @@ static struct export_request *find_overdue(struct volume *v, uint64_t now)
         struct export_request *r = container_of(p, struct export_request, link);
         if (now - request_state(r)->submitted_ns < v->options.fail_after_ns)
             break;
-        if (!has_majority || reads_in_vain(r) || writes_in_vain(v, r, now))
+        if (!has_majority || request_reads_in_vain(r) || writes_in_vain(v, r, now))
             return r;
     }
     return NULL;
@@ -487,6 +486,7 @@ void volume_pump(struct volume *v)
 static void link_up(struct replica_link *l)
 {
     struct volume *v = l->user;
+    report_link_up(v, l->index);
     for (uint32_t i = 0; i < v->n_groups; i++)
         volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_LINK_UP, .link = l->index});
     volume_pump(v);
@@ -521,6 +521,9 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
         replica_link_drop(l, "it sent a message of a group that this volume does not have");
         return;
     }
+    report_heard(v, l->index, m);
+    if (m->type == MSG_PROBE_ACK)
+        return;
     if (m->type == MSG_NACK && m->u.holder.unknown)
         v->unknown_at |= 1u << l->index;
     else
@@ -784,6 +787,7 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
         volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_DETACH});
     }
     volume_update_state(v);
+    report_stopped(v);
     for (uint32_t i = 0; i < v->n_links; i++)
         v->links_open += v->link[i].replica != NULL;
     for (uint32_t i = 0; i < v->n_links; i++)

@@ -33,6 +33,19 @@ MUST_USE int volume_open(struct reactor *r, const struct volume_options *o, cons
 struct export *volume_export(struct volume *v);
 /* The name of another live front end that has the volume, or NULL. */
 const char *volume_holder(const struct volume *v);
+
+/* The state of a volume's NBD clients. Times are those of io_now(), and 0 means "none". */
+struct volume_clients {
+    const struct export *export; /* the export that they use: its state says why it does not serve */
+    uint32_t n_connected;
+    uint64_t oldest_ns; /* since when the oldest request or handshake has waited */
+    bool waits_for_memory;
+    uint64_t failed_ns; /* when a request last failed */
+    int error;          /* ... and its errno */
+};
+/* Probes the replicas and sends them a health report (base/report.h). Call it every REPORT_INTERVAL_NS, and after on_state. */
+void volume_report(struct volume *v, const struct volume_clients *clients);
+
 /* Releases the leases; done when that was sent. */
 void volume_close(struct volume *v, void (*done)(void *user), void *user);
 void volume_free(struct volume *v);

@@ -228,6 +228,25 @@ struct member_change {
     void *user;
 };
 
+/* volume_report.c: the progress of one replica. Times are 0 while the condition does not hold. */
+struct link_progress {
+    uint64_t probed_ns;
+    bool connection_is_new;       /* no probe was sent on it yet */
+    uint64_t unanswered_since_ns; /* a probe is unanswered, or there is no connection to send one on */
+    uint32_t probes_unanswered;   /* at most one is sent on each connection */
+    uint64_t lagging_since_ns;    /* it has not acknowledged an entry in time */
+};
+
+struct volume_health {
+    struct report report; /* the newest one; role 0: none was made */
+    struct ballot ballot; /* of the marks */
+    struct slot_mark {
+        uint64_t at_ns, slot;
+    } mark[REPORT_STALL_NS / REPORT_INTERVAL_NS + 1]; /* the end of the log at each interval, newest first */
+    unsigned n_marks;
+    struct link_progress link[VOLUME_LINKS_MAX];
+};
+
 struct volume {
     struct reactor *reactor;
     struct volume_options options;
@@ -273,6 +292,7 @@ struct volume {
     uint64_t majority_lost_ns; /* when it was lost, while it is; 0 otherwise */
     bool served;               /* since the session began */
     uint64_t sessions, requests_failed;
+    struct volume_health health;
 };
 
 /* ---- volume.c ---- */
@@ -286,6 +306,15 @@ extern const struct replica_link_handler volume_link_handler;
 MUST_USE int group_propose(struct volume_group *g, struct entry *e);
 /* Answers a request: takes it off the list and calls done. No op refers to it any more. */
 void request_done(struct export_request *r, struct volume *v);
+/* True if the request reads a block that none of the connected replicas could deliver. */
+bool request_reads_in_vain(struct export_request *r);
+
+/* ---- volume_report.c ---- */
+void report_link_up(struct volume *v, uint32_t link);
+/* A message has arrived on the link. */
+void report_heard(struct volume *v, uint32_t link, const struct msg *m);
+/* Sends the last report, if any was sent before. */
+void report_stopped(struct volume *v);
 
 /* ---- volume_members.c ---- */
 void volume_link_init(struct volume *v, uint32_t i, const struct replica_config *replica);

@@ -38,6 +38,7 @@ static const struct replica_config *find_address(const struct volume *v, const s
 
 void volume_link_init(struct volume *v, uint32_t i, const struct replica_config *replica)
 {
+    v->health.link[i] = (struct link_progress){0};
     v->peer[i] = *replica;
     replica_link_init(&v->link[i], v->reactor, &v->peer[i], &v->options.config->id, &volume_link_handler, v, i);
     v->link[i].volume = v->name;

@@ -1,13 +1,18 @@
 #include "replica/problem.h"
 
 #include <stdarg.h>
+#include <stdio.h>
+
+#include "base/json.h"
+
+#define TEXT_MAX_BYTES 1024
 
 void problem_add(json_t *problems, const char *code, const char *advice, const char *fmt, ...)
 {
+    char message[TEXT_MAX_BYTES];
     va_list ap;
     va_start(ap, fmt);
-    json_t *message = json_vsprintf(fmt, ap);
+    vsnprintf(message, sizeof message, fmt, ap);
     va_end(ap);
-    /* A path or a peer's text may not be valid UTF-8. The problem must still be reported. */
-    json_array_append_new(problems, json_pack("{s:s, s:o, s:s}", "code", code, "message", message ? message : json_string(code), "advice", advice));
+    json_array_append_new(problems, json_pack("{s:s, s:o, s:o}", "code", code, "message", json_lossy_string(message), "advice", json_lossy_string(advice)));
 }

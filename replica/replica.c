@@ -11,6 +11,7 @@
 #include "base/mark.h"
 #include "replica/shards.h"
 
+#define LARGEST_WRITE_SLABS (ENTRY_MAX_BLOCKS / SLAB_BLOCKS)
 #define PAUSED_SAY_NS (10 * NS_PER_S)
 #define LOG_MIB_PER_GROUP 40u /* docs/store.md §2 "What waits for its commit" */
 
@@ -349,6 +350,8 @@ static void on_store_credits(void *user, uint64_t group, const struct credits *c
     if (!g)
         return;
     g->acceptor.credits = *c;
+    /* Each new attempt to grow sets `growing` for a moment. Only free space ends the condition. */
+    g->out_of_space = c->slabs < LARGEST_WRITE_SLABS && (g->out_of_space || !c->growing);
     if (g->replica->ready)
         replica_update_pause(g->replica);
 }
@@ -393,6 +396,7 @@ struct replica_group *replica_add_group(struct replica *r, const struct acceptor
     acceptor_init(&g->acceptor, s, io_now(r->reactor));
     catchup_init(g);
     copy_init(g);
+    reports_init(&g->reports);
     g->state_since_ns = io_now(r->reactor);
     list_push_back(&r->groups, &g->link);
     return g;
@@ -622,6 +626,7 @@ static void group_free(struct replica_group *g)
     }
     serve_drop_reads(g);
     peers_free_own(g);
+    reports_free(&g->reports);
     free(g);
 }
 

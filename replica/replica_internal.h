@@ -11,6 +11,7 @@
 #include "replica/copy.h"
 #include "replica/replica.h"
 #include "replica/storage_watch.h"
+#include "replica/reports.h"
 
 #define CATCHUP_PIECE_BYTES (4u << 20)
 #define CATCHUP_PIECE_ENTRIES 1024u
@@ -190,6 +191,8 @@ struct replica_group {
     enum group_state state; /* as last looked at, for status */
     uint64_t state_since_ns;
     struct accept_trace trace;
+    struct reports reports;
+    bool out_of_space; /* the largest write does not fit, and the store cannot grow */
 };
 
 /* latency.c: of the own WAL. */

@@ -30,6 +30,7 @@ static void leave(struct session *s)
     list_for_each(p, &r->groups) {
         struct replica_group *g = container_of(p, struct replica_group, link);
         struct acceptor_event ev = {.type = ACCEPTOR_LINK_DOWN, .link = id};
+        reports_disconnected(&g->reports, id);
         replica_step(g, &ev);
     }
 }
@@ -147,6 +148,16 @@ static void nack_unknown(struct session *s, const struct msg *m)
     wire_peer_send(&s->peer, &nack);
 }
 
+static void keep_codes_only(json_t *problems)
+{
+    size_t i;
+    json_t *problem;
+    json_array_foreach(problems, i, problem) {
+        json_object_del(problem, "message");
+        json_object_del(problem, "advice");
+    }
+}
+
 /* What goes first when all of it does not fit one message. At last nobody may conclude that a volume is not here. */
 static bool shorten(json_t *status, unsigned step)
 {
@@ -162,11 +173,14 @@ static bool shorten(json_t *status, unsigned step)
             json_object_del(report, "undecided");
         }
     } else if (step == 2) {
+        json_array_foreach(groups, i, group)
+            keep_codes_only(json_object_get(group, "problems"));
+    } else if (step == 3) {
         json_object_set_new(status, "state", json_string("has too many volumes to tell of"));
         json_object_del(status, "groups");
         json_object_del(scrub, "groups");
     }
-    return step < 3;
+    return step < 4;
 }
 
 void session_send_status(struct session *s, uint64_t cookie, json_t *status)
@@ -302,6 +316,23 @@ static void on_address(struct session *s, const struct msg *m)
         session_send_address_done(s, m->cookie, peers_learn(s->replica, &m->u.address.identity, m->u.address.name, m->u.address.address));
 }
 
+static void on_probe(struct session *s, const struct msg *m)
+{
+    struct msg ack = {.type = MSG_PROBE_ACK, .cookie = m->cookie, .group = m->group};
+    wire_peer_send(&s->peer, &ack);
+    store_probe_disk(s->replica->store);
+}
+
+static void on_report(struct session *s, const struct msg *m)
+{
+    struct replica_group *g = replica_find_group(s->replica, m->group);
+    struct report_sender from = {.name = s->name, .identity = &s->identity, .session = s->id};
+    if (s->role != ROLE_FRONTEND)
+        refuse(s, "only a front end may send a health report");
+    else if (g)
+        reports_take(&g->reports, &from, m, io_now(s->replica->reactor));
+}
+
 static bool is_for_us(struct session *s, const struct msg *m)
 {
     return uuid_equal(&m->target, &s->replica->superblock.identity);
@@ -328,6 +359,14 @@ static void dispatch(struct session *s, const struct msg *m)
     }
     if (m->type == MSG_ADDRESS) {
         on_address(s, m);
+        return;
+    }
+    if (m->type == MSG_PROBE) {
+        on_probe(s, m);
+        return;
+    }
+    if (m->type == MSG_REPORT) {
+        on_report(s, m);
         return;
     }
     if (m->type == MSG_SCRUB) {

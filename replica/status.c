@@ -130,6 +130,8 @@ static json_t *group_problems(const struct replica_group *g)
     peer_add_problems(g, problems);
     if (g->copy.phase != COPY_NONE && g->copy.refused)
         problem_add(problems, "copy_refused", "Replace this replica with qbd rebuild.", "cannot copy the volume: %s", g->copy.refused);
+    if (g->out_of_space)
+        problem_add(problems, "disk_full", "Free space on its file system, or trim the volume.", "its disk has no space for new writes");
     return problems;
 }
 
@@ -145,7 +147,19 @@ static json_t *replica_problems(const struct replica *r)
     if (r->listener && r->listener->error)
         problem_add(problems, "cannot_accept", "Raise the limit and restart the replica. Until then, front ends and peers cannot open new connections to it.",
                     "cannot accept connections on %s: %s", r->listener->address, error_text(r->listener->error));
+    uint64_t wait_ns = store_disk_wait_ns(r->store);
+    if (wait_ns >= REPORT_STALL_NS)
+        problem_add(problems, "disk_hung", "Look at the kernel's log on its host, and replace the disk if it does not recover.",
+                    "its disk has not completed an operation for %llu s", (unsigned long long)(wait_ns / NS_PER_S));
     return problems;
+}
+
+/* The status of all volumes has to fit into one message. */
+static void set_unless_empty(json_t *o, const char *key, json_t *array)
+{
+    if (json_array_size(array) > 0)
+        json_object_set(o, key, array);
+    json_decref(array);
 }
 
 static json_t *group_json(struct replica_group *g, uint64_t now)
@@ -169,7 +183,8 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     json_object_set_new(o, "learners", ids_json(a->committed.learner, a->committed.n_learners));
     if (a->has_uncommitted)
         json_object_set_new(o, "uncommitted_voters", ids_json(a->uncommitted.voter, a->uncommitted.n_voters));
-    json_object_set_new(o, "problems", group_problems(g));
+    set_unless_empty(o, "problems", group_problems(g));
+    set_unless_empty(o, "frontends", reports_json(&g->reports, now));
     json_object_set_new(o, "trace", trace_json(g));
     if (g->replica->shards)
         json_object_set_new(o, "shard", json_integer(g->replica->shard));

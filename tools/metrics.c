@@ -2,6 +2,7 @@
 #include "tools/metrics.h"
 
 #include "base/log.h"
+#include "tools/health.h"
 #include "tools/metrics_table.h"
 
 #include <stdlib.h>
@@ -45,6 +46,7 @@ struct page {
     struct metrics_input *in;
     char cluster[37];
     struct volume_view volumes[CONFIG_VOLUMES_MAX];
+    struct health *health; /* of each volume */
     struct part *parts;
     struct session *sessions;
     struct peer *peers;
@@ -78,6 +80,7 @@ static void find_parts(struct page *p)
     for (uint32_t i = 0; i < conf->n_volumes; i++) {
         const struct volume_config *v = &conf->volumes[i];
         volume_view_take(&p->volumes[i], v, p->in->replicas);
+        health_of_volume(conf, &p->volumes[i], p->in->replicas, &p->health[i]);
         for (uint32_t k = 0; k < conf->n_replicas; k++) {
             struct replica_view *r = &p->in->replicas[k];
             bool listed = false;
@@ -152,11 +155,13 @@ static void find_sessions(struct page *p)
 
 /* ---- volumes ---- */
 
-static bool volume_fact(const struct volume_view *v, enum volume_fact fact, double *ret)
+static bool volume_fact(const struct volume_view *v, const struct health *h, enum volume_fact fact, double *ret)
 {
-    double majority = v->n_voters / 2 + 1, redundancy = v->n_up_to_date - majority;
     bool held = *v->holder != '\0';
     switch (fact) {
+    case V_HEALTH:
+        *ret = h->level;
+        return true;
     case V_CREATED:
         *ret = v->exists;
         return v->exists || v->not_created;
@@ -179,10 +184,10 @@ static bool volume_fact(const struct volume_view *v, enum volume_fact fact, doub
         *ret = v->n_full;
         return true;
     case V_REDUNDANCY:
-        *ret = redundancy;
+        *ret = h->may_fail;
         return !v->not_created;
     case V_QUORUM:
-        *ret = redundancy >= 0;
+        *ret = v->n_up_to_date > v->n_voters / 2;
         return !v->not_created;
     case V_IN_USE:
         *ret = v->streams;
@@ -208,11 +213,17 @@ static void put_volumes(struct page *p)
     double value;
     for (enum volume_fact fact = 0; fact < V_FACTS; fact++)
         for (uint32_t i = 0; i < conf->n_volumes; i++)
-            if (volume_fact(&p->volumes[i], fact, &value))
+            if (volume_fact(&p->volumes[i], &p->health[i], fact, &value))
                 put(p, &metric_volume[fact], value, LABEL("volume", conf->volumes[i].name), none, none);
     for (uint32_t i = 0; i < conf->n_volumes; i++)
         if (*p->volumes[i].holder)
             put(p, &metric_volume_holder, 1, LABEL("volume", conf->volumes[i].name), LABEL("holder", p->volumes[i].holder), none);
+    for (uint32_t i = 0; i < conf->n_volumes; i++)
+        for (unsigned k = 0; k < p->health[i].n_problems; k++) {
+            const struct health_problem *problem = &p->health[i].problem[k];
+            put(p, &metric_volume_problem, problem->level, LABEL("volume", conf->volumes[i].name), LABEL("code", problem->code),
+                LABEL("subject", problem->subject));
+        }
 }
 
 /* ---- replicas ---- */
@@ -261,6 +272,9 @@ static const struct {
 } states[] = {
     {"up to date", "up_to_date"},
     {"joining", "joining"},
+    {"storage lost", "storage_lost"},
+    {"stalled", "stalled"},
+    {"disk hangs", "disk_hangs"},
     {"behind", "behind"},
     {"needs copy", "needs_copy"},
     {"copying", "copying"},
@@ -389,7 +403,7 @@ static void put_exporter(struct page *p)
 void metrics_write(FILE *f, struct metrics_input *in)
 {
     struct page *p = calloc(1, sizeof *p);
-    if (!p)
+    if (!p || !(p->health = calloc(in->conf->n_volumes + 1, sizeof *p->health)))
         abort();
     p->text.f = f;
     p->in = in;
@@ -403,6 +417,7 @@ void metrics_write(FILE *f, struct metrics_input *in)
     put_frontends(p);
     put_sessions(p);
     put_peers(p);
+    free(p->health);
     free(p->parts);
     free(p->sessions);
     free(p->peers);
@@ -418,7 +433,7 @@ void metrics_list(void (*fn)(void *user, const char *name, const char *type, con
     SAY(metric_exporter_info), SAY(metric_exporter_config_ok), SAY(metric_exporter_errors), SAY(metric_exporter_seconds);
     for (size_t i = 0; i < V_FACTS; i++)
         SAY(metric_volume[i]);
-    SAY(metric_volume_holder);
+    SAY(metric_volume_holder), SAY(metric_volume_problem);
     SAY(metric_replica_up), SAY(metric_replica_info), SAY(metric_replica_scrub_running);
     SAY(metric_replica_wal_live), SAY(metric_replica_wal_redo);
     SAY_TOLD(metrics_of_replica);

@@ -66,6 +66,7 @@ static int print_once(struct metrics_source *s, struct why *why)
     good &= fflush(stdout) == 0;
     int err = good ? 0 : errno;
     free(text);
+    clearerr(stdout);        /* the outcome is judged here */
     if (err && err != EPIPE) /* a reader that has seen enough, as head has, is no failure */
         return because(why, "cannot write the metrics: %s", strerror(err));
     return 0;

@@ -4,6 +4,8 @@
  * it is as new as one can be had, and no number of scrapers asks the daemons more often than rounds take. */
 #include "tools/metrics_http.h"
 
+#include "tools/stream.h"
+
 #include <errno.h>
 #include <microhttpd.h>
 #include <netdb.h>
@@ -130,7 +132,7 @@ static int listen_at(const char *address, char where[300], struct why *why)
         return because(why, "--listen: %s is no address (HOST:PORT, [V6]:PORT or :PORT)", address);
     int err = getaddrinfo(*host ? host : NULL, port, &hints, &found), fd = -1;
     if (err)
-        return because(why, "--listen: cannot resolve %s: %s", address, gai_strerror(err));
+        return because(why, "--listen: cannot resolve %s: %s", address, stream_resolve_error(err));
     for (const struct addrinfo *ai = found; ai && fd < 0; ai = ai->ai_next)
         fd = bind_to(ai);
     if (fd < 0)

@@ -180,6 +180,7 @@ const struct metric_family metric_exporter_info = {"qbd_exporter_info", "gauge",
                            metric_exporter_seconds = {"qbd_exporter_scrape_duration_seconds", "gauge", "How long asking the daemons took."};
 
 const struct metric_family metric_volume[V_FACTS] = {
+    [V_HEALTH] = {"qbd_volume_health", "gauge", "0: all is well; 1: requests are served, and there is a problem; 2: requests wait or fail."},
     [V_CREATED] = {"qbd_volume_created", "gauge", "1: it exists; 0: no replica has it; absent: not all can be asked."},
     [V_SIZE] = {"qbd_volume_size_bytes", "gauge", "The volume's size, as its replicas know it."},
     [V_VOTERS] = {"qbd_volume_voters", "gauge", "Replicas that vote on its log; the configuration's number while none answers."},
@@ -195,6 +196,8 @@ const struct metric_family metric_volume[V_FACTS] = {
     [V_LEASE] = {"qbd_volume_lease_remaining_seconds", "gauge", "How long the lease would last without being renewed; absent: nobody holds it."},
     [V_COMMIT] = {"qbd_volume_commit_slot", "gauge", "Highest log slot that any replica knows to be chosen."},
 };
+const struct metric_family metric_volume_problem = {"qbd_volume_problem", "gauge",
+                                                    "One series for each problem that qbd status shows: 1 for a warning, 2 for an error."};
 const struct metric_family metric_volume_holder = {"qbd_volume_holder", "gauge", "Always 1; which front end holds the volume."};
 
 const struct metric_family metric_replica_up = {"qbd_replica_up", "gauge", "1: the daemon answered when this page was made."},

@@ -31,11 +31,12 @@ bool metrics_number(json_t *status, const struct told *m, double *ret);
 /* ---- what is worked out ---- */
 
 extern const struct metric_family metric_exporter_info, metric_exporter_config_ok, metric_exporter_errors, metric_exporter_seconds, metric_volume_holder,
-    metric_replica_up, metric_replica_info, metric_replica_scrub_running, metric_replica_wal_live, metric_replica_wal_redo, metric_part_state,
-    metric_part_behind, metric_part_lease, metric_part_copying, metric_part_refused, metric_frontend_up, metric_frontend_info, metric_session_state,
-    metric_peer_link, metric_peer_stream;
+    metric_volume_problem, metric_replica_up, metric_replica_info, metric_replica_scrub_running, metric_replica_wal_live, metric_replica_wal_redo,
+    metric_part_state, metric_part_behind, metric_part_lease, metric_part_copying, metric_part_refused, metric_frontend_up, metric_frontend_info,
+    metric_session_state, metric_peer_link, metric_peer_stream;
 
 enum volume_fact {
+    V_HEALTH,
     V_CREATED,
     V_SIZE,
     V_VOTERS,

@@ -1,9 +1,11 @@
 /* The command qbd status: what the daemons say (view.c), as tables for people or as JSON. */
+#include "tools/health.h"
 #include "tools/scrub.h"
 #include "tools/table.h"
 #include "tools/view.h"
 #include "tools/which_cluster.h"
 
+#include "base/json.h"
 #include "base/log.h"
 
 #include <argp.h>
@@ -25,7 +27,15 @@ struct status_report {
     struct cluster_dir dir; /* its conf is the configuration either way */
     const char *cluster;    /* the file's name, or NULL: it is local */
     struct replica_view replicas[CONFIG_REPLICAS_MAX];
+    struct health health; /* of the volume that was judged last */
 };
+
+static const struct health *judge(struct status_report *s, const struct volume_config *config, struct volume_view *ret)
+{
+    volume_view_take(ret, config, s->replicas);
+    health_of_volume(&s->dir.conf, ret, s->replicas, &s->health);
+    return &s->health;
+}
 
 static void print_replicas(const struct status_report *s, const struct volume_config *config, const struct volume_view *v)
 {
@@ -71,10 +81,16 @@ static void print_warnings(const struct volume_view *v)
     if (v->size_bytes != v->config->size_bytes)
         printf("warning: the volume has %s (%" PRIu64 " bytes), the configuration says %s (%" PRIu64 " bytes)\n", has, v->size_bytes, says,
                v->config->size_bytes);
-    if (v->n_unnamed > 0)
-        printf("warning: %" PRIu32 " of the volume's voters are not among the replicas that this configuration gives it: it may be an old one\n", v->n_unnamed);
     if (v->n_voters != v->config->n_replicas)
         printf("warning: the volume has %" PRIu32 " members, the configuration says %" PRIu32 "\n", v->n_voters, v->config->n_replicas);
+}
+
+static void print_problems(const struct health *h)
+{
+    for (unsigned i = 0; i < h->n_problems; i++) {
+        const struct health_problem *p = &h->problem[i];
+        printf("%s%s: %s\n  %s\n", i ? "" : "\n", health_level_name(p->level), p->message, p->advice);
+    }
 }
 
 static void print_report(struct status_report *s)
@@ -82,9 +98,8 @@ static void print_report(struct status_report *s)
     for (uint32_t i = 0; i < s->dir.conf.n_volumes; i++) {
         const struct volume_config *config = &s->dir.conf.volumes[i];
         struct volume_view v;
-        char size[32], redundancy[192];
-        volume_view_take(&v, config, s->replicas);
-        volume_view_redundancy(&v, redundancy, sizeof redundancy);
+        char size[32];
+        const struct health *h = judge(s, config, &v);
         printf("%s", i ? "\n" : "");
         if (v.not_created) {
             if (s->cluster)
@@ -96,20 +111,29 @@ static void print_report(struct status_report *s)
         size_describe(v.size_bytes, size, sizeof size);
         printf("%s: %s, ", config->name, size);
         print_holder(&v);
-        printf("%s\n", redundancy);
+        printf("%s\n", h->summary);
         print_warnings(&v);
         printf("\n");
         print_replicas(s, config, &v);
         scrub_print_last(config, s->replicas);
+        print_problems(h);
+    }
+}
+
+static void append_problems(json_t *problems, const char *volume, const struct health *h)
+{
+    for (unsigned i = 0; i < h->n_problems; i++) {
+        const struct health_problem *p = &h->problem[i];
+        json_array_append_new(problems, json_pack("{s:s, s:s, s:s, s:s, s:o, s:o}", "level", health_level_name(p->level), "code", p->code, "volume", volume,
+                                                  "subject", p->subject, "message", json_lossy_string(p->message), "advice", json_lossy_string(p->advice)));
     }
 }
 
 static json_t *report_volume(struct status_report *s, const struct volume_config *config)
 {
+    static const char *const volume_health[] = {[HEALTH_OK] = "healthy", [HEALTH_WARNING] = "degraded", [HEALTH_ERROR] = "unavailable"};
     struct volume_view v;
-    char redundancy[192];
-    volume_view_take(&v, config, s->replicas);
-    volume_view_redundancy(&v, redundancy, sizeof redundancy);
+    const struct health *h = judge(s, config, &v);
     json_t *replicas = json_array();
     for (uint32_t i = 0; i < config->n_replicas; i++) {
         const struct replica_view *r = &s->replicas[config->replica[i]];
@@ -127,45 +151,51 @@ static json_t *report_volume(struct status_report *s, const struct volume_config
             json_object_set(o, "scrub", json_object_get(r->status, "scrub"));
         json_array_append_new(replicas, o);
     }
-    return json_pack("{s:s, s:I, s:I, s:b, s:i, s:i, s:i, s:i, s:s, s:s, s:I, s:b, s:I, s:o}", "name", config->name, "group", (json_int_t)config->group,
-                     "size_bytes", (json_int_t)v.size_bytes, "created", !v.not_created, "up_to_date", (int)v.n_up_to_date, "of", (int)v.n_voters, "answering",
-                     (int)v.n_answering, "lost", (int)v.n_lost, "redundancy", redundancy, "holder", v.holder, "lease_ms", (json_int_t)v.lease_ms, "in_use",
-                     v.streams, "commit", (json_int_t)v.commit, "replicas", replicas);
+    return json_pack("{s:s, s:s, s:i, s:I, s:I, s:b, s:i, s:i, s:i, s:i, s:s, s:s, s:I, s:b, s:I, s:o}", "name", config->name, "health",
+                     volume_health[h->level], "may_fail", h->may_fail, "group", (json_int_t)config->group, "size_bytes", (json_int_t)v.size_bytes, "created",
+                     !v.not_created, "up_to_date", (int)v.n_up_to_date, "of", (int)v.n_voters, "answering", (int)v.n_answering, "lost", (int)v.n_lost,
+                     "redundancy", h->summary, "holder", v.holder, "lease_ms", (json_int_t)v.lease_ms, "in_use", v.streams, "commit", (json_int_t)v.commit,
+                     "replicas", replicas);
 }
 
 static void print_report_json(struct status_report *s)
 {
-    json_t *volumes = json_array();
-    for (uint32_t i = 0; i < s->dir.conf.n_volumes; i++)
+    json_t *volumes = json_array(), *problems = json_array();
+    enum health_level worst = HEALTH_OK;
+    for (uint32_t i = 0; i < s->dir.conf.n_volumes; i++) {
         json_array_append_new(volumes, report_volume(s, &s->dir.conf.volumes[i]));
-    json_t *o = json_pack("{s:o}", "volumes", volumes);
+        append_problems(problems, s->dir.conf.volumes[i].name, &s->health);
+        worst = s->health.level > worst ? s->health.level : worst;
+    }
+    json_t *o = json_pack("{s:s, s:o, s:o}", "health", health_level_name(worst), "problems", problems, "volumes", volumes);
     json_dumpf(o, stdout, JSON_INDENT(2));
     putchar('\n');
     json_decref(o);
 }
 
-/* A line for each volume, and the exit status for the worst of them: 0: all is well; 2: fewer replicas may fail than should; 1: requests wait or fail. */
+/* Prints a line for each volume. Returns the exit status for the worst of them. */
 static int check_volumes(struct status_report *s)
 {
-    bool wait = false, reduced = false;
+    static const int exit_status[] = {[HEALTH_OK] = 0, [HEALTH_WARNING] = 2, [HEALTH_ERROR] = 1};
+    enum health_level worst = HEALTH_OK;
     for (uint32_t i = 0; i < s->dir.conf.n_volumes; i++) {
         struct volume_view v;
-        char redundancy[192];
-        volume_view_take(&v, &s->dir.conf.volumes[i], s->replicas);
-        volume_view_redundancy(&v, redundancy, sizeof redundancy);
-        printf("%s: %s\n", v.config->name, redundancy);
-        uint32_t majority = v.n_voters / 2 + 1;
-        wait |= v.n_up_to_date < majority || v.n_full >= majority;
-        reduced |= v.n_up_to_date < v.n_voters;
+        const struct health *h = judge(s, &s->dir.conf.volumes[i], &v);
+        printf("%s: %s", v.config->name, h->summary);
+        for (unsigned k = 0; k < h->n_problems; k++)
+            if (!strstr(h->summary, h->problem[k].message))
+                printf("; %s", h->problem[k].message);
+        printf("\n");
+        worst = h->level > worst ? h->level : worst;
     }
-    return wait ? 1 : reduced ? 2 : 0;
+    return exit_status[worst];
 }
 
 enum { OPTION_JSON = 256, OPTION_CHECK };
 
 static const struct argp_option status_options[] = {
     {"json", OPTION_JSON, NULL, 0, "For programs", 0},
-    {"check", OPTION_CHECK, NULL, 0, "One line for each volume; the exit status is 1 when requests wait or fail, 2 when a replica is not up to date", 0},
+    {"check", OPTION_CHECK, NULL, 0, "Print one line for each volume. Exit with 1 if requests wait or fail, and with 2 if there is any other problem", 0},
     {0},
 };
 

@@ -10,9 +10,6 @@
 #include <stdio.h>
 
 #define ASK_TIMEOUT_MS 1500
-/* What a store keeps back (replica/store/slabs.c), in slabs of 64 KiB. */
-#define RESERVE_WHOLE_SLABS ((INT64_C(2) << 30) >> 16)
-#define RESERVE_MIN_SLABS ((INT64_C(256) << 20) >> 16)
 
 int64_t json_number_or(json_t *o, const char *key, int64_t otherwise)
 {
@@ -34,6 +31,8 @@ void replica_view_take(struct replica_view *r, const struct cluster_config *conf
     r->local = d;
     if (d) {
         r->process = cluster_process(d, config->name);
+        if (r->process.error) /* its process may run, so its answer decides */
+            r->process.state = PROCESS_RUNNING;
         if (r->process.state != PROCESS_RUNNING)
             return;
     }
@@ -162,6 +161,8 @@ static void see_holder(struct volume_view *v, const struct replica_view *r, uint
     const char *name = json_text_or(holder, "name", "");
     int64_t lease_ms = json_number_or(holder, "remaining_ms", 0);
     uint64_t promised = (uint64_t)json_number_or(r->group, "promised_round", 0);
+    if (promised > v->promised_round)
+        v->promised_round = promised;
     if (!*name && lease_ms > v->unnamed_lease_ms)
         v->unnamed_lease_ms = lease_ms;
     if (!*name || promised < *round)
@@ -180,6 +181,8 @@ static void see_group(struct volume_view *v, const struct replica_view *r)
         return;
     json_t *voters = json_object_get(r->group, "voters");
     v->exists = true;
+    if (commit > v->commit || !v->next_voters)
+        v->next_voters = json_object_get(r->group, "uncommitted_voters");
     v->commit = commit;
     v->size_bytes = (uint64_t)json_number_or(r->group, "size_bytes", (int64_t)v->config->size_bytes);
     if (json_array_size(voters) > 0) {
@@ -203,25 +206,84 @@ bool replica_view_is_fresh(const struct replica_view *r)
     return r->local && r->local->created && r->process.state == PROCESS_GONE && !cluster_replica_formatted(r->local, r->config->name);
 }
 
-/* Nothing to give away (store.md "Space"): all but what is promised and the store's own reserve is taken, and no
- * extent is being made. */
-static bool has_no_space(const struct replica_view *r)
+static bool lists_code(json_t *problems, const char *code)
 {
-    json_t *store = json_object_get(r->status, "store"), *stores = json_object_get(r->status, "stores");
-    if (stores) /* one for each shard: the group has what its own has */
-        store = json_array_get(stores, (size_t)json_number_or(r->group, "shard", 0));
-    int64_t total = json_number_or(store, "slabs_total", 0), free_slabs = json_number_or(store, "slabs_free", total);
-    int64_t kept = total < RESERVE_WHOLE_SLABS ? total / 8 : total / 64;
-    if (total >= RESERVE_WHOLE_SLABS && kept < RESERVE_MIN_SLABS)
-        kept = RESERVE_MIN_SLABS;
-    return r->group && total > 0 && free_slabs <= json_number_or(store, "slabs_reserved", 0) + kept && !json_is_true(json_object_get(store, "growing"));
+    size_t i;
+    json_t *p;
+    json_array_foreach(problems, i, p)
+        if (strcmp(json_text_or(p, "code", ""), code) == 0)
+            return true;
+    return false;
+}
+
+bool replica_view_has_problem(const struct replica_view *r, const char *code)
+{
+    return lists_code(json_object_get(r->status, "problems"), code) || lists_code(json_object_get(r->group, "problems"), code);
+}
+
+bool replica_view_is_listed(const struct replica_view *r, json_t *identities)
+{
+    return lists(identities, &r->config->identity);
+}
+
+bool frontend_is_live(json_t *report)
+{
+    return json_is_true(json_object_get(report, "connected")) && json_number_or(report, "age_ms", INT64_MAX) < (int64_t)(REPORT_FRESH_NS / NS_PER_MS) &&
+           strcmp(json_text_or(report, "role", ""), "stopped") != 0;
+}
+
+/* The replicas are asked one after the other, so the ages of one report differ a little among them. */
+static bool is_better_report(json_t *a, json_t *b)
+{
+    if (frontend_is_live(a) != frontend_is_live(b))
+        return frontend_is_live(a);
+    return json_number_or(a, "age_ms", INT64_MAX) < json_number_or(b, "age_ms", INT64_MAX);
+}
+
+static void see_frontends(struct volume_view *v, const struct replica_view *r)
+{
+    size_t i;
+    json_t *report;
+    json_array_foreach(json_object_get(r->group, "frontends"), i, report) {
+        uint32_t k = 0;
+        while (k < v->n_frontends && strcmp(json_text_or(v->frontends[k], "name", ""), json_text_or(report, "name", "")) != 0)
+            k++;
+        if (k < v->n_frontends && is_better_report(report, v->frontends[k]))
+            v->frontends[k] = report;
+        else if (k == v->n_frontends && k < VIEW_FRONTENDS_MAX)
+            v->frontends[v->n_frontends++] = report;
+    }
+}
+
+static void find_serving(struct volume_view *v)
+{
+    for (uint32_t i = 0; i < v->n_frontends; i++) {
+        json_t *f = v->frontends[i];
+        bool serves = frontend_is_live(f) && strcmp(json_text_or(f, "role", ""), "serving") == 0;
+        if (serves && json_number_or(f, "round", 0) > json_number_or(v->serving, "round", -1))
+            v->serving = f;
+    }
+}
+
+json_t *frontend_stall(json_t *report, const struct replica_view *r)
+{
+    char id[37];
+    size_t i;
+    json_t *stall;
+    uuid_format(&r->config->identity, id);
+    json_array_foreach(json_object_get(report, "stalled"), i, stall)
+        if (strcmp(json_text_or(stall, "replica", ""), id) == 0)
+            return stall;
+    return NULL;
 }
 
 /* While somebody streams, who takes no part in it does not count; while nobody does, holding all that any replica
  * knows to be chosen is enough. */
-static bool counts(const struct volume_view *v, const struct replica_view *r)
+bool volume_view_counts(const struct volume_view *v, const struct replica_view *r)
 {
     if (!replica_view_up_to_date(r) || is_stranger(v, r))
+        return false;
+    if (frontend_stall(v->serving, r) || replica_view_has_problem(r, "disk_hung"))
         return false;
     return v->streams ? replica_view_streams(r) : replica_view_behind(r, v->commit) <= 0;
 }
@@ -237,18 +299,20 @@ void volume_view_take(struct volume_view *v, const struct volume_config *config,
         replica_view_select(r, config->group);
         see_group(v, r);
         see_holder(v, r, &round);
+        see_frontends(v, r);
         v->streams |= replica_view_streams(r);
         v->n_answering += r->status != NULL;
         v->n_silent += !r->status && (!r->local || r->process.state == PROCESS_RUNNING);
         n_asked += r->status && (is_no_member(r) || strcmp(json_text_or(r->status, "state", "up"), "up") == 0);
         created |= r->local && r->local->created;
     }
+    find_serving(v);
     for (uint32_t i = 0; i < config->n_replicas; i++) {
         const struct replica_view *r = &replicas[config->replica[i]];
-        v->n_up_to_date += counts(v, r);
+        v->n_up_to_date += volume_view_counts(v, r);
         n_fresh += replica_view_is_fresh(r);
         n_named += !replica_view_is_fresh(r) && !is_stranger(v, r);
-        v->n_full += has_no_space(r);
+        v->n_full += replica_view_has_problem(r, "disk_full");
     }
     uint32_t n_missing = v->n_voters > n_named ? v->n_voters - n_named : 0;
     v->n_lost = n_missing < n_fresh ? n_missing : n_fresh;
@@ -261,39 +325,17 @@ const char *volume_view_state(const struct volume_view *v, const struct replica_
 {
     if (replica_view_up_to_date(r) && is_stranger(v, r))
         return "not a member";
+    if (replica_view_has_problem(r, "disk_hung"))
+        return "disk hangs";
+    if (replica_view_up_to_date(r) && frontend_stall(v->serving, r))
+        return "stalled";
     if (v->streams && replica_view_up_to_date(r) && !replica_view_streams(r))
         return "joining";
-    if (!v->streams && replica_view_up_to_date(r) && !counts(v, r))
+    if (!v->streams && replica_view_up_to_date(r) && !volume_view_counts(v, r))
         return "behind";
     const char *state = replica_view_state(r, r->local);
     bool empty = !r->group && v->exists && strcmp(state, "not a member") == 0;
     return empty ? "not a member: needs rebuild" : state; /* the volume is there, and this disk has nothing of it */
-}
-
-void volume_view_redundancy(const struct volume_view *v, char *buf, size_t cap)
-{
-    uint32_t n = v->n_voters, majority = n / 2 + 1;
-    if (v->not_created) {
-        snprintf(buf, cap, "not created");
-        return;
-    }
-    if (v->n_answering == 0 && v->n_silent > 0) {
-        snprintf(buf, cap, "not known whether any replica is up to date: none answers");
-        return;
-    }
-    int used = snprintf(buf, cap, "%" PRIu32 " of %" PRIu32 " replicas up to date", v->n_up_to_date, n);
-    if (v->n_up_to_date > majority)
-        used += snprintf(buf + used, cap - (size_t)used, "; any %" PRIu32 " may fail", v->n_up_to_date - majority);
-    else if (v->n_up_to_date == majority)
-        used += snprintf(buf + used, cap - (size_t)used, "; none of them may fail");
-    else if (v->n_lost > n - majority)
-        used += snprintf(buf + used, cap - (size_t)used, "; a majority is lost: %" PRIu32 " replicas need a rebuild", v->n_lost);
-    else if (v->n_unnamed > 0)
-        used += snprintf(buf + used, cap - (size_t)used, "; of %" PRIu32 " nothing is known: this configuration does not name them", v->n_unnamed);
-    else
-        used += snprintf(buf + used, cap - (size_t)used, "; requests wait for %" PRIu32 " more", majority - v->n_up_to_date);
-    if (v->n_full >= majority)
-        snprintf(buf + used, cap - (size_t)used, "; no space: writes get ENOSPC");
 }
 
 /* One that is missing is most likely a disk that was replaced when it had just been given its vote. */

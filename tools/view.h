@@ -18,6 +18,8 @@ struct replica_view {
     struct why why;                  /* no status: why */
 };
 
+#define VIEW_FRONTENDS_MAX 16
+
 struct volume_view {
     const struct volume_config *config;
     bool exists;         /* some replica has the group */
@@ -26,15 +28,20 @@ struct volume_view {
     uint64_t size_bytes; /* the group's own; the configuration's while nobody tells */
     uint32_t n_voters;   /* as is this */
     json_t *voters;      /* borrowed from a replica's status, or NULL */
+    json_t *next_voters; /* likewise: those of a change that is not committed yet */
     uint32_t n_answering, n_up_to_date;
     uint32_t n_silent;  /* do not answer, and may be well: elsewhere, or running here */
     uint32_t n_lost;    /* voters that cannot come back by themselves */
     uint32_t n_unnamed; /* voters that the configuration does not give the volume, and that may be well */
-    uint32_t n_full;    /* have no room to give away */
+    uint32_t n_full;    /* have no space for new writes */
     uint64_t commit;    /* the highest that any replica knows */
     const char *holder; /* "" : nobody */
     int64_t lease_ms;
-    int64_t unnamed_lease_ms; /* of a holder whose name no replica knows: 0: none */
+    int64_t unnamed_lease_ms;              /* of a holder whose name no replica knows: 0: none */
+    uint64_t promised_round;               /* the highest that any replica knows; 0: no front end has ever held the volume */
+    json_t *frontends[VIEW_FRONTENDS_MAX]; /* the newest report of each front end (base/report.h), borrowed */
+    uint32_t n_frontends;
+    json_t *serving; /* of these, the live one that serves, or NULL */
 };
 
 /* d: NULL for a cluster that is not local. Unpaused local processes and all remote ones are asked. */
@@ -54,6 +61,9 @@ bool replica_view_votes(const struct replica_view *r); /* by the membership that
  * holds has none.) */
 bool replica_view_up_to_date(const struct replica_view *r);
 bool replica_view_streams(const struct replica_view *r); /* a voter that is in the holder's stream */
+bool replica_view_is_listed(const struct replica_view *r, json_t *identities);
+/* True if it reports a problem with this code, for all volumes or for the selected one. */
+bool replica_view_has_problem(const struct replica_view *r, const char *code);
 /* A disk that has nothing of the group, or only learns it: what the voter before it held is gone for good. */
 bool replica_view_is_fresh(const struct replica_view *r);
 /* Slots it lacks of `commit`; -1 when unknown. */
@@ -64,10 +74,15 @@ int64_t replica_view_position(const struct replica_view *r); /* durable through;
 MUST_USE int voters_in_config(const struct cluster_config *conf, const char *volume, const struct membership *m, uint32_t ret[MEMBERS_MAX], struct why *why);
 /* Selects the volume's group in its replicas' views. */
 void volume_view_take(struct volume_view *v, const struct volume_config *config, struct replica_view *replicas);
-/* As replica_view_state, and "joining": it holds everything, but takes no part in the stream that others are in. */
+/* As replica_view_state, with three more states. "joining": it holds everything, but takes no part in the stream that others
+ * are in. "stalled": the front end sees no progress. "disk hangs": its disk does not complete operations. */
 const char *volume_view_state(const struct volume_view *v, const struct replica_view *r);
-/* "3 of 3 replicas up to date; any 1 may fail" */
-void volume_view_redundancy(const struct volume_view *v, char *buf, size_t cap);
+/* True if the replica is a voter that holds everything and makes progress. */
+bool volume_view_counts(const struct volume_view *v, const struct replica_view *r);
+/* The part of a front end's report (which may be NULL) that says that this replica makes no progress, or NULL. */
+json_t *frontend_stall(json_t *report, const struct replica_view *r);
+/* True if this report of a front end is recent, and the front end has neither stopped nor lost its connections since. */
+bool frontend_is_live(json_t *report);
 
 int64_t json_number_or(json_t *o, const char *key, int64_t otherwise);
 const char *json_text_or(json_t *o, const char *key, const char *otherwise);

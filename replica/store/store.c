@@ -567,7 +567,8 @@ void store_schedule_kick(struct store *s)
 
 static void try_close(struct store *s)
 {
-    if (!s->closing || s->cycle.state != CYCLE_IDLE || s->growing || !list_empty(&s->readings) || !list_empty(&s->large_writes) || !list_empty(&s->value_reads))
+    if (!s->closing || s->cycle.state != CYCLE_IDLE || s->growing || !list_empty(&s->readings) || !list_empty(&s->large_writes) ||
+        !list_empty(&s->value_reads) || s->probing)
         return;
     if (s->ready && !s->dead && store_dirty(s)) {
         cycle_start(s);

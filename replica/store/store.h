@@ -396,6 +396,11 @@ struct store_stats {
     uint64_t bad_blocks, repaired_blocks;
     bool checkpointing, growing;
 };
+/* Reads one page of the disk in the background, at most once a second, so that an idle disk that hangs is noticed. If several
+ * pages in a row cannot be read, on_fatal follows. */
+void store_probe_disk(struct store *s);
+/* Returns how long the oldest unfinished WAL write or disk probe has been waiting for the disk, or 0. */
+uint64_t store_disk_wait_ns(const struct store *s);
 void store_get_stats(const struct store *s, struct store_stats *ret);
 /* A sentence that says why the extent file that the store needs cannot be created, or NULL. Valid until the caller returns to the reactor. */
 const char *store_grow_error(const struct store *s);

@@ -623,6 +623,11 @@ void wal_trim(struct wal *w, const struct wal_position *tail, uint64_t redo_lsn)
     w->redo_lsn = redo_lsn;
 }
 
+uint64_t wal_oldest_write_ns(const struct wal *w)
+{
+    return list_empty(&w->writing) ? 0 : container_of(w->writing.next, struct wal_write, link)->submitted_ns;
+}
+
 void wal_get_stats(const struct wal *w, struct wal_stats *ret)
 {
     *ret = w->stats;

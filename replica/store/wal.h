@@ -126,6 +126,8 @@ void wal_trim(struct wal *w, const struct wal_position *tail, uint64_t redo_lsn)
  * -ENOMEM: arena at its limit). May call fn before it returns. */
 void wal_read_entry(struct wal *w, struct wal_place place, void (*fn)(void *user, struct entry *e, int err), void *user);
 
+/* When the oldest write that is not durable yet began; 0: there is none. */
+uint64_t wal_oldest_write_ns(const struct wal *w);
 void wal_get_stats(const struct wal *w, struct wal_stats *ret);
 
 #endif

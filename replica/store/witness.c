@@ -73,6 +73,32 @@ void witness_ask(struct store *s, void (*fn)(void *user), void *user)
     ask(w);
 }
 
+static void on_probed(void *user)
+{
+    struct store *s = user;
+    s->probing = false;
+    if (s->closing)
+        store_schedule_kick(s);
+}
+
+void store_probe_disk(struct store *s)
+{
+    uint64_t now = io_now(s->reactor);
+    if (!s->ready || s->dead || s->closing || s->probing || now - s->probed_ns < NS_PER_S)
+        return;
+    s->probing = true;
+    s->probed_ns = now;
+    witness_ask(s, on_probed, s);
+}
+
+uint64_t store_disk_wait_ns(const struct store *s)
+{
+    uint64_t now = io_now(s->reactor), since = wal_oldest_write_ns(s->wal);
+    if (s->probing && (since == 0 || s->probed_ns < since))
+        since = s->probed_ns;
+    return since == 0 ? 0 : now - since;
+}
+
 void witnesses_free(struct store *s)
 {
     list_for_each_safe(n, &s->witnesses)

@@ -89,7 +89,7 @@ def health_check(c):
         r = c.tool("status", "--check", check=False)
         require(r.returncode == status and words in r.stdout and len(r.stdout.splitlines()) == 1, f"--check, not {status}, {words}: {r.returncode}, {r.stdout}")
 
-    c.wait_up_to_date()
+    wait_until("the restarted front end serves", lambda: c.status()["health"] == "healthy")
     check(0, "any 1 may fail")
     c.kill("replica-3")
     check(2, "none of them may fail")

@@ -99,6 +99,7 @@ static void sock_pump(struct sim_sock *s)
         struct sim_piece *piece = malloc(sizeof *piece + len);
         assert(piece);
         piece->len = len;
+        piece->burst_bytes = s->unsent;
         out_take(s, piece->data, len);
         sim_pipe_put(p, PIECE_DATA, piece);
     }

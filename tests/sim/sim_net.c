@@ -255,7 +255,8 @@ static void pipe_arrival(struct sim_event *e)
     struct sim_piece *piece = container_of(p->pieces.next, struct sim_piece, node);
 
     bool nobody = !to && wire->silent[to_side] && wire->host[to_side]->silent;
-    if (p->link->down || nobody) {
+    bool too_large = p->link->burst_max_bytes && piece->burst_bytes > p->link->burst_max_bytes;
+    if (p->link->down || nobody || too_large) {
         sim_event_set(w, &p->arrival, w->now_ns + next_retry(&p->retry_ns));
         return;
     }

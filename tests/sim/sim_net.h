@@ -14,6 +14,7 @@ struct sim_piece {
     struct list node;
     enum piece_kind kind;
     uint64_t at_ns;
+    uint64_t burst_bytes; /* the sender had so many to send at once */
     uint32_t len;
     uint8_t data[];
 };

@@ -48,7 +48,7 @@ unit_tests(simio simnet simmove USES qbd_sim)
 unit_tests(paxos acceptor* proposer* USES qbd_consensus)
 unit_tests(explore histories USES px_cluster)
 
-unit_tests(datadir USES qbd_replica)
+unit_tests(datadir reports USES qbd_replica)
 unit_tests(superblock USES qbd_replica qbd_sim)
 unit_tests(wal* USES wal_harness)
 unit_tests(store* checkpoint copy* write_pace USES store_harness)
@@ -60,7 +60,7 @@ unit_tests(volume* USES volume_harness PkgConfig::JANSSON)
 unit_tests(service team relay USES volume_harness nbd_harness PkgConfig::JANSSON)
 unit_tests(rebuild USES qbd_nbdserver qbd_replica qbd_sim)
 
-unit_tests(metrics* bench* histogram client disk_user rebuild_* USES qbd_tools)
+unit_tests(health metrics* bench* histogram client disk_user rebuild_* USES qbd_tools)
 target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/docs")
 
 file(GLOB names CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR} test_*.c)

@@ -423,6 +423,11 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     case MSG_FETCH:
         on_fetch(f, s, m);
         break;
+    case MSG_PROBE:
+        wire_peer_send(&s->peer, &(struct msg){.type = MSG_PROBE_ACK, .group = m->group});
+        break;
+    case MSG_REPORT:
+        break;
     default:
         step(f, (struct acceptor_event){.type = ACCEPTOR_MSG, .link = s->id, .msg = m});
     }

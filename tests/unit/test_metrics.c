@@ -318,7 +318,7 @@ static void states_are_one_hot(void **state)
                 all++;
             }
         assert_int_equal(hot, 1);
-        assert_int_equal(all, 16);
+        assert_int_equal(all, 19);
         sheet_free(&s);
     }
 }
@@ -331,7 +331,7 @@ static void who_does_not_answer_has_up_0_and_nothing_else(void **state)
     sheet_write(&s);
     assert_string_equal(value(&s, "qbd_replica_up", "replica-2"), "0");
     assert_string_equal(value(&s, "qbd_replica_state", "replica-2\",state=\"unreachable\""), "1");
-    assert_int_equal(count(&s, "replica=\"replica-2\""), 1 + 16);
+    assert_int_equal(count(&s, "replica=\"replica-2\""), 1 + 19);
     assert_int_equal(count(&s, "replica=\"replica-4\""), 1); /* not of the volume */
     assert_string_equal(value(&s, "qbd_frontend_up", ""), "0");
     assert_int_equal(count(&s, "frontend="), 1);

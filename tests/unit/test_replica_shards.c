@@ -89,7 +89,7 @@ static struct rr *with_group(uint64_t seed, struct rr_probe **ret)
 
 static void count_warnings(void *user, enum log_level level, const char *text)
 {
-    if (level != LOG_WARNING)
+    if (level != LOG_WARNING || !strstr(text, "in a log of"))
         return;
     assert_non_null(strstr(text, "has 2 volumes in a log of 64 MiB"));
     assert_non_null(strstr(text, "--wal-size 80M"));

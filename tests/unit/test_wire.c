@@ -46,6 +46,10 @@ static void assert_same(const struct msg *a, const struct msg *b)
         x.u.data.crc = y.u.data.crc = NULL;
         x.u.data.zero = y.u.data.zero = NULL;
         break;
+    case MSG_REPORT:
+        assert_memory_equal(a->u.report, b->u.report, report_bytes(a->u.report));
+        x.u.report = y.u.report = NULL;
+        break;
     case MSG_SPANS_REPLY:
         if (a->u.spans.n > 0)
             assert_memory_equal(a->u.spans.span, b->u.spans.span, a->u.spans.n * sizeof(struct span));
@@ -131,7 +135,7 @@ static void every_type_has_a_sample(void **state)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 46);
+    assert_int_equal(types, 49);
 }
 
 static void every_message_comes_back_as_it_was(void **state)

@@ -224,6 +224,17 @@ static void make_consensus_samples(void)
     m->u.beat_ack.credits = some_credits();
     m->u.beat_ack.needs_copy = 1;
     m->u.beat_ack.retired = 1;
+    static const struct report report = {.t_ns = 1,
+                                         .waiting_ns = 2,
+                                         .role = REPORT_WAITING,
+                                         .n_clients = 3,
+                                         .error = EIO,
+                                         .n_stalls = 1,
+                                         .cause = "a cause",
+                                         .stall = {{.replica.b = {4}, .for_ns = 5, .reason = "a reason"}}};
+    sample(MSG_REPORT)->u.report = &report;
+    sample(MSG_PROBE);
+    sample(MSG_PROBE_ACK);
     m = sample(MSG_FORCE);
     m->u.force.expiry_ns = next_random();
     m = sample(MSG_CATCHUP);

@@ -63,6 +63,7 @@ static const char *const names[FAULT_KINDS] = {
     [FAULT_REPAIR_STORM] = "storm of repairs",
     [FAULT_TORN_LOG] = "torn log, time after time",
     [FAULT_RESTORED_DISK] = "disk restored from an image",
+    [FAULT_LASTING] = "lasting fault under the status checker",
     [FAULT_TAILS] = "stream to a tail that was not heard",
     [FAULT_STORAGE_GONE] = "storage gone while running",
     [FAULT_BLANK_WAL] = "WAL of zeroes",

@@ -66,6 +66,7 @@ enum fault {
     FAULT_FOREIGN_META,
     /* the theme `restore` alone (restore.c) */
     FAULT_RESTORED_DISK,
+    FAULT_LASTING, /* a link or a disk is broken for longer than the status may hide it (check_status.h) */
     FAULT_KINDS
 };
 
@@ -87,6 +88,7 @@ enum theme {
     THEME_RESIZE,  /* the volume's size changes all the time, with the faults of `members`. A share of the ordinary runs does so, too */
     THEME_LOST,    /* a replica loses durable state, between frequent checkpoints. One does so in a share of the ordinary runs, too */
     THEME_RESTORE, /* a restored disk votes, so that committed logs contradict each other. Never drawn: the usual checkers cannot hold */
+    THEME_STATUS,  /* one lasting fault, which the status must show. A share of the ordinary runs has this theme */
     THEMES
 };
 

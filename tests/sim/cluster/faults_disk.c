@@ -462,6 +462,11 @@ void faults_slow_disk(struct faults *f, struct node *n, uint64_t factor, uint64_
     fault_later(f, ns, end_slow, n->index, 0, 0);
 }
 
+void faults_hang_disk(struct faults *f, struct node *n, uint64_t ns)
+{
+    set_speed(f, n, 1, ns);
+}
+
 void faults_slow_slabs(struct faults *f, struct node *n, uint64_t late_ns, uint64_t ns)
 {
     f->disk->slow[n->index]++;
@@ -506,7 +511,7 @@ static void make_room(struct fault_action *a)
         sim_dir_set_capacity(n->dir, ROOM_BYTES);
 }
 
-static void fill_disk(struct faults *f, struct node *n, uint64_t ns)
+void faults_fill_disk(struct faults *f, struct node *n, uint64_t ns)
 {
     uint64_t until = sim_now(f->run->world) + ns + GROW_GRACE_NS;
     fault_say(f, "%s: its file system is full for %.3f s", n->host, (double)ns / 1e9);
@@ -525,7 +530,7 @@ static void full_disk(struct faults *f, struct fault_rng *g)
     for (unsigned i = 0; i < f->run->cluster->n_nodes; i++) {
         struct node *x = &f->run->cluster->node[i];
         if ((all || x == n) && !x->formatting)
-            fill_disk(f, x, ns);
+            faults_fill_disk(f, x, ns);
     }
 }
 

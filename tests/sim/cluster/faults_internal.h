@@ -83,6 +83,8 @@ void faults_net_stop(struct faults *f);
 /* What host a sends to host b waits until faults_release(). */
 void faults_hold(struct faults *f, unsigned a, unsigned b);
 void faults_release(struct faults *f, unsigned a, unsigned b);
+/* From host a to host b only bursts of at most `bytes` pass, until the faults are over. */
+void faults_pass_only(struct faults *f, unsigned a, unsigned b, uint32_t bytes);
 /* What host a sends to host b takes late_ns and ns_per_kib more, for so long. */
 void faults_late(struct faults *f, unsigned a, unsigned b, uint64_t late_ns, uint32_t ns_per_kib, uint64_t for_ns);
 
@@ -110,6 +112,10 @@ bool faults_may_lose(struct faults *f, const struct node *n);
 void faults_new_disk(struct faults *f, const struct node *n);
 /* Its disks take `factor` times as long, for so long. */
 void faults_slow_disk(struct faults *f, struct node *n, uint64_t factor, uint64_t ns);
+/* Each operation on its disks takes ns longer, until the faults are over. */
+void faults_hang_disk(struct faults *f, struct node *n, uint64_t ns);
+/* Its file system is full for so long. */
+void faults_fill_disk(struct faults *f, struct node *n, uint64_t ns);
 /* What large writes write to its extents takes up to late_ns, for so long; its log does not. */
 void faults_slow_slabs(struct faults *f, struct node *n, uint64_t late_ns, uint64_t ns);
 

@@ -46,6 +46,11 @@ void faults_release(struct faults *f, unsigned a, unsigned b)
     link_up(f, a, b);
 }
 
+void faults_pass_only(struct faults *f, unsigned a, unsigned b, uint32_t bytes)
+{
+    link_of(f, a, b)->burst_max_bytes = bytes;
+}
+
 static void cut_link(struct faults *f, unsigned a, unsigned b, uint64_t ns)
 {
     faults_hold(f, a, b);
@@ -240,6 +245,7 @@ void faults_net_stop(struct faults *f)
             note_reset_at_byte(f, a, b);
             make_fast(f, a, b);
             link_of(f, a, b)->tail_one_in = 0;
+            link_of(f, a, b)->burst_max_bytes = 0;
             f->cut[a][b] = 0;
         }
     for (unsigned a = 0; a < f->n_hosts; a++)

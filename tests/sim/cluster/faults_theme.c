@@ -3,12 +3,13 @@
  * timing, sizes and requests it needs.
  *
  * It is drawn from a stream of its own: runs without a theme are what they would be without this file. */
-#include "tests/sim/cluster/faults_internal.h"
+#include "tests/sim/cluster/check_status.h"
 
 static const char *const names[THEMES] = {
-    [THEME_NONE] = "none",     [THEME_ROT] = "rot",         [THEME_STALE] = "stale",           [THEME_ANSWERS] = "answers", [THEME_CROWD] = "crowd",
-    [THEME_REPAIR] = "repair", [THEME_TORN] = "torn",       [THEME_SLOW_READS] = "slow-reads", [THEME_TAILS] = "tails",     [THEME_SCRUB] = "scrub",
-    [THEME_COPY] = "copy",     [THEME_MEMBERS] = "members", [THEME_RESIZE] = "resize",         [THEME_LOST] = "lost",       [THEME_RESTORE] = "restore",
+    [THEME_NONE] = "none",     [THEME_ROT] = "rot",       [THEME_STALE] = "stale",     [THEME_ANSWERS] = "answers",
+    [THEME_CROWD] = "crowd",   [THEME_REPAIR] = "repair", [THEME_TORN] = "torn",       [THEME_SLOW_READS] = "slow-reads",
+    [THEME_TAILS] = "tails",   [THEME_SCRUB] = "scrub",   [THEME_COPY] = "copy",       [THEME_MEMBERS] = "members",
+    [THEME_RESIZE] = "resize", [THEME_LOST] = "lost",     [THEME_RESTORE] = "restore", [THEME_STATUS] = "status",
 };
 
 const char *theme_name(unsigned theme)
@@ -23,6 +24,9 @@ static enum theme choose(const struct trial *r, struct fault_rng *g)
     if (r->options->theme != THEME_DRAWN)
         return r->options->theme;
     bool plain = r->options->storms || r->options->beyond || r->scale.large || r->scale.scattered;
+    struct fault_rng own = fault_stream(r->faults, UINT64_MAX - 40);
+    if (!plain && !any && fault_chance(&own, 16))
+        return THEME_STATUS;
     return any && !plain ? drawn : THEME_NONE;
 }
 
@@ -185,6 +189,9 @@ void faults_draw_theme(struct faults *f)
     case THEME_SCRUB:
         rot_everywhere(f);
         small_overlay(f, &g);
+        break;
+    case THEME_STATUS:
+        status_draw_theme(f, &g);
         break;
     case THEME_COPY:
         draw_copy(f, &g);

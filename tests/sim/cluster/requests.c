@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/mark.h"
+#include "tests/sim/cluster/check_status.h"
 #include "replica/store/disk_format.h"
 #include "tests/sim/cluster/resizes.h"
 #include "tests/sim/cluster/workload_internal.h"
@@ -451,6 +452,8 @@ void request_replied(struct request *q)
     /* P7: a fenced attachment never resumes, and a connection dies with it. */
     if (q->session < l->workload->cap_sessions && l->workload->session_over[q->session] < q->began)
         lane_wrong(l, "a request that was sent after the end of session %u was answered on a connection of it", q->session);
+    if (!q->expect)
+        status_note_reply(r, l->frontend, q->began, q->write && q->io.type == NBD_CMD_WRITE, q->io.error);
     if (q->io.error)
         take_error(q);
     else

@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "base/log.h"
+#include "tests/sim/cluster/check_status.h"
 #include "tests/sim/cluster/members.h"
 #include "tests/sim/cluster/resizes.h"
 #include "tests/sim/cluster/restore.h"
@@ -96,6 +97,7 @@ static void judge_liveness(struct trial *r)
         cluster_fail(c, "liveness: the replicas are not level %llu s after the last fault: %s", (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
         return;
     }
+    status_finish(r);
     const char *wrong = c->broken ? NULL : cluster_compare_replicas(c);
     if (wrong)
         cluster_fail(c, "replicas differ: %s", wrong);
@@ -243,6 +245,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
         r.checks = checks_new(r.cluster);
     workload_start(&r);
     faults_start(&r);
+    status_start(&r);
     uint64_t length = o->fault_ns ? o->fault_ns : r.scale.fault_ns;
     ret->fault_ns = length;
     if (!r.cluster->broken && o->theme == THEME_RESTORE) {
@@ -259,6 +262,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     cluster_free(r.cluster);
     sim_world_free(r.world);
     faults_free(&r);
+    status_free(&r);
     history_free(r.history);
     trace_free(r.trace);
     log_set_sink(NULL, NULL);

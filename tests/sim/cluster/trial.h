@@ -22,6 +22,7 @@ struct scale {
 struct workload;
 struct members;
 struct resizes;
+struct status_check;
 
 struct trial {
     struct sim_world *world;
@@ -35,6 +36,7 @@ struct trial {
     struct workload *workload;
     struct members *members; /* NULL: who votes never changes */
     struct resizes *resizes; /* NULL: nor does the size */
+    struct status_check *status;
     unsigned n_tools;
     uint32_t n_clients; /* connections that ask; may be made smaller between workload_draw() and workload_start() */
     uint32_t n_cells;
@@ -55,6 +57,8 @@ static inline uint64_t draw(struct trial *r, uint64_t min, uint64_t max)
 void workload_draw(struct trial *r);
 void workload_start(struct trial *r);
 void workload_session_ended(struct trial *r, uint32_t session);
+/* The clients may send so many more requests. */
+void workload_add_requests(struct trial *r, uint32_t n);
 /* No request is under way, no front end is stopping. */
 bool workload_is_idle(const struct trial *r);
 /* After the faults: every cell is read once more, by whoever is free. */

@@ -386,7 +386,8 @@ void workload_start(struct trial *r)
     }
     for (uint32_t i = 0; i < w->n_lanes; i++)
         sim_at(r->world, sim_now(r->world) + draw(r, 1, WATCH_NS), lane_watch, &w->lane[i]);
-    operators_start(w);
+    if (r->faults->theme != THEME_STATUS) /* there, nothing else may keep requests waiting */
+        operators_start(w);
 }
 
 void workload_session_ended(struct trial *r, uint32_t session)
@@ -401,6 +402,14 @@ void workload_session_ended(struct trial *r, uint32_t session)
         w->cap_sessions = cap;
     }
     w->session_over[session] = sim_now(r->world);
+}
+
+void workload_add_requests(struct trial *r, uint32_t n)
+{
+    struct workload *w = r->workload;
+    w->left += n;
+    for (uint32_t i = 0; i < w->n_lanes; i++)
+        lane_plan(&w->lane[i], 0);
 }
 
 bool workload_is_idle(const struct trial *r)

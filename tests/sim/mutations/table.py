@@ -410,3 +410,18 @@ mutation("trim-rounds-outward", "docs/nbd.md", "nbdserver/volume_write.c",
      "        if (first <= last)\n            cut_range(v, r, ENTRY_TRIM, at / BLOCK_SIZE, (end + BLOCK_SIZE - 1) / BLOCK_SIZE - at / BLOCK_SIZE);"))
 mutation("read-without-watermark", "P8", "nbdserver/volume_read.c", ("    m.u.read.watermark = watermark;", "    m.u.read.watermark = 0;"))
 mutation("zero-gaps-not-filled", "store.md §3", "nbdserver/volume_read.c", ("            memset(at, 0, BLOCK_SIZE);\n        else\n            memmove", "            (void)at;\n        else\n            memmove"))
+
+# ---- health (docs/health.md) ----
+
+mutation("stalled-replica-counts", "health 2", "tools/view.c",
+    ("    if (frontend_stall(v->serving, r) || replica_view_has_problem(r, \"disk_hung\"))\n        return false;\n", ""), options=theme("status"))
+mutation("full-replica-counts", "health 2", "tools/health.c",
+    (" && !replica_view_has_problem(r, \"disk_full\")", ""), options=theme("status"))
+mutation("idle-links-not-probed", "health 2", "base/wire_report.c",
+    ("    memset(to, 0, PROBE_BYTES);\n    return PROBE_BYTES;", "    return 0;"),
+    ("base/wire_codec.c", '{"PROBE", PROBE_BYTES,', '{"PROBE", 0,'),
+    ("base/wire_codec.c", '{"PROBE_ACK", PROBE_BYTES,', '{"PROBE_ACK", 0,'), options=theme("status"))
+mutation("idle-disk-not-probed", "health 2", "replica/session.c",
+    ("    store_probe_disk(s->replica->store);\n", ""), options=theme("status"))
+mutation("health-of-replicas-alone", "health 1", "tools/health.c",
+    ("    judge_frontends(ret, conf, v);\n", "    (void)judge_frontends;\n"), options=theme("status"))
