@@ -124,11 +124,12 @@ def check_running_replica(t, identity):
     wait_until("the tool's connections are closed", lambda: sum("socket:" in link for link in links(descriptors).values()) == 1)
     used = links(descriptors)
     limit = replica.set_limit(resource.RLIMIT_NOFILE, min(set(range(len(used) + 1)) - set(used)))
-    status()  # the accept that was waiting still has the old limit
+    wait_until("the status has the problem", lambda: "cannot_accept" in status())
     frontend = Daemon(t, f"{FRONTEND} --listen 127.0.0.1:0")
     frontend.expect("refused: r1: Too many open files")
     replica.set_limit(resource.RLIMIT_NOFILE, limit)
     frontend.expect("connected to r1")
+    wait_until("the problem is gone", lambda: "cannot_accept" not in status())
     for line in ("cannot accept connections", "refused fe"):
         require(replica.log().count(line) == 1, f"'{line}' is not logged exactly once: {replica.log()}")
 
@@ -139,6 +140,7 @@ def check_running_replica(t, identity):
     t.popen(["nbdcopy", t.path("image"), f"nbd://127.0.0.1:{port}/vol0"], stderr=subprocess.DEVNULL)
     words = "cannot create the extent file extents/00001 (64 MiB): Is a directory"
     replica.expect(words)
+    require(words in status(), f"the status lacks the extent file's error: {status()}")
 
 
 def links(directory):
