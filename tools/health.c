@@ -114,7 +114,9 @@ static void judge_replica(struct health *h, const struct volume_view *v, const s
     for (uint32_t i = 0; i < v->n_frontends && r->status; i++)
         if (v->serving ? v->frontends[i] == v->serving : !has_role(v->frontends[i], "standby"))
             add_stall(h, v->frontends[i], r);
-    if (!volume_view_counts(v, r) && strcmp(state, "stalled") != 0 && strcmp(state, "disk hangs") != 0) {
+    if (strcmp(state, "failed") == 0) {
+        add(h, HEALTH_WARNING, "replica_failed", name, "This replica does not come back by itself. Its log says more.", "%s", reason);
+    } else if (!volume_view_counts(v, r) && strcmp(state, "stalled") != 0 && strcmp(state, "disk hangs") != 0) {
         char text[256];
         replica_view_describe(r, state, text, sizeof text);
         add(h, HEALTH_WARNING, "replica_not_up_to_date", name, advice_for_state(state), "%s%s%s", text, *reason ? ": " : "", reason);

@@ -264,7 +264,7 @@ void status_draw_theme(struct faults *f, struct fault_rng *g)
     if (s->fault == DISK_FULL) {
         z->sizes.extent_bytes = 8 * SIM_MIB;
         z->sizes.volume_bytes = fault_draw(&s->g, 16, 24) * SIM_MIB;
-        z->scattered = true;
+        z->scattered = z->never_frees = true;
         z->requests = 2000;
         z->fault_ns += LIMIT_NS; /* so that the last ENOSPC can be long ago */
     }

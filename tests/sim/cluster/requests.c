@@ -267,6 +267,8 @@ bool request_make(struct lane *l)
         choose_nonsense(q);
     } else {
         choose_command(q);
+        if (l->workload->run->scale.never_frees && (q->io.type == NBD_CMD_TRIM || q->io.type == NBD_CMD_WRITE_ZEROES))
+            q->io = (struct nbd_io){.type = NBD_CMD_WRITE};
         if (q->io.type != NBD_CMD_FLUSH) {
             if (!take_all(q))
                 choose_place(q);

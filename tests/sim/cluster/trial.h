@@ -13,6 +13,7 @@ struct scale {
     bool large;
     struct cluster_sizes sizes;
     bool scattered;             /* requests go anywhere, so that what stores hold grows */
+    bool never_frees;           /* no request trims or zeroes, so that a full disk stays full */
     uint32_t crowded;           /* nearly all requests go to so many blocks; 0: no */
     uint32_t request_max_bytes; /* no WRITE is longer: a small WAL takes no longer entries */
     uint32_t requests;          /* about as many, over all clients */
