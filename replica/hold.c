@@ -60,7 +60,7 @@ bool hold_accept(struct session *s, struct replica_group *g, const struct msg *m
         g->held_full = m->ballot;
     struct held_accept *h = malloc(sizeof *h);
     if (!h)
-        abort(); /* there is memory for entries only */
+        error_out_of_memory();
     MARK("replica: an entry is held until there is room");
     h->msg = *m;
     entry_ref(e);

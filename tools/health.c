@@ -105,18 +105,27 @@ static void add_stall(struct health *h, json_t *frontend, const struct replica_v
             json_text_or(frontend, "name", ""), seconds(stall, "for_ms"), json_text_or(stall, "reason", ""));
 }
 
+/* In these cases the replica itself says why it makes no progress, and the network is not to blame. */
+static bool explains_stall(const struct replica_view *r, const char *state)
+{
+    return strcmp(state, "failed") == 0 || strcmp(state, "diverged") == 0 || replica_view_has_problem(r, "storage_lost") ||
+           replica_view_has_problem(r, "disk_hung") || replica_view_has_problem(r, "disk_full");
+}
+
 static void judge_replica(struct health *h, const struct volume_view *v, const struct replica_view *r)
 {
     const char *name = r->config->name, *state = volume_view_state(v, r);
     const char *reason = *r->why.text ? r->why.text : json_text_or(r->status, "reason", "");
+    unsigned before = h->n_problems;
     add_reported(h, name, json_object_get(r->status, "problems"));
     add_reported(h, name, json_object_get(r->group, "problems"));
-    for (uint32_t i = 0; i < v->n_frontends && r->status; i++)
+    if (strcmp(state, "failed") == 0)
+        add(h, HEALTH_WARNING, "replica_failed", name, "This replica does not come back by itself. Its log says more.", "%s", reason);
+    /* Without a front end that serves, the last reports of those that tried are the best evidence. */
+    for (uint32_t i = 0; i < v->n_frontends && r->status && !explains_stall(r, state); i++)
         if (v->serving ? v->frontends[i] == v->serving : !has_role(v->frontends[i], "standby"))
             add_stall(h, v->frontends[i], r);
-    if (strcmp(state, "failed") == 0) {
-        add(h, HEALTH_WARNING, "replica_failed", name, "This replica does not come back by itself. Its log says more.", "%s", reason);
-    } else if (!volume_view_counts(v, r) && strcmp(state, "stalled") != 0 && strcmp(state, "disk hangs") != 0) {
+    if (h->n_problems == before && !volume_view_counts(v, r)) {
         char text[256];
         replica_view_describe(r, state, text, sizeof text);
         add(h, HEALTH_WARNING, "replica_not_up_to_date", name, advice_for_state(state), "%s%s%s", text, *reason ? ": " : "", reason);
