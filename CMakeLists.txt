@@ -49,7 +49,7 @@ pkg_check_modules(LIBNBD IMPORTED_TARGET libnbd)
 
 enable_testing()
 
-# One library a layer; arrows point down only (tests/unit/check_layers holds them to it).
+# One library a layer; arrows point down only (tests/lint/check_layers holds them to it).
 function(qbd_layer folder)
   file(GLOB sources CONFIGURE_DEPENDS ${CMAKE_SOURCE_DIR}/${folder}/*.c)
   string(REPLACE "/" "_" name ${folder})

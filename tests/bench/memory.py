@@ -4,7 +4,7 @@ and its payload window (128 MiB unless told otherwise), a replica within 128 MiB
 
 Peaks are high-water marks, the kernel's of the process and the replica's of its overlay: none falls between two samples.
 Flat: the median of the last quarter's samples is not more than 3 % (or 4 MiB) above that of the second quarter's; the first one is the caches' to fill. Prints the figures and a JSON line; QBD_OUT: a directory for memory.json and memory.svg (gnuplot).
-As a test (QBD_MINUTES below 10) it does not judge flatness: nothing is warm yet."""
+The limits are always enforced. Flatness is enforced only in runs of 10 minutes or more, because the caches are still filling before that."""
 import json
 import os
 import shutil
@@ -125,8 +125,8 @@ def scenario(t):
             f.write("\n")
         plot(samples, names, os.path.join(OUT, "memory.svg"))
     require(MINUTES < 10 or all(f["flat"] for f in figures.values()), "memory grows")
-    require(figures["nbdserver-1"]["within"], "the front end takes more than it may")
-    require(MINUTES < 10 or all(f["within"] for f in figures.values()), "a replica takes more than it may")
+    for name, f in figures.items():
+        require(f["within"], f"{name} used {f['most_mib']:.0f} MiB, more than its limit of {f['limit_mib']:.0f} MiB")
 
 
 main(scenario)

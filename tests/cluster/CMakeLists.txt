@@ -1,4 +1,4 @@
-# Real daemons on this machine. They share its two cores and its disk: one test at a time.
+# Real daemons on this machine. Each test has its own directory and ports, so tests run side by side.
 if(NOT LIBNBD_FOUND)
   message(STATUS "libnbd is missing: no cluster tests")
   return()
@@ -12,25 +12,24 @@ if(QBD_SANITIZE)
   set(QBD_TEST_SCALE 4 CACHE INTERNAL "how much longer tests may take")
 endif()
 
-# cluster_test(NAME SECONDS [LABELS...]): test_NAME.py. Three times as long is no failure yet: some disks need minutes to take a few GiB of deleted files back.
+# cluster_test(NAME SECONDS): test_NAME.py. Three times as long is no failure yet: some disks need minutes to take a few GiB of deleted files back.
 function(cluster_test name timeout)
   math(EXPR limit "3 * ${timeout} * ${QBD_TEST_SCALE}")
   python_test(cluster/${name} ${limit} test_${name}.py)
-  set_tests_properties(cluster/${name} PROPERTIES LABELS "cluster;${ARGN}"
+  set_tests_properties(cluster/${name} PROPERTIES LABELS cluster
     # A daemon that ends leaves its memory to the kernel: what is still allocated then is no leak.
     ENVIRONMENT "ASAN_OPTIONS=detect_leaks=0;QBD_BIN=${CMAKE_BINARY_DIR}/bin;QBD_TORTURE=$<TARGET_FILE:torture>;QBD_SCALE=${QBD_TEST_SCALE};PYTHONDONTWRITEBYTECODE=1")
 endfunction()
 
-# "sanitized": those that the check also runs on the debug build; "threads": on the tsan build.
 cluster_test(torture_selftest 60)
 cluster_test(local 120)
 cluster_test(outcome 60)
-cluster_test(kill_each 180 sanitized)
-cluster_test(kill_all 240 sanitized)
+cluster_test(kill_each 180)
+cluster_test(kill_all 240)
 cluster_test(pause 180)
 cluster_test(health 120)
 cluster_test(catchup 180)
-cluster_test(two_frontends 180 sanitized)
+cluster_test(two_frontends 180)
 cluster_test(wiped 180)
 cluster_test(lost_state 60)
 cluster_test(needs_copy 180)
@@ -43,18 +42,21 @@ cluster_test(membership 240)
 cluster_test(resize 240)
 cluster_test(full 600)
 cluster_test(errors 120)
-cluster_test(hangup 120 sanitized)
+cluster_test(hangup 120)
 cluster_test(reconnect 120)
-cluster_test(metrics 180 sanitized)
-cluster_test(bench 240 sanitized)
+cluster_test(metrics 180)
+cluster_test(bench 240)
 cluster_test(trace 120)
-cluster_test(threads 180 sanitized threads)
-cluster_test(beside 240 sanitized)
-cluster_test(shards 240 sanitized threads)
-cluster_test(tls 300 sanitized)
+cluster_test(threads 180)
+cluster_test(beside 240)
+cluster_test(shards 240)
+cluster_test(tls 300)
 cluster_test(small_log 120)
 cluster_test(fio_verify 240)
 cluster_test(clients 300)
 cluster_test(user 60)
-cluster_test(never_blocks 60 sanitized)
-cluster_test(storage_lost 60 sanitized)
+cluster_test(never_blocks 60)
+cluster_test(storage_lost 60)
+
+# These tests write the most data, so only one of them runs at a time.
+set_tests_properties(cluster/full cluster/fio_verify PROPERTIES RESOURCE_LOCK disk)

@@ -2,7 +2,8 @@
 # kernel_test(NAME SCRIPT [ARGUMENT ...])
 function(kernel_test name script)
   python_test(kernel/${name} 600 ${script} ${ARGN})
-  set_tests_properties(kernel/${name} PROPERTIES LABELS kernel ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;PYTHONDONTWRITEBYTECODE=1")
+  # One virtual machine at a time: they share the cache of the downloaded kernel.
+  set_tests_properties(kernel/${name} PROPERTIES LABELS kernel RESOURCE_LOCK vm ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;PYTHONDONTWRITEBYTECODE=1")
 endfunction()
 
 find_package(Threads REQUIRED)

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Runs in the guest: qbd attach keeps a block device alive while the host kills the front ends that serve it. FIO comes from the host.
 start_agent() {
     qbd attach vol0 /dev/nbd0 --cluster /cluster.conf 2>>/tmp/agent &
@@ -41,7 +42,7 @@ exec 9<>/dev/nbd0 # as a virtual machine does, without claiming it for itself
 refused "in use: .* (pid [0-9]*) has it open" qbd detach /dev/nbd0
 exec 9>&-
 load large --bs=1m --iodepth=1 --rw=write --offset=4k --do_verify=0
-[ $(awk '{ print $5 }' /sys/block/nbd0/stat) = $(awk '{ print $7 / 2048 }' /sys/block/nbd0/stat) ] || fail "writes of 1 MiB are cut: $(cat /sys/block/nbd0/stat)"
+[ "$(awk '{ print $5 }' /sys/block/nbd0/stat)" = "$(awk '{ print $7 / 2048 }' /sys/block/nbd0/stat)" ] || fail "writes of 1 MiB are cut: $(cat /sys/block/nbd0/stat)"
 load first &
 loading=$!
 wait_for_load 500

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Runs in the guest: a volume as a block device with ext4 on it, while the host kills replicas. PORT, EXPORT, FILES and nbd-client's OPTIONS come from the host.
 attach() {
     nbd-client 10.0.2.2 $PORT /dev/nbd0 -C 4 -block-size 4096 -name $EXPORT -timeout 60 $OPTIONS >/dev/null || fail "nbd-client"

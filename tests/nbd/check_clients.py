@@ -418,7 +418,6 @@ def chunks(c):
 @check
 def zeroes_are_true(c):
     """while others write: a block that is told to be zero had been zero since the question"""
-    nbd = libnbd()
     h, other = connect_with_allocation(c), connect(c)
     h.zero(8 * MIB, 0)
     written = set()

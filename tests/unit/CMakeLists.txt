@@ -40,7 +40,6 @@ function(unit_tests)
 endfunction()
 
 unit_tests(uring_conn uring_team tls* USES qbd_tools) # qbd pki's code makes their certificates
-set_property(TEST unit/test_uring_team APPEND PROPERTY LABELS threads) # the check runs it on the tsan build, too
 unit_tests(buf config crc32c entry error log spin timer uring* USES qbd_base)
 unit_tests(wire* USES wire_samples)
 unit_tests(simio simnet simmove USES qbd_sim)
@@ -69,12 +68,6 @@ if(names)
   message(FATAL_ERROR "tests/unit/CMakeLists.txt does not say what these link to: ${names}")
 endif()
 
-add_test(NAME unit/check_symbols COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_symbols $<TARGET_FILE:qbd_consensus> ${CMAKE_NM})
-add_test(NAME unit/check_layers COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_layers ${CMAKE_SOURCE_DIR})
-add_test(NAME unit/check_format COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_format ${CMAKE_SOURCE_DIR})
-add_test(NAME unit/check_units COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_units ${CMAKE_SOURCE_DIR})
-add_test(NAME unit/check_nbd_rules COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_nbd_rules ${CMAKE_SOURCE_DIR})
-set_tests_properties(unit/check_symbols unit/check_layers unit/check_format unit/check_units unit/check_nbd_rules PROPERTIES LABELS unit SKIP_RETURN_CODE 77)
 add_test(NAME unit/mutations_stand COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_mutations ${CMAKE_SOURCE_DIR} --stale)
 add_test(NAME unit/sim_mutations_stand COMMAND ${CMAKE_SOURCE_DIR}/tests/sim/mutations/hunt --stale)
 set_tests_properties(unit/mutations_stand unit/sim_mutations_stand PROPERTIES LABELS unit)

@@ -166,6 +166,41 @@ static void test_one_replica_lost_stalls_nothing(void **state)
     }
 }
 
+/* Returns the longest latency of 50 writes at queue depth 1. If `victim` is not NULL, that replica
+ * fails while the first write is in flight: it freezes, or it closes its connections as a killed process does. */
+static uint64_t longest_write_ns(struct rig *rig, struct fake_replica *victim, bool killed)
+{
+    uint64_t longest_ns = 0;
+    for (unsigned i = 0; i < 50; i++) {
+        struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, i * BLOCK_SIZE, BLOCK_SIZE, NULL, 3, 0);
+        if (victim && i == 0) {
+            sim_run_for(rig->world, 20000);
+            assert_false(w->done);
+            if (killed)
+                fake_replica_drop_sessions(victim);
+            sim_pause(victim->sim);
+        }
+        assert_int_equal(await(rig, w), 0);
+        if (w->answered_ns - w->submitted_ns > longest_ns)
+            longest_ns = w->answered_ns - w->submitted_ns;
+    }
+    return longest_ns;
+}
+
+/* The bound that tests/bench/kill_pause.py measures on real daemons, asserted here in virtual time. */
+static void test_replica_failure_delays_no_write_by_50_ms(void **state)
+{
+    for (unsigned round = 0; round < 4 * REPLICAS; round++) {
+        struct rig *rig = rig_attached(300 + round);
+        struct fake_replica *victim = &rig->replica[round % REPLICAS];
+        uint64_t before_ns = longest_write_ns(rig, NULL, false);
+        assert_in_range(longest_write_ns(rig, victim, round % 2), 1, before_ns + 50 * NS_PER_MS);
+        sim_resume(victim->sim);
+        compare_replicas(rig);
+        rig_free(rig);
+    }
+}
+
 static void test_fail_after(void **state)
 {
     struct rig *rig = rig_new(120);
@@ -428,6 +463,7 @@ int main(void)
         cmocka_unit_test(test_sub_block_writes_of_one_block),
         cmocka_unit_test(test_sub_block_before_whole_block),
         cmocka_unit_test(test_one_replica_lost_stalls_nothing),
+        cmocka_unit_test(test_replica_failure_delays_no_write_by_50_ms),
         cmocka_unit_test(test_fail_after),
         cmocka_unit_test(test_a_sleep_is_no_outage),
         cmocka_unit_test(test_abandoned_requests_get_no_slot),

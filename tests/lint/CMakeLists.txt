@@ -1,0 +1,13 @@
+# Checks of the source tree. Each script explains its rule in its first lines.
+
+# lint(NAME ARGUMENTS...): runs the script check_NAME as the test lint/NAME.
+function(lint name)
+  add_test(NAME lint/${name} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_${name} ${ARGN})
+  set_tests_properties(lint/${name} PROPERTIES LABELS lint SKIP_RETURN_CODE 77 TIMEOUT 900)
+endfunction()
+
+foreach(name format layers links nbd_rules python shell units)
+  lint(${name} ${CMAKE_SOURCE_DIR})
+endforeach()
+lint(symbols $<TARGET_FILE:qbd_consensus> ${CMAKE_NM})
+lint(tidy ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR})

@@ -1,0 +1,117 @@
+# Assigns every test to one tier of tools/check, as the label tier-quick, tier-full or tier-nightly.
+#
+# The first row that matches a test's name applies; * matches any text. The next three columns give
+# the tier in the release build, the debug build (ASan and UBSan) and the tsan build. A dash means
+# that the test does not run in that build. The last column is a rough duration in seconds: ctest
+# starts long tests first. The configuration fails if a test matches no row, or if a row without *
+# names no test.
+set(rows
+  # test                       release  debug    tsan  seconds
+  "lint/tidy                   full     -        -     90"
+  "lint/symbols                quick    full     -     1"
+  "lint/*                      quick    -        -     5"
+  "mutants/stale*              quick    -        -     1"
+  "mutants/*                   nightly  -        -     600"
+  "sim/mutations*              nightly  -        -     600"
+  "unit/test_uring_team        quick    full     full  3"
+  "unit/*                      quick    full     -     2"
+  "fuzz/*                      quick    full     -     1"
+  "nbd/unix/*                  quick    -        -     1"
+  "nbd/*                       full     -        -     1"
+  "sim/hunt                    quick    full     -     60"
+  "sim/regression/*            quick    full     -     1"
+  "sim/fresh                   nightly  nightly  -     300"
+  "sim/*                       full     full     -     20"
+  "model/*                     nightly  -        -     120"
+  "cluster/kill_each           quick    nightly  -     30"
+  "cluster/kill_all            quick    nightly  -     30"
+  "cluster/rebuild             quick    -        -     50"
+  "cluster/threads             full     nightly  full  30"
+  "cluster/shards              full     nightly  full  30"
+  "cluster/bench               full     nightly  -     30"
+  "cluster/hangup              full     nightly  -     15"
+  "cluster/metrics             full     nightly  -     15"
+  "cluster/never_blocks        full     nightly  -     10"
+  "cluster/storage_lost        full     nightly  -     10"
+  "cluster/tls                 full     nightly  -     40"
+  "cluster/two_frontends       full     nightly  -     25"
+  "cluster/full                full     -        -     100"
+  "cluster/*                   full     -        -     25"
+  "kernel/ext4                 full     -        -     120"
+  "kernel/attach_tls           full     -        -     120"
+  "kernel/*                    nightly  -        -     120"
+  "bench/*                     nightly  -        -     30")
+
+if(QBD_FUZZ OR QBD_COVERAGE)
+  return() # tests/fuzz/run and tools/coverage choose what runs in these builds
+elseif(QBD_SANITIZE STREQUAL "thread")
+  set(column 3)
+elseif(QBD_SANITIZE)
+  set(column 2)
+else()
+  set(column 1)
+endif()
+
+function(list_tests directory result)
+  get_property(tests DIRECTORY ${directory} PROPERTY TESTS)
+  get_property(children DIRECTORY ${directory} PROPERTY SUBDIRECTORIES)
+  foreach(child ${children})
+    list_tests(${child} more)
+    list(APPEND tests ${more})
+  endforeach()
+  set(${result} ${tests} PARENT_SCOPE)
+endfunction()
+
+# The target tier-TIER builds the programs that the tier's tests run. The release build is always
+# built whole, so this covers only the suites that also run under sanitizers.
+function(add_programs tier test)
+  if(test MATCHES "^unit/(.*/)?(test_.*)")
+    add_dependencies(tier-${tier} ${CMAKE_MATCH_2})
+  elseif(test MATCHES "^fuzz/(.*)")
+    add_dependencies(tier-${tier} fuzz_${CMAKE_MATCH_1})
+  elseif(test MATCHES "^sim/")
+    add_dependencies(tier-${tier} qbd-sim)
+  elseif(test MATCHES "^cluster/")
+    add_dependencies(tier-${tier} qbd qbd-replica qbd-nbdserver)
+    if(TARGET torture)
+      add_dependencies(tier-${tier} torture)
+    endif()
+  endif()
+endfunction()
+
+foreach(tier quick full nightly)
+  add_custom_target(tier-${tier})
+endforeach()
+
+list_tests(${CMAKE_SOURCE_DIR} unassigned)
+set(script "")
+foreach(row ${rows})
+  separate_arguments(row)
+  list(REMOVE_ITEM row "")
+  list(GET row 0 pattern)
+  list(GET row ${column} tier)
+  list(GET row 4 seconds)
+  string(REPLACE "*" ".*" regex "^${pattern}$")
+  set(tests ${unassigned})
+  list(FILTER tests INCLUDE REGEX "${regex}")
+  list(FILTER unassigned EXCLUDE REGEX "${regex}")
+  if(tier STREQUAL "-" AND NOT column EQUAL 1)
+    continue()
+  elseif(NOT TARGET tier-${tier})
+    message(FATAL_ERROR "tests/tiers: '${tier}' in the row ${pattern} is not a tier")
+  elseif(NOT tests AND NOT pattern MATCHES "[*]" AND CMOCKA_FOUND AND LIBNBD_FOUND)
+    message(FATAL_ERROR "tests/tiers: there is no test ${pattern}; rename or remove its row")
+  endif()
+  foreach(test ${tests})
+    add_programs(${tier} ${test})
+    string(APPEND script "set_tests_properties(${test} PROPERTIES LABELS tier-${tier} COST ${seconds})\n")
+  endforeach()
+endforeach()
+if(unassigned)
+  message(FATAL_ERROR "tests/tiers: these tests have no tier; add a row for them: ${unassigned}")
+endif()
+
+# CMake 3.25 cannot set properties of tests in other directories, but ctest can, and it adds these
+# labels to the existing ones. That is why this directory must be added last.
+file(WRITE ${CMAKE_CURRENT_BINARY_DIR}/tiers.cmake "${script}")
+set_property(DIRECTORY PROPERTY TEST_INCLUDE_FILES ${CMAKE_CURRENT_BINARY_DIR}/tiers.cmake)
