@@ -7,7 +7,7 @@
 # names no test.
 set(rows
   # test                       release  debug    tsan  seconds
-  "lint/tidy                   full     -        -     90"
+  "lint/tidy                   quick    -        -     15"
   "lint/symbols                quick    full     -     1"
   "lint/*                      quick    -        -     5"
   "mutants/stale*              quick    -        -     1"
