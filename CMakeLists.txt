@@ -62,13 +62,6 @@ function(qbd_layer folder)
 endfunction()
 
 qbd_layer(base PkgConfig::URING PkgConfig::INIH PkgConfig::OPENSSL isal)
-find_library(IPSEC_MB IPSec_MB) # base/aead.h; Debian has it for amd64 alone
-if(IPSEC_MB)
-  target_compile_definitions(qbd_base PRIVATE QBD_IPSEC_MB=1)
-  target_link_libraries(qbd_base PRIVATE ${IPSEC_MB})
-else()
-  target_compile_definitions(qbd_base PRIVATE QBD_IPSEC_MB=0)
-endif()
 qbd_layer(consensus)
 qbd_layer(replica/store qbd_consensus qbd_base)
 qbd_layer(replica qbd_replica_store PkgConfig::JANSSON)

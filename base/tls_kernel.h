@@ -1,20 +1,21 @@
-/* TLS by the kernel (its Documentation/networking/tls.rst): who has the descriptor afterwards says, or hears, plain text on it. TCP alone. */
+/* Hands a TLS connection over to the kernel (Documentation/networking/tls.rst in Linux).
+ *
+ * `qbd attach` needs this, because the kernel's nbd driver reads and writes plain text on the
+ * socket that it is given. The daemons do not use kernel TLS. */
 #ifndef QBD_BASE_TLS_KERNEL_H
 #define QBD_BASE_TLS_KERNEL_H
 
-#include <sys/socket.h>
+#include "base/tls.h"
 
-#include "base/tls_record.h"
+/* The only cipher suite that can be handed over. ChaCha20 keys have no usage limit (RFC 8446
+ * section 5.5), so the server never sends a KeyUpdate. The nbd driver could not handle that
+ * message and would drop the connection. */
+#define TLS_KERNEL_SUITE "TLS_CHACHA20_POLY1305_SHA256"
 
-/* The kernel goes on where these keys stand, in their direction. -errno, and the socket works as before; -ENOENT: it has no TLS. */
-MUST_USE int tls_kernel_give(int fd, const struct tls_keys *k);
-/* Whether it has TLS, and takes other keys for a direction that has some (Linux 6.14). It is asked once. */
-bool tls_kernel_updates_keys(void);
-
-struct tls_kernel_control {
-    _Alignas(struct cmsghdr) uint8_t bytes[CMSG_SPACE(1)];
-};
-/* What m sends is a record of that type. `control` lives as long as m. */
-void tls_kernel_set_type(struct msghdr *m, struct tls_kernel_control *control, enum tls_content type);
+/* Makes the kernel encrypt and decrypt all further traffic on the client's TCP socket `fd`.
+ * Call it directly after a TLS 1.3 handshake with TLS_KERNEL_SUITE, before any other record is
+ * sent or received. Returns 0 or -errno; -ENOENT means that the module `tls` is not loaded.
+ * After a failure the caller must close the socket. */
+MUST_USE int tls_kernel_give(int fd, const struct tls_secrets *secrets);
 
 #endif

@@ -1,78 +1,73 @@
-/* One connection's TLS: records from the socket on one side, the handler's bytes on the other, and a buffer between them and the kernel
- * each way. It waits for nothing and knows no ring; the reactor's connections (uring_recv.c, uring_send.c) move the bytes.
+/* The TLS state of one connection: an OpenSSL session between two buffers of encrypted bytes.
  *
- * What always holds: nothing is sealed or opened before the handshake is over; the buffers never grow. */
+ * This module does no I/O and never waits. The reactor (uring_recv.c, uring_send.c) receives into
+ * the input buffer and sends from the output buffer. A stream may move to another thread between
+ * calls.
+ *
+ * Invariants: no application data is read or written before the handshake is complete, and the
+ * buffers never grow. */
 #ifndef QBD_BASE_TLS_STREAM_H
 #define QBD_BASE_TLS_STREAM_H
 
 #include <sys/types.h>
 #include <sys/uio.h>
 
-#include "base/tls_record.h"
+#include "base/tls.h"
 
 #define TLS_BUFFER_BYTES (128u << 10)
-/* One key seals that many records (RFC 8446 section 5.5 wants another after 24 million: 256 GiB are little to a disk). */
+/* The most application data that one record holds. */
+#define TLS_CONTENT_MAX 16384u
+/* An AES key is replaced after this many records (256 GiB). RFC 8446 section 5.5 allows about
+ * 24 million, and OpenSSL 3.0 does not enforce that limit. */
 #define TLS_RECORDS_MAX (1u << 24)
 
 struct tls_stream {
-    struct tls_identity identity; /* when ready */
-    char why[160];                /* after a failure: what is wrong with the peer */
+    struct ssl_st *ssl;
+    struct tls_identity identity; /* valid once `ready` is set */
+    char why[160];                /* the cause of the failure, once `failed` is set */
     bool server;
-    bool ready; /* the handshake is over */
-    bool failed;
-    bool ended;            /* the peer said that nothing more comes */
-    bool said_end;         /* we did */
-    uint32_t content_max;  /* of a record that we send */
-    uint32_t records_left; /* for the key that seals */
-    bool open;             /* tls_stream_open() was called */
-    struct ssl_st *ssl;    /* of the handshake, and of all of TLS 1.2; NULL behind a handshake of TLS 1.3: */
-    struct tls_secrets secrets;
-    struct tls_keys sealing, opening;
-    uint32_t opened, behind; /* at in_at: data that was not taken yet, then the rest of its record */
-    uint32_t update_bytes;   /* that have come of a KeyUpdate */
-    uint32_t idle_records;   /* since the last one with data, of those that came together */
-    bool update_due;         /* ours goes before more data */
-    int kernel_fd;           /* the socket, when the kernel seals; else -1 */
-    bool kernel_asked;
-    enum tls_content out_type; /* then `out` holds the content of one record that is no data, of this type */
-    uint32_t in_at, in_end, out_at, out_end;
+    bool open;                /* tls_stream_open() was called */
+    bool ready;               /* the handshake is complete */
+    bool failed;              /* final; the output buffer may still hold an alert for the peer */
+    bool ended;               /* the peer sent close_notify */
+    bool said_end;            /* we sent close_notify */
+    bool received_data;       /* the peer has sent application data */
+    uint32_t records_left;    /* until the sending key is replaced */
+    uint32_t bio_reads;       /* by OpenSSL, in the current call of tls_stream_read() */
+    uint32_t in_at, in_end;   /* the bytes of `in` that OpenSSL has not read yet */
+    uint32_t out_at, out_end; /* the bytes of `out` that are not sent yet */
     _Alignas(BLOCK_SIZE) uint8_t in[TLS_BUFFER_BYTES];
     uint8_t out[TLS_BUFFER_BYTES];
 };
 
-/* NULL: out of memory, or the credentials have nothing for that end. */
+/* Returns NULL if memory is short or if `t` has no credentials for that role. */
 struct tls_stream *tls_stream_new(struct tls *t, bool server);
-/* The socket stands: records may come and go. */
+/* Call this once the socket is connected, before reading or writing. Returns 0 or -ENOMEM. */
 MUST_USE int tls_stream_open(struct tls_stream *t);
+/* Accepts NULL. */
 void tls_stream_free(struct tls_stream *t);
 
-/* Records that have come: into the space (when all before were read), or copied; false: there are too many. */
+/* Returns the free part of the input buffer. Call it only after tls_stream_read() has consumed
+ * the earlier input, then report the number of received bytes with tls_stream_came(). */
 uint8_t *tls_stream_space(struct tls_stream *t, size_t *ret_len);
 void tls_stream_came(struct tls_stream *t, size_t n);
+/* Copies received bytes into the input buffer. Returns false if they do not fit. */
 MUST_USE bool tls_stream_feed(struct tls_stream *t, const void *p, size_t n);
-/* Opens records, and goes on with the handshake. How many bytes it put there; 0: more must come first, or failed, or ended.
- * What is behind them there may have been written over. */
+/* Continues the handshake, then decrypts up to `len` bytes and returns their number. A result of
+ * 0 means that more input is needed, unless `failed` or `ended` is set. May produce output. */
 size_t tls_stream_read(struct tls_stream *t, void *to, size_t len);
 
-/* While no records are to be sent: the kernel seals from now on, if it is time for that and it can. */
-void tls_stream_offload(struct tls_stream *t, int fd);
-static inline bool tls_stream_is_offloaded(const struct tls_stream *t)
-{
-    return t->kernel_fd >= 0;
-}
-/* Of one that is: whether data may be given to the socket now (else there are records to be sent first, or it has failed), and that it took some. */
-bool tls_stream_may_pass(struct tls_stream *t);
-void tls_stream_passed(struct tls_stream *t, size_t n);
-
-/* Of all others: seals as much as there is room for, and returns how many bytes that was. */
+/* Encrypts as much of `iov` as fits into the output buffer. Returns the number of bytes consumed,
+ * which is 0 until the handshake is complete. Check `failed` afterwards. */
 size_t tls_stream_write(struct tls_stream *t, const struct iovec *iov, unsigned n);
-/* Says that nothing more comes, once. */
+/* Appends close_notify to the output. Further calls do nothing. */
 void tls_stream_end(struct tls_stream *t);
-/* Records to be sent, and that the kernel took some. */
+/* The number of encrypted bytes that wait at `out + out_at`. */
 static inline size_t tls_stream_unsent(const struct tls_stream *t)
 {
     return t->out_end - t->out_at;
 }
+/* Reports that the socket accepted the first `n` of those bytes. */
 void tls_stream_sent(struct tls_stream *t, size_t n);
 
 #endif

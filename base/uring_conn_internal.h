@@ -18,7 +18,6 @@
 #include <stdlib.h>
 #include <sys/socket.h>
 
-#include "base/tls_kernel.h"
 #include "base/tls_stream.h"
 
 #define IOVS_MAX 128
@@ -37,7 +36,6 @@ struct queued {
 struct outgoing {
     struct msghdr msg;
     struct iovec iov[IOVS_MAX];
-    struct tls_kernel_control control;
 };
 
 struct uconn {

@@ -1,7 +1,7 @@
 /* What a connection sends: segments queue up during a turn; at its end one sendmsg() takes as many as it can without
  * blocking, and the ring sends the rest. Large payloads are lent instead, where that is possible (uring_loan.c).
  *
- * With TLS what is queued is sealed when it is sent: here, or by the kernel. */
+ * With TLS, queued bytes are encrypted just before they are sent. */
 #include "base/uring_conn_internal.h"
 
 #include <poll.h>
@@ -9,11 +9,6 @@
 #define TX_BYTES (16u << 10) /* a transmit buffer for copied bytes */
 /* So much the ring is given at a time: what was taken is known when all of it was, and who takes nothing is closed. */
 #define ARMED_BYTES ((size_t)1 << 20)
-
-static bool kernel_seals(const struct uconn *c)
-{
-    return c->tls && tls_stream_is_offloaded(c->tls);
-}
 
 static void queue_pop(struct uconn *c)
 {
@@ -168,7 +163,7 @@ static void linger(struct uconn *c)
     }
     if (c->conn.paired)
         pair_finish(c);
-    else if (!kernel_seals(c)) /* which may hold back a record yet; TLS has said the end */
+    else
         shutdown(c->fd, SHUT_WR);
     uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
     uconn_arm_recv(c);
@@ -204,22 +199,16 @@ static unsigned gather(const struct uconn *c, struct iovec *iov, size_t max, siz
     return n;
 }
 
-/* Makes the next records of what is queued. False: the kernel does that. */
-static bool seal(struct uconn *c, struct iovec *iov)
+/* Encrypts the next queued bytes, once the previous records have been sent. */
+static void encrypt_queued(struct uconn *c, struct iovec *iov)
 {
     struct tls_stream *t = c->tls;
     size_t bytes;
     if (tls_stream_unsent(t) > 0 || c->unsent == 0)
-        return true;
-    if (!c->conn.paired)
-        tls_stream_offload(t, c->fd);
-    if (!kernel_seals(c))
-        sent(c, tls_stream_write(t, iov, gather(c, iov, TLS_BUFFER_BYTES, &bytes)));
-    else if (tls_stream_may_pass(t))
-        return false;
+        return;
+    sent(c, tls_stream_write(t, iov, gather(c, iov, TLS_BUFFER_BYTES, &bytes)));
     if (t->failed && !c->finishing)
         uconn_tls_failed(c);
-    return true;
 }
 
 /* What goes to the socket next, about `most` bytes of it. Returns how many. */
@@ -228,14 +217,13 @@ static size_t next_bytes(struct uconn *c, struct outgoing *o, size_t most)
     struct tls_stream *t = c->tls;
     size_t bytes;
     o->msg = (struct msghdr){.msg_iov = o->iov, .msg_iovlen = 1};
-    c->sends_records = t && !c->plain_left && seal(c, o->iov);
+    c->sends_records = t && !c->plain_left;
     if (!c->sends_records) {
         o->msg.msg_iovlen = gather(c, o->iov, c->plain_left && c->plain_left < most ? c->plain_left : most, &bytes);
         return bytes;
     }
+    encrypt_queued(c, o->iov);
     o->iov[0] = (struct iovec){t->out + t->out_at, tls_stream_unsent(t)};
-    if (kernel_seals(c))
-        tls_kernel_set_type(&o->msg, &o->control, t->out_type);
     return o->iov[0].iov_len;
 }
 
@@ -247,8 +235,6 @@ static void went(struct uconn *c, size_t n)
         fell(c);
         return;
     }
-    if (kernel_seals(c))
-        tls_stream_passed(c->tls, n);
     sent(c, n);
 }
 
@@ -269,8 +255,8 @@ static void arm_send(struct uconn *c, bool lends)
     c->send_armed = &c->send;
     c->send.fn = uconn_on_sent;
     if (!lends) {
-        io_uring_prep_sendmsg(sqe, c->fd, &c->armed->msg, MSG_NOSIGNAL | (kernel_seals(c) ? 0 : MSG_WAITALL)); /* its TLS refuses that flag */
-        sqe->ioprio |= IORING_RECVSEND_POLL_FIRST;                                                             /* we have just tried */
+        io_uring_prep_sendmsg(sqe, c->fd, &c->armed->msg, MSG_NOSIGNAL | MSG_WAITALL);
+        sqe->ioprio |= IORING_RECVSEND_POLL_FIRST; /* we have just tried */
     } else if (c->is_unix) {
         io_uring_prep_poll_add(sqe, c->fd, POLLOUT);
         c->send.fn = on_writable;
@@ -316,8 +302,7 @@ static bool try_send(struct uconn *c)
             lend(c, &o.msg);
             continue;
         }
-        /* The kernel's TLS keeps back a record that a full socket does not take, and the end of the socket loses it: the last one waits for room. */
-        ssize_t n = kernel_seals(c) && c->sends_records ? -EAGAIN : give(c, &o.msg);
+        ssize_t n = give(c, &o.msg);
         if (n < 0 && n != -EAGAIN) {
             send_failed(c, (int)n);
             return true;

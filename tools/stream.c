@@ -237,23 +237,14 @@ int stream_secure(struct stream *s, uint64_t until_ms, struct tls_identity *who,
     return 0;
 }
 
-static int give_keys(struct stream *s, struct tls_secrets *secrets, struct why *why)
+static int give_keys(struct stream *s, const struct tls_secrets *secrets, struct why *why)
 {
-    struct tls_keys sealing, opening;
-    if (!tls_keys_take(s->ssl, secrets, &sealing, &opening))
-        return because(why, "it does not speak TLS 1.3");
-    int err = tls_kernel_give(s->fd, &sealing);
-    if (!err)
-        err = tls_kernel_give(s->fd, &opening);
-    tls_keys_wipe(&sealing);
-    tls_keys_wipe(&opening);
+    int err = tls_kernel_give(s->fd, secrets);
     if (err == -ENOENT)
         return because(why, "the kernel's TLS is not there: modprobe tls loads it");
     return err ? because(why, "the kernel does not take the connection's TLS over: %s", strerror(-err)) : 0;
 }
 
-/* The cipher is ChaCha20, whose keys do not wear out (RFC 8446 section 5.5). With another one the server would change them now and then,
- * and say so in a record that is no data: those end a connection that the nbd driver has. */
 int stream_secure_in_kernel(struct stream *s, uint64_t until_ms, struct why *why)
 {
     struct tls_secrets secrets;
@@ -261,7 +252,7 @@ int stream_secure_in_kernel(struct stream *s, uint64_t until_ms, struct why *why
     s->ssl = new_session(why);
     if (!s->ssl)
         return -1;
-    if (SSL_set_ciphersuites(s->ssl, "TLS_CHACHA20_POLY1305_SHA256") != 1 || !tls_session_want_secrets(s->ssl, &secrets))
+    if (SSL_set_ciphersuites(s->ssl, TLS_KERNEL_SUITE) != 1 || !tls_session_want_secrets(s->ssl, &secrets))
         return because(why, "OpenSSL does not offer what the kernel's TLS needs");
     int err = shake_hands(s, until_ms, why) < 0 ? -1 : give_keys(s, &secrets, why);
     explicit_bzero(&secrets, sizeof secrets);

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
-#include "base/tls_record.h"
+#include "base/tls_stream.h"
 #include "base/uring.h"
 #include "nbdserver/nbd_conn.h"
 #include "nbdserver/nbd_proto.h"
@@ -22,7 +22,7 @@
 #define QUIET_TURNS 6 /* after so many in which nothing moved, nothing will */
 
 enum client { STRANGER, KEY_AES, KEY_CHACHA, KEY_TLS_1_2, CLIENTS };
-enum step { STEP_DATA, STEP_ANY_RECORD, STEP_LONG_DATA, STEP_KEY_UPDATE, STEP_SPOILT, STEP_UNSEALED, STEPS };
+enum step { STEP_DATA, STEP_PADDED_DATA, STEP_LONG_DATA, STEP_KEY_UPDATE, STEP_SPOILT, STEP_UNSEALED, STEPS };
 
 /* The same for all inputs. */
 static struct reactor *reactor;
@@ -35,8 +35,6 @@ struct session {
     struct conn *conn; /* NULL: closed */
     size_t piece;
     SSL *ssl;
-    struct tls_secrets secrets;
-    struct tls_keys sealing, opening;
     bool forged;
 };
 
@@ -80,13 +78,10 @@ static void set_up(void)
     server.tls_required = true;
     MUST(tls_new(&(struct tls_options){.psk_file = keys}, &server.tls, text) == 0);
     MUST(io_listen(reactor, "127.0.0.1:0", on_accept, NULL, &listener) == 0);
-    SSL *like = tls_session(server.tls, true);
     context = SSL_CTX_new(TLS_client_method());
-    SSL_CTX_set_keylog_callback(context, SSL_CTX_get_keylog_callback(SSL_get_SSL_CTX(like)));
     SSL_CTX_set_num_tickets(context, 0);
     SSL_CTX_set_psk_client_callback(context, give_key);
     MUST(SSL_CTX_set_cipher_list(context, "ECDHE-PSK-CHACHA20-POLY1305"));
-    SSL_free(like);
 }
 
 static void settle(struct session *s)
@@ -122,7 +117,6 @@ static void shake_hands(struct session *s, enum client who)
 {
     static const char starttls[] = "\0\0\0\3IHAVEOPT\0\0\0\5\0\0\0\0";
     uint8_t plain[sizeof(struct nbd_greeting) + sizeof(struct nbd_option_reply)];
-    MUST(tls_session_want_secrets(s->ssl, &s->secrets));
     MUST(SSL_set_ciphersuites(s->ssl, who == KEY_AES ? "TLS_AES_128_GCM_SHA256" : "TLS_CHACHA20_POLY1305_SHA256"));
     SSL_set_max_proto_version(s->ssl, who == KEY_TLS_1_2 ? TLS1_2_VERSION : TLS1_3_VERSION);
     BIO_write(SSL_get_wbio(s->ssl), starttls, sizeof starttls - 1);
@@ -132,18 +126,13 @@ static void shake_hands(struct session *s, enum client who)
     SSL_connect(s->ssl);
     say_what_openssl_wrote(s);
     MUST(SSL_connect(s->ssl) == 1);
-    MUST(tls_keys_take(s->ssl, &s->secrets, &s->sealing, &s->opening) == (who != KEY_TLS_1_2));
 }
 
-/* With TLS 1.2 all is data. */
-static size_t seal(struct session *s, uint8_t *record, size_t room, uint8_t type, uint8_t *content, size_t len)
+/* Encrypts `content` (at least one byte of it) and returns the length of the records. */
+static size_t seal(struct session *s, uint8_t *record, size_t room, const uint8_t *content, size_t len)
 {
-    if (!s->sealing.aead) {
-        MUST(SSL_write(s->ssl, content, len ? (int)len : 1) > 0);
-        return (size_t)BIO_read(SSL_get_wbio(s->ssl), record, (int)room);
-    }
-    tls_record_seal(&s->sealing, record, type, &(struct iovec){content, len}, 0, len);
-    return len + TLS_RECORD_OVERHEAD;
+    MUST(SSL_write(s->ssl, content, len ? (int)len : 1) > 0);
+    return (size_t)BIO_read(SSL_get_wbio(s->ssl), record, (int)room);
 }
 
 static void take_step(struct session *s, struct input *in)
@@ -155,21 +144,22 @@ static void take_step(struct session *s, struct input *in)
     input_take(in, content, len);
     switch (what % STEPS) {
     case STEP_DATA:
-        len = seal(s, record, sizeof record, TLS_CONTENT_DATA, content, len);
+        len = seal(s, record, sizeof record, content, len);
         break;
-    case STEP_ANY_RECORD: /* type 0: padded */
-        len = seal(s, record, sizeof record, how, content, len);
+    case STEP_PADDED_DATA:
+        MUST(SSL_set_block_padding(s->ssl, 16u * how));
+        len = seal(s, record, sizeof record, content, len);
         break;
     case STEP_LONG_DATA:
-        len = seal(s, record, sizeof record, TLS_CONTENT_DATA, content, TLS_CONTENT_MAX - 300u * how);
+        len = seal(s, record, sizeof record, content, TLS_CONTENT_MAX - 300u * how);
         break;
     case STEP_KEY_UPDATE:
-        len = seal(s, record, sizeof record, TLS_CONTENT_HANDSHAKE, (uint8_t[]){24, 0, 0, 1, how & 1}, 5);
-        if (s->sealing.aead)
-            tls_keys_update(&s->sealing);
+        if (SSL_version(s->ssl) == TLS1_3_VERSION)
+            MUST(SSL_key_update(s->ssl, how & 1 ? SSL_KEY_UPDATE_REQUESTED : SSL_KEY_UPDATE_NOT_REQUESTED));
+        len = seal(s, record, sizeof record, content, len);
         break;
     case STEP_SPOILT:
-        len = seal(s, record, sizeof record, TLS_CONTENT_DATA, content, len);
+        len = seal(s, record, sizeof record, content, len);
         record[how % len] ^= (uint8_t)(1 << len % 8);
         s->forged = true;
         break;
@@ -217,8 +207,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     settle(&s);
     MUST(!s.conn && server.n_connections == 0 && server.requests_out == 0 && arena_used_bytes(reactor->arena) == 0);
     memory_export_free(&disk);
-    tls_keys_wipe(&s.sealing);
-    tls_keys_wipe(&s.opening);
     SSL_free(s.ssl);
     return 0;
 }

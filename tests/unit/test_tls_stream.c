@@ -1,18 +1,24 @@
-/* Our records of TLS 1.3 (base/tls_stream.c, tls_record.c, aead.c) with OpenSSL's at the other end, in every cipher; and records that no
- * honest peer makes. */
+/* Tests base/tls_stream.c against a plain OpenSSL peer in every TLS 1.3 cipher suite, including
+ * forged records, and the keys that base/tls_kernel.c derives. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <cmocka.h>
 
+#include <linux/tls.h>
+#include <netinet/in.h>
 #include <openssl/err.h>
 #include <openssl/ssl.h>
 
+#include "base/tls_kernel.h"
 #include "base/tls_stream.h"
 #include "tests/unit/tls_fixture.h"
 
 #define DATA_MAX 40000
+#define HEADER_BYTES 5
+#define TAG_BYTES 16
+#define OVERHEAD (HEADER_BYTES + 1 + TAG_BYTES) /* of a record; the 1 is the content type */
 
 static const char *suite;
 static uint8_t fragments; /* what the peer asks for */
@@ -20,7 +26,12 @@ static struct tls *credentials;
 static struct tls_stream *ours;
 static SSL *peer;
 static struct tls_secrets secrets;
-static struct tls_keys forged, unused; /* the peer's, to speak in its place */
+static unsigned key_updates; /* that the peer has received */
+
+static void count_key_updates(int sent, int version, int type, const void *message, size_t len, SSL *ssl, void *arg)
+{
+    key_updates += !sent && type == SSL3_RT_HANDSHAKE && *(const uint8_t *)message == SSL3_MT_KEY_UPDATE;
+}
 
 static void to_peer(void)
 {
@@ -64,14 +75,12 @@ static void begin(bool server)
         assert_int_equal(hear_all(), 0);
     }
     assert_non_null(strstr(ours->identity.how, suite));
-    assert_null(ours->ssl);
-    assert_true(tls_keys_take(peer, &secrets, &forged, &unused));
+    key_updates = 0;
+    SSL_set_msg_callback(peer, count_key_updates);
 }
 
 static void end(void)
 {
-    tls_keys_wipe(&forged);
-    tls_keys_wipe(&unused);
     tls_stream_free(ours);
     SSL_free(peer);
 }
@@ -110,10 +119,6 @@ static void data_of_any_size_in_any_pieces(void **state)
                 expect_to_come(sizes[i], sizes[1 + (i + k) % (ARRAY_LEN(sizes) - 1)], sizes[k]);
             }
         }
-        for (size_t len = 1; len < 1100; len++) { /* every way in which a cipher's last blocks may end */
-            expect_to_go(len, len * len / 7);
-            expect_to_come(len, DATA_MAX, len);
-        }
         end();
     }
 }
@@ -123,8 +128,20 @@ static void who_asks_for_small_records_gets_them(void **state)
     fragments = TLSEXT_max_fragment_length_512;
     begin(true);
     fragments = TLSEXT_max_fragment_length_DISABLED;
-    expect_to_go(5120, 100);
-    assert_int_equal(ours->sealing.sequence, 10);
+    expect_to_go(DATA_MAX, 100);
+    static uint8_t data[TLS_BUFFER_BYTES];
+    size_t n = tls_stream_write(ours, &(struct iovec){data, sizeof data}, 1);
+    assert_true(n > 0 && n < sizeof data && !ours->failed);
+    assert_int_equal(tls_stream_unsent(ours), n / 512 * (512 + OVERHEAD));
+    end();
+}
+
+static void small_segments_share_a_record(void **state)
+{
+    char text[] = "hello";
+    begin(true);
+    assert_int_equal(tls_stream_write(ours, (struct iovec[]){{text, 5}, {text, 2}, {text, 3}}, 3), 10);
+    assert_int_equal(tls_stream_unsent(ours), 10 + OVERHEAD);
     end();
 }
 
@@ -134,7 +151,7 @@ static void a_key_that_wears_out_is_changed(void **state)
     ours->records_left = 3;
     for (unsigned i = 0; i < 5; i++)
         expect_to_go(100, i);
-    assert_int_equal(ours->sealing.sequence, ours->sealing.cipher == AEAD_CHACHA20_POLY1305 ? 5 : 2);
+    assert_int_equal(key_updates, strcmp(suite, TLS_KERNEL_SUITE) == 0 ? 0 : 1);
     end();
 }
 
@@ -145,7 +162,7 @@ static void the_peer_changes_keys_and_asks_for_it(void **state)
         assert_true(SSL_key_update(peer, i % 2 ? SSL_KEY_UPDATE_NOT_REQUESTED : SSL_KEY_UPDATE_REQUESTED));
         expect_to_come(100, 7, 1 + i);
         expect_to_go(100, i);
-        assert_int_equal(ours->sealing.sequence, 1 + i % 2);
+        assert_int_equal(key_updates, 1 + i / 2);
     }
     end();
 }
@@ -164,7 +181,7 @@ static void the_end_is_said_and_heard(void **state)
     end();
 }
 
-/* ---- what no honest peer says ---- */
+/* ---- forged records ---- */
 
 static uint8_t record[100];
 
@@ -173,89 +190,106 @@ static void say(const void *bytes, size_t len)
     BIO_write(SSL_get_wbio(peer), bytes, (int)len);
 }
 
-static size_t forge(uint8_t type, const char *content, size_t len)
+/* Takes the peer's next record out of the stream, into `record`. Returns its length. */
+static size_t intercept(const char *text)
 {
-    tls_record_seal(&forged, record, type, &(struct iovec){(void *)(uintptr_t)content, len}, 0, len);
-    return len + TLS_RECORD_OVERHEAD;
+    assert_true(SSL_write(peer, text, (int)strlen(text)) > 0);
+    return (size_t)BIO_read(SSL_get_wbio(peer), record, sizeof record);
 }
 
-/* Nothing is heard any more, and the peer is told why. */
-static void expect_refusal(enum tls_alert alert)
+/* No more data is delivered, the cause is named, and the peer gets an alert. */
+static void expect_refusal(const char *cause)
 {
     char byte;
-    say(record, forge(TLS_CONTENT_DATA, "more", 4));
+    say(record, intercept("more"));
     assert_int_equal(hear_all(), 0);
     assert_true(ours->failed);
+    if (!strstr(ours->why, cause))
+        fail_msg("expected '%s' in '%s'", cause, ours->why);
     to_peer();
     ERR_clear_error();
     assert_true(SSL_read(peer, &byte, 1) <= 0);
-    assert_int_equal(ERR_GET_REASON(ERR_get_error()), SSL_AD_REASON_OFFSET + alert);
+    assert_true(ERR_GET_REASON(ERR_get_error()) > SSL_AD_REASON_OFFSET);
     end();
 }
 
 static void any_byte_that_was_changed_is_noticed(void **state)
 {
-    for (size_t at = 0; at < 5 + TLS_RECORD_OVERHEAD; at++) {
+    for (size_t at = 0; at < 5 + OVERHEAD; at++) {
         begin(true);
-        size_t len = forge(TLS_CONTENT_DATA, "hello", 5);
-        record[at] ^= at == 3 ? 0x40 : 1;
+        size_t len = intercept("hello");
+        record[at] ^= at == 3 ? 0x80 : 1;
         say(record, len);
-        expect_refusal(at == 0 ? TLS_UNEXPECTED_MESSAGE : at == 3 ? TLS_RECORD_OVERFLOW : TLS_BAD_RECORD_MAC);
+        expect_refusal(at < HEADER_BYTES ? "TLS failed: " : "bad record mac");
     }
 }
 
 static void records_repeated_dropped_or_cut_short_are_noticed(void **state)
 {
     begin(true);
-    size_t len = forge(TLS_CONTENT_DATA, "hello", 5);
+    size_t len = intercept("hello");
     say(record, len);
     assert_int_equal(hear_all(), 5);
     say(record, len);
-    expect_refusal(TLS_BAD_RECORD_MAC);
+    expect_refusal("bad record mac");
     begin(true);
-    forge(TLS_CONTENT_DATA, "hello", 5);
-    expect_refusal(TLS_BAD_RECORD_MAC);
+    intercept("hello");
+    expect_refusal("bad record mac");
     begin(true);
-    say("\27\3\3\0\20", TLS_HEADER_BYTES);
-    expect_refusal(TLS_BAD_RECORD_MAC);
+    say(record, intercept("hello") - 1);
+    assert_int_equal(hear_all(), 0);
+    assert_false(ours->ended);
+    expect_refusal("bad record mac");
 }
 
-static void wrong_contents_are_refused(void **state)
+static void a_flood_of_key_updates_is_refused(void **state)
 {
-    static const struct {
-        uint8_t type;
-        const char *content;
-        size_t len, times;
-        enum tls_alert alert;
-    } wrong[] = {
-        {0, "\0\0", 2, 1, TLS_UNEXPECTED_MESSAGE}, /* padding alone */
-        {20, "\1", 1, 1, TLS_UNEXPECTED_MESSAGE},
-        {TLS_CONTENT_DATA, "", 0, 33, TLS_UNEXPECTED_MESSAGE},
-        {TLS_CONTENT_ALERT, "\1\132", 2, 33, TLS_UNEXPECTED_MESSAGE},
-        {TLS_CONTENT_ALERT, "\1", 1, 1, TLS_DECODE_ERROR},
-        {TLS_CONTENT_HANDSHAKE, "", 0, 1, TLS_UNEXPECTED_MESSAGE},
-        {TLS_CONTENT_HANDSHAKE, "\1\0\0\1\0", 5, 1, TLS_UNEXPECTED_MESSAGE},
-        {TLS_CONTENT_HANDSHAKE, "\30\0", 2, 1, TLS_UNEXPECTED_MESSAGE}, /* data follows */
-        {TLS_CONTENT_HANDSHAKE, "\30\0\0\1\0\30", 6, 1, TLS_UNEXPECTED_MESSAGE},
-        {TLS_CONTENT_HANDSHAKE, "\30\0\0\1\2", 5, 1, TLS_ILLEGAL_PARAMETER},
-        {TLS_CONTENT_HANDSHAKE, "\30\0\0\1\0", 5, 1, TLS_BAD_RECORD_MAC}, /* it goes on with the old key */
-    };
-    for (size_t i = 0; i < ARRAY_LEN(wrong); i++) {
+    for (unsigned n = 32; n <= 33; n++) {
         begin(true);
-        for (size_t k = 0; k < wrong[i].times; k++)
-            say(record, forge(wrong[i].type, wrong[i].content, wrong[i].len));
-        expect_refusal(wrong[i].alert);
+        for (unsigned i = 0; i < n; i++)
+            assert_true(SSL_key_update(peer, SSL_KEY_UPDATE_REQUESTED) && SSL_do_handshake(peer) == 1);
+        assert_int_equal(SSL_write(peer, "hello", 5), 5);
+        assert_int_equal(hear_all(), n == 32 ? 5 : 0);
+        assert_int_equal(ours->failed && strstr(ours->why, "without data"), n == 33);
+        end();
     }
 }
 
-static void a_key_update_may_come_in_parts(void **state)
+/* ---- the keys for the kernel ---- */
+
+static struct tls12_crypto_info_chacha20_poly1305 given[TLS_RX + 1];
+
+/* Replaces the system call, so that the test needs no kernel with TLS. */
+int setsockopt(int fd, int level, int name, const void *value, socklen_t len)
 {
+    if (level == SOL_TLS) {
+        assert_int_equal(len, sizeof given[name]);
+        memcpy(&given[name], value, len);
+    }
+    return 0;
+}
+
+static void expect_key_decrypts(int direction, const uint8_t *first_record)
+{
+    uint8_t text[5];
+    int n;
+    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
+    assert_true(EVP_DecryptInit(ctx, EVP_chacha20_poly1305(), given[direction].key, given[direction].iv));
+    assert_true(EVP_DecryptUpdate(ctx, text, &n, first_record + HEADER_BYTES, sizeof text));
+    assert_memory_equal(text, "hello", sizeof text);
+    EVP_CIPHER_CTX_free(ctx);
+}
+
+static void the_kernel_gets_the_keys_of_both_directions(void **state)
+{
+    char text[] = "hello";
+    suite = TLS_KERNEL_SUITE;
     begin(true);
-    say(record, forge(TLS_CONTENT_HANDSHAKE, "\30\0", 2));
-    say(record, forge(TLS_CONTENT_HANDSHAKE, "\0\1\0", 3));
-    tls_keys_update(&forged);
-    say(record, forge(TLS_CONTENT_DATA, "hello", 5));
-    assert_int_equal(hear_all(), 5);
+    assert_int_equal(tls_kernel_give(-1, &secrets), 0);
+    intercept(text);
+    expect_key_decrypts(TLS_TX, record);
+    assert_int_equal(tls_stream_write(ours, &(struct iovec){text, 5}, 1), 5);
+    expect_key_decrypts(TLS_RX, ours->out + ours->out_at);
     end();
 }
 
@@ -270,8 +304,8 @@ int main(void)
         cmocka_unit_test(the_end_is_said_and_heard),
         cmocka_unit_test(any_byte_that_was_changed_is_noticed),
         cmocka_unit_test(records_repeated_dropped_or_cut_short_are_noticed),
-        cmocka_unit_test(wrong_contents_are_refused),
-        cmocka_unit_test(a_key_update_may_come_in_parts),
+        cmocka_unit_test(a_flood_of_key_updates_is_refused),
+        cmocka_unit_test(small_segments_share_a_record),
     };
     int failed = 0;
     if (make_dir(NULL) || make_authority("replica", "replica-1"))
@@ -282,6 +316,8 @@ int main(void)
         print_message("%s\n", suite);
         failed += cmocka_run_group_tests(tests, NULL, NULL);
     }
+    const struct CMUnitTest kernel_tests[] = {cmocka_unit_test(the_kernel_gets_the_keys_of_both_directions)};
+    failed += cmocka_run_group_tests(kernel_tests, NULL, NULL);
     tls_free(credentials);
     return remove_dir(NULL) || failed;
 }

@@ -10,7 +10,6 @@
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <sys/socket.h>
-#include <sys/syscall.h>
 #include <sys/un.h>
 
 #include "base/uring_conn_internal.h"
@@ -415,26 +414,17 @@ static void a_reactor_may_be_freed_with_open_connections(void **state)
     assert_int_equal(client.n_closed + server.n_closed, 0);
 }
 
-/* ---- keys, which the kernel may have (tests/kernel/test_tls_offload.py) ---- */
-
-/* QBD_ONE_KEY: a kernel that takes no second key is used all the same. */
-int setsockopt(int fd, int level, int name, const void *value, socklen_t len)
-{
-    int r = (int)syscall(SYS_setsockopt, fd, level, name, value, len);
-    return r < 0 && errno == EBUSY && level == SOL_TLS && getenv("QBD_ONE_KEY") ? 0 : r;
-}
+/* ---- TLS key updates ---- */
 
 static unsigned keys_used;
-static bool offloaded;
 
 static void wear_out(struct turn_hook *h)
 {
     struct tls_stream *t = open_ends == 2 ? uconn_of(client.conn)->tls : NULL;
-    if (t && t->records_left > 3 && !getenv("QBD_ONE_KEY")) {
+    if (t && t->records_left > 3) {
         t->records_left = 3;
         keys_used++;
     }
-    offloaded |= t && tls_stream_is_offloaded(t);
 }
 
 static void keys_are_changed_on_the_way(void **state)
@@ -447,9 +437,7 @@ static void keys_are_changed_on_the_way(void **state)
     run();
     assert_int_equal(server.received, server.to_receive);
     assert_int_equal(client.received, client.to_receive);
-    assert_true(keys_used > 2 || getenv("QBD_ONE_KEY"));
-    assert_int_equal(offloaded, tls_kernel_updates_keys());
-    print_message("sealed by the %s\n", offloaded ? "kernel" : "process");
+    assert_true(keys_used > 2);
     end();
 }
 
