@@ -119,8 +119,9 @@ def passed_on(t, c, uri):
     run(["nbdinfo", "--size", uri])  # it holds the volume
     c.restart("nbdserver-2")
     run(["nbdinfo", "--size", standby])
-    run(["nbdinfo", "--size", standby.replace("/pki/client", "/pki/other")], check=False)
-    require("not for CN=other,OU=client" in c.log("nbdserver-2"), "who is not on the list was let in")
+    other = run(["nbdinfo", "--size", standby.replace("/pki/client", "/pki/other")], check=False)
+    require(other.returncode != 0, "a client that is not on the list was let in")
+    wait_until("nbdserver-2 logs the refusal", lambda: "not for CN=other,OU=client" in c.log("nbdserver-2"))
     load = t.load(standby, "--depth", 16, "--reads", 40)
     load.wait_progress(300)
     require(c.status()["holder"] == "nbdserver-1", "nbdserver-2 took the volume")
