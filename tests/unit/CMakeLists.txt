@@ -68,8 +68,3 @@ if(names)
   message(FATAL_ERROR "tests/unit/CMakeLists.txt does not say what these link to: ${names}")
 endif()
 
-add_test(NAME unit/mutations_stand COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_mutations ${CMAKE_SOURCE_DIR} --stale)
-add_test(NAME unit/sim_mutations_stand COMMAND ${CMAKE_SOURCE_DIR}/tests/sim/mutations/hunt --stale)
-set_tests_properties(unit/mutations_stand unit/sim_mutations_stand PROPERTIES LABELS unit)
-# Plants the wrong rules into copies of consensus/ and demands that a test notices each; minutes long: ctest -C mutations -R mutations
-add_test(NAME unit/mutations COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/check_mutations ${CMAKE_SOURCE_DIR} CONFIGURATIONS mutations)

@@ -1,6 +1,6 @@
 /* The histories behind "What looks right and is wrong" (protocol.md): for each wrong rule that has a place in
  * consensus/, the interleaving in which it loses or forks, played with real acceptors and proposers, and what the right
- * rules make of it. px_cluster.c checks agreement all along; tests/unit/check_mutations plants the wrong rules and
+ * rules make of it. px_cluster.c checks agreement all along; tests/mutants/run plants the wrong rules and
  * demands that these (or others) fail.
  *
  * Rules 11, 16 and 18 belong to the store, 15 to the volume session; 17 is in test_acceptor_copy.c. */
