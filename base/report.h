@@ -41,7 +41,8 @@ struct report {
     uint32_t n_clients;  /* connected now; REPORT_STOPPED: connected when it was told to stop */
     uint32_t error;      /* the errno of the newest request that failed within REPORT_FAILURE_NS; 0: none did */
     uint32_t n_stalls;
-    char cause[200]; /* why requests wait or fail; empty when they do neither */
+    char cause[196];       /* why requests wait or fail; empty when they do neither */
+    uint32_t accept_error; /* the errno that keeps new clients out, or 0; EUSERS: the front end's limit of connections is reached */
     struct report_stall stall[MEMBERS_MAX];
 };
 static_assert(sizeof(struct report) == 232 + MEMBERS_MAX * 144, "report has no padding");

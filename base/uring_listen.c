@@ -15,6 +15,7 @@
 
 #define BACKLOG 512
 #define RETRY_NS (100 * NS_PER_MS) /* after an accept that failed for lack of something */
+#define RECHECK_NS NS_PER_S        /* after the last failure */
 /* A daemon that was just killed still listens for a moment: the kernel takes its ring down, and what the ring holds, after
  * the process is gone. Its successor waits that long before it says that the address is taken. */
 #define IN_USE_WAIT_MS 2000u
@@ -24,7 +25,7 @@ struct ulistener {
     struct listener l; /* first */
     struct ureq accept;
     struct list link;
-    struct timer retry;
+    struct timer retry, recheck;
     int fd;
     int reserve_fd; /* closed to accept a connection when no other descriptor is left; -1: not held */
     struct error_filter log_filter;
@@ -68,6 +69,10 @@ static int take_reserve(struct ulistener *ul)
 static void set_error(struct ulistener *ul, int err)
 {
     ul->l.error = err;
+    if (err)
+        uring_timer_set(ul->l.reactor, &ul->recheck, uring_now(ul->l.reactor) + RECHECK_NS);
+    else
+        uring_timer_cancel(ul->l.reactor, &ul->recheck);
     if (err && error_filter_admits(&ul->log_filter, uring_now(ul->l.reactor), error_text(err))) {
         log_error("cannot accept connections on %s: %s", ul->l.address, error_text(err));
         ul->error_logged = true;
@@ -75,6 +80,16 @@ static void set_error(struct ulistener *ul, int err)
         log_info("accepting connections on %s again", ul->l.address);
         ul->error_logged = false;
     }
+}
+
+/* An accept that waits does not tell that the shortage is over, and the next client may be far off. */
+static void on_recheck(struct timer *t)
+{
+    struct ulistener *ul = container_of(t, struct ulistener, recheck);
+    int for_client = eventfd(0, EFD_CLOEXEC);
+    set_error(ul, for_client < 0 ? -errno : take_reserve(ul));
+    if (for_client >= 0)
+        close(for_client);
 }
 
 static void accept_failed(struct ulistener *ul, int err)
@@ -213,6 +228,7 @@ int uring_listen(struct reactor *r, const char *address, void (*on_accept)(struc
     ul->l.user = user;
     ul->accept.fn = on_accepted;
     ul->retry.fn = on_retry;
+    ul->recheck.fn = on_recheck;
     list_push_back(&uring_of(r)->listeners, &ul->link);
     arm(ul);
     *ret = &ul->l;
@@ -242,6 +258,7 @@ void uring_listener_close(struct listener *l)
     if (ul->path[0] && lstat(ul->path, &st) == 0 && st.st_dev == ul->path_dev && st.st_ino == ul->path_ino)
         unlink(ul->path);
     uring_timer_cancel(l->reactor, &ul->retry);
+    uring_timer_cancel(l->reactor, &ul->recheck);
     if (!ul->armed) {
         listener_gone(ul);
         return;

@@ -15,6 +15,7 @@ size_t wire_encode_report(const struct msg *m, uint8_t *to)
     const struct report *r = m->u.report;
     assert(r->n_stalls <= MEMBERS_MAX);
     struct report w = {.t_ns = r->t_ns, .waiting_ns = r->waiting_ns, .role = r->role, .n_clients = r->n_clients, .error = r->error, .n_stalls = r->n_stalls};
+    w.accept_error = r->accept_error;
     encode_text(w.cause, r->cause, sizeof w.cause);
     for (uint32_t i = 0; i < r->n_stalls; i++) {
         w.stall[i].replica = r->stall[i].replica;

@@ -554,11 +554,18 @@ static bool make_room(struct nbd_server *s)
     return false;
 }
 
+static const char *note_refusal(struct nbd_server *s, int error, const char *why)
+{
+    s->refused_ns = io_now(s->reactor);
+    s->refused_error = error;
+    return why;
+}
+
 static const char *why_refused(struct nbd_server *s)
 {
     if (s->shutting_down)
         return "the server is shutting down";
-    return s->n_connections < s->connections_max || make_room(s) ? NULL : "too many connections";
+    return s->n_connections < s->connections_max || make_room(s) ? NULL : note_refusal(s, EUSERS, "too many connections");
 }
 
 static void take_over(struct nbd_server *s, struct nbd_conn *c)
@@ -576,7 +583,7 @@ void nbd_server_accept(struct nbd_server *s, struct conn *conn)
     const char *why = why_refused(s);
     struct nbd_conn *c = why ? NULL : calloc(1, sizeof *c);
     if (!c) {
-        refuse(conn, why ? why : "out of memory");
+        refuse(conn, why ? why : note_refusal(s, ENOMEM, "out of memory"));
         return;
     }
     c->conn = conn;

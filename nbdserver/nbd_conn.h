@@ -42,6 +42,8 @@ struct nbd_server {
     /* state */
     struct list connections;
     uint32_t n_connections;
+    uint64_t refused_ns; /* when a client was last refused for lack of room */
+    int refused_error;   /* EUSERS or ENOMEM; 0: no client was ever refused */
     uint64_t payload_bytes;
     uint64_t busy_counted_ns; /* when the exports' n_busy were */
     bool shutting_down;

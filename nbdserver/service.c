@@ -10,6 +10,25 @@
 #include "base/log.h"
 #include "nbdserver/team.h"
 
+/* Returns the errno that keeps new clients out of this service, or 0. */
+static int own_accept_error(const struct service *s)
+{
+    for (unsigned i = 0; i < s->n_listeners; i++)
+        if (s->listener[i]->error)
+            return -s->listener[i]->error;
+    return s->nbd.refused_error && io_now(s->reactor) - s->nbd.refused_ns < REPORT_FAILURE_NS ? s->nbd.refused_error : 0;
+}
+
+static int accept_error(const struct service *s)
+{
+    int own = own_accept_error(s);
+    if (!s->team)
+        return own;
+    if (s == s->team->service[0])
+        s->team->accept_error = own;
+    return own ? own : s->team->accept_error;
+}
+
 static void report(struct served_volume *sv)
 {
     struct service *s = sv->service;
@@ -25,6 +44,7 @@ static void report(struct served_volume *sv)
         .waits_for_memory = w.waits_for_memory,
         .failed_ns = session->failed_ns,
         .error = session->failed_error,
+        .accept_error = accept_error(s),
     };
     volume_report(sv->volume, &clients);
 }

@@ -26,7 +26,8 @@ struct team {
     struct nbd_place place[CONFIG_VOLUMES_MAX];
     struct team_call stop[REACTORS_MAX];
     unsigned n_stopped;
-    uint32_t n_calls; /* that have not come back */
+    atomic_int accept_error; /* written by the first service, which accepts the clients of all; an errno or 0 */
+    uint32_t n_calls;        /* that have not come back */
 };
 
 /* Which of n services has volume number i of those that the front end serves. */

@@ -42,6 +42,7 @@ struct volume_clients {
     bool waits_for_memory;
     uint64_t failed_ns; /* when a request last failed */
     int error;          /* ... and its errno */
+    int accept_error;   /* as in struct report */
 };
 /* Probes the replicas and sends them a health report (base/report.h). Call it every REPORT_INTERVAL_NS, and after on_state. */
 void volume_report(struct volume *v, const struct volume_clients *clients);

@@ -146,13 +146,15 @@ static void describe_clients(const struct volume *v, const struct volume_clients
     ret->n_clients = c->n_connected;
     ret->waiting_ns = c->oldest_ns != 0 && now > c->oldest_ns ? now - c->oldest_ns : 0;
     ret->error = c->failed_ns != 0 && now - c->failed_ns < REPORT_FAILURE_NS ? (uint32_t)c->error : 0;
+    ret->accept_error = (uint32_t)c->accept_error;
+    /* A relay does not update its copy of the state while the session stays attached, as it does when it loses its majority. */
     if (ret->role != REPORT_SERVING)
-        cause = c->export->state;
+        cause = v->export.attached ? v->export.state : c->export->state;
     else if (ret->waiting_ns >= REPORT_STALL_NS)
         cause = wait_cause(v, c);
     else if (ret->error)
         cause = failure_cause(c->error);
-    snprintf(ret->cause, sizeof ret->cause, "%s", cause);
+    snprintf(ret->cause, sizeof ret->cause, "%.*s", (int)sizeof ret->cause - 1, cause);
 }
 
 /* ---- sending ---- */

@@ -39,6 +39,8 @@ struct session {
     struct replica *replica;
     uint32_t id; /* the acceptor's `link`; never reused while the process lives */
     bool greeted;
+    uint64_t probed_ns;       /* when its last PROBE was answered */
+    uint64_t not_before_ns;   /* the messages that arrive from now on were sent after this time */
     int accept_error;         /* listener.error when it was accepted: it holds the reserved descriptor, which is for tools */
     bool foreign;             /* a tool of another cluster: it gets the status, nothing else */
     uint64_t group;           /* of the last frame, where there are several shards and this one has it; 0: look where it is */

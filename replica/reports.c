@@ -33,13 +33,24 @@ void reports_free(struct reports *all)
     all->n = 0;
 }
 
-static struct frontend_report *find_or_add(struct reports *all, const char *name)
+/* A restarted front end takes the place of its predecessor. But two running ones may share a name, because the default is the host's name. */
+static struct frontend_report *find(struct reports *all, const struct report_sender *from, uint64_t now_ns)
 {
+    struct frontend_report *predecessor = NULL;
     list_for_each(l, &all->frontends) {
         struct frontend_report *f = container_of(l, struct frontend_report, link);
-        if (strcmp(f->name, name) == 0)
+        if (strcmp(f->name, from->name) != 0)
+            continue;
+        if (uuid_equal(&f->identity, from->identity))
             return f;
+        if (!f->connected || now_ns - f->made_ns >= REPORT_FRESH_NS)
+            predecessor = f;
     }
+    return predecessor;
+}
+
+static struct frontend_report *add(struct reports *all, const char *name)
+{
     struct frontend_report *f = calloc(1, sizeof *f);
     if (!f)
         return NULL;
@@ -57,7 +68,9 @@ static struct frontend_report *find_or_add(struct reports *all, const char *name
 
 void reports_take(struct reports *all, const struct report_sender *from, const struct msg *m, uint64_t now_ns)
 {
-    struct frontend_report *f = find_or_add(all, from->name);
+    struct frontend_report *f = find(all, from, now_ns);
+    if (!f)
+        f = add(all, from->name);
     if (!f)
         return; /* the next report follows in a second */
     uint64_t made_ns = now_ns;
@@ -69,6 +82,9 @@ void reports_take(struct reports *all, const struct report_sender *from, const s
         uint64_t elapsed = m->u.report->t_ns - f->report.t_ns;
         if (elapsed < now_ns - f->made_ns && f->made_ns + elapsed + elapsed / 32 < now_ns)
             made_ns = f->made_ns + elapsed + elapsed / 32;
+        /* The clock of a paused virtual machine stands still. Without this bound, its reports would look old for 32 times the pause. */
+        if (made_ns < from->not_before_ns)
+            made_ns = from->not_before_ns;
     }
     f->identity = *from->identity;
     f->session = from->session;
@@ -104,9 +120,60 @@ static json_t *report_json(const struct frontend_report *f, uint64_t now_ns)
         json_array_append_new(stalled, json_pack("{s:s, s:o, s:o}", "replica", uuid_format(&r->stall[i].replica, id), "for_ms", ms_json(r->stall[i].for_ns),
                                                  "reason", json_lossy_string(r->stall[i].reason)));
     }
-    return json_pack("{s:s, s:s, s:b, s:o, s:I, s:I, s:o, s:I, s:o, s:o}", "name", f->name, "role", role[r->role], "connected", f->connected, "age_ms",
-                     ms_json(now_ns - f->made_ns), "round", (json_int_t)f->round, "clients", (json_int_t)r->n_clients, "waiting_ms", ms_json(r->waiting_ns),
-                     "error", (json_int_t)r->error, "cause", json_lossy_string(r->cause), "stalled", stalled);
+    json_t *o = json_pack("{s:s, s:s, s:b, s:o, s:I, s:I, s:o, s:I, s:o, s:o}", "name", f->name, "role", role[r->role], "connected", f->connected, "age_ms",
+                          ms_json(now_ns - f->made_ns), "round", (json_int_t)f->round, "clients", (json_int_t)r->n_clients, "waiting_ms",
+                          ms_json(r->waiting_ns), "error", (json_int_t)r->error, "cause", json_lossy_string(r->cause), "stalled", stalled);
+    uint32_t process; /* tells front ends of one name apart; the whole identity would take too much room in the status */
+    memcpy(&process, f->identity.b, sizeof process);
+    json_object_set_new(o, "process", json_integer(process));
+    if (r->accept_error)
+        json_object_set_new(o, "accept_error", json_integer(r->accept_error));
+    return o;
+}
+
+static bool has_number(json_t *o, const char *key)
+{
+    return json_integer_value(json_object_get(o, key)) != 0;
+}
+
+static bool has_role(json_t *report, const char *role)
+{
+    return strcmp(json_string_value(json_object_get(report, "role")), role) == 0;
+}
+
+/* A front end that does not serve has no effect on the verdict unless its own clients are in trouble. */
+static bool affects_clients(json_t *report)
+{
+    return has_role(report, "serving") || json_integer_value(json_object_get(report, "waiting_ms")) >= (json_int_t)(REPORT_STALL_NS / NS_PER_MS) ||
+           has_number(report, "error") || has_number(report, "accept_error");
+}
+
+void reports_drop_stalls_of_others(json_t *reports)
+{
+    size_t i;
+    json_t *report;
+    json_array_foreach(reports, i, report)
+        if (!has_role(report, "serving"))
+            json_object_del(report, "stalled");
+}
+
+void reports_keep_essential(json_t *reports)
+{
+    size_t i;
+    json_t *stall;
+    bool kept_other = false;
+    for (size_t k = 0; k < json_array_size(reports);) {
+        json_t *report = json_array_get(reports, k);
+        bool serves = has_role(report, "serving") && json_is_true(json_object_get(report, "connected"));
+        json_array_foreach(json_object_get(report, "stalled"), i, stall)
+            json_object_del(stall, "reason");
+        if (serves || (!kept_other && (affects_clients(report) || json_array_size(reports) == 1))) {
+            kept_other |= !serves;
+            k++;
+        } else {
+            json_array_remove(reports, k);
+        }
+    }
 }
 
 json_t *reports_json(const struct reports *all, uint64_t now_ns)

@@ -176,11 +176,17 @@ static bool shorten(json_t *status, unsigned step)
         json_array_foreach(groups, i, group)
             keep_codes_only(json_object_get(group, "problems"));
     } else if (step == 3) {
+        json_array_foreach(groups, i, group)
+            reports_drop_stalls_of_others(json_object_get(group, "frontends"));
+    } else if (step == 4) {
+        json_array_foreach(groups, i, group)
+            reports_keep_essential(json_object_get(group, "frontends"));
+    } else if (step == 5) {
         json_object_set_new(status, "state", json_string("has too many volumes to tell of"));
         json_object_del(status, "groups");
         json_object_del(scrub, "groups");
     }
-    return step < 4;
+    return step < 6;
 }
 
 void session_send_status(struct session *s, uint64_t cookie, json_t *status)
@@ -321,12 +327,15 @@ static void on_probe(struct session *s, const struct msg *m)
     struct msg ack = {.type = MSG_PROBE_ACK, .cookie = m->cookie, .group = m->group};
     wire_peer_send(&s->peer, &ack);
     store_probe_disk(s->replica->store);
+    /* A front end sends a probe only after the answer to its previous one has arrived. */
+    s->not_before_ns = s->probed_ns;
+    s->probed_ns = io_now(s->replica->reactor);
 }
 
 static void on_report(struct session *s, const struct msg *m)
 {
     struct replica_group *g = replica_find_group(s->replica, m->group);
-    struct report_sender from = {.name = s->name, .identity = &s->identity, .session = s->id};
+    struct report_sender from = {.name = s->name, .identity = &s->identity, .session = s->id, .not_before_ns = s->not_before_ns};
     if (s->role != ROLE_FRONTEND)
         refuse(s, "only a front end may send a health report");
     else if (g)

@@ -148,7 +148,10 @@ static json_t *replica_problems(const struct replica *r)
         problem_add(problems, "cannot_accept", "Raise the limit and restart the replica. Until then, front ends and peers cannot open new connections to it.",
                     "cannot accept connections on %s: %s", r->listener->address, error_text(r->listener->error));
     uint64_t wait_ns = store_disk_wait_ns(r->store);
-    if (wait_ns >= REPORT_STALL_NS)
+    if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
+        problem_add(problems, "disk_hung", "If the file system is frozen, thaw it (fsfreeze -u). Otherwise look at the kernel's log on its host.",
+                    "the file system of %s has not responded for %llu s", r->storage.dir->path, (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
+    else if (wait_ns >= REPORT_STALL_NS)
         problem_add(problems, "disk_hung", "Look at the kernel's log on its host, and replace the disk if it does not recover.",
                     "its disk has not completed an operation for %llu s", (unsigned long long)(wait_ns / NS_PER_S));
     return problems;

@@ -135,9 +135,15 @@ static void on_timer(struct timer *t)
     w->check = (struct dir_check_op){.op.fn = on_checked};
     w->check.devs = store_list_devs(r->store, &w->check.n_devs);
     w->checking = true;
+    w->started_ns = io_now(r->reactor);
     int err = dir_check(w->dir, &w->check);
     if (err)
         finish_check(r, err);
+}
+
+uint64_t storage_watch_wait_ns(const struct replica *r)
+{
+    return r->storage.checking ? io_now(r->reactor) - r->storage.started_ns : 0;
 }
 
 void storage_watch_start(struct replica *r)

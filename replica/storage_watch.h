@@ -18,6 +18,7 @@ struct storage_watch {
     struct timer timer;
     struct dir_check_op check;
     bool checking;
+    uint64_t started_ns;        /* of the last check */
     int check_err;              /* -errno if the last check was incomplete */
     struct dir_finding finding; /* about the files of this shard */
     bool lost;                  /* the storage of this shard or of another one */
@@ -26,6 +27,8 @@ struct storage_watch {
 void storage_watch_start(struct replica *r);
 /* A check that is under way still completes, and then calls replica_close_poll(). */
 void storage_watch_stop(struct replica *r);
+/* Returns how long the check that is under way has taken, or 0. A check hangs while the file system is frozen or its server is gone. */
+uint64_t storage_watch_wait_ns(const struct replica *r);
 /* Appends this shard's finding, if any, to the JSON array of the status. */
 void storage_watch_add_problem(const struct replica *r, struct json_t *problems);
 

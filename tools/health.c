@@ -3,6 +3,7 @@
 
 #include "base/log.h"
 
+#include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -102,7 +103,7 @@ static void add_stall(struct health *h, json_t *frontend, const struct replica_v
     if (stall && !has_problem(h, "replica_stalled", r->config->name))
         add(h, HEALTH_WARNING, "replica_stalled", r->config->name,
             "Check its disk, and test the network from the front end with large packets (ping -M do -s SIZE).", "%s has seen no progress for %" PRId64 " s: %s",
-            json_text_or(frontend, "name", ""), seconds(stall, "for_ms"), json_text_or(stall, "reason", ""));
+            json_text_or(frontend, "name", ""), seconds(stall, "for_ms"), json_text_or(stall, "reason", "see the front end's log"));
 }
 
 /* In these cases the replica itself says why it makes no progress, and the network is not to blame. */
@@ -155,11 +156,23 @@ static void judge_live_frontend(struct health *h, const struct volume_view *v, j
         add(h, v->serving ? HEALTH_WARNING : HEALTH_ERROR, "frontend_waiting", name, advice, "it cannot serve: %s", cause);
 }
 
+static void judge_accepting(struct health *h, json_t *f)
+{
+    int error = (int)json_number_or(f, "accept_error", 0);
+    if (error == EUSERS)
+        add(h, HEALTH_ERROR, "clients_refused", json_text_or(f, "name", ""), "Close connections that are not needed, or move clients to another front end.",
+            "it refuses new clients: it has too many connections");
+    else if (error)
+        add(h, HEALTH_ERROR, "clients_refused", json_text_or(f, "name", ""), "Raise the limit that its log names, or close connections that are not needed.",
+            "it cannot accept connections, so new clients wait or fail: %s", strerror(error));
+}
+
 static void judge_frontend(struct health *h, const struct cluster_config *conf, const struct volume_view *v, json_t *f)
 {
     const char *name = json_text_or(f, "name", "");
     if (frontend_is_live(f)) {
         judge_live_frontend(h, v, f);
+        judge_accepting(h, f);
         return;
     }
     if (has_role(f, "stopped") || (!is_configured(conf, name) && json_number_or(f, "age_ms", 0) > UNNAMED_FRONTEND_MS))

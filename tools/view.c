@@ -240,13 +240,21 @@ static bool is_better_report(json_t *a, json_t *b)
     return json_number_or(a, "age_ms", INT64_MAX) < json_number_or(b, "age_ms", INT64_MAX);
 }
 
+/* Reports under one name come from one front end and its predecessors, unless two different processes are both live. */
+static bool is_same_frontend(json_t *a, json_t *b)
+{
+    if (strcmp(json_text_or(a, "name", ""), json_text_or(b, "name", "")) != 0)
+        return false;
+    return !frontend_is_live(a) || !frontend_is_live(b) || json_number_or(a, "process", 0) == json_number_or(b, "process", 0);
+}
+
 static void see_frontends(struct volume_view *v, const struct replica_view *r)
 {
     size_t i;
     json_t *report;
     json_array_foreach(json_object_get(r->group, "frontends"), i, report) {
         uint32_t k = 0;
-        while (k < v->n_frontends && strcmp(json_text_or(v->frontends[k], "name", ""), json_text_or(report, "name", "")) != 0)
+        while (k < v->n_frontends && !is_same_frontend(v->frontends[k], report))
             k++;
         if (k < v->n_frontends && is_better_report(report, v->frontends[k]))
             v->frontends[k] = report;

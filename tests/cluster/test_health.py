@@ -4,10 +4,12 @@
 The simulator checks the verdict under broken links and disks. This test checks that the reports reach the three commands."""
 import json
 import os
+import resource
 import signal
+import socket
 import subprocess
 
-from qbdtest import main, require, wait_until
+from qbdtest import main, require, socket_path, wait_until
 
 
 def problems(c):
@@ -27,7 +29,38 @@ def expect_ok(c):
     wait_until("the status is ok", lambda: c.tool("status", "--check", check=False).returncode == 0, 60, 0.2)
 
 
+def check_refused_clients(c, uri):
+    def connect(n):
+        clients = [socket.socket(socket.AF_UNIX) for _ in range(n)]
+        for client in clients:
+            client.connect(socket_path(uri))
+        return clients
+
+    pid = c.pid("nbdserver-1")
+    limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, (len(os.listdir(f"/proc/{pid}/fd")) + 2, limits[1]))
+    clients = connect(20)
+    message = expect(c, 1, "clients_refused", "nbdserver-1")
+    require("Too many open files" in message, message)
+    for client in clients:
+        client.close()
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+    expect_ok(c)
+
+
+def check_cause_beside_a_standby(t):
+    c = t.cluster("two")
+    c.start("--size", "16M", "--wal-size", "64M", "--extent-size", "64M", "--nbdservers", "2")
+    expect_ok(c)
+    c.kill("replica-1")
+    c.kill("replica-2")
+    wait_until("the holder names the cause",
+               lambda: any(code == "frontend_waiting" and "no majority" in p["message"] for (code, _), p in problems(c).items()), 30, 0.2)
+    c.end()
+
+
 def scenario(t):
+    check_cause_beside_a_standby(t)
     c = t.cluster()
     uri = c.small()
     expect_ok(c)
@@ -44,6 +77,8 @@ def scenario(t):
     c.qbd("resume", "replica-2")
     require(client.wait(60) == 0, "the write that waited failed")
     expect_ok(c)
+
+    check_refused_clients(c, uri)
 
     # All replicas are well, and the front end is not.
     c.qbd("pause", "nbdserver-1")

@@ -45,7 +45,7 @@ def renamed_and_back(t, c, uri):
 
 
 def mounts(t, c):
-    """Moves replica-3 onto an ext4 file system of its own, which is then covered, detached and shut down."""
+    """Moves replica-3 onto an ext4 file system of its own, which is then covered, detached, frozen and shut down."""
     data, image = f"{c.dir}/data/replica-3", t.path("image")
     c.kill("replica-3")
     os.rename(data, t.path("files"))
@@ -64,6 +64,13 @@ def mounts(t, c):
             wait_until("replica-3 notices", lambda: c.replica("replica-3")["state"] == "storage lost")
             expect_lost(c, "replica-3", text)
             run(undo)
+        c.wait_up_to_date()
+        run(["fsfreeze", "--freeze", data])  # reads still work, so the disk probe finds nothing
+        try:
+            wait_until("the status shows the frozen file system", lambda: "fsfreeze -u" in c.tool("status").stdout, 60, 0.2)
+            require(c.status()["up_to_date"] == 2, "replica-3 still counts")
+        finally:
+            run(["fsfreeze", "--unfreeze", data])
         c.wait_up_to_date()
         run([sys.executable, "-c", "import fcntl, os, sys; fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, bytes(4))", data])  # FS_IOC_SHUTDOWN
         # A checkpoint may meet the error before the check does, and then the daemon exits.

@@ -102,6 +102,14 @@ static void test_an_unnamed_front_end_is_forgotten(void **state)
     expect(HEALTH_OK, 1, "");
 }
 
+static void test_two_front_ends_of_one_name(void **state)
+{
+    judge(SERVING "," REPORT("fe-1", "standby", "\"connected\":true,\"age_ms\":10,\"process\":2"), 0, "");
+    expect(HEALTH_OK, 1, "");
+    judge(SERVING "," REPORT("fe-1", "serving", "\"age_ms\":9000,\"process\":2"), 0, "");
+    expect(HEALTH_OK, 1, "");
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -112,6 +120,7 @@ int main(void)
         cmocka_unit_test(test_failed_requests),
         cmocka_unit_test(test_a_stopped_front_end_matters_if_it_had_clients),
         cmocka_unit_test(test_an_unnamed_front_end_is_forgotten),
+        cmocka_unit_test(test_two_front_ends_of_one_name),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

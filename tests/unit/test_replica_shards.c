@@ -278,6 +278,40 @@ static void the_status_of_many_volumes_fits(void **state)
     rr_free(rr);
 }
 
+/* Reports are longest during a fault, which is when the status is needed most. */
+static void the_status_fits_with_the_reports_of_many_front_ends(void **state)
+{
+    struct rr *rr = begin(14);
+    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    struct report report = {.n_stalls = 2};
+    memset(report.cause, 'c', sizeof report.cause - 1);
+    for (unsigned i = 0; i < report.n_stalls; i++)
+        memset(report.stall[i].reason, 'r', sizeof report.stall[i].reason - 1);
+    for (uint64_t group = 1; group <= CONFIG_VOLUMES_MAX; group++) {
+        assert_int_equal(create(tool, group, 8), 0);
+        for (unsigned shard = 0; shard < SHARDS; shard++) {
+            struct replica_group *g = replica_find_group(rr->shards.replica[shard], group);
+            for (uint8_t i = 0; g && i < 8; i++) {
+                char name[] = {'f', (char)('0' + i), 0};
+                report.role = i == 3 ? REPORT_SERVING : REPORT_WAITING;
+                report.waiting_ns = i == 5 ? 2 * REPORT_STALL_NS : 0;
+                reports_take(&g->reports, &(struct report_sender){.name = name, .identity = &(struct uuid){.b = {i}}}, &(struct msg){.u.report = &report},
+                             io_now(g->replica->reactor));
+            }
+        }
+    }
+    char *text = rr_status(rr);
+    json_t *status = json_loads(text, 0, NULL), *groups = json_object_get(status, "groups");
+    assert_int_equal(json_array_size(groups), CONFIG_VOLUMES_MAX);
+    json_t *kept = json_object_get(json_array_get(groups, 0), "frontends");
+    assert_int_equal(json_array_size(kept), 2);
+    assert_string_equal(json_string_value(json_object_get(json_array_get(kept, 0), "name")), "f5");
+    assert_int_equal(json_array_size(json_object_get(json_array_get(kept, 1), "stalled")), 2);
+    json_decref(status);
+    free(text);
+    rr_free(rr);
+}
+
 static void all_shards_learn_an_address(void **state)
 {
     struct rr_probe *p;
@@ -575,6 +609,7 @@ int main(void)
         cmocka_unit_test(who_moves_into_a_shutdown_is_sent_away),
         cmocka_unit_test(the_status_is_of_all_shards),
         cmocka_unit_test(the_status_of_many_volumes_fits),
+        cmocka_unit_test(the_status_fits_with_the_reports_of_many_front_ends),
         cmocka_unit_test(all_shards_learn_an_address),
         cmocka_unit_test(a_scrub_is_over_when_all_shards_are_through),
         cmocka_unit_test(a_scrub_of_a_group_that_nobody_has_is_refused),

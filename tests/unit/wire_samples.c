@@ -231,6 +231,7 @@ static void make_consensus_samples(void)
                                          .error = EIO,
                                          .n_stalls = 1,
                                          .cause = "a cause",
+                                         .accept_error = EMFILE,
                                          .stall = {{.replica.b = {4}, .for_ns = 5, .reason = "a reason"}}};
     sample(MSG_REPORT)->u.report = &report;
     sample(MSG_PROBE);
