@@ -14,11 +14,14 @@
 #define BENCH_CONNECTIONS_MAX 64u
 #define BENCH_DEPTH_MAX 1024u
 #define BENCH_BLOCK_MAX (UINT64_C(32) << 20)
+#define BENCH_TIMELINE_STEP_MS 10u
+#define BENCH_TIMELINE_MAX 60000u /* steps: ten minutes */
 
 struct bench_options {
     const char *workload; /* as it was named */
     const char *uri, *volume_name;
     bool reads, writes, sequential;
+    bool unaligned;        /* requests of any length up to block_bytes, at any byte address */
     unsigned read_percent; /* of a workload that does both */
     uint64_t block_bytes, offset, size;
     unsigned depth, connections;
@@ -26,8 +29,9 @@ struct bench_options {
     uint64_t ops; /* 0: no limit but the time */
     double rate;  /* requests a second altogether; 0: as fast as it goes */
     double reconnect_s;
-    bool flush, fua, overwrite, json, quiet;
-    bool verify, journal_sync, check;
+    double hangup_s; /* mean time between deliberate disconnects; 0: none */
+    bool flush, fua, overwrite, json, quiet, timeline;
+    bool verify, journal_sync, check, resume, zeroed;
     const char *journal_path;
     uint64_t seed;
 };
@@ -44,8 +48,10 @@ struct bench_result {
     double seconds;      /* from the first request until the last answer */
     uint64_t lost;       /* requests whose connection went before an answer came */
     uint64_t unanswered; /* requests that the end of the run no longer waited for */
-    uint64_t reconnects;
-    uint64_t verified_reads; /* blocks read and compared while the load ran (--verify) */
+    uint64_t reconnects, hangups;
+    double began_at;                          /* Unix time in seconds */
+    uint32_t timeline_us[BENCH_TIMELINE_MAX]; /* the longest latency of the requests that completed in each step */
+    uint64_t verified_reads;                  /* segments read and compared while the load ran (--verify) */
     bool interrupted;
     char error[WHY_MAX]; /* what ended it early; empty: nothing did */
 };
@@ -68,7 +74,7 @@ struct bench_export {
 MUST_USE int bench_run(const struct bench_options *o, struct journal *j, struct bench_result *ret, struct why *why);
 
 /* bench_check.c */
-MUST_USE int bench_look(const char *uri, struct bench_export *ret, struct why *why);
+MUST_USE int bench_look(const struct bench_options *o, struct bench_export *ret, struct why *why);
 /* What is on it, in words, for someone who is about to lose it. */
 MUST_USE int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct why *why);
 /* Reads back what the journal names. 0 when all is there; 1 when it is not (and says what on stderr); -1. */

@@ -6,20 +6,26 @@
 #include <libnbd.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <time.h>
+#include <unistd.h>
 
 #define PIECE_BYTES (UINT64_C(1) << 20)
 #define SAMPLES 64u
 #define HEAD_BYTES (UINT64_C(128) << 10)
 #define FAILURES_SHOWN 20u
 
-/* A connected handle, or NULL. */
-static struct nbd_handle *open_export(const char *uri, struct bench_export *e, struct why *why)
+/* Returns a connected handle, or NULL. Failed attempts are repeated for --reconnect seconds. */
+static struct nbd_handle *open_export(const struct bench_options *o, const char *uri, struct bench_export *e, struct why *why)
 {
-    struct nbd_handle *nbd = nbd_create();
-    if (!nbd || nbd_set_uri_allow_local_file(nbd, true) < 0 || nbd_connect_uri(nbd, uri) < 0) {
+    struct nbd_handle *nbd;
+    for (time_t begin = time(NULL);; usleep(20000)) {
+        nbd = nbd_create();
+        if (nbd && nbd_set_uri_allow_local_file(nbd, true) == 0 && nbd_connect_uri(nbd, uri) == 0)
+            break;
         because(why, "cannot connect to %s: %s", uri, nbd_get_error());
         nbd_close(nbd);
-        return NULL;
+        if (o->reconnect_s == 0 || difftime(time(NULL), begin) > o->reconnect_s)
+            return NULL;
     }
     int64_t size = nbd_get_size(nbd), block_min = nbd_get_block_size(nbd, LIBNBD_SIZE_MINIMUM);
     if (size < 0) {
@@ -43,9 +49,9 @@ static void close_export(struct nbd_handle *nbd)
     nbd_close(nbd);
 }
 
-int bench_look(const char *uri, struct bench_export *ret, struct why *why)
+int bench_look(const struct bench_options *o, struct bench_export *ret, struct why *why)
 {
-    struct nbd_handle *nbd = open_export(uri, ret, why);
+    struct nbd_handle *nbd = open_export(o, o->uri, ret, why);
     if (!nbd)
         return -1;
     close_export(nbd);
@@ -90,7 +96,7 @@ static bool all_zero(const uint8_t *p, uint64_t n)
 int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct why *why)
 {
     struct bench_export e;
-    struct nbd_handle *nbd = open_export(o->uri, &e, why);
+    struct nbd_handle *nbd = open_export(o, o->uri, &e, why);
     uint8_t *head = malloc(HEAD_BYTES);
     unsigned used = 0, asked = 0;
     int err = nbd && head ? 0 : -1;
@@ -123,52 +129,48 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
 /* ---- what must be on it ---- */
 
 struct check {
-    const struct journal *j;
+    struct journal *j;
     uint64_t acked, uncertain, appeared, blocks, wrong;
 };
 
-static void check_block(struct check *c, uint64_t position, uint64_t address, const uint8_t *block)
+static void check_block(struct check *c, uint64_t block, const uint8_t *data)
 {
-    char text[256];
-    struct stamp_read got = stamp_look(block, c->j->h->run, address);
-    c->blocks++;
-    if (journal_allows(c->j, position, &got, text, sizeof text))
-        return;
-    if (c->wrong++ < FAILURES_SHOWN)
-        fprintf(stderr, "qbd bench: byte %" PRIu64 ": %s\n", address, text);
-}
-
-static void check_position(struct check *c, uint64_t position, const uint8_t *data)
-{
-    const struct journal_header *h = c->j->h;
-    const struct journal_entry *e = &c->j->entry[position];
-    uint64_t address = h->offset + position * h->block_bytes;
-    c->acked += e->acked != 0;
-    if (e->issued != e->acked) {
-        struct stamp_read first = stamp_look(data, h->run, address);
-        c->uncertain++;
-        c->appeared += first.kind == STAMP_OF_RUN && first.seq == e->issued;
+    struct journal *j = c->j;
+    uint64_t n = journal_segments(j->h, BLOCK_SIZE);
+    bool good = true;
+    for (uint64_t i = block * n; i < (block + 1) * n; i++) {
+        char text[256];
+        uint64_t address = journal_address(j, i);
+        const uint8_t *got = data + address % BLOCK_SIZE;
+        unsigned pending = journal_pending(j, i);
+        bool shown = good && c->wrong < FAILURES_SHOWN;
+        c->acked += j->entry[i].acked != 0;
+        c->uncertain += pending > 0;
+        c->appeared += pending > 0 && journal_holds(j, i, got, j->entry[i].pending[pending - 1]);
+        if (journal_check(j, i, got, text, shown ? sizeof text : 0))
+            continue;
+        if (shown)
+            fprintf(stderr, "qbd bench: byte %" PRIu64 ": %s\n", address, text);
+        good = false;
     }
-    for (uint64_t at = 0; at < h->block_bytes; at += BLOCK_SIZE)
-        check_block(c, position, address + at, data + at);
+    c->blocks++;
+    c->wrong += !good;
 }
 
-/* All of the range, also what was never written: a write that went to the wrong place may be there. */
+/* Blocks that were never written are read too, because a misdirected write may be there. */
 static int check_range(struct check *c, struct nbd_handle *nbd, struct why *why)
 {
     const struct journal_header *h = c->j->h;
-    uint64_t at_once = h->block_bytes < PIECE_BYTES ? PIECE_BYTES / h->block_bytes : 1;
-    uint8_t *buf = malloc(at_once * h->block_bytes);
+    uint8_t *buf = malloc(PIECE_BYTES);
     if (!buf)
         return because(why, "out of memory");
     int err = 0;
-    for (uint64_t p = 0; !err && p < h->n_positions; p += at_once) {
-        uint64_t n = h->n_positions - p < at_once ? h->n_positions - p : at_once;
-        uint64_t address = h->offset + p * h->block_bytes;
-        if (nbd_pread(nbd, buf, n * h->block_bytes, address, 0) < 0)
-            err = because(why, "cannot read %" PRIu64 " bytes at byte %" PRIu64 ": %s", n * h->block_bytes, address, nbd_get_error());
-        for (uint64_t i = 0; !err && i < n; i++)
-            check_position(c, p + i, buf + i * h->block_bytes);
+    for (uint64_t at = 0; !err && at < h->size; at += PIECE_BYTES) {
+        uint64_t n = h->size - at < PIECE_BYTES ? h->size - at : PIECE_BYTES;
+        if (nbd_pread(nbd, buf, n, h->offset + at, 0) < 0)
+            err = because(why, "cannot read %" PRIu64 " bytes at byte %" PRIu64 ": %s", n, h->offset + at, nbd_get_error());
+        for (uint64_t i = 0; !err && i < n; i += BLOCK_SIZE)
+            check_block(c, (at + i) / BLOCK_SIZE, buf + i);
     }
     free(buf);
     return err;
@@ -177,18 +179,15 @@ static int check_range(struct check *c, struct nbd_handle *nbd, struct why *why)
 static void report_check(const struct bench_options *o, const struct check *c)
 {
     if (o->json) {
-        printf("{\"good\": %s, \"acknowledged_writes\": %" PRIu64 ", \"positions_acknowledged\": %" PRIu64 ", \"positions_unanswered\": %" PRIu64
+        printf("{\"good\": %s, \"acknowledged_writes\": %" PRIu64 ", \"segments_acknowledged\": %" PRIu64 ", \"segments_unanswered\": %" PRIu64
                ", \"unanswered_found\": %" PRIu64 ", \"blocks_read\": %" PRIu64 ", \"blocks_wrong\": %" PRIu64 "}\n",
                c->wrong ? "false" : "true", c->j->h->acked, c->acked, c->uncertain, c->appeared, c->blocks, c->wrong);
         return;
     }
-    char read[32], block[32];
-    printf("%s: %" PRIu64 " writes were acknowledged, to %" PRIu64 " places of %s; %s read back.\n", c->wrong ? "WRONG" : "good", c->j->h->acked, c->acked,
-           bench_size(c->j->h->block_bytes, block), bench_size(c->blocks * BLOCK_SIZE, read));
+    char read[32];
+    printf("%s: %" PRIu64 " writes were acknowledged; %s read back.\n", c->wrong ? "WRONG" : "good", c->j->h->acked, bench_size(c->blocks * BLOCK_SIZE, read));
     if (c->uncertain)
-        printf("%" PRIu64 " writes were never answered: %" PRIu64 " of them are there, which is as right as that the "
-               "others are not.\n",
-               c->uncertain, c->appeared);
+        printf("%" PRIu64 " segments have an unanswered write, and %" PRIu64 " of them hold its data. Both outcomes are correct.\n", c->uncertain, c->appeared);
     if (!c->j->same_boot)
         printf("This machine was restarted since: what the journal had not on disk by then is not judged.\n");
     if (c->wrong)
@@ -202,9 +201,9 @@ int bench_check(const struct bench_options *o, struct why *why)
     if (journal_open(&j, o->journal_path, why) < 0)
         return -1;
     struct check c = {.j = &j};
-    struct nbd_handle *nbd = open_export(o->uri ? o->uri : j.h->uri, &e, why);
+    struct nbd_handle *nbd = open_export(o, o->uri ? o->uri : j.h->uri, &e, why);
     int err = nbd ? 0 : -1;
-    if (!err && e.size != j.h->volume_bytes)
+    if (!err && e.size < j.h->offset + j.h->size)
         err = because(why, "the volume has %" PRIu64 " bytes; the one that %s is about had %" PRIu64, e.size, o->journal_path, j.h->volume_bytes);
     if (!err)
         err = check_range(&c, nbd, why);

@@ -21,12 +21,14 @@ static const struct workload {
     bool reads, writes, sequential;
     uint64_t block_bytes;
     unsigned depth;
+    bool unaligned;
 } workloads[] = {
-    {"read", true, false, false, 4096, 32},
-    {"write", false, true, false, 4096, 32},
-    {"mixed", true, true, false, 4096, 32},
-    {"seq-read", true, false, true, UINT64_C(1) << 20, 8},
-    {"seq-write", false, true, true, UINT64_C(1) << 20, 8},
+    {"read", true, false, false, 4096, 32, false},
+    {"write", false, true, false, 4096, 32, false},
+    {"mixed", true, true, false, 4096, 32, false},
+    {"seq-read", true, false, true, UINT64_C(1) << 20, 8, false},
+    {"seq-write", false, true, true, UINT64_C(1) << 20, 8, false},
+    {"unaligned", true, true, false, UINT64_C(256) << 10, 8, true},
 };
 
 enum {
@@ -50,6 +52,10 @@ enum {
     OPT_JOURNAL,
     OPT_JOURNAL_SYNC,
     OPT_RECONNECT,
+    OPT_RESUME,
+    OPT_ZEROED,
+    OPT_HANGUP,
+    OPT_TIMELINE,
     OPT_SEED,
     OPT_JSON,
     OPT_QUIET,
@@ -58,10 +64,11 @@ enum {
 static const struct argp_option options[] = {
     {"dir", OPT_DIR, "DIR", 0, "The local cluster in DIR, in place of a URI", 1},
     {"volume", OPT_VOLUME, "NAME", 0, "Its volume (default: the first)", 1},
-    {"workload", OPT_WORKLOAD, "NAME", 0, "read, write, mixed (random; default: read), seq-read or seq-write (one block after the other)", 2},
-    {"read-percent", OPT_PERCENT, "N", 0, "mixed: how many of a hundred requests read (70)", 2},
-    {"block-size", OPT_BLOCK, "SIZE", 0, "Bytes of a request (4K; seq-: 1M)", 2},
-    {"depth", OPT_DEPTH, "N", 0, "Requests under way on each connection (32; seq-: 8)", 2},
+    {"workload", OPT_WORKLOAD, "NAME", 0,
+     "read, write, mixed (random; default: read), seq-read, seq-write (sequential) or unaligned (for fault tests; needs --verify)", 2},
+    {"read-percent", OPT_PERCENT, "N", 0, "mixed and unaligned: how many of a hundred requests read (70)", 2},
+    {"block-size", OPT_BLOCK, "SIZE", 0, "Bytes of a request (4K; seq-: 1M; unaligned: up to 256K)", 2},
+    {"depth", OPT_DEPTH, "N", 0, "Requests under way on each connection (32; seq- and unaligned: 8)", 2},
     {"connections", OPT_CONNECTIONS, "N", 0, "How many connections (1)", 2},
     {"runtime", OPT_RUNTIME, "SECONDS", 0, "How long (10, or until --ops are done)", 2},
     {"ops", OPT_OPS, "N", 0, "How many requests", 2},
@@ -79,6 +86,10 @@ static const struct argp_option options[] = {
      "power",
      4},
     {"reconnect", OPT_RECONNECT, "SECONDS", 0, "Go on when a connection is lost, as long as it comes back in that time (0)", 4},
+    {"resume", OPT_RESUME, NULL, 0, "Continue the existing journal of an earlier run on the same range", 4},
+    {"zeroed", OPT_ZEROED, NULL, 0, "Require zeroes in bytes that were never written, as in a new volume", 4},
+    {"hangup", OPT_HANGUP, "SECONDS", 0, "Close a connection with requests in flight about this often (needs --reconnect)", 4},
+    {"timeline", OPT_TIMELINE, NULL, 0, "Add the longest latency of every 10 ms to the JSON report", 5},
     {"seed", OPT_SEED, "N", 0, "Of what is random (default: another one each time)", 5},
     {"json", OPT_JSON, NULL, 0, "The report for programs", 5},
     {"quiet", OPT_QUIET, NULL, 0, "No line a second", 5},
@@ -123,13 +134,14 @@ static void take_workload(struct bench_arguments *a, struct argp_state *state, c
         a->o.reads = w->reads;
         a->o.writes = w->writes;
         a->o.sequential = w->sequential;
+        a->o.unaligned = w->unaligned;
         if (!a->have_block)
             a->o.block_bytes = w->block_bytes;
         if (!a->have_depth)
             a->o.depth = w->depth;
         return;
     }
-    usage_error(state, "--workload is read, write, mixed, seq-read or seq-write, not \"%s\"", name);
+    usage_error(state, "--workload is read, write, mixed, seq-read, seq-write or unaligned, not \"%s\"", name);
 }
 
 static bool parse_load(struct bench_arguments *a, int key, char *arg, struct argp_state *state)
@@ -176,6 +188,9 @@ static bool parse_load(struct bench_arguments *a, int key, char *arg, struct arg
         break;
     case OPT_RECONNECT:
         o->reconnect_s = parse_seconds(state, "--reconnect", arg, 1e7);
+        return true; /* --check takes it too */
+    case OPT_HANGUP:
+        o->hangup_s = parse_seconds(state, "--hangup", arg, 1e7);
         break;
     case OPT_SEED:
         o->seed = parse_number(state, "--seed", arg, 0, UINT64_MAX);
@@ -206,6 +221,15 @@ static bool parse_flag(struct bench_arguments *a, int key)
     case OPT_JOURNAL_SYNC:
         a->have_load = o->journal_sync = true;
         return true;
+    case OPT_RESUME:
+        a->have_load = o->resume = true;
+        return true;
+    case OPT_ZEROED:
+        a->have_load = o->zeroed = true;
+        return true;
+    case OPT_TIMELINE:
+        a->have_load = o->timeline = true;
+        return true;
     case OPT_CHECK:
         o->check = true;
         return true;
@@ -231,18 +255,24 @@ static void check_arguments(const struct bench_arguments *a, struct argp_state *
         usage_error(state, "say what to load: a URI as nbd+unix:///vol0?socket=PATH or nbd://HOST:PORT/vol0, or --dir DIR");
     if ((o->verify || o->check) && !o->journal_path)
         usage_error(state, "--%s needs --journal FILE", o->verify ? "verify" : "check");
-    if (!o->verify && !o->check && (o->journal_path || o->journal_sync))
+    if (!o->verify && !o->check && (o->journal_path || o->journal_sync || o->resume || o->zeroed))
         usage_error(state, "a journal is for --verify and --check");
     if (o->check && a->have_load)
-        usage_error(state, "--check makes no load: it takes --journal, --json, and which volume");
+        usage_error(state, "--check makes no load: it takes --journal, --json, --reconnect, and which volume");
     if (o->verify && !o->writes)
         usage_error(state, "--verify is about writes: --workload write, mixed or seq-write");
     if ((o->flush || o->fua || o->overwrite) && !o->writes)
         usage_error(state, "--workload %s writes nothing: what are --flush, --fua or --overwrite for?", o->workload);
+    if (o->unaligned && (!o->verify || o->journal_sync))
+        usage_error(state, "--workload unaligned needs --verify, and does not support --journal-sync");
+    if (o->hangup_s > 0 && o->reconnect_s == 0)
+        usage_error(state, "--hangup needs --reconnect");
+    if (o->timeline && !o->json)
+        usage_error(state, "--timeline needs --json");
     if (o->flush && o->fua)
         usage_error(state, "--flush and --fua at once: one of them is enough");
     if (a->have_percent && !(o->reads && o->writes))
-        usage_error(state, "--read-percent is for --workload mixed");
+        usage_error(state, "--read-percent is for --workload mixed or unaligned");
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)
@@ -312,7 +342,7 @@ static int fit_to_export(struct bench_options *o, struct why *why)
 {
     struct bench_export e;
     char block[32];
-    if (bench_look(o->uri, &e, why) < 0)
+    if (bench_look(o, &e, why) < 0)
         return -1;
     if (o->writes && e.read_only)
         return because(why, "%s is read-only", o->volume_name);
@@ -331,6 +361,8 @@ static int fit_to_export(struct bench_options *o, struct why *why)
         return because(why, "no block of %s fits there", bench_size(o->block_bytes, block));
     uint64_t n = o->size / o->block_bytes, wanted = 2 * (uint64_t)o->connections * o->depth;
     o->size = n * o->block_bytes;
+    if (o->unaligned && e.block_min > 1)
+        return because(why, "%s takes no unaligned requests", o->volume_name);
     if (o->verify && n < wanted)
         return because(why,
                        "--verify never has two writes of one place under way: %" PRIu64 " blocks are too few for %u "
@@ -350,16 +382,27 @@ static int ask_consent(const struct bench_options *o, struct why *why)
     return because(why, "this would destroy %s. Nothing was written: say --overwrite if it may go; --offset and --size choose a part of the volume", what);
 }
 
+static int resume_journal(const struct bench_options *o, struct journal *j, struct why *why)
+{
+    if (journal_open(j, o->journal_path, why) < 0)
+        return -1;
+    if (j->same_boot && j->h->offset == o->offset && j->h->size == o->size && j->h->unaligned == o->unaligned)
+        return 0;
+    journal_close(j);
+    return because(why, "cannot resume %s: it records another range or workload, or this machine has restarted since", o->journal_path);
+}
+
 static int begin_journal(const struct bench_options *o, struct journal *j, struct why *why)
 {
     struct bench_export e;
     struct journal_header h = {
         .offset = o->offset,
-        .block_bytes = o->block_bytes,
-        .n_positions = o->size / o->block_bytes,
+        .size = o->size,
+        .unaligned = o->unaligned,
+        .zeroed = o->zeroed,
         .created_s = (uint64_t)time(NULL),
     };
-    if (bench_look(o->uri, &e, why) < 0)
+    if (bench_look(o, &e, why) < 0)
         return -1;
     h.volume_bytes = e.size;
     if (snprintf(h.uri, sizeof h.uri, "%s", o->uri) >= (int)sizeof h.uri)
@@ -374,7 +417,7 @@ static int load(const struct bench_options *o, struct why *why)
 {
     static struct bench_result r;
     struct journal j = {.fd = -1};
-    if (o->verify && begin_journal(o, &j, why) < 0)
+    if (o->verify && (o->resume ? resume_journal(o, &j, why) : begin_journal(o, &j, why)) < 0)
         return -1;
     int err = bench_run(o, o->verify ? &j : NULL, &r, why);
     if (!err && o->verify)

@@ -13,10 +13,12 @@
 #include <unistd.h>
 
 #define MAGIC "qbdbench"
-#define VERSION 1u
+#define VERSION 2u
+#define SEARCH_MAX 100000u                       /* how many writes a message looks back to name stale data */
 #define STAMP_MAGIC UINT64_C(0x706d617473646271) /* "qbdstamp" */
 
-static_assert(sizeof(struct journal_header) == 4048 && offsetof(struct journal_header, acked) == 72, "a file's format");
+static_assert(sizeof(struct journal_header) == 4048 && offsetof(struct journal_header, acked) == 72 && offsetof(struct journal_header, connects) == 48,
+              "a file's format");
 #define HEADER_BYTES 4096u
 
 static void read_boot_id(char buf[40])
@@ -40,9 +42,14 @@ static int map(struct journal *j, size_t bytes, const char *path, struct why *wh
     return 0;
 }
 
-static size_t bytes_of(uint64_t n_positions)
+uint64_t journal_segments(const struct journal_header *h, uint64_t bytes)
 {
-    return HEADER_BYTES + n_positions * sizeof(struct journal_entry);
+    return bytes / BLOCK_SIZE * (h->unaligned ? JOURNAL_SEGMENTS_PER_BLOCK : 1);
+}
+
+static size_t bytes_of(const struct journal_header *h)
+{
+    return HEADER_BYTES + journal_segments(h, h->size) * sizeof(struct journal_entry);
 }
 
 int journal_create(struct journal *j, const char *path, const struct journal_header *h, struct why *why)
@@ -53,10 +60,10 @@ int journal_create(struct journal *j, const char *path, const struct journal_hea
     if (j->fd < 0)
         return because(why, "cannot make %s: %s", path, strerror(errno));
     /* Room is taken at once: a store into a mapped hole of a full file system kills the process. */
-    int err = posix_fallocate(j->fd, 0, (off_t)bytes_of(h->n_positions));
+    int err = posix_fallocate(j->fd, 0, (off_t)bytes_of(h));
     if (err)
         because(why, "cannot make %s: %s", path, strerror(err));
-    if (err || map(j, bytes_of(h->n_positions), path, why) < 0) {
+    if (err || map(j, bytes_of(h), path, why) < 0) {
         journal_close(j);
         unlink(path);
         return -1;
@@ -75,9 +82,8 @@ int journal_create(struct journal *j, const char *path, const struct journal_hea
 
 static bool header_is_sane(const struct journal_header *h, uint64_t file_bytes)
 {
-    return memcmp(h->magic, MAGIC, sizeof h->magic) == 0 && h->version == VERSION && h->block_bytes >= BLOCK_SIZE && h->block_bytes % BLOCK_SIZE == 0 &&
-           h->offset % BLOCK_SIZE == 0 && h->n_positions > 0 && h->n_positions <= h->volume_bytes / h->block_bytes &&
-           h->offset <= h->volume_bytes - h->n_positions * h->block_bytes && file_bytes == bytes_of(h->n_positions) && memchr(h->uri, 0, sizeof h->uri) &&
+    return memcmp(h->magic, MAGIC, sizeof h->magic) == 0 && h->version == VERSION && h->size > 0 && h->size % BLOCK_SIZE == 0 && h->offset % BLOCK_SIZE == 0 &&
+           h->size <= h->volume_bytes && h->offset <= h->volume_bytes - h->size && file_bytes == bytes_of(h) && memchr(h->uri, 0, sizeof h->uri) &&
            memchr(h->boot_id, 0, sizeof h->boot_id);
 }
 
@@ -103,6 +109,10 @@ int journal_open(struct journal *j, const char *path, struct why *why)
     }
     read_boot_id(boot_id);
     j->same_boot = strcmp(boot_id, j->h->boot_id) == 0;
+    if (!j->same_boot && j->h->unaligned) {
+        journal_close(j);
+        return because(why, "%s may be incomplete: it records an unaligned workload, and this machine has restarted since", path);
+    }
     return 0;
 }
 
@@ -115,26 +125,59 @@ void journal_close(struct journal *j)
     *j = (struct journal){.fd = -1};
 }
 
-bool journal_is_settled(const struct journal *j, uint64_t position)
+static uint64_t mix(uint64_t x)
 {
-    return j->entry[position].issued == j->entry[position].acked;
+    x = (x ^ x >> 30) * UINT64_C(0xbf58476d1ce4e5b9);
+    x = (x ^ x >> 27) * UINT64_C(0x94d049bb133111eb);
+    return x ^ x >> 31;
 }
 
-/* Stores stay in this order for whoever reads the file after this process was killed between any two of them. */
-uint64_t journal_issue(struct journal *j, uint64_t position)
+uint64_t journal_address(const struct journal *j, uint64_t segment)
 {
-    assert(position < j->h->n_positions && journal_is_settled(j, position));
-    uint64_t seq = ++j->h->last_seq;
-    __atomic_store_n(&j->entry[position].issued, seq, __ATOMIC_SEQ_CST);
+    if (!j->h->unaligned)
+        return j->h->offset + segment * BLOCK_SIZE;
+    uint64_t block = segment / JOURNAL_SEGMENTS_PER_BLOCK, x = mix(j->h->run + block);
+    /* The second segment is short, often a single byte. Half of the last segments begin at a sector border. */
+    uint64_t border[JOURNAL_SEGMENTS_PER_BLOCK] = {0, 1 + x % 1024};
+    border[2] = border[1] + 1 + (x >> 10) % (1u << (x >> 20) % 11);
+    border[3] = x >> 63 ? 2560 + (x >> 40) % 3 * 512 : 2049 + (x >> 40) % 2047;
+    return j->h->offset + block * BLOCK_SIZE + border[segment % JOURNAL_SEGMENTS_PER_BLOCK];
+}
+
+unsigned journal_pending(const struct journal *j, uint64_t segment)
+{
+    unsigned n = 0;
+    while (n < JOURNAL_PENDING_MAX && j->entry[segment].pending[n])
+        n++;
+    return n;
+}
+
+/* The stores here and in resolve() are ordered, so that a kill between two of them never forbids correct contents. */
+uint64_t journal_issue(struct journal *j, uint64_t first, uint64_t n, bool zeroes)
+{
+    assert(first + n <= journal_segments(j->h, j->h->size));
+    uint64_t seq = zeroes ? JOURNAL_ZEROES : ++j->h->last_seq;
+    for (uint64_t i = first; i < first + n; i++) {
+        unsigned used = journal_pending(j, i);
+        assert(used < JOURNAL_PENDING_MAX);
+        __atomic_store_n(&j->entry[i].pending[used], seq, __ATOMIC_RELEASE);
+    }
     return seq;
 }
 
-void journal_ack(struct journal *j, uint64_t position)
+static void resolve(struct journal *j, uint64_t segment, uint64_t seq)
 {
-    struct journal_entry *e = &j->entry[position];
-    assert(position < j->h->n_positions && e->issued > e->acked);
-    __atomic_store_n(&e->acked, e->issued, __ATOMIC_SEQ_CST);
-    __atomic_store_n(&j->h->acked, j->h->acked + 1, __ATOMIC_SEQ_CST);
+    struct journal_entry *e = &j->entry[segment];
+    __atomic_store_n(&e->acked, seq, __ATOMIC_RELEASE);
+    for (unsigned i = journal_pending(j, segment); i > 0; i--)
+        __atomic_store_n(&e->pending[i - 1], 0, __ATOMIC_RELEASE);
+}
+
+void journal_ack(struct journal *j, uint64_t first, uint64_t n, uint64_t seq)
+{
+    for (uint64_t i = first; i < first + n; i++)
+        resolve(j, i, seq);
+    __atomic_store_n(&j->h->acked, j->h->acked + 1, __ATOMIC_RELEASE);
 }
 
 int journal_sync(struct journal *j, struct why *why)
@@ -204,22 +247,87 @@ static void describe(const struct stamp_read *s, char *buf, size_t cap)
     }
 }
 
-bool journal_allows(const struct journal *j, uint64_t position, const struct stamp_read *s, char *buf, size_t cap)
+/* ---- checking ---- */
+
+void journal_fill(const struct journal *j, uint64_t seq, uint64_t address, uint8_t *to, uint64_t len)
 {
-    const struct journal_entry *e = &j->entry[position];
-    char got[128];
-    bool newer = !j->same_boot && s->kind == STAMP_OF_RUN && s->seq > e->issued; /* the journal lost its end */
-    bool right = s->kind == STAMP_OF_RUN && (s->seq == e->acked || s->seq == e->issued);
-    /* What was never acknowledged may be what it was before the run; only this run's own data must not be strange. */
-    bool old = e->acked == 0 && s->kind != STAMP_OF_RUN && s->kind != STAMP_MISPLACED;
-    if (newer || old || (right && s->seq))
+    uint8_t block[BLOCK_SIZE];
+    if (seq == JOURNAL_ZEROES) {
+        memset(to, 0, len);
+        return;
+    }
+    for (uint64_t n; len > 0; to += n, address += n, len -= n) {
+        uint64_t skip = address % BLOCK_SIZE;
+        n = BLOCK_SIZE - skip < len ? BLOCK_SIZE - skip : len;
+        stamp_fill(block, j->h->run, address - skip, seq);
+        if (j->h->unaligned) /* scramble the stamp, so that even the first byte differs from write to write */
+            for (size_t i = 0; i < sizeof(struct stamp_format); i++)
+                block[i] ^= block[i + sizeof(struct stamp_format)];
+        memcpy(to, block + skip, n);
+    }
+}
+
+bool journal_holds(const struct journal *j, uint64_t segment, const uint8_t *data, uint64_t seq)
+{
+    uint8_t want[BLOCK_SIZE];
+    uint64_t address = journal_address(j, segment), len = journal_address(j, segment + 1) - address;
+    journal_fill(j, seq, address, want, len);
+    return memcmp(data, want, len) == 0;
+}
+
+/* A part of a block has no readable stamp, so its data is compared with that of recent writes. */
+static struct stamp_read identify(const struct journal *j, uint64_t segment, const uint8_t *data)
+{
+    if (!j->h->unaligned)
+        return stamp_look(data, j->h->run, journal_address(j, segment));
+    if (journal_holds(j, segment, data, JOURNAL_ZEROES))
+        return (struct stamp_read){.kind = STAMP_ZEROES};
+    for (uint64_t seq = j->h->last_seq; seq > 0 && j->h->last_seq - seq < SEARCH_MAX; seq--)
+        if (journal_holds(j, segment, data, seq))
+            return (struct stamp_read){.kind = STAMP_OF_RUN, .seq = seq};
+    return (struct stamp_read){.kind = STAMP_NONE};
+}
+
+/* Whether the segment may hold data about which the journal knows nothing. */
+static bool allows_unrecorded(const struct journal *j, uint64_t segment, const uint8_t *data)
+{
+    const struct journal_entry *e = &j->entry[segment];
+    bool unknown = e->acked == 0 && !j->h->zeroed; /* it may still hold the data from before the run */
+    if (j->h->unaligned)
+        return unknown;
+    struct stamp_read s = identify(j, segment, data);
+    if (s.kind == STAMP_OF_RUN) /* a restart of this machine may have lost the newest entries */
+        return !j->same_boot && s.seq > e->acked && s.seq > e->pending[0];
+    return unknown && s.kind != STAMP_MISPLACED;
+}
+
+bool journal_check(struct journal *j, uint64_t segment, const uint8_t *data, char *buf, size_t cap)
+{
+    const struct journal_entry *e = &j->entry[segment];
+    uint64_t acked = e->acked == 0 && j->h->zeroed ? JOURNAL_ZEROES : e->acked;
+    unsigned pending = journal_pending(j, segment);
+    for (unsigned i = 0; i <= pending; i++) {
+        uint64_t seq = i == 0 ? acked : e->pending[i - 1];
+        if (seq == 0 || !journal_holds(j, segment, data, seq))
+            continue;
+        if (pending && j->h->unaligned)
+            resolve(j, segment, seq);
         return true;
-    describe(s, got, sizeof got);
-    if (e->acked == 0)
-        snprintf(buf, cap, "it holds %s, and nothing that was acknowledged is there", got);
-    else if (e->acked == e->issued)
-        snprintf(buf, cap, "write %" PRIu64 " was acknowledged, and it holds %s", e->acked, got);
+    }
+    if (allows_unrecorded(j, segment, data))
+        return true;
+    if (cap == 0)
+        return false;
+    char got[128], later[64] = "";
+    struct stamp_read s = identify(j, segment, data);
+    describe(&s, got, sizeof got);
+    if (pending)
+        snprintf(later, sizeof later, " (and %u more sent)", pending);
+    if (acked == 0)
+        snprintf(buf, cap, "no write was acknowledged%s, and it holds %s", later, got);
+    else if (acked == JOURNAL_ZEROES)
+        snprintf(buf, cap, "zeroes are expected%s, and it holds %s", later, got);
     else
-        snprintf(buf, cap, "write %" PRIu64 " was acknowledged (and %" PRIu64 " sent), and it holds %s", e->acked, e->issued, got);
+        snprintf(buf, cap, "write %" PRIu64 " was acknowledged%s, and it holds %s", acked, later, got);
     return false;
 }

@@ -86,6 +86,15 @@ static json_t *side_json(const struct bench_side *s, double seconds)
                      "histogram_us", histogram_json(h));
 }
 
+static json_t *timeline_json(const struct bench_result *r)
+{
+    json_t *a = json_array();
+    for (uint32_t i = 0; i < BENCH_TIMELINE_MAX; i++)
+        if (r->timeline_us[i])
+            json_array_append_new(a, json_pack("[I, I]", (json_int_t)i * BENCH_TIMELINE_STEP_MS, (json_int_t)r->timeline_us[i]));
+    return a;
+}
+
 static int report_json(const struct bench_options *o, const struct bench_result *r, struct why *why)
 {
     json_t *out =
@@ -98,8 +107,14 @@ static int report_json(const struct bench_options *o, const struct bench_result 
     for (unsigned k = 0; k < BENCH_KINDS; k++)
         if (r->side[k].latency.n)
             json_object_set_new(out, side_name[k], side_json(&r->side[k], r->seconds));
+    if (o->hangup_s > 0)
+        json_object_set_new(out, "hangups", json_integer((json_int_t)r->hangups));
+    if (o->timeline) {
+        json_object_set_new(out, "began_at_ms", json_integer((json_int_t)(r->began_at * 1000)));
+        json_object_set_new(out, "timeline", timeline_json(r));
+    }
     if (o->verify)
-        json_object_set_new(out, "verified_read_blocks", json_integer((json_int_t)r->verified_reads));
+        json_object_set_new(out, "verified_read_segments", json_integer((json_int_t)r->verified_reads));
     if (o->journal_path)
         json_object_set_new(out, "journal", json_string(o->journal_path));
     if (r->error[0])
@@ -152,8 +167,11 @@ static void print_what(const struct bench_options *o, const struct bench_result 
            o->reads && o->writes ? "reads and writes"
            : o->reads            ? "reads"
                                  : "writes",
-           o->volume_name, o->sequential ? "successive" : "random", bench_size(o->block_bytes, block), bench_size(o->size, size), o->connections,
-           o->connections == 1 ? "" : "s", o->depth, o->depth == 1 ? "" : "s");
+           o->volume_name,
+           o->unaligned    ? "random, unaligned, up to"
+           : o->sequential ? "successive"
+                           : "random",
+           bench_size(o->block_bytes, block), bench_size(o->size, size), o->connections, o->connections == 1 ? "" : "s", o->depth, o->depth == 1 ? "" : "s");
     if (o->rate > 0)
         printf(", %.0f /s wanted", o->rate);
     printf(", %.1f s\n", r->seconds);

@@ -4,7 +4,7 @@
  * server that stalls is charged for what could not be sent meanwhile) until its answer, its flush included.
  *
  * What always holds: a slot has at most one request under way; libnbd's callbacks only note what came and when (they
- * may not call libnbd), and everything follows in the loop. With --verify no two requests of one position are under way
+ * may not call libnbd), and everything follows in the loop. With --verify no two requests of one segment are under way
  * at once. */
 #include "tools/bench.h"
 
@@ -18,7 +18,11 @@
 #include <time.h>
 
 #define CONNECT_LIMIT_NS (10 * NS_PER_S)
-#define RETRY_NS (NS_PER_S / 20)
+#define RETRY_NS (NS_PER_S / 100)
+/* A running server may still find requests in the socket of a client that hung up. Their segments rest this long. */
+#define SETTLE_NS (2 * NS_PER_S)
+#define ZEROES_PERCENT 4 /* of the writes of the unaligned workload */
+#define FUA_PERCENT 10
 #define DRAIN_LIMIT_NS (30 * NS_PER_S)
 #define TRIES 64 /* at finding by chance a position that nothing is under way at; then one after the other */
 
@@ -26,11 +30,14 @@ struct bench;
 
 struct slot {
     struct bench *b;
-    unsigned connection;
-    enum bench_kind kind; /* of the request under way: BENCH_FLUSH is the second half of a write */
+    unsigned home, connection; /* the connection whose idle list it belongs to; the connection of its request */
+    enum bench_kind kind;      /* of the request under way: BENCH_FLUSH is the second half of a write */
     bool busy, answered;
     int error;
-    uint64_t position, seq;
+    uint64_t address, len;
+    uint64_t first, n, seq; /* segments of the journal, and the write's sequence number (--verify) */
+    uint32_t flags;
+    uint64_t resume_ns; /* when a lost request is sent again or abandoned; 0: it is not lost */
     uint64_t due_ns, flush_ns, answered_ns;
     uint8_t *buf;
     struct slot *next; /* idle, or answered */
@@ -38,7 +45,7 @@ struct slot {
 
 struct connection {
     struct nbd_handle *nbd; /* NULL: to be connected again at retry_ns */
-    bool ready, lost;
+    bool ready, lost, hanging_up;
     uint64_t since_ns, retry_ns;
     struct slot *idle;
     char why[256]; /* what its last failure was */
@@ -48,7 +55,8 @@ struct bench {
     const struct bench_options *o;
     struct journal *j;
     struct bench_result *r;
-    uint64_t begin_ns, end_ns, last_answer_ns, tick_ns, next_due_ns;
+    uint64_t begin_ns, end_ns, last_answer_ns, tick_ns, next_due_ns, hangup_ns;
+    unsigned n_waiting; /* slots with a resume_ns */
     uint64_t n_positions, cursor, issued, in_flight, rng;
     uint64_t n_spent; /* positions with a write that was never answered, and may come about at any time: never written again (--verify) */
     bool stopping;
@@ -56,7 +64,7 @@ struct bench {
     struct connection c[BENCH_CONNECTIONS_MAX];
     struct slot *slots, *answered, **answered_end;
     uint8_t *buffers;
-    uint8_t *busy;                 /* by position (--verify) */
+    uint8_t *busy;                 /* by segment (--verify) */
     struct slot *held, **held_end; /* answered writes that wait for the journal (--journal-sync) */
     struct histogram second;
     uint64_t second_bytes;
@@ -106,18 +114,22 @@ PRINTF_LIKE(2, 3) static void fail(struct bench *b, const char *fmt, ...)
 
 /* ---- what to ask for ---- */
 
-static void release_position(struct bench *b, const struct slot *s)
+static bool chance(struct bench *b, unsigned percent)
 {
-    if (b->busy)
-        b->busy[s->position] = 0;
+    return rnd(b) % 100 < percent;
 }
 
-static bool may_use(const struct bench *b, uint64_t position, bool write)
+/* Reserves the slot's segments, if they are free. Only the unaligned workload overwrites an unanswered write. */
+static bool reserve(struct bench *b, const struct slot *s, bool write)
 {
-    return !b->busy || (!b->busy[position] && (!write || journal_is_settled(b->j, position)));
+    for (uint64_t i = s->first; i < s->first + s->n; i++)
+        if (b->busy[i] || (write && journal_pending(b->j, i) >= (b->o->unaligned ? JOURNAL_PENDING_MAX : 1)))
+            return false;
+    memset(b->busy + s->first, 1, s->n);
+    return true;
 }
 
-static bool choose_position(struct bench *b, struct slot *s, bool write)
+static bool choose_aligned(struct bench *b, struct slot *s, bool write)
 {
     uint64_t p = 0;
     for (uint64_t i = 0; i < TRIES + b->n_positions; i++) {
@@ -127,26 +139,51 @@ static bool choose_position(struct bench *b, struct slot *s, bool write)
             p = i < TRIES ? rnd(b) % b->n_positions : (p + 1) % b->n_positions;
         if (b->o->sequential)
             b->cursor = (b->cursor + 1) % b->n_positions;
-        if (!may_use(b, p, write))
-            continue;
-        s->position = p;
-        if (b->busy)
-            b->busy[p] = 1;
-        return true;
+        s->len = b->o->block_bytes;
+        s->address = b->o->offset + p * s->len;
+        if (!b->j)
+            return true;
+        s->n = journal_segments(b->j->h, s->len);
+        s->first = p * s->n;
+        if (reserve(b, s, write))
+            return true;
     }
     return false;
 }
 
-static uint64_t address_of(const struct bench *b, const struct slot *s)
+/* Half of the requests are short, and a quarter cover whole blocks. */
+static bool choose_unaligned(struct bench *b, struct slot *s, bool write)
 {
-    return b->o->offset + s->position * b->o->block_bytes;
+    uint64_t total = journal_segments(b->j->h, b->o->size), most = journal_segments(b->j->h, b->o->block_bytes);
+    uint64_t few = 4 * JOURNAL_SEGMENTS_PER_BLOCK;
+    for (unsigned i = 0; i < TRIES; i++) {
+        uint64_t unit = chance(b, 25) ? JOURNAL_SEGMENTS_PER_BLOCK : 1;
+        s->n = (1 + rnd(b) % ((chance(b, 50) && few < most ? few : most) / unit)) * unit;
+        s->first = rnd(b) % (total - s->n + 1) / unit * unit;
+        s->address = journal_address(b->j, s->first);
+        s->len = journal_address(b->j, s->first + s->n) - s->address;
+        if (s->len <= b->o->block_bytes && reserve(b, s, write))
+            return true;
+    }
+    return false;
+}
+
+/* Moves the slot to a random connection that is ready. Returns false if there is none. */
+static bool choose_connection(struct bench *b, struct slot *s)
+{
+    unsigned n = b->o->connections, start = (unsigned)(rnd(b) % n);
+    for (unsigned i = 0; i < n; i++) {
+        s->connection = (start + i) % n;
+        if (b->c[s->connection].ready)
+            return true;
+    }
+    return false;
 }
 
 static void fill_buffer(struct bench *b, struct slot *s)
 {
     if (b->j) {
-        for (uint64_t at = 0; at < b->o->block_bytes; at += BLOCK_SIZE)
-            stamp_fill(s->buf + at, b->j->h->run, address_of(b, s) + at, s->seq);
+        journal_fill(b->j, s->seq, s->address, s->buf, s->len);
         return;
     }
     for (uint64_t at = 0; at < b->o->block_bytes; at += BLOCK_SIZE) { /* no two blocks alike */
@@ -172,8 +209,9 @@ static int on_answer(void *user, int *error)
 
 static void make_idle(struct bench *b, struct slot *s)
 {
-    struct connection *c = &b->c[s->connection];
-    release_position(b, s);
+    struct connection *c = &b->c[s->home];
+    if (b->busy)
+        memset(b->busy + s->first, 0, s->n);
     s->busy = false;
     s->next = c->idle;
     c->idle = s;
@@ -185,7 +223,6 @@ static void send_request(struct bench *b, struct slot *s)
 {
     struct nbd_handle *nbd = b->c[s->connection].nbd;
     nbd_completion_callback done = {.callback = on_answer, .user_data = s};
-    uint64_t at = address_of(b, s);
     int64_t cookie;
     s->answered = false;
     if (!nbd) { /* its write was the last thing that this connection answered */
@@ -195,9 +232,11 @@ static void send_request(struct bench *b, struct slot *s)
     if (s->kind == BENCH_FLUSH)
         cookie = nbd_aio_flush(nbd, done, 0);
     else if (s->kind == BENCH_READ)
-        cookie = nbd_aio_pread(nbd, s->buf, b->o->block_bytes, at, done, 0);
+        cookie = nbd_aio_pread(nbd, s->buf, s->len, s->address, done, 0);
+    else if (s->seq == JOURNAL_ZEROES)
+        cookie = nbd_aio_zero(nbd, s->len, s->address, done, s->flags | (chance(b, 50) ? LIBNBD_CMD_FLAG_NO_HOLE : 0));
     else
-        cookie = nbd_aio_pwrite(nbd, s->buf, b->o->block_bytes, at, done, b->o->fua ? LIBNBD_CMD_FLAG_FUA : 0);
+        cookie = nbd_aio_pwrite(nbd, s->buf, s->len, s->address, done, s->flags);
     if (cookie >= 0 || s->answered)
         return;
     /* Not taken: as good as lost with its connection, or it says what is wrong with it. */
@@ -210,13 +249,12 @@ static void send_request(struct bench *b, struct slot *s)
 static void check_read(struct bench *b, const struct slot *s)
 {
     char text[256];
-    if (!journal_is_settled(b->j, s->position))
-        return;
-    for (uint64_t at = 0; at < b->o->block_bytes; at += BLOCK_SIZE) {
-        uint64_t address = address_of(b, s) + at;
-        struct stamp_read got = stamp_look(s->buf + at, b->j->h->run, address);
-        if (!journal_allows(b->j, s->position, &got, text, sizeof text))
+    for (uint64_t i = s->first; i < s->first + s->n; i++) {
+        uint64_t address = journal_address(b->j, i);
+        if (!journal_check(b->j, i, s->buf + (address - s->address), text, sizeof text)) {
             fail(b, "wrong data was read at byte %llu: %s", (unsigned long long)address, text);
+            return;
+        }
         b->r->verified_reads++;
     }
 }
@@ -229,6 +267,9 @@ static void count(struct bench *b, enum bench_kind kind, uint64_t from_ns, uint6
     side->bytes += bytes;
     if (kind == BENCH_FLUSH)
         return;
+    uint64_t step = (to_ns - b->begin_ns) / (BENCH_TIMELINE_STEP_MS * NS_PER_S / 1000), us = took / 1000;
+    if (step < BENCH_TIMELINE_MAX && us > b->r->timeline_us[step])
+        b->r->timeline_us[step] = us < UINT32_MAX ? (uint32_t)us : UINT32_MAX;
     histogram_add(&b->second, took);
     b->second_bytes += bytes;
     b->last_answer_ns = to_ns;
@@ -236,7 +277,7 @@ static void count(struct bench *b, enum bench_kind kind, uint64_t from_ns, uint6
 
 static void finish_write(struct bench *b, struct slot *s, uint64_t at_ns)
 {
-    count(b, BENCH_WRITE, s->due_ns, at_ns, b->o->block_bytes);
+    count(b, BENCH_WRITE, s->due_ns, at_ns, s->len);
     make_idle(b, s);
 }
 
@@ -244,7 +285,7 @@ static void finish_write(struct bench *b, struct slot *s, uint64_t at_ns)
 static void take_write(struct bench *b, struct slot *s)
 {
     if (b->j)
-        journal_ack(b->j, s->position);
+        journal_ack(b->j, s->first, s->n, s->seq);
     if (!b->j || !b->o->journal_sync) {
         finish_write(b, s, s->answered_ns);
         return;
@@ -259,18 +300,23 @@ static void take_answer(struct bench *b, struct slot *s)
     static const char *const name[] = {"a read", "a write", "a flush"};
     struct connection *c = &b->c[s->connection];
     if (s->error) {
-        if (c->lost || !c->nbd || nbd_aio_is_dead(c->nbd) || nbd_aio_is_closed(c->nbd) || s->error == ENOTCONN || s->error == ESHUTDOWN) {
+        if (c->lost || !c->nbd || nbd_aio_is_dead(c->nbd) || nbd_aio_is_closed(c->nbd) || s->error == ENOTCONN || s->error == ESHUTDOWN ||
+            (b->o->unaligned && s->error == EIO)) { /* a fenced front end replies EIO, and the outcome is unknown */
             b->r->lost++;
+            if (b->o->unaligned) {
+                s->resume_ns = now_ns() + (c->hanging_up ? SETTLE_NS : 0);
+                b->n_waiting++;
+                return;
+            }
             b->n_spent += b->j && s->kind != BENCH_READ;
         } else {
-            fail(b, "%s of %llu bytes at byte %llu failed: %s", name[s->kind], (unsigned long long)b->o->block_bytes, (unsigned long long)address_of(b, s),
-                 strerror(s->error));
+            fail(b, "%s of %llu bytes at byte %llu failed: %s", name[s->kind], (unsigned long long)s->len, (unsigned long long)s->address, strerror(s->error));
         }
         make_idle(b, s);
         return;
     }
     if (s->kind == BENCH_READ) {
-        count(b, BENCH_READ, s->due_ns, s->answered_ns, b->o->block_bytes);
+        count(b, BENCH_READ, s->due_ns, s->answered_ns, s->len);
         if (b->j)
             check_read(b, s);
         make_idle(b, s);
@@ -321,8 +367,14 @@ static void connection_drop(struct bench *b, struct connection *c)
     const char *why = *c->why ? c->why : "the server closed the connection";
     c->lost = true;
     if (c->nbd)
-        nbd_close(c->nbd); /* answers what is under way, with errors */
+        nbd_close(c->nbd);
     c->nbd = NULL;
+    /* libnbd completes the requests of a dead connection, but not those of a live connection that is closed. */
+    for (size_t i = 0; i < (size_t)b->o->connections * b->o->depth; i++) {
+        struct slot *s = &b->slots[i];
+        if (s->busy && !s->answered && &b->c[s->connection] == c)
+            on_answer(s, &(int){ENOTCONN});
+    }
     take_answers(b);
     c->ready = false;
     c->retry_ns = now_ns() + RETRY_NS;
@@ -366,6 +418,8 @@ static void connection_step(struct bench *b, struct connection *c)
     }
     if (!c->ready && nbd_aio_is_ready(c->nbd)) {
         b->r->reconnects += b->begin_ns != 0;
+        if (b->j)
+            b->j->h->connects++;
         c->ready = true;
     } else if (!c->ready && now_ns() - c->since_ns > (b->o->reconnect_s > 0 ? (uint64_t)(b->o->reconnect_s * 1e9) : CONNECT_LIMIT_NS)) {
         snprintf(c->why, sizeof c->why, "the server took the connection and says nothing");
@@ -421,10 +475,12 @@ static bool issue_one(struct bench *b, struct connection *c, uint64_t now)
         fail(b, "each place has a write that was never answered, as connections were lost so often: take a larger --size");
         return false;
     }
-    if (!choose_position(b, s, write))
+    if (!(b->o->unaligned ? choose_unaligned(b, s, write) : choose_aligned(b, s, write)))
         return false;
     c->idle = s->next;
     s->busy = true;
+    if (b->o->unaligned)
+        choose_connection(b, s); /* succeeds, because c is ready */
     s->kind = write ? BENCH_WRITE : BENCH_READ;
     s->due_ns = b->o->rate > 0 ? b->next_due_ns : now;
     b->next_due_ns += b->o->rate > 0 ? (uint64_t)(1e9 / b->o->rate) : 0;
@@ -432,13 +488,45 @@ static bool issue_one(struct bench *b, struct connection *c, uint64_t now)
     b->issued++;
     if (write) {
         if (b->j)
-            s->seq = journal_issue(b->j, s->position);
+            s->seq = journal_issue(b->j, s->first, s->n, b->o->unaligned && chance(b, ZEROES_PERCENT));
+        s->flags = b->o->fua || (b->o->unaligned && chance(b, FUA_PERCENT)) ? LIBNBD_CMD_FLAG_FUA : 0;
         fill_buffer(b, s);
         if (b->o->rate == 0)
             s->due_ns = now_ns(); /* making up the contents is not the server's time */
     }
     send_request(b, s);
     return true;
+}
+
+/* Sends half of the lost writes again and abandons the others, as different clients do. */
+static void resume_lost(struct bench *b, uint64_t now)
+{
+    for (size_t i = 0; b->n_waiting && i < (size_t)b->o->connections * b->o->depth; i++) {
+        struct slot *s = &b->slots[i];
+        if (!s->resume_ns || now < s->resume_ns || (!choose_connection(b, s) && !b->stopping))
+            continue;
+        s->resume_ns = 0;
+        b->n_waiting--;
+        if (s->kind == BENCH_WRITE && b->c[s->connection].ready && chance(b, 50))
+            send_request(b, s);
+        else
+            make_idle(b, s);
+    }
+}
+
+static void maybe_hang_up(struct bench *b, uint64_t now)
+{
+    if (b->o->hangup_s == 0 || b->stopping || now < b->hangup_ns)
+        return;
+    b->hangup_ns = now + rnd(b) % (1 + (uint64_t)(2e9 * b->o->hangup_s));
+    struct connection *c = &b->c[rnd(b) % b->o->connections];
+    if (!c->ready)
+        return;
+    b->r->hangups++;
+    c->since_ns = now;
+    c->hanging_up = true;
+    connection_drop(b, c);
+    c->hanging_up = false;
 }
 
 /* In turns, so that a rate is spread over all connections. */
@@ -485,7 +573,8 @@ static uint64_t timeout_ns(const struct bench *b, uint64_t now)
         if (!b->c[i].nbd && b->c[i].retry_ns < until)
             until = b->c[i].retry_ns;
     uint64_t ns = until > now ? until - now : 0;
-    return ns > NS_PER_S / 10 ? NS_PER_S / 10 : ns;
+    uint64_t most = b->n_waiting || b->o->hangup_s > 0 ? RETRY_NS : NS_PER_S / 10;
+    return ns > most ? most : ns;
 }
 
 static bool is_over(struct bench *b, uint64_t now)
@@ -523,7 +612,7 @@ static int connect_all(struct bench *b, struct why *why)
         }
         if (n < b->o->connections)
             poll_connections(b, NS_PER_S / 20);
-        if (asked_to_stop || now_ns() - begin > CONNECT_LIMIT_NS + NS_PER_S)
+        if (asked_to_stop || (b->o->reconnect_s == 0 && now_ns() - begin > CONNECT_LIMIT_NS + NS_PER_S))
             fail(b, asked_to_stop ? "interrupted" : "not all connections came about within 10 s");
     }
     return b->stopping ? because(why, "%s", b->r->error) : 0;
@@ -536,7 +625,7 @@ static int prepare(struct bench *b, struct why *why)
     b->n_positions = o->size / o->block_bytes;
     b->slots = calloc(n, sizeof *b->slots);
     b->buffers = aligned_alloc(BLOCK_SIZE, n * stride);
-    b->busy = b->j ? calloc(b->n_positions, 1) : NULL;
+    b->busy = b->j ? calloc(journal_segments(b->j->h, o->size), 1) : NULL;
     if (!b->slots || !b->buffers || (b->j && !b->busy))
         return because(why, "out of memory: %zu requests of %llu bytes", n, (unsigned long long)o->block_bytes);
     for (size_t i = 0; i + 8 <= n * stride; i += 8) {
@@ -545,7 +634,8 @@ static int prepare(struct bench *b, struct why *why)
     }
     for (size_t i = 0; i < n; i++) {
         struct connection *c = &b->c[i % o->connections];
-        b->slots[i] = (struct slot){.b = b, .connection = (unsigned)(i % o->connections), .buf = b->buffers + i * stride, .next = c->idle};
+        b->slots[i] = (struct slot){
+            .b = b, .home = (unsigned)(i % o->connections), .connection = (unsigned)(i % o->connections), .buf = b->buffers + i * stride, .next = c->idle};
         c->idle = &b->slots[i];
     }
     return 0;
@@ -553,11 +643,16 @@ static int prepare(struct bench *b, struct why *why)
 
 static void run(struct bench *b)
 {
+    struct timespec t;
+    clock_gettime(CLOCK_REALTIME, &t);
+    b->r->began_at = (double)t.tv_sec + (double)t.tv_nsec / 1e9;
     b->begin_ns = b->last_answer_ns = b->next_due_ns = now_ns();
     b->tick_ns = b->begin_ns + NS_PER_S;
     b->end_ns = b->o->seconds > 0 ? b->begin_ns + (uint64_t)(b->o->seconds * 1e9) : UINT64_MAX;
     for (uint64_t now = b->begin_ns; !is_over(b, now); now = now_ns()) {
+        resume_lost(b, now);
         issue(b);
+        maybe_hang_up(b, now);
         take_answers(b); /* what libnbd answered at once */
         poll_connections(b, timeout_ns(b, now));
         take_answers(b);
@@ -574,7 +669,7 @@ int bench_run(const struct bench_options *o, struct journal *j, struct bench_res
     struct bench *b = calloc(1, sizeof *b);
     if (!b)
         return because(why, "out of memory");
-    *b = (struct bench){.o = o, .j = j, .r = ret, .rng = o->seed};
+    *b = (struct bench){.o = o, .j = j, .r = ret, .rng = o->seed + (j ? j->h->last_seq << 32 : 0)};
     b->answered_end = &b->answered;
     b->held_end = &b->held;
     struct sigaction action = {.sa_handler = on_signal};

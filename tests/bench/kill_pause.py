@@ -33,7 +33,7 @@ def longest(buckets, begin_ms, end_ms):
 def scenario(t):
     c = t.cluster()
     uri = c.small()
-    load = t.load(uri, "--depth", 1, "--connections", 1, "--fixed-len", 4096, "--reads", 0, "--zeroes", 0, "--buckets")
+    load = t.load(uri, "--depth", 1, "--connections", 1, "--workload", "write", timeline=True)
     load.wait_progress(300)
     events = []
     for name in REPLICAS * ROUNDS:
@@ -47,12 +47,13 @@ def scenario(t):
     report = load.finish()
     figures = []
     for name, quiet, killed, end in events:
-        ms = [(x - report["begin"]) * 1000 for x in (quiet, killed, end)]
-        before, after = longest(report["buckets"], ms[0], ms[1] - 10), longest(report["buckets"], ms[1] - 10, ms[2])
+        ms = [x * 1000 - report["began_at_ms"] for x in (quiet, killed, end)]
+        before, after = longest(report["timeline"], ms[0], ms[1] - 10), longest(report["timeline"], ms[1] - 10, ms[2])
         figures.append({"replica": name, "before_ms": before, "after_ms": after, "more_ms": round(after - before, 3)})
         say(f"{name}: longest wait {before:.1f} ms before its death, {after:.1f} ms after it")
-    print(json.dumps({"kill_pause": figures, "median_ms": report["p50_ms"], "p99_ms": report["p99_ms"]}), flush=True)
-    require(report["lost"] == 0 and report["errors"] == 0, f"requests were lost: {report['lost']}")
+    latency = report["write"]["latency_us"]
+    print(json.dumps({"kill_pause": figures, "median_ms": latency["p50"] / 1000, "p99_ms": latency["p99"] / 1000}), flush=True)
+    require(report["lost"] == 0, f"requests were lost: {report['lost']}")
     require(max(f["after_ms"] for f in figures) < STALL_MS * SCALE, "a client's write stalled")
     verify(uri, t.path("model"))
 

@@ -4,9 +4,6 @@ if(NOT LIBNBD_FOUND)
   return()
 endif()
 
-add_executable(torture torture.c torture_model.c)
-target_link_libraries(torture PRIVATE PkgConfig::LIBNBD)
-
 set(QBD_TEST_SCALE 1 CACHE INTERNAL "how much longer tests may take")
 if(QBD_SANITIZE)
   set(QBD_TEST_SCALE 4 CACHE INTERNAL "how much longer tests may take")
@@ -18,10 +15,10 @@ function(cluster_test name timeout)
   python_test(cluster/${name} ${limit} test_${name}.py)
   set_tests_properties(cluster/${name} PROPERTIES LABELS cluster
     # A daemon that ends leaves its memory to the kernel: what is still allocated then is no leak.
-    ENVIRONMENT "ASAN_OPTIONS=detect_leaks=0;QBD_BIN=${CMAKE_BINARY_DIR}/bin;QBD_TORTURE=$<TARGET_FILE:torture>;QBD_SCALE=${QBD_TEST_SCALE};PYTHONDONTWRITEBYTECODE=1")
+    ENVIRONMENT "ASAN_OPTIONS=detect_leaks=0;QBD_BIN=${CMAKE_BINARY_DIR}/bin;QBD_SCALE=${QBD_TEST_SCALE};PYTHONDONTWRITEBYTECODE=1")
 endfunction()
 
-cluster_test(torture_selftest 60)
+cluster_test(verifier_selftest 60)
 cluster_test(local 120)
 cluster_test(outcome 60)
 cluster_test(kill_each 180)

@@ -2,7 +2,6 @@
 
 Every test starts what it needs under a directory of its own, and ends what it started by pid, whatever happens. Environment:
   QBD_BIN       where qbd, qbd-replica, qbd-nbdserver are (the release build's, unless told otherwise)
-  QBD_TORTURE   the load generator
   QBD_ROUNDS    how often tests that repeat something do it      QBD_KEEP=1    leave the directory of a failed test
   QBD_SCALE     stretches time limits (sanitizer builds)         QBD_SEED      of what is random
 """
@@ -21,7 +20,7 @@ import time
 import traceback
 
 BIN = os.environ.get("QBD_BIN") or os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "build", "release", "bin")
-TORTURE = os.environ.get("QBD_TORTURE", os.path.join(BIN, "torture"))
+QBD = os.path.join(BIN, "qbd")
 SCALE = float(os.environ.get("QBD_SCALE", "1"))
 SEED = int(os.environ.get("QBD_SEED", "0")) or int.from_bytes(os.urandom(4), "little")
 MIB = 1 << 20
@@ -209,13 +208,21 @@ class FrontEnd:
 
 
 class Load:
-    """torture write in the background (torture.c)."""
+    """A verifying `qbd bench` in the background. A journal that exists is continued; otherwise the range must be all zeroes.
 
-    def __init__(self, test, uri, model, *args, seconds=600):
-        self.model = model
-        self.out = open(os.path.join(test.dir, f"torture-{len(test.loads)}.out"), "w+")
-        self.process = subprocess.Popen([TORTURE, "write", "--uri", uri, "--model", model, "--seconds", str(seconds), *map(str, args)],
-                                        stdin=subprocess.DEVNULL, stdout=self.out, stderr=subprocess.STDOUT)
+    args are pairs of option and value for `qbd bench`, and override the defaults here. Note that --depth is per connection.
+    With drain=False, finish() does not wait for requests in flight."""
+
+    def __init__(self, test, uri, model, *args, seconds=600, drain=True, timeline=False):
+        self.model, self.drain = model, drain
+        self.out = open(os.path.join(test.dir, f"load-{len(test.loads)}.out"), "w+")
+        options = {"--workload": "unaligned", "--connections": 2, "--size": 64 * MIB, "--seed": 1, "--runtime": seconds, "--reconnect": 60}
+        options.update(zip(args[::2], args[1::2], strict=True))
+        if options["--workload"] == "unaligned":
+            options.setdefault("--read-percent", 15)
+        argv = [QBD, "bench", uri, "--overwrite", "--verify", "--journal", model, "--resume" if os.path.exists(model) else "--zeroed",
+                "--json", "--quiet", *(["--timeline"] if timeline else []), *(f"{k}={v}" for k, v in options.items())]
+        self.process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=self.out, stderr=subprocess.STDOUT)
         test.loads.append(self)
 
     def _counter(self, at):
@@ -228,10 +235,10 @@ class Load:
             return 0
 
     def acked(self):
-        return self._counter(64)
+        return self._counter(72)
 
     def connects(self):
-        return self._counter(72)
+        return self._counter(48)
 
     def alive(self):
         if self.process.poll() is not None:
@@ -252,13 +259,18 @@ class Load:
         """Ends it as its time would; returns its report."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
+            if not self.drain:
+                self.process.send_signal(signal.SIGINT)  # the second signal ends it at once
         try:
             self.process.wait(timeout * SCALE)
         except subprocess.TimeoutExpired:
             raise Failure("the load does not end") from None
         text = self.output()
         require(self.process.returncode == 0, f"the load ended with {self.process.returncode}: {text[-3000:]}")
-        return json.loads(text.strip().splitlines()[-1])
+        report = json.loads(text[text.index("{"):])
+        sides = {side: report.get(side, {"ops": 0, "latency_us": {"max": 0}}) for side in ("read", "write")}
+        return report | {"reads": sides["read"]["ops"], "writes": sides["write"]["ops"],
+                         "longest_ms": max(side["latency_us"]["max"] for side in sides.values()) / 1000}
 
     def kill(self):
         if self.process.poll() is None:
@@ -267,10 +279,10 @@ class Load:
 
 
 def verify(uri, model, timeout=120.0):
-    r = run([TORTURE, "verify", "--uri", uri, "--model", model], check=False, timeout=timeout)
+    r = run([QBD, "bench", uri, "--check", "--journal", model, "--reconnect=60", "--json"], check=False, timeout=timeout)
     require(r.returncode == 0, f"verification failed ({r.returncode}): {r.stderr.strip()[-3000:]}")
     report = json.loads(r.stdout)
-    say(f"verified {report['verified_bytes'] // MIB} MiB after {report['acked_writes']} acknowledged writes")
+    say(f"verified {report['blocks_read'] * BLOCK // MIB} MiB after {report['acknowledged_writes']} acknowledged writes")
     return report
 
 

@@ -65,6 +65,9 @@ def wrong_command_lines(t, c, uri):
     refused("one of them", uri, "--workload", "write", "--flush", "--fua")
     refused("multiples of it", uri, "--workload", "write", "--overwrite", "--verify", "--journal", t.path("x"), "--block-size", "512")
     refused("too few", uri, "--workload", "write", "--overwrite", "--verify", "--journal", t.path("x"), "--size", "64K")
+    refused("needs --verify", uri, "--workload", "unaligned")
+    refused("needs --reconnect", uri, "--hangup", 1)
+    refused("cannot open", uri, "--workload", "write", "--overwrite", "--verify", "--journal", t.path("x"), "--resume")
     require(not os.path.exists(t.path("x")), "a refused run left a journal")
     refused("cannot open", "--check", "--journal", t.path("x"))
     refused("is no journal", "--check", "--journal", c.config())
@@ -162,8 +165,9 @@ def kill_everything(t, c, uri):
     refused("cannot connect", "--check", "--journal", journal)  # by the URI in the journal
     c.start()
     j, _ = proof(journal)
-    require(j["acknowledged_writes"] == acked(journal) and j["positions_unanswered"] > 0, str(j))
+    require(j["acknowledged_writes"] == acked(journal) and j["segments_unanswered"] > 0, str(j))
     refused("exists", uri, "--workload", "write", "--overwrite", "--verify", "--journal", journal)
+    refused("another range", uri, "--workload", "write", "--overwrite", "--verify", "--journal", journal, "--resume")
 
 
 def survive(t, c, uri):
@@ -190,7 +194,7 @@ def survive(t, c, uri):
     r = json.loads(bench(uri, "--workload", "write", "--overwrite", "--verify", "--journal", journal, "--journal-sync", "--size", SIZE, "--ops", 1000, "--json", "--quiet").stdout)
     require(r["write"]["ops"] == acked(journal) == 1000, "all are acknowledged")
     j, _ = proof(journal)
-    require(j["positions_unanswered"] == 0, str(j))
+    require(j["segments_unanswered"] == 0, str(j))
     return journal
 
 
@@ -224,7 +228,7 @@ def ends_by_itself(t, c, uri):
 def first_position(journal):
     with open(journal, "rb") as f:
         data = f.read()[4096:]
-    return next(i for i in range(len(data) // 16) if struct.unpack_from("<QQ", data, 16 * i)[1])
+    return next(i for i in range(len(data) // 32) if struct.unpack_from("<QQ", data, 32 * i)[0])
 
 
 def finds_what_is_wrong(t, uri, journal):
@@ -247,10 +251,10 @@ def finds_what_is_wrong(t, uri, journal):
     h.pwrite(before, SIZE - BLOCK)
     # A write that is there, but not the last one that was acknowledged there.
     with open(journal, "r+b") as f:
-        f.seek(4096 + 16 * (at // BLOCK))
-        _, last = struct.unpack("<QQ", f.read(16))
-        f.seek(4096 + 16 * (at // BLOCK))
-        f.write(struct.pack("<QQ", 10**6, 10**6))
+        f.seek(4096 + 32 * (at // BLOCK))
+        last, _ = struct.unpack("<QQ", f.read(16))
+        f.seek(4096 + 32 * (at // BLOCK))
+        f.write(struct.pack("<QQ", 10**6, 0))
     _, err = proof(journal, uri, good=False)
     require(f"write 1000000 was acknowledged, and it holds write {last}" in err, err)
     h.shutdown()

@@ -48,7 +48,7 @@ def works_and_ends(t):
     one = Beside(t, c)
     wait_until("it serves", lambda: nbd_go(socket_path(uri), "vol0")[0], 30)
     c.restart("nbdserver-2")
-    load = t.load(uri, "--depth", 16, "--reads", 40)
+    load = t.load(uri, "--depth", 8, "--read-percent", 40)
     load.wait_progress(1000)
     wait_up_to_date(c)
     require(status(c)["holder"] == "nbdserver-1", "it holds the volume itself")

@@ -15,7 +15,7 @@ def scenario(t):
     load = None
     for i in range(ROUNDS):
         if load is None:
-            load = t.load(uri, "--depth", 24, "--drain-s", "0", "--seed", i + 1)
+            load = t.load(uri, "--depth", 12, "--seed", i + 1, drain=False)
         load.wait_progress(t.random.randrange(50, 1200))
         c.kill("all")
         survives = i % 2 == 0 and i + 1 < ROUNDS

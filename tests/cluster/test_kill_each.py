@@ -8,7 +8,7 @@ from qbdtest import REPLICAS, main, require, say, verify
 def scenario(t):
     c = t.cluster()
     uri = c.small()
-    load = t.load(uri, "--depth", 16, "--rate", 500)
+    load = t.load(uri, "--depth", 8, "--rate", 500)
     load.wait_progress(200)
     for name in REPLICAS:
         before = load.connects()

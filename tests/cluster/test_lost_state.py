@@ -10,7 +10,7 @@ def copy(source, target):
 
 
 def write(t, uri):
-    load = t.load(uri, "--depth", 4, "--rate", 400)
+    load = t.load(uri, "--depth", 2, "--rate", 400)
     load.wait_progress(50)
     load.finish()
 

@@ -342,7 +342,7 @@ def scenario(t):
     with open(t.path("bulk"), "wb") as f:
         f.write(data)
     run(["nbdcopy", t.path("bulk"), uri])
-    load = t.load(uri, "--depth", 4, "--rate", 100, "--first", 128 * MIB, "--span", 8 * MIB)
+    load = t.load(uri, "--depth", 2, "--rate", 100, "--offset", 128 * MIB, "--size", 8 * MIB)
     load.wait_progress(20)
     e = Exporter(t, "--dir", c.dir)
     wrong_command_lines(c, e)

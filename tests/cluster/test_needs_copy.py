@@ -17,7 +17,7 @@ def incomplete(c, name):
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "512M", "--wal-size", "64M", "--extent-size", "128M")
-    load = t.load(uri, "--depth", 8, "--rate", 200, "--first", 256 * MIB, "--span", 16 * MIB)
+    load = t.load(uri, "--depth", 4, "--rate", 200, "--offset", 256 * MIB, "--size", 16 * MIB)
     load.wait_progress(100)
     t.write_random(uri, "bulk", 250)
     c.wait_up_to_date()

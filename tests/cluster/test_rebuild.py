@@ -90,7 +90,7 @@ def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "512M", "--wal-size", "64M", "--extent-size", "128M")
     t.write_random(uri, "bulk", 192)
-    t.load_now = t.load(uri, "--depth", 8, "--rate", 300, "--first", 256 * MIB, "--span", 64 * MIB, seconds=600 + 60 * ROUNDS)
+    t.load_now = t.load(uri, "--depth", 4, "--rate", 300, "--offset", 256 * MIB, "--size", 64 * MIB, seconds=600 + 60 * ROUNDS)
     job = t.popen(fio(uri, "verify", "--rw=randwrite", "--bs=4k", "--iodepth=8", "--offset=384M", "--size=64M",
                       f"--rate_iops={400 if ROUNDS <= 2 else 40}", "--verify=crc32c", "--do_verify=1", "--verify_fatal=1", "--group_reporting"),
                   stdout=open(t.path("fio.out"), "w"), stderr=subprocess.STDOUT, cwd=t.dir) if ROUNDS <= 2 else None

@@ -52,7 +52,7 @@ def scenario(t):
     c.tool("rebuild", "--add", "replica-2")
     c.tool("rebuild", "--add", "replica-3")
     c.wait_up_to_date(3)
-    load = t.load(uri, "--depth", 8, "--rate", 300, "--first", 64 * MIB, "--span", 32 * MIB)
+    load = t.load(uri, "--depth", 4, "--rate", 300, "--offset", 64 * MIB, "--size", 32 * MIB)
     load.wait_progress(100)
     c.kill("replica-1")
     load.wait_progress(100)

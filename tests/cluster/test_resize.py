@@ -53,14 +53,14 @@ def trouble(t, c, uri):
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "128M", "--wal-size", "64M", "--extent-size", "64M")
-    load = t.load(uri, "--depth", 8, "--rate", 300, "--span", 64 * MIB)
+    load = t.load(uri, "--depth", 4, "--rate", 300, "--size", 64 * MIB)
     load.wait_progress(100)
 
     connects = load.connects()
     resize(c, "+128M")
     require(size(uri) == 256, "a new connection sees what was added")
     require("warning" not in c.tool("status").stdout, "the configuration says so, too")
-    beyond = t.load(uri, "--depth", 8, "--rate", 300, "--first", 160 * MIB, "--span", 64 * MIB, model="beyond")
+    beyond = t.load(uri, "--depth", 4, "--rate", 300, "--offset", 160 * MIB, "--size", 64 * MIB, model="beyond")
     beyond.wait_progress(200)
     require(load.connects() == connects, "who was connected noticed nothing")
     beyond.finish()

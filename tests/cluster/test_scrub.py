@@ -46,7 +46,7 @@ def scenario(t):
         # A large write is in its place at once; a scrub reads what a checkpoint has mapped.
         wait_until(f"{name} wrote it back", lambda name=name: c.component(name)["status"]["store"]["overlay_bytes"] == 0, 60, 0.2)
         require(all(find(c, name, data[b * BLOCK:(b + 1) * BLOCK]) for b in (0, SIZE // BLOCK - 1)), f"{name} has no such blocks")
-    load = t.load(uri, "--depth", 4, "--rate", 100, "--first", 128 * MIB, "--span", 8 * MIB)
+    load = t.load(uri, "--depth", 2, "--rate", 100, "--offset", 128 * MIB, "--size", 8 * MIB)
     load.wait_progress(50)
     status, text = scrub(c, "--now")
     require(status == 0, f"a sound cluster: {text}")

@@ -51,7 +51,7 @@ def scenario(t):
         files = sorted(os.listdir(os.path.join(c.dir, "data", name)))
         require(files == ["extents.0", "extents.1", "meta.0", "meta.1", "superblock", "wal.0", "wal.1"], f"each shard has its own files: {files}")
         require(reactor_threads(c.pid(name)) >= 2, f"{name} has two threads")
-    loads = {n: t.load(front.uri(n), "--depth", "8", "--max-len", "65536", "--rate", 200, model=n) for n in VOLUMES}
+    loads = {n: t.load(front.uri(n), "--depth", 4, "--block-size", "65536", "--rate", 200, model=n) for n in VOLUMES}
 
     def progress(n=150):
         for load in loads.values():

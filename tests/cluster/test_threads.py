@@ -25,7 +25,7 @@ def scenario(t):
     require(len({reclaims(task) for task in os.listdir(f"/proc/{front.process.pid}/task")}) == 1, "all threads, or none, are kept from reclaiming through the device that they serve")
     listed = json.loads(run(["nbdinfo", "--list", "--json", f"nbd+unix://?socket={front.sock}"]).stdout)["exports"]
     require([x["export-name"] for x in listed] == VOLUMES, f"every volume is listed, in order: {listed}")
-    loads = {n: t.load(front.uri(n), "--depth", "8", "--max-len", "65536", model=n) for n in VOLUMES}
+    loads = {n: t.load(front.uri(n), "--depth", 4, "--block-size", "65536", model=n) for n in VOLUMES}
     for load in loads.values():
         load.wait_progress(300)
 

@@ -122,7 +122,7 @@ def passed_on(t, c, uri):
     other = run(["nbdinfo", "--size", standby.replace("/pki/client", "/pki/other")], check=False)
     require(other.returncode != 0, "a client that is not on the list was let in")
     wait_until("nbdserver-2 logs the refusal", lambda: "not for CN=other,OU=client" in c.log("nbdserver-2"))
-    load = t.load(standby, "--depth", 16, "--reads", 40)
+    load = t.load(standby, "--depth", 8, "--read-percent", 40)
     load.wait_progress(300)
     require(c.status()["holder"] == "nbdserver-1", "nbdserver-2 took the volume")
     c.kill("nbdserver-1")
@@ -136,7 +136,7 @@ def scenario(t):
     c = t.cluster()
     uri = c.small("--tls")
     require(uri.startswith("nbds://127.0.0.1:"), uri)  # where qbd attach can have TLS, too
-    load = t.load(uri, "--depth", 16, "--rate", 500)
+    load = t.load(uri, "--depth", 8, "--rate", 500)
     load.wait_progress(200)
     before = load.connects()
     for name in REPLICAS[:2]:

@@ -45,7 +45,7 @@ def with_slow_log(t, c, name, delay_us):
 
 def scenario(t):
     c = t.cluster()
-    load = t.load(c.small(), "--depth", 8, "--max-len", 4096)
+    load = t.load(c.small(), "--depth", 4, "--block-size", 4096)
     load.wait_progress(2000)
     v, replicas = trace(c)
     check_sums(v, replicas)

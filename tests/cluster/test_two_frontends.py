@@ -39,7 +39,7 @@ def scenario(t):
     stands_by(path2, "nbdserver-1")
     require(c.status()["holder"] == "nbdserver-1", "the status tells the holder")
 
-    through = t.load(uri2, "--depth", 16, "--reads", 40)  # by way of nbdserver-1, and then not any more
+    through = t.load(uri2, "--depth", 8, "--read-percent", 40)  # by way of nbdserver-1, and then not any more
     through.wait_progress(300)
     connects = through.connects()
     c.kill("nbdserver-1")
@@ -52,7 +52,7 @@ def scenario(t):
     wait_until("nbdserver-1 has the volume again", lambda: holds(path1)[0], 30)
     c.restart("nbdserver-2")
 
-    load = t.load(uri1, "--depth", 16, "--drain-s", "0")
+    load = t.load(uri1, "--depth", 8, drain=False)
     load.wait_progress(300)
     c.kill("nbdserver-1")
     load.finish()
@@ -60,7 +60,7 @@ def scenario(t):
     wait_until("nbdserver-2 takes over", lambda: holds(path2)[0], 30)
     say(f"nbdserver-2 took over after {time.monotonic() - began:.1f} s")
     verify(uri2, t.path("model"))
-    load = t.load(uri2, "--depth", 16)
+    load = t.load(uri2, "--depth", 8)
     load.wait_progress(200)
     c.restart("nbdserver-1")
     wait_until("nbdserver-1 learns who holds the volume", lambda: "nbdserver-2" in holds(path1)[1], 30)
@@ -72,7 +72,7 @@ def scenario(t):
     c.qbd("pause", "nbdserver-2")
     load.kill()  # so that its unanswered requests stay unanswered
     wait_until("nbdserver-1 takes over", lambda: holds(path1)[0], 30)
-    load = t.load(uri1, "--depth", 16, "--reads", 40)
+    load = t.load(uri1, "--depth", 8, "--read-percent", 40)
     load.wait_progress(500)
     say("SIGCONT nbdserver-2")
     c.qbd("resume", "nbdserver-2")

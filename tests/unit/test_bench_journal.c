@@ -13,7 +13,6 @@
 
 #define RUN UINT64_C(0x1234)
 #define OFFSET (UINT64_C(1) << 20)
-#define PLACE UINT64_C(8192) /* block_bytes: two blocks */
 
 static char dir[64], path[96];
 static struct journal j;
@@ -26,7 +25,13 @@ static int set_up(void **state)
         return -1;
     snprintf(path, sizeof path, "%s/j", dir);
     struct why why;
-    struct journal_header h = {.run = RUN, .volume_bytes = UINT64_C(1) << 30, .offset = OFFSET, .block_bytes = PLACE, .n_positions = 100, .uri = "nbd://x"};
+    struct journal_header h = {.run = RUN,
+                               .volume_bytes = UINT64_C(1) << 30,
+                               .offset = OFFSET,
+                               .size = 100 * BLOCK_SIZE,
+                               .unaligned = *state != NULL,
+                               .zeroed = *state != NULL,
+                               .uri = "nbd://x"};
     return journal_create(&j, path, &h, &why);
 }
 
@@ -39,21 +44,21 @@ static int tear_down(void **state)
 
 static uint64_t address(uint64_t position)
 {
-    return OFFSET + position * PLACE;
+    return OFFSET + position * BLOCK_SIZE;
 }
 
 static bool allows(uint64_t position)
 {
     char text[256] = "";
-    struct stamp_read s = stamp_look(block, RUN, address(position));
-    bool good = journal_allows(&j, position, &s, text, sizeof text);
+    bool good = journal_check(&j, position, block, text, sizeof text);
     assert_true(good == (text[0] == '\0'));
     return good;
 }
 
 static bool allows_write(uint64_t position, uint64_t seq)
 {
-    stamp_fill(block, RUN, address(position), seq);
+    uint64_t at = journal_address(&j, position);
+    journal_fill(&j, seq, at, block, journal_address(&j, position + 1) - at);
     return allows(position);
 }
 
@@ -100,8 +105,8 @@ static void test_never_written(void **state)
 
 static void test_unanswered_first_write(void **state)
 {
-    uint64_t seq = journal_issue(&j, 5);
-    assert_false(journal_is_settled(&j, 5));
+    uint64_t seq = journal_issue(&j, 5, 1, false);
+    assert_int_equal(journal_pending(&j, 5), 1);
     memset(block, 0, sizeof block);
     assert_true(allows(5));
     assert_true(allows_write(5, seq));
@@ -110,9 +115,9 @@ static void test_unanswered_first_write(void **state)
 
 static void test_acknowledged(void **state)
 {
-    uint64_t first = journal_issue(&j, 5);
-    journal_ack(&j, 5);
-    assert_true(journal_is_settled(&j, 5));
+    uint64_t first = journal_issue(&j, 5, 1, false);
+    journal_ack(&j, 5, 1, j.h->last_seq);
+    assert_int_equal(journal_pending(&j, 5), 0);
     assert_int_equal(j.h->acked, 1);
     assert_true(allows_write(5, first));
     memset(block, 0, sizeof block);
@@ -123,11 +128,11 @@ static void test_acknowledged(void **state)
     assert_false(allows(5));
     stamp_fill(block, RUN, address(6), first);
     assert_false(allows(5));
-    uint64_t second = journal_issue(&j, 5);
+    uint64_t second = journal_issue(&j, 5, 1, false);
     assert_true(second > first);
     assert_true(allows_write(5, first)); /* the second one is under way: either */
     assert_true(allows_write(5, second));
-    journal_ack(&j, 5);
+    journal_ack(&j, 5, 1, j.h->last_seq);
     assert_false(allows_write(5, first)); /* an acknowledged write was undone */
     assert_true(allows_write(5, second));
 }
@@ -136,9 +141,9 @@ static void test_only_the_last_two(void **state)
 {
     uint64_t seq[3];
     for (unsigned i = 0; i < 3; i++) {
-        seq[i] = journal_issue(&j, 9);
+        seq[i] = journal_issue(&j, 9, 1, false);
         if (i < 2)
-            journal_ack(&j, 9);
+            journal_ack(&j, 9, 1, j.h->last_seq);
     }
     assert_false(allows_write(9, seq[0]));
     assert_true(allows_write(9, seq[1]));
@@ -147,8 +152,8 @@ static void test_only_the_last_two(void **state)
 
 static void test_a_machine_that_went_down(void **state)
 {
-    uint64_t seq = journal_issue(&j, 5);
-    journal_ack(&j, 5);
+    uint64_t seq = journal_issue(&j, 5, 1, false);
+    journal_ack(&j, 5, 1, j.h->last_seq);
     assert_false(allows_write(5, seq + 3));
     j.same_boot = false; /* the journal may lack its newest entries; it never has too many */
     assert_true(allows_write(5, seq + 3));
@@ -162,8 +167,8 @@ static void test_opening_again(void **state)
 {
     struct why why;
     struct journal again;
-    uint64_t seq = journal_issue(&j, 7);
-    journal_ack(&j, 7);
+    uint64_t seq = journal_issue(&j, 7, 1, false);
+    journal_ack(&j, 7, 1, j.h->last_seq);
     assert_int_equal(journal_open(&again, path, &why), 0);
     assert_true(again.same_boot);
     assert_int_equal(again.entry[7].acked, seq);
@@ -182,7 +187,8 @@ static void test_what_is_no_journal(void **state)
     struct {
         size_t at, len;
         uint64_t value;
-    } damage[] = {{0, 1, 'x'}, {8, 4, 2}, {40, 8, 0}, {40, 8, 4095}, {48, 8, 0}, {48, 8, 101}, {48, 8, UINT64_MAX}, {32, 8, UINT64_MAX - 4095}};
+    } damage[] = {
+        {0, 1, 'x'}, {8, 4, 1}, {12, 1, 1}, {40, 8, 0}, {40, 8, 4095}, {40, 8, 101 * BLOCK_SIZE}, {40, 8, UINT64_MAX - 4095}, {32, 8, UINT64_MAX - 4095}};
     snprintf(other, sizeof other, "%s/other", dir);
     for (unsigned i = 0; i <= ARRAY_LEN(damage); i++) {
         FILE *f = fopen(other, "w");
@@ -203,6 +209,33 @@ static void test_what_is_no_journal(void **state)
     assert_non_null(strstr(why.text, "cannot open"));
 }
 
+static void test_segments_cover_the_range(void **state)
+{
+    for (uint64_t i = 0; i < journal_segments(j.h, j.h->size); i++) {
+        assert_true(journal_address(&j, i) < journal_address(&j, i + 1));
+        assert_int_equal(journal_address(&j, i) % BLOCK_SIZE == 0, i % JOURNAL_SEGMENTS_PER_BLOCK == 0);
+    }
+    assert_int_equal(journal_address(&j, journal_segments(j.h, j.h->size)), OFFSET + j.h->size);
+}
+
+/* The last segment of a block is used, because it is never so short that two writes have the same data. */
+static void test_unaligned_history(void **state)
+{
+    assert_true(allows_write(3, JOURNAL_ZEROES));
+    block[1] = 1;
+    assert_false(allows(3)); /* a segment that was never written must be zero */
+    uint64_t first = journal_issue(&j, 2, 10, false), second = journal_issue(&j, 3, 1, false);
+    assert_true(allows_write(3, first));
+    assert_false(allows_write(3, second)); /* the read has resolved the pending writes */
+    assert_false(allows_write(3, JOURNAL_ZEROES));
+    journal_ack(&j, 7, 1, journal_issue(&j, 7, 1, true));
+    assert_false(allows_write(7, first)); /* a lost write must not replace a later, acknowledged write */
+    assert_true(allows_write(7, JOURNAL_ZEROES));
+    assert_true(allows_write(11, JOURNAL_ZEROES));
+    assert_false(allows_write(11, first)); /* nor appear after a read did not see it */
+}
+
+#define UNALIGNED(fn) cmocka_unit_test_prestate_setup_teardown(fn, set_up, tear_down, &j)
 #define WITH_JOURNAL(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
 
 int main(void)
@@ -215,6 +248,8 @@ int main(void)
         WITH_JOURNAL(test_acknowledged),
         WITH_JOURNAL(test_only_the_last_two),
         WITH_JOURNAL(test_a_machine_that_went_down),
+        UNALIGNED(test_segments_cover_the_range),
+        UNALIGNED(test_unaligned_history),
         WITH_JOURNAL(test_opening_again),
         WITH_JOURNAL(test_what_is_no_journal),
     };

@@ -5,7 +5,7 @@ import subprocess
 import tempfile
 import time
 
-from qbdtest import MIB, TORTURE, main, require, run, say, wait_until
+from qbdtest import MIB, QBD, main, require, run, say, wait_until
 
 SPAN = 8 * MIB
 
@@ -41,16 +41,16 @@ class Server:
 
 def check(server, model):
     server.start()
-    r = run([TORTURE, "verify", "--uri", server.uri, "--model", model], check=False)
+    r = run([QBD, "bench", server.uri, "--check", "--journal", model, "--reconnect=10", "--json"], check=False)
     server.stop()
-    require(r.returncode in (0, 1), f"verify itself failed: {r.stderr}")
+    require(r.returncode in (0, 1) and '"good"' in r.stdout, f"verify itself failed: {r.stderr}")
     return r.returncode == 0
 
 
 def scenario(t):
     s = Server(t)
     s.start()
-    load = t.load(s.uri, "--depth", 8, "--span", SPAN, "--max-len", 65536, "--hangup-ms", 50, "--drain-s", 0)
+    load = t.load(s.uri, "--depth", 4, "--size", SPAN, "--block-size", 65536, "--hangup", 0.05, drain=False)
     load.wait_progress(400)
     early = s.bytes()
     load.wait_progress(2000)
