@@ -9,18 +9,11 @@ set_tests_properties(bench/kill_pause PROPERTIES
 set(places --bin ${CMAKE_BINARY_DIR}/bin --dir ${CMAKE_CURRENT_BINARY_DIR})
 python_test(bench/compare_runs 600 compare --drain 0 --runtime 0.3 --turns 1 --short-turns 2 --size 64M --volume-size 64M
   --rows w1,mixed,sr,w4v --servers qbd,qbd-beside,qbd-copy,qbd-spin,qbd-tcp,qbd-tls,qemu-nbd,nbdkit --out ${CMAKE_CURRENT_BINARY_DIR}/compare.out ${places})
-python_test(bench/split_runs 600 split.py --seconds 0.2 --turns 1 ${places})
-set_tests_properties(bench/kill_pause bench/compare_runs bench/split_runs PROPERTIES LABELS bench)
+set_tests_properties(bench/kill_pause bench/compare_runs PROPERTIES LABELS bench)
 
 add_library(fio_tls MODULE fio_tls.c)
 target_link_libraries(fio_tls PRIVATE PkgConfig::LIBNBD)
 set_target_properties(fio_tls PROPERTIES LIBRARY_OUTPUT_DIRECTORY ${CMAKE_RUNTIME_OUTPUT_DIRECTORY})
-
-add_executable(plain_copy plain_copy.c)
-target_link_libraries(plain_copy PRIVATE qbd_base)
-find_package(Threads REQUIRED)
-add_executable(stalls stalls.c)
-target_link_libraries(stalls PRIVATE Threads::Threads)
 
 foreach(name slow_replica memory)
   python_test(bench/${name}_runs 600 ${name}.py)
