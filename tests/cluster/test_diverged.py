@@ -37,7 +37,7 @@ def diverge(t, c):
     c.restart("replica-1")
     wait_until("all replicas report the contradiction",
                lambda: reports(c, "replica-1", "diverged") and reports(c, "replica-2", "up to date") and reports(c, "replica-3", "up to date"))
-    require("DIVERGED" in c.log("replica-1"), "the log names the contradiction")
+    wait_until("the log names the contradiction", lambda: "DIVERGED" in c.log("replica-1"))
     require(c.tool("status", "--check", check=False).returncode != 0, f"the check passes: {json.dumps(c.status())}")
     t.compare(uri, "kept")
     return uri
