@@ -14,7 +14,6 @@ void daemon_arguments(const struct argp *argp, int argc, char **argv, void *inpu
 void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret);
 void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us);
 #define DAEMON_SPIN_HELP "While requests follow each other closely, poll for up to N microseconds before sleeping: less latency for more CPU (default 0)"
-#define DAEMON_COPY_HELP "Copy large payloads into sockets, instead of lending them their pages"
 void daemon_take_name(struct argp_state *state, const char *option, const char *arg, const char **ret);
 
 /* The credentials of a daemon. Says in the log when they will end soon, at once and every day. */

@@ -154,10 +154,8 @@ static void handle(struct uring *u, struct uring_cqe cqe)
         uring_mail_take(u);
         return;
     }
-    if (!(cqe.flags & IORING_CQE_F_NOTIF)) { /* which may take as long as a peer likes, and is not waited for */
-        assert(u->in_flight > 0);
-        u->in_flight--;
-    }
+    assert(u->in_flight > 0);
+    u->in_flight--;
     if (cqe.user_data == 0)
         return;
     if (cqe.user_data & OP_TAG) {
@@ -468,7 +466,6 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
     u->spin.max_ns = (uint64_t)opt->spin_us * 1000;
     u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
     u->pairs = opt->pairs;
-    lender_init(u, opt->zero_copy);
     u->jobs_event = u->mail_event = -1;
     pthread_mutex_init(&u->jobs_lock, NULL);
     timer_heap_init(&u->timers);
@@ -482,12 +479,11 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
 void uring_describe(struct reactor *r, char *text, size_t size)
 {
     const struct uring *u = uring_of(r);
-    const char *zero_copy = u->lender.most_bytes == 0 ? "off" : u->lender.to_tcp ? "on" : "on unix sockets only (TCP needs CAP_IPC_LOCK)";
     char polling[32] = "off";
     if (u->spin.max_ns)
         snprintf(polling, sizeof polling, "up to %llu us", (unsigned long long)(u->spin.max_ns / 1000));
-    snprintf(text, size, "buffers up to %llu MiB per thread, polling %s, zero-copy sends %s%s", (unsigned long long)(arena_limit_bytes(r->arena) >> 20),
-             polling, zero_copy, u->ring.flags & IORING_SETUP_DEFER_TASKRUN ? "" : " (the kernel is older than Linux 6.1)");
+    snprintf(text, size, "buffers up to %llu MiB per thread, polling %s%s", (unsigned long long)(arena_limit_bytes(r->arena) >> 20), polling,
+             u->ring.flags & IORING_SETUP_DEFER_TASKRUN ? "" : " (the kernel is older than Linux 6.1)");
 }
 
 static void cancel_all(struct uring *u)
@@ -524,7 +520,6 @@ void uring_reactor_free(struct reactor *r)
     struct uring *u = uring_of(r);
     drain(u);
     uring_conns_free(u);
-    lender_fini(u);
     uring_lookups_forget(u);
     io_uring_queue_exit(&u->ring);
     list_for_each_safe(l, &u->signals) {

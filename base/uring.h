@@ -7,7 +7,6 @@
 struct uring_options {
     uint64_t arena_limit_bytes;
     unsigned spin_us; /* poll for completions at most this long before sleeping (spin.h); 0: never */
-    bool zero_copy;   /* large payloads are lent to sockets (docs/zero-copy.md). SIGPIPE must be ignored */
     bool pairs;       /* io_connect() to the very address of a listener of this reactor takes no socket. Not for one of several: such connections cannot move */
 };
 

@@ -21,9 +21,7 @@ void uconn_gone_if_idle(struct uconn *c)
     uconn_drop_queue(c);
     buf_unref(c->tx);
     c->tx = NULL;
-    if (!list_empty(&c->owed)) {
-        uconn_shut_lending(c);
-    } else if (c->fd >= 0) {
+    if (c->fd >= 0) {
         close(c->fd);
         c->fd = -1;
     }
@@ -59,7 +57,7 @@ void uconn_die(struct uconn *c, int err)
         if (c->recv_armed)
             uconn_cancel(c, &c->recv);
         if (c->send_armed)
-            uconn_cancel(c, c->send_armed);
+            uconn_cancel(c, &c->send);
     }
     uconn_gone_if_idle(c);
 }
@@ -67,7 +65,6 @@ void uconn_die(struct uconn *c, int err)
 void uconn_free(struct uconn *c)
 {
     assert(c->ops == 0);
-    uconn_forget_loans(c);
     if (c->fd >= 0)
         close(c->fd);
     list_remove(&c->link);
@@ -114,20 +111,11 @@ static struct uconn *conn_new(struct uring *u, int fd)
     c->conn.reactor = &u->reactor;
     c->fd = fd;
     c->recv.fn = uconn_on_recv;
+    c->send.fn = uconn_on_sent;
     c->linger.fn = on_linger;
     list_init(&c->ready);
     list_init(&c->dirty);
-    list_init(&c->loans);
-    list_init(&c->owed);
     list_push_back(&u->conns, &c->link);
-    return c;
-}
-
-struct uconn *uconn_new_closed(struct uring *u)
-{
-    struct uconn *c = uconn_must(conn_new(u, -1));
-    c->state = CONN_DEAD;
-    c->told_closed = true;
     return c;
 }
 
@@ -336,11 +324,8 @@ static void tell(struct uconn *c)
     if (c->state == CONN_DEAD) {
         if (c->ops)
             return;
-        if (!c->told_closed)
-            c->conn.handler->on_closed(&c->conn, c->err);
-        c->told_closed = true;
-        if (list_empty(&c->loans))
-            uconn_free(c);
+        c->conn.handler->on_closed(&c->conn, c->err);
+        uconn_free(c);
         return;
     }
     if (c->state == CONN_MOVING) {

@@ -1,9 +1,9 @@
 /* A connection as the parts of its code share it: uring_conn.c (beginnings, ends, turns), uring_recv.c, uring_send.c,
- * uring_loan.c, uring_move.c. Only they include this.
+ * uring_move.c. Only they include this.
  *
  * What always holds:
  *  - a connection dies once (uconn_die); from then on no handler is called but on_closed, which comes when the kernel
- * has given back every buffer (ops == 0), from the next turn's ready list; then the struct is freed, once its loans are back.
+ * has given back every buffer (ops == 0), from the next turn's ready list; then the struct is freed.
  *  - the window moves only while no receive into it is in flight.
  *  - a connection that moves is in no list and in no ring when it leaves: the kernel has given back every buffer, and
  * of the old reactor's memory it has nothing.
@@ -29,7 +29,6 @@ struct queued {
     struct buf *buf;
     const uint8_t *ptr;
     uint32_t len;
-    bool is_payload; /* it came with its buffer; else it was copied into uconn.tx */
 };
 
 /* What one sendmsg() is given. */
@@ -49,7 +48,6 @@ struct uconn {
     int connect_err; /* the most telling failure among the addresses tried so far */
     unsigned ops;    /* in flight */
     bool is_unix, finishing, lingering, presenting;
-    bool told_closed;
 
     /* receiving */
     struct ureq recv;
@@ -64,8 +62,7 @@ struct uconn {
 
     /* sending */
     struct ureq send;
-    struct ureq *send_armed; /* what the ring does for it: send, or a loan's; NULL: nothing */
-    bool send_failed, above_mark, drained_pending;
+    bool send_armed, send_failed, above_mark, drained_pending;
     struct queued *queue; /* a ring of queue_cap, a power of two */
     uint32_t q_head, q_tail, queue_cap;
     size_t unsent, low_water;
@@ -73,12 +70,6 @@ struct uconn {
     uint32_t tx_off;
     struct outgoing *armed; /* what the ring sends */
     struct timer linger;    /* while connecting: until the next address's turn */
-
-    /* lending (uring_loan.c) */
-    struct list loans;
-    struct list owed;         /* in lender.owed */
-    uint64_t given_bytes;     /* of the queue, ever */
-    uint64_t copies_until_ns; /* lending has not worked */
 
     /* both ends in this reactor (uring_pair.c) */
     struct uconn *twin; /* the other end; NULL: it has closed */
@@ -151,7 +142,6 @@ void uconn_die(struct uconn *c, int err);
 void uconn_gone_if_idle(struct uconn *c); /* after each completion of a dead one's operations */
 void uconn_cancel(struct uconn *c, struct ureq *q);
 void uconn_free(struct uconn *c);
-struct uconn *uconn_new_closed(struct uring *u); /* nobody's; it is freed when its last loan is back */
 
 /* uring_recv.c */
 void uconn_arm_recv(struct uconn *c);
@@ -166,17 +156,6 @@ void uconn_on_sent(struct ureq *q, int res, unsigned flags);
 void uconn_queue_copy(struct uconn *c, const uint8_t *from, size_t len); /* small bytes of many messages gather in one segment */
 void uconn_drop_queue(struct uconn *c);
 void uconn_say_end(struct uconn *c); /* to the peer's TLS: that the connection is closed, not cut */
-
-/* uring_loan.c. m names the queue's next bytes, an iovec for each segment. */
-bool uconn_may_lend(struct uconn *c, const struct msghdr *m);
-/* To TCP: prepares the send. It ends in uconn_on_sent(); what is returned is its user_data. */
-struct ureq *uconn_prep_loan(struct uconn *c, struct io_uring_sqe *sqe, const struct msghdr *m, size_t bytes);
-/* To a unix socket, without waiting: how much it took of *ret_offered, which may be less than m. It is full when that is not all. */
-size_t uconn_splice(struct uconn *c, const struct msghdr *m, size_t *ret_offered);
-void uconn_copy_for_a_while(struct uconn *c, const char *why);
-void uconn_shut_lending(struct uconn *c);                   /* in place of close(), for a unix socket that has loans */
-void uconn_pass_loans(struct uconn *c, struct uconn *heir); /* c->err is set when that costs c its socket */
-void uconn_forget_loans(struct uconn *c);                   /* no buffer will be used again */
 
 /* uring_pair.c: in place of a socket's */
 void pair_recv(struct uconn *c, uint8_t *to);

@@ -21,8 +21,7 @@
 
 static_assert(BLOCK_SIZE == 4096, "BLOCK_SIZE is qbd's");
 
-/* A submission of the reactor's own. fn is called once, with the completion's result and flags; after IORING_CQE_F_MORE once more, with
- * IORING_CQE_F_NOTIF, unless the reactor is freed first. */
+/* A submission of the reactor's own. fn is called once, with the completion's result and flags. */
 struct ureq {
     void (*fn)(struct ureq *q, int res, unsigned flags);
 };
@@ -41,16 +40,6 @@ struct alarm {
     struct __kernel_timespec after;
 };
 
-/* What a reactor's sockets have of its buffers (uring_loan.c). */
-struct lender {
-    uint64_t lent_bytes; /* their capacities, once for each loan */
-    uint64_t most_bytes; /* from here on it is copied */
-    bool to_tcp;
-    struct list owed;     /* unix sockets with loans */
-    struct timer timer;   /* when they are asked next */
-    int pipe[2], null_fd; /* -1: none yet */
-};
-
 struct uring {
     struct reactor reactor; /* first */
     struct io_uring ring;
@@ -61,7 +50,6 @@ struct uring {
     bool draining;      /* the reactor is being freed: completions are taken and nobody is called */
     struct timer_heap timers;
     struct alarm alarm;
-    struct lender lender;
 
     /* Completions taken from the ring and not yet handled. */
     struct uring_cqe *batch;
@@ -197,10 +185,6 @@ int uring_listen(struct reactor *r, const char *address, void (*on_accept)(struc
 void uring_listener_close(struct listener *l);
 void uring_listeners_drain(struct uring *u);
 struct listener *uring_listener_at(struct uring *u, const char *address); /* of this reactor; NULL: none */
-
-/* uring_loan.c */
-void lender_init(struct uring *u, bool on);
-void lender_fini(struct uring *u);
 
 /* uring_conn.c, uring_recv.c, uring_send.c, uring_move.c */
 /* An accepted socket, which is adopted. NULL when out of memory; the descriptor is closed then. */

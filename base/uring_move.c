@@ -44,8 +44,6 @@ void uconn_leave(struct uconn *c)
         }
         assert(c->carried_len == c->unsent);
     }
-    if (!list_empty(&c->loans))
-        uconn_pass_loans(c, uconn_new_closed(uconn_ring(c)));
     uconn_drop_queue(c);
     buf_unref(c->tx);
     c->tx = NULL;
@@ -71,7 +69,7 @@ void uring_conn_move(struct conn *conn, struct reactor *to, void (*fn)(struct co
     if (c->recv_armed)
         uconn_cancel(c, &c->recv);
     if (c->send_armed)
-        uconn_cancel(c, c->send_armed);
+        uconn_cancel(c, &c->send);
     uconn_schedule(c); /* not from inside its own callback */
 }
 

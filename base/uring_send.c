@@ -1,5 +1,5 @@
 /* What a connection sends: segments queue up during a turn; at its end one sendmsg() takes as many as it can without
- * blocking, and the ring sends the rest. Large payloads are lent instead, where that is possible (uring_loan.c).
+ * blocking, and the ring sends the rest.
  *
  * With TLS, queued bytes are encrypted just before they are sent. */
 #include "base/uring_conn_internal.h"
@@ -49,7 +49,7 @@ static void queue_push(struct uconn *c, struct buf *buf, const uint8_t *ptr, uin
         c->q_head = 0;
         c->q_tail = n;
     }
-    c->queue[c->q_tail++ & (c->queue_cap - 1)] = (struct queued){buf_ref(buf), ptr, len, .is_payload = buf != c->tx};
+    c->queue[c->q_tail++ & (c->queue_cap - 1)] = (struct queued){buf_ref(buf), ptr, len};
 }
 
 void uconn_queue_copy(struct uconn *c, const uint8_t *from, size_t len)
@@ -128,7 +128,6 @@ static void sent(struct uconn *c, size_t n)
 {
     assert(n <= c->unsent);
     c->unsent -= n;
-    c->given_bytes += n;
     c->plain_left -= n < c->plain_left ? n : c->plain_left;
     while (n) {
         assert(c->q_head != c->q_tail);
@@ -142,7 +141,7 @@ static void sent(struct uconn *c, size_t n)
         queue_pop(c);
     }
     if (c->q_head == c->q_tail && c->tx) {
-        if (c->tx->cap > TX_BYTES || c->tx->refs > 1) { /* a loan has it */
+        if (c->tx->cap > TX_BYTES) {
             buf_unref(c->tx);
             c->tx = NULL;
         }
@@ -238,44 +237,18 @@ static void went(struct uconn *c, size_t n)
     sent(c, n);
 }
 
-static void on_writable(struct ureq *q, int res, unsigned flags)
-{
-    if (res >= 0 && !(res & POLLOUT)) /* the ring tells of a peer's half-close unasked, and would again at once */
-        uconn_copy_for_a_while(container_of(q, struct uconn, send), "the other side has ended its half");
-    uconn_on_sent(q, res < 0 ? res : 0, flags);
-}
-
-/* The ring goes on: with a loan to TCP, or else where the socket is full. */
-static void arm_send(struct uconn *c, bool lends)
+/* The socket is full, so the ring sends the rest. */
+static void arm_send(struct uconn *c)
 {
     if (!c->armed)
         c->armed = uconn_must(malloc(sizeof *c->armed));
-    size_t bytes = next_bytes(c, c->armed, ARMED_BYTES);
-    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), NULL);
-    c->send_armed = &c->send;
-    c->send.fn = uconn_on_sent;
-    if (!lends) {
-        io_uring_prep_sendmsg(sqe, c->fd, &c->armed->msg, MSG_NOSIGNAL | MSG_WAITALL);
-        sqe->ioprio |= IORING_RECVSEND_POLL_FIRST; /* we have just tried */
-    } else if (c->is_unix) {
-        io_uring_prep_poll_add(sqe, c->fd, POLLOUT);
-        c->send.fn = on_writable;
-    } else {
-        c->send_armed = uconn_prep_loan(c, sqe, &c->armed->msg, bytes);
-    }
-    uring_sqe_set(sqe, c->send_armed);
+    next_bytes(c, c->armed, ARMED_BYTES);
+    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->send);
+    io_uring_prep_sendmsg(sqe, c->fd, &c->armed->msg, MSG_NOSIGNAL | MSG_WAITALL);
+    sqe->ioprio |= IORING_RECVSEND_POLL_FIRST; /* we have just tried */
+    uring_sqe_set(sqe, &c->send);
+    c->send_armed = true;
     c->ops++;
-}
-
-static void lend(struct uconn *c, const struct msghdr *m)
-{
-    if (c->is_unix) {
-        size_t offered, n = uconn_splice(c, m, &offered);
-        sent(c, n);
-        if (n == offered)
-            return;
-    }
-    arm_send(c, true);
 }
 
 /* Without waiting. How much was taken, or -errno. */
@@ -298,10 +271,6 @@ static bool try_send(struct uconn *c)
         size_t bytes = next_bytes(c, &o, SIZE_MAX);
         if (bytes == 0)
             return false;
-        if (uconn_may_lend(c, &o.msg)) {
-            lend(c, &o.msg);
-            continue;
-        }
         ssize_t n = give(c, &o.msg);
         if (n < 0 && n != -EAGAIN) {
             send_failed(c, (int)n);
@@ -312,7 +281,7 @@ static bool try_send(struct uconn *c)
         if (n < (ssize_t)bytes && c->conn.paired)
             return true;
         if (n < (ssize_t)bytes)
-            arm_send(c, false);
+            arm_send(c);
     }
     return true;
 }
@@ -351,7 +320,7 @@ static void sent_moving(struct uconn *c, int res)
 void uconn_on_sent(struct ureq *q, int res, unsigned flags)
 {
     struct uconn *c = container_of(q, struct uconn, send);
-    c->send_armed = NULL;
+    c->send_armed = false;
     c->ops--;
     if (c->state != CONN_OPEN) {
         if (c->state == CONN_MOVING)

@@ -243,7 +243,6 @@ void wire_peer_accept(struct wire_peer *p, struct conn *c, const struct wire_han
 {
     peer_init(p, h, user);
     p->conn = c;
-    c->peer_reads = true;
     c->handler = &peer_handler;
     c->user = p;
 }
@@ -252,10 +251,7 @@ int wire_peer_connect(struct wire_peer *p, struct reactor *r, const char *addres
 {
     peer_init(p, h, user);
     p->conn = NULL;
-    int err = io_connect(r, address, &peer_handler, p, &p->conn);
-    if (err == 0)
-        p->conn->peer_reads = true;
-    return err;
+    return io_connect(r, address, &peer_handler, p, &p->conn);
 }
 
 static void on_moved(struct conn *c)

@@ -14,21 +14,7 @@
 #define PAYLOAD_LIMIT_MIN (UINT64_C(34) << 20) /* one request of 32 MiB at any offset must fit */
 #define RETAIN_BYTES (UINT64_C(64) << 20)
 
-enum {
-    OPT_STATUS = 256,
-    OPT_LOG,
-    OPT_SPIN,
-    OPT_COPY,
-    OPT_PAYLOAD,
-    OPT_FAIL,
-    OPT_THREADS,
-    OPT_TLS,
-    OPT_CERTIFICATES,
-    OPT_PSK,
-    OPT_ANY_CLIENT,
-    OPT_TLS_AS,
-    OPT_USER
-};
+enum { OPT_STATUS = 256, OPT_LOG, OPT_SPIN, OPT_PAYLOAD, OPT_FAIL, OPT_THREADS, OPT_TLS, OPT_CERTIFICATES, OPT_PSK, OPT_ANY_CLIENT, OPT_TLS_AS, OPT_USER };
 
 static const struct argp_option options[] = {
     {"config", 'c', "FILE", 0, "The cluster's configuration", 0},
@@ -39,7 +25,6 @@ static const struct argp_option options[] = {
     {"log-level", OPT_LOG, "LEVEL", 0, "error, warning, info or debug", 0},
     {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"spin-us", OPT_SPIN, "N", 0, DAEMON_SPIN_HELP, 0},
-    {"no-zero-copy", OPT_COPY, NULL, 0, DAEMON_COPY_HELP, 0},
     {"threads", OPT_THREADS, "N", 0, "Spread the volumes over that many threads, at most one for each volume (default 1)", 0},
     {"payload-limit", OPT_PAYLOAD, "SIZE", 0, "Bound of the clients' data held in memory (default 128M)", 0},
     {"fail-after", OPT_FAIL, "MS", 0,
@@ -103,9 +88,6 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_SPIN:
         daemon_take_spin(state, arg, &a->spin_us);
-        return 0;
-    case OPT_COPY:
-        a->no_zero_copy = true;
         return 0;
     case OPT_THREADS:
         a->threads = (unsigned)parse_number(state, "--threads", arg, REACTORS_MAX);

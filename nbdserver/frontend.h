@@ -17,7 +17,6 @@ struct frontend_arguments {
     enum log_level log_level;
     unsigned spin_us, threads;
     uint64_t payload_limit, fail_after_ms;
-    bool no_zero_copy;
     bool tls, tls_required, tls_said, any_client;
     const char *certificates, *psk;
 };

@@ -37,7 +37,7 @@ static int run(struct frontend_arguments *a)
     daemon_prepare();
     if (daemon_become(a->user) < 0 || log_start_writer() < 0 || frontend_load(&frontend, a, a->threads) < 0)
         return 1;
-    struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend), .spin_us = a->spin_us, .zero_copy = !a->no_zero_copy};
+    struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend), .spin_us = a->spin_us};
     if (uring_team_new(frontend.n, &o, &threads, &why) < 0) {
         log_error("%s", why);
         return 1;

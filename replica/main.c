@@ -32,7 +32,6 @@ struct arguments {
     bool have_cluster, have_identity, direct_reads;
     struct datadir_geometry geometry;
     unsigned threads, spin_us;
-    bool no_zero_copy;
     uint64_t memory_bytes, overlay_bytes, leaf_cache_bytes, scrub_bytes_per_s;
     struct dev_slowness wal_slowness; /* for tests */
     enum log_level log_level;
@@ -56,7 +55,6 @@ enum {
     OPT_INJECT,
     OPT_THREADS,
     OPT_SPIN,
-    OPT_COPY,
     OPT_SHARDS,
     OPT_USER
 };
@@ -77,7 +75,6 @@ static const struct argp_option options[] = {
      0},
     {"memory", OPT_MEMORY, "SIZE", 0, "Bound of all buffers (default 2G, at least 256M for each thread)", 0},
     {"spin-us", OPT_SPIN, "N", 0, DAEMON_SPIN_HELP, 0},
-    {"no-zero-copy", OPT_COPY, NULL, 0, DAEMON_COPY_HELP, 0},
     {"threads", OPT_THREADS, "N", 0, "Spread the shards over that many threads, at most one for each shard (default 1)", 0},
     {"cluster", OPT_CLUSTER, "UUID", 0, "The cluster's id (format)", 1},
     {"identity", OPT_IDENTITY, "UUID", 0,
@@ -171,9 +168,6 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_SPIN:
         daemon_take_spin(state, arg, &a->spin_us);
-        return 0;
-    case OPT_COPY:
-        a->no_zero_copy = true;
         return 0;
     case OPT_THREADS:
         a->threads = parse_count(state, "--threads", arg, REACTORS_MAX);
@@ -530,8 +524,7 @@ static int make_threads(struct daemon *d)
     unsigned shards = datadir_count_shards(a->dir);
     const char *why;
     d->n = a->threads < shards ? a->threads : shards;
-    struct uring_options uo = {
-        .arena_limit_bytes = a->memory_bytes / d->n < MEMORY_MIN ? MEMORY_MIN : a->memory_bytes / d->n, .spin_us = a->spin_us, .zero_copy = !a->no_zero_copy};
+    struct uring_options uo = {.arena_limit_bytes = a->memory_bytes / d->n < MEMORY_MIN ? MEMORY_MIN : a->memory_bytes / d->n, .spin_us = a->spin_us};
     if (a->serves && frontend_load(&d->frontend, &a->frontend, 1) < 0) {
         log_error("the replica starts without a front end; mend what is wrong, then restart");
         a->serves = false;
@@ -540,7 +533,6 @@ static int make_threads(struct daemon *d)
         uint64_t least = MEMORY_MIN + frontend_arena_bytes(&d->frontend);
         uo.arena_limit_bytes = uo.arena_limit_bytes < least ? least : uo.arena_limit_bytes;
         uo.spin_us = uo.spin_us < a->frontend.spin_us ? a->frontend.spin_us : uo.spin_us;
-        uo.zero_copy &= !a->frontend.no_zero_copy;
         uo.pairs = true;
     }
     int err = uring_team_new(d->n, &uo, &d->team, &why);

@@ -205,7 +205,7 @@ static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct 
 }
 
 enum {
-    RUN_OPTIONS = GIVEN_TIMEOUT | GIVEN_LOG_LEVEL | GIVEN_SPIN | GIVEN_NO_ZERO_COPY | GIVEN_BIN_DIR,
+    RUN_OPTIONS = GIVEN_TIMEOUT | GIVEN_LOG_LEVEL | GIVEN_SPIN | GIVEN_BIN_DIR,
     START_OPTIONS = GIVEN_REPLICAS | GIVEN_NBDSERVERS | GIVEN_VOLUME | GIVEN_SIZE | GIVEN_LISTEN | GIVEN_WAL_SIZE | GIVEN_EXTENT_SIZE | GIVEN_THREADS |
                     GIVEN_LEASE | GIVEN_TLS | RUN_OPTIONS,
 };
@@ -244,7 +244,6 @@ static const struct argp_option options[] = {
     {"timeout", OPTION_KEY(GIVEN_TIMEOUT), "SECONDS", 0, "start, restart, add: how long to wait (60)", 0},
     {"log-level", OPTION_KEY(GIVEN_LOG_LEVEL), "LEVEL", 0, "start, restart, add: error, warning, info or debug", 0},
     {"spin-us", OPTION_KEY(GIVEN_SPIN), "N", 0, "start, restart, add: what this command starts polls for up to N microseconds before it sleeps (0)", 0},
-    {"no-zero-copy", OPTION_KEY(GIVEN_NO_ZERO_COPY), NULL, 0, "start, restart, add: what this command starts copies large payloads into its sockets", 0},
     {"json", OPTION_KEY(GIVEN_JSON), NULL, 0, "status: for programs", 0},
     {"bin-dir", OPTION_KEY(GIVEN_BIN_DIR), "DIR", OPTION_HIDDEN, "Where the daemons' programs are", 0},
     {0},

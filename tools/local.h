@@ -21,7 +21,6 @@ enum local_option {
     GIVEN_THREADS = 1 << 12,
     GIVEN_TLS = 1 << 13,
     GIVEN_SPIN = 1 << 14,
-    GIVEN_NO_ZERO_COPY = 1 << 15,
 };
 
 #define LOCAL_URI_MAX 2048

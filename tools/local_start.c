@@ -75,8 +75,6 @@ static int start_component(struct bring_up *b, const char *name, const char *arg
     snprintf(spin, sizeof spin, "%" PRIu32, b->a->spin_us);
     if (b->a->spin_us)
         add_option(argv, "--spin-us", spin);
-    if (b->a->given & GIVEN_NO_ZERO_COPY)
-        add_option(argv, "--no-zero-copy", NULL);
     if (b->a->log_level)
         add_option(argv, "--log-level", b->a->log_level);
     struct cluster_path log = cluster_path(b->d, "logs", name, ".log"), pid_file = cluster_path(b->d, "run", name, ".pid");

@@ -230,13 +230,6 @@ class QbdSpin(Qbd):
     options = ["--spin-us", "300"]
 
 
-class QbdCopy(Qbd):
-    """Large payloads are copied into sockets, not lent."""
-
-    key, name = "qbd-copy", "qbd, --no-zero-copy, 3 copies"
-    options = ["--no-zero-copy"]
-
-
 class QbdTcp(Qbd):
     """TCP everywhere, as between hosts: from the client, and to the replicas. (The front end of several volumes listens on a unix socket.)"""
 

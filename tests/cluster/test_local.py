@@ -23,12 +23,12 @@ def start_and_look(c):
     fails(c, "start", "--replicas", "0")
     require(not os.path.exists(c.dir), "a refused start leaves nothing")
     fails(c, "start", "--spin-us", "10001")
-    uri = c.small("--volume", "db", "--spin-us", "50", "--no-zero-copy")
+    uri = c.small("--volume", "db", "--spin-us", "50")
     require(c.qbd("uri").stdout.strip() == uri and "/db?socket=" in uri, f"the URI: {uri}")
     require(c.names() == ["replica-1", "replica-2", "replica-3", "nbdserver-1"], f"the components' names: {c.names()}")
     for s in c.local_status()["components"]:
         require(s["state"] == "running" and s["pid"] == c.pid(s["name"]), f"{s['name']} runs: {s}")
-        require("--spin-us 50 --no-zero-copy" in cmdline(s["pid"]), f"{s['name']} polls, and copies")
+        require("--spin-us 50" in cmdline(s["pid"]), f"{s['name']} polls")
         require(os.getsid(s["pid"]) == s["pid"], f"{s['name']} has a session of its own")
         require(os.readlink(f"/proc/{s['pid']}/fd/0") == "/dev/null", "stdin is /dev/null")
     table = c.qbd("status").stdout

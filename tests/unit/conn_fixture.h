@@ -198,7 +198,6 @@ static void on_accept(struct listener *l, struct conn *c)
     assert_true(c->peer[0]);
     c->handler = server_handler;
     c->user = &server;
-    c->peer_reads = true;
     server.conn = c;
     conn_set_low_water(c, 256 << 10);
     if (secret)
@@ -215,7 +214,6 @@ static void begin(unsigned where)
     if (secret)
         conn_start_tls(client.conn, secret);
     client.in_call = false;
-    client.conn->peer_reads = true;
     assert_string_equal(client.conn->peer, listener->address);
     conn_set_low_water(client.conn, 256 << 10);
     open_ends = 2;
@@ -227,8 +225,6 @@ static void end(void)
     listener_close(listener);
     reactor->stopping = true;
     assert_int_equal(uring_reactor_run(reactor), 0);
-    for (unsigned i = 0; zero_copy && arena_used_bytes(reactor->arena) && i < 10000; i++)
-        run_for(NS_PER_MS); /* until loans are back */
     assert_int_equal(arena_used_bytes(reactor->arena), 0);
 }
 

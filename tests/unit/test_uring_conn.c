@@ -478,37 +478,6 @@ static int make_files(void **state)
     return make_dir(state) || make_authority("replica", "replica-1");
 }
 
-/* On loopback TCP would soon copy. */
-static void keep_lending(struct turn_hook *h)
-{
-    list_for_each(l, &uring_of(reactor)->conns)
-        container_of(l, struct uconn, link)->copies_until_ns = 0;
-}
-
-static int setup_lending(void **state)
-{
-    static struct turn_hook hook;
-    hook = (struct turn_hook){.fn = keep_lending};
-    signal(SIGPIPE, SIG_IGN);
-    zero_copy = true;
-    int err = setup_conns(state);
-    if (!err)
-        reactor_add_hook(reactor, &hook);
-    return err;
-}
-
-static int teardown_lending(void **state)
-{
-    zero_copy = false;
-    signal(SIGPIPE, SIG_DFL);
-    return teardown_reactor(state);
-}
-
-#define LENDING(f)                                               \
-    {                                                            \
-        "lending: " #f, f, setup_lending, teardown_lending, NULL \
-    }
-
 #define SECRET(f)                                          \
     {                                                      \
         "tls: " #f, f, setup_secret, teardown_secret, NULL \
@@ -544,15 +513,6 @@ int main(int argc, char **argv)
         TEST(last_words_are_heard),
         TEST(peers_that_never_end_are_not_waited_for),
         TEST(a_reactor_may_be_freed_with_open_connections),
-        LENDING(large_streams_flow_both_ways),
-        LENDING(what_the_socket_does_not_take_is_sent_later),
-        LENDING(finish_sends_everything_first),
-        LENDING(both_may_finish),
-        LENDING(a_pause_does_not_hide_the_end_from_who_sends),
-        LENDING(close_drops_what_is_unsent),
-        LENDING(who_takes_slowly_is_seen_to_take),
-        LENDING(a_handler_may_close_in_a_callback),
-        LENDING(last_words_are_heard),
         SECRET(large_streams_flow_both_ways),
         SECRET(what_the_socket_does_not_take_is_sent_later),
         SECRET(finish_sends_everything_first),

@@ -34,7 +34,7 @@ static struct reactor *member(unsigned i)
 
 static int setup_team(void **state)
 {
-    struct uring_options opt = {.arena_limit_bytes = 256 << 20, .spin_us = spin_us, .zero_copy = zero_copy};
+    struct uring_options opt = {.arena_limit_bytes = 256 << 20, .spin_us = spin_us};
     const char *why = "";
     int err = uring_team_new(MEMBERS, &opt, &team, &why);
     if (err < 0)
@@ -317,7 +317,6 @@ static void on_accept(struct listener *l, struct conn *c)
 {
     c->handler = &end_handler;
     c->user = &server_end;
-    c->peer_reads = true;
     server_end.conn = c;
     if (secret)
         conn_start_tls(c, secret);
@@ -352,23 +351,19 @@ static void begin_stream(uint64_t bytes, unsigned moves, unsigned close_after)
     assert_int_equal(io_connect(member(0), address, &end_handler, &client_end, &client_end.conn), 0);
     if (secret)
         conn_start_tls(client_end.conn, secret);
-    client_end.conn->peer_reads = true;
     conn_set_low_water(client_end.conn, 256 << 10);
     pump(&client_end);
 }
 
-/* What belongs to nobody any more is given back; loans, when their time has come. */
+/* Checks that every buffer was released. */
 static void end_stream(void)
 {
     listener_close(the_listener);
-    uint64_t used, until = io_now(member(0)) + (zero_copy ? 10 * NS_PER_S : 0);
-    do {
-        member(0)->stopping = true;
-        assert_int_equal(uring_team_run(team), 0);
-        used = 0;
-        for (unsigned i = 0; i < MEMBERS; i++)
-            used += arena_used_bytes(member(i)->arena);
-    } while (used && io_now(member(0)) < until);
+    member(0)->stopping = true;
+    assert_int_equal(uring_team_run(team), 0);
+    uint64_t used = 0;
+    for (unsigned i = 0; i < MEMBERS; i++)
+        used += arena_used_bytes(member(i)->arena);
     assert_int_equal(used, 0);
 }
 
@@ -437,23 +432,14 @@ static int setup_spinning(void **state)
     return setup_team(state);
 }
 
-static int setup_lending(void **state)
-{
-    zero_copy = true;
-    signal(SIGPIPE, SIG_IGN);
-    return setup_team(state);
-}
-
 static int teardown_variant(void **state)
 {
     spin_us = 0;
-    zero_copy = false;
     return teardown_team(state);
 }
 
 #define TEST(f) cmocka_unit_test_setup_teardown(f, setup_team, teardown_team)
 #define SPINNING(f) cmocka_unit_test_setup_teardown(f, setup_spinning, teardown_variant)
-#define LENDING(f) cmocka_unit_test_setup_teardown(f, setup_lending, teardown_variant)
 
 int main(void)
 {
@@ -468,9 +454,6 @@ int main(void)
         TEST(a_team_may_end_with_connections_under_way),
         SPINNING(messages_arrive_once_and_in_order),
         SPINNING(streams_survive_moves),
-        LENDING(streams_survive_moves),
-        LENDING(connections_may_break_on_their_way),
-        LENDING(a_team_may_end_with_connections_under_way),
     };
     return cmocka_run_group_tests(tests, make_files, remove_dir);
 }
