@@ -73,7 +73,6 @@ foreach(daemon replica nbdserver)
     target_link_libraries(qbd-${daemon} PRIVATE qbd_${daemon})
   endif()
 endforeach()
-target_link_libraries(qbd-replica PRIVATE qbd_nbdserver) # it may have a front end beside itself
 
 if(EXISTS ${CMAKE_SOURCE_DIR}/tools/CMakeLists.txt)
   add_subdirectory(tools)

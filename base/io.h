@@ -81,7 +81,6 @@ struct conn {
     void *user;
     uint64_t queued_bytes;               /* by conn_send(), ever: without conn_unsent(), what the other side took, or its kernel */
     bool abrupt;                         /* its owner's: conn_close() drops what the kernel has taken and not delivered, too */
-    bool paired;                         /* its other end is in this reactor: there is no socket */
     char peer[112];                      /* the address, for messages */
     const struct tls_identity *identity; /* who that is, as TLS has proved it; NULL without TLS, and until its handshake is over */
     /* in on_closed: what is wrong with the peer, as a sentence, when it is TLS that ended the connection (-EPROTO). Also set while the

@@ -87,13 +87,6 @@ static void make_room(struct uring *u, unsigned n)
     u->batch_cap = cap;
 }
 
-void uring_complete(struct uring *u, struct ureq *q, int res)
-{
-    make_room(u, 1);
-    u->batch[u->batch_n++] = (struct uring_cqe){(uintptr_t)q, res, 0};
-    u->in_flight++;
-}
-
 /* Takes what the ring holds into the batch, so that the ring has room again. */
 static void take_completions(struct uring *u)
 {
@@ -465,7 +458,6 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
     arena_use_huge_pages(u->reactor.arena);
     u->spin.max_ns = (uint64_t)opt->spin_us * 1000;
     u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
-    u->pairs = opt->pairs;
     u->jobs_event = u->mail_event = -1;
     pthread_mutex_init(&u->jobs_lock, NULL);
     timer_heap_init(&u->timers);

@@ -7,7 +7,6 @@
 struct uring_options {
     uint64_t arena_limit_bytes;
     unsigned spin_us; /* poll for completions at most this long before sleeping (spin.h); 0: never */
-    bool pairs;       /* io_connect() to the very address of a listener of this reactor takes no socket. Not for one of several: such connections cannot move */
 };
 
 /* Makes the reactor of the calling thread. -errno; on failure *ret_why (static or leaked once) is one line for an operator: what is missing and how

@@ -46,9 +46,7 @@ void uconn_die(struct uconn *c, int err)
     uring_timer_cancel(c->conn.reactor, &c->linger);
     list_remove(&c->dirty);
     list_remove(&c->ready); /* on_closed is not for this turn */
-    if (c->conn.paired) {
-        pair_cut(c);
-    } else if (c->ops) {
+    if (c->ops) {
         /* Ends what the kernel may wait in on behalf of our operations; then takes them off its hands. */
         if (c->fd >= 0)
             shutdown(c->fd, SHUT_RDWR);
@@ -173,8 +171,6 @@ void uring_conn_start(struct conn *conn)
     uconn_arm_recv(uconn_of(conn));
 }
 
-static void on_paired(struct ureq *q, int res, unsigned flags);
-
 static void note_connect_error(struct uconn *c, int err)
 {
     if (!c->connect_err || address_is_unusable(c->connect_err))
@@ -188,13 +184,6 @@ static int connect_next(struct uconn *c)
         unsigned i = c->next_address++;
         const struct sockaddr *sa = &c->addresses->a[i].sa;
         address_format(sa, c->conn.peer);
-        c->conn.paired = uconn_ring(c)->pairs && uring_listener_at(uconn_ring(c), c->conn.peer);
-        if (c->conn.paired) {
-            c->connect.fn = on_paired;
-            c->ops++;
-            uring_complete(uconn_ring(c), &c->connect, 0);
-            return 0;
-        }
         int fd = address_socket(sa);
         if (fd < 0) {
             note_connect_error(c, fd);
@@ -242,31 +231,6 @@ static void on_connected(struct ureq *q, int res, unsigned flags)
     uconn_arm_recv(c);
     if (c->unsent || c->finishing)
         uconn_send_soon(c);
-}
-
-/* A listener of this reactor's own, when it is still there: both ends begin. */
-static void on_paired(struct ureq *q, int res, unsigned flags)
-{
-    struct uconn *c = container_of(q, struct uconn, connect);
-    struct uring *u = uconn_ring(c);
-    struct listener *l = c->state == CONN_DEAD ? NULL : uring_listener_at(u, c->conn.peer);
-    if (l) {
-        struct uconn *other = uconn_must(conn_new(u, -1));
-        snprintf(other->conn.peer, sizeof other->conn.peer, "%.80s (this process)", l->address);
-        memcpy(c->conn.peer, other->conn.peer, sizeof c->conn.peer);
-        other->state = CONN_OPEN;
-        other->conn.paired = true;
-        other->twin = c;
-        c->twin = other;
-        l->on_accept(l, &other->conn);
-        assert(other->conn.handler); /* io.h: on_accept sets it, even to close at once */
-        uring_conn_start(&other->conn);
-    } else if (c->state != CONN_DEAD) {
-        c->conn.paired = false;
-        c->connect.fn = on_connected; /* its next address may take a socket */
-        res = -ECONNREFUSED;
-    }
-    on_connected(q, res, flags);
 }
 
 static void on_looked_up(struct ureq *q, int res, unsigned flags)

@@ -71,11 +71,6 @@ struct uconn {
     struct outgoing *armed; /* what the ring sends */
     struct timer linger;    /* while connecting: until the next address's turn */
 
-    /* both ends in this reactor (uring_pair.c) */
-    struct uconn *twin; /* the other end; NULL: it has closed */
-    uint8_t *wanted;    /* where the next bytes go, `asked` at most; NULL: it waits for none */
-    bool silent;        /* it says nothing more */
-
     struct tls_stream *tls; /* NULL: none */
     size_t plain_left;      /* of what is queued, this much was said before TLS began */
     bool sends_records;     /* what the socket was given last is TLS's, not the queue's */
@@ -156,13 +151,6 @@ void uconn_on_sent(struct ureq *q, int res, unsigned flags);
 void uconn_queue_copy(struct uconn *c, const uint8_t *from, size_t len); /* small bytes of many messages gather in one segment */
 void uconn_drop_queue(struct uconn *c);
 void uconn_say_end(struct uconn *c); /* to the peer's TLS: that the connection is closed, not cut */
-
-/* uring_pair.c: in place of a socket's */
-void pair_recv(struct uconn *c, uint8_t *to);
-ssize_t pair_send(struct uconn *c, const struct iovec *iov, size_t n); /* how much the other end took, or -errno; -EAGAIN: c is kicked when it wants more */
-void pair_finish(struct uconn *c);                                     /* shutdown(SHUT_WR) */
-void pair_cut(struct uconn *c);
-bool pair_has_ended(const struct uconn *c);
 
 /* uring_move.c */
 void uconn_leave(struct uconn *c); /* nothing is in flight any more */

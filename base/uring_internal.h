@@ -44,7 +44,6 @@ struct uring {
     struct reactor reactor; /* first */
     struct io_uring ring;
     struct spin spin;
-    bool pairs;         /* uring_options */
     uint64_t settle_ns; /* when the arena gives back next what it does not need */
     unsigned in_flight; /* submissions without a completion yet */
     bool draining;      /* the reactor is being freed: completions are taken and nobody is called */
@@ -92,9 +91,6 @@ static inline void uring_sqe_set(struct io_uring_sqe *sqe, struct ureq *q)
 {
     sqe->user_data = (uintptr_t)q;
 }
-
-/* In the next turn q->fn is called as if the kernel had completed it. */
-void uring_complete(struct uring *u, struct ureq *q, int res);
 
 #define URING_MAIL UINT64_C(2) /* no pointer: bit 0 is clear, and nothing lives there */
 
@@ -184,7 +180,6 @@ void uring_lookups_forget(struct uring *u);
 int uring_listen(struct reactor *r, const char *address, void (*on_accept)(struct listener *, struct conn *), void *user, struct listener **ret);
 void uring_listener_close(struct listener *l);
 void uring_listeners_drain(struct uring *u);
-struct listener *uring_listener_at(struct uring *u, const char *address); /* of this reactor; NULL: none */
 
 /* uring_conn.c, uring_recv.c, uring_send.c, uring_move.c */
 /* An accepted socket, which is adopted. NULL when out of memory; the descriptor is closed then. */

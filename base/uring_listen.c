@@ -235,16 +235,6 @@ int uring_listen(struct reactor *r, const char *address, void (*on_accept)(struc
     return 0;
 }
 
-struct listener *uring_listener_at(struct uring *u, const char *address)
-{
-    list_for_each(l, &u->listeners) {
-        struct ulistener *ul = container_of(l, struct ulistener, link);
-        if (!ul->closing && strcmp(ul->l.address, address) == 0)
-            return &ul->l;
-    }
-    return NULL;
-}
-
 void uring_listener_close(struct listener *l)
 {
     struct ulistener *ul = (struct ulistener *)l;

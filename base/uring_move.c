@@ -57,7 +57,7 @@ void uconn_leave(struct uconn *c)
 void uring_conn_move(struct conn *conn, struct reactor *to, void (*fn)(struct conn *c))
 {
     struct uconn *c = uconn_of(conn);
-    assert(c->state == CONN_OPEN && !c->into && !c->finishing && !c->conn.paired && to != conn->reactor);
+    assert(c->state == CONN_OPEN && !c->into && !c->finishing && to != conn->reactor);
     c->state = CONN_MOVING;
     c->move_to = to;
     c->moved = fn;

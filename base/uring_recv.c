@@ -45,10 +45,6 @@ void uconn_arm_recv(struct uconn *c)
     c->asked = len;
     c->recv_armed = true;
     c->ops++;
-    if (c->conn.paired) {
-        pair_recv(c, to);
-        return;
-    }
     struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->recv);
     io_uring_prep_recv(sqe, c->fd, to, len, c->recv_is_fill ? MSG_WAITALL : 0);
     uring_sqe_set(sqe, &c->recv);

@@ -102,8 +102,6 @@ bool uring_conn_has_ended(const struct conn *conn)
 {
     const struct uconn *c = uconn_of(conn);
     struct pollfd p = {.fd = c->fd, .events = POLLRDHUP};
-    if (c->conn.paired)
-        return c->state != CONN_OPEN || c->eof || pair_has_ended(c);
     return c->state != CONN_OPEN || c->eof || poll(&p, 1, 0) > 0; /* POLLHUP and POLLERR are told in any case */
 }
 
@@ -160,10 +158,7 @@ static void linger(struct uconn *c)
         uconn_die(c, c->err);
         return;
     }
-    if (c->conn.paired)
-        pair_finish(c);
-    else
-        shutdown(c->fd, SHUT_WR);
+    shutdown(c->fd, SHUT_WR);
     uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
     uconn_arm_recv(c);
 }
@@ -255,8 +250,6 @@ static void arm_send(struct uconn *c)
 static ssize_t give(struct uconn *c, const struct msghdr *m)
 {
     ssize_t n;
-    if (c->conn.paired)
-        return pair_send(c, m->msg_iov, m->msg_iovlen);
     do
         n = sendmsg(c->fd, m, MSG_DONTWAIT | MSG_NOSIGNAL);
     while (n < 0 && errno == EINTR);
@@ -278,8 +271,6 @@ static bool try_send(struct uconn *c)
         }
         if (n > 0)
             went(c, (size_t)n);
-        if (n < (ssize_t)bytes && c->conn.paired)
-            return true;
         if (n < (ssize_t)bytes)
             arm_send(c);
     }

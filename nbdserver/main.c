@@ -1,58 +1,378 @@
-/* qbd-nbdserver: a front end (frontend.h) in a process of its own.
+/* qbd-nbdserver: the command line, credentials, threads and signals of a front end. The work is done by service.c, once for each thread, and team.c.
  *
  * SIGTERM ends it in order: no new requests, those under way complete, leases are released, exit 0. A second signal cuts that short.
  * SIGHUP makes it read its TLS credentials again. */
+#include <argp.h>
+#include <errno.h>
 #include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
 
+#include "base/daemon.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "nbdserver/frontend.h"
+#include "base/tls.h"
+#include "base/uring.h"
+#include "nbdserver/team.h"
 
-static struct frontend frontend; /* large: the configuration is in it */
-static struct uring_team *threads;
-static bool stopping;
+#define PAYLOAD_LIMIT_DEFAULT (UINT64_C(128) << 20)
+#define PAYLOAD_LIMIT_MIN (UINT64_C(34) << 20) /* one request of 32 MiB at any offset must fit */
+#define RETAIN_BYTES (UINT64_C(64) << 20)
+
+struct frontend_arguments {
+    const char *config, *name, *status, *tls_as, *user;
+    const char *listen[SERVICE_LISTENERS_MAX];
+    unsigned n_listen;
+    const char *volume[CONFIG_VOLUMES_MAX];
+    unsigned n_volumes;
+    enum log_level log_level;
+    unsigned spin_us, threads;
+    uint64_t payload_limit, fail_after_ms;
+    bool tls, tls_required, tls_said, any_client;
+    const char *certificates, *psk;
+};
+
+struct frontend {
+    struct frontend_arguments *arguments;
+    struct uring_team *threads;
+    unsigned n; /* of services, each on a thread of its own */
+    struct cluster_config config;
+    struct daemon_tls cluster_tls, client_tls;
+    bool client_tls_is_cluster;
+    struct service service[REACTORS_MAX];
+    struct team team;
+    bool stopping;
+};
+
+enum { OPT_STATUS = 256, OPT_LOG, OPT_SPIN, OPT_PAYLOAD, OPT_FAIL, OPT_THREADS, OPT_TLS, OPT_CERTIFICATES, OPT_PSK, OPT_ANY_CLIENT, OPT_TLS_AS, OPT_USER };
+
+static const struct argp_option options[] = {
+    {"config", 'c', "FILE", 0, "The cluster's configuration", 0},
+    {"volume", 'v', "NAME", 0, "A volume to serve; again for more (default: all of the configuration)", 0},
+    {"name", 'n', "NAME", 0, "This front end's name, told to others as the holder (default: the host's name)", 0},
+    {"listen", 'l', "ADDR", 0, "unix:PATH or HOST:PORT for NBD clients; again for more", 0},
+    {"status", OPT_STATUS, "ADDR", 0, "unix:PATH or HOST:PORT on which qbd asks for the status and gives orders", 0},
+    {"log-level", OPT_LOG, "LEVEL", 0, "error, warning, info or debug", 0},
+    {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
+    {"spin-us", OPT_SPIN, "N", 0, DAEMON_SPIN_HELP, 0},
+    {"threads", OPT_THREADS, "N", 0, "Spread the volumes over that many threads, at most one for each volume (default 1)", 0},
+    {"payload-limit", OPT_PAYLOAD, "SIZE", 0, "Bound of the clients' data held in memory (default 128M)", 0},
+    {"fail-after", OPT_FAIL, "MS", 0,
+     "Without a majority of replicas, or an intact copy of what they read, requests fail with EIO after that many milliseconds (default: they wait)", 0},
+    {"tls-as", OPT_TLS_AS, "NAME", 0, "Whose credentials in the cluster's `tls` it uses (default: those of its own name)", 0},
+    {"tls", OPT_TLS, "MODE", 0, "TLS for NBD clients: off, on (they may) or required (default on when the configuration has `tls`, else off)", 0},
+    {"tls-certificates", OPT_CERTIFICATES, "DIR", 0,
+     "ca-cert.pem, server-cert.pem and server-key.pem for that (default: this front end's in the cluster's `tls`)", 0},
+    {"tls-psk", OPT_PSK, "FILE", 0, "Clients' pre-shared keys: lines NAME:HEX", 0},
+    {"tls-any-client", OPT_ANY_CLIENT, NULL, 0, "Also take clients that show neither a certificate nor a key", 0},
+    {0},
+};
+
+static uint64_t parse_number(struct argp_state *state, const char *option, const char *arg, uint64_t max)
+{
+    char *end;
+    errno = 0;
+    unsigned long long n = strtoull(arg, &end, 10);
+    if (errno || end == arg || *end || n > max || arg[0] == '-')
+        argp_error(state, "%s: '%s' is not a number from 0 to %llu", option, arg, (unsigned long long)max);
+    return n;
+}
+
+static void take_tls_mode(struct frontend_arguments *a, const char *arg, struct argp_state *state)
+{
+    a->tls_said = true;
+    a->tls_required = strcmp(arg, "required") == 0;
+    a->tls = a->tls_required || strcmp(arg, "on") == 0;
+    if (!a->tls && strcmp(arg, "off") != 0)
+        argp_error(state, "--tls: '%s' is none of off, on, required", arg);
+}
+
+static error_t parse(int key, char *arg, struct argp_state *state)
+{
+    struct frontend_arguments *a = state->input;
+    switch (key) {
+    case 'c':
+        a->config = arg;
+        return 0;
+    case 'v':
+        if (a->n_volumes == ARRAY_LEN(a->volume))
+            argp_error(state, "--volume: at most %zu", ARRAY_LEN(a->volume));
+        daemon_take_name(state, "--volume", arg, &a->volume[a->n_volumes++]);
+        return 0;
+    case 'n':
+        daemon_take_name(state, "--name", arg, &a->name);
+        return 0;
+    case 'l':
+        if (a->n_listen == SERVICE_LISTENERS_MAX)
+            argp_error(state, "--listen: at most %d", SERVICE_LISTENERS_MAX);
+        a->listen[a->n_listen++] = arg;
+        return 0;
+    case OPT_STATUS:
+        a->status = arg;
+        return 0;
+    case OPT_USER:
+        a->user = arg;
+        return 0;
+    case OPT_LOG:
+        daemon_take_log_level(state, arg, &a->log_level);
+        return 0;
+    case OPT_SPIN:
+        daemon_take_spin(state, arg, &a->spin_us);
+        return 0;
+    case OPT_THREADS:
+        a->threads = (unsigned)parse_number(state, "--threads", arg, REACTORS_MAX);
+        if (a->threads == 0)
+            argp_error(state, "--threads: at least 1");
+        return 0;
+    case OPT_PAYLOAD:
+        if (config_parse_size(arg, &a->payload_limit) < 0 || a->payload_limit < PAYLOAD_LIMIT_MIN)
+            argp_error(state, "--payload-limit: '%s' is not a size of at least %lluM", arg, (unsigned long long)PAYLOAD_LIMIT_MIN >> 20);
+        return 0;
+    case OPT_FAIL:
+        a->fail_after_ms = parse_number(state, "--fail-after", arg, UINT32_MAX);
+        return 0;
+    case OPT_TLS_AS:
+        daemon_take_name(state, "--tls-as", arg, &a->tls_as);
+        return 0;
+    case OPT_TLS:
+        take_tls_mode(a, arg, state);
+        return 0;
+    case OPT_CERTIFICATES:
+        a->certificates = arg;
+        return 0;
+    case OPT_PSK:
+        a->psk = arg;
+        return 0;
+    case OPT_ANY_CLIENT:
+        a->any_client = true;
+        return 0;
+    case ARGP_KEY_END:
+        if (!a->config)
+            argp_error(state, "--config is needed");
+        if (!a->tls && (a->certificates || a->psk || a->any_client))
+            argp_error(state, "--tls-certificates, --tls-psk and --tls-any-client are for --tls on or required");
+        if (a->n_listen == 0 && !a->status)
+            argp_error(state,
+                       "--listen is needed: where do clients connect? (With --status alone it serves nobody, and only holds the volume for an operator.)");
+        return 0;
+    default:
+        return ARGP_ERR_UNKNOWN;
+    }
+}
+
+static const struct argp argp = {
+    .options = options,
+    .parser = parse,
+    .doc = "The front end of qbd volumes: serves them to NBD clients and orders their writes on the replicas.",
+};
+
+static void frontend_arguments(int argc, char **argv, struct frontend_arguments *ret)
+{
+    static char host[NAME_MAX_BYTES];
+    *ret = (struct frontend_arguments){.log_level = LOG_INFO, .payload_limit = PAYLOAD_LIMIT_DEFAULT, .threads = 1};
+    daemon_arguments(&argp, argc, argv, ret);
+    if (!ret->name) {
+        if (gethostname(host, sizeof host - 1) < 0 || !config_name_is_valid(host))
+            strcpy(host, "nbdserver");
+        ret->name = host;
+    }
+    if (!ret->tls_as)
+        ret->tls_as = ret->name;
+}
+
+/* ---- before it has threads ---- */
+
+/* Which volumes: those that were named, each once, or all. */
+static int choose_volumes(struct frontend *f)
+{
+    struct frontend_arguments *a = f->arguments;
+    unsigned n = 0;
+    if (a->n_volumes == 0) {
+        if (f->config.n_volumes == 0)
+            log_error("%s has no volume", a->config);
+        for (uint32_t i = 0; i < f->config.n_volumes; i++)
+            a->volume[a->n_volumes++] = f->config.volumes[i].name;
+    }
+    for (unsigned i = 0; i < a->n_volumes; i++) {
+        if (!config_find_volume(&f->config, a->volume[i])) { /* now, while none of the others is held */
+            log_error("volume %s: the configuration does not have it", a->volume[i]);
+            return -1;
+        }
+        bool again = false;
+        for (unsigned k = 0; k < n; k++)
+            again |= strcmp(a->volume[k], a->volume[i]) == 0;
+        if (!again)
+            a->volume[n++] = a->volume[i];
+    }
+    a->n_volumes = n;
+    return n > 0 ? 0 : -1;
+}
+
+/* Clients show who they are by TLS alone: without it a volume that names its clients would be nobody's. */
+static int check_clients(const struct frontend *f)
+{
+    const struct frontend_arguments *a = f->arguments;
+    for (unsigned i = 0; i < a->n_volumes && a->n_listen > 0 && !a->tls; i++) {
+        if (config_client_may(&f->config, a->volume[i], "", ""))
+            continue;
+        log_error("%s names the clients that may use %s, which takes --tls on or --tls required", a->config, a->volume[i]);
+        return -1;
+    }
+    return 0;
+}
+
+static int open_client_tls(struct frontend *f)
+{
+    const struct frontend_arguments *a = f->arguments;
+    char own[CONFIG_TLS_MAX_BYTES + NAME_MAX_BYTES + 1], why[TLS_WHY_MAX];
+    struct tls_options o = {.certificates = a->certificates, .psk_file = a->psk, .any_client = a->any_client};
+    if (!a->tls)
+        return check_clients(f);
+    snprintf(own, sizeof own, "%s/%s", f->config.tls, a->tls_as);
+    f->client_tls_is_cluster = !o.certificates && f->config.tls[0];
+    if (f->client_tls_is_cluster)
+        o.certificates = own;
+    if (!o.certificates && !o.psk_file) {
+        log_error("--tls needs --tls-certificates or --tls-psk, or `tls` in %s", a->config);
+        return -1;
+    }
+    f->client_tls.what = "the NBD side's";
+    if (tls_new(&o, &f->client_tls.tls, why) == 0)
+        return 0;
+    log_error("%s", why);
+    return -1;
+}
+
+/* Of the payload that the front end may hold, each thread has its share. */
+static uint64_t payload_share(const struct frontend *f)
+{
+    uint64_t share = f->arguments->payload_limit / f->n;
+    return share < PAYLOAD_LIMIT_MIN ? PAYLOAD_LIMIT_MIN : share;
+}
+
+static uint64_t frontend_arena_bytes(const struct frontend *f)
+{
+    return 4 * payload_share(f) + (f->arguments->n_volumes + f->n - 1) / f->n * RETAIN_BYTES;
+}
+
+static int frontend_load(struct frontend *f, struct frontend_arguments *a)
+{
+    char why[256];
+    f->arguments = a;
+    int err = config_load(a->config, &f->config, why);
+    if (err < 0) {
+        log_error("%s", why);
+        return err;
+    }
+    if (!a->tls_said && a->n_listen > 0) /* other front ends want it */
+        a->tls = f->config.tls[0];
+    if (choose_volumes(f) < 0 || daemon_tls_open(&f->cluster_tls, &f->config, a->tls_as) < 0 || open_client_tls(f) < 0)
+        return -1;
+    f->n = a->threads < a->n_volumes ? a->threads : a->n_volumes;
+    if (f->n < a->threads)
+        log_warning("--threads %u: using only %u, because a volume is served by one thread", a->threads, f->n);
+    return 0;
+}
+
+/* ---- running ---- */
 
 static void stop_now(void *user)
 {
-    uring_team_reactor(threads, 0)->stopping = true; /* the others follow */
+    struct frontend *f = user;
+    uring_team_reactor(f->threads, 0)->stopping = true; /* the others follow */
+}
+
+/* In the thread's own context. */
+static int open_service(void *user, unsigned thread)
+{
+    struct frontend *f = user;
+    struct frontend_arguments *a = f->arguments;
+    struct service_options o = {
+        .config = &f->config,
+        .name = a->name,
+        .pid = (int)getpid(),
+        .payload_limit_bytes = payload_share(f),
+        .retain_bytes = RETAIN_BYTES,
+        .fail_after_ns = a->fail_after_ms * NS_PER_MS,
+        .cluster_tls = f->cluster_tls.tls,
+        .client_tls = f->client_tls.tls,
+        .client_tls_is_cluster = f->client_tls_is_cluster,
+        .tls_required = a->tls_required,
+    };
+    struct service_callbacks cb = {.on_stopped = stop_now, .user = f};
+    service_init(&f->service[thread], uring_team_reactor(f->threads, thread), &o, &cb);
+    for (unsigned i = 0; i < a->n_volumes; i++)
+        if (team_index(i, f->n) == thread && service_add_volume(&f->service[thread], a->volume[i]) < 0)
+            return -1;
+    return 0;
+}
+
+static int open_listeners(struct frontend *f)
+{
+    struct frontend_arguments *a = f->arguments;
+    for (unsigned i = 0; i < a->n_listen; i++)
+        if (service_listen(&f->service[0], a->listen[i]) < 0)
+            return -1;
+    return a->status ? service_listen_status(&f->service[0], a->status) : 0;
+}
+
+static int frontend_start(struct frontend *f)
+{
+    struct service *services[REACTORS_MAX];
+    int err = uring_team_each(f->threads, open_service, f);
+    if (err < 0)
+        return err;
+    for (unsigned i = 0; i < f->n; i++)
+        services[i] = &f->service[i];
+    team_init(&f->team, services, f->n);
+    err = open_listeners(f);
+    if (err < 0)
+        return err;
+    daemon_tls_watch(&f->cluster_tls, uring_team_reactor(f->threads, 0));
+    daemon_tls_watch(&f->client_tls, uring_team_reactor(f->threads, 0));
+    return 0;
 }
 
 static void on_signal(int signo, void *user)
 {
+    struct frontend *f = user;
     if (signo == SIGHUP) {
-        frontend_reload_tls(&frontend);
-    } else if (stopping) {
-        stop_now(NULL);
+        daemon_tls_reload(&f->cluster_tls, uring_team_reactor(f->threads, 0));
+        daemon_tls_reload(&f->client_tls, uring_team_reactor(f->threads, 0));
+    } else if (f->stopping) {
+        stop_now(f);
     } else {
         log_info("stopping (%s)", strsignal(signo));
-        stopping = true;
-        frontend_stop(&frontend, stop_now, NULL);
+        f->stopping = true;
+        team_stop(&f->team);
     }
 }
 
 static int run(struct frontend_arguments *a)
 {
     static const int signals[] = {SIGTERM, SIGINT, SIGHUP};
+    static struct frontend frontend; /* large: the configuration is in it */
     const char *why;
     daemon_prepare();
-    if (daemon_become(a->user) < 0 || log_start_writer() < 0 || frontend_load(&frontend, a, a->threads) < 0)
+    if (daemon_become(a->user) < 0 || log_start_writer() < 0 || frontend_load(&frontend, a) < 0)
         return 1;
     struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend), .spin_us = a->spin_us};
-    if (uring_team_new(frontend.n, &o, &threads, &why) < 0) {
+    if (uring_team_new(frontend.n, &o, &frontend.threads, &why) < 0) {
         log_error("%s", why);
         return 1;
     }
-    int rc = uring_on_signals(uring_team_reactor(threads, 0), signals, ARRAY_LEN(signals), on_signal, NULL);
+    int rc = uring_on_signals(uring_team_reactor(frontend.threads, 0), signals, ARRAY_LEN(signals), on_signal, &frontend);
     if (rc < 0) {
         log_error("can't receive signals: %s", error_text(rc));
         return 1;
     }
-    if (frontend_start(&frontend, threads) < 0)
+    if (frontend_start(&frontend) < 0)
         return 1;
-    daemon_finish_setup(uring_team_reactor(threads, 0), frontend.n, &frontend.cluster_tls);
+    daemon_finish_setup(uring_team_reactor(frontend.threads, 0), frontend.n, &frontend.cluster_tls);
     signal(SIGPIPE, SIG_IGN); /* whoever reads the log may go before us */
     daemon_tell_ready();      /* listening: clients that come now wait until their volume is attached */
-    rc = uring_team_run(threads);
+    rc = uring_team_run(frontend.threads);
     if (rc < 0) {
         log_error("the event loop failed: %s", strerror(-rc));
         return 1;

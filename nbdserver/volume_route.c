@@ -130,7 +130,7 @@ uint32_t route_choose(const struct volume_group *g, const struct volume_read *r,
     /* What is to be cached belongs where the reads that follow will go. */
     enum read_class class = r->ask == MSG_CACHE ? READ_SMALL : route_class(r);
     uint32_t among = candidates(g, r, watermark), first = soonest(g, among, class, now);
-    if (!among || class != READ_SMALL || g->volume->link[first].peer.conn->paired)
+    if (!among || class != READ_SMALL)
         return first;
     if (r->ask == MSG_READ && g->replica[first].latency[class].mean_ns == 0)
         return first; /* a home that is slow is known by the others: each is asked once */

@@ -1,7 +1,5 @@
 /* qbd-replica: the daemon of one replica (one disk), and `qbd-replica format`, which makes its data directory. Only what is a matter of this process
- * is here; what it does is replica.c, once for each shard, and shards.c.
- *
- * With `--` and a front end's options it is that, too (nbdserver/frontend.h): on the same threads, beside the replica, which it talks to as to any other. */
+ * is here; what it does is replica.c, once for each shard, and shards.c. */
 #include <argp.h>
 #include <errno.h>
 #include <signal.h>
@@ -14,13 +12,11 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/thread.h"
-#include "nbdserver/frontend.h"
 #include "replica/store/datadir.h"
 #include "replica/shards.h"
 
 #define MEMORY_MIN (UINT64_C(256) << 20)
 #define SCRUB_INTERVAL_NS (86400 * NS_PER_S)
-#define CLOSE_BESIDE_NS (3 * NS_PER_S)
 #define FAILURE_RECORD_WAIT_MS 2000u
 #define FAILURES_MAX 3
 #define FAILURES_WINDOW_S 600
@@ -36,8 +32,6 @@ struct arguments {
     struct dev_slowness wal_slowness; /* for tests */
     enum log_level log_level;
     const char *user;
-    bool serves; /* a front end is beside it: */
-    struct frontend_arguments frontend;
 };
 
 enum {
@@ -216,10 +210,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .args_doc = "[format]\n[-- OPTIONS OF qbd-nbdserver...]",
-    .doc =
-        "The daemon of one qbd replica: one disk, and what is on it. With `format`: makes the data directory, and prints its identity. What follows -- is for a front "
-        "end in the same process, for volumes that are used where the replica is.",
+    .args_doc = "[format]",
+    .doc = "The daemon of one qbd replica: one disk, and what is on it. With `format`: makes the data directory, and prints its identity.",
 };
 
 /* ---- failures that must not loop ---- */
@@ -298,10 +290,8 @@ struct daemon {
     struct datadir data;
     struct shards shards;
     struct daemon_tls tls;
-    struct frontend frontend; /* if arguments->serves */
-    bool open, serving, stopping;
+    bool open, stopping;
     char lost[512]; /* the reason in the status of a replica that has lost durable state; empty otherwise */
-    struct timer late;
     int exit_status;
 };
 
@@ -310,16 +300,6 @@ static void stop_now(void *user)
 {
     struct daemon *d = user;
     d->reactor[0]->stopping = true;
-}
-
-/* The replica comes first: it is up when its front end begins, and goes on without one that cannot. */
-static void begin_frontend(struct daemon *d)
-{
-    if (!d->arguments->serves)
-        return;
-    d->serving = frontend_start(&d->frontend, d->team) == 0;
-    if (!d->serving)
-        log_error("the replica goes on without a front end; mend what is wrong, then restart");
 }
 
 /* Answers status requests with `reason` and refuses everything else. */
@@ -331,7 +311,6 @@ static int stay_up_failed(struct daemon *d, const char *reason)
         log_error("can't listen on %s to report the failure: %s", d->arguments->listen, error_text_listen(err));
         return err;
     }
-    begin_frontend(d);
     daemon_tell_ready(); /* as far as it will be */
     return 0;
 }
@@ -361,7 +340,6 @@ static void on_ready(void *user, int err, const char *why)
         return;
     }
     log_info("ready, listening on %s", replica_bound_address(d->shards.replica[0]));
-    begin_frontend(d);
     daemon_tell_ready();
 }
 
@@ -375,34 +353,14 @@ static void on_fatal(void *user, int err, const char *what)
     _exit(1); /* nothing more may be written or answered */
 }
 
-static void on_late(struct timer *t)
-{
-    stop_now(container_of(t, struct daemon, late));
-}
-
-/* The front end has stopped, if there was one. Its clients wait for the next one, so the last checkpoint has so long: what it has not written, the log has. */
-static void close_replica(void *user)
-{
-    struct daemon *d = user;
-    d->late.fn = on_late;
-    if (d->serving)
-        timer_set(d->reactor[0], &d->late, io_now(d->reactor[0]) + CLOSE_BESIDE_NS);
-    if (d->open)
-        shards_close(&d->shards, stop_now, d);
-    else
-        stop_now(d);
-}
-
 static void on_signal(int signo, void *user)
 {
     struct daemon *d = user;
     if (signo == SIGHUP) {
         daemon_tls_reload(&d->tls, d->reactor[0]);
-        if (d->serving)
-            frontend_reload_tls(&d->frontend);
         return;
     }
-    if (!d->open && !d->serving) { /* nothing has been written or answered, and what opens the data runs the loop for itself */
+    if (!d->open) { /* nothing has been written or answered, and what opens the data runs the loop for itself */
         log_info("stopped (%s)", strsignal(signo));
         log_flush();
         _exit(0);
@@ -413,10 +371,7 @@ static void on_signal(int signo, void *user)
     }
     log_info("stopping (%s)", strsignal(signo));
     d->stopping = true;
-    if (d->serving) /* it needs a majority to give up its leases */
-        frontend_stop(&d->frontend, close_replica, d);
-    else
-        close_replica(d);
+    shards_close(&d->shards, stop_now, d);
 }
 
 static void on_switch(int signo, void *user)
@@ -525,16 +480,6 @@ static int make_threads(struct daemon *d)
     const char *why;
     d->n = a->threads < shards ? a->threads : shards;
     struct uring_options uo = {.arena_limit_bytes = a->memory_bytes / d->n < MEMORY_MIN ? MEMORY_MIN : a->memory_bytes / d->n, .spin_us = a->spin_us};
-    if (a->serves && frontend_load(&d->frontend, &a->frontend, 1) < 0) {
-        log_error("the replica starts without a front end; mend what is wrong, then restart");
-        a->serves = false;
-    }
-    if (a->serves) {
-        uint64_t least = MEMORY_MIN + frontend_arena_bytes(&d->frontend);
-        uo.arena_limit_bytes = uo.arena_limit_bytes < least ? least : uo.arena_limit_bytes;
-        uo.spin_us = uo.spin_us < a->frontend.spin_us ? a->frontend.spin_us : uo.spin_us;
-        uo.pairs = true;
-    }
     int err = uring_team_new(d->n, &uo, &d->team, &why);
     if (err < 0) {
         log_error("%s", why);
@@ -606,38 +551,8 @@ static int run_format(struct arguments *a)
     return 0;
 }
 
-/* The front end's options stand behind "--"; its configuration is the replica's. */
-static void take_frontend(struct arguments *a, int argc, char **argv)
-{
-    static char program[] = "qbd-nbdserver", config[] = "--config";
-    char **own = calloc((size_t)argc + 3, sizeof *own); /* stays: the arguments point there */
-    if (!own) {
-        fprintf(stderr, "qbd-replica: out of memory\n");
-        exit(1);
-    }
-    own[0] = program;
-    own[1] = config;
-    own[2] = (char *)(uintptr_t)a->config;
-    memcpy(own + 3, argv, (size_t)argc * sizeof *own);
-    frontend_arguments(argc + 3, own, &a->frontend);
-    if (strcmp(a->frontend.config, a->config) != 0 || a->frontend.user) {
-        fprintf(stderr, "qbd-replica: --config and --user stand before the --: a front end beside a replica has the replica's\n");
-        exit(1);
-    }
-    if (a->threads > 1 || a->frontend.threads > 1) {
-        fprintf(stderr, "qbd-replica: a replica and a front end in one process have one thread together: leave --threads away, or run two processes\n");
-        exit(1);
-    }
-    if (a->frontend.log_level != LOG_INFO) /* they have one log */
-        a->log_level = a->frontend.log_level;
-    a->serves = true;
-}
-
 int main(int argc, char **argv)
 {
-    int own = 1; /* arguments before "--" */
-    while (own < argc && strcmp(argv[own], "--") != 0)
-        own++;
     struct arguments a = {
         .log_level = LOG_INFO,
         .geometry = {.wal_bytes = 1ull << 30, .extent_bytes = 1ull << 30},
@@ -647,13 +562,7 @@ int main(int argc, char **argv)
         .leaf_cache_bytes = 512ull << 20,
         .scrub_bytes_per_s = 8ull << 20,
     };
-    daemon_arguments(&argp, own, argv, &a);
-    if (own < argc && a.format) {
-        fprintf(stderr, "qbd-replica: format makes a data directory: what follows -- is for the daemon\n");
-        return 1;
-    }
-    if (own < argc)
-        take_frontend(&a, argc - own - 1, argv + own + 1);
+    daemon_arguments(&argp, argc, argv, &a);
     log_open(a.name, a.log_level);
     daemon_prepare();
     if (daemon_become(a.user) < 0)

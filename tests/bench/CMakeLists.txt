@@ -8,7 +8,7 @@ set_tests_properties(bench/kill_pause PROPERTIES
   ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;QBD_SCALE=${QBD_TEST_SCALE};PYTHONDONTWRITEBYTECODE=1")
 set(places --bin ${CMAKE_BINARY_DIR}/bin --dir ${CMAKE_CURRENT_BINARY_DIR})
 python_test(bench/compare_runs 600 compare --drain 0 --runtime 0.3 --turns 1 --short-turns 2 --size 64M --volume-size 64M
-  --rows w1,mixed,sr,w4v --servers qbd,qbd-beside,qbd-spin,qbd-tcp,qbd-tls,qemu-nbd,nbdkit --out ${CMAKE_CURRENT_BINARY_DIR}/compare.out ${places})
+  --rows w1,mixed,sr,w4v --servers qbd,qbd-spin,qbd-tcp,qbd-tls,qemu-nbd,nbdkit --out ${CMAKE_CURRENT_BINARY_DIR}/compare.out ${places})
 set_tests_properties(bench/kill_pause bench/compare_runs PROPERTIES LABELS bench)
 
 add_library(fio_tls MODULE fio_tls.c)

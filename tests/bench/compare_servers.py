@@ -205,24 +205,6 @@ class Qbd(Server):
         super().end()
 
 
-class QbdBeside(Qbd):
-    """The front end in a replica's process, as on a host that has a disk and uses the volume."""
-
-    key, name = "qbd-beside", "qbd, front end beside a replica, 3 copies"
-
-    def start(self):
-        uri = super().start()
-        replica, frontend = self.take("replica-1", "nbdserver-1")
-        self.popen([*replica, "--", *frontend[1:]])
-        self.serves(uri)
-        return uri
-
-    def pids(self):
-        found = super().pids()
-        both = found.pop(f"{self.key}-0", None)
-        return {**found, "replica-1": both} if both else found
-
-
 class QbdSpin(Qbd):
     """Every daemon polls before it sleeps."""
 

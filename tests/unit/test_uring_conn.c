@@ -454,25 +454,6 @@ static int teardown_secret(void **state)
     return teardown_reactor(state);
 }
 
-/* Both ends in one reactor, without a socket. */
-static int setup_own(void **state)
-{
-    pairs = true;
-    return setup_conns(state);
-}
-
-static int setup_own_secret(void **state)
-{
-    pairs = true;
-    return setup_secret(state);
-}
-
-static int teardown_own(void **state)
-{
-    pairs = false;
-    return secret ? teardown_secret(state) : teardown_reactor(state);
-}
-
 static int make_files(void **state)
 {
     return make_dir(state) || make_authority("replica", "replica-1");
@@ -481,15 +462,6 @@ static int make_files(void **state)
 #define SECRET(f)                                          \
     {                                                      \
         "tls: " #f, f, setup_secret, teardown_secret, NULL \
-    }
-
-#define OWN(f)                                       \
-    {                                                \
-        "own: " #f, f, setup_own, teardown_own, NULL \
-    }
-#define OWN_SECRET(f)                                            \
-    {                                                            \
-        "own, tls: " #f, f, setup_own_secret, teardown_own, NULL \
     }
 
 /* test_uring_conn ["tls: *"]: all, or those of a pattern */
@@ -523,24 +495,6 @@ int main(int argc, char **argv)
         SECRET(a_handler_may_close_in_a_callback),
         SECRET(last_words_are_heard),
         SECRET(keys_are_changed_on_the_way),
-        OWN(large_streams_flow_both_ways),
-        OWN(what_the_socket_does_not_take_is_sent_later),
-        OWN(finish_sends_everything_first),
-        OWN(both_may_finish),
-        OWN(a_pause_does_not_hide_the_end_from_who_sends),
-        OWN(close_drops_what_is_unsent),
-        OWN(who_takes_slowly_is_seen_to_take),
-        OWN(close_takes_back_what_the_kernel_has),
-        OWN(paused_peers_hear_nothing),
-        OWN(what_never_fits_the_window_ends_the_connection),
-        OWN(a_handler_may_close_in_a_callback),
-        OWN(an_acceptor_may_refuse),
-        OWN(a_reactor_may_be_freed_with_open_connections),
-        OWN_SECRET(large_streams_flow_both_ways),
-        OWN_SECRET(finish_sends_everything_first),
-        OWN_SECRET(both_may_finish),
-        OWN_SECRET(close_drops_what_is_unsent),
-        OWN_SECRET(a_handler_may_close_in_a_callback),
     };
     return cmocka_run_group_tests(tests, make_files, free_peers);
 }

@@ -14,7 +14,6 @@
 static struct reactor *reactor;
 static char dir_path[] = "uring-test.XXXXXX";
 static unsigned spin_us;
-static bool pairs;
 
 __attribute__((unused)) static const char *in_dir(const char *name)
 {
@@ -103,7 +102,7 @@ __attribute__((unused)) static void run_for(uint64_t ns)
 
 __attribute__((unused)) static int setup_reactor(void **state)
 {
-    struct uring_options opt = {.arena_limit_bytes = 256 << 20, .spin_us = spin_us, .pairs = pairs};
+    struct uring_options opt = {.arena_limit_bytes = 256 << 20, .spin_us = spin_us};
     const char *why = "";
     int r = uring_reactor_new(&opt, &reactor, &why);
     if (r < 0)
