@@ -133,15 +133,6 @@ class Qbd(Server):
         """Returns the URI."""
         return call([self.qbd, "local", "start", "--dir", self.cluster, *options]).strip().splitlines()[-1].split(" ", 1)[1]
 
-    def take(self, *names):
-        """Ends processes of the local cluster. Returns their command lines: they are started again in another way."""
-        pids, lines = self.pids(), []
-        for name in names:
-            with open(f"/proc/{pids[name]}/cmdline") as f:
-                lines.append(f.read().rstrip("\0").split("\0"))
-            call([self.qbd, "local", "kill", "--dir", self.cluster, name])
-        return lines
-
     def volumes(self):
         """More volumes on the same replicas, served by one more front end."""
         if self.many:

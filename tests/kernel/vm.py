@@ -11,7 +11,7 @@ import socket
 import subprocess
 import time
 
-from qbdtest import BIN, SCALE, SKIPPED, Failure, require, say
+from qbdtest import SCALE, SKIPPED, Failure, require, say
 
 MODULES = ["virtio_pci", "virtio_net", "virtio_console", "crc32c-intel", "nbd", "tls", "aesni-intel", "chacha-x86_64", "poly1305-x86_64", "chacha20poly1305"]
 BOOT_SECONDS = 60
@@ -293,11 +293,3 @@ def initramfs(path, kernel, script, programs, variables, files=None):
     require(any(m.endswith("/nbd.ko") for m in order), "the kernel has no nbd.ko")
     a.text("modules.order", "\n".join(order) + "\n")
     a.write(path)
-
-
-def run_unit_tests(t, kernel, script, programs, variables):
-    """A guest that runs a script with these programs of the build, and asks for nothing. Returns what it printed."""
-    initramfs(t.path("initrd"), kernel, script, [os.path.join(BIN, name) for name in programs], variables)
-    vm = VM(t, kernel, t.path("initrd"), "1G")
-    vm.run(say, 480)
-    return vm.log()
