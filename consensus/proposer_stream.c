@@ -395,6 +395,7 @@ static int check_credits(const struct proposer *p, uint64_t now_ns, uint64_t nee
         /* What it has not acknowledged may not be counted in its credit yet. */
         uint64_t unacked = p->slabs_total - slabs_through(p, r->acked);
         bool fits = need == 0 || r->credits.slabs >= unacked + need;
+        MARK_IF(!fits && r->credits.slabs >= need && !r->credits.growing, "proposer: space depends on outstanding acknowledgements");
         hope |= (uint32_t)(r->credits.slabs >= need || r->credits.growing) << i; /* as soon as it has acknowledged everything */
         room |= (uint32_t)(fits && r->credits.slot_limit >= p->next) << i;
     }

@@ -153,6 +153,7 @@ static bool may_ask(struct replica_group *g)
     /* Not while it is being brought forward. That nobody can is no reason to wait: what is known to be chosen may be in logs that do not know it,
      * until this replica counts again. */
     bool waits = g->catchup.state == CATCHUP_IDLE || g->catchup.state == CATCHUP_PAUSING;
+    MARK_IF(g->catchup.state == CATCHUP_PAUSING && g->catchup.target.slot > g->acceptor.commit, "copy: continues while catch-up is paused");
     bool behind = !waits && g->catchup.target.slot > g->acceptor.commit;
     unsigned most = pace_is_gentle(&r->pace, io_now(r->reactor)) ? COPY_GENTLE_REQUESTS : COPY_REQUESTS_MAX;
     return c->n_requests < most && !behind && pace_allows(&r->pace, io_now(r->reactor));

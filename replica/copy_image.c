@@ -237,6 +237,7 @@ void copy_image_ask(struct copy_request *rq)
                     .group = g->id,
                     .target = p->config.identity,
                     .u.image = {.at = g->acceptor.log.base, .block = rq->c.block, .nblocks = rq->c.nblocks}};
+    MARK_IF(rq->newer, "copy: asks for a newer image");
     if (!rq->newer || !replica_applied_pos(g, &m.u.image.at))
         copy_vouch(g, &m.u.image.at);
     wire_peer_send(&p->wire, &m);

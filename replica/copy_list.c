@@ -124,6 +124,7 @@ static void listed(struct replica_group *g, const struct msg *m)
     }
     /* A learner is named by no membership: it takes what it is given until it votes. So does a former voter that is to vote again, whether it has
      * heard of its retirement or not. */
+    MARK_IF(c->invited && acceptor_is_voter(&g->acceptor) && !membership_has_voter(&c->membership, &g->acceptor.identity), "copy: a former voter is a learner");
     if (!c->invited && acceptor_is_voter(&g->acceptor) && !membership_has_voter(&c->membership, &g->acceptor.identity)) {
         MARK_IF(!c->retired, "copy: retired, the membership names it no more");
         if (!c->retired)

@@ -463,6 +463,7 @@ void replica_create_group(struct session *s, const struct msg *m)
         warn_of_small_log(r);
     }
     if (has_learner(&m->u.create.membership, &r->superblock.identity)) {
+        MARK_IF(g->acceptor.needs_copy, "replica: a new learner starts its own catch-up");
         g->copy.invited = true;
         /* It asks by itself, as after a restart: a stream that begins at slot 1 would bring it all, and nobody would say that this is enough. */
         if (g->acceptor.needs_copy)

@@ -90,6 +90,7 @@ static bool is_over(void *user)
         return true; /* it went from memory, and with it the wrong checksum */
     /* Somebody else who was reading found that data and checksum differ, and the block is repaired for that; or a client
      * that had been resting has written there. */
+    MARK_IF(overlay_find(s, r, a->block, &page) != OVERLAY_NONE, "checker: an altered block is rewritten before a scrub finds it");
     return overlay_find(s, r, a->block, &page) != OVERLAY_NONE || c->page->crc[a->block % LEAF_BLOCKS] != a->crc;
 }
 

@@ -6,6 +6,7 @@
  * the rest are what replaying them gives, whatever was checkpointed since: checkpoints must not forget anything of it,
  * which root_check() holds against each new root. */
 #include "base/crc32c.h"
+#include "base/mark.h"
 #include "replica/store/superblock.h"
 #include "tests/sim/cluster/check_internal.h"
 
@@ -421,6 +422,8 @@ static void take_jump(struct ck_view *v, const struct group_page *g)
         VIEW_FAIL(v, "jumps to slot %llu, after a jump to %llu, and %llu are chosen", LLU(g->jump), LLU(v->jump), LLU(ck->chosen_through));
         return;
     }
+    MARK_IF(g->applied.slot == g->jump && !ballot_equal(&g->applied.e, &ck->ballot[ck->slot[g->jump].chosen_ballot]->b),
+            "checker: a jump to an entry that a later ballot chose");
     if (g->applied.slot == g->jump && !was_chosen(ck, &g->applied)) {
         VIEW_FAIL(v, "jumps to slot %llu of ballot %llu, which is not the one that was chosen", LLU(g->jump), LLU(g->applied.e.round));
         return;
@@ -448,6 +451,7 @@ static void root_check(struct ck_view *v, const struct root *r)
     ck_owners_load(v, r, g);
     /* a write of it went elsewhere, and an older page stands there: no restart would take this checkpoint either */
     if (v->damaged && !ck_is_whole(v->meta, r, true)) {
+        MARK_IF(g && g->jump > v->jump, "checker: a jump in a checkpoint with damaged pages");
         if (g && g->jump > v->jump)
             take_jump(v, g); /* but the replica that runs has jumped */
         return;

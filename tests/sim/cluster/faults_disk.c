@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/mark.h"
 #include "replica/replica_internal.h"
 #include "replica/store/wal_internal.h"
 #include "tests/sim/cluster/atlas.h"
@@ -594,6 +595,7 @@ static bool on_node_failed(void *user, struct node *n, bool refused, int err, co
     bool had_errors = f->disk->errors[n->index] > 0;
     bool rotten = refused && atlas_excuses_refusal(&f->disk->atlas, n), full = is_out_of_space(f, n, refused, err);
     fault_say(f, "%s %s: %s (%d)", n->host, refused ? "can't start" : "ended", what, err);
+    MARK_IF(full, "disk: damaged leaves have used up the space");
     if (!had_errors && !rotten && !full)
         return false;
     if (!had_errors && f->disk->atlas.damage[n->index] & DAMAGE_STATE && err != -EBADMSG) /* the daemon would not report it as lost state */

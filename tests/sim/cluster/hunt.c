@@ -26,6 +26,7 @@
 struct board {
     uint64_t next;              /* the next run that nobody has taken */
     uint64_t running[JOBS_MAX]; /* 1 + the run that this one is at; 0: none */
+    bool reached;               /* a run has reached all required marks */
     uint64_t n_failed;
     uint64_t failed[HUNT_FAILED_MAX];
     uint64_t hash[];
@@ -170,9 +171,17 @@ static void note_failed(struct board *b, uint64_t seed)
         b->failed[n] = seed;
 }
 
+static bool reached_all_marks(const struct hunt *h)
+{
+    for (unsigned i = 0; i < h->n_reach; i++)
+        if (mark_total(h->reach[i]) <= 0)
+            return false;
+    return true;
+}
+
 static bool is_over(const struct hunt *h, const struct board *b)
 {
-    if (__atomic_load_n(&b->next, __ATOMIC_RELAXED) >= h->n)
+    if (__atomic_load_n(&b->next, __ATOMIC_RELAXED) >= h->n || __atomic_load_n(&b->reached, __ATOMIC_RELAXED))
         return true;
     return !h->keep_going && __atomic_load_n(&b->n_failed, __ATOMIC_RELAXED) >= HUNT_FAILED_MAX;
 }
@@ -197,6 +206,10 @@ static void work(const struct hunt *h, struct board *b, struct stats *stats, uns
             hunt_print_result(o.seed, &r);
         if (r.failed)
             note_failed(b, o.seed);
+        if (h->n_reach > 0 && reached_all_marks(h)) {
+            printf("seed %llu: reaches the required marks\n", (unsigned long long)o.seed);
+            __atomic_store_n(&b->reached, true, __ATOMIC_RELAXED);
+        }
         b->running[job] = 0;
     }
     leave();
@@ -287,7 +300,7 @@ static void print_end(const struct hunt *h, const struct board *b, const struct 
     printf("%llu FAILED:", (unsigned long long)b->n_failed);
     for (uint64_t i = 0; i < b->n_failed && i < HUNT_FAILED_MAX; i++)
         printf(" %llu", (unsigned long long)b->failed[i]);
-    printf("%s\n", is_over(h, b) && b->next < h->n ? " (and gave up)" : b->n_failed > HUNT_FAILED_MAX ? " ..." : "");
+    printf("%s\n", !b->reached && b->next < h->n ? " (and gave up)" : b->n_failed > HUNT_FAILED_MAX ? " ..." : "");
 }
 
 uint64_t hunt_run(const struct hunt *h, struct stats *stats)
@@ -303,6 +316,10 @@ uint64_t hunt_run(const struct hunt *h, struct stats *stats)
     if (!h->hashes)
         print_end(h, b, stats, seconds_since(&began));
     uint64_t failed = b->n_failed;
+    if (h->n_reach > 0 && !b->reached) {
+        printf("FAILED: no seed reaches the required marks; try a larger range or another scenario\n");
+        failed++;
+    }
     munmap(b, bytes);
     return failed;
 }

@@ -5,6 +5,8 @@
 #include "tests/sim/cluster/run.h"
 #include "tests/sim/cluster/stats.h"
 
+#define HUNT_REACH_MAX 4u
+
 struct hunt {
     struct run_options run;
     uint64_t n;     /* runs */
@@ -15,6 +17,9 @@ struct hunt {
     bool verbose;    /* a line for each seed */
     bool hashes;     /* "seed hash" for each, in order, and nothing else */
     bool keep_going; /* beyond HUNT_FAILED_MAX failing seeds */
+    /* Names of coverage marks. Stop after the first run that reaches them all, and count one failure if no run does. */
+    const char *reach[HUNT_REACH_MAX];
+    unsigned n_reach;
 };
 
 #define HUNT_FAILED_MAX 100u

@@ -33,6 +33,7 @@ enum {
     KEY_HASH,
     KEY_KEEP_GOING,
     KEY_STATS,
+    KEY_REACH,
     KEY_EVENTS
 };
 
@@ -54,6 +55,8 @@ static const struct argp_option options[] = {
     {"fresh", KEY_FRESH, "N", 0, "So many (default 2000)", 2},
     {"jobs", 'j', "J", 0, "Processes side by side (default 1)", 2},
     {"stats", KEY_STATS, NULL, 0, "Print how often each kind of fault and each coverage mark was reached, and which never", 2},
+    {"reach", KEY_REACH, "MARK", 0,
+     "Stop after the first seed that reaches this coverage mark, and fail if no seed does. Repeat it to require several marks in one run", 2},
     {"verbose", 'v', NULL, 0, "Print a line for each seed", 2},
     {"hash", KEY_HASH, NULL, 0, "Print each seed with the hash of its history, in order, and nothing else", 2},
     {"keep-going", KEY_KEEP_GOING, NULL, 0, "Do not give up after a hundred failing seeds", 2},
@@ -114,6 +117,15 @@ static void parse_schedule(struct arguments *a, const char *arg, bool only, stru
     a->hunt.run.n_skip = SCHEDULE_MAX;
 }
 
+static void parse_reach(struct hunt *h, const char *name, struct argp_state *state)
+{
+    if (h->n_reach == HUNT_REACH_MAX)
+        argp_error(state, "--reach can be given at most %u times", HUNT_REACH_MAX);
+    if (mark_total(name) < 0)
+        argp_error(state, "there is no coverage mark '%s'; --stats lists all marks", name);
+    h->reach[h->n_reach++] = name;
+}
+
 static error_t parse(int key, char *arg, struct argp_state *state)
 {
     struct arguments *a = state->input;
@@ -153,6 +165,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case KEY_STATS:
         a->stats = true;
         return 0;
+    case KEY_REACH:
+        parse_reach(&a->hunt, arg, state);
+        return 0;
     case KEY_HASH:
         a->hunt.hashes = true;
         return 0;
@@ -191,6 +206,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case ARGP_KEY_END:
         if (a->one == a->many)
             argp_error(state, "one of --seed, --seeds and --commit is needed");
+        if (a->hunt.n_reach > 0 && a->one)
+            argp_error(state, "--reach needs a range of seeds; use --seeds N..N for a single seed");
         if (a->shrink && !a->one)
             argp_error(state, "--shrink needs --seed");
         return 0;

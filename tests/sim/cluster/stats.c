@@ -37,6 +37,16 @@ void stats_begin(void)
         m[i].count = 0;
 }
 
+int64_t mark_total(const char *name)
+{
+    const struct mark *m = mark_first();
+    int64_t total = -1;
+    for (size_t i = 0; i < mark_count(); i++)
+        if (strcmp(m[i].name, name) == 0)
+            total = (total < 0 ? 0 : total) + (int64_t)m[i].count;
+    return total;
+}
+
 static void add(uint64_t *to, uint64_t n)
 {
     __atomic_fetch_add(to, n, __ATOMIC_RELAXED);
