@@ -297,7 +297,8 @@ static bool volume_say(struct volume *v, const struct proposer *p)
         return p->holder_name[0] ? strcmp(v->held_by, v->frontend_name) != 0 : v->held_until_ns - v->held_since_ns > 2 * v->lease_ns;
     } else if ((unsigned)__builtin_popcount(v->unknown_at & ((1u << v->n_configured) - 1)) >= v->n_configured / 2 + 1) {
         v->absent = true;
-        say(v, "volume %s does not exist on its replicas: qbd volume create --cluster FILE %s", v->name, v->name);
+        say(v, "volume %s does not exist on its replicas, or most have lost it: see qbd status. If it is new: qbd volume create --cluster FILE %s", v->name,
+            v->name);
     } else if (links_up(v) < v->n_configured / 2 + 1) {
         problem = first_problem(v, &name);
         say(v, "volume %s waits for a majority of its replicas: %u of %u are connected%s%s%s%s", v->name, links_up(v), v->n_configured, problem ? "; " : "",

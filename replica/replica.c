@@ -457,6 +457,7 @@ void replica_create_group(struct session *s, const struct msg *m)
         g = replica_add_group(r, &st);
         g->acceptor.seq++; /* its record is the group's first */
         store_create_group(r->store, &rec, g->acceptor.seq);
+        store_checkpoint(r->store); /* without a checkpoint, a zeroed WAL looks like that of a new disk */
         divergence_start(g);
         log_info("group %llu: created%s: %llu bytes, %u voters", (unsigned long long)g->id, st.needs_copy ? " as a learner" : "",
                  (unsigned long long)rec.size_blocks * BLOCK_SIZE, rec.membership.n_voters);

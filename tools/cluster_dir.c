@@ -29,6 +29,12 @@ struct cluster_path cluster_path(const struct cluster_dir *d, const char *folder
     return p;
 }
 
+struct cluster_path cluster_given_up_path(const struct cluster_dir *d, const struct uuid *identity)
+{
+    char id[37];
+    return cluster_path(d, "", uuid_format(identity, id), ".given-up");
+}
+
 int cluster_dir_locate(struct cluster_dir *d, const char *dir, bool *ret_exists, struct why *why)
 {
     char cwd[PATH_MAX];
@@ -344,6 +350,9 @@ int cluster_dir_save(const struct cluster_dir *d, struct why *why)
 bool cluster_replica_formatted(const struct cluster_dir *d, const char *replica)
 {
     struct stat st;
+    /* A mount point cannot be removed, so qbd local wipe leaves it empty. */
+    if (access(cluster_path(d, "data", replica, ".wiped").s, F_OK) == 0 && is_empty_folder(cluster_path(d, "data", replica, "").s))
+        return false;
     /* A link to a disk that is not mounted, or a path that cannot be examined, is not a lost disk. The daemon reports the error. */
     return lstat(cluster_path(d, "data", replica, "").s, &st) == 0 || errno != ENOENT;
 }

@@ -6,6 +6,7 @@
  *   DIR/pki/            with TLS: the authority, and what each component has (tools/pki.h)
  *   DIR/data/NAME/      a replica's data; that it is missing means: lost, or not formatted yet
  *   DIR/data/NAME.wiped it is missing because qbd local wipe removed it
+ *   DIR/UUID.given-up   qbd recover gave up the disk with this identity, so it is never started
  *
  * A change to several of them is ordered so that being killed between any two leaves a directory that the next command
  * understands. */
@@ -65,6 +66,7 @@ struct cluster_path {
     char s[PATH_MAX + 128];
 };
 struct cluster_path cluster_path(const struct cluster_dir *d, const char *folder, const char *name, const char *suffix);
+struct cluster_path cluster_given_up_path(const struct cluster_dir *d, const struct uuid *identity);
 bool cluster_replica_formatted(const struct cluster_dir *d, const char *replica);
 struct local_frontend *cluster_find_frontend(struct cluster_dir *d, const char *name);
 struct process cluster_process(const struct cluster_dir *d, const char *component);

@@ -52,28 +52,54 @@ static bool has_role(json_t *frontend, const char *role)
 
 /* ---- replicas ---- */
 
-static const char *advice_for_state(const char *state)
+static bool majority_is_lost(const struct volume_view *v)
+{
+    return v->n_lost > v->n_voters - (v->n_voters / 2 + 1);
+}
+
+static struct why advice_to_run(const struct cluster_dir *d, const char *command, const char *name)
+{
+    struct why advice = {"Run "};
+    advise_command(&advice, d, "%s%s%s", command, *name ? " " : "", name);
+    return advice;
+}
+
+static struct why advice_to_replace(const struct volume_view *v, const struct replica_view *r)
+{
+    struct why advice = {"To replace it, "};
+    if (majority_is_lost(v))
+        return (struct why){"It cannot be rebuilt without a majority. Recover the volume first."};
+    advise_replacement(&advice, r);
+    return advice;
+}
+
+static struct why advice_for_state(const struct volume_view *v, const struct replica_view *r, const char *state)
 {
     static const struct {
-        const char *state, *advice;
+        const char *state;
+        const char *advice;
     } table[] = {
-        {"stopped", "Start it with qbd local restart."},
-        {"paused", "Let it continue with qbd local resume."},
-        {"not formatted", "Run qbd local start again."},
         {"unreachable", "Check its daemon, its log and the network."},
-        {"lost its data", "Give it a new disk and run qbd rebuild --lost."},
-        {"not a member: needs rebuild", "Run qbd rebuild --lost."},
         {"not a member", "Check that the configuration is current."},
         {"joining", "Wait for it to catch up."},
         {"behind", "Wait for it to catch up."},
         {"needs copy", "Wait for it to catch up."},
         {"copying", "Wait for it to catch up."},
-        {"learner, complete", "Finish the rebuild with qbd rebuild."},
+        {"learner, complete", "Give the qbd rebuild command again to finish the rebuild."},
     };
+    if (strcmp(state, "stopped") == 0)
+        return advice_to_run(r->local, "local restart", r->config->name);
+    if (strcmp(state, "paused") == 0)
+        return advice_to_run(r->local, "local resume", r->config->name);
+    if (strcmp(state, "not formatted") == 0)
+        return advice_to_run(r->local, "local start", "");
+    if (strcmp(state, "lost its data") == 0 || strcmp(state, "not a member: needs rebuild") == 0)
+        return advice_to_replace(v, r);
+    struct why advice = {"Read its log."};
     for (size_t i = 0; i < ARRAY_LEN(table); i++)
         if (strcmp(table[i].state, state) == 0)
-            return table[i].advice;
-    return "Read its log.";
+            snprintf(advice.text, sizeof advice.text, "%s", table[i].advice);
+    return advice;
 }
 
 static bool has_problem(const struct health *h, const char *code, const char *subject)
@@ -120,7 +146,11 @@ static void judge_replica(struct health *h, const struct volume_view *v, const s
     unsigned before = h->n_problems;
     add_reported(h, name, json_object_get(r->status, "problems"));
     add_reported(h, name, json_object_get(r->group, "problems"));
-    if (strcmp(state, "failed") == 0)
+    /* The daemon's reason ends with advice that is wrong when the majority is lost. */
+    const char *own_advice = strstr(reason, ". Stop this daemon");
+    if (replica_view_lost_state(r))
+        add(h, HEALTH_WARNING, "replica_failed", name, advice_to_replace(v, r).text, "%.*s", own_advice ? (int)(own_advice - reason) : INT_MAX, reason);
+    else if (strcmp(state, "failed") == 0)
         add(h, HEALTH_WARNING, "replica_failed", name, "This replica does not come back by itself. Its log says more.", "%s", reason);
     /* Without a front end that serves, the last reports of those that tried are the best evidence. */
     for (uint32_t i = 0; i < v->n_frontends && r->status && !explains_stall(r, state); i++)
@@ -129,7 +159,7 @@ static void judge_replica(struct health *h, const struct volume_view *v, const s
     if (h->n_problems == before && !volume_view_counts(v, r)) {
         char text[256];
         replica_view_describe(r, state, text, sizeof text);
-        add(h, HEALTH_WARNING, "replica_not_up_to_date", name, advice_for_state(state), "%s%s%s", text, *reason ? ": " : "", reason);
+        add(h, HEALTH_WARNING, "replica_not_up_to_date", name, advice_for_state(v, r, state).text, "%s%s%s", text, *reason ? ": " : "", reason);
     }
 }
 
@@ -141,6 +171,22 @@ static bool is_configured(const struct cluster_config *conf, const char *fronten
         if (strcmp(conf->frontends[i].name, frontend) == 0)
             return true;
     return false;
+}
+
+/* `name` is NULL for the volume's first front end. `otherwise` is the advice for a front end that qbd local did not start. */
+static struct why advice_for_frontend(const struct cluster_dir *d, const struct volume_view *v, const char *name, const char *otherwise)
+{
+    struct why advice;
+    snprintf(advice.text, sizeof advice.text, "%s", otherwise);
+    for (uint32_t i = 0; d && i < d->n_frontends; i++) {
+        const struct local_frontend *f = &d->frontends[i];
+        if (name ? strcmp(f->name, name) != 0 : strcmp(f->volume, v->config->name) != 0)
+            continue;
+        snprintf(advice.text, sizeof advice.text, "%.480s if it is stopped. %.480s if it is paused.", advice_to_run(d, "local restart", f->name).text,
+                 advice_to_run(d, "local resume", f->name).text);
+        break;
+    }
+    return advice;
 }
 
 static void judge_live_frontend(struct health *h, const struct volume_view *v, json_t *f)
@@ -167,7 +213,7 @@ static void judge_accepting(struct health *h, json_t *f)
             "it cannot accept connections, so new clients wait or fail: %s", strerror(error));
 }
 
-static void judge_frontend(struct health *h, const struct cluster_config *conf, const struct volume_view *v, json_t *f)
+static void judge_frontend(struct health *h, const struct cluster_config *conf, const struct cluster_dir *d, const struct volume_view *v, json_t *f)
 {
     const char *name = json_text_or(f, "name", "");
     if (frontend_is_live(f)) {
@@ -177,7 +223,7 @@ static void judge_frontend(struct health *h, const struct cluster_config *conf, 
     }
     if (has_role(f, "stopped") || (!is_configured(conf, name) && json_number_or(f, "age_ms", 0) > UNNAMED_FRONTEND_MS))
         return;
-    add(h, HEALTH_WARNING, "frontend_silent", name, "Check its daemon and its network to the replicas.",
+    add(h, HEALTH_WARNING, "frontend_silent", name, advice_for_frontend(d, v, name, "Check its daemon and its network to the replicas.").text,
         "this front end has been silent or disconnected for %" PRId64 " s; the requests of clients that still use it wait or fail", seconds(f, "age_ms"));
 }
 
@@ -193,12 +239,12 @@ static bool is_out_of_use(const struct volume_view *v)
     return last && has_role(last, "stopped") && json_number_or(last, "clients", 0) == 0;
 }
 
-static void judge_frontends(struct health *h, const struct cluster_config *conf, const struct volume_view *v)
+static void judge_frontends(struct health *h, const struct cluster_config *conf, const struct cluster_dir *d, const struct volume_view *v)
 {
     for (uint32_t i = 0; i < v->n_frontends; i++)
-        judge_frontend(h, conf, v, v->frontends[i]);
+        judge_frontend(h, conf, d, v, v->frontends[i]);
     if (!v->serving && h->level < HEALTH_ERROR && !is_out_of_use(v))
-        add(h, HEALTH_ERROR, "no_frontend", "", "Start qbd-nbdserver, or check its network to the replicas.",
+        add(h, HEALTH_ERROR, "no_frontend", "", advice_for_frontend(d, v, NULL, "Start qbd-nbdserver, or check its network to the replicas.").text,
             "no front end serves the volume, so clients' requests wait or fail");
 }
 
@@ -225,7 +271,20 @@ static int count_may_fail(const struct volume_view *v, const struct replica_view
     return next < now ? next : now;
 }
 
-static void judge_majority(struct health *h, const struct volume_view *v)
+static struct why advice_to_recover(const struct volume_view *v, const struct replica_view *replicas)
+{
+    struct why advice = {"If their data cannot be brought back, see what a recovery would give up: run "};
+    for (uint32_t i = 0; i < v->config->n_replicas; i++) {
+        const struct replica_view *r = &replicas[v->config->replica[i]];
+        if (json_is_true(json_object_get(r->group, "complete"))) {
+            advise_command(&advice, r->local, "recover --from %s --volume %s", r->config->name, v->config->name);
+            return advice;
+        }
+    }
+    return (struct why){"Start a replica that still has its data. qbd recover needs it."};
+}
+
+static void judge_majority(struct health *h, const struct volume_view *v, const struct replica_view *replicas)
 {
     static const char bring_back[] = "Bring back the replicas that are not up to date.";
     uint32_t majority = v->n_voters / 2 + 1;
@@ -233,13 +292,15 @@ static void judge_majority(struct health *h, const struct volume_view *v)
         add(h, HEALTH_ERROR, "no_space", "", "Free space on the replicas' file systems, or trim the volume.", "no space: writes get ENOSPC");
     else if (v->n_up_to_date >= majority)
         return;
-    else if (v->n_lost > v->n_voters - majority)
-        add(h, HEALTH_ERROR, "majority_lost", "", "See qbd recover --help.", "a majority is lost: %" PRIu32 " replicas need a rebuild", v->n_lost);
+    else if (majority_is_lost(v))
+        add(h, HEALTH_ERROR, "majority_lost", "", advice_to_recover(v, replicas).text, "a majority is lost: %" PRIu32 " replicas have lost their data",
+            v->n_lost);
     else if (v->n_unnamed > 0)
         add(h, HEALTH_ERROR, "no_majority", "", "Use a current configuration.", "of %" PRIu32 " nothing is known: this configuration does not name them",
             v->n_unnamed);
     else
-        add(h, HEALTH_ERROR, "no_majority", "", bring_back, "requests wait for %" PRIu32 " more", majority - v->n_up_to_date);
+        add(h, HEALTH_ERROR, "no_majority", "", bring_back, "requests wait for %" PRIu32 " more replica%s", majority - v->n_up_to_date,
+            majority - v->n_up_to_date == 1 ? "" : "s");
 }
 
 static void summarize(struct health *h, const struct volume_view *v)
@@ -269,13 +330,13 @@ void health_of_volume(const struct cluster_config *conf, const struct volume_vie
     if (unknown)
         add(ret, HEALTH_ERROR, "no_answer", "", "Check the replicas' daemons and the network.", "not known whether any replica is up to date: none answers");
     else
-        judge_majority(ret, v);
+        judge_majority(ret, v, replicas);
     for (uint32_t i = 0; i < v->config->n_replicas; i++)
         judge_replica(ret, v, &replicas[v->config->replica[i]]);
     if (v->n_unnamed > 0)
         add(ret, HEALTH_WARNING, "configuration_outdated", "", "Use a current configuration.",
             "%" PRIu32 " of the volume's voters are not among the replicas that this configuration gives it: it may be an old one", v->n_unnamed);
-    judge_frontends(ret, conf, v);
+    judge_frontends(ret, conf, replicas[v->config->replica[0]].local, v);
     if (unknown)
         snprintf(ret->summary, sizeof ret->summary, "%.120s", ret->problem[0].message);
     else

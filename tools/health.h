@@ -21,7 +21,7 @@ struct health_problem {
     char code[40];                /* a stable name for scripts and alerts */
     char subject[NAME_MAX_BYTES]; /* the replica or front end; empty for the volume as a whole */
     char message[1100];           /* what is wrong and why, beginning with the subject */
-    char advice[512];             /* what the operator should do */
+    char advice[WHY_MAX];         /* what the operator should do */
 };
 
 struct health {

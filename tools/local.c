@@ -196,11 +196,14 @@ static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct 
     int err = file_remove_tree(wiped.s);
     if (err)
         return because(why, "cannot remove %s, which an earlier wipe left: %s", wiped.s, strerror(-err));
-    if (rename(data.s, wiped.s) < 0 && errno != ENOENT)
-        return because(why, "cannot rename %s: %s; nothing was changed", data.s, strerror(errno));
-    err = file_remove_tree(wiped.s);
-    if (err)
-        return because(why, "cannot remove %s: %s; %s", wiped.s, strerror(-err), unfinished);
+    err = rename(data.s, wiped.s) < 0 ? errno : 0;
+    if (err && err != ENOENT && err != EBUSY)
+        return because(why, "cannot rename %s: %s; nothing was changed", data.s, strerror(err));
+    bool is_mount_point = err == EBUSY; /* it can be emptied, but neither renamed nor removed */
+    const char *doomed = is_mount_point ? data.s : wiped.s;
+    err = file_remove_tree(doomed);
+    if (err && !(is_mount_point && err == -EBUSY))
+        return because(why, "cannot remove %s: %s; %s", doomed, strerror(-err), unfinished);
     return mkdir(wiped.s, 0755) < 0 ? because(why, "cannot make %s: %s; %s", wiped.s, strerror(errno), unfinished) : 0;
 }
 

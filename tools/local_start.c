@@ -5,6 +5,7 @@
 #include "tools/client.h"
 #include "tools/local.h"
 #include "tools/outcome.h"
+#include "tools/view.h"
 
 #include "base/log.h"
 
@@ -125,6 +126,8 @@ static int begin_format(struct bring_up *b, const struct replica_config *r, stru
     int err = file_remove_tree(new.s);
     if (err)
         return because(why, "cannot remove %s: %s", new.s, strerror(-err));
+    if (access(cluster_path(b->d, "data", r->name, "").s, F_OK) == 0) /* a wiped mount point is formatted in place */
+        new = cluster_path(b->d, "data", r->name, "");
     snprintf(wal, sizeof wal, "%" PRIu64, b->d->wal_size_bytes);
     snprintf(extent, sizeof extent, "%" PRIu64, b->d->extent_size_bytes);
     snprintf(shards, sizeof shards, "%" PRIu32, b->d->threads);
@@ -166,7 +169,7 @@ static int end_format(struct bring_up *b, const struct started *format, struct w
         return died(b, format, status, why);
     process_print_warnings(cluster_path(b->d, "logs", name, ".log").s, format->log_start);
     struct cluster_path new = cluster_path(b->d, "data", name, ".new"), data = cluster_path(b->d, "data", name, "");
-    if (rename(new.s, data.s) < 0)
+    if (access(new.s, F_OK) == 0 && rename(new.s, data.s) < 0)
         return because(why, "cannot rename %s: %s", new.s, strerror(errno));
     struct cluster_path wiped = cluster_path(b->d, "data", name, ".wiped");
     int err = file_remove_tree(wiped.s);
@@ -422,6 +425,27 @@ static int found_replicas(struct bring_up *b, struct why *why)
     return create_group(b, why);
 }
 
+/* Disks that qbd recover gave up could form a majority of the old voters. */
+static int check_not_given_up(const struct cluster_dir *d, const struct replica_config *r, struct why *why)
+{
+    if (!cluster_replica_formatted(d, r->name) || (access(cluster_given_up_path(d, &r->identity).s, F_OK) < 0 && errno == ENOENT))
+        return 0;
+    because(why, "%s is not started, because qbd recover gave up its disk. To erase the disk and use it again, run ", r->name);
+    advise_command(why, d, "local wipe %s", r->name);
+    advise_command(why, d, "local restart %s", r->name);
+    advise_command(why, d, "rebuild --add %s", r->name);
+    return -1;
+}
+
+/* A paused component is left paused, and the user is told. */
+static bool needs_start(const struct cluster_dir *d, const char *name)
+{
+    enum process_state state = cluster_process(d, name).state;
+    if (state == PROCESS_PAUSED)
+        fprintf(stderr, "qbd: %s is paused: run `qbd local resume %s --dir %s`\n", name, name, shell_word(d->dir).s);
+    return state == PROCESS_GONE;
+}
+
 /* One that cannot start does not keep the others from it. -1 with what ails the first such. */
 static int start_replicas(struct bring_up *b, struct why *why)
 {
@@ -431,8 +455,12 @@ static int start_replicas(struct bring_up *b, struct why *why)
     int err = 0;
     for (uint32_t i = 0; i < d->conf.n_replicas; i++) {
         struct replica_config *r = &d->conf.replicas[i];
-        if (cluster_process(d, r->name).state != PROCESS_GONE)
+        if (!needs_start(d, r->name))
             continue;
+        if (check_not_given_up(d, r, &cause) < 0) {
+            fprintf(stderr, "qbd: %s\n", cause.text);
+            continue;
+        }
         begun[i] = format_missing(b, &r, 1, &cause) == 0 && start_replica(b, r, &cause) == 0;
         if (!begun[i] && !err)
             err = because(why, "%s", cause.text);
@@ -447,7 +475,7 @@ static int start_frontends(struct bring_up *b, struct why *why)
 {
     struct cluster_dir *d = b->d;
     for (uint32_t i = 0; i < d->n_frontends; i++)
-        if (cluster_process(d, d->frontends[i].name).state == PROCESS_GONE && start_frontend(b, &d->frontends[i], why) < 0)
+        if (needs_start(d, d->frontends[i].name) && start_frontend(b, &d->frontends[i], why) < 0)
             return -1;
     return 0;
 }
@@ -600,7 +628,7 @@ int local_restart(struct cluster_dir *d, const struct local_args *a, struct why 
     struct process p = cluster_process(d, a->name);
     if (p.state != PROCESS_GONE)
         return because(why, "%s runs (pid %d)", a->name, (int)p.pid);
-    if ((r && cluster_check_data(d, why) < 0) || cluster_dir_prepare(d, why) < 0)
+    if ((r && (check_not_given_up(d, r, why) < 0 || cluster_check_data(d, why) < 0)) || cluster_dir_prepare(d, why) < 0)
         return -1;
     outcome_if_interrupted("%s may have been started. It is safe to give the same command again", a->name);
     if (f)

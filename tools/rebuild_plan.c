@@ -111,7 +111,7 @@ unsigned rebuild_complete_voters(struct rebuild *b, const struct uuid *except)
     unsigned n = 0;
     for (unsigned i = 0; i < b->members.n_voters; i++) {
         struct replica_view *r = rebuild_view_of(b, &b->members.voter[i]);
-        if (r && strcmp(json_text_or(r->group, "state", ""), "diverged") == 0)
+        if (r && replica_view_diverged(r))
             continue;
         if (r && r->group && !(except && uuid_equal(except, &b->members.voter[i])) && json_is_true(json_object_get(r->group, "complete")))
             n++;
@@ -192,7 +192,8 @@ static int check_lost(struct rebuild *b, const struct rebuild_arguments *a, stru
 {
     const struct replica_view *old = rebuild_view_of(b, &b->leaving);
     char id[37];
-    if (a->live || !old || !old->group || !json_is_true(json_object_get(old->group, "complete")))
+    if (a->live || !old || !old->group || replica_view_diverged(old) || replica_view_has_problem(old, "storage_lost") ||
+        !json_is_true(json_object_get(old->group, "complete")))
         return 0;
     for (unsigned i = 0; i < b->members.n_voters; i++) {
         const struct replica_view *r = rebuild_view_of(b, &b->members.voter[i]);
@@ -206,9 +207,14 @@ static int check_lost(struct rebuild *b, const struct rebuild_arguments *a, stru
 static int nobody_joins(struct rebuild *b, const char *lost, struct why *why)
 {
     const struct replica_view *r = rebuild_view_named(b, lost);
-    if (b->local)
-        return because(why, "no replica is there to take the place of %s: add one (qbd local add replica) or give it a new disk (qbd local restart %s)", lost,
-                       lost);
+    if (b->local) {
+        because(why, "no replica is there to take the place of %s: %s", lost, r ? "" : "run ");
+        if (r)
+            advise_replacement(why, r);
+        else
+            advise_command(why, b->local, "local add replica");
+        return -1;
+    }
     return because(why, "no replica is there to take the place of %s%s%s: format a new disk, write its identity and address into %s, and start its daemon",
                    lost, r && r->why.text[0] ? ": " : "", r ? r->why.text : "", b->conf_path.s);
 }
@@ -274,6 +280,8 @@ static int find_joining(struct rebuild *b, const char *name, const char *lost, s
         return because(why, "%s votes for %s already", r->config->name, b->volume->name);
     if (!r->status)
         return because(why, "%s does not answer: %s", r->config->name, r->why.text[0] ? r->why.text : replica_view_state(r, b->local));
+    if (strcmp(replica_view_state(r, b->local), "failed") == 0)
+        return because(why, "%s has failed and cannot take a copy (its log says why): give it an empty disk first, or name another replica", r->config->name);
     if (check_history(b, r, why) < 0)
         return -1;
     b->joining = r->config;
@@ -285,9 +293,10 @@ static int check_majority(struct rebuild *b, struct why *why)
     unsigned n = b->members.n_voters, majority = n / 2 + 1, complete = rebuild_complete_voters(b, NULL);
     if (complete >= majority)
         return 0;
-    return because(why,
-                   "%u of the %u voters of %s are there and hold all its data, fewer than a majority (%u): bring back another one first; nothing was changed",
-                   complete, n, b->volume->name, majority);
+    return because(
+        why,
+        "%u of the %u voters of %s are there and hold all its data, fewer than a majority (%u): bring back another one first, or see qbd status if they are lost; nothing was changed",
+        complete, n, b->volume->name, majority);
 }
 
 /* What would lose data or quorum is refused. */

@@ -10,6 +10,7 @@
 
 #include <argp.h>
 #include <stdio.h>
+#include <unistd.h>
 
 #define RECOVER_TIMEOUT_MS 30000u
 #define POLL_MS 200u
@@ -85,6 +86,18 @@ static bool survives(const struct rebuild *b, const struct replica_view *r)
     return json_is_true(json_object_get(r->group, "complete")) && (votes || learns);
 }
 
+static int advise_stopping_majority(const struct rebuild *b, const char *from, struct why *why)
+{
+    because(why, "%s has diverged, and the other replicas still serve %s. To keep the data of %s and give up theirs, %srun ", from, b->volume->name, from,
+            b->local ? "" : "stop them and the front ends, and ");
+    if (b->local) {
+        advise_command(why, b->local, "local stop");
+        advise_command(why, b->local, "local restart %s", from);
+    }
+    advise_command(why, b->local, "recover --from %s --volume %s", from, b->volume->name);
+    return -1;
+}
+
 /* The survivor, fit for it; the voters that are given up are named. */
 static int check(struct rebuild *b, const char *from, struct why *why)
 {
@@ -98,6 +111,8 @@ static int check(struct rebuild *b, const char *from, struct why *why)
         return because(why, "%s has nothing of %s", from, b->volume->name);
     if (n == 1 && uuid_equal(&b->members.voter[0], &r->config->identity))
         return because(why, "%s is the only voter of %s: there is nothing to recover", from, b->volume->name);
+    if (complete >= n / 2 + 1 && replica_view_diverged(r))
+        return advise_stopping_majority(b, from, why);
     if (complete >= n / 2 + 1)
         return because(why, "%u of the %u voters of %s are there and complete: nothing is lost, the volume serves with them", complete, n, b->volume->name);
     if (!json_is_true(json_object_get(r->group, "complete")))
@@ -152,6 +167,9 @@ static void say(struct rebuild *b, const char *from)
                    uuid_format(&b->members.voter[i], id));
     for (uint32_t i = 0; i < b->conf.n_replicas; i++) {
         const struct replica_view *o = &b->view[i];
+        if (o != r && replica_view_has_problem(o, "storage_lost"))
+            printf("%s: warning: the data of %s can probably still be rescued while its daemon runs. Do not stop it; follow the advice of qbd status first\n",
+                   b->volume->name, o->config->name);
         if (o != r && survives(b, o) && !membership_has_voter(&b->members, &o->config->identity))
             printf("%s: %s has a complete copy as well, and knows no more than %s\n", b->volume->name, o->config->name, from);
         if (o != r && o->group && !survives(b, o) && compare_logs(o, r) > 0)
@@ -180,6 +198,53 @@ static bool is_unfinished(const struct rebuild *b, const struct replica_config *
     return survivor && is_only_voter(b, survivor) && (b->volume->n_replicas != 1 || &b->conf.replicas[b->volume->replica[0]] != survivor);
 }
 
+static void advise_accepting(struct rebuild *b, const struct recover_arguments *a)
+{
+    struct why advice = {"add --i-accept-data-loss to do it"};
+    char id[37], given_up[MEMBERS_MAX * 50] = "";
+    if (b->local) {
+        because(&advice, "to do it, run ");
+        for (uint32_t i = 0; i < b->local->n_frontends; i++)
+            if (cluster_process(b->local, b->local->frontends[i].name).state != PROCESS_GONE)
+                advise_command(&advice, b->local, "local kill %s", b->local->frontends[i].name);
+        for (unsigned i = 0; i < b->members.n_voters; i++)
+            if (!rebuild_view_of(b, &b->members.voter[i]))
+                sprintf(given_up + strlen(given_up), " --given-up %s", uuid_format(&b->members.voter[i], id));
+        advise_command(&advice, b->local, "recover --from %s --volume %s%s --i-accept-data-loss", a->from, b->volume->name, given_up);
+    }
+    printf("%s: nothing was done; %s\n", b->volume->name, advice.text);
+}
+
+static void advise_more_copies(const struct rebuild *b, const char *survivor)
+{
+    struct why advice = {"Start the front ends, and add replicas on newly formatted disks with qbd rebuild --add REPLICA"};
+    if (b->local) {
+        because(&advice, "To serve it and add two replicas, run ");
+        advise_command(&advice, b->local, "local start");
+        for (uint32_t i = 1; i <= 2; i++) {
+            advise_command(&advice, b->local, "local add replica");
+            advise_command(&advice, b->local, "rebuild --add replica-%u", b->conf.n_replicas + i);
+        }
+    }
+    printf("%s: %s is its only voter now, so the volume is lost if that disk fails. %s\n", b->volume->name, survivor, advice.text);
+}
+
+/* Keeps qbd local from starting the other voters' disks. This comes before the request, whose outcome may stay unknown. `ret_marked` gets a bit for each
+ * voter that was not marked before. */
+static int mark_given_up(const struct rebuild *b, const struct replica_config *survivor, unsigned *ret_marked, struct why *why)
+{
+    for (unsigned i = 0; b->local && i < b->members.n_voters; i++) {
+        struct cluster_path mark = cluster_given_up_path(b->local, &b->members.voter[i]);
+        if (uuid_equal(&b->members.voter[i], &survivor->identity) || access(mark.s, F_OK) == 0)
+            continue;
+        *ret_marked |= 1u << i;
+        int err = file_replace(mark.s, "qbd recover gave up the disk with this identity. It must never be started again.\n");
+        if (err)
+            return because(why, "cannot write %s: %s", mark.s, strerror(-err));
+    }
+    return 0;
+}
+
 /* Waits until the recovery is durable on the survivor, then updates the configuration. */
 static int finish(struct rebuild *b, const struct replica_config *survivor, struct why *why)
 {
@@ -193,11 +258,9 @@ static int finish(struct rebuild *b, const struct replica_config *survivor, stru
             return because(why, "%s has not confirmed that the recovery of %s is durable (its log may say why); %s", survivor->name, b->volume->name,
                            outcome_unknown);
     }
-    printf(
-        "%s: %s is its only voter now; qbd rebuild --add REPLICA makes more copies, on disks that were formatted anew: never on one that was given up, as it is\n",
-        b->volume->name, survivor->name);
     if (rebuild_record(b, why) < 0)
         return why_append(why, "the volume is recovered, but the configuration is not updated. Give the same command again to finish");
+    advise_more_copies(b, survivor->name);
     return 0;
 }
 
@@ -218,7 +281,7 @@ static int recover(struct rebuild *b, const struct recover_arguments *a, struct 
         for (unsigned i = next_unknown(b, a, 0); i < b->members.n_voters; i = next_unknown(b, a, i + 1))
             printf("%s: %s does not name %s: is it an old file? That replica may be well. Only if its disk is lost for ever, add --given-up %s\n",
                    b->volume->name, b->conf_path.s, uuid_format(&b->members.voter[i], id), id);
-        printf("%s: nothing was done; add --i-accept-data-loss to do it\n", b->volume->name);
+        advise_accepting(b, a);
         return 0;
     }
     if (check_given_up(b, a, why) < 0)
@@ -228,10 +291,14 @@ static int recover(struct rebuild *b, const struct recover_arguments *a, struct 
     struct why cause;
     outcome_if_interrupted("%s", outcome_unknown);
     b->change_sent = false;
-    if (rebuild_call_done(r->address, b, &r->identity, &m, RECOVER_TIMEOUT_MS, &cause) == 0)
+    unsigned marked = 0;
+    if (mark_given_up(b, r, &marked, &cause) == 0 && rebuild_call_done(r->address, b, &r->identity, &m, RECOVER_TIMEOUT_MS, &cause) == 0)
         return finish(b, r, why);
     if (b->change_sent)
         return because(why, "%s has not confirmed the recovery of %s: %s; %s", r->name, b->volume->name, cause.text, outcome_unknown);
+    for (unsigned i = 0; i < b->members.n_voters; i++)
+        if (marked & 1u << i)
+            unlink(cluster_given_up_path(b->local, &b->members.voter[i]).s);
     return because(why, "%s cannot recover %s: %s; nothing was changed by this command", r->name, b->volume->name, cause.text);
 }
 

@@ -90,8 +90,7 @@ static void print_problems(const struct health *h)
     for (unsigned i = 0; i < h->n_problems; i++) {
         const struct health_problem *p = &h->problem[i];
         printf("%s%s: %s\n", i ? "" : "\n", health_level_name(p->level), p->message);
-        if (i + 1 == h->n_problems || strcmp(p[1].advice, p->advice) != 0)
-            printf("  %s\n", p->advice);
+        printf("  %s\n", p->advice);
     }
 }
 

@@ -5,8 +5,10 @@
 #include "tools/view.h"
 
 #include "base/log.h"
+#include "tools/outcome.h"
 
 #include <inttypes.h>
+#include <stdarg.h>
 #include <stdio.h>
 
 #define ASK_TIMEOUT_MS 1500
@@ -146,10 +148,20 @@ int64_t replica_view_position(const struct replica_view *r)
     return json_number_or(r->group, "durable", json_number_or(r->group, "last", -1));
 }
 
+bool replica_view_lost_state(const struct replica_view *r)
+{
+    return strncmp(json_text_or(r->status, "reason", ""), "state lost", 10) == 0;
+}
+
+bool replica_view_diverged(const struct replica_view *r)
+{
+    return strcmp(json_text_or(r->group, "state", ""), "diverged") == 0;
+}
+
 int64_t replica_view_behind(const struct replica_view *r, uint64_t commit)
 {
     int64_t position = replica_view_position(r);
-    if (position < 0)
+    if (position < 0 || replica_view_diverged(r))
         return -1;
     return (uint64_t)position >= commit ? 0 : (int64_t)(commit - (uint64_t)position);
 }
@@ -305,7 +317,8 @@ void volume_view_take(struct volume_view *v, const struct volume_config *config,
     for (uint32_t i = 0; i < config->n_replicas; i++) {
         struct replica_view *r = &replicas[config->replica[i]];
         replica_view_select(r, config->group);
-        see_group(v, r);
+        if (!replica_view_diverged(r))
+            see_group(v, r);
         see_holder(v, r, &round);
         see_frontends(v, r);
         v->streams |= replica_view_streams(r);
@@ -314,12 +327,15 @@ void volume_view_take(struct volume_view *v, const struct volume_config *config,
         n_asked += r->status && (is_no_member(r) || strcmp(json_text_or(r->status, "state", "up"), "up") == 0);
         created |= r->local && r->local->created;
     }
+    for (uint32_t i = 0; i < config->n_replicas && !v->exists; i++) /* a diverged log is used only if there is no other */
+        see_group(v, &replicas[config->replica[i]]);
     find_serving(v);
     for (uint32_t i = 0; i < config->n_replicas; i++) {
         const struct replica_view *r = &replicas[config->replica[i]];
         v->n_up_to_date += volume_view_counts(v, r);
-        n_fresh += replica_view_is_fresh(r);
-        n_named += !replica_view_is_fresh(r) && !is_stranger(v, r);
+        bool empty = replica_view_is_fresh(r) || replica_view_lost_state(r);
+        n_fresh += empty;
+        n_named += !empty && !is_stranger(v, r);
         v->n_full += replica_view_has_problem(r, "disk_full");
     }
     uint32_t n_missing = v->n_voters > n_named ? v->n_voters - n_named : 0;
@@ -344,6 +360,38 @@ const char *volume_view_state(const struct volume_view *v, const struct replica_
     const char *state = replica_view_state(r, r->local);
     bool empty = !r->group && v->exists && strcmp(state, "not a member") == 0;
     return empty ? "not a member: needs rebuild" : state; /* the volume is there, and this disk has nothing of it */
+}
+
+void advise_command(struct why *text, const struct cluster_dir *d, const char *fmt, ...)
+{
+    struct why command;
+    size_t len = strlen(text->text);
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(command.text, sizeof command.text, fmt, ap);
+    va_end(ap);
+    snprintf(text->text + len, sizeof text->text - len, "%s`qbd %.500s %s %.400s`", len && text->text[len - 1] == '`' ? ", then " : "", command.text,
+             d ? "--dir" : "--cluster", shell_word(d ? d->dir : "FILE").s);
+}
+
+void advise_replacement(struct why *text, const struct replica_view *r)
+{
+    const struct cluster_dir *d = r->local;
+    const char *name = r->config->name;
+    size_t len = strlen(text->text);
+    bool has_old_disk = !replica_view_is_fresh(r);
+    snprintf(text->text + len, sizeof text->text - len, "%srun ", !d && has_old_disk ? "stop its daemon, format and start an empty disk, and " : "");
+    if (d && replica_view_has_problem(r, "storage_lost")) { /* its daemon may hold the only copy of its files, so it keeps running */
+        advise_command(text, d, "local add replica");
+    } else if (d) {
+        if (has_old_disk && r->process.state != PROCESS_GONE)
+            advise_command(text, d, "local kill %s", name);
+        if (has_old_disk)
+            advise_command(text, d, "local wipe %s", name);
+        if (has_old_disk || !r->status)
+            advise_command(text, d, "local restart %s", name);
+    }
+    advise_command(text, d, "rebuild --lost %s", name);
 }
 
 /* One that is missing is most likely a disk that was replaced when it had just been given its vote. */

@@ -66,7 +66,10 @@ bool replica_view_is_listed(const struct replica_view *r, json_t *identities);
 bool replica_view_has_problem(const struct replica_view *r, const char *code);
 /* A disk that has nothing of the group, or only learns it: what the voter before it held is gone for good. */
 bool replica_view_is_fresh(const struct replica_view *r);
-/* Slots it lacks of `commit`; -1 when unknown. */
+/* True if the replica runs only to report that it has lost durable state. */
+bool replica_view_lost_state(const struct replica_view *r);
+bool replica_view_diverged(const struct replica_view *r);
+/* Slots it lacks of `commit`; -1 when unknown, or when its log has diverged. */
 int64_t replica_view_behind(const struct replica_view *r, uint64_t commit);
 int64_t replica_view_position(const struct replica_view *r); /* durable through; -1 when unknown */
 
@@ -83,6 +86,12 @@ bool volume_view_counts(const struct volume_view *v, const struct replica_view *
 json_t *frontend_stall(json_t *report, const struct replica_view *r);
 /* True if this report of a front end is recent, and the front end has neither stopped nor lost its connections since. */
 bool frontend_is_live(json_t *report);
+
+/* Appends "`qbd COMMAND --dir DIR`" to the advice in `text`, after ", then " if the text ends with a command. If `d` is NULL, the option is
+ * "--cluster FILE". */
+void advise_command(struct why *text, const struct cluster_dir *d, const char *fmt, ...) PRINTF_LIKE(3, 4);
+/* Appends the steps that replace this replica with an empty disk, as words that follow "To replace it, ". */
+void advise_replacement(struct why *text, const struct replica_view *r);
 
 int64_t json_number_or(json_t *o, const char *key, int64_t otherwise);
 const char *json_text_or(json_t *o, const char *key, const char *otherwise);

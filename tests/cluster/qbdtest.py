@@ -85,6 +85,23 @@ class Cluster:
         """Any other command of qbd, on this cluster."""
         return run([os.path.join(BIN, "qbd"), command, "--dir", self.dir, *map(str, args)], check=check, timeout=timeout)
 
+    def follow(self, advice):
+        """Runs the quoted commands of a message as they are printed. Returns the output of the last command."""
+        commands = advice.split("`")[1::2]
+        require(commands, f"there is no command in: {advice}")
+        for command in commands:
+            say(command)
+
+            def attempt(command=command):
+                r = run(["sh", "-c", command], env={**os.environ, "PATH": f"{BIN}:{os.environ['PATH']}"}, check=False)
+                require(r.returncode == 0 or "lease" in r.stderr, f"{command}: {r.stdout} {r.stderr}")
+                return r.returncode == 0 and [r.stdout]
+            output = wait_until("the old lease ends", attempt, 60.0, 0.3)[0]
+        return output
+
+    def advice(self, code):
+        return next(p["advice"] for p in json.loads(self.tool("status", "--json").stdout)["problems"] if p["code"] == code)
+
     def start(self, *args, timeout=90.0):
         r = self.qbd("start", *args, timeout=timeout)
         last = r.stdout.strip().splitlines()[-1]

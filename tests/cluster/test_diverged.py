@@ -4,7 +4,6 @@ returns, the contradiction is reported and neither side is overwritten. Both doc
 import json
 import os
 import shutil
-import time
 
 from qbdtest import main, require, run, say, wait_until
 
@@ -46,10 +45,8 @@ def diverge(t, c):
 def keep_the_majority(t):
     c = t.cluster("majority")
     uri = diverge(t, c)
-    c.kill("replica-1")
-    c.qbd("wipe", "replica-1")
-    c.restart("replica-1")
-    c.tool("rebuild", "--lost", "replica-1")
+    require("behind" not in c.replica("replica-1") and c.status()["commit"] <= group(c, "replica-2")["last"], f"the two logs are compared: {c.status()}")
+    c.follow(c.tool("rebuild", "--lost", "replica-1", "--dry-run", check=False).stderr)
     c.wait_up_to_date(3)
     require(not any(group(c, f"replica-{i}")["problems"] for i in (1, 2, 3)), "a problem is still reported after the rebuild")
     t.compare(uri, "kept")
@@ -59,22 +56,14 @@ def keep_the_majority(t):
 
 def keep_the_outvoted_replica(t):
     c = t.cluster("outvoted")
-    diverge(t, c)
-    c.qbd("stop")
-    c.restart("replica-1")
+    uri = diverge(t, c)
+    plan = c.follow(c.tool("recover", "--from", "replica-1", check=False).stderr)
     require(reports(c, "replica-1", "diverged"), "a restart without peers forgets the contradiction")
-    for _ in range(120):
-        r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", check=False)
-        if r.returncode == 0 or "lease" not in r.stderr:
-            break
-        time.sleep(0.5)  # A restarted replica waits for the leases that it may have granted.
-    require(r.returncode == 0, f"the recovery: {r.stdout} {r.stderr}")
-    for name in ("replica-2", "replica-3"):
-        c.qbd("wipe", name)
-    uri = c.start()
+    c.follow(c.follow(plan))
+    require(c.pid("replica-2") is None and c.pid("replica-3") is None, "a disk that was given up has been started")
     t.compare(uri, "lost")
-    c.tool("rebuild", "--add", "replica-2")
-    c.wait_up_to_date(2)
+    c.follow(c.qbd("restart", "replica-2", check=False).stderr)
+    c.wait_up_to_date(4)
     require(not group(c, "replica-1")["problems"], "a problem is still reported after the recovery")
     say("the outvoted replica was kept, with the writes that the others had lost")
 

@@ -2,7 +2,7 @@
 """A replica whose files show a loss of durable state stays up without voting, gives the reason, and can be replaced as the reason says."""
 import os
 
-from qbdtest import main, require, run, say, verify
+from qbdtest import main, require, run, say, verify, wait_until
 
 
 def copy(source, target):
@@ -48,10 +48,20 @@ def scenario(t):
     c.wait_up_to_date(2)
     require(c.replica("replica-2")["state"] == "failed", f"{c.replica('replica-2')}")
 
-    c.kill("replica-2")
-    c.qbd("wipe", "replica-2")
-    c.restart("replica-2")
-    c.tool("rebuild", "--lost", "replica-2")
+    refusal = c.tool("rebuild", "--lost", "replica-2", check=False).stderr
+    require(refusal.split("`")[1::2] == c.advice("replica_failed").split("`")[1::2], f"the status and the rebuild give different advice: {refusal}")
+    c.follow(refusal)
+    c.wait_up_to_date()
+    verify(uri, t.path("model"))
+
+    c.qbd("stop")
+    for name in ("replica-2", "replica-3"):
+        for size in (0, 64 << 20):
+            os.truncate(os.path.join(c.dir, "data", name, "wal"), size)
+    c.qbd("start", "--timeout", 1, check=False)
+    wait_until("both report the loss", lambda: c.status()["lost"] == 2)
+    require("rebuild --lost" not in c.advice("replica_failed"), "a rebuild is advised without a majority")
+    c.follow(c.follow(c.follow(c.advice("majority_lost"))))
     c.wait_up_to_date()
     verify(uri, t.path("model"))
 

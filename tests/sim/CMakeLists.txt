@@ -9,7 +9,7 @@ endif()
 if(TARGET qbd_replica AND TARGET qbd_nbdserver AND TARGET qbd_sim)
   file(GLOB sim_cluster_sources CONFIGURE_DEPENDS cluster/*.c)
   # What changes the voters there is `qbd rebuild` itself: its steps, without the files and processes of a real machine.
-  set(rebuild_sources ${CMAKE_SOURCE_DIR}/tools/rebuild.c ${CMAKE_SOURCE_DIR}/tools/rebuild_plan.c ${CMAKE_SOURCE_DIR}/tools/view.c ${CMAKE_SOURCE_DIR}/tools/health.c ${CMAKE_SOURCE_DIR}/tools/cli.c)
+  set(rebuild_sources ${CMAKE_SOURCE_DIR}/tools/rebuild.c ${CMAKE_SOURCE_DIR}/tools/rebuild_plan.c ${CMAKE_SOURCE_DIR}/tools/view.c ${CMAKE_SOURCE_DIR}/tools/health.c ${CMAKE_SOURCE_DIR}/tools/cli.c ${CMAKE_SOURCE_DIR}/tools/outcome.c)
   add_executable(qbd-sim ${sim_cluster_sources} ${rebuild_sources})
   target_link_libraries(qbd-sim PRIVATE qbd_sim qbd_replica qbd_nbdserver PkgConfig::JANSSON)
   # The same seeds for ever, then seeds of this commit alone. A sanitizer's build takes ten times as long.

@@ -349,7 +349,9 @@ static void count_said(void *user, enum log_level level, const char *text)
 static void test_volume_that_was_never_created(void **state)
 {
     struct rig *rig = rig_new(170);
-    struct said said[] = {{"volume vol0 does not exist on its replicas: qbd volume create --cluster FILE vol0", 0}, {NULL, 0}};
+    struct said said[] = {
+        {"volume vol0 does not exist on its replicas, or most have lost it: see qbd status. If it is new: qbd volume create --cluster FILE vol0", 0},
+        {NULL, 0}};
     log_set_sink(count_said, said);
     rig->replica[0].absent = true; /* one new disk is not a volume that does not exist */
     for (unsigned i = 1; i < REPLICAS; i++)
