@@ -198,6 +198,9 @@ static void judge_live_frontend(struct health *h, const struct volume_view *v, j
         add(h, HEALTH_ERROR, "requests_wait", name, advice, "requests have waited for %" PRId64 " s: %s", seconds(f, "waiting_ms"), cause);
     else if (error)
         add(h, HEALTH_ERROR, "requests_fail", name, advice, "requests fail (%s): %s", strerror(error), cause);
+    else if (has_role(f, "standby") && strcmp(json_text_or(v->serving, "name", ""), TOOL_FRONTEND_NAME) == 0)
+        add(h, HEALTH_ERROR, "frontend_waiting", name, "Wait for that command, or interrupt it and give it again.",
+            "it cannot serve: a qbd command that began before it holds the volume");
     else if (has_role(f, "waiting"))
         add(h, v->serving ? HEALTH_WARNING : HEALTH_ERROR, "frontend_waiting", name, advice, "it cannot serve: %s", cause);
 }

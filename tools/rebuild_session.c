@@ -21,8 +21,8 @@ int rebuild_session_start(struct rebuild *b, char ret_status[CONFIG_ADDRESS_MAX]
     }
     snprintf(ret_status, CONFIG_ADDRESS_MAX, "unix:%s/status", b->session_dir);
     snprintf(log, sizeof log, "%s/log", b->session_dir);
-    const char *argv[] = {program,       "--config", b->conf_path.s, "--volume", b->volume->name, "--name",
-                          "qbd-rebuild", "--tls-as", "qbd",          "--status", ret_status,      NULL};
+    const char *argv[] = {program, "--config", b->conf_path.s, "--volume", b->volume->name, "--name", TOOL_FRONTEND_NAME, "--tls-as",
+                          "qbd",   "--status", ret_status,     NULL};
     struct process_start s = {.cwd = "/", .log = log, .argv = (char *const *)argv, .dies_with_us = true}; /* else it would hold the volume for ever */
     b->session_log_start = process_log_size(log);
     b->session = process_start(&s, why);

@@ -19,6 +19,8 @@ struct replica_view {
 };
 
 #define VIEW_FRONTENDS_MAX 16
+/* The name of the front end that a command starts for a volume that no front end serves. It takes no clients. */
+#define TOOL_FRONTEND_NAME "qbd-rebuild"
 
 struct volume_view {
     const struct volume_config *config;

@@ -95,7 +95,7 @@ def one_small_disk(t):
     c, uri = uneven(t, "behind")
     require(fill(t, uri, 900 * MIB) == 900 * MIB, "replica-1 and replica-3 have room for all, and are a majority")
     all_run(c, c.names())
-    require("no space is left" in c.log("replica-2"), "replica-2 does not say why it falls behind")
+    wait_until("replica-2 says why it falls behind", lambda: "no space is left" in c.log("replica-2"))
     say("with replica-2 on a small disk: the other two took all, it fell behind")
     c.qbd("kill", "all")
 

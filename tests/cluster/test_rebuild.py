@@ -82,7 +82,10 @@ def replace(t, c, lost, blows):
         c.wait_up_to_date(2)
     rebuild.finish()
     c.wait_up_to_date(3)
-    require(old not in str(c.status()), "the lost identity is still spoken of")
+    # The last report of a front end that was killed during the rebuild may still name the lost disk as stalled.
+    def membership():
+        return [{k: v for k, v in r.get("group", {}).items() if k != "frontends"} for r in c.status()["replicas"]]
+    wait_until("no replica names the lost identity", lambda: old not in str(membership()))
     say(f"{lost} was replaced")
 
 

@@ -77,6 +77,12 @@ static void test_clients_of_a_standby_wait(void **state)
     assert_string_equal(health.problem[0].message, "fe-2: requests have waited for 7 s: fe-1 is not reached");
 }
 
+static void test_a_command_keeps_a_front_end_from_serving(void **state)
+{
+    judge(REPORT(TOOL_FRONTEND_NAME, "serving", LIVE) "," REPORT("fe-1", "standby", "\"connected\":true,\"age_ms\":10"), 0, "");
+    expect(HEALTH_ERROR, 1, "frontend_waiting");
+}
+
 static void test_failed_requests(void **state)
 {
     judge(REPORT("fe-1", "serving", LIVE ",\"error\":5,\"cause\":\"a block is lost\""), 0, "");
@@ -117,6 +123,7 @@ int main(void)
         cmocka_unit_test(test_full_disks),
         cmocka_unit_test(test_a_change_of_voters_needs_both_majorities),
         cmocka_unit_test(test_clients_of_a_standby_wait),
+        cmocka_unit_test(test_a_command_keeps_a_front_end_from_serving),
         cmocka_unit_test(test_failed_requests),
         cmocka_unit_test(test_a_stopped_front_end_matters_if_it_had_clients),
         cmocka_unit_test(test_an_unnamed_front_end_is_forgotten),

@@ -21,6 +21,7 @@ enum lasting_fault { NO_FAULT, LINK_STALLED, SMALL_INBOUND, SMALL_OUTBOUND, DISK
 struct status_check {
     struct trial *run;
     uint64_t served_ns; /* when a front end was last seen to serve */
+    uint64_t attached;  /* sessions that had begun at the last look */
     struct {
         uint64_t since_ns, last_ns;
     } failing[SIM_FRONTENDS];
@@ -138,7 +139,10 @@ static void look(void *user)
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
         if (s->failing[i].last_ns - s->failing[i].since_ns > LIMIT_NS && now - s->failing[i].last_ns < FAILURE_GAP_NS && c->frontend[i].session)
             require_said(s, &c->frontend[i], "failed");
-    if (cluster_serving(c, 0) || c->count.attached == 0 || c->count.frontend_stops > 0)
+    /* A session may begin and end between two looks. The session of `qbd rebuild` has a unit test of its own. */
+    bool served = cluster_serving(c, 0) || c->count.attached != s->attached || c->frontend[SIM_FRONTENDS].session;
+    s->attached = c->count.attached;
+    if (served || c->count.attached == 0 || c->count.frontend_stops > 0)
         s->served_ns = now; /* a volume that was never used, or whose front end was stopped, may be out of use */
     else if (now - s->served_ns > LIMIT_NS && ask(s)->level != HEALTH_ERROR)
         cluster_fail(c, "status: no front end has served for more than 10 s, and the status says: %s", s->health.summary);
