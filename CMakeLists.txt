@@ -49,32 +49,10 @@ pkg_check_modules(LIBNBD IMPORTED_TARGET libnbd)
 
 enable_testing()
 
-# One library a layer; arrows point down only (tests/lint/check_layers holds them to it).
-function(qbd_layer folder)
-  file(GLOB sources CONFIGURE_DEPENDS ${CMAKE_SOURCE_DIR}/${folder}/*.c)
-  string(REPLACE "/" "_" name ${folder})
-  list(FILTER sources EXCLUDE REGEX "/main\\.c$")
-  if(NOT sources)
-    return()
-  endif()
-  add_library(qbd_${name} STATIC ${sources})
-  target_link_libraries(qbd_${name} PUBLIC ${ARGN})
-endfunction()
-
-qbd_layer(base PkgConfig::URING PkgConfig::INIH PkgConfig::OPENSSL isal)
-qbd_layer(consensus)
-qbd_layer(replica/store qbd_consensus qbd_base)
-qbd_layer(replica qbd_replica_store PkgConfig::JANSSON)
-qbd_layer(nbdserver qbd_consensus qbd_base)
-
-foreach(daemon replica nbdserver)
-  if(EXISTS ${CMAKE_SOURCE_DIR}/${daemon}/main.c)
-    add_executable(qbd-${daemon} ${daemon}/main.c)
-    target_link_libraries(qbd-${daemon} PRIVATE qbd_${daemon})
-  endif()
-endforeach()
-
-if(EXISTS ${CMAKE_SOURCE_DIR}/tools/CMakeLists.txt)
-  add_subdirectory(tools)
-endif()
+# Each folder builds one library. tests/lint/check_layers enforces which may include which.
+add_subdirectory(base)
+add_subdirectory(consensus)
+add_subdirectory(replica)
+add_subdirectory(nbdserver)
+add_subdirectory(tools)
 add_subdirectory(tests)

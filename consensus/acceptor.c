@@ -6,7 +6,7 @@
  *  - promised rises in memory at once: from then on lower ballots are refused, durable or not.
  *  - one stream at a time: Accepts count only on the link whose Open was answered under the promised ballot, so the
  *    late bytes of an older connection change nothing. */
-#include "base/mark.h"
+#include "base/util/mark.h"
 #include "consensus/acceptor_internal.h"
 
 /* ---- effects ---- */

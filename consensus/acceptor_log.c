@@ -6,7 +6,7 @@
  *    prefix.
  *  - a log only ever holds what some proposer's log held through the same slot (log matching): equal (slot, e) means
  *    equal prefixes. */
-#include "base/mark.h"
+#include "base/util/mark.h"
 #include "consensus/acceptor_internal.h"
 
 bool acceptor_is_lost(const struct acceptor *a, uint64_t slot)

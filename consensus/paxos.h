@@ -6,7 +6,7 @@
 #ifndef QBD_CONSENSUS_PAXOS_H
 #define QBD_CONSENSUS_PAXOS_H
 
-#include "base/msg.h"
+#include "base/proto/msg.h"
 
 /* Bounds on what somebody else may ask of an acceptor: a slip in a configuration must not lock a group for a year. */
 #define PAXOS_LEASE_MAX_NS (600 * NS_PER_S)

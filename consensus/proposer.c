@@ -5,7 +5,7 @@
  *  - an answer counts only under the current ballot, from a link that is up.
  *  - a lease is counted from the send time of the request that it answers, shortened by the drift bound, and only up to
  *    what was asked for. */
-#include "base/mark.h"
+#include "base/util/mark.h"
 #include "consensus/proposer_internal.h"
 
 /* ---- effects ---- */

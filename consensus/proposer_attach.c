@@ -5,7 +5,7 @@
  *  - a round is above everything heard and never used twice.
  *  - own writes of a lost ballot stay in cell.own until the own next session start is chosen: only then is a place that
  *    they do not have in the log out of reach for ever. */
-#include "base/mark.h"
+#include "base/util/mark.h"
 #include "consensus/proposer_internal.h"
 
 #define BACKOFF_MIN_NS (10 * NS_PER_MS)

@@ -6,7 +6,7 @@
  *    nothing that follows from it is sent before.
  *  - ring cells in (floor, next) belong to the chosen log while one is chosen: cell.e is its ballot there, cell.entry
  *    (if any) its value. */
-#include "base/mark.h"
+#include "base/util/mark.h"
 #include "consensus/proposer_internal.h"
 
 /* ---- P2: the choice of a log ---- */

@@ -10,7 +10,7 @@
 
 #include <errno.h>
 
-#include "base/mark.h"
+#include "base/util/mark.h"
 
 static uint64_t entry_bytes(const struct entry *e)
 {

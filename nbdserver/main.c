@@ -1,4 +1,4 @@
-/* qbd-nbdserver: the command line, credentials, threads and signals of a front end. The work is done by service.c, once for each thread, and team.c.
+/* qbd-nbdserver: the command line, credentials, threads and signals of a front end. The work is done by service.c, once for each thread, and nbdserver/threads.c.
  *
  * SIGTERM ends it in order: no new requests, those under way complete, leases are released, exit 0. A second signal cuts that short.
  * SIGHUP makes it read its TLS credentials again. */
@@ -9,12 +9,12 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/daemon.h"
-#include "base/error.h"
-#include "base/log.h"
-#include "base/tls.h"
-#include "base/uring.h"
-#include "nbdserver/team.h"
+#include "base/daemon/daemon.h"
+#include "base/io/error.h"
+#include "base/util/log.h"
+#include "base/tls/tls.h"
+#include "base/uring/uring.h"
+#include "nbdserver/threads.h"
 
 #define PAYLOAD_LIMIT_DEFAULT (UINT64_C(128) << 20)
 #define PAYLOAD_LIMIT_MIN (UINT64_C(34) << 20) /* one request of 32 MiB at any offset must fit */

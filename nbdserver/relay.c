@@ -9,8 +9,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/log.h"
-#include "base/mark.h"
+#include "base/util/log.h"
+#include "base/util/mark.h"
 
 #define LOOK_NS (100 * NS_PER_MS) /* how often a standby looks for the holder */
 #define PING_NS NS_PER_S

@@ -3,16 +3,16 @@
 #ifndef QBD_NBDSERVER_RELAY_H
 #define QBD_NBDSERVER_RELAY_H
 
-#include "base/error.h"
-#include "nbdserver/nbd_link.h"
-#include "nbdserver/volume.h"
+#include "base/io/error.h"
+#include "nbdserver/nbd/client.h"
+#include "nbdserver/volume/volume.h"
 
 struct relay {
     /* the owner's, set before relay_open() */
     struct reactor *reactor;
     const struct cluster_config *config;
     struct volume *volume;
-    struct tls *tls;                               /* the cluster's, as nbd_link.h has it */
+    struct tls *tls;                               /* the cluster's, as nbdserver/nbd/client.h has it */
     uint64_t fail_after_ns;                        /* as in volume_options, for what can be sent to nobody */
     void (*on_state)(void *user, struct relay *r); /* export.attached or export.refused changed */
     void *user;

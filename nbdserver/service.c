@@ -6,9 +6,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/error.h"
-#include "base/log.h"
-#include "nbdserver/team.h"
+#include "base/io/error.h"
+#include "base/util/log.h"
+#include "nbdserver/threads.h"
 
 /* Returns the errno that keeps new clients out of this service, or 0. */
 static int own_accept_error(const struct service *s)

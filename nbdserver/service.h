@@ -6,14 +6,14 @@
  * service_stop() ends: no new requests, those under way complete, leases are released. A majority that does not come back within a few seconds cuts
  * that short.
  *
- * A front end of several threads is as many services, each on a reactor of its own (team.h). */
+ * A front end of several threads is as many services, each on a reactor of its own (nbdserver/threads.h). */
 #ifndef QBD_NBDSERVER_SERVICE_H
 #define QBD_NBDSERVER_SERVICE_H
 
-#include "nbdserver/nbd_conn.h"
-#include "nbdserver/operator_server.h"
+#include "nbdserver/nbd/conn.h"
+#include "nbdserver/admin.h"
 #include "nbdserver/relay.h"
-#include "nbdserver/volume.h"
+#include "nbdserver/volume/volume.h"
 
 #define SERVICE_LISTENERS_MAX 16
 #define SERVICE_DRAIN_TIMEOUT_NS (5 * NS_PER_S)
@@ -26,7 +26,7 @@ struct service_options {
     uint64_t retain_bytes, inflight_bytes, fail_after_ns; /* as in volume_options */
     struct tls *cluster_tls;                              /* towards replicas, operators and other front ends; NULL: plain text */
     struct tls *client_tls;                               /* for NBD clients; NULL: none */
-    bool client_tls_is_cluster;                           /* as tls_is_cluster in nbd_conn.h */
+    bool client_tls_is_cluster;                           /* as tls_is_cluster in nbdserver/nbd/conn.h */
     bool tls_required;                                    /* of them */
 };
 
@@ -83,7 +83,7 @@ void service_stop(struct service *s);
 bool service_free(struct service *s);
 bool service_is_idle(const struct service *s); /* service_free() would say true */
 
-/* ---- for team.c ---- */
+/* ---- for nbdserver/threads.c ---- */
 
 struct service_sums {
     uint64_t clients, requests, errors, payload_bytes, memory_bytes, memory_held_bytes;

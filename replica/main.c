@@ -8,10 +8,10 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/daemon.h"
-#include "base/error.h"
-#include "base/log.h"
-#include "base/thread.h"
+#include "base/daemon/daemon.h"
+#include "base/io/error.h"
+#include "base/util/log.h"
+#include "base/util/thread.h"
 #include "replica/store/datadir.h"
 #include "replica/shards.h"
 

@@ -8,7 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/mark.h"
+#include "base/util/mark.h"
 #include "replica/shards.h"
 
 #define LARGEST_WRITE_SLABS (ENTRY_MAX_BLOCKS / SLAB_BLOCKS)

@@ -7,8 +7,8 @@
 #ifndef QBD_REPLICA_REPLICA_H
 #define QBD_REPLICA_REPLICA_H
 
-#include "base/config.h"
-#include "base/io.h"
+#include "base/daemon/config.h"
+#include "base/io/io.h"
 #include "replica/store/store.h"
 
 struct replica;

@@ -2,16 +2,16 @@
 #ifndef QBD_REPLICA_REPLICA_INTERNAL_H
 #define QBD_REPLICA_REPLICA_INTERNAL_H
 
-#include "base/crc32c.h"
-#include "base/error.h"
-#include "base/log.h"
-#include "base/newcomers.h"
-#include "base/wire.h"
+#include "base/util/crc32c.h"
+#include "base/io/error.h"
+#include "base/util/log.h"
+#include "base/proto/pending_conn.h"
+#include "base/proto/wire.h"
 #include "consensus/acceptor.h"
-#include "replica/copy.h"
+#include "replica/resync/resync.h"
 #include "replica/replica.h"
 #include "replica/storage_watch.h"
-#include "replica/reports.h"
+#include "replica/group/reports.h"
 
 #define CATCHUP_PIECE_BYTES (4u << 20)
 #define CATCHUP_PIECE_ENTRIES 1024u
@@ -46,17 +46,17 @@ struct session {
     uint64_t group;           /* of the last frame, where there are several shards and this one has it; 0: look where it is */
     struct newcomer newcomer; /* until it said HELLO, and again once it was refused */
     bool paused;              /* it holds too much that there is no room for */
-    bool slow;                /* it does not take its answers (answers.c), ... */
+    bool slow;                /* it does not take its answers (replica/server/reply_budget.c), ... */
     bool leaving;             /* ... or has to, before it goes to another shard */
-    unsigned asking;          /* requests of it that other shards have not answered (shards_ask.c) */
+    unsigned asking;          /* requests of it that other shards have not answered (replica/shards_admin.c) */
     struct list owing;        /* in replica.owing, or by itself */
     uint64_t reading_bytes;
     int64_t taken_bytes; /* when it was in replica.owing and last took something, at took_ns */
     uint64_t took_ns;
     uint64_t brought_ns; /* likewise, when it last let nobody wait for the rest of a message */
-    struct list held;    /* ACCEPTs that there was no room for (hold.c) */
+    struct list held;    /* ACCEPTs that there was no room for (replica/server/accept_backlog.c) */
     uint64_t held_bytes;
-    bool takes_log; /* a piece of it is on its way (donate_log.c) */
+    bool takes_log; /* a piece of it is on its way (replica/resync/catchup_source.c) */
     enum node_role role;
     struct uuid identity;
     char name[NAME_MAX_BYTES];
@@ -92,7 +92,7 @@ struct peer {
     uint32_t index;                        /* the other replica's, in replica.peers */
     struct replica_group *group;           /* it is for this one alone; NULL: for all */
     bool apart;                            /* the other replica wants one for each group: this one is not used */
-    uint64_t scrub_pass, scrub_connect_ns; /* scrub_compare.c: when it was tried last, and may be again */
+    uint64_t scrub_pass, scrub_connect_ns; /* replica/scrub/compare.c: when it was tried last, and may be again */
     uint64_t gave_log_ns;                  /* when it did so last, for whatever group */
     struct replica_config config;          /* of the configuration, or as ADDRESS told */
     enum { PEER_DOWN, PEER_CONNECTING, PEER_UP } state;
@@ -220,7 +220,7 @@ struct replica {
     struct error_filter session_log_filter; /* a daemon that is refused tries again and again */
     struct list owing;                      /* sessions that have much to take */
     struct timer answers_timer;
-    struct list donations; /* of the log, that wait for their turn (donate_log.c) */
+    struct list donations; /* of the log, that wait for their turn (replica/resync/catchup_source.c) */
     struct timer donations_timer;
     struct list groups;
     struct list spare_reads; /* struct pending_read */
@@ -280,13 +280,13 @@ void replica_begin(struct replica *r);
 /* Is there room for entries of all groups? */
 bool replica_has_room(const struct replica *r);
 
-/* hold.c: ACCEPTs that wait for room */
+/* replica/server/accept_backlog.c: ACCEPTs that wait for room */
 bool hold_accept(struct session *s, struct replica_group *g, const struct msg *m); /* true: it is kept */
 void hold_drop(struct session *s, const struct replica_group *g);                  /* NULL: of all groups */
 void hold_release(struct replica *r);                                              /* as far as there is room, or it need not wait for any */
 bool hold_is_full(const struct session *s);                                        /* it is not to bring more now */
 
-/* session.c */
+/* replica/server/conn.c */
 struct json_t;
 void session_accept(struct listener *l, struct conn *c);
 void session_send_status(struct session *s, uint64_t cookie, struct json_t *status);
@@ -295,7 +295,7 @@ void session_close_frontends(struct replica *r);
 void session_hello(const struct replica *r, struct msg *m);
 void session_pause(struct session *s); /* reads from it, or not, as `paused`, `slow` and `asking` say */
 
-/* answers.c */
+/* replica/server/reply_budget.c */
 void answers_init(struct replica *r);
 /* After each message: does it owe too much? */
 void answers_look(struct session *s);
@@ -306,7 +306,7 @@ bool answers_come_first(struct session *s);
 void answers_begin(struct session *s, uint32_t nblocks);
 void answers_end(struct session *s, uint32_t nblocks);
 
-/* serve_read.c */
+/* replica/server/read.c */
 void serve_read(struct session *s, struct replica_group *g, const struct msg *m);
 void serve_waiting_reads(struct replica_group *g);
 void serve_drop_reads(struct replica_group *g);
@@ -315,7 +315,7 @@ void serve_free_spares(struct replica *r);
  * ENTRY_MAX_BLOCKS / 2 + 1. */
 unsigned serve_payload(const struct session *s, struct store_read *r, const uint64_t *skip, struct segment *segs, uint32_t *ret_bytes);
 
-/* donate.c: what peers ask of the own store */
+/* replica/resync/source.c: what peers ask of the own store */
 void donate_regions(struct session *s, struct replica_group *g, const struct msg *m);
 void donate_chunks(struct session *s, struct replica_group *g, const struct msg *m);
 void donate_image(struct session *s, struct replica_group *g, const struct msg *m);
@@ -393,12 +393,12 @@ void divergence_peer_changed(struct replica_group *g, struct peer *p);
 /* Appends `log_diverged` to the JSON array if there is a contradiction. */
 void divergence_report(const struct replica_group *g, struct json_t *problems);
 
-/* donate_log.c */
+/* replica/resync/catchup_source.c */
 void donate_log_init(struct replica *r);
 void donate_log_stop(struct replica *r);
 void donate_log(struct session *s, struct replica_group *g, const struct msg *m); /* a CATCHUP */
 
-/* copy.c */
+/* replica/resync/resync.c */
 void copy_init(struct replica_group *g);
 void copy_resume(struct replica_group *g);   /* after recovery */
 void copy_has_room(struct replica_group *g); /* the store wrote back what it had */
@@ -418,7 +418,7 @@ void copy_give_way(struct replica_group *g, uint64_t in_ns);
 void copy_listed(struct replica_group *g);
 void copy_filled(struct replica_group *g);
 
-/* copy_list.c */
+/* replica/resync/list.c */
 void copy_list_begin(struct replica_group *g);
 void copy_list_drop(struct replica_group *g);
 void copy_list_timeout(struct replica_group *g);
@@ -426,7 +426,7 @@ void copy_list_peer_changed(struct replica_group *g, struct peer *p);
 void copy_list_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new);
 void copy_list_on_msg(struct replica_group *g, struct peer *p, const struct msg *m);
 
-/* copy_fill.c */
+/* replica/resync/fill.c */
 void copy_fill_begin(struct replica_group *g);
 void copy_fill_stop(struct replica_group *g);
 void copy_fill_tick(struct replica_group *g);
@@ -437,7 +437,7 @@ void copy_avoid(struct replica_group *g, const struct peer *p, uint64_t ns);
 void copy_vouch(const struct replica_group *g, struct log_pos *ret);
 void copy_is_ahead(struct replica_group *g, const struct log_pos *at);
 
-/* copy_image.c */
+/* replica/resync/fetch.c */
 /* Asks for these blocks (bits, from the chunk's first) of some donor. False: not now. */
 bool copy_image_want(struct replica_group *g, uint64_t chunk, const uint64_t *want);
 void copy_image_ask(struct copy_request *rq);
@@ -457,7 +457,7 @@ void scrub_on_request(struct session *s, const struct msg *m);
 /* A pass of this number, over this group (0: all) and the metadata. */
 void scrub_order(struct replica *r, uint64_t id, uint64_t group, bool full_rate);
 void scrub_answer_request(struct session *s, const struct msg *m, uint64_t id); /* 0: there is no such group */
-/* scrub_compare.c */
+/* replica/scrub/compare.c */
 void scrub_peer_changed(struct peer *p);
 void scrub_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new);
 void scrub_on_answer(struct peer *p, const struct msg *m);

@@ -1,11 +1,11 @@
-/* Several shards as one replica: see shards.h. What operators ask of all of them is in shards_ask.c. */
+/* Several shards as one replica: see shards.h. What operators ask of all of them is in replica/shards_admin.c. */
 #include "replica/shards.h"
 
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/mark.h"
+#include "base/util/mark.h"
 #include "replica/replica_internal.h"
 #include "replica/shards_internal.h"
 

@@ -5,7 +5,7 @@
 #ifndef QBD_REPLICA_SHARDS_H
 #define QBD_REPLICA_SHARDS_H
 
-#include "base/wire.h"
+#include "base/proto/wire.h"
 #include "replica/replica.h"
 
 #define SHARDS_STATUS_WAIT_NS NS_PER_S /* a thread that does not say its part by then is named as missing */

@@ -1,4 +1,4 @@
-/* What shards.c and shards_ask.c share. */
+/* What shards.c and replica/shards_admin.c share. */
 #ifndef QBD_REPLICA_SHARDS_INTERNAL_H
 #define QBD_REPLICA_SHARDS_INTERNAL_H
 
@@ -13,7 +13,7 @@ void shard_return(struct shard_call *c);
 
 bool shards_have(struct shards *sh, uint64_t group);
 
-/* status_join.c: the status of the replica from those of its shards; NULL: that one did not come. The first's is there. The caller's reference. */
+/* replica/status_merge.c: the status of the replica from those of its shards; NULL: that one did not come. The first's is there. The caller's reference. */
 json_t *status_join(json_t *const *part, unsigned n);
 
 #endif

@@ -1,8 +1,8 @@
 /* The replica's STATUS: the truth for an operator, as JSON. What `qbd status --json` makes of it is in docs/operations.md. */
 #include "replica/replica_internal.h"
 
-#include "replica/problem.h"
-#include "replica/scrub_status.h"
+#include "replica/group/problem.h"
+#include "replica/scrub/status.h"
 
 static enum group_state state_of(const struct replica_group *g)
 {

@@ -4,8 +4,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/mark.h"
-#include "replica/problem.h"
+#include "base/util/mark.h"
+#include "replica/group/problem.h"
 #include "replica/shards.h"
 
 #define TEXT_BYTES 640

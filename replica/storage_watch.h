@@ -6,7 +6,7 @@
 #ifndef QBD_REPLICA_STORAGE_WATCH_H
 #define QBD_REPLICA_STORAGE_WATCH_H
 
-#include "base/io.h"
+#include "base/io/io.h"
 
 #define STORAGE_CHECK_NS NS_PER_S /* from the end of one check to the start of the next */
 

@@ -1,11 +1,3 @@
-# The simulator's I/O boundary is a library that unit tests use too.
-file(GLOB sim_sources CONFIGURE_DEPENDS sim/*.c)
-list(FILTER sim_sources EXCLUDE REGEX "/(main|test_[a-z_]*)\\.c$")
-if(sim_sources)
-  add_library(qbd_sim STATIC ${sim_sources})
-  target_link_libraries(qbd_sim PUBLIC qbd_base)
-endif()
-
 # python_test(NAME SECONDS SCRIPT [ARGUMENT ...]): one that starts daemons. On SIGTERM it ends them, wherever they are; ctest's own limit is a SIGKILL, so it must never come first.
 function(python_test name limit script)
   add_test(NAME ${name} COMMAND timeout --foreground --kill-after=60 ${limit} /usr/bin/python3 ${CMAKE_CURRENT_SOURCE_DIR}/${script} ${ARGN} WORKING_DIRECTORY ${CMAKE_CURRENT_BINARY_DIR})
@@ -14,12 +6,11 @@ function(python_test name limit script)
 endfunction()
 
 if(CMOCKA_FOUND)
+  add_subdirectory(lib)
   add_subdirectory(unit)
 endif()
 foreach(suite sim mutants model nbd cluster kernel fuzz bench)
-  if(EXISTS ${CMAKE_CURRENT_SOURCE_DIR}/${suite}/CMakeLists.txt)
-    add_subdirectory(${suite})
-  endif()
+  add_subdirectory(${suite})
 endforeach()
 add_subdirectory(lint)
 add_subdirectory(tiers) # must be last

@@ -13,9 +13,17 @@ endif()
 find_package(Threads REQUIRED)
 
 # All but main.c, so that tests can link it.
-file(GLOB tools_sources CONFIGURE_DEPENDS *.c)
-list(FILTER tools_sources EXCLUDE REGEX "/main\\.c$")
-add_library(qbd_tools STATIC ${tools_sources})
+add_library(qbd_tools STATIC
+  admin/client.c admin/cluster_args.c admin/cluster_dir.c admin/health.c admin/pki.c
+  admin/rebuild.c admin/rebuild_config.c admin/rebuild_plan.c admin/rebuild_progress.c
+  admin/rebuild_session.c admin/stream.c admin/view.c
+  attach/attach.c attach/disk_user.c attach/netlink.c
+  bench/histogram.c bench/journal.c bench/report.c bench/run.c bench/verify.c
+  common/cli.c common/clock.c common/outcome.c common/process.c common/table.c
+  local/local.c local/start.c local/status.c local/tls.c
+  metrics/collect.c metrics/http.c metrics/metrics.c metrics/table.c metrics/text.c
+  qbd/attach.c qbd/bench.c qbd/metrics.c qbd/pki.c qbd/rebuild.c qbd/recover.c qbd/scrub.c
+  qbd/status.c qbd/trace.c qbd/volume.c)
 target_link_libraries(qbd_tools PUBLIC qbd_base PkgConfig::JANSSON PkgConfig::SMARTCOLS PkgConfig::MICROHTTPD PkgConfig::LIBNBD PkgConfig::MNL Threads::Threads m)
-add_executable(qbd main.c)
+add_executable(qbd qbd/main.c)
 target_link_libraries(qbd PRIVATE qbd_tools)

@@ -13,10 +13,10 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
-#include "base/error.h"
-#include "base/log.h"
-#include "replica/store/salvage.h"
-#include "replica/store/superblock.h"
+#include "base/io/error.h"
+#include "base/util/log.h"
+#include "replica/store/disk/salvage.h"
+#include "replica/store/disk/superblock.h"
 
 #define LOCK_WAIT_MS 10000u                 /* a killed daemon's I/O may still be landing; the lock is free when it has */
 #define META_PAGES 8192u                    /* 64 MiB of meta: 4 TiB of slabs, in 4.8 TiB of regions that were ever written to */

@@ -1,8 +1,8 @@
 /* A replica's data directory on the host's file system: made by `qbd-replica format`, opened and locked by the daemon. */
-#ifndef QBD_REPLICA_DATADIR_H
-#define QBD_REPLICA_DATADIR_H
+#ifndef QBD_REPLICA_STORE_DATADIR_H
+#define QBD_REPLICA_STORE_DATADIR_H
 
-#include "base/uring.h"
+#include "base/uring/uring.h"
 #include "replica/store/store.h"
 
 struct datadir {

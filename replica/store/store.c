@@ -6,7 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/mark.h"
+#include "base/util/mark.h"
 
 void *store_calloc(size_t n, size_t size)
 {

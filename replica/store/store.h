@@ -12,11 +12,11 @@
  * from redo on.
  *  - slabs used = mapped by a leaf or holding leaves, in the bitmap of the root in force or pending; free = the rest.
  */
-#ifndef QBD_REPLICA_STORE_H
-#define QBD_REPLICA_STORE_H
+#ifndef QBD_REPLICA_STORE_STORE_H
+#define QBD_REPLICA_STORE_STORE_H
 
 #include "consensus/paxos.h"
-#include "replica/store/wal.h"
+#include "replica/store/wal/wal.h"
 
 struct store;
 struct keeper;

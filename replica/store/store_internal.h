@@ -1,30 +1,30 @@
 /* What the files of the store share: its structures, and the calls between them.
  *
  * - store.c: groups, persistence, durability, room and credits
- * - store_log.c: slots of a group's log: index and runs
- * - store_open.c, store_replay.c: from disk to memory; replay of the WAL
- * - store_format.c: a new data directory's meta
+ * - replica/store/map/slot_index.c: slots of a group's log: index and runs
+ * - replica/store/open.c, replica/store/replay.c: from disk to memory; replay of the WAL
+ * - replica/store/mkfs.c: a new data directory's meta
  * - overlay.c: what was applied and not yet written back, in memory
  * - map.c: regions, leaves and their cache
- * - slabs.c: bitmap, reservations, growth
- * - large.c, large_value.c, kept_slabs.c: writes that go to disk once (docs/large-writes.md)
- * - write_back.c, write_pace.c: the frozen overlay to the extents, leaves to their other places; how fast
+ * - replica/store/map/allocator.c: bitmap, reservations, growth
+ * - large.c, replica/store/write/large_read.c, replica/store/map/slab_refs.c: writes that go to disk once (docs/large-writes.md)
+ * - write_back.c, replica/store/write/throttle.c: the frozen overlay to the extents, leaves to their other places; how fast
  * - checkpoint.c: the cycle: commit records, freeze, write-back, meta, root
- * - store_read.c, store_repair.c: reads; damaged blocks and their repair
- * - store_spans.c: what takes room, and what is zero
- * - unknown.c: which blocks are unknown since a jump
- * - store_scrub.c, store_digest.c: reading everything back; comparison with peers (docs/rebuild.md section 9)
- * - store_jump.c, store_copy.c, store_donor.c: the jump, the copy at the target, the copy at the donor (docs/rebuild.md)
+ * - replica/store/read.c, replica/store/repair/repair.c: reads; damaged blocks and their repair
+ * - replica/store/block_status.c: what takes room, and what is zero
+ * - replica/store/map/stale.c: which blocks are unknown since a jump
+ * - replica/store/repair/scrub.c, replica/store/repair/digest.c: reading everything back; comparison with peers (docs/rebuild.md section 9)
+ * - replica/store/repair/resync_begin.c, replica/store/repair/resync_target.c, replica/store/repair/resync_source.c: the jump, the copy at the target, the copy at the donor (docs/rebuild.md)
  *
  * One region (64 MiB of a group's addresses) carries all that is known about it in memory: overlay, cached leaves,
  * reservations, damage. So an entry costs one lookup, and a checkpoint goes through regions in order of addresses. */
-#ifndef QBD_REPLICA_STORE_INTERNAL_H
-#define QBD_REPLICA_STORE_INTERNAL_H
+#ifndef QBD_REPLICA_STORE_STORE_INTERNAL_H
+#define QBD_REPLICA_STORE_STORE_INTERNAL_H
 
-#include "base/error.h"
-#include "base/crc32c.h"
+#include "base/io/error.h"
+#include "base/util/crc32c.h"
 #include "replica/store/store.h"
-#include "replica/store/keeper.h"
+#include "replica/store/disk/superblock_writer.h"
 
 #define STORE_SLOTS_MAX (1u << 18) /* a group's log is kept to this many slots; credits say so */
 #define COMMIT_EVERY_SLOTS 64u     /* a COMMIT record among the appends */
@@ -106,7 +106,7 @@ struct slot_ref {
     bool gone;    /* one of them holds something else by now: peers can't get the value here */
 };
 
-/* kept_slabs.c: whose value a slab holds. */
+/* replica/store/map/slab_refs.c: whose value a slab holds. */
 struct kept_slab {
     uint32_t slab; /* SLAB_NONE: none */
     uint32_t page; /* the group's */
@@ -452,7 +452,7 @@ struct store {
     bool unvouched;                     /* the log refers to slabs since the last cycle began */
     int64_t large_trend;                /* above 0: the slabs that were wanted lately were mostly for large writes */
     bool fresh_wanted;                  /* a large write found none: some are to be ahead of need from now on */
-    struct kept_slab *kept_table;       /* kept_slabs.c: a hash table; cap is a power of two */
+    struct kept_slab *kept_table;       /* replica/store/map/slab_refs.c: a hash table; cap is a power of two */
     uint32_t kept_cap, n_kept;
     struct keeper_request check; /* the scrub's, of the superblock, for: */
     struct store_scrub_meta *superblock_check;
@@ -498,7 +498,7 @@ struct store {
     uint64_t reads_in_flight[2]; /* by epoch & 1: reads of data blocks, and the scrub's of leaves and meta */
     struct list repairs;
 
-    /* copies: requests (struct pending in store_copy.c) in the order in which they were begun */
+    /* copies: requests (struct pending in replica/store/repair/resync_target.c) in the order in which they were begun */
     struct list copies;
     uint64_t copy_bytes;     /* requested or waiting */
     uint64_t clean_bytes[2]; /* installed, by overlay generation */
@@ -538,7 +538,7 @@ void store_wal_durable(void *user, uint64_t token);
 void store_wal_placed(void *user, const struct entry *e, struct wal_place place);
 void store_wal_error(void *user, int err);
 
-/* store_log.c */
+/* replica/store/map/slot_index.c */
 void runs_append(struct paxos_log *l, uint64_t slot, const struct ballot *e);
 void runs_cut(struct paxos_log *l, uint64_t slot); /* slots >= slot are gone */
 void runs_trim(struct paxos_log *l, uint64_t floor);
@@ -564,7 +564,7 @@ const struct oref *overlay_find_ref(const struct store *s, const struct region *
 void overlay_drop_leaf(struct store *s, struct region *r, unsigned gen, unsigned l);
 bool overlay_is_empty(const struct store *s, unsigned gen);
 
-/* slabs.c */
+/* replica/store/map/allocator.c */
 void slabs_init(struct store *s);
 void slabs_count(struct store *s); /* after the bitmap was loaded */
 void slabs_free_memory(struct store *s);
@@ -642,7 +642,7 @@ void large_release_dropped(struct store *s, unsigned gen); /* the generation is 
 bool large_wants_cycle(const struct store *s);
 void large_free(struct store *s);
 
-/* large_value.c */
+/* replica/store/write/large_read.c */
 /* The value of an applied slot with a reference: as store_value. -ESTALE: it was overwritten since. */
 void large_value(struct store *s, struct group *g, uint64_t slot, const struct ballot *e, void (*fn)(void *user, struct entry *e, int err), void *user);
 /* Recovery: reads the slabs of an entry that is not applied. An error: its value is lost. */
@@ -650,7 +650,7 @@ void large_fill(struct store *s, struct group *g, uint64_t slot, void (*fn)(void
 bool large_is_read(const struct store *s, uint64_t slab);
 void large_values_free(struct store *s);
 
-/* kept_slabs.c */
+/* replica/store/map/slab_refs.c */
 void kept_add(struct store *s, const struct group *g, uint64_t slot, const struct slot_ref *ref);
 void kept_remove(struct store *s, const struct group *g, uint64_t slot, const struct slot_ref *ref);
 /* It is about to hold something else. */
@@ -695,7 +695,7 @@ struct dev *leaf_place(const struct store *s, const struct region *r, unsigned l
 uint64_t leaf_own_place(const struct store *s, const struct region *r, unsigned l, unsigned bit);
 void map_free(struct store *s);
 
-/* unknown.c */
+/* replica/store/map/stale.c */
 static inline bool leaf_unknown(const struct region *r, unsigned l)
 {
     return r->entry->unknown >> l & 1;
@@ -719,7 +719,7 @@ void write_back_begin(struct store *s); /* after the freeze */
 void write_back_advance(struct store *s);
 void write_back_free(struct store *s);
 
-/* write_pace.c */
+/* replica/store/write/throttle.c */
 /* wal_budget: how many bytes of appends the cycle may take at most, where room allows it. */
 void write_pace_begin(struct store *s, uint64_t wal_budget);
 void write_pace_end(struct store *s);
@@ -742,16 +742,16 @@ void cycle_advance(struct store *s);
 bool store_dirty(const struct store *s);
 uint64_t store_wal_keep(const struct store *s); /* old log behind redo, for peers that catch up */
 
-/* store_read.c: the epoch that a read of the disk belongs to; a checkpoint writes nothing before all reads from before it are over */
+/* replica/store/read.c: the epoch that a read of the disk belongs to; a checkpoint writes nothing before all reads from before it are over */
 size_t reading_bytes(void);
 uint64_t reads_begin(struct store *s);
 void reads_over(struct store *s, uint64_t epoch);
 
-/* witness.c: fn is called when the disk gives something, though not what was asked for before; else the process ends, and its restart looks again. */
+/* replica/store/repair/disk_probe.c: fn is called when the disk gives something, though not what was asked for before; else the process ends, and its restart looks again. */
 void witness_ask(struct store *s, void (*fn)(void *user), void *user);
 void witnesses_free(struct store *s);
 
-/* store_repair.c */
+/* replica/store/repair/repair.c */
 struct bad_leaf *bad_leaf_make(struct region *r, unsigned l);
 void bad_found(struct store *s, struct region *r, unsigned l, const uint64_t bits[LEAF_BLOCKS / 64]);
 void bad_cleared(struct store *s, struct region *r, unsigned l, unsigned first, unsigned n);
@@ -760,7 +760,7 @@ void repairs_on_applied(struct store *s, struct group *g);
 void repairs_drop(struct store *s, struct group *g); /* a jump: -ECANCELED */
 void repairs_free(struct store *s);
 
-/* store_digest.c */
+/* replica/store/repair/digest.c */
 /* Is the block's content not what the majority of the replicas has? */
 static inline bool block_disowned(const struct region *r, unsigned l, unsigned i)
 {
@@ -768,15 +768,15 @@ static inline bool block_disowned(const struct region *r, unsigned l, unsigned i
     return b && bit_get(b->disowned, i);
 }
 
-/* store_donor.c */
+/* replica/store/repair/resync_source.c */
 /* No lower than the last slot that changed the chunk. p: the leaf, or NULL: not at hand, or there is none. */
 uint64_t chunk_changed_at(const struct region *r, unsigned l, unsigned c, const struct leaf *p);
 
-/* store_jump.c */
+/* replica/store/repair/resync_begin.c */
 void jump_poll(struct store *s); /* at the end of a turn without a cycle: drains that are over, before another begins */
 void jump_on_root(struct store *s, struct group *g);
 
-/* store_copy.c */
+/* replica/store/repair/resync_target.c */
 void copies_on_applied(struct store *s, struct group *g);
 void copies_drop(struct store *s, struct group *g);
 void copies_reserve_again(struct store *s);
@@ -784,7 +784,7 @@ void copies_free(struct store *s);
 void copy_on_root(struct store *s, struct group *g);
 void copy_cancel_completion(struct group *g);
 
-/* store_open.c */
+/* replica/store/open.c */
 void page_seal(struct meta_header *h, enum meta_kind kind, uint64_t checkpoint, uint64_t group, uint64_t number);
 bool page_ok(const struct meta_header *h, enum meta_kind kind, uint64_t group, uint64_t number, uint64_t checkpoint);
 void root_seal(struct root *r);
@@ -795,7 +795,7 @@ static inline uint64_t meta_place(uint64_t page, bool bit)
 void opening_begin(struct store *s);
 void opening_free(struct store *s);
 
-/* store_replay.c */
+/* replica/store/replay.c */
 void replay_begin(struct store *s);
 void replay_seed(struct store *s, struct group *g, const struct group_page *p);
 /* The end of opening: err 0, or why not. */

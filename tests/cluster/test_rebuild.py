@@ -7,7 +7,7 @@ import os
 import subprocess
 import time
 
-from qbdtest import BIN, MIB, REPLICAS, SCALE, Failure, fio, main, require, say, verify
+from qbdtest import BIN, MIB, REPLICAS, SCALE, Failure, fio, main, require, say, verify, wait_until
 
 ROUNDS = int(os.environ.get("QBD_ROUNDS", "2"))
 

@@ -1,7 +1,7 @@
 #include "tests/fuzz/frames.h"
 
-#include "base/crc32c.h"
-#include "base/wire_format.h"
+#include "base/util/crc32c.h"
+#include "base/proto/format.h"
 
 #define FILL 0x5a /* each byte of a made-up block */
 

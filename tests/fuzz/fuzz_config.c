@@ -5,10 +5,10 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "base/config.h"
-#include "base/log.h"
+#include "base/daemon/config.h"
+#include "base/util/log.h"
 #include "tests/fuzz/fuzz.h"
-#include "tools/config_print.h"
+#include "base/daemon/config_write.h"
 
 struct file {
     int fd;

@@ -4,7 +4,7 @@
  * It answers by the rules, the volume goes on serving, and in the end nothing is left. */
 #include "nbdserver/service.h"
 #include "tests/fuzz/frames.h"
-#include "tests/unit/volume_harness.h"
+#include "tests/lib/nbdserver/volume_harness.h"
 
 #define FRAMES_MAX 64u
 #define ADDRESS "frontend-1:9"

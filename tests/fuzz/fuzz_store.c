@@ -4,7 +4,7 @@
  * It is refused with a sentence, or it opens; then a block is what was written, or is called bad. Where checksums
  * were made right what is read is anybody's guess, but reading and closing go well. */
 #include "tests/fuzz/fuzz.h"
-#include "tests/unit/store_harness.h"
+#include "tests/lib/store/store_harness.h"
 
 #define GROUP_BLOCKS 1100u /* three leaves */
 #define EXTENTS 2u

@@ -11,11 +11,11 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "base/log.h"
-#include "base/tls_stream.h"
-#include "base/uring.h"
-#include "nbdserver/nbd_conn.h"
-#include "nbdserver/nbd_proto.h"
+#include "base/util/log.h"
+#include "base/tls/stream.h"
+#include "base/uring/uring.h"
+#include "nbdserver/nbd/conn.h"
+#include "base/proto/nbd.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/nbd/memory_export.h"
 
@@ -71,7 +71,7 @@ static void set_up(void)
     MUST(dprintf(fd, "fuzz:abababababababababababababababab\n") > 0);
     snprintf(keys, sizeof keys, "/proc/self/fd/%d", fd);
     log_open("fuzz_tls", LOG_ERROR);
-    MUST(uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 256u << 20, .pairs = true}, &reactor, &why) == 0);
+    MUST(uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 256u << 20}, &reactor, &why) == 0);
     reactor->stopping = true; /* each run is one turn */
     nbd_server_init(&server, reactor);
     server.exports = (struct export_list){.export = exports, .n = 1, .default_export = "memory"};

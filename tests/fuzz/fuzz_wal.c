@@ -4,7 +4,7 @@
  * Recovery refuses with a sentence, or goes on: then it replays nothing that was never appended, and the next
  * recovery finds the same. */
 #include "tests/fuzz/fuzz.h"
-#include "tests/unit/wal_recovery.h"
+#include "tests/lib/store/wal_recovery.h"
 
 #define LOGS 4u
 #define EDITS_MAX 64u

@@ -3,7 +3,7 @@
 #define QBD_TESTS_FUZZ_NBD_H
 
 #include "tests/fuzz/fuzz.h"
-#include "tests/unit/nbd_harness.h"
+#include "tests/lib/nbdserver/nbd_harness.h"
 
 #define SMALL_BYTES ((64u << 10) + 123)
 

@@ -3,8 +3,8 @@
 #ifndef QBD_TESTS_NBD_MEMORY_EXPORT_H
 #define QBD_TESTS_NBD_MEMORY_EXPORT_H
 
-#include "base/io.h"
-#include "nbdserver/export.h"
+#include "base/io/io.h"
+#include "nbdserver/nbd/export.h"
 
 enum memory_mode {
     MEMORY_AT_ONCE, /* done() is called before submit() returns */

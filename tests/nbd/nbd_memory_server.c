@@ -2,18 +2,18 @@
  *
  *   nbd_memory_server LISTEN SIZE_BYTES [MAX_DELAY_US [on|required CERTIFICATES [PSK_FILE]]]
  *
- * LISTEN as in base/io.h (unix:PATH, HOST:PORT). Exports: "memory" (the default; requests complete in random order
+ * LISTEN as in base/io/io.h (unix:PATH, HOST:PORT). Exports: "memory" (the default; requests complete in random order
  * after up to MAX_DELAY_US), "other" (the same, smaller) and "readonly". Prints "ready ADDRESS" when it serves; SIGTERM
  * ends it when all requests under way are answered. With TLS "readonly" is for the certificate CN=app-1,OU=client and the key "backup" alone. */
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/config.h"
-#include "base/log.h"
-#include "base/tls.h"
-#include "base/uring.h"
-#include "nbdserver/nbd_conn.h"
+#include "base/daemon/config.h"
+#include "base/util/log.h"
+#include "base/tls/tls.h"
+#include "base/uring/uring.h"
+#include "nbdserver/nbd/conn.h"
 #include "tests/nbd/memory_export.h"
 
 #define N_EXPORTS 3

@@ -1,50 +1,54 @@
-if(CMOCKA_FOUND)
-  add_executable(test_history test_history.c cluster/history.c)
-  target_link_libraries(test_history PRIVATE PkgConfig::CMOCKA)
-  add_test(NAME unit/test_history COMMAND test_history)
-  set_tests_properties(unit/test_history PROPERTIES LABELS unit TIMEOUT 60)
-endif()
+# The simulated implementation of the I/O boundary. Unit tests use it too.
+add_library(qbd_sim STATIC
+  world/cache.c world/conn.c world/dev.c world/disk.c world/msg_queue.c world/net.c
+  world/reactor.c world/world.c)
+target_link_libraries(qbd_sim PUBLIC qbd_base)
 
-# qbd-sim: the whole cluster, simulated.
-if(TARGET qbd_replica AND TARGET qbd_nbdserver AND TARGET qbd_sim)
-  file(GLOB sim_cluster_sources CONFIGURE_DEPENDS cluster/*.c)
-  # What changes the voters there is `qbd rebuild` itself: its steps, without the files and processes of a real machine.
-  set(rebuild_sources ${CMAKE_SOURCE_DIR}/tools/rebuild.c ${CMAKE_SOURCE_DIR}/tools/rebuild_plan.c ${CMAKE_SOURCE_DIR}/tools/view.c ${CMAKE_SOURCE_DIR}/tools/health.c ${CMAKE_SOURCE_DIR}/tools/cli.c ${CMAKE_SOURCE_DIR}/tools/outcome.c)
-  add_executable(qbd-sim ${sim_cluster_sources} ${rebuild_sources})
-  target_link_libraries(qbd-sim PRIVATE qbd_sim qbd_replica qbd_nbdserver PkgConfig::JANSSON)
-  # The same seeds for ever, then seeds of this commit alone. A sanitizer's build takes ten times as long.
-  set(hunt 1..300)
-  set(fresh 100) # percent of QBD_FRESH_SEEDS
-  set(some 1..120)
-  if(QBD_SANITIZE)
-    set(hunt 201..240)
-    set(fresh 1)
-    set(some 1..12)
-  endif()
-  add_test(NAME sim/hunt COMMAND qbd-sim --seeds ${hunt} --jobs 2)
-  add_test(NAME sim/fresh COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR} ${fresh} --jobs 2 --stats)
-  add_test(NAME sim/beyond COMMAND qbd-sim --beyond --seeds ${hunt} --jobs 2)
-  add_test(NAME sim/members COMMAND qbd-sim --theme members --seeds ${some} --jobs 2)
-  add_test(NAME sim/resize COMMAND qbd-sim --theme resize --seeds ${some} --jobs 2)
-  add_test(NAME sim/restore COMMAND qbd-sim --theme restore --seeds ${some} --jobs 2)
-  add_test(NAME sim/lost COMMAND qbd-sim --theme lost --seeds ${some} --jobs 2)
-  add_test(NAME sim/status COMMAND qbd-sim --theme status --seeds ${some} --jobs 2)
-  add_test(NAME sim/threads COMMAND qbd-sim --threads --seeds ${some} --jobs 2)
-  add_test(NAME sim/beyond_copy COMMAND qbd-sim --beyond --theme copy --seeds ${some} --jobs 2)
-  set_tests_properties(sim/hunt sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore sim/status sim/threads sim/beyond_copy PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
-  set_tests_properties(sim/fresh PROPERTIES TIMEOUT 86400) # its length depends on QBD_FRESH_SEEDS
-  if(QBD_SANITIZE)
-    add_test(NAME sim/same_history COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..30)
-    add_test(NAME sim/same_history_members COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..10 --theme members)
-    set_tests_properties(sim/same_history sim/same_history_members PROPERTIES LABELS sim TIMEOUT 600 SKIP_RETURN_CODE 77)
-  endif()
-  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/regressions)
-  file(STRINGS regressions regressions REGEX "^[^#]")
-  foreach(line ${regressions})
-    string(REGEX REPLACE " *#.*" "" line "${line}")
-    separate_arguments(words UNIX_COMMAND "${line}")
-    list(POP_FRONT words name)
-    add_test(NAME sim/regression/${name} COMMAND qbd-sim ${words})
-    set_tests_properties(sim/regression/${name} PROPERTIES LABELS sim TIMEOUT 300)
-  endforeach()
+# qbd-sim runs a whole cluster. It includes the logic of `qbd rebuild` and `qbd status`.
+set(tool_sources admin/health.c admin/rebuild.c admin/rebuild_plan.c admin/view.c common/cli.c
+  common/outcome.c)
+list(TRANSFORM tool_sources PREPEND ${CMAKE_SOURCE_DIR}/tools/)
+add_executable(qbd-sim main.c ${tool_sources}
+  campaign.c cluster.c memory.c run.c shrink.c stats.c trace.c
+  checks/checks.c checks/disk.c checks/frontend.c checks/history.c checks/members.c
+  checks/memory.c checks/messages.c checks/resync.c checks/slots.c checks/status.c checks/wal.c
+  faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/lost.c faults/net.c
+  faults/restore.c faults/scenario.c faults/scene.c faults/storage.c faults/storm.c
+  workload/cells.c workload/members.c workload/nbd_client.c workload/operators.c
+  workload/rebuild_tool.c workload/requests.c workload/resizes.c workload/workload.c)
+target_link_libraries(qbd-sim PRIVATE qbd_sim qbd_replica qbd_nbdserver PkgConfig::JANSSON)
+# The same seeds for ever, then seeds of this commit alone. A sanitizer's build takes ten times as long.
+set(hunt 1..300)
+set(fresh 100) # percent of QBD_FRESH_SEEDS
+set(some 1..120)
+if(QBD_SANITIZE)
+  set(hunt 201..240)
+  set(fresh 1)
+  set(some 1..12)
 endif()
+add_test(NAME sim/hunt COMMAND qbd-sim --seeds ${hunt} --jobs 2)
+add_test(NAME sim/fresh COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR} ${fresh} --jobs 2 --stats)
+add_test(NAME sim/beyond COMMAND qbd-sim --beyond --seeds ${hunt} --jobs 2)
+add_test(NAME sim/members COMMAND qbd-sim --theme members --seeds ${some} --jobs 2)
+add_test(NAME sim/resize COMMAND qbd-sim --theme resize --seeds ${some} --jobs 2)
+add_test(NAME sim/restore COMMAND qbd-sim --theme restore --seeds ${some} --jobs 2)
+add_test(NAME sim/lost COMMAND qbd-sim --theme lost --seeds ${some} --jobs 2)
+add_test(NAME sim/status COMMAND qbd-sim --theme status --seeds ${some} --jobs 2)
+add_test(NAME sim/threads COMMAND qbd-sim --threads --seeds ${some} --jobs 2)
+add_test(NAME sim/beyond_copy COMMAND qbd-sim --beyond --theme copy --seeds ${some} --jobs 2)
+set_tests_properties(sim/hunt sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore sim/status sim/threads sim/beyond_copy PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
+set_tests_properties(sim/fresh PROPERTIES TIMEOUT 86400) # its length depends on QBD_FRESH_SEEDS
+if(QBD_SANITIZE)
+  add_test(NAME sim/same_history COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..30)
+  add_test(NAME sim/same_history_members COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..10 --theme members)
+  set_tests_properties(sim/same_history sim/same_history_members PROPERTIES LABELS sim TIMEOUT 600 SKIP_RETURN_CODE 77)
+endif()
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/regressions)
+file(STRINGS regressions regressions REGEX "^[^#]")
+foreach(line ${regressions})
+  string(REGEX REPLACE " *#.*" "" line "${line}")
+  separate_arguments(words UNIX_COMMAND "${line}")
+  list(POP_FRONT words name)
+  add_test(NAME sim/regression/${name} COMMAND qbd-sim ${words})
+  set_tests_properties(sim/regression/${name} PROPERTIES LABELS sim TIMEOUT 300)
+endforeach()

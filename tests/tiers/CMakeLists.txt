@@ -12,7 +12,7 @@ set(rows
   "lint/*                      quick    -        -     5"
   "mutants/stale*              quick    -        -     1"
   "mutants/*                   nightly  -        -     600"
-  "unit/test_uring_team        quick    full     full  3"
+  "unit/base/test_uring_threads quick    full     full  3"
   "unit/*                      quick    full     -     2"
   "fuzz/*                      quick    full     -     1"
   "nbd/unix/*                  quick    -        -     1"

@@ -1,0 +1,250 @@
+/* What both daemons' main() do alike. */
+#include "base/daemon/daemon.h"
+
+#include <errno.h>
+#include <grp.h>
+#include <pwd.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include "base/io/error.h"
+#include "base/io/spin.h"
+#include "base/util/thread.h"
+#include "base/uring/uring.h"
+#include "base/util/version.h"
+
+#ifndef PR_SET_IO_FLUSHER
+#define PR_SET_IO_FLUSHER 57
+#endif
+
+void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input)
+{
+    argp_err_exit_status = 1;
+    argp_program_version = VERSION_TEXT;
+    argp_parse(argp, argc, argv, 0, NULL, input);
+}
+
+void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us)
+{
+    char *end;
+    unsigned long n = strtoul(arg, &end, 10);
+    if (arg[0] < '0' || arg[0] > '9' || *end || n > SPIN_US_MAX)
+        argp_error(state, "--spin-us: '%s' is not a number from 0 to %u", arg, SPIN_US_MAX);
+    *ret_us = (unsigned)n;
+}
+
+void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret)
+{
+    static const struct {
+        const char *name;
+        enum log_level level;
+    } levels[] = {{"error", LOG_ERROR}, {"warning", LOG_WARNING}, {"info", LOG_INFO}, {"debug", LOG_DEBUG}};
+    for (unsigned i = 0; i < ARRAY_LEN(levels); i++) {
+        if (strcmp(arg, levels[i].name) == 0) {
+            *ret = levels[i].level;
+            return;
+        }
+    }
+    argp_error(state, "--log-level: '%s' is none of error, warning, info, debug", arg);
+}
+
+void daemon_take_name(struct argp_state *state, const char *option, const char *arg, const char **ret)
+{
+    if (!config_name_is_valid(arg))
+        argp_error(state, "%s: '%s' is no name: 1 to %d letters, digits, '-', '_' and '.', not beginning with '-' or '.'", option, arg, NAME_MAX_BYTES - 1);
+    *ret = arg;
+}
+
+#define DAY_NS (86400 * NS_PER_S)
+
+static void on_day(struct timer *t)
+{
+    static const struct {
+        const char *name, *help;
+        int warn_days; /* lists are made anew every few days or weeks */
+    } parts[TLS_PARTS] = {
+        [TLS_CERTIFICATE] = {"certificate", "issue another one (qbd pki issue)", 30},
+        [TLS_AUTHORITY] = {"CA (ca-cert.pem)", "make another one, and all certificates with it (see docs/tls.md)", 30},
+        [TLS_REVOCATIONS] = {"list of revoked certificates (ca-crl.pem)", "put a newer one of its CA there", 2},
+    };
+    struct daemon_tls *d = container_of(t, struct daemon_tls, timer);
+    for (enum tls_part i = 0; i < TLS_PARTS; i++) {
+        int64_t days = tls_days_left(d->tls, i);
+        if (days < 0)
+            log_error("%s %s has ended: new connections that need it fail; %s, then send SIGHUP", d->what, parts[i].name, parts[i].help);
+        else if (days < parts[i].warn_days)
+            log_warning("%s %s ends in %lld days; %s, then send SIGHUP", d->what, parts[i].name, (long long)days, parts[i].help);
+    }
+    timer_set(d->reactor, t, io_now(d->reactor) + DAY_NS);
+}
+
+int daemon_tls_open(struct daemon_tls *d, const struct cluster_config *config, const char *name)
+{
+    char dir[CONFIG_TLS_MAX_BYTES + NAME_MAX_BYTES], why[TLS_WHY_MAX];
+    struct tls_options o = {.certificates = dir, .cluster = true};
+    d->what = "the cluster's";
+    if (!config->tls[0])
+        return 0;
+    snprintf(dir, sizeof dir, "%s/%s", config->tls, name);
+    int err = tls_new(&o, &d->tls, why);
+    if (err == -EACCES)
+        log_error("%s (%s must be for the user that runs %s to read: docs/tls.md)", why, dir, name);
+    else if (err)
+        log_error("%s (the configuration says tls, and qbd pki issue makes what %s needs)", why, name);
+    return err;
+}
+
+void daemon_tls_watch(struct daemon_tls *d, struct reactor *r)
+{
+    d->reactor = r;
+    d->timer.fn = on_day;
+    if (d->tls)
+        on_day(&d->timer);
+}
+
+static void read_credentials(void *arg)
+{
+    struct daemon_tls *d = arg;
+    d->reload_err = tls_reload(d->tls, d->reload_why);
+}
+
+static void on_credentials_read(void *arg)
+{
+    struct daemon_tls *d = arg;
+    d->reloading = false;
+    if (d->reload_err) {
+        log_error("%s TLS credentials stay as they were: %s", d->what, d->reload_why);
+    } else {
+        log_info("%s TLS credentials were read again; they count for new connections", d->what);
+        on_day(&d->timer);
+    }
+    if (d->reload_again)
+        daemon_tls_reload(d, d->reactor);
+}
+
+void daemon_tls_reload(struct daemon_tls *d, struct reactor *r)
+{
+    if (!d->tls)
+        return;
+    d->reactor = r; /* the signal may come before daemon_tls_watch() */
+    d->timer.fn = on_day;
+    d->reload_again = d->reloading;
+    if (d->reloading) {
+        log_info("%s TLS credentials are still being read after an earlier SIGHUP; they will be read once more afterwards", d->what);
+        return;
+    }
+    int err = uring_run_blocking(r, read_credentials, on_credentials_read, d);
+    d->reloading = err == 0;
+    if (err)
+        log_error("%s TLS credentials stay as they were: cannot read them: %s; send SIGHUP again", d->what, error_text_thread(err));
+}
+
+static int io_flusher_error; /* an errno, for daemon_finish_setup() */
+
+void daemon_prepare(void)
+{
+    struct rlimit files;
+    signal(SIGXFSZ, SIG_IGN);
+    io_flusher_error = prctl(PR_SET_IO_FLUSHER, 1, 0, 0, 0) < 0 ? errno : 0;
+    if (getrlimit(RLIMIT_NOFILE, &files) < 0)
+        return;
+    files.rlim_cur = files.rlim_max;
+    if (setrlimit(RLIMIT_NOFILE, &files) < 0)
+        log_debug("the limit of open files can't be raised: %s", strerror(errno));
+}
+
+int daemon_become(const char *user)
+{
+    if (!user)
+        return 0;
+    errno = 0;
+    const struct passwd *who = getpwnam(user);
+    if (!who) {
+        int err = errno ? -errno : -ENOENT;
+        log_error("--user %s: %s%s", user, err == -ENOENT ? "there is no such user" : "cannot look up the user: ", err == -ENOENT ? "" : error_text(err));
+        return err;
+    }
+    uid_t uid = who->pw_uid;
+    gid_t gid = who->pw_gid;
+    (void)setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){RLIM_INFINITY, RLIM_INFINITY}); /* for daemon_lock_memory(), which may not any more */
+    if (initgroups(user, gid) == 0 && setresgid(gid, gid, gid) == 0 && setresuid(uid, uid, uid) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0) {
+        (void)prctl(PR_SET_DUMPABLE, 1, 0, 0, 0); /* as if that user had started it: an assertion leaves a core */
+        return 0;
+    }
+    int err = -errno;
+    log_error("--user %s: %s; start it as root, or as that user without --user", user, strerror(-err));
+    return err;
+}
+
+int daemon_lock_memory(bool whole)
+{
+    struct rlimit lock = {RLIM_INFINITY, RLIM_INFINITY};
+    /* Under a limit, MCL_FUTURE would make later allocations fail: without the right to lift it nothing is locked. */
+    if (setrlimit(RLIMIT_MEMLOCK, &lock) < 0 || mlockall(MCL_CURRENT | MCL_FUTURE | (whole ? 0 : MCL_ONFAULT)) < 0)
+        return -errno;
+    return 0;
+}
+
+static void warn_of_memory_limit(int resource, const char *name, uint64_t buffer_bytes)
+{
+    struct rlimit limit;
+    if (getrlimit(resource, &limit) == 0 && limit.rlim_cur < buffer_bytes)
+        log_warning("the process may use %llu MiB of memory (%s), but its buffers may grow to %llu MiB: it can run out of memory under load; raise the limit",
+                    (unsigned long long)(limit.rlim_cur >> 20), name, (unsigned long long)(buffer_bytes >> 20));
+}
+
+/* Says that a protection against memory pressure is on, or why it is not. */
+static const char *protection_text(int err, const char *needs, char text[80])
+{
+    if (!err)
+        return "on";
+    snprintf(text, 80, "off (%s)", err == -EPERM ? needs : strerror(-err));
+    return text;
+}
+
+void daemon_finish_setup(struct reactor *r, unsigned n_threads, const struct daemon_tls *cluster_tls)
+{
+    char reactor[200], locking[80], flusher[80];
+    uint64_t buffer_bytes = n_threads * arena_limit_bytes(r->arena);
+    int lock_error = daemon_lock_memory(false);
+    uring_describe(r, reactor, sizeof reactor);
+    log_info("running with %u thread%s, %s, cluster TLS %s, memory locking %s, I/O flusher mode %s", n_threads, n_threads == 1 ? "" : "s", reactor,
+             cluster_tls->tls ? "on" : "off", protection_text(lock_error, "needs LimitMEMLOCK=infinity", locking),
+             protection_text(-io_flusher_error, "needs CAP_SYS_RESOURCE", flusher));
+    warn_of_memory_limit(RLIMIT_AS, "ulimit -v, LimitAS= in the unit", buffer_bytes);
+    warn_of_memory_limit(RLIMIT_DATA, "ulimit -d, LimitDATA= in the unit", buffer_bytes);
+}
+
+/* sd_notify(3): one datagram to the socket that $NOTIFY_SOCKET names, where '@' stands for an abstract one. */
+static void *send_ready(void *arg)
+{
+    static const char ready[] = "READY=1";
+    const char *path = getenv("NOTIFY_SOCKET");
+    struct sockaddr_un to = {.sun_family = AF_UNIX};
+    size_t len = path ? strlen(path) : 0;
+    if (len == 0 || len >= sizeof to.sun_path)
+        return NULL;
+    memcpy(to.sun_path, path, len);
+    if (to.sun_path[0] == '@')
+        to.sun_path[0] = '\0';
+    int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    if (fd < 0 || sendto(fd, ready, sizeof ready - 1, MSG_NOSIGNAL, (struct sockaddr *)&to, (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len)) < 0)
+        log_warning("cannot tell the service manager that it is up: %s", strerror(errno));
+    if (fd >= 0)
+        close(fd);
+    return NULL;
+}
+
+/* The send sleeps while the manager's queue is full, and a datagram that is dropped instead would make the start time out. */
+void daemon_tell_ready(void)
+{
+    if (getenv("NOTIFY_SOCKET") && thread_start(send_ready, NULL) < 0)
+        send_ready(NULL);
+}

@@ -1,0 +1,25 @@
+#include "base/io/spin.h"
+
+#define WINDOW_MIN_NS 1000u
+#define SLICE_NS NS_PER_MS   /* who keeps a processor so long is not just answering a request */
+#define REST_FACTOR 16u      /* times what was lost ... */
+#define REST_MAX_NS NS_PER_S /* ... which may have been a SIGSTOP */
+
+uint64_t spin_window_ns(const struct spin *s, uint64_t now)
+{
+    return now < s->rest_until_ns ? 0 : s->window_ns;
+}
+
+void spin_waited(struct spin *s, uint64_t waited_ns)
+{
+    if (waited_ns > s->max_ns)
+        s->window_ns = s->window_ns / 2 < WINDOW_MIN_NS ? 0 : s->window_ns / 2;
+    else if (waited_ns > s->window_ns)
+        s->window_ns = 2 * waited_ns < s->max_ns ? 2 * waited_ns : s->max_ns;
+}
+
+void spin_yielded(struct spin *s, uint64_t now, uint64_t away_ns)
+{
+    if (away_ns >= SLICE_NS)
+        s->rest_until_ns = now + (away_ns < REST_MAX_NS / REST_FACTOR ? away_ns * REST_FACTOR : REST_MAX_NS);
+}

@@ -1,0 +1,113 @@
+/* Parts that several messages have: names, credits, memberships, the runs of a log, entries.
+ *
+ * What always holds: as in base/proto/codec.c, what a decoder or check lets through needs no other. */
+#include "base/proto/codec.h"
+#include "base/proto/format.h"
+
+void wire_encode_name(char *to, const char *name, size_t size)
+{
+    size_t n = strnlen(name, size);
+    assert(n < size);
+    memcpy(to, name, n);
+    memset(to + n, 0, size - n);
+}
+
+/* What goes into log lines and status texts: it ends within its field, with nothing behind the end, and begins no new line. */
+const char *wire_decode_text(char *to, const char *from, size_t size)
+{
+    size_t n = strnlen(from, size);
+    if (n == size)
+        return "a text has no end";
+    for (size_t i = 0; i < size; i++)
+        if (i < n ? (uint8_t)from[i] < ' ' || from[i] == 0x7f : from[i] != 0)
+            return "a text holds control characters";
+    memcpy(to, from, size);
+    return NULL;
+}
+
+/* ... and is ASCII, as all names are. */
+const char *wire_decode_name(char *to, const char *from, size_t size)
+{
+    for (size_t i = 0; i < size; i++)
+        if ((uint8_t)from[i] >= 0x80)
+            return "a name holds something else than ASCII";
+    return wire_decode_text(to, from, size);
+}
+
+struct credits wire_encode_credits(const struct credits *c)
+{
+    return (struct credits){.slabs = c->slabs, .slot_limit = c->slot_limit, .growing = c->growing ? 1 : 0};
+}
+
+const char *wire_check_credits(const struct credits *c)
+{
+    static const struct credits zero;
+    if (c->growing > 1 || memcmp(c->reserved, zero.reserved, sizeof c->reserved) != 0)
+        return "malformed credits";
+    return NULL;
+}
+
+void wire_encode_membership(uint8_t *to, const struct membership *m)
+{
+    assert(membership_is_valid(m));
+    memcpy(to, m, sizeof *m);
+}
+
+const char *wire_check_runs(uint64_t base, const struct run *runs, uint32_t n_runs, const uint64_t *lost, uint32_t n_lost)
+{
+    uint64_t end = base;
+    for (uint32_t i = 0; i < n_runs; i++) {
+        if (end == UINT64_MAX || runs[i].first != end + 1 || runs[i].last < runs[i].first)
+            return "runs that are not ascending without gaps";
+        end = runs[i].last;
+    }
+    for (uint32_t i = 0; i < n_lost; i++)
+        if (lost[i] <= (i ? lost[i - 1] : base) || lost[i] > end)
+            return "lost slots that are not ascending inside the runs";
+    return NULL;
+}
+
+size_t wire_encode_runs(uint8_t *to, uint64_t base, const struct run *runs, uint32_t n_runs, const uint64_t *lost, uint32_t n_lost)
+{
+    assert(n_runs <= RUNS_MAX && n_lost <= LOST_MAX);
+    assert(wire_check_runs(base, runs, n_runs, lost, n_lost) == NULL);
+    if (n_runs)
+        memcpy(to, runs, n_runs * sizeof *runs);
+    if (n_lost)
+        memcpy(to + n_runs * sizeof *runs, lost, n_lost * sizeof *lost);
+    return n_runs * sizeof *runs + n_lost * sizeof *lost;
+}
+
+bool wire_range_valid(uint64_t block, uint64_t nblocks)
+{
+    return block <= GROUP_BLOCKS_MAX - nblocks;
+}
+
+const char *wire_decode_entry(const struct body *b, size_t off, struct entry **ret)
+{
+    struct entry *e;
+    size_t used;
+    /* Its bytes are here already, and dropping the connection for want of memory would only bring them again. Whoever reads the connection
+     * holds it back (conn_recv_pause) long before. */
+    if (entry_decode_must(b->arena, b->p + off, b->len - off, &e, &used) < 0)
+        return "a malformed entry";
+    const char *why = NULL;
+    if (used != b->len - off)
+        why = "bytes after an entry's end";
+    else if (e->group != b->group)
+        why = "an entry of another group than its frame's";
+    else if (entry_payload_bytes(e) != b->payload_len)
+        why = "a payload whose length is not its entry's";
+    if (why)
+        entry_unref(e);
+    else
+        *ret = e;
+    return why;
+}
+
+size_t wire_encode_entry(uint8_t *to, const struct msg *m, const struct entry *e)
+{
+    assert(e->group == m->group);
+    entry_encode(e, to);
+    return entry_encoded_bytes(e);
+}

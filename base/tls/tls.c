@@ -1,0 +1,502 @@
+/* TLS credentials: see tls.h. What always holds: the two contexts of a struct tls come from one reading of its files; a
+ * session keeps the context that it was made of, and with it the keys. */
+#include "base/tls/tls.h"
+
+#include <errno.h>
+#include <openssl/err.h>
+#include <openssl/ssl.h>
+#include <openssl/x509v3.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <time.h>
+#include <unistd.h>
+
+#define PATH_BYTES 512
+#define PSK_KEY_MAX 64
+#define PSK_FILE_MAX 65536 /* keys */
+
+/* AES-128 first: it is the fastest where the processor has it, and no weaker link than the rest. For TLS 1.2 keys come before certificates: a
+ * client that offers to use one has one. */
+#define SUITES "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256"
+#define CIPHERS                                                                                                  \
+    "DHE-PSK-AES128-GCM-SHA256:DHE-PSK-AES256-GCM-SHA384:ECDHE-PSK-CHACHA20-POLY1305:DHE-PSK-CHACHA20-POLY1305:" \
+    "ECDHE+AESGCM+AES128:ECDHE+AESGCM:ECDHE+CHACHA20:DHE+AESGCM"
+
+struct psk {
+    char name[TLS_PSK_NAME_MAX];
+    uint8_t key[PSK_KEY_MAX];
+    unsigned key_len;
+};
+
+struct psk_list {
+    size_t n;
+    struct psk psk[];
+};
+
+struct contexts {
+    SSL_CTX *server, *client; /* client: of a cluster's alone */
+};
+
+struct tls {
+    pthread_mutex_t lock; /* over `now` */
+    struct contexts now;
+    char certificates[PATH_BYTES], psk_file[PATH_BYTES]; /* "": none */
+    bool cluster, any_client, connects_alone;
+};
+
+/* Where a context keeps its keys, and a session the name of the key that was asked for. */
+static int keys_index, name_index;
+static pthread_once_t once = PTHREAD_ONCE_INIT;
+
+static void free_keys(void *parent, void *ptr, CRYPTO_EX_DATA *ad, int index, long argl, void *argp)
+{
+    const struct psk_list *l = ptr;
+    if (l)
+        OPENSSL_clear_free(ptr, sizeof *l + l->n * sizeof l->psk[0]);
+}
+
+static void free_name(void *parent, void *ptr, CRYPTO_EX_DATA *ad, int index, long argl, void *argp)
+{
+    free(ptr);
+}
+
+static void begin_once(void)
+{
+    /* At the process's end other threads may still be using OpenSSL, or ending themselves: it must not be taken apart. */
+    OPENSSL_init_crypto(OPENSSL_INIT_NO_ATEXIT, NULL);
+    keys_index = SSL_CTX_get_ex_new_index(0, NULL, NULL, NULL, free_keys);
+    name_index = SSL_get_ex_new_index(0, NULL, NULL, NULL, free_name);
+}
+
+/* ---- pre-shared keys ---- */
+
+static bool parse_psk(const char *line, struct psk *ret)
+{
+    const char *colon = strrchr(line, ':'), *hex = colon ? colon + 1 : "";
+    size_t digits = strcspn(hex, "\r\n"), name_len = colon ? (size_t)(colon - line) : 0;
+    if (name_len == 0 || name_len >= sizeof ret->name || digits == 0 || digits % 2 || digits / 2 > sizeof ret->key)
+        return false;
+    memset(ret, 0, sizeof *ret);
+    memcpy(ret->name, line, name_len);
+    for (; ret->key_len < digits / 2; ret->key_len++) {
+        int high = OPENSSL_hexchar2int((unsigned char)hex[2 * ret->key_len]);
+        int low = OPENSSL_hexchar2int((unsigned char)hex[2 * ret->key_len + 1]);
+        if (high < 0 || low < 0)
+            return false;
+        ret->key[ret->key_len] = (uint8_t)(high << 4 | low);
+    }
+    return true;
+}
+
+static struct psk_list *add_psk(struct psk_list *l, const struct psk *p)
+{
+    size_t n = l ? l->n : 0, old = l ? sizeof *l + n * sizeof l->psk[0] : 0;
+    struct psk_list *more = OPENSSL_clear_realloc(l, old, sizeof *l + (n + 1) * sizeof l->psk[0]);
+    if (!more)
+        return NULL;
+    more->psk[n] = *p;
+    more->n = n + 1;
+    return more;
+}
+
+static bool has_psk(const struct psk_list *l, const char *name)
+{
+    for (size_t i = 0; l && i < l->n; i++)
+        if (strcmp(l->psk[i].name, name) == 0)
+            return true;
+    return false;
+}
+
+static int read_keys(const char *path, struct psk_list **ret, char why[TLS_WHY_MAX])
+{
+    char line[TLS_PSK_NAME_MAX + 2 * PSK_KEY_MAX + 4];
+    struct psk_list *l = NULL;
+    struct psk p;
+    unsigned number = 0;
+    int err = 0;
+    FILE *f = fopen(path, "re");
+    if (!f) {
+        err = -errno;
+        snprintf(why, TLS_WHY_MAX, "%s: %s", path, strerror(-err));
+        return err;
+    }
+    while (!err && fgets(line, sizeof line, f)) {
+        number++;
+        while (line[0] == '#' && !strchr(line, '\n') && fgets(line + 1, sizeof line - 1, f))
+            ; /* a comment may be longer than a key */
+        if (line[0] == '#' || line[strspn(line, "\r\n")] == 0)
+            continue;
+        if (!parse_psk(line, &p) || number >= PSK_FILE_MAX)
+            snprintf(why, TLS_WHY_MAX, "%s:%u: a key is NAME:HEX, with up to %d bytes of key, as psktool writes it", path, number, PSK_KEY_MAX);
+        else if (has_psk(l, p.name))
+            snprintf(why, TLS_WHY_MAX, "%s:%u: the key %s for the second time; leave the one that counts", path, number, p.name);
+        else if (!(l = add_psk(l, &p)))
+            snprintf(why, TLS_WHY_MAX, "out of memory");
+        else
+            continue;
+        err = -EINVAL;
+    }
+    fclose(f);
+    OPENSSL_cleanse(line, sizeof line);
+    OPENSSL_cleanse(&p, sizeof p);
+    if (!err && !l) {
+        snprintf(why, TLS_WHY_MAX, "%s: there is no key in it", path);
+        err = -EINVAL;
+    }
+    if (err)
+        free_keys(NULL, l, NULL, 0, 0, NULL);
+    else
+        *ret = l;
+    return err;
+}
+
+/* Also called for TLS 1.3. That a key was asked for proves nothing: see tls_session_identity(). */
+static unsigned find_key(SSL *ssl, const char *name, unsigned char *to, unsigned cap)
+{
+    const struct psk_list *l = SSL_CTX_get_ex_data(SSL_get_SSL_CTX(ssl), keys_index);
+    for (size_t i = 0; l && name && i < l->n; i++) {
+        const struct psk *p = &l->psk[i];
+        if (strcmp(p->name, name) != 0 || p->key_len > cap)
+            continue;
+        char *asked = strdup(name);
+        free(SSL_get_ex_data(ssl, name_index));
+        if (!SSL_set_ex_data(ssl, name_index, asked) || !asked)
+            return 0;
+        memcpy(to, p->key, p->key_len);
+        return p->key_len;
+    }
+    return 0;
+}
+
+/* ---- certificates ---- */
+
+static int file_problem(const char *path, char why[TLS_WHY_MAX])
+{
+    unsigned long e = ERR_peek_error();
+    int err = access(path, R_OK) < 0 ? -errno : -EINVAL;
+    const char *reason = err != -EINVAL ? strerror(-err) : ERR_reason_error_string(e);
+    snprintf(why, TLS_WHY_MAX, "%s: %s", path, reason ? reason : "not understood");
+    ERR_clear_error();
+    return err;
+}
+
+static void file_path(const struct tls *t, const char *end, const char *suffix, char path[PATH_BYTES + 32])
+{
+    snprintf(path, PATH_BYTES + 32, "%s/%s%s", t->certificates, end, suffix);
+}
+
+/* What we show. */
+static int take_own(const struct tls *t, SSL_CTX *ctx, const char *end, char why[TLS_WHY_MAX])
+{
+    char cert[PATH_BYTES + 32], key[PATH_BYTES + 32];
+    file_path(t, end, "-cert.pem", cert);
+    file_path(t, end, "-key.pem", key);
+    if (SSL_CTX_use_certificate_chain_file(ctx, cert) != 1)
+        return file_problem(cert, why);
+    if (SSL_CTX_use_PrivateKey_file(ctx, key, SSL_FILETYPE_PEM) != 1)
+        return file_problem(key, why);
+    return 0;
+}
+
+/* Whom we believe. */
+static int take_authority(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MAX])
+{
+    char ca[PATH_BYTES + 32], crl[PATH_BYTES + 32];
+    file_path(t, "ca", "-cert.pem", ca);
+    file_path(t, "ca", "-crl.pem", crl);
+    if (SSL_CTX_load_verify_file(ctx, ca) != 1)
+        return file_problem(ca, why);
+    SSL_CTX_set_client_CA_list(ctx, SSL_load_client_CA_file(ca)); /* so that a client with several certificates shows the right one */
+    if (access(crl, F_OK) < 0)
+        return 0;
+    X509_STORE *store = SSL_CTX_get_cert_store(ctx);
+    X509_LOOKUP *lookup = X509_STORE_add_lookup(store, X509_LOOKUP_file());
+    if (!lookup || X509_load_crl_file(lookup, crl, X509_FILETYPE_PEM) < 1)
+        return file_problem(crl, why);
+    X509_STORE_set_flags(store, X509_V_FLAG_CRL_CHECK);
+    return 0;
+}
+
+/* ---- contexts ---- */
+
+/* OpenSSL tells secrets as lines of a file for network analysers: which, of whom, and the secret. */
+static void take_secret(const char *line, const char *which, struct tls_secret *ret)
+{
+    if (strncmp(line, which, strlen(which)) == 0)
+        OPENSSL_hexstr2buf_ex(ret->bytes, sizeof ret->bytes, &ret->len, strrchr(line, ' ') + 1, '\0');
+}
+
+static void on_secret(const SSL *ssl, const char *line)
+{
+    struct tls_secrets *wanted = SSL_get_app_data(ssl);
+    if (!wanted)
+        return;
+    take_secret(line, "CLIENT_TRAFFIC_SECRET_0 ", &wanted->client);
+    take_secret(line, "SERVER_TRAFFIC_SECRET_0 ", &wanted->server);
+}
+
+static SSL_CTX *new_context(const struct tls *t)
+{
+    SSL_CTX *ctx = SSL_CTX_new(TLS_method());
+    if (!ctx)
+        return NULL;
+    SSL_CTX_set_options(ctx, SSL_OP_NO_TICKET | SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION | SSL_OP_CIPHER_SERVER_PREFERENCE | SSL_OP_PRIORITIZE_CHACHA);
+    SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_OFF);
+    SSL_CTX_set_keylog_callback(ctx, on_secret);
+    if (SSL_CTX_set_min_proto_version(ctx, t->cluster ? TLS1_3_VERSION : TLS1_2_VERSION) != 1 || SSL_CTX_set_num_tickets(ctx, 0) != 1 ||
+        SSL_CTX_set_ciphersuites(ctx, SUITES) != 1 || SSL_CTX_set_cipher_list(ctx, CIPHERS) != 1 || SSL_CTX_set_dh_auto(ctx, 1) != 1) {
+        SSL_CTX_free(ctx);
+        return NULL;
+    }
+    return ctx;
+}
+
+static int fill_server(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MAX])
+{
+    struct psk_list *keys = NULL;
+    char ca[PATH_BYTES + 32];
+    int err = 0;
+    file_path(t, "ca", "-cert.pem", ca);
+    bool verify = t->certificates[0] && (!t->any_client || access(ca, F_OK) == 0);
+    if (t->certificates[0])
+        err = take_own(t, ctx, "server", why);
+    if (!err && verify)
+        err = take_authority(t, ctx, why);
+    if (!err && verify)
+        SSL_CTX_set_verify(ctx, SSL_VERIFY_PEER | (t->any_client ? 0 : SSL_VERIFY_FAIL_IF_NO_PEER_CERT), NULL);
+    if (!err && t->psk_file[0])
+        err = read_keys(t->psk_file, &keys, why);
+    if (!err && keys) {
+        /* A key counts as the session of an earlier handshake, which must have been one of ours. */
+        SSL_CTX_set_session_id_context(ctx, (const unsigned char *)"qbd", 3);
+        SSL_CTX_set_ex_data(ctx, keys_index, keys);
+        SSL_CTX_set_psk_server_callback(ctx, find_key);
+    }
+    return err;
+}
+
+static int fill_client(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MAX])
+{
+    SSL_CTX_set_verify(ctx, SSL_VERIFY_PEER, NULL);
+    int err = take_own(t, ctx, "client", why);
+    return err ? err : take_authority(t, ctx, why);
+}
+
+static void drop_contexts(struct contexts *c)
+{
+    SSL_CTX_free(c->server);
+    SSL_CTX_free(c->client);
+}
+
+static int read_all(const struct tls *t, struct contexts *ret, char why[TLS_WHY_MAX])
+{
+    struct contexts c = {t->connects_alone ? NULL : new_context(t), t->cluster ? new_context(t) : NULL};
+    int err = -ENOMEM;
+    snprintf(why, TLS_WHY_MAX, "OpenSSL does not offer what TLS needs here");
+    if ((c.server || t->connects_alone) && (c.client || !t->cluster))
+        err = c.server ? fill_server(t, c.server, why) : 0;
+    if (!err && c.client)
+        err = fill_client(t, c.client, why);
+    if (err)
+        drop_contexts(&c);
+    else
+        *ret = c;
+    return err;
+}
+
+int tls_new(const struct tls_options *o, struct tls **ret, char why[TLS_WHY_MAX])
+{
+    pthread_once(&once, begin_once);
+    struct tls *t = calloc(1, sizeof *t);
+    if (!t) {
+        snprintf(why, TLS_WHY_MAX, "out of memory");
+        return -ENOMEM;
+    }
+    pthread_mutex_init(&t->lock, NULL);
+    t->cluster = o->cluster;
+    t->any_client = o->any_client;
+    t->connects_alone = o->connects_alone;
+    int err = 0;
+    if (snprintf(t->certificates, sizeof t->certificates, "%s", o->certificates ? o->certificates : "") >= PATH_BYTES ||
+        snprintf(t->psk_file, sizeof t->psk_file, "%s", o->psk_file ? o->psk_file : "") >= PATH_BYTES) {
+        snprintf(why, TLS_WHY_MAX, "the path of the TLS credentials is too long");
+        err = -ENAMETOOLONG;
+    }
+    if (!err)
+        err = read_all(t, &t->now, why);
+    if (err) {
+        free(t);
+        return err;
+    }
+    *ret = t;
+    return 0;
+}
+
+int tls_reload(struct tls *t, char why[TLS_WHY_MAX])
+{
+    struct contexts fresh;
+    int err = read_all(t, &fresh, why);
+    if (err)
+        return err;
+    pthread_mutex_lock(&t->lock);
+    struct contexts old = t->now;
+    t->now = fresh;
+    pthread_mutex_unlock(&t->lock);
+    drop_contexts(&old);
+    return 0;
+}
+
+void tls_free(struct tls *t)
+{
+    if (!t)
+        return;
+    drop_contexts(&t->now);
+    pthread_mutex_destroy(&t->lock);
+    free(t);
+}
+
+static int64_t days_until(const ASN1_TIME *end)
+{
+    int days, seconds;
+    if (!end || !ASN1_TIME_diff(&days, &seconds, NULL, end))
+        return INT64_MAX;
+    return seconds < 0 && days == 0 ? -1 : days;
+}
+
+/* NULL: it is of another kind. */
+static const ASN1_TIME *end_of(const X509_OBJECT *o, enum tls_part part)
+{
+    X509_LOOKUP_TYPE type = X509_OBJECT_get_type(o);
+    if (part == TLS_AUTHORITY && type == X509_LU_X509)
+        return X509_get0_notAfter(X509_OBJECT_get0_X509(o));
+    if (part == TLS_REVOCATIONS && type == X509_LU_CRL)
+        return X509_CRL_get0_nextUpdate(X509_OBJECT_get0_X509_CRL(o));
+    return NULL;
+}
+
+static int64_t days_left(SSL_CTX *ctx, enum tls_part part)
+{
+    int64_t first = INT64_MAX;
+    if (!ctx)
+        return first;
+    if (part == TLS_CERTIFICATE) {
+        const X509 *own = SSL_CTX_get0_certificate(ctx);
+        return days_until(own ? X509_get0_notAfter(own) : NULL);
+    }
+    X509_STORE *store = SSL_CTX_get_cert_store(ctx);
+    X509_STORE_lock(store); /* handshakes sort it */
+    const STACK_OF(X509_OBJECT) *all = X509_STORE_get0_objects(store);
+    for (int i = 0; i < sk_X509_OBJECT_num(all); i++) {
+        int64_t days = days_until(end_of(sk_X509_OBJECT_value(all, i), part));
+        first = days < first ? days : first;
+    }
+    X509_STORE_unlock(store);
+    return first;
+}
+
+int64_t tls_days_left(struct tls *t, enum tls_part part)
+{
+    pthread_mutex_lock(&t->lock);
+    int64_t server = days_left(t->now.server, part), client = days_left(t->now.client, part);
+    pthread_mutex_unlock(&t->lock);
+    return server < client ? server : client;
+}
+
+/* ---- sessions ---- */
+
+SSL *tls_session(struct tls *t, bool server)
+{
+    pthread_mutex_lock(&t->lock);
+    SSL_CTX *ctx = server ? t->now.server : t->now.client;
+    SSL *ssl = ctx ? SSL_new(ctx) : NULL;
+    pthread_mutex_unlock(&t->lock);
+    if (ssl && server)
+        SSL_set_accept_state(ssl);
+    else if (ssl)
+        SSL_set_connect_state(ssl);
+    return ssl;
+}
+
+bool tls_session_want_secrets(SSL *ssl, struct tls_secrets *ret)
+{
+    *ret = (struct tls_secrets){0};
+    return SSL_set_app_data(ssl, ret) == 1;
+}
+
+/* The one value of that kind; "" when there is none, more than one, or one that does not fit: nobody is taken for less than he said. */
+static void take_part(const X509_NAME *subject, int nid, char to[NAME_MAX_BYTES])
+{
+    int at = X509_NAME_get_index_by_NID(subject, nid, -1);
+    unsigned char *text = NULL;
+    to[0] = 0;
+    if (at < 0 || X509_NAME_get_index_by_NID(subject, nid, at) >= 0)
+        return;
+    int n = ASN1_STRING_to_UTF8(&text, X509_NAME_ENTRY_get_data(X509_NAME_get_entry(subject, at)));
+    if (n > 0 && n < NAME_MAX_BYTES && !memchr(text, 0, (size_t)n))
+        *(char *)mempcpy(to, text, (size_t)n) = 0;
+    OPENSSL_free(text);
+}
+
+static void take_certificate(const X509 *x, struct tls_identity *ret)
+{
+    const X509_NAME *subject = X509_get_subject_name(x);
+    BIO *text = BIO_new(BIO_s_mem());
+    char *p;
+    if (text && X509_NAME_print_ex(text, subject, 0, XN_FLAG_RFC2253 & ~(unsigned long)ASN1_STRFLGS_ESC_MSB) >= 0) {
+        long n = BIO_get_mem_data(text, &p);
+        if (n > 0 && n < TLS_SUBJECT_MAX)
+            *(char *)mempcpy(ret->subject, p, (size_t)n) = 0;
+    }
+    BIO_free(text);
+    take_part(subject, NID_commonName, ret->name);
+    take_part(subject, NID_organizationalUnitName, ret->unit);
+}
+
+/* A key was used when TLS 1.3 took up its "session" (there are no others), or TLS 1.2 chose a cipher that lives by it. That a client asked
+ * for a key's name is not enough: the handshake may have gone on without it. */
+static bool used_key(SSL *ssl)
+{
+    if (SSL_version(ssl) >= TLS1_3_VERSION)
+        return SSL_session_reused(ssl);
+    return SSL_CIPHER_get_auth_nid(SSL_get_current_cipher(ssl)) == NID_auth_psk;
+}
+
+void tls_session_identity(SSL *ssl, struct tls_identity *ret)
+{
+    memset(ret, 0, sizeof *ret);
+    const X509 *x = SSL_get0_peer_certificate(ssl);
+    const char *key = SSL_get_ex_data(ssl, name_index);
+    if (used_key(ssl))
+        snprintf(ret->psk, sizeof ret->psk, "%s", key ? key : "");
+    else if (x && SSL_get_verify_result(ssl) == X509_V_OK)
+        take_certificate(x, ret);
+    snprintf(ret->how, 96, "%s, %s", SSL_get_version(ssl), SSL_get_cipher_name(ssl));
+}
+
+const char *tls_identity_text(const struct tls_identity *who, char buf[TLS_SUBJECT_MAX])
+{
+    if (who->subject[0])
+        return who->subject;
+    snprintf(buf, TLS_SUBJECT_MAX, who->psk[0] ? "the key %s" : "one without a name", who->psk);
+    return buf;
+}
+
+void tls_session_why(SSL *ssl, char *why, size_t cap)
+{
+    unsigned long e = ERR_peek_error();
+    long verify = SSL_get_verify_result(ssl);
+    int reason = ERR_GET_REASON(e);
+    const char *text = ERR_reason_error_string(e);
+    if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason == SSL_R_CERTIFICATE_VERIFY_FAILED)
+        snprintf(why, cap, "its certificate is not accepted: %s", X509_verify_cert_error_string(verify));
+    else if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason == SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE)
+        snprintf(why, cap, "it shows neither a certificate nor a known key");
+    else if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason >= SSL_AD_REASON_OFFSET)
+        snprintf(why, cap, "it refuses us in the TLS handshake: %s", text ? text : "no reason given");
+    else if (ERR_GET_LIB(e) == ERR_LIB_SSL && (reason == SSL_R_WRONG_VERSION_NUMBER || reason == SSL_R_HTTP_REQUEST))
+        snprintf(why, cap, "it does not speak TLS");
+    else
+        snprintf(why, cap, "TLS failed: %s", text ? text : "the connection broke");
+    ERR_clear_error();
+}

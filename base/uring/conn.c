@@ -1,0 +1,335 @@
+/* Connections: sockets as ordered byte streams (io.h "connections"): how they begin, how they end, and what they are
+ * told in a turn.
+ *
+ * base/uring/conn_internal.h says what always holds of them; base/uring/recv.c and base/uring/send.c carry the bytes. */
+#include "base/uring/conn_internal.h"
+
+#include <netinet/tcp.h>
+#include <unistd.h>
+
+#include "base/io/error.h"
+
+#define NEXT_ADDRESS_NS (NS_PER_S / 2) /* a host's address that is silent for so long makes way for its next one: owners wait 2 s for all of them */
+#define UNIX_BUFFER_BYTES (4 << 20)    /* unix sockets don't tune their buffers themselves */
+
+/* ---- the end ---- */
+
+void uconn_gone_if_idle(struct uconn *c)
+{
+    if (c->state != CONN_DEAD || c->ops)
+        return;
+    uconn_drop_queue(c);
+    buf_unref(c->tx);
+    c->tx = NULL;
+    if (c->fd >= 0) {
+        close(c->fd);
+        c->fd = -1;
+    }
+    uconn_schedule(c);
+}
+
+void uconn_cancel(struct uconn *c, struct ureq *q)
+{
+    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), NULL);
+    io_uring_prep_cancel64(sqe, (uintptr_t)q, 0);
+    uring_sqe_set(sqe, NULL);
+}
+
+void uconn_die(struct uconn *c, int err)
+{
+    if (c->state == CONN_DEAD)
+        return;
+    bool connecting = c->state == CONN_CONNECTING;
+    c->state = CONN_DEAD;
+    c->err = err;
+    c->unsent = 0;
+    uring_timer_cancel(c->conn.reactor, &c->linger);
+    list_remove(&c->dirty);
+    list_remove(&c->ready); /* on_closed is not for this turn */
+    if (c->ops) {
+        /* Ends what the kernel may wait in on behalf of our operations; then takes them off its hands. */
+        if (c->fd >= 0)
+            shutdown(c->fd, SHUT_RDWR);
+        if (connecting)
+            uconn_cancel(c, &c->connect);
+        if (c->recv_armed)
+            uconn_cancel(c, &c->recv);
+        if (c->send_armed)
+            uconn_cancel(c, &c->send);
+    }
+    uconn_gone_if_idle(c);
+}
+
+void uconn_free(struct uconn *c)
+{
+    assert(c->ops == 0);
+    if (c->fd >= 0)
+        close(c->fd);
+    list_remove(&c->link);
+    list_remove(&c->ready);
+    list_remove(&c->dirty);
+    tls_stream_free(c->tls);
+    free(c->addresses);
+    lookup_unref(c->lookup);
+    free(c->carried);
+    free(c->armed);
+    free(c->queue);
+    free(c->window);
+    free(c);
+}
+
+void uring_conn_close(struct conn *conn)
+{
+    struct uconn *c = uconn_of(conn);
+    assert(c->state != CONN_MOVING);
+    struct linger reset = {.l_onoff = 1};
+    if (conn->abrupt && c->fd >= 0)
+        (void)setsockopt(c->fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset);
+    uconn_say_end(c);
+    uconn_die(c, -ECANCELED);
+    c->err = -ECANCELED;
+}
+
+static void on_linger(struct timer *t)
+{
+    struct uconn *c = container_of(t, struct uconn, linger);
+    if (c->state == CONN_CONNECTING)
+        uconn_cancel(c, &c->connect); /* on_connected goes on with the next address */
+    else
+        uconn_die(c, c->err);
+}
+
+/* ---- beginnings ---- */
+
+static struct uconn *conn_new(struct uring *u, int fd)
+{
+    struct uconn *c = calloc(1, sizeof *c);
+    if (!c)
+        return NULL;
+    c->conn.reactor = &u->reactor;
+    c->fd = fd;
+    c->recv.fn = uconn_on_recv;
+    c->send.fn = uconn_on_sent;
+    c->linger.fn = on_linger;
+    list_init(&c->ready);
+    list_init(&c->dirty);
+    list_push_back(&u->conns, &c->link);
+    return c;
+}
+
+/* A peer whose host lost power never ends the connection: one that is silent is asked whether it is there, and given up
+ * after some minutes. */
+static void keep_alive(int fd)
+{
+    int one = 1, idle_s = 60, interval_s = 20, tries = 9;
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof idle_s);
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &interval_s, sizeof interval_s);
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &tries, sizeof tries);
+    (void)setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &one, sizeof one);
+}
+
+static void tune(struct uconn *c, int family)
+{
+    int fd = c->fd, one = 1, bytes = UNIX_BUFFER_BYTES;
+    c->is_unix = family == AF_UNIX;
+    if (!c->is_unix) {
+        (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
+        keep_alive(fd);
+        return;
+    }
+    /* As much as we may. Less only means more turns for large payloads. */
+    if (setsockopt(fd, SOL_SOCKET, SO_SNDBUFFORCE, &bytes, sizeof bytes) < 0)
+        (void)setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &bytes, sizeof bytes);
+}
+
+struct conn *uring_conn_accepted(struct uring *u, int fd, const char *local_address)
+{
+    struct uconn *c = conn_new(u, fd);
+    if (!c) {
+        close(fd);
+        return NULL;
+    }
+    struct addresses peer;
+    socklen_t len = sizeof peer.a[0];
+    struct ucred cred;
+    socklen_t cred_len = sizeof cred;
+    if (getpeername(fd, &peer.a[0].sa, &len) < 0)
+        peer.a[0].sa.sa_family = AF_UNSPEC; /* gone already */
+    tune(c, peer.a[0].sa.sa_family);
+    if (!c->is_unix)
+        address_format(&peer.a[0].sa, c->conn.peer);
+    else if (getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &cred, &cred_len) == 0)
+        snprintf(c->conn.peer, sizeof c->conn.peer, "%.80s (pid %d)", local_address, (int)cred.pid);
+    else
+        snprintf(c->conn.peer, sizeof c->conn.peer, "%.80s", local_address);
+    c->state = CONN_OPEN;
+    return &c->conn;
+}
+
+void uring_conn_start(struct conn *conn)
+{
+    uconn_arm_recv(uconn_of(conn));
+}
+
+static void note_connect_error(struct uconn *c, int err)
+{
+    if (!c->connect_err || address_is_unusable(c->connect_err))
+        c->connect_err = err;
+}
+
+/* Begins with the next address. When none is left, returns the -errno of the attempts. */
+static int connect_next(struct uconn *c)
+{
+    while (c->next_address < c->addresses->n) {
+        unsigned i = c->next_address++;
+        const struct sockaddr *sa = &c->addresses->a[i].sa;
+        address_format(sa, c->conn.peer);
+        int fd = address_socket(sa);
+        if (fd < 0) {
+            note_connect_error(c, fd);
+            continue;
+        }
+        if (c->fd >= 0)
+            close(c->fd);
+        c->fd = fd;
+        tune(c, sa->sa_family);
+        struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->connect);
+        io_uring_prep_connect(sqe, fd, sa, c->addresses->len[i]);
+        if (c->is_unix) /* resolving the path may sleep on its file system, so a kernel worker does it */
+            sqe->flags |= IOSQE_ASYNC;
+        uring_sqe_set(sqe, &c->connect);
+        c->ops++;
+        if (c->next_address < c->addresses->n)
+            uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + NEXT_ADDRESS_NS);
+        return 0;
+    }
+    return c->connect_err;
+}
+
+static void on_connected(struct ureq *q, int res, unsigned flags)
+{
+    struct uconn *c = container_of(q, struct uconn, connect);
+    c->ops--;
+    if (c->state == CONN_DEAD) {
+        uconn_gone_if_idle(c);
+        return;
+    }
+    uring_timer_cancel(c->conn.reactor, &c->linger);
+    if (res < 0) {
+        note_connect_error(c, res == -ECANCELED ? -ETIMEDOUT : res);
+        if (connect_next(c) < 0)
+            uconn_die(c, c->connect_err);
+        return;
+    }
+    c->state = CONN_OPEN;
+    if (!c->finishing && c->conn.handler->on_open)
+        c->conn.handler->on_open(&c->conn);
+    if (c->state != CONN_OPEN)
+        return;
+    if (c->tls)
+        uconn_begin_tls(c);
+    uconn_arm_recv(c);
+    if (c->unsent || c->finishing)
+        uconn_send_soon(c);
+}
+
+static void on_looked_up(struct ureq *q, int res, unsigned flags)
+{
+    struct uconn *c = container_of(q, struct uconn, connect);
+    c->ops--;
+    if (c->state == CONN_DEAD) {
+        uconn_gone_if_idle(c);
+        return;
+    }
+    int err = res < 0 ? res : lookup_result(c->lookup, c->addresses);
+    c->conn.why = NULL;
+    c->connect.fn = on_connected;
+    if (err == 0)
+        err = connect_next(c);
+    if (err < 0)
+        uconn_die(c, err);
+}
+
+int uring_connect(struct reactor *r, const char *address, const struct conn_handler *h, void *user, struct conn **ret)
+{
+    struct addresses as;
+    int err = address_parse(address, ADDRESS_AT_ONCE, &as);
+    bool is_name = err == -EAGAIN;
+    if (err < 0 && !is_name)
+        return err;
+    struct uconn *c = conn_new(uring_of(r), -1);
+    if (!c)
+        return -ENOMEM;
+    c->conn.handler = h;
+    c->conn.user = user;
+    c->connect.fn = is_name ? on_looked_up : on_connected;
+    c->addresses = malloc(sizeof *c->addresses);
+    err = -ENOMEM;
+    if (c->addresses && is_name) {
+        err = lookup_begin(uring_of(r), address, &c->connect, &c->lookup);
+        c->ops += err == 0;
+        c->conn.why = error_text_connect(-EREMOTEIO);
+    } else if (c->addresses) {
+        *c->addresses = as;
+        err = connect_next(c);
+    }
+    if (err < 0) {
+        uconn_free(c);
+        return err;
+    }
+    *ret = &c->conn;
+    return 0;
+}
+
+/* ---- turns ---- */
+
+static void tell(struct uconn *c)
+{
+    if (c->state == CONN_DEAD) {
+        if (c->ops)
+            return;
+        c->conn.handler->on_closed(&c->conn, c->err);
+        uconn_free(c);
+        return;
+    }
+    if (c->state == CONN_MOVING) {
+        if (c->ops == 0)
+            uconn_leave(c);
+        return;
+    }
+    if (c->drained_pending) {
+        c->drained_pending = false;
+        if (c->conn.handler->on_drained && !c->finishing)
+            c->conn.handler->on_drained(&c->conn);
+    }
+    if (c->state == CONN_OPEN && c->present_pending)
+        uconn_present(c);
+}
+
+void uring_conns_ready(struct uring *u)
+{
+    struct list *l;
+    assert(list_empty(&u->ready_now));
+    /* What becomes ready from here on is told in the next turn (io.h: "in a later turn"). */
+    while ((l = list_pop_front(&u->ready)))
+        list_push_back(&u->ready_now, l);
+    while ((l = list_pop_front(&u->ready_now)))
+        tell(container_of(l, struct uconn, ready));
+}
+
+void uring_conns_drain(struct uring *u)
+{
+    list_for_each_safe(l, &u->conns)
+        uconn_die(container_of(l, struct uconn, link), -ECANCELED);
+}
+
+void uring_conns_free(struct uring *u)
+{
+    list_for_each_safe(l, &u->conns) {
+        struct uconn *c = container_of(l, struct uconn, link);
+        uconn_drop_queue(c);
+        buf_unref(c->tx);
+        c->tx = NULL;
+        uconn_free(c);
+    }
+}

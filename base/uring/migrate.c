@@ -1,0 +1,83 @@
+/* A connection moves to another reactor (io.h conn_move): its operations are taken back, it leaves with what was
+ * received and not yet sent, and a message brings it there. */
+#include "base/uring/conn_internal.h"
+
+static void arrived(struct reactor_msg *m)
+{
+    struct uconn *c = container_of(m, struct uconn, move);
+    struct uring *u = uring_of(c->move_to);
+    c->conn.reactor = c->move_to;
+    c->move_to = NULL;
+    list_push_back(&u->conns, &c->link);
+    c->state = CONN_OPEN;
+    c->conn.handler = NULL;
+    if (c->carried_len) {
+        uconn_queue_copy(c, c->carried, c->carried_len);
+        c->unsent = c->carried_len;
+    }
+    if (uring_conn_unsent(&c->conn))
+        uconn_send_soon(c);
+    free(c->carried);
+    c->carried = NULL;
+    c->carried_len = 0;
+    c->moved(&c->conn);
+    assert(c->conn.handler); /* io.h: fn sets it, even to close at once */
+    if (c->state != CONN_OPEN)
+        return;
+    if (c->err) {
+        uconn_die(c, c->err);
+        return;
+    }
+    c->present_pending = true; /* what it brought, or its end; then receiving begins */
+    uconn_schedule(c);
+}
+
+void uconn_leave(struct uconn *c)
+{
+    assert(c->ops == 0);
+    if (c->unsent) {
+        c->carried = uconn_must(malloc(c->unsent));
+        for (uint32_t i = c->q_head; i != c->q_tail; i++) {
+            const struct queued *s = &c->queue[i & (c->queue_cap - 1)];
+            memcpy(c->carried + c->carried_len, s->ptr, s->len);
+            c->carried_len += s->len;
+        }
+        assert(c->carried_len == c->unsent);
+    }
+    uconn_drop_queue(c);
+    buf_unref(c->tx);
+    c->tx = NULL;
+    c->tx_off = 0;
+    list_remove(&c->link);
+    list_remove(&c->dirty);
+    c->move.fn = arrived;
+    uring_post(c->conn.reactor, c->move_to, &c->move);
+}
+
+void uring_conn_move(struct conn *conn, struct reactor *to, void (*fn)(struct conn *c))
+{
+    struct uconn *c = uconn_of(conn);
+    assert(c->state == CONN_OPEN && !c->into && !c->finishing && to != conn->reactor);
+    c->state = CONN_MOVING;
+    c->move_to = to;
+    c->moved = fn;
+    c->paused = c->short_window = c->socket_empty = c->present_pending = c->drained_pending = c->above_mark = false;
+    c->low_water = 0;
+    uring_timer_cancel(conn->reactor, &c->linger);
+    list_remove(&c->dirty);
+    list_remove(&c->ready);
+    if (c->recv_armed)
+        uconn_cancel(c, &c->recv);
+    if (c->send_armed)
+        uconn_cancel(c, &c->send);
+    uconn_schedule(c); /* not from inside its own callback */
+}
+
+bool uring_conn_drop_moved(struct reactor_msg *m)
+{
+    struct uconn *c = container_of(m, struct uconn, move);
+    if (m->fn != arrived)
+        return false;
+    uconn_free(c);
+    return true;
+}

@@ -1,0 +1,286 @@
+/* What a connection receives: at most one receive in flight, into the window or, when conn_recv_into() asked, straight
+ * to where the bytes stay.
+ *
+ * TLS (base/tls/stream.h) stands between the socket and the rest: what comes is opened into where it would have been
+ * received. */
+#include "base/uring/conn_internal.h"
+
+#define FILL_LARGE (64u << 10)       /* after a fill of this many bytes more such is expected, ... */
+#define WINDOW_AFTER_FILL BLOCK_SIZE /* ... so the window takes little of what follows: its bytes are copied */
+
+/* Where the handler's next bytes go: straight to where they stay, or into the window. */
+static uint8_t *destination(struct uconn *c, size_t *ret_len)
+{
+    c->recv_is_fill = c->into && !c->lingering;
+    if (c->recv_is_fill) {
+        assert(c->w_off == c->w_len);
+        *ret_len = c->into_left;
+        return c->into;
+    }
+    if (!c->window)
+        c->window = uconn_must(aligned_alloc(BLOCK_SIZE, CONN_WINDOW));
+    if (c->w_off == c->w_len || c->lingering) {
+        c->w_off = c->w_len = 0;
+    } else if (c->w_off && CONN_WINDOW - c->w_len < CONN_WINDOW / 2) {
+        memmove(c->window, c->window + c->w_off, c->w_len - c->w_off);
+        c->w_len -= c->w_off;
+        c->w_off = 0;
+    }
+    size_t len = CONN_WINDOW - c->w_len;
+    assert(len > 0);
+    *ret_len = c->short_window && len > WINDOW_AFTER_FILL ? WINDOW_AFTER_FILL : len;
+    return c->window + c->w_len;
+}
+
+void uconn_arm_recv(struct uconn *c)
+{
+    if (c->recv_armed || c->eof || c->state != CONN_OPEN)
+        return;
+    if ((c->paused || c->finishing) && !c->lingering && !uconn_shakes_hands(c))
+        return;
+    size_t len;
+    c->recv_is_sealed = c->tls && !c->lingering;
+    uint8_t *to = c->recv_is_sealed ? tls_stream_space(c->tls, &len) : destination(c, &len);
+    c->recv_is_fill = c->recv_is_fill && !c->recv_is_sealed;
+    c->asked = len;
+    c->recv_armed = true;
+    c->ops++;
+    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->recv);
+    io_uring_prep_recv(sqe, c->fd, to, len, c->recv_is_fill ? MSG_WAITALL : 0);
+    uring_sqe_set(sqe, &c->recv);
+    if (c->socket_empty)
+        sqe->ioprio |= IORING_RECVSEND_POLL_FIRST;
+}
+
+/* Bytes for the handler, at their destination. */
+static void received(struct uconn *c, size_t n, size_t asked)
+{
+    if (c->recv_is_fill) {
+        assert(n <= c->into_left);
+        c->into += n;
+        c->into_left -= n;
+        return;
+    }
+    c->w_len += (uint32_t)n;
+    assert(c->w_len <= CONN_WINDOW);
+    if (c->short_window && n == asked)
+        c->short_window = false; /* no fill came of it: small messages */
+}
+
+/* ---- TLS, on the way in ---- */
+
+void uconn_tls_failed(struct uconn *c)
+{
+    c->err = -EPROTO;
+    c->conn.why = c->tls->why;
+    c->finishing = true;
+    uconn_send_soon(c);
+    /* The peer may take nothing, not even the alert. One that moves ends where it arrives. */
+    if (c->state == CONN_OPEN)
+        uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
+}
+
+/* The stream ended in the handshake. */
+static int no_tls(struct uconn *c)
+{
+    c->conn.why = "it closed the connection where TLS begins";
+    return -EPROTO;
+}
+
+/* What stands in the window was received before TLS began, and belongs to it. */
+static void window_to_tls(struct uconn *c)
+{
+    if (!tls_stream_feed(c->tls, c->window + c->w_off, c->w_len - c->w_off)) {
+        snprintf(c->tls->why, sizeof c->tls->why, "it went on talking where TLS begins");
+        uconn_tls_failed(c);
+    }
+    c->w_off = c->w_len;
+}
+
+void uconn_begin_tls(struct uconn *c)
+{
+    if (tls_stream_open(c->tls) < 0)
+        uconn_must(NULL);
+    if (c->w_off != c->w_len)
+        window_to_tls(c);
+    if (c->tls->server)
+        return;
+    (void)tls_stream_read(c->tls, NULL, 0); /* the client speaks first */
+    uconn_send_soon(c);
+}
+
+/* Opens records into where their bytes go. False: more must come first. */
+static bool open_records(struct uconn *c)
+{
+    struct tls_stream *t = c->tls;
+    if (c->state != CONN_OPEN || (c->recv_armed && !c->recv_is_sealed))
+        return false;
+    if ((c->paused || c->finishing) && !uconn_shakes_hands(c))
+        return false;
+    size_t asked;
+    uint8_t *to = destination(c, &asked);
+    size_t n = tls_stream_read(t, to, asked);
+    if (t->ready && !c->conn.identity) {
+        c->conn.identity = &t->identity;
+        uconn_send_soon(c); /* what has waited for this */
+    }
+    if (tls_stream_unsent(t))
+        uconn_send_soon(c);
+    if (n > 0)
+        received(c, n, asked);
+    else if (t->failed)
+        uconn_tls_failed(c);
+    else if (t->ended)
+        c->eof = true;
+    return n > 0;
+}
+
+void uring_conn_start_tls(struct conn *conn, struct tls *tls)
+{
+    struct uconn *c = uconn_of(conn);
+    assert(!c->tls && !c->into && c->state != CONN_MOVING);
+    if (c->state == CONN_DEAD || c->finishing)
+        return;
+    c->tls = uconn_must(tls_stream_new(tls, !c->addresses));
+    c->plain_left = c->unsent;
+    if (c->state == CONN_OPEN && !c->presenting)
+        uconn_begin_tls(c);
+}
+
+/* The kernel has put that much where it was asked to. */
+static void came(struct uconn *c, int res)
+{
+    if (c->recv_is_sealed) {
+        tls_stream_came(c->tls, (size_t)res);
+        return;
+    }
+    received(c, (size_t)res, c->asked);
+    if (c->tls)
+        window_to_tls(c);
+}
+
+/* Serves a fill from what the window holds already. True when the fill is complete. */
+static bool fill_from_window(struct uconn *c)
+{
+    size_t n = c->w_len - c->w_off;
+    if (n > c->into_left)
+        n = c->into_left;
+    memcpy(c->into, c->window + c->w_off, n);
+    c->w_off += (uint32_t)n;
+    c->into += n;
+    c->into_left -= n;
+    return c->into_left == 0;
+}
+
+/* Hands over what is there, until the handler takes nothing more. */
+static void hand_over(struct uconn *c)
+{
+    while (c->state == CONN_OPEN && !c->paused && !c->finishing) {
+        if (c->into) {
+            if (c->w_off != c->w_len)
+                fill_from_window(c);
+            if (c->into_left)
+                break;
+            c->short_window = c->into_len >= FILL_LARGE;
+            c->into = NULL;
+            c->conn.handler->on_filled(&c->conn);
+            continue;
+        }
+        size_t len = c->w_len - c->w_off;
+        if (len == 0)
+            break;
+        size_t used = c->conn.handler->on_data(&c->conn, c->window + c->w_off, len);
+        assert(used <= len);
+        c->w_off += (uint32_t)used;
+        if (c->tls && !c->tls->open && c->state == CONN_OPEN)
+            uconn_begin_tls(c);
+        if (used == 0 && !c->into) {
+            if (len == CONN_WINDOW && c->state == CONN_OPEN && !c->paused)
+                uconn_die(c, -EMSGSIZE); /* it waits for more than the window holds */
+            break;
+        }
+    }
+}
+
+/* The same with what TLS has still to open, and goes on receiving. */
+void uconn_present(struct uconn *c)
+{
+    c->present_pending = false;
+    c->presenting = true;
+    do
+        hand_over(c);
+    while (c->tls && open_records(c));
+    c->presenting = false;
+    if (c->finishing && c->eof)
+        uconn_send_soon(c); /* nothing more to wait for */
+    if (c->state == CONN_OPEN && c->eof && !c->paused && !c->finishing)
+        uconn_die(c, c->send_failed ? c->err : c->tls && !c->tls->ready ? no_tls(c) : 0);
+    else
+        uconn_arm_recv(c);
+}
+
+/* What came before the receive was taken back goes along. */
+static void received_moving(struct uconn *c, int res)
+{
+    if (res > 0)
+        came(c, res);
+    else if (res == 0)
+        c->eof = true;
+    else if (res != -EINTR && res != -EAGAIN && res != -ECANCELED)
+        c->err = res;
+    uconn_schedule(c);
+}
+
+void uconn_on_recv(struct ureq *q, int res, unsigned flags)
+{
+    struct uconn *c = container_of(q, struct uconn, recv);
+    c->recv_armed = false;
+    c->ops--;
+    if (c->state != CONN_OPEN) {
+        if (c->state == CONN_MOVING)
+            received_moving(c, res);
+        else
+            uconn_gone_if_idle(c);
+        return;
+    }
+    c->socket_empty = !(flags & IORING_CQE_F_SOCK_NONEMPTY) && res >= 0 && (size_t)res < c->asked;
+    if (res == -EINTR || res == -EAGAIN) {
+        uconn_arm_recv(c);
+    } else if (res < 0) {
+        uconn_die(c, c->finishing ? uconn_end_reason(c) : res);
+    } else if (c->lingering) {
+        if (res == 0)
+            uconn_die(c, c->err);
+        else
+            uconn_arm_recv(c); /* discarded: the handler wants nothing more */
+    } else {
+        if (res == 0)
+            c->eof = true;
+        else
+            came(c, res);
+        uconn_present(c);
+    }
+}
+
+void uring_conn_recv_into(struct conn *conn, void *ptr, size_t len)
+{
+    struct uconn *c = uconn_of(conn);
+    assert(!c->into && len > 0);
+    c->into = ptr;
+    c->into_left = c->into_len = len;
+    if (!c->presenting && c->state == CONN_OPEN) {
+        c->present_pending = true;
+        uconn_schedule(c);
+    }
+}
+
+void uring_conn_recv_pause(struct conn *conn, bool on)
+{
+    struct uconn *c = uconn_of(conn);
+    bool was = c->paused;
+    c->paused = on;
+    if (was && !on && !c->presenting && c->state == CONN_OPEN) {
+        c->present_pending = true;
+        uconn_schedule(c);
+    }
+}

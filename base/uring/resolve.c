@@ -1,0 +1,114 @@
+/* Names of hosts: looked up in a thread of their own, for a name server that does not answer holds its caller up for many
+ * seconds, and the reactor serves others meanwhile.
+ *
+ * What always holds: there is one lookup of an address at a time, which all who connect to it wait for, and its result is for them or, when they have given
+ * up, for the next; it belongs to them, to its thread and, until somebody has its result, to the reactor, and the last of these frees it. */
+#include "base/uring/uring_internal.h"
+
+#include <errno.h>
+#include <poll.h>
+#include <stdlib.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+struct lookup {
+    struct list link; /* in uring.lookups, or in no list */
+    atomic_uint owners;
+    int event; /* readable from when all below is there */
+    int err;
+    struct addresses found;
+    char address[];
+};
+
+void lookup_unref(struct lookup *l)
+{
+    if (!l || atomic_fetch_sub(&l->owners, 1) > 1)
+        return;
+    close(l->event);
+    free(l);
+}
+
+static void *look_up(void *arg)
+{
+    struct lookup *l = arg;
+    uint64_t one = 1;
+    pthread_setname_np(pthread_self(), "qbd-lookup");
+    l->err = address_parse(l->address, ADDRESS_CONNECT, &l->found);
+    while (write(l->event, &one, sizeof one) < 0 && errno == EINTR)
+        ;
+    lookup_unref(l);
+    return NULL;
+}
+
+static int start(struct lookup *l)
+{
+    pthread_attr_t detached;
+    pthread_t thread;
+    l->event = eventfd(0, EFD_CLOEXEC);
+    if (l->event < 0)
+        return -errno;
+    pthread_attr_init(&detached);
+    pthread_attr_setdetachstate(&detached, PTHREAD_CREATE_DETACHED);
+    int err = -pthread_create(&thread, &detached, look_up, l);
+    pthread_attr_destroy(&detached);
+    if (err)
+        close(l->event);
+    return err;
+}
+
+static struct lookup *find(struct uring *u, const char *address)
+{
+    list_for_each_safe(i, &u->lookups) {
+        struct lookup *l = container_of(i, struct lookup, link);
+        if (strcmp(l->address, address) == 0)
+            return l;
+    }
+    return NULL;
+}
+
+int lookup_begin(struct uring *u, const char *address, struct ureq *q, struct lookup **ret)
+{
+    struct lookup *l = find(u, address);
+    if (!l) {
+        size_t len = strlen(address) + 1;
+        l = calloc(1, sizeof *l + len);
+        if (!l)
+            return -ENOMEM;
+        memcpy(l->address, address, len);
+        atomic_init(&l->owners, 2); /* the thread and the reactor */
+        int err = start(l);
+        if (err) {
+            free(l);
+            return err;
+        }
+        list_push_back(&u->lookups, &l->link);
+    }
+    atomic_fetch_add(&l->owners, 1);
+    struct io_uring_sqe *sqe = uring_sqe(u, q);
+    io_uring_prep_poll_add(sqe, l->event, POLLIN);
+    uring_sqe_set(sqe, q);
+    *ret = l;
+    return 0;
+}
+
+static void forget(struct lookup *l)
+{
+    if (list_empty(&l->link))
+        return;
+    list_remove(&l->link);
+    lookup_unref(l);
+}
+
+int lookup_result(struct lookup *l, struct addresses *ret)
+{
+    *ret = l->found;
+    int err = l->err;
+    forget(l); /* the caller still has it */
+    return err;
+}
+
+void uring_lookups_forget(struct uring *u)
+{
+    list_for_each_safe(i, &u->lookups)
+        forget(container_of(i, struct lookup, link));
+}

@@ -1,0 +1,352 @@
+/* What a connection sends: segments queue up during a turn; at its end one sendmsg() takes as many as it can without
+ * blocking, and the ring sends the rest.
+ *
+ * With TLS, queued bytes are encrypted just before they are sent. */
+#include "base/uring/conn_internal.h"
+
+#include <poll.h>
+
+#define TX_BYTES (16u << 10) /* a transmit buffer for copied bytes */
+/* So much the ring is given at a time: what was taken is known when all of it was, and who takes nothing is closed. */
+#define ARMED_BYTES ((size_t)1 << 20)
+
+static void queue_pop(struct uconn *c)
+{
+    buf_unref(c->queue[c->q_head++ & (c->queue_cap - 1)].buf);
+}
+
+void uconn_drop_queue(struct uconn *c)
+{
+    while (c->q_head != c->q_tail)
+        queue_pop(c);
+    c->unsent = 0;
+}
+
+void uconn_send_soon(struct uconn *c)
+{
+    if (c->state == CONN_OPEN && !c->send_armed && list_empty(&c->dirty))
+        list_push_back(&uconn_ring(c)->dirty, &c->dirty);
+}
+
+static void queue_push(struct uconn *c, struct buf *buf, const uint8_t *ptr, uint32_t len)
+{
+    if (c->q_head != c->q_tail) {
+        struct queued *last = &c->queue[(c->q_tail - 1) & (c->queue_cap - 1)];
+        if (last->buf == buf && last->ptr + last->len == ptr) {
+            last->len += len;
+            return;
+        }
+    }
+    if (c->q_tail - c->q_head == c->queue_cap) {
+        uint32_t cap = c->queue_cap ? 2 * c->queue_cap : 32;
+        struct queued *queue = uconn_must(malloc(cap * sizeof *queue));
+        uint32_t n = 0;
+        for (; c->q_head != c->q_tail; c->q_head++)
+            queue[n++] = c->queue[c->q_head & (c->queue_cap - 1)];
+        free(c->queue);
+        c->queue = queue;
+        c->queue_cap = cap;
+        c->q_head = 0;
+        c->q_tail = n;
+    }
+    c->queue[c->q_tail++ & (c->queue_cap - 1)] = (struct queued){buf_ref(buf), ptr, len};
+}
+
+void uconn_queue_copy(struct uconn *c, const uint8_t *from, size_t len)
+{
+    while (len) {
+        if (!c->tx || c->tx_off == c->tx->cap) {
+            buf_unref(c->tx);
+            size_t want = len < TX_BYTES ? TX_BYTES : len > BUF_MAX_BYTES ? BUF_MAX_BYTES : len;
+            c->tx = buf_alloc_must(c->conn.reactor->arena, want);
+            c->tx_off = 0;
+        }
+        size_t n = c->tx->cap - c->tx_off;
+        if (n > len)
+            n = len;
+        memcpy(c->tx->data + c->tx_off, from, n);
+        queue_push(c, c->tx, c->tx->data + c->tx_off, (uint32_t)n);
+        c->tx_off += (uint32_t)n;
+        from += n;
+        len -= n;
+    }
+}
+
+void uring_conn_send(struct conn *conn, const struct segment *segs, unsigned n)
+{
+    struct uconn *c = uconn_of(conn);
+    if (c->state == CONN_DEAD || c->finishing || c->send_failed)
+        return;
+    for (unsigned i = 0; i < n; i++) {
+        if (segs[i].len == 0)
+            continue;
+        if (segs[i].buf)
+            queue_push(c, segs[i].buf, segs[i].ptr, segs[i].len);
+        else
+            uconn_queue_copy(c, segs[i].ptr, segs[i].len);
+        c->unsent += segs[i].len;
+    }
+    if (c->low_water && uring_conn_unsent(conn) >= c->low_water)
+        c->above_mark = true;
+    if (c->unsent)
+        uconn_send_soon(c);
+}
+
+size_t uring_conn_unsent(const struct conn *conn)
+{
+    const struct uconn *c = uconn_of(conn);
+    return c->state == CONN_DEAD ? 0 : c->unsent + (c->tls ? tls_stream_unsent(c->tls) : 0);
+}
+
+bool uring_conn_has_ended(const struct conn *conn)
+{
+    const struct uconn *c = uconn_of(conn);
+    struct pollfd p = {.fd = c->fd, .events = POLLRDHUP};
+    return c->state != CONN_OPEN || c->eof || poll(&p, 1, 0) > 0; /* POLLHUP and POLLERR are told in any case */
+}
+
+void uring_conn_set_low_water(struct conn *conn, size_t bytes)
+{
+    struct uconn *c = uconn_of(conn);
+    c->low_water = bytes;
+    c->above_mark = bytes && uring_conn_unsent(conn) >= bytes;
+}
+
+static void fell(struct uconn *c)
+{
+    if (c->above_mark && uring_conn_unsent(&c->conn) < c->low_water) {
+        c->above_mark = false;
+        c->drained_pending = true;
+        uconn_schedule(c);
+    }
+}
+
+/* n bytes of the queue are on their way. */
+static void sent(struct uconn *c, size_t n)
+{
+    assert(n <= c->unsent);
+    c->unsent -= n;
+    c->plain_left -= n < c->plain_left ? n : c->plain_left;
+    while (n) {
+        assert(c->q_head != c->q_tail);
+        struct queued *s = uconn_queued(c, 0);
+        if (n < s->len) {
+            s->ptr += n;
+            s->len -= (uint32_t)n;
+            break;
+        }
+        n -= s->len;
+        queue_pop(c);
+    }
+    if (c->q_head == c->q_tail && c->tx) {
+        if (c->tx->cap > TX_BYTES) {
+            buf_unref(c->tx);
+            c->tx = NULL;
+        }
+        c->tx_off = 0;
+    }
+    fell(c);
+}
+
+/* Everything is sent: tells the peer so, and waits a moment for its end. Closing at once with unread bytes would make
+ * the kernel reset the connection, and the peer could lose what we sent last (a REFUSED with its reason). */
+static void linger(struct uconn *c)
+{
+    c->lingering = true;
+    c->err = uconn_end_reason(c);
+    if (c->eof) {
+        uconn_die(c, c->err);
+        return;
+    }
+    shutdown(c->fd, SHUT_WR);
+    uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
+    uconn_arm_recv(c);
+}
+
+/* The peer takes nothing more. What it said before may still be unread, so the receiving side decides when this ends;
+ * the timer, when it doesn't. */
+static void send_failed(struct uconn *c, int err)
+{
+    if (c->finishing) {
+        uconn_die(c, c->err ? c->err : err);
+        return;
+    }
+    c->send_failed = true;
+    c->err = err;
+    uconn_drop_queue(c);
+    fell(c);
+    uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
+}
+
+/* The queue's next bytes, up to max. */
+static unsigned gather(const struct uconn *c, struct iovec *iov, size_t max, size_t *ret_bytes)
+{
+    unsigned n = 0;
+    size_t bytes = 0;
+    for (uint32_t i = c->q_head; i != c->q_tail && n < IOVS_MAX && bytes < max; i++) {
+        const struct queued *s = &c->queue[i & (c->queue_cap - 1)];
+        size_t len = s->len < max - bytes ? s->len : max - bytes;
+        iov[n++] = (struct iovec){(void *)(uintptr_t)s->ptr, len};
+        bytes += len;
+    }
+    *ret_bytes = bytes;
+    return n;
+}
+
+/* Encrypts the next queued bytes, once the previous records have been sent. */
+static void encrypt_queued(struct uconn *c, struct iovec *iov)
+{
+    struct tls_stream *t = c->tls;
+    size_t bytes;
+    if (tls_stream_unsent(t) > 0 || c->unsent == 0)
+        return;
+    sent(c, tls_stream_write(t, iov, gather(c, iov, TLS_BUFFER_BYTES, &bytes)));
+    if (t->failed && !c->finishing)
+        uconn_tls_failed(c);
+}
+
+/* What goes to the socket next, about `most` bytes of it. Returns how many. */
+static size_t next_bytes(struct uconn *c, struct outgoing *o, size_t most)
+{
+    struct tls_stream *t = c->tls;
+    size_t bytes;
+    o->msg = (struct msghdr){.msg_iov = o->iov, .msg_iovlen = 1};
+    c->sends_records = t && !c->plain_left;
+    if (!c->sends_records) {
+        o->msg.msg_iovlen = gather(c, o->iov, c->plain_left && c->plain_left < most ? c->plain_left : most, &bytes);
+        return bytes;
+    }
+    encrypt_queued(c, o->iov);
+    o->iov[0] = (struct iovec){t->out + t->out_at, tls_stream_unsent(t)};
+    return o->iov[0].iov_len;
+}
+
+/* The kernel took n of them. */
+static void went(struct uconn *c, size_t n)
+{
+    if (c->sends_records) {
+        tls_stream_sent(c->tls, n);
+        fell(c);
+        return;
+    }
+    sent(c, n);
+}
+
+/* The socket is full, so the ring sends the rest. */
+static void arm_send(struct uconn *c)
+{
+    if (!c->armed)
+        c->armed = uconn_must(malloc(sizeof *c->armed));
+    next_bytes(c, c->armed, ARMED_BYTES);
+    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->send);
+    io_uring_prep_sendmsg(sqe, c->fd, &c->armed->msg, MSG_NOSIGNAL | MSG_WAITALL);
+    sqe->ioprio |= IORING_RECVSEND_POLL_FIRST; /* we have just tried */
+    uring_sqe_set(sqe, &c->send);
+    c->send_armed = true;
+    c->ops++;
+}
+
+/* Without waiting. How much was taken, or -errno. */
+static ssize_t give(struct uconn *c, const struct msghdr *m)
+{
+    ssize_t n;
+    do
+        n = sendmsg(c->fd, m, MSG_DONTWAIT | MSG_NOSIGNAL);
+    while (n < 0 && errno == EINTR);
+    return n < 0 ? -errno : n;
+}
+
+/* False: there is nothing to be sent (yet). */
+static bool try_send(struct uconn *c)
+{
+    struct outgoing o;
+    while (c->state == CONN_OPEN && !c->send_armed) {
+        size_t bytes = next_bytes(c, &o, SIZE_MAX);
+        if (bytes == 0)
+            return false;
+        ssize_t n = give(c, &o.msg);
+        if (n < 0 && n != -EAGAIN) {
+            send_failed(c, (int)n);
+            return true;
+        }
+        if (n > 0)
+            went(c, (size_t)n);
+        if (n < (ssize_t)bytes)
+            arm_send(c);
+    }
+    return true;
+}
+
+static void kick(struct uconn *c)
+{
+    if (try_send(c) || !c->finishing || c->lingering || (c->unsent && uconn_shakes_hands(c)))
+        return;
+    if (c->tls)
+        tls_stream_end(c->tls);
+    if (!try_send(c))
+        linger(c);
+}
+
+/* Behind half a record nobody would understand it, and what the socket does not take now is not waited for. */
+void uconn_say_end(struct uconn *c)
+{
+    struct tls_stream *t = c->tls;
+    if (!t || c->state != CONN_OPEN || c->send_armed || c->send_failed || tls_stream_unsent(t) > 0)
+        return;
+    tls_stream_end(t);
+    struct outgoing o;
+    if (tls_stream_unsent(t) > 0 && next_bytes(c, &o, SIZE_MAX) > 0)
+        (void)give(c, &o.msg);
+}
+
+static void sent_moving(struct uconn *c, int res)
+{
+    if (res > 0)
+        went(c, (size_t)res);
+    else if (res != -EINTR && res != -EAGAIN && res != -ECANCELED)
+        c->err = res;
+    uconn_schedule(c);
+}
+
+void uconn_on_sent(struct ureq *q, int res, unsigned flags)
+{
+    struct uconn *c = container_of(q, struct uconn, send);
+    c->send_armed = false;
+    c->ops--;
+    if (c->state != CONN_OPEN) {
+        if (c->state == CONN_MOVING)
+            sent_moving(c, res);
+        else
+            uconn_gone_if_idle(c);
+        return;
+    }
+    if (res < 0 && res != -EINTR && res != -EAGAIN) {
+        send_failed(c, res);
+        return;
+    }
+    if (res > 0)
+        went(c, (size_t)res);
+    if (uring_conn_unsent(&c->conn) || c->finishing)
+        uconn_send_soon(c);
+}
+
+void uring_conn_finish(struct conn *conn)
+{
+    struct uconn *c = uconn_of(conn);
+    if (c->state == CONN_DEAD || c->finishing)
+        return;
+    if (c->send_failed) {
+        uring_conn_close(conn);
+        return;
+    }
+    c->finishing = true;
+    c->present_pending = false;
+    uconn_send_soon(c);
+}
+
+void uring_conns_kick(struct uring *u)
+{
+    struct list *l;
+    while ((l = list_pop_front(&u->dirty)))
+        kick(container_of(l, struct uconn, dirty));
+}

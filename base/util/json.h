@@ -1,0 +1,25 @@
+/* Helpers for jansson. */
+#ifndef QBD_BASE_UTIL_JSON_H
+#define QBD_BASE_UTIL_JSON_H
+
+#include <jansson.h>
+#include <string.h>
+
+#include "base/util/utf8.h"
+
+/* Returns a JSON string for a text that may not be valid UTF-8, such as a path or a peer's message. Invalid bytes become '?',
+ * and the text is cut after 2 KiB. json_string() would return NULL, and the object that holds the text would be lost. */
+static inline json_t *json_lossy_string(const char *text)
+{
+    char valid[2048];
+    size_t len = strlen(text) < sizeof valid ? strlen(text) : sizeof valid;
+    memcpy(valid, text, len);
+    for (size_t i = 0, n; i < len; i += n ? n : 1) {
+        n = utf8_sequence((const uint8_t *)valid + i, len - i);
+        if (n == 0)
+            valid[i] = '?';
+    }
+    return json_stringn(valid, len);
+}
+
+#endif

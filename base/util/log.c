@@ -1,0 +1,187 @@
+/* The process's log for people. One line is one write(2), so that lines of several daemons on one terminal or file
+ * don't mix. The log is the one part of base/ with state of the whole process: there is one stderr. */
+#include "base/util/log.h"
+
+#include <errno.h>
+#include <signal.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <time.h>
+
+#include "base/util/log_queue.h"
+
+static struct {
+    char name[NAME_MAX_BYTES];
+    enum log_level max;
+    bool journal;
+    void (*sink)(void *user, enum log_level level, const char *text);
+    void *user;
+} the_log = {.name = "qbd", .max = LOG_INFO};
+
+void log_open(const char *name, enum log_level max)
+{
+    snprintf(the_log.name, sizeof the_log.name, "%s", name);
+    the_log.max = max;
+    the_log.journal = getenv("JOURNAL_STREAM") != NULL;
+}
+
+void log_set_sink(void (*sink)(void *user, enum log_level level, const char *text), void *user)
+{
+    the_log.sink = sink;
+    the_log.user = user;
+}
+
+static const char *level_name(enum log_level level)
+{
+    switch (level) {
+    case LOG_ERROR:
+        return "error";
+    case LOG_WARNING:
+        return "warning";
+    case LOG_INFO:
+        return "info";
+    case LOG_DEBUG:
+        return "debug";
+    }
+    return "?";
+}
+
+/* The journal has its own clock and names; a terminal or a file gets them from us. Returns the length. */
+static size_t format_prefix(char *to, size_t cap, enum log_level level)
+{
+    if (the_log.journal)
+        return (size_t)snprintf(to, cap, "<%d>%s: ", (int)level, the_log.name);
+    struct timespec ts;
+    struct tm tm;
+    clock_gettime(CLOCK_REALTIME, &ts);
+    gmtime_r(&ts.tv_sec, &tm);
+    size_t n = strftime(to, cap, "%Y-%m-%dT%H:%M:%S", &tm);
+    return n + (size_t)snprintf(to + n, cap - n, ".%03ldZ %s %s: ", ts.tv_nsec / 1000000, the_log.name, level_name(level));
+}
+
+/* A line is one line: text from outside (names, addresses) must not be able to forge another. */
+static void flatten(char *s)
+{
+    for (; *s; s++)
+        if ((unsigned char)*s < 0x20 || *s == 0x7f)
+            *s = ' ';
+}
+
+void log_write(enum log_level level, const char *fmt, ...)
+{
+    if (level > the_log.max)
+        return;
+    int saved_errno = errno;
+    char line[LOG_LINE_MAX_BYTES];
+    size_t prefix = the_log.sink ? 0 : format_prefix(line, sizeof line, level);
+    va_list ap;
+    va_start(ap, fmt);
+    int n = vsnprintf(line + prefix, sizeof line - prefix - 1, fmt, ap);
+    va_end(ap);
+    if (n < 0)
+        line[prefix] = '\0';
+    flatten(line + prefix);
+    if (the_log.sink) {
+        the_log.sink(the_log.user, level, line);
+    } else {
+        size_t len = strlen(line);
+        line[len++] = '\n';
+        log_queue_put(line, len);
+    }
+    errno = saved_errno;
+}
+
+static size_t format_drop_notice(char line[LOG_LINE_MAX_BYTES], uint64_t count)
+{
+    size_t n = format_prefix(line, LOG_LINE_MAX_BYTES, LOG_WARNING);
+    return n + (size_t)snprintf(line + n, LOG_LINE_MAX_BYTES - n,
+                                "%llu log lines were dropped here because stderr did not accept them; check the reader of the log, or its disk\n",
+                                (unsigned long long)count);
+}
+
+static ssize_t write_stdio(void *cookie, const char *bytes, size_t len)
+{
+    for (size_t at = 0; at < len; at += LOG_LINE_MAX_BYTES)
+        log_queue_put(bytes + at, len - at < LOG_LINE_MAX_BYTES ? len - at : LOG_LINE_MAX_BYTES);
+    return (ssize_t)len;
+}
+
+static void on_crash(int signo)
+{
+    log_flush();
+    /* Only now: with the default action, a second thread that crashes would end the process before the reason is written. */
+    signal(signo, SIG_DFL);
+    raise(signo);
+}
+
+static void flush_on_crash(int signo)
+{
+    struct sigaction before, action = {.sa_handler = on_crash};
+    if (sigaction(signo, NULL, &before) == 0 && before.sa_handler == SIG_DFL) /* a sanitizer keeps its own handler */
+        sigaction(signo, &action, NULL);
+}
+
+int log_start_writer(void)
+{
+    static const int crashes[] = {SIGABRT, SIGSEGV, SIGBUS, SIGFPE, SIGILL};
+    tzset(); /* otherwise the first line's gmtime_r() reads /etc/localtime */
+    FILE *queued = fopencookie(NULL, "w", (cookie_io_functions_t){.write = write_stdio});
+    int err = queued ? log_queue_start(format_drop_notice) : -ENOMEM;
+    if (err) {
+        log_error("cannot start the thread that writes the log: %s; check the limits of memory and of threads (ulimit -u, TasksMax=)", strerror(-err));
+        if (queued)
+            fclose(queued);
+        return err;
+    }
+    setvbuf(queued, NULL, _IONBF, 0);
+    stderr = queued;
+    atexit(log_flush);
+    for (unsigned i = 0; i < ARRAY_LEN(crashes); i++)
+        flush_on_crash(crashes[i]);
+    return 0;
+}
+
+char *uuid_format(const struct uuid *u, char buf[37])
+{
+    static const char hex[] = "0123456789abcdef";
+    char *to = buf;
+    for (unsigned i = 0; i < sizeof u->b; i++) {
+        if (i == 4 || i == 6 || i == 8 || i == 10)
+            *to++ = '-';
+        *to++ = hex[u->b[i] >> 4];
+        *to++ = hex[u->b[i] & 15];
+    }
+    *to = '\0';
+    return buf;
+}
+
+static int hex_digit(char c)
+{
+    if (c >= '0' && c <= '9')
+        return c - '0';
+    if (c >= 'a' && c <= 'f')
+        return c - 'a' + 10;
+    if (c >= 'A' && c <= 'F')
+        return c - 'A' + 10;
+    return -1;
+}
+
+int uuid_parse(const char *s, struct uuid *ret)
+{
+    struct uuid u;
+    for (unsigned i = 0; i < sizeof u.b; i++) {
+        if ((i == 4 || i == 6 || i == 8 || i == 10) && *s++ != '-')
+            return -EINVAL;
+        int high = hex_digit(s[0]);
+        int low = high < 0 ? -1 : hex_digit(s[1]);
+        if (low < 0)
+            return -EINVAL;
+        u.b[i] = (uint8_t)(high << 4 | low);
+        s += 2;
+    }
+    if (*s)
+        return -EINVAL;
+    *ret = u;
+    return 0;
+}

@@ -1,0 +1,26 @@
+/* Text of others, which may be anything, where only UTF-8 may go. */
+#ifndef QBD_BASE_UTIL_UTF8_H
+#define QBD_BASE_UTIL_UTF8_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+/* One UTF-8 sequence at p (RFC 3629: shortest form, no surrogates, up to U+10FFFF); its length, 0 when it is none. */
+static inline size_t utf8_sequence(const uint8_t *p, size_t len)
+{
+    if (p[0] < 0x80)
+        return 1;
+    size_t n = 0;
+    if (p[0] >= 0xc2 && p[0] <= 0xf4)
+        n = p[0] < 0xe0 ? 2 : p[0] < 0xf0 ? 3 : 4;
+    if (n == 0 || n > len)
+        return 0;
+    for (size_t i = 1; i < n; i++)
+        if ((p[i] & 0xc0) != 0x80)
+            return 0;
+    if ((p[0] == 0xe0 && p[1] < 0xa0) || (p[0] == 0xed && p[1] > 0x9f) || (p[0] == 0xf0 && p[1] < 0x90) || (p[0] == 0xf4 && p[1] > 0x8f))
+        return 0;
+    return n;
+}
+
+#endif

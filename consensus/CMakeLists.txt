@@ -1,0 +1,3 @@
+add_library(qbd_consensus STATIC
+  acceptor.c acceptor_log.c paxos.c proposer.c proposer_attach.c proposer_choose.c
+  proposer_defer.c proposer_quorum.c proposer_stream.c)

@@ -1,0 +1,520 @@
+/* A small NBD client over base/io/io.h: see nbdserver/nbd/client.h.
+ *
+ * What always holds: a request is in l->sent from nbd_link_send() until its reply is complete; the buffers that a
+ * READ's data are received into stay until the connection says that it is over, whatever becomes of the request. */
+#include "nbdserver/nbd/client.h"
+
+#include <errno.h>
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "base/io/error.h"
+#include "base/util/mark.h"
+#include "base/tls/tls.h"
+#include "base/proto/nbd.h"
+
+#define REPLY_TEXT_MAX 4096u       /* an option's reply that is longer is none that a front end gives */
+#define CHUNK_BODY_MAX (64u << 10) /* nor is such a chunk, but for data */
+
+/* lengths have 32 bits here, and may have more at the client */
+#define PART_MAX (UINT64_C(1) << 30)
+
+/* In the volume's part of a request that is here (export.h). */
+struct on_its_way {
+    uint64_t cookie;                 /* 0: it is to be sent, as soon as nothing is doubted */
+    uint64_t done_bytes, part_bytes; /* a TRIM or ZERO goes part by part, a READ comes so */
+};
+static_assert(sizeof(struct on_its_way) <= sizeof(((struct export_request *)0)->scratch), "it fits");
+
+static struct on_its_way *way_of(struct export_request *r)
+{
+    return (struct on_its_way *)r->scratch;
+}
+
+PRINTF_LIKE(2, 3) static void fail(struct nbd_link *l, const char *fmt, ...)
+{
+    va_list ap;
+    if (l->state == NBD_LINK_CLOSING)
+        return;
+    va_start(ap, fmt);
+    vsnprintf(l->problem, sizeof l->problem, fmt, ap);
+    va_end(ap);
+    nbd_link_close(l);
+}
+
+/* Says that this is the end, and no broken connection. */
+static void leave(struct nbd_link *l, const void *goodbye, uint32_t len)
+{
+    l->state = NBD_LINK_CLOSING;
+    timer_cancel(l->reactor, &l->timer);
+    conn_send(l->conn, &(struct segment){NULL, goodbye, len}, 1);
+    conn_finish(l->conn);
+}
+
+/* ---- handshake ---- */
+
+static struct nbd_option_header option_header(uint32_t option, uint32_t length)
+{
+    return (struct nbd_option_header){
+        .magic = htobe64(NBD_OPTION_MAGIC),
+        .option = htobe32(option),
+        .length = htobe32(length),
+    };
+}
+
+/* One without data. */
+static void send_option(struct nbd_link *l, uint32_t option, enum nbd_link_state next)
+{
+    struct nbd_option_header h = option_header(option, 0);
+    conn_send(l->conn, &(struct segment){NULL, &h, sizeof h}, 1);
+    l->state = next;
+}
+
+/* One of the export's name and `rest`. */
+static void send_named(struct nbd_link *l, uint32_t option, const void *rest, uint32_t rest_len, enum nbd_link_state next)
+{
+    uint32_t name_len = (uint32_t)strlen(l->export), be_len = htobe32(name_len);
+    struct nbd_option_header h = option_header(option, 4 + name_len + rest_len);
+    struct segment s[] = {{NULL, &h, sizeof h}, {NULL, &be_len, sizeof be_len}, {NULL, l->export, name_len}, {NULL, rest, rest_len}};
+    conn_send(l->conn, s, ARRAY_LEN(s));
+    l->state = next;
+}
+
+static void send_context(struct nbd_link *l)
+{
+    struct NBD_PACKED {
+        uint32_t queries, len;
+        char name[sizeof NBD_BASE_ALLOCATION];
+    } one = {htobe32(1), htobe32(sizeof one.name - 1), NBD_BASE_ALLOCATION};
+    send_named(l, NBD_OPT_SET_META_CONTEXT, &one, sizeof one - 1, NBD_LINK_CONTEXT);
+}
+
+static void send_go(struct nbd_link *l)
+{
+    uint16_t infos = 0;
+    send_named(l, NBD_OPT_GO, &infos, sizeof infos, NBD_LINK_GO);
+}
+
+static size_t on_greeting(struct nbd_link *l, const uint8_t *data, size_t len)
+{
+    struct nbd_greeting g;
+    uint32_t flags = htobe32(NBD_FLAG_C_FIXED_NEWSTYLE);
+    if (len < sizeof g)
+        return 0;
+    memcpy(&g, data, sizeof g);
+    if (be64toh(g.magic) != NBD_MAGIC || be64toh(g.option_magic) != NBD_OPTION_MAGIC || !(be16toh(g.flags) & NBD_FLAG_FIXED_NEWSTYLE)) {
+        fail(l, "what answers there is no front end");
+        return sizeof g;
+    }
+    conn_send(l->conn, &(struct segment){NULL, &flags, sizeof flags}, 1);
+    if (l->tls)
+        send_option(l, NBD_OPT_STARTTLS, NBD_LINK_STARTTLS);
+    else
+        send_option(l, NBD_OPT_STRUCTURED_REPLY, NBD_LINK_STRUCTURED);
+    return sizeof g;
+}
+
+static void refused(struct nbd_link *l, const char *what, const uint8_t *text, uint32_t len)
+{
+    struct nbd_option_header abort = option_header(NBD_OPT_ABORT, 0);
+    snprintf(l->problem, sizeof l->problem, "%s%.*s", what, (int)len, (const char *)text);
+    leave(l, &abort, sizeof abort);
+}
+
+static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *data, uint32_t len)
+{
+    struct nbd_info_export e;
+    if (type & NBD_REP_ERR(0)) {
+        refused(l, l->state == NBD_LINK_STARTTLS ? "no TLS: " : "", data, len);
+    } else if (l->state == NBD_LINK_STARTTLS) {
+        conn_start_tls(l->conn, l->tls);
+        send_option(l, NBD_OPT_STRUCTURED_REPLY, NBD_LINK_STRUCTURED);
+    } else if (l->state == NBD_LINK_STRUCTURED) {
+        send_context(l);
+    } else if (l->state == NBD_LINK_CONTEXT) {
+        if (type == NBD_REP_ACK)
+            send_go(l);
+    } else if (type == NBD_REP_INFO && len == sizeof e) {
+        memcpy(&e, data, sizeof e);
+        if (be16toh(e.type) == NBD_INFO_EXPORT) {
+            l->size_bytes = be64toh(e.size_bytes);
+            l->told = true;
+        }
+    } else if (type == NBD_REP_ACK && l->told) {
+        timer_cancel(l->reactor, &l->timer);
+        l->state = NBD_LINK_UP;
+        l->problem[0] = '\0';
+        l->handler->up(l);
+    } else if (type == NBD_REP_ACK) {
+        fail(l, "it does not say how large the volume is");
+    }
+}
+
+/* What followed STARTTLS's answer in plain text is not looked at. */
+static bool is_secure(struct nbd_link *l)
+{
+    const struct tls_identity *who = l->conn->identity;
+    if (who && strcmp(who->unit, "frontend") != 0)
+        fail(l, "its certificate is not a front end's");
+    return who && l->state != NBD_LINK_CLOSING;
+}
+
+static size_t on_reply_to_option(struct nbd_link *l, const uint8_t *data, size_t len)
+{
+    struct nbd_option_reply h;
+    if (len < sizeof h || (l->tls && l->state != NBD_LINK_STARTTLS && !is_secure(l)))
+        return 0;
+    memcpy(&h, data, sizeof h);
+    uint32_t more = be32toh(h.length);
+    if (be64toh(h.magic) != NBD_REPLY_MAGIC || more > REPLY_TEXT_MAX) {
+        fail(l, "its answer is malformed");
+        return sizeof h;
+    }
+    if (len < sizeof h + more)
+        return 0;
+    on_option_reply(l, be32toh(h.type), data + sizeof h, more);
+    return sizeof h + more;
+}
+
+/* ---- replies ---- */
+
+static void answered(struct nbd_link *l, struct export_request *r, int error)
+{
+    list_remove(&r->link);
+    r->error = error;
+    r->done(r);
+    if (l->finishing)
+        nbd_link_finish(l);
+}
+
+static void receive_piece(struct nbd_link *l)
+{
+    struct export_request *r = l->reading;
+    conn_recv_into(l->conn, r->data[l->piece]->data + r->data_off[l->piece], r->data_len[l->piece]);
+}
+
+/* Of a READ that will be asked again. */
+static void drop_data(struct export_request *r)
+{
+    if (r->op != EXPORT_READ)
+        return;
+    for (; r->n_pieces > 0; r->n_pieces--)
+        buf_unref(r->data[r->n_pieces - 1]);
+    way_of(r)->done_bytes = 0;
+}
+
+/* The next bytes of a READ, in pieces as a volume would give them: the NBD side counts them among what it may hold. False: they are
+ * not that. A front end sends chunks in order, cut where pieces end, and says DONE with the last. */
+static bool take_content(struct nbd_link *l, struct export_request *r, uint64_t offset, uint32_t length, bool hole, bool done)
+{
+    struct on_its_way *w = way_of(r);
+    uint32_t off[EXPORT_PIECES_MAX], len[EXPORT_PIECES_MAX];
+    uint64_t left = r->length - w->done_bytes;
+    if (r->op != EXPORT_READ || offset != r->offset + w->done_bytes || length == 0 || length > left || done != (length == left))
+        return false;
+    uint32_t n = export_cut(offset, length, off, len);
+    if (n > EXPORT_PIECES_MAX - r->n_pieces)
+        return false;
+    l->piece = r->n_pieces;
+    for (uint32_t i = 0; i < n; i++, r->n_pieces++) {
+        r->data[r->n_pieces] = hole ? NULL : buf_alloc_must(l->reactor->arena, off[i] + len[i]);
+        r->data_off[r->n_pieces] = off[i];
+        r->data_len[r->n_pieces] = len[i];
+    }
+    w->done_bytes += length;
+    if (!hole) {
+        l->reading = r;
+        receive_piece(l);
+    } else if (done) {
+        answered(l, r, 0);
+    }
+    return true;
+}
+
+/* As many as there is room for, and none beyond what was asked. False: there are none. */
+static bool take_extents(struct nbd_link *l, struct export_request *r, const uint8_t *data, uint32_t len)
+{
+    struct nbd_extent e;
+    if (r->op != EXPORT_SPANS)
+        return false;
+    struct export_span *spans = (struct export_span *)(void *)r->data[0]->data;
+    uint64_t left = r->length;
+    uint32_t n = 0;
+    for (size_t at = sizeof(struct nbd_block_status); at + sizeof e <= len && n < r->most && left > 0; at += sizeof e) {
+        memcpy(&e, data + at, sizeof e);
+        if (e.length == 0)
+            return false;
+        spans[n] = (struct export_span){be32toh(e.length) < left ? be32toh(e.length) : left, be32toh(e.status) & (SPAN_HOLE | SPAN_ZERO)};
+        left -= spans[n++].length;
+    }
+    r->n_spans = n;
+    if (n > 0)
+        answered(l, r, 0);
+    return n > 0;
+}
+
+static struct export_request *find_sent(struct nbd_link *l, uint64_t cookie)
+{
+    list_for_each(n, &l->sent) {
+        struct export_request *r = container_of(n, struct export_request, link);
+        if (way_of(r)->cookie == cookie && cookie != 0)
+            return r;
+    }
+    return NULL;
+}
+
+static void send_part(struct nbd_link *l, struct export_request *r);
+
+/* A part of it is done, or all. */
+static void succeeded(struct nbd_link *l, struct export_request *r)
+{
+    struct on_its_way *w = way_of(r);
+    w->done_bytes += w->part_bytes;
+    if (w->done_bytes < r->length && r->op != EXPORT_CACHE) /* of which the beginning counts */
+        send_part(l, r);
+    else
+        answered(l, r, 0);
+}
+
+/* R4: the holder has not read for long. It does nothing before it knows that the client lives, who has the time to show
+ * that it does not. */
+static void on_doubt(struct nbd_link *l, uint32_t error)
+{
+    l->doubted = error != NBD_SUCCESS;
+    if (l->doubted) {
+        timer_set(l->reactor, &l->timer, io_now(l->reactor) + NBD_LINK_LIFE_NS);
+        return;
+    }
+    list_for_each(n, &l->sent) {
+        struct export_request *r = container_of(n, struct export_request, link);
+        if (way_of(r)->cookie == 0)
+            send_part(l, r);
+    }
+}
+
+static void say_that_client_lives(struct nbd_link *l)
+{
+    struct nbd_request_header flush = {.magic = htobe32(NBD_REQUEST_MAGIC), .type = htobe16(NBD_CMD_FLUSH), .cookie = NBD_LIFE_COOKIE};
+    conn_send(l->conn, &(struct segment){NULL, &flush, sizeof flush}, 1);
+}
+
+/* A reply that is an error, or says no more than that there was none. False: that is no answer to anything. */
+static bool take_result(struct nbd_link *l, uint64_t cookie, uint32_t error)
+{
+    struct export_request *r = find_sent(l, cookie);
+    if (cookie == NBD_LIFE_COOKIE) {
+        on_doubt(l, error);
+    } else if (!r || (error == NBD_SUCCESS && (r->op == EXPORT_READ || r->op == EXPORT_SPANS))) {
+        return false;
+    } else if (error == NBD_EAGAIN && l->doubted) {
+        drop_data(r);
+        way_of(r)->cookie = 0;
+    } else if (error == NBD_ESHUTDOWN) {
+        fail(l, "it is stopping"); /* what it had not done others can do */
+    } else if (error == NBD_SUCCESS) {
+        succeeded(l, r);
+    } else {
+        answered(l, r, error <= NBD_ESHUTDOWN ? (int)error : EIO);
+    }
+    return true;
+}
+
+/* body: all that follows its header, len bytes; but for data, which is still to come. */
+static bool take_chunk(struct nbd_link *l, const struct nbd_chunk *h, const uint8_t *body, uint32_t len)
+{
+    struct export_request *r = find_sent(l, h->cookie);
+    bool done = be16toh(h->flags) & NBD_REPLY_FLAG_DONE;
+    union {
+        struct nbd_offset_data data;
+        struct nbd_offset_hole hole;
+        struct nbd_error_chunk error;
+    } first = {.hole = {0}};
+    memcpy(&first, body, len < sizeof first ? len : sizeof first);
+    switch (be16toh(h->type)) {
+    case NBD_REPLY_TYPE_OFFSET_DATA:
+        return r && be32toh(h->length) > len && take_content(l, r, be64toh(first.data.offset), be32toh(h->length) - len, false, done);
+    case NBD_REPLY_TYPE_OFFSET_HOLE:
+        return r && len == sizeof first.hole && take_content(l, r, be64toh(first.hole.offset), be32toh(first.hole.size_bytes), true, done);
+    case NBD_REPLY_TYPE_BLOCK_STATUS:
+        return r && done && take_extents(l, r, body, len);
+    case NBD_REPLY_TYPE_NONE:
+        return done && take_result(l, h->cookie, NBD_SUCCESS);
+    case NBD_REPLY_TYPE_ERROR:
+        return done && first.error.error != NBD_SUCCESS && take_result(l, h->cookie, be32toh(first.error.error));
+    default:
+        return false;
+    }
+}
+
+static size_t on_chunk(struct nbd_link *l, const uint8_t *data, size_t len)
+{
+    struct nbd_chunk h;
+    if (len < sizeof h)
+        return 0;
+    memcpy(&h, data, sizeof h);
+    uint32_t body = be16toh(h.type) == NBD_REPLY_TYPE_OFFSET_DATA ? sizeof(struct nbd_offset_data) : be32toh(h.length);
+    if (body <= CHUNK_BODY_MAX && len < sizeof h + body)
+        return 0;
+    if (body <= CHUNK_BODY_MAX && take_chunk(l, &h, data + sizeof h, body))
+        return sizeof h + body;
+    fail(l, "it answers what nobody asked");
+    return sizeof h;
+}
+
+static size_t on_reply(struct nbd_link *l, const uint8_t *data, size_t len)
+{
+    struct nbd_simple_reply h;
+    if (len < sizeof h || l->reading)
+        return 0;
+    memcpy(&h, data, sizeof h);
+    if (be32toh(h.magic) == NBD_STRUCTURED_REPLY_MAGIC)
+        return on_chunk(l, data, len);
+    if (be32toh(h.magic) != NBD_SIMPLE_REPLY_MAGIC || !take_result(l, h.cookie, be32toh(h.error)))
+        fail(l, "it answers what nobody asked");
+    return sizeof h;
+}
+
+/* ---- the connection ---- */
+
+static void on_open(struct conn *c)
+{
+    struct nbd_link *l = c->user;
+    if (l->state == NBD_LINK_CONNECTING)
+        l->state = NBD_LINK_GREETING;
+}
+
+static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
+{
+    struct nbd_link *l = c->user;
+    size_t used = 0, n = 1;
+    while (n > 0 && l->state != NBD_LINK_CLOSING) {
+        n = l->state == NBD_LINK_GREETING ? on_greeting(l, data + used, len - used)
+            : l->state == NBD_LINK_UP     ? on_reply(l, data + used, len - used)
+                                          : on_reply_to_option(l, data + used, len - used);
+        used += n;
+    }
+    return used;
+}
+
+static void on_filled(struct conn *c)
+{
+    struct nbd_link *l = c->user;
+    struct export_request *r = l->reading;
+    if (l->state != NBD_LINK_UP)
+        return;
+    if (++l->piece < r->n_pieces) {
+        receive_piece(l);
+        return;
+    }
+    l->reading = NULL;
+    if (way_of(r)->done_bytes == r->length)
+        answered(l, r, 0);
+}
+
+static void on_closed(struct conn *c, int err)
+{
+    struct nbd_link *l = c->user;
+    timer_cancel(l->reactor, &l->timer);
+    if (l->state == NBD_LINK_CONNECTING && err)
+        snprintf(l->problem, sizeof l->problem, "%s", error_text_connect(err));
+    else if (l->state != NBD_LINK_CLOSING)
+        snprintf(l->problem, sizeof l->problem, "%s", c->why ? c->why : err ? strerror(-err) : "it closed the connection");
+    list_for_each(n, &l->sent)
+        drop_data(container_of(n, struct export_request, link));
+    l->reading = NULL;
+    l->conn = NULL;
+    l->state = NBD_LINK_CLOSED;
+    l->handler->closed(l);
+}
+
+static const struct conn_handler handler = {.on_open = on_open, .on_data = on_data, .on_filled = on_filled, .on_closed = on_closed};
+
+static void on_timer(struct timer *t)
+{
+    struct nbd_link *l = container_of(t, struct nbd_link, timer);
+    if (l->state == NBD_LINK_UP) {
+        say_that_client_lives(l);
+        return;
+    }
+    MARK("standby: the holder does not greet");
+    fail(l, "%s", l->state == NBD_LINK_CONNECTING ? error_text_timeout(l->conn, false, false) : "no answer in time");
+}
+
+void nbd_link_init(struct nbd_link *l, struct reactor *r, const struct nbd_link_handler *h, void *user)
+{
+    *l = (struct nbd_link){.reactor = r, .handler = h, .user = user, .timer.fn = on_timer};
+    list_init(&l->sent);
+}
+
+bool nbd_link_open(struct nbd_link *l, const char *address, const char *export)
+{
+    assert(l->state == NBD_LINK_CLOSED && list_empty(&l->sent));
+    int rc = io_connect(l->reactor, address, &handler, l, &l->conn);
+    if (rc < 0) {
+        snprintf(l->problem, sizeof l->problem, "%s", error_text_connect(rc));
+        return false;
+    }
+    l->conn->abrupt = true; /* R4: what is on its way ends with its client */
+    l->export = export;
+    l->told = l->finishing = l->doubted = false;
+    l->state = NBD_LINK_CONNECTING;
+    timer_set(l->reactor, &l->timer, io_now(l->reactor) + NBD_LINK_ANSWER_NS);
+    return true;
+}
+
+void nbd_link_finish(struct nbd_link *l)
+{
+    struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC), .type = htobe16(NBD_CMD_DISC)};
+    l->finishing = true;
+    if (l->state != NBD_LINK_UP)
+        nbd_link_close(l);
+    else if (list_empty(&l->sent))
+        leave(l, &disc, sizeof disc);
+}
+
+void nbd_link_close(struct nbd_link *l)
+{
+    if (l->state == NBD_LINK_CLOSED || l->state == NBD_LINK_CLOSING)
+        return;
+    l->state = NBD_LINK_CLOSING;
+    timer_cancel(l->reactor, &l->timer);
+    conn_close(l->conn);
+}
+
+/* ---- requests ---- */
+
+static const uint16_t commands[] = {
+    [EXPORT_READ] = NBD_CMD_READ,   [EXPORT_WRITE] = NBD_CMD_WRITE,        [EXPORT_TRIM] = NBD_CMD_TRIM,   [EXPORT_ZERO] = NBD_CMD_WRITE_ZEROES,
+    [EXPORT_FLUSH] = NBD_CMD_FLUSH, [EXPORT_SPANS] = NBD_CMD_BLOCK_STATUS, [EXPORT_CACHE] = NBD_CMD_CACHE,
+};
+
+static void send_part(struct nbd_link *l, struct export_request *r)
+{
+    struct on_its_way *w = way_of(r);
+    uint64_t left = r->length - w->done_bytes;
+    w->part_bytes = left < PART_MAX ? left : PART_MAX;
+    w->cookie = ++l->cookie;
+    struct nbd_request_header h = {
+        .magic = htobe32(NBD_REQUEST_MAGIC),
+        .flags = htobe16((r->flags & EXPORT_FUA ? NBD_CMD_FLAG_FUA : 0) | (r->flags & EXPORT_NO_HOLE ? NBD_CMD_FLAG_NO_HOLE : 0) |
+                         (r->op == EXPORT_SPANS && r->most == 1 ? NBD_CMD_FLAG_REQ_ONE : 0)),
+        .type = htobe16(commands[r->op]),
+        .cookie = w->cookie,
+        .offset = htobe64(r->offset + w->done_bytes),
+        .length = htobe32((uint32_t)w->part_bytes),
+    };
+    struct segment s[1 + EXPORT_PIECES_MAX] = {{NULL, &h, sizeof h}};
+    uint32_t n = r->op == EXPORT_WRITE ? r->n_pieces : 0;
+    for (uint32_t i = 0; i < n; i++)
+        s[1 + i] = (struct segment){r->data[i], r->data[i]->data + r->data_off[i], r->data_len[i]};
+    conn_send(l->conn, s, 1 + n);
+}
+
+void nbd_link_send(struct nbd_link *l, struct export_request *r)
+{
+    assert(l->state == NBD_LINK_UP && (r->op == EXPORT_WRITE || r->op == EXPORT_SPANS) == (r->n_pieces > 0));
+    *way_of(r) = (struct on_its_way){0};
+    list_push_back(&l->sent, &r->link);
+    if (!l->doubted)
+        send_part(l, r);
+}

@@ -1,0 +1,737 @@
+/* The life of NBD connections: accepted, read, held back when memory or the client's patience with replies runs out,
+ * closed.
+ *
+ * What always holds: a connection is in server->connections from accept until on_closed; its requests that are still
+ * with the export then lose it (no reply). Sockets are held back (not read) and never dropped for want of memory.
+ * Whoever waits for memory waits in one queue, and what became free is given out once per loop turn: to each volume's
+ * clients in their order, and no volume's wait for another's. */
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "nbdserver/nbd/conn_internal.h"
+
+struct nbd_request_slab {
+    struct nbd_request_slab *next;
+    struct nbd_request requests[NBD_SLAB_REQUESTS];
+};
+
+static const uint8_t zero_bytes[NBD_ZEROES_BYTES];
+
+/* ---- requests ---- */
+
+struct nbd_request *nbd_request_get(struct nbd_server *s)
+{
+    if (list_empty(&s->free_requests)) {
+        struct nbd_request_slab *slab = malloc(sizeof *slab);
+        if (!slab)
+            return NULL;
+        slab->next = s->slabs;
+        s->slabs = slab;
+        for (unsigned i = 0; i < NBD_SLAB_REQUESTS; i++) {
+            slab->requests[i].server = s;
+            list_push_back(&s->free_requests, &slab->requests[i].link);
+        }
+    }
+    struct nbd_request *r = container_of(list_pop_front(&s->free_requests), struct nbd_request, link);
+    r->conn = NULL;
+    r->volume = NULL;
+    r->charge = 0;
+    s->requests_out++;
+    return r;
+}
+
+void nbd_request_charge(struct nbd_request *r, struct export *volume, uint64_t bytes)
+{
+    r->volume = volume;
+    r->charge = bytes;
+    r->server->payload_bytes += bytes;
+    volume->payload_bytes += bytes;
+}
+
+void nbd_request_put(struct nbd_request *r)
+{
+    struct nbd_server *s = r->server;
+    for (uint32_t i = 0; i < r->x.n_pieces; i++)
+        buf_unref(r->x.data[i]);
+    assert(s->payload_bytes >= r->charge && s->requests_out > 0);
+    s->payload_bytes -= r->charge;
+    if (r->volume)
+        r->volume->payload_bytes -= r->charge;
+    s->requests_out--;
+    list_push_front(&s->free_requests, &r->link); /* the one that is warm in the cache comes first */
+}
+
+/* ---- holding back ---- */
+
+bool nbd_in_transmission(const struct nbd_conn *c)
+{
+    return c->export != NULL;
+}
+
+void nbd_pause(struct nbd_conn *c, enum nbd_pause why)
+{
+    struct nbd_server *s = c->server;
+    if (c->paused == 0 && c->state != NBD_CLOSED) {
+        conn_recv_pause(c->conn, true);
+        uint64_t now = io_turn_now(s->reactor);
+        c->alive_ns = now < s->stale_until_ns ? 0 : now;
+        c->asked_ns = 0;
+    }
+    if (!s->look_timer.heap_index)
+        timer_set(s->reactor, &s->look_timer, io_now(s->reactor) + NBD_LOOK_NS);
+    c->paused |= why;
+}
+
+/* R4: at a standby a DISC speaks for half a second. The holder may be reached much later, when the client has written
+ * the same blocks there. Elsewhere all is done, whenever that can be. */
+bool nbd_left_long_ago(const struct nbd_conn *c)
+{
+    return c->export->stands_by && io_turn_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
+}
+
+/* What waited in a socket may be old. Who has hung up since may have sent the same again elsewhere, and newer things
+ * after it, which the old ones must not undo. Or it said DISC, and all is to be done. Only the end of it tells, so that
+ * is read now, whatever held it back. */
+static void look_for_end(struct nbd_conn *c)
+{
+    if (c->state == NBD_DISC_SEEN && conn_has_ended(c->conn)) {
+        c->said_disc &= !nbd_left_long_ago(c);
+        if (!c->said_disc) /* or a shutdown: nothing more is read */
+            nbd_close(c);
+        return;
+    }
+    if (c->parting || !nbd_in_transmission(c) || c->state >= NBD_DISC_SEEN || !conn_has_ended(c->conn))
+        return;
+    c->parting = true;
+    if (c->state == NBD_ADMISSION) {
+        list_remove(&c->memory_link);
+        if (!nbd_admit(c)) {
+            nbd_wait_for_memory(c);
+            return;
+        }
+    }
+    nbd_resume(c, NBD_PAUSE_MEMORY);
+    nbd_resume(c, NBD_PAUSE_IN_FLIGHT);
+    nbd_resume(c, NBD_PAUSE_IN_DOUBT);
+}
+
+/* The end of a client with more to say than the network takes stands behind all that, and is not seen. But its host
+ * answers a reply with a reset. So whoever was held back for long is read again when a reply has brought none. */
+static bool is_in_doubt(const struct nbd_conn *c)
+{
+    return nbd_in_transmission(c) && !c->parting && io_turn_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
+}
+
+static void look_for_life(struct nbd_conn *c)
+{
+    uint64_t now = io_turn_now(c->server->reactor);
+    if (c->relayed || c->asked_ns == 0 || now - c->asked_ns < NBD_LOOK_NS)
+        return;
+    c->alive_ns = now;
+    c->asked_ns = 0;
+    nbd_resume(c, NBD_PAUSE_IN_DOUBT);
+}
+
+/* A standby that was stopped, or is lost, ends no connection, whatever became of its client. So it is to say that the
+ * client lives. That stands behind all that it had said before, none of which is done until then. */
+void nbd_ask_standby(struct nbd_conn *c)
+{
+    MARK("nbd: a standby is asked whether its client lives");
+    c->doubted_ns = io_turn_now(c->server->reactor);
+    nbd_reply_error(c, &(struct nbd_header){.cookie = NBD_LIFE_COOKIE}, NBD_EAGAIN, "");
+}
+
+/* It does not say so, and the memory is for those who live. */
+static void give_back_doubted(struct nbd_conn *c)
+{
+    while (c->doubted_ns && !c->parting && !list_empty(&c->parted)) {
+        struct nbd_request *r = container_of(list_pop_front(&c->parted), struct nbd_request, link);
+        c->n_parted--;
+        nbd_reply_error(c, &r->header, NBD_EAGAIN, "");
+        nbd_request_put(r);
+    }
+}
+
+void nbd_resume(struct nbd_conn *c, enum nbd_pause why)
+{
+    if (!(c->paused & why))
+        return;
+    c->paused &= ~(uint32_t)why;
+    if (c->paused != 0 || c->state == NBD_CLOSED)
+        return;
+    look_for_end(c);
+    bool doubt = is_in_doubt(c);
+    if (!doubt || c->relayed) {
+        conn_recv_pause(c->conn, false);
+        if (doubt && !c->doubted_ns)
+            nbd_ask_standby(c);
+        return;
+    }
+    MARK("nbd: a client was held back for so long that it may have given up");
+    c->paused = NBD_PAUSE_IN_DOUBT;
+    if (c->asked_ns == 0) /* it waited for memory; whatever gave that back is about to answer its own requests, too */
+        c->asked_ns = io_turn_now(c->server->reactor);
+}
+
+/* The end of a connection that is not read goes unnoticed. Requests that wait for it, here or at another front end, are
+ * to end with it. */
+static void on_look_timer(struct timer *t)
+{
+    struct nbd_server *s = container_of(t, struct nbd_server, look_timer);
+    bool again = false;
+    list_for_each_safe(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (c->paused) {
+            look_for_end(c);
+            look_for_life(c);
+        }
+        again |= c->paused != 0;
+    }
+    if (again)
+        timer_set(s->reactor, t, io_now(s->reactor) + NBD_LOOK_NS);
+}
+
+static void count_unsent(struct nbd_conn *c)
+{
+    size_t unsent = c->state == NBD_CLOSED ? 0 : conn_unsent(c->conn);
+    assert(c->server->payload_bytes >= c->unsent_charge);
+    c->server->payload_bytes += unsent - c->unsent_charge;
+    if (c->export)
+        nbd_volume_of(c->export)->payload_bytes += unsent - c->unsent_charge;
+    c->unsent_charge = unsent;
+}
+
+/* Beyond its limit, or more than it leaves free of what its volume may hold. */
+static bool has_too_much_unsent(const struct nbd_conn *c)
+{
+    const struct nbd_server *s = c->server;
+    uint64_t unsent = c->unsent_charge, volume = c->export ? nbd_volume_of(c->export)->payload_bytes : 0;
+    return unsent > s->unsent_max_bytes || (unsent > nbd_own_bytes(s) && s->payload_bytes + volume + unsent > s->payload_limit_bytes);
+}
+
+void nbd_after_send(struct nbd_conn *c)
+{
+    count_unsent(c);
+    if (c->asked_ns == 0)
+        c->asked_ns = io_turn_now(c->server->reactor);
+    if ((c->paused & NBD_PAUSE_UNSENT) || !has_too_much_unsent(c))
+        return;
+    uint64_t quarter = c->unsent_charge / 4;
+    conn_set_low_water(c->conn, quarter < NBD_LOW_WATER_BYTES ? quarter : NBD_LOW_WATER_BYTES);
+    nbd_pause(c, NBD_PAUSE_UNSENT);
+}
+
+void nbd_wait_for_memory(struct nbd_conn *c)
+{
+    struct nbd_server *s = c->server;
+    if (c->parting) {
+        nbd_fail(c, "no memory for what it said before it hung up");
+        return;
+    }
+    nbd_pause(c, NBD_PAUSE_MEMORY);
+    if (!s->stall_timer.heap_index)
+        timer_set(s->reactor, &s->stall_timer, io_now(s->reactor) + NBD_STALL_CHECK_NS);
+    list_push_back(&s->memory_waiters, &c->memory_link);
+    nbd_volume_of(c->export)->held_up = true;
+}
+
+/* The turn hook: whatever became free in this turn (requests done, replies sent, buffers of others) goes to those who
+ * wait. */
+static void serve_memory_waiters(struct nbd_server *s)
+{
+    if (list_empty(&s->memory_waiters))
+        return;
+    list_for_each_safe(n, &s->connections)
+        count_unsent(container_of(n, struct nbd_conn, link));
+    for (uint32_t i = 0; i < s->exports.n; i++)
+        nbd_volume_of(s->exports.export[i])->held_up = false;
+    for (struct list *n = s->memory_waiters.next; n != &s->memory_waiters;) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, memory_link);
+        struct export *volume = nbd_volume_of(c->export);
+        if (!nbd_admit(c)) {
+            volume->held_up = true;
+            n = n->next;
+            continue;
+        }
+        list_remove(&c->memory_link);
+        if (c->state != NBD_CLOSED)
+            nbd_resume(c, NBD_PAUSE_MEMORY);
+        n = s->memory_waiters.next; /* what was admitted may have ended other connections */
+    }
+}
+
+/* Nobody but the client keeps it from coming. */
+static bool owes_payload(const struct nbd_conn *c)
+{
+    return c->payload && c->paused == 0;
+}
+
+/* Another number whenever a client has made progress; 0: it holds nothing. Nothing else is submitted while a payload is
+ * awaited. */
+static uint64_t progress_of(const struct nbd_conn *c)
+{
+    if (owes_payload(c))
+        return 1 + c->submitted_ns;
+    return c->unsent_charge ? 1 + (c->conn->queued_bytes - c->unsent_charge) / NBD_STALL_BYTES : 0;
+}
+
+/* Clients that hold memory and neither send the payload they announced nor take their replies may not starve the others
+ * of their volume for ever ("if a server believes a client's behaviour constitutes a denial of service, it MAY initiate
+ * a hard disconnect"). Without others who wait they may take all the time they want. */
+static void on_stall_timer(struct timer *t)
+{
+    struct nbd_server *s = container_of(t, struct nbd_server, stall_timer);
+    uint64_t now = io_now(s->reactor);
+    bool waited_for = !list_empty(&s->memory_waiters);
+    list_for_each_safe(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (c->state == NBD_CLOSED)
+            continue;
+        if (!waited_for || !c->export || !nbd_volume_of(c->export)->held_up) {
+            c->stall_mark = 0;
+            continue;
+        }
+        count_unsent(c);
+        uint64_t mark = progress_of(c);
+        if (mark == 0 || mark != c->stall_mark) {
+            c->stall_mark = mark;
+            c->stall_since_ns = now;
+        } else if (now - c->stall_since_ns >= NBD_STALL_NS) {
+            nbd_fail(c, "no progress for %llu s (%s) while others wait for the memory it holds", (unsigned long long)(NBD_STALL_NS / NS_PER_S),
+                     owes_payload(c) ? "a write's payload is outstanding" : "it does not take its replies");
+        }
+    }
+    if (waited_for)
+        timer_set(s->reactor, &s->stall_timer, now + NBD_STALL_CHECK_NS);
+}
+
+static uint64_t waiting_since(const struct nbd_conn *c)
+{
+    if (c->state == NBD_ATTACHING)
+        return c->go.since_ns;
+    if (!list_empty(&c->requests))
+        return container_of(c->requests.next, struct nbd_request, link)->submitted_ns;
+    return c->state == NBD_ADMISSION ? c->header_ns : 0;
+}
+
+struct nbd_waiters nbd_server_waiters(const struct nbd_server *s, const struct export *session)
+{
+    struct nbd_waiters w = {0};
+    list_for_each(n, &s->connections) {
+        const struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        struct export *x = c->state == NBD_ATTACHING ? c->go.export : c->export;
+        if (c->state == NBD_CLOSED || !x || nbd_volume_of(x) != session)
+            continue;
+        uint64_t since = waiting_since(c);
+        w.n_connected += !c->relayed;
+        w.waits_for_memory |= c->state == NBD_ADMISSION;
+        if (since != 0 && (w.oldest_ns == 0 || since < w.oldest_ns))
+            w.oldest_ns = since;
+    }
+    return w;
+}
+
+/* ---- closing ---- */
+
+/* What is with the export goes on without the connection. */
+static void let_go_of_requests(struct nbd_conn *c)
+{
+    /* After DISC "the server MUST handle all outstanding requests"; otherwise a request that has no slot yet may be
+     * dropped (protocol.md P11: the client may have sent it again elsewhere). A shutdown is no DISC. */
+    bool keep = c->said_disc;
+    for (struct list *n; (n = list_pop_front(&c->requests));) {
+        struct nbd_request *r = container_of(n, struct nbd_request, link);
+        r->conn = NULL;
+        r->x.abandoned = !keep;
+        nbd_share_give(c, &r->header);
+    }
+    for (struct list *n; (n = list_pop_front(&c->parted));) {
+        MARK("nbd: old requests of a client that is gone");
+        nbd_request_put(container_of(n, struct nbd_request, link));
+    }
+    assert(c->in_flight == 0);
+}
+
+/* The connection takes no part any more: what it holds is given back. */
+static void detach(struct nbd_conn *c)
+{
+    timer_cancel(c->server->reactor, &c->timer);
+    list_remove(&c->memory_link);
+    let_go_of_requests(c);
+    c->state = NBD_CLOSED;
+    count_unsent(c);
+    if (c->export && c->export->client_gone)
+        c->export->client_gone(c->export, &c->client);
+}
+
+void nbd_close(struct nbd_conn *c)
+{
+    if (c->state == NBD_CLOSED)
+        return;
+    detach(c);
+    conn_close(c->conn); /* the payload buffer that it may be filling stays until on_closed */
+}
+
+void nbd_fail(struct nbd_conn *c, const char *fmt, ...)
+{
+    char why[2 * NBD_MESSAGE_MAX];
+    va_list ap;
+    if (c->state == NBD_CLOSED)
+        return;
+    va_start(ap, fmt);
+    vsnprintf(why, sizeof why, fmt, ap);
+    va_end(ap);
+    log_warning("NBD client %s: %s; connection closed", c->conn->peer, why);
+    nbd_close(c);
+}
+
+void nbd_finish(struct nbd_conn *c)
+{
+    if (c->state == NBD_CLOSED || c->state == NBD_FINISHING)
+        return;
+    assert(c->in_flight == 0);
+    list_remove(&c->memory_link);
+    c->state = NBD_FINISHING;
+    nbd_pause(c, NBD_PAUSE_END);
+    conn_finish(c->conn);
+    timer_set(c->server->reactor, &c->timer, io_now(c->server->reactor) + NBD_LINGER_NS);
+}
+
+void nbd_give_up(struct nbd_conn *c, const char *why)
+{
+    log_warning("NBD client %s: %s; connection closed", c->conn->peer, why);
+    let_go_of_requests(c);
+    nbd_finish(c);
+}
+
+void nbd_end_when_idle(struct nbd_conn *c)
+{
+    if (c->in_flight == 0) {
+        nbd_finish(c);
+        return;
+    }
+    nbd_pause(c, NBD_PAUSE_END);
+    list_remove(&c->memory_link);
+    c->state = NBD_DISC_SEEN;
+}
+
+static void on_timer(struct timer *t)
+{
+    struct nbd_conn *c = container_of(t, struct nbd_conn, timer);
+    if (c->state == NBD_FINISHING)
+        nbd_close(c);
+    else if (nbd_in_transmission(c))
+        give_back_doubted(c);
+    else
+        nbd_handshake_timer(c);
+}
+
+/* ---- callbacks of the connection ---- */
+
+/* When this process was stopped for a while, what it finds in its sockets is old. Not all of it is there in the first
+ * turn: whoever is stopped in his sleep wakes up with nothing. */
+static void note_standstill(struct nbd_server *s)
+{
+    uint64_t now = io_turn_now(s->reactor);
+    if (s->due_ns && now > s->due_ns + NBD_STALE_NS - NBD_PULSE_NS)
+        s->stale_until_ns = now + NBD_STALE_NS;
+}
+
+static bool is_stale(struct nbd_server *s)
+{
+    note_standstill(s);
+    return io_turn_now(s->reactor) < s->stale_until_ns;
+}
+
+static size_t on_data(struct conn *conn, const uint8_t *data, size_t len)
+{
+    struct nbd_conn *c = conn->user;
+    size_t used = 0;
+    if (is_stale(c->server))
+        look_for_end(c);
+    while (c->state != NBD_CLOSED && c->paused == 0) {
+        size_t n = nbd_in_transmission(c) ? nbd_transmit_data(c, data + used, len - used) : nbd_handshake_data(c, data + used, len - used);
+        assert(n <= len - used);
+        if (n == 0)
+            break;
+        used += n;
+    }
+    return used;
+}
+
+static void on_filled(struct conn *conn)
+{
+    struct nbd_conn *c = conn->user;
+    if (c->state != NBD_PAYLOAD)
+        return;
+    if (is_stale(c->server))
+        look_for_end(c);
+    nbd_payload_filled(c);
+}
+
+static void on_drained(struct conn *conn)
+{
+    struct nbd_conn *c = conn->user;
+    if (c->state == NBD_CLOSED)
+        return;
+    count_unsent(c);
+    nbd_resume(c, NBD_PAUSE_UNSENT);
+}
+
+static void on_closed(struct conn *conn, int err)
+{
+    struct nbd_conn *c = conn->user;
+    struct nbd_server *s = c->server;
+    if (c->state != NBD_CLOSED) {
+        if (conn->why)
+            log_warning("NBD client %s: %s; connection closed", conn->peer, conn->why);
+        else if (c->in_flight > 0 && !c->said_disc)
+            log_info("NBD client %s went away with %u requests under way", conn->peer, c->in_flight);
+        else if (nbd_in_transmission(c))
+            log_info("NBD client %s left %s", conn->peer, c->export->name);
+        else
+            log_debug("NBD client %s left during the handshake", conn->peer);
+        detach(c);
+    }
+    if (c->payload)
+        nbd_request_put(c->payload);
+    list_remove(&c->link);
+    s->n_connections--;
+    free(c);
+}
+
+static const struct conn_handler handler = {
+    .on_data = on_data,
+    .on_filled = on_filled,
+    .on_drained = on_drained,
+    .on_closed = on_closed,
+};
+
+static size_t refused_on_data(struct conn *conn, const uint8_t *data, size_t len)
+{
+    return len;
+}
+
+static void refused_on_closed(struct conn *conn, int err)
+{
+}
+
+static const struct conn_handler refused_handler = {.on_data = refused_on_data, .on_closed = refused_on_closed};
+
+static void refuse(struct conn *conn, const char *why)
+{
+    log_warning("NBD client %s: refused: %s", conn->peer, why);
+    conn->handler = &refused_handler;
+    conn->user = NULL;
+    conn_close(conn);
+}
+
+/* It said DISC and hung up, and what it had asked for is done without it. That is not for any number of clients: what
+ * they leave behind takes room, too. At a standby their connections end soon by themselves, and with them what is not done (R4). */
+static bool has_left(const struct nbd_conn *c)
+{
+    const struct nbd_server *s = c->server;
+    return c->state == NBD_DISC_SEEN && c->said_disc && !c->export->stands_by && conn_has_ended(c->conn) &&
+           s->requests_out < s->connections_max * s->in_flight_max;
+}
+
+/* The oldest goes that uses no export, and waits for none, so that whoever only opens connections keeps nobody out. */
+static bool make_room(struct nbd_server *s)
+{
+    list_for_each(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (has_left(c)) {
+            nbd_close(c);
+            return true;
+        }
+        if (!nbd_in_transmission(c) && c->state != NBD_ATTACHING && c->state != NBD_CLOSED) {
+            nbd_fail(c, "there are too many connections, and it uses no export");
+            return true;
+        }
+    }
+    return false;
+}
+
+static const char *note_refusal(struct nbd_server *s, int error, const char *why)
+{
+    s->refused_ns = io_now(s->reactor);
+    s->refused_error = error;
+    return why;
+}
+
+static const char *why_refused(struct nbd_server *s)
+{
+    if (s->shutting_down)
+        return "the server is shutting down";
+    return s->n_connections < s->connections_max || make_room(s) ? NULL : note_refusal(s, EUSERS, "too many connections");
+}
+
+static void take_over(struct nbd_server *s, struct nbd_conn *c)
+{
+    c->conn->handler = &handler;
+    c->conn->user = c;
+    c->server = s;
+    list_push_back(&s->connections, &c->link);
+    s->n_connections++;
+    timer_set(s->reactor, &c->timer, c->handshake_deadline_ns);
+}
+
+void nbd_server_accept(struct nbd_server *s, struct conn *conn)
+{
+    const char *why = why_refused(s);
+    struct nbd_conn *c = why ? NULL : calloc(1, sizeof *c);
+    if (!c) {
+        refuse(conn, why ? why : note_refusal(s, ENOMEM, "out of memory"));
+        return;
+    }
+    c->conn = conn;
+    c->state = NBD_CLIENT_FLAGS;
+    c->timer.fn = on_timer;
+    list_init(&c->memory_link);
+    list_init(&c->requests);
+    list_init(&c->parted);
+    c->handshake_deadline_ns = io_now(s->reactor) + s->handshake_timeout_ns;
+    take_over(s, c);
+    nbd_greet(c);
+}
+
+/* ---- between the servers of one front end ---- */
+
+static void on_moved(struct conn *conn)
+{
+    struct nbd_conn *c = conn->user;
+    struct nbd_server *s = c->server;
+    const char *why = why_refused(s);
+    atomic_fetch_sub(&s->directory->moving, 1);
+    if (why) {
+        free(c);
+        refuse(conn, why);
+        return;
+    }
+    take_over(s, c);
+}
+
+void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to)
+{
+    struct nbd_server *from = c->server;
+    assert(to != from && c->state == NBD_OPTION && c->paused == 0 && c->in_flight == 0 && !c->payload);
+    timer_cancel(from->reactor, &c->timer);
+    list_remove(&c->link);
+    from->n_connections--;
+    assert(from->payload_bytes >= c->unsent_charge);
+    from->payload_bytes -= c->unsent_charge;
+    c->unsent_charge = 0;
+    c->server = to;
+    atomic_fetch_add(&to->directory->moving, 1);
+    conn_move(c->conn, to->reactor, on_moved);
+}
+
+/* ---- the server ---- */
+
+/* Transmission ends for each client when its requests under way are answered; handshakes are answered ERR_SHUTDOWN
+ * meanwhile and end last. */
+static void end_shutdown(struct nbd_server *s)
+{
+    bool busy = false;
+    list_for_each_safe(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (c->in_flight > 0)
+            busy = true;
+        else if (nbd_in_transmission(c))
+            nbd_finish(c);
+    }
+    if (busy)
+        return;
+    list_for_each_safe(n, &s->connections)
+        nbd_finish(container_of(n, struct nbd_conn, link));
+    if (s->n_connections == 0 && s->drained) {
+        void (*drained)(struct nbd_server *) = s->drained;
+        s->drained = NULL;
+        drained(s);
+    }
+}
+
+static void on_pulse(struct timer *t)
+{
+    /* on_turn does the rest */
+}
+
+static void on_turn(struct turn_hook *h)
+{
+    struct nbd_server *s = container_of(h, struct nbd_server, hook);
+    note_standstill(s);
+    s->due_ns = s->n_connections > 0 ? io_turn_now(s->reactor) + NBD_PULSE_NS : 0;
+    if (s->due_ns && !s->pulse.heap_index)
+        timer_set(s->reactor, &s->pulse, s->due_ns);
+    serve_memory_waiters(s);
+    if (s->shutting_down)
+        end_shutdown(s);
+}
+
+void nbd_server_init(struct nbd_server *s, struct reactor *r)
+{
+    memset(s, 0, sizeof *s);
+    s->reactor = r;
+    s->payload_limit_bytes = 256u << 20;
+    s->connections_max = 256;
+    s->handshake_timeout_ns = 30 * NS_PER_S;
+    s->attach_wait_ns = 30 * NS_PER_S;
+    s->unsent_max_bytes = 64u << 20;
+    s->in_flight_max = 1024;
+    s->hook.fn = on_turn;
+    s->stall_timer.fn = on_stall_timer;
+    s->look_timer.fn = on_look_timer;
+    s->pulse.fn = on_pulse;
+    s->zeroes = (struct buf){.data = (uint8_t *)zero_bytes, .cap = NBD_ZEROES_BYTES, .refs = 1, .arena = r->arena};
+    list_init(&s->connections);
+    list_init(&s->memory_waiters);
+    list_init(&s->free_requests);
+    reactor_add_hook(r, &s->hook);
+}
+
+void nbd_server_free(struct nbd_server *s)
+{
+    assert(s->n_connections == 0 && s->requests_out == 0 && s->payload_bytes == 0);
+    timer_cancel(s->reactor, &s->stall_timer);
+    timer_cancel(s->reactor, &s->look_timer);
+    timer_cancel(s->reactor, &s->pulse);
+    for (struct nbd_request_slab *slab; (slab = s->slabs);) {
+        s->slabs = slab->next;
+        free(slab);
+    }
+}
+
+void nbd_server_export_changed(struct nbd_server *s, const struct export *x)
+{
+    list_for_each_safe(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (c->state == NBD_ATTACHING && c->go.export == x)
+            nbd_attach_check(c);
+    }
+}
+
+void nbd_server_drop(struct nbd_server *s, const struct export *x, const char *why)
+{
+    list_for_each_safe(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (nbd_in_transmission(c) && (!x || c->export == x))
+            nbd_fail(c, "%s", why);
+    }
+}
+
+void nbd_server_shutdown(struct nbd_server *s, void (*drained)(struct nbd_server *s))
+{
+    s->shutting_down = true;
+    s->drained = drained;
+    list_for_each_safe(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        /* A client that comes again, to this front end or another, sends there what is not read here. ESHUTDOWN would be an
+         * I/O error to the kernel and to qemu's guests. */
+        if (nbd_in_transmission(c) && c->state < NBD_DISC_SEEN)
+            nbd_end_when_idle(c);
+        else if (c->state == NBD_ATTACHING)
+            nbd_attach_check(c);
+    }
+}

@@ -1,0 +1,42 @@
+/* What handlers of options share: an option's data, and the replies to it ("Option types", "Option reply types"). */
+#ifndef QBD_NBDSERVER_NBD_OPTION_H
+#define QBD_NBDSERVER_NBD_OPTION_H
+
+#include "nbdserver/nbd/conn_internal.h"
+
+struct bytes {
+    const uint8_t *at;
+    size_t len;
+};
+
+static inline uint32_t take_be32(const uint8_t *p)
+{
+    uint32_t v;
+    memcpy(&v, p, sizeof v);
+    return be32toh(v);
+}
+
+static inline uint16_t take_be16(const uint8_t *p)
+{
+    uint16_t v;
+    memcpy(&v, p, sizeof v);
+    return be16toh(v);
+}
+
+/* ---- nbdserver/nbd/handshake.c ---- */
+void option_reply(struct nbd_conn *c, uint32_t option, uint32_t type, const void *p, size_t len);
+void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct bytes a, struct bytes b);
+void option_ack(struct nbd_conn *c, uint32_t option);
+/* "All error replies MAY have some data set, ... an error message string suitable for display". */
+void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why);
+/* "Conventions": a string is UTF-8, MUST NOT contain NUL and MUST be no longer than 4096 bytes. NULL when it is one,
+ * else what is wrong. */
+const char *option_check_string(struct bytes s);
+/* The name under which the export is known, on whatever thread it is; NULL: there is none. */
+const char *option_export_name(const struct nbd_conn *c, struct bytes name);
+
+/* ---- nbdserver/nbd/meta_context.c: LIST_META_CONTEXT and SET_META_CONTEXT ---- */
+void on_list_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data);
+void on_set_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data);
+
+#endif

@@ -1,0 +1,482 @@
+/* The transmission phase's requests: what a header must satisfy, memory for it, its payload, and the hand-over to the
+ * export ("Request message", "Request types", "Error values").
+ *
+ * What always holds: a header that is well formed gets exactly one answer, whatever it asks for, and the stream stays
+ * in step: a failed WRITE's payload is taken all the same. An admitted request holds all the memory it will need before
+ * its first payload byte is received, so that requests never wait for each other with memory half taken. */
+#include "base/util/mark.h"
+#include "nbdserver/nbd/conn_internal.h"
+
+struct command {
+    bool known, writes;
+    uint16_t flags;      /* besides FUA */
+    uint32_t beyond_end; /* "Error values": the answer to a request past the end */
+    enum export_op op;
+};
+
+static const struct command commands[] = {
+    [NBD_CMD_READ] = {true, false, NBD_CMD_FLAG_DF, NBD_EINVAL, EXPORT_READ},
+    [NBD_CMD_WRITE] = {true, true, 0, NBD_ENOSPC, EXPORT_WRITE},
+    [NBD_CMD_FLUSH] = {true, false, 0, NBD_EINVAL, EXPORT_FLUSH},
+    [NBD_CMD_TRIM] = {true, true, 0, NBD_EINVAL, EXPORT_TRIM},
+    [NBD_CMD_CACHE] = {true, false, 0, NBD_EINVAL, EXPORT_CACHE},
+    [NBD_CMD_WRITE_ZEROES] = {true, true, NBD_CMD_FLAG_NO_HOLE | NBD_CMD_FLAG_FAST_ZERO, NBD_ENOSPC, EXPORT_ZERO},
+    [NBD_CMD_BLOCK_STATUS] = {true, false, NBD_CMD_FLAG_REQ_ONE, NBD_EINVAL, EXPORT_SPANS},
+};
+
+/* "The flag will trigger an NBD_EINVAL error unless the command documents an optional payload form". */
+static bool may_have_payload(const struct nbd_conn *c, uint16_t type)
+{
+    return c->agreed.extended_headers && (type == NBD_CMD_WRITE || (type == NBD_CMD_BLOCK_STATUS && c->tells_allocation));
+}
+
+/* 0, or the error to answer with and why. The request touches nothing unless this says 0. */
+static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, const char **why)
+{
+    const struct export *x = c->export;
+    const struct command *k = h->type < ARRAY_LEN(commands) && commands[h->type].known ? &commands[h->type] : NULL;
+    *why = "unknown command"; /* "The server SHOULD return NBD_EINVAL if it receives an unknown command" */
+    if (!k)
+        return NBD_EINVAL;
+    /* "This flag [FUA] is valid for all commands": SEND_FUA is always set, so READ and FLUSH included. "SHOULD return
+     * NBD_EINVAL if it receives a request with a flag not explicitly documented as applicable to the given request"; DF
+     * needs SEND_DF, FAST_ZERO needs SEND_FAST_ZERO (set unless read-only). */
+    uint16_t allowed = k->flags | NBD_CMD_FLAG_FUA;
+    if (!nbd_has_chunks(c))
+        allowed &= (uint16_t)~NBD_CMD_FLAG_DF;
+    if (may_have_payload(c, h->type))
+        allowed |= NBD_CMD_FLAG_PAYLOAD_LEN;
+    *why = "flag that this command does not have";
+    if (h->flags & ~allowed)
+        return NBD_EINVAL;
+    /* "Servers SHOULD reply with NBD_EINVAL to clients sending NBD_CMD_BLOCK_STATUS without selecting at least one
+     * metadata context". An answer needs an extent, hence a length. */
+    *why = "no metadata context was selected for this export";
+    if (h->type == NBD_CMD_BLOCK_STATUS && !c->tells_allocation)
+        return NBD_EINVAL;
+    /* "For NBD_CMD_WRITE, the flag MUST be set". "If the server ... detects duplicate or unknown metacontext ids in the
+     * client's payload, the server MUST gracefully consume the client's payload before failing with NBD_EINVAL". */
+    *why = "a write without its payload";
+    if (h->type == NBD_CMD_WRITE && c->agreed.extended_headers && !(h->flags & NBD_CMD_FLAG_PAYLOAD_LEN))
+        return NBD_EINVAL;
+    *why = "not the context that was selected, once";
+    if (h->type == NBD_CMD_BLOCK_STATUS && h->payload > 0)
+        return NBD_EINVAL;
+    *why = "the status of nothing";
+    if (h->type == NBD_CMD_BLOCK_STATUS && h->length == 0)
+        return NBD_EINVAL;
+    /* "If this flag [READ_ONLY] is set, the server MUST error subsequent write operations", "SHOULD return EPERM". */
+    *why = "the export is read-only";
+    if (k->writes && x->read_only)
+        return NBD_EPERM;
+    *why = "a flush has neither offset nor length";
+    if (h->type == NBD_CMD_FLUSH)
+        return h->offset || h->length ? NBD_EINVAL : 0;
+    *why = "beyond the end of the export";
+    if (h->length > x->size_bytes || h->offset > x->size_bytes - h->length)
+        return k->beyond_end;
+    *why = "longer than the maximum payload";
+    if (h->type == NBD_CMD_WRITE && h->length > NBD_PAYLOAD_MAX)
+        return NBD_EINVAL;
+    /* "The server is also permitted to reject large read requests up front with NBD_EOVERFLOW" (structured replies);
+     * EOVERFLOW is defined for nothing else here. */
+    if (h->type == NBD_CMD_READ && h->length > NBD_PAYLOAD_MAX)
+        return nbd_has_chunks(c) ? NBD_EOVERFLOW : NBD_EINVAL;
+    return 0;
+}
+
+/* ---- hand-over ---- */
+
+/* Only the storage's own failures matter for health. A write beyond the end of a volume that has just shrunk is not one. */
+static void note_failure(const struct nbd_conn *c, const struct nbd_request *r)
+{
+    struct export *volume = nbd_volume_of(c->export);
+    int error = r->x.error;
+    if (error != EIO && error != ENOMEM && (error != ENOSPC || r->x.offset + r->x.length > c->export->size_bytes))
+        return;
+    volume->failed_ns = io_turn_now(c->server->reactor);
+    volume->failed_error = error;
+}
+
+static void on_done(struct export_request *x)
+{
+    struct nbd_request *r = container_of(x, struct nbd_request, x);
+    struct nbd_conn *c = r->conn;
+    if (c) {
+        list_remove(&r->link);
+        nbd_share_give(c, &r->header);
+        if (x->error)
+            note_failure(c, r);
+        if (x->error == EXPORT_IN_DOUBT)
+            nbd_give_up(c, "its front end lost the volume's holder while it wrote"); /* it may have been written, or not */
+        else
+            nbd_reply_done(c, r);
+    }
+    nbd_request_put(r); /* queued replies hold references of their own, and nbd_after_send counted them */
+    if (!c)
+        return;
+    nbd_share_go_on(c);
+    if (c->state == NBD_DISC_SEEN && c->in_flight == 0)
+        nbd_finish(c);
+}
+
+static void submit(struct nbd_conn *c, struct nbd_request *r)
+{
+    r->submitted_ns = io_turn_now(c->server->reactor);
+    list_push_back(&c->requests, &r->link);
+    nbd_share_take(c, &r->header);
+    c->export->submit(c->export, &r->x); /* may be done, and c closed, when this returns */
+}
+
+/* It is here with all that belongs to it. Of one that a standby may not want any more the memory is not kept for long. */
+static void on_whole(struct nbd_conn *c, struct nbd_request *r)
+{
+    c->state = NBD_REQUEST;
+    if (!c->parting && !c->doubted_ns) {
+        submit(c, r);
+        return;
+    }
+    list_push_back(&c->parted, &r->link);
+    if (!c->parting)
+        timer_set(c->server->reactor, &c->timer, io_now(c->server->reactor) + NBD_DOUBT_NS);
+    if (++c->n_parted > NBD_PARTING_MAX)
+        nbd_fail(c, "it hung up with more than %u requests unread", NBD_PARTING_MAX);
+}
+
+static void submit_parted(struct nbd_conn *c)
+{
+    c->n_parted = 0;
+    for (struct list *n; c->state != NBD_CLOSED && (n = list_pop_front(&c->parted));)
+        submit(c, container_of(n, struct nbd_request, link));
+}
+
+/* "There is no reply to an NBD_CMD_DISC." "The server MUST handle all outstanding requests", then close. */
+static void on_disc(struct nbd_conn *c)
+{
+    if (c->parting && nbd_left_long_ago(c)) {
+        MARK("nbd: a DISC that a standby read too late");
+        nbd_close(c);
+        return;
+    }
+    submit_parted(c);
+    if (c->state == NBD_CLOSED)
+        return;
+    c->said_disc = true;
+    nbd_end_when_idle(c);
+}
+
+static struct nbd_request *new_request(struct nbd_conn *c, const struct nbd_header *h)
+{
+    struct nbd_request *r = nbd_request_get(c->server);
+    if (!r)
+        return NULL;
+    r->conn = c;
+    r->header = *h;
+    r->x.client = &c->client;
+    r->x.op = commands[h->type].op;
+    r->x.flags = (h->flags & NBD_CMD_FLAG_FUA ? EXPORT_FUA : 0) | (h->flags & NBD_CMD_FLAG_NO_HOLE ? EXPORT_NO_HOLE : 0);
+    r->x.offset = h->offset;
+    r->x.length = h->length;
+    r->x.n_pieces = 0;
+    r->x.n_spans = 0;
+    r->x.error = 0;
+    r->x.done = on_done;
+    r->x.user = NULL;
+    r->x.abandoned = false;
+    return r;
+}
+
+/* ---- admission: memory for the whole request, or none ---- */
+
+/* "If the client used the NBD_CMD_FLAG_REQ_ONE flag ..., then every reply chunk MUST contain exactly one descriptor". */
+static uint32_t extents_most(const struct nbd_header *h)
+{
+    return h->flags & NBD_CMD_FLAG_REQ_ONE ? 1 : SPANS_PER_MESSAGE;
+}
+
+static uint32_t blocks_bytes(uint32_t off, uint32_t len)
+{
+    return (off + len + BLOCK_SIZE - 1) & ~(BLOCK_SIZE - 1);
+}
+
+/* Bytes that the request holds until it is answered. */
+static uint64_t memory_of(const struct nbd_header *h)
+{
+    if (h->type == NBD_CMD_READ || h->type == NBD_CMD_WRITE)
+        return blocks_bytes((uint32_t)(h->offset % BLOCK_SIZE), (uint32_t)h->length);
+    if (h->type == NBD_CMD_BLOCK_STATUS)
+        return blocks_bytes(0, extents_most(h) * (uint32_t)sizeof(struct export_span));
+    return 0;
+}
+
+/* Where the export is to put its answer. */
+static bool alloc_extents(struct nbd_conn *c, struct nbd_request *r)
+{
+    r->x.most = extents_most(&r->header);
+    r->x.data[0] = buf_alloc(c->server->reactor->arena, (size_t)memory_of(&r->header));
+    r->x.n_pieces = r->x.data[0] ? 1 : 0;
+    return r->x.n_pieces > 0;
+}
+
+static bool alloc_payload(struct nbd_conn *c, struct nbd_request *r)
+{
+    struct export_request *x = &r->x;
+    uint32_t n = export_cut(x->offset, (uint32_t)x->length, x->data_off, x->data_len);
+    for (uint32_t i = 0; i < n; i++) {
+        struct buf *b = buf_alloc(c->server->reactor->arena, blocks_bytes(x->data_off[i], x->data_len[i]));
+        if (!b)
+            return false; /* nbd_request_put drops those before */
+        x->data[i] = b;
+        x->n_pieces = i + 1;
+    }
+    return true;
+}
+
+/* A volume may hold as much as it leaves free, so those that don't answer never hold everything, however many they are.
+ * Whatever the limit is, one request of each volume goes on, and a small one of each client that holds nothing. Those who
+ * wait come first, or a large request would wait for ever beside a stream of small ones. */
+static bool has_room(const struct nbd_conn *c, const struct export *volume, uint64_t bytes)
+{
+    const struct nbd_server *s = c->server;
+    if (!c->parting && c->in_flight == 0 && c->unsent_charge == 0 && bytes <= nbd_own_bytes(s))
+        return true;
+    if (!c->parting && volume->held_up)
+        return false;
+    /* What small ones hold, who need not wait, is not waited for. */
+    return volume->payload_bytes <= s->n_connections * nbd_own_bytes(s) || s->payload_bytes + volume->payload_bytes + bytes <= s->payload_limit_bytes;
+}
+
+bool nbd_admit(struct nbd_conn *c)
+{
+    assert(c->state == NBD_ADMISSION);
+    struct nbd_server *s = c->server;
+    struct export *volume = nbd_volume_of(c->export);
+    const struct nbd_header *h = &c->header;
+    /* What takes none waits for nobody: by a FLUSH other front ends find out whether this one lives. */
+    uint64_t charge = memory_of(h);
+    if (charge > 0 && !has_room(c, volume, charge)) {
+        if (!c->parting)
+            return false;
+        if (h->type != NBD_CMD_WRITE) { /* a write's payload is here already, and bounded by the socket; what would be read need not be */
+            c->state = NBD_REQUEST;
+            s->requests++;
+            nbd_reply_error(c, h, NBD_ENOMEM, "no memory for what was asked before the client hung up");
+            return true;
+        }
+    }
+    struct nbd_request *r = new_request(c, h);
+    if (!r)
+        return false;
+    if ((h->type == NBD_CMD_WRITE && !alloc_payload(c, r)) || (h->type == NBD_CMD_BLOCK_STATUS && !alloc_extents(c, r))) {
+        nbd_request_put(r);
+        return false;
+    }
+    nbd_request_charge(r, volume, charge);
+    s->requests++;
+    if (h->type == NBD_CMD_WRITE) {
+        c->payload = r;
+        c->piece = 0;
+        c->state = NBD_PAYLOAD;
+    } else {
+        on_whole(c, r);
+    }
+    return true;
+}
+
+/* ---- payload ---- */
+
+/* The next piece: out of the window when it is there, received in place when it is large. */
+static size_t on_payload(struct nbd_conn *c, const uint8_t *data, size_t len)
+{
+    struct nbd_request *r = c->payload;
+    struct export_request *x = &r->x;
+    if (c->filling)
+        return 0;
+    uint8_t *to = x->data[c->piece]->data + x->data_off[c->piece];
+    uint32_t want = x->data_len[c->piece];
+    if (want > len) {
+        if (want > NBD_COPY_MAX) {
+            c->filling = true;
+            conn_recv_into(c->conn, to, want);
+        }
+        return 0;
+    }
+    memcpy(to, data, want);
+    if (++c->piece == x->n_pieces) {
+        c->payload = NULL;
+        on_whole(c, r);
+    }
+    return want;
+}
+
+void nbd_payload_filled(struct nbd_conn *c)
+{
+    assert(c->state == NBD_PAYLOAD && c->filling);
+    struct nbd_request *r = c->payload;
+    c->filling = false;
+    if (++c->piece < r->x.n_pieces) {
+        on_payload(c, NULL, 0);
+        return;
+    }
+    c->payload = NULL;
+    on_whole(c, r);
+}
+
+/* "A failed WRITE still has its payload taken from the stream". */
+static size_t on_drain(struct nbd_conn *c, size_t len)
+{
+    size_t n = len < c->drain_left ? len : c->drain_left;
+    c->drain_left -= (uint32_t)n;
+    if (c->drain_left == 0) {
+        c->state = NBD_REQUEST;
+        nbd_reply_error(c, &c->header, c->drain_error, c->drain_why);
+    }
+    return n;
+}
+
+/* ---- requests ---- */
+
+static void refuse(struct nbd_conn *c, const struct nbd_header *h, uint32_t error, const char *why)
+{
+    c->server->requests++;
+    if (h->payload == 0) {
+        nbd_reply_error(c, h, error, why);
+        return;
+    }
+    c->header = *h;
+    c->drain_left = h->payload;
+    c->drain_error = error;
+    c->drain_why = why;
+    c->state = NBD_DRAIN;
+}
+
+/* What a standby had said when it was asked whether its client lives. An answer that took long is old, too. */
+static void on_doubted(struct nbd_conn *c, const struct nbd_header *h)
+{
+    if (h->type != NBD_CMD_FLUSH || h->cookie != NBD_LIFE_COOKIE) {
+        refuse(c, h, NBD_EAGAIN, "not done: it may have been given up");
+    } else if (io_turn_now(c->server->reactor) - c->doubted_ns > NBD_STALE_NS) {
+        nbd_ask_standby(c);
+    } else {
+        c->doubted_ns = 0;
+        nbd_reply_empty(c, h);
+        submit_parted(c);
+    }
+}
+
+static void on_request(struct nbd_conn *c, const struct nbd_header *h)
+{
+    if (h->type == NBD_CMD_DISC) {
+        on_disc(c);
+        return;
+    }
+    if (c->doubted_ns) {
+        on_doubted(c, h);
+        return;
+    }
+    const char *why;
+    uint32_t error = check(c, h, &why);
+    if (error) {
+        refuse(c, h, error, why);
+        return;
+    }
+    /* "The client SHOULD NOT request a length of 0; ... the server SHOULD NOT disconnect": nothing is done,
+     * successfully. */
+    if (h->length == 0 && h->type != NBD_CMD_FLUSH) {
+        c->server->requests++;
+        nbd_reply_empty(c, h);
+        return;
+    }
+    c->header = *h;
+    c->header_ns = io_turn_now(c->server->reactor);
+    c->state = NBD_ADMISSION;
+    if (!nbd_admit(c))
+        nbd_wait_for_memory(c);
+}
+
+static size_t on_compact_header(struct nbd_conn *c, const uint8_t *data, size_t len)
+{
+    struct nbd_request_header w;
+    if (len < sizeof w)
+        return 0;
+    memcpy(&w, data, sizeof w);
+    if (be32toh(w.magic) != NBD_REQUEST_MAGIC) {
+        nbd_fail(c, "wrong magic 0x%08x where a request begins", be32toh(w.magic));
+        return sizeof w;
+    }
+    struct nbd_header h = {
+        .cookie = w.cookie,
+        .offset = be64toh(w.offset),
+        .length = be32toh(w.length),
+        .type = be16toh(w.type),
+        .flags = be16toh(w.flags),
+    };
+    /* "The only command where length represents payload length instead of effect length is NBD_CMD_WRITE". */
+    h.payload = h.type == NBD_CMD_WRITE ? (uint32_t)h.length : 0;
+    on_request(c, &h);
+    return sizeof w;
+}
+
+/* A payload that names the selected context says what the request is about, and is then done with. Any other stays, and
+ * check() refuses it. */
+static size_t take_status_payload(struct nbd_header *h, const uint8_t *data)
+{
+    struct nbd_status_payload p;
+    memcpy(&p, data, sizeof p);
+    if (be32toh(p.context) != NBD_BASE_ALLOCATION_ID)
+        return 0;
+    h->length = be64toh(p.length);
+    h->payload = 0;
+    return sizeof p;
+}
+
+static size_t on_extended_header(struct nbd_conn *c, const uint8_t *data, size_t len)
+{
+    struct nbd_extended_request w;
+    if (len < sizeof w)
+        return 0;
+    memcpy(&w, data, sizeof w);
+    if (be32toh(w.magic) != NBD_EXTENDED_REQUEST_MAGIC) {
+        nbd_fail(c, "wrong magic 0x%08x where an extended request begins", be32toh(w.magic));
+        return sizeof w;
+    }
+    struct nbd_header h = {
+        .cookie = w.cookie,
+        .offset = be64toh(w.offset),
+        .length = be64toh(w.length),
+        .type = be16toh(w.type),
+        .flags = be16toh(w.flags),
+    };
+    size_t used = sizeof w;
+    if (h.flags & NBD_CMD_FLAG_PAYLOAD_LEN) {
+        /* "A server SHOULD initiate hard disconnect if a client sets the NBD_CMD_FLAG_PAYLOAD_LEN flag and uses a length
+         * larger than a server's advertised or default maximum payload length". */
+        if (h.length > NBD_PAYLOAD_MAX) {
+            nbd_fail(c, "a payload of %llu bytes, the maximum is %u", (unsigned long long)h.length, NBD_PAYLOAD_MAX);
+            return sizeof w;
+        }
+        h.payload = (uint32_t)h.length;
+    }
+    if (h.type == NBD_CMD_BLOCK_STATUS && h.payload == sizeof(struct nbd_status_payload) && may_have_payload(c, h.type)) {
+        if (len < sizeof w + h.payload)
+            return 0;
+        used += take_status_payload(&h, data + sizeof w);
+    }
+    on_request(c, &h);
+    return used;
+}
+
+size_t nbd_transmit_data(struct nbd_conn *c, const uint8_t *data, size_t len)
+{
+    switch (c->state) {
+    case NBD_REQUEST:
+        return c->agreed.extended_headers ? on_extended_header(c, data, len) : on_compact_header(c, data, len);
+    case NBD_PAYLOAD:
+        return on_payload(c, data, len);
+    case NBD_DRAIN:
+        return on_drain(c, len);
+    default:
+        assert(!"a state in which requests are read");
+        return 0;
+    }
+}

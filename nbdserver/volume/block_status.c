@@ -1,0 +1,92 @@
+/* Requests that want to know or to have at hand, and move no data: SPANS and CACHE.
+ *
+ * Both are questions to one replica under the watermark of a READ (nbdserver/volume/read.c). A replica tells of as much as it can in one
+ * go, and the client asks on from there. */
+#include "nbdserver/volume/volume_internal.h"
+
+/* More than that would drive out of a replica's memory what came first. */
+#define CACHE_MAX_BLOCKS ((UINT64_C(1) << 30) / BLOCK_SIZE)
+
+static uint64_t first_block(const struct export_request *r)
+{
+    return r->offset / BLOCK_SIZE;
+}
+
+static uint64_t end_block(const struct export_request *r)
+{
+    return (r->offset + r->length + BLOCK_SIZE - 1) / BLOCK_SIZE;
+}
+
+static struct volume_op *op_ask(struct volume *v, struct export_request *r)
+{
+    struct volume_op *op = op_new(v, &v->group[0], r);
+    op->state = OP_READ;
+    return op;
+}
+
+/* ---- SPANS ---- */
+
+/* In bytes, and of the request's range alone. */
+static void take_spans(struct export_request *r, const struct volume_read *read)
+{
+    struct export_span *to = (struct export_span *)(void *)r->data[0]->data;
+    uint64_t at = r->offset, end = r->offset + r->length, block = read->block;
+    r->n_spans = 0;
+    for (uint32_t i = 0; i < read->n_spans && at < end; i++) {
+        block += read->span[i].nblocks;
+        uint64_t stop = block * BLOCK_SIZE < end ? block * BLOCK_SIZE : end;
+        to[r->n_spans++] = (struct export_span){.length = stop - at, .flags = read->span[i].flags};
+        at = stop;
+    }
+    assert(r->n_spans > 0);
+}
+
+static void spans_done(struct volume_read *read, int error)
+{
+    struct volume_op *op = container_of(read, struct volume_op, read);
+    if (!error)
+        take_spans(op->request, read);
+    op_finish(op->group->volume, op, error);
+}
+
+void spans_submit(struct volume *v, struct export_request *r)
+{
+    struct volume_op *op = op_ask(v, r);
+    uint64_t first = first_block(r), n = end_block(r) - first;
+    assert(r->most >= 1 && r->most <= SPANS_PER_MESSAGE && r->data[0]->cap >= r->most * sizeof(struct export_span));
+    volume_spans_start(op->group, &op->read, first, n < UINT32_MAX ? (uint32_t)n : UINT32_MAX, r->most, spans_done);
+}
+
+/* ---- CACHE ---- */
+
+static void cache_done(struct volume_read *read, int error);
+
+/* One piece after the other: nobody waits for it, and others do for their reads. */
+static void cache_next(struct volume_op *op)
+{
+    struct request_state *s = request_state(op->request);
+    uint64_t n = ENTRY_MAX_BLOCKS - s->next % ENTRY_MAX_BLOCKS, block = s->next;
+    n = n < s->end - s->next ? n : s->end - s->next;
+    s->next += n;
+    volume_cache_start(op->group, &op->read, block, (uint32_t)n, cache_done);
+}
+
+static void cache_done(struct volume_read *read, int error)
+{
+    struct volume_op *op = container_of(read, struct volume_op, read);
+    const struct request_state *s = request_state(op->request);
+    if (error || s->next == s->end || op->request->abandoned)
+        op_finish(op->group->volume, op, error);
+    else
+        cache_next(op);
+}
+
+void cache_submit(struct volume *v, struct export_request *r)
+{
+    struct request_state *s = request_state(r);
+    s->next = first_block(r);
+    s->end = end_block(r);
+    if (s->end - s->next > CACHE_MAX_BLOCKS)
+        s->end = s->next + CACHE_MAX_BLOCKS;
+    cache_next(op_ask(v, r));
+}

@@ -1,0 +1,341 @@
+/* Detects committed logs that contradict each other (protocol.md D1 to D3). Paxos rules this out unless a replica forgets what it has acknowledged, as
+ * it does when its directory is restored from a copy. Each side may then hold acknowledged writes that the other lacks, so only an operator may choose.
+ *
+ * What always holds:
+ *  - only committed positions are compared, so a contradiction is never reported without proof;
+ *  - no entry, listing, block or checksum passes between two voters that are known to contradict each other;
+ *  - a replica that can no longer be part of a majority stops voting, and stays so until `qbd recover` makes it the only voter. */
+#include "replica/replica_internal.h"
+
+#include <stdio.h>
+
+#include "base/util/mark.h"
+#include "replica/group/problem.h"
+
+/* Most contradictions show in the first request between the two sides. The periodic comparison is for replicas that have nothing to ask each other. */
+#define COMPARE_INTERVAL_NS (10 * NS_PER_S)
+#define COMPARE_UNRESOLVED_NS NS_PER_S
+
+static const char advice[] = "Acknowledged writes may be missing on each side. Decide which side to keep, then replace the other side's replicas with "
+                             "qbd rebuild --lost, or use qbd recover (docs/operations.md, \"Diverged replicas\").";
+
+/* ---- the record ---- */
+
+static bool is_voter(const struct replica_group *g, const struct uuid *identity)
+{
+    return membership_has_voter(&g->acceptor.committed, identity);
+}
+
+static unsigned find_peer(const struct divergence_record *d, const struct uuid *identity)
+{
+    unsigned i = 0;
+    while (i < d->n_peers && !uuid_equal(&d->peer[i], identity))
+        i++;
+    return i;
+}
+
+/* The stored record without `except` (may be NULL) and without replicas that no longer vote: a rebuild or a recovery has settled those. */
+static struct divergence_record current_record(const struct replica_group *g, const struct uuid *except)
+{
+    const struct divergence_record *stored = store_divergence(g->replica->store, g->id);
+    struct divergence_record d = {0};
+    for (unsigned i = 0; i < stored->n_peers && acceptor_is_voter(&g->acceptor); i++) {
+        if (!is_voter(g, &stored->peer[i]) || (except && uuid_equal(except, &stored->peer[i])))
+            continue;
+        d.slot = stored->slot;
+        d.outvoted = stored->outvoted;
+        d.peer_outvoted[d.n_peers] = stored->peer_outvoted[i];
+        d.peer[d.n_peers++] = stored->peer[i];
+    }
+    return d;
+}
+
+static bool save_record(struct replica_group *g, const struct divergence_record *d)
+{
+    if (memcmp(d, store_divergence(g->replica->store, g->id), sizeof *d) == 0)
+        return false;
+    store_set_divergence(g->replica->store, g->id, d);
+    status_note_state(g);
+    return true;
+}
+
+bool divergence_is_outvoted(const struct replica_group *g)
+{
+    return store_divergence(g->replica->store, g->id)->outvoted && current_record(g, NULL).outvoted;
+}
+
+bool divergence_is_unresolved(const struct replica_group *g)
+{
+    struct divergence_record d = current_record(g, NULL);
+    bool unresolved = d.outvoted;
+    for (unsigned i = 0; i < d.n_peers; i++)
+        unresolved |= !d.peer_outvoted[i];
+    return unresolved;
+}
+
+bool divergence_excludes(const struct replica_group *g, const struct uuid *identity)
+{
+    if (store_divergence(g->replica->store, g->id)->n_peers == 0)
+        return false;
+    struct divergence_record d = current_record(g, NULL);
+    return d.outvoted || find_peer(&d, identity) < d.n_peers;
+}
+
+/* ---- reporting ---- */
+
+static const char *name_of(const struct replica *r, const struct uuid *identity, char text[37])
+{
+    for (uint32_t i = 0; i < r->n_peers; i++)
+        if (uuid_equal(&r->peers[i].config.identity, identity))
+            return r->peers[i].config.name;
+    return uuid_format(identity, text);
+}
+
+#define DESCRIPTION_BYTES (MEMBERS_MAX * (NAME_MAX_BYTES + 2) + 400)
+
+static void describe(const struct replica_group *g, const struct divergence_record *d, char text[DESCRIPTION_BYTES])
+{
+    char names[MEMBERS_MAX * (NAME_MAX_BYTES + 2)] = "", id[37];
+    size_t used = 0;
+    for (unsigned i = 0; i < d->n_peers; i++)
+        used += (size_t)snprintf(names + used, sizeof names - used, "%s%s", i ? ", " : "", name_of(g->replica, &d->peer[i], id));
+    const char *consequence = d->outvoted                   ? "this replica keeps its data unchanged, and no longer votes or serves"
+                              : divergence_is_unresolved(g) ? "no data is exchanged between the two sides"
+                                                            : "the other side no longer votes, and the volume lacks the writes that only that side holds";
+    snprintf(text, DESCRIPTION_BYTES,
+             "its committed log contradicts the log of %s at slot %llu, probably because a replica's directory was restored from an older copy; %s", names,
+             (unsigned long long)d->slot, consequence);
+}
+
+static void log_record(const struct replica_group *g, const struct divergence_record *d)
+{
+    char text[DESCRIPTION_BYTES];
+    describe(g, d, text);
+    log_error("group %llu: DIVERGED: %s", (unsigned long long)g->id, text);
+    log_error("group %llu: %s", (unsigned long long)g->id, advice);
+}
+
+void divergence_report(const struct replica_group *g, json_t *problems)
+{
+    struct divergence_record d = current_record(g, NULL);
+    char text[DESCRIPTION_BYTES];
+    if (d.n_peers > 0) {
+        describe(g, &d, text);
+        problem_add(problems, "log_diverged", advice, "%s", text);
+    } else if (g->divergence.frontend_slot != 0) {
+        problem_add(problems, "log_diverged", advice, "its committed log contradicts the front end's log at slot %llu; no other replica has confirmed this yet",
+                    (unsigned long long)g->divergence.frontend_slot);
+    }
+}
+
+/* ---- comparing ---- */
+
+/* The store knows what is applied. The acceptor may know a little more to be committed. */
+static void committed_history(const struct replica_group *g, struct log_history *ret)
+{
+    const struct acceptor *a = &g->acceptor;
+    uint64_t applied = store_applied(g->replica->store, g->id);
+    *ret = *store_history(g->replica->store, g->id);
+    for (uint32_t i = 0; applied < a->commit && i < a->log.n && a->log.run[i].first <= a->commit; i++) {
+        const struct run *run = &a->log.run[i];
+        log_history_add(ret, &(struct log_pos){.slot = run->first, .e = run->e});
+        log_history_add(ret, &(struct log_pos){.slot = run->last < a->commit ? run->last : a->commit, .e = run->e});
+    }
+}
+
+static uint64_t conflict_at(const struct replica_group *g, const struct log_pos *committed)
+{
+    struct log_history own;
+    committed_history(g, &own);
+    return log_history_conflict_at(&own, committed);
+}
+
+static void send_history(struct replica_group *g, struct wire_peer *to, const struct uuid *target)
+{
+    struct log_history own;
+    committed_history(g, &own);
+    struct msg m = {.type = MSG_HISTORY, .group = g->id, .target = *target, .u.history = {.outvoted = divergence_is_outvoted(g), .log = &own}};
+    wire_peer_send(to, &m);
+}
+
+void divergence_ask(struct replica_group *g, struct peer *p)
+{
+    g->divergence.unasked &= ~(UINT32_C(1) << p->index);
+    send_history(g, &p->wire, &p->config.identity);
+}
+
+void divergence_peer_changed(struct replica_group *g, struct peer *p)
+{
+    if (p->state == PEER_UP && (g->divergence.unasked >> p->index & 1) && (!p->group || p->group == g))
+        divergence_ask(g, p);
+}
+
+static void compare_in(struct replica_group *g, uint64_t ns)
+{
+    if (!g->replica->closing)
+        timer_set(g->replica->reactor, &g->divergence.timer, io_now(g->replica->reactor) + ns);
+}
+
+static void on_timer(struct timer *t)
+{
+    struct replica_group *g = container_of(t, struct replica_group, divergence.timer);
+    struct divergence_record d = current_record(g, NULL);
+    if (g->acceptor.lease_until_ns <= io_now(g->replica->reactor))
+        g->divergence.frontend_slot = 0; /* That front end has gone. */
+    if (save_record(g, &d) && d.n_peers == 0)
+        log_info("group %llu: no voter contradicts this replica's log any more", (unsigned long long)g->id);
+    for (uint32_t i = 0; i < g->replica->n_peers && acceptor_is_voter(&g->acceptor); i++) {
+        if (!is_voter(g, &g->replica->peers[i].config.identity))
+            continue;
+        struct peer *p = peer_at(g, i);
+        g->divergence.unasked |= UINT32_C(1) << i;
+        if (p->state == PEER_UP)
+            divergence_ask(g, p);
+        else
+            peer_want(p);
+    }
+    compare_in(g, divergence_is_unresolved(g) || g->divergence.frontend_slot != 0 ? COMPARE_UNRESOLVED_NS : COMPARE_INTERVAL_NS);
+}
+
+/* Nothing that is already under way may change the log from here on. */
+static void stop_voting(struct replica_group *g)
+{
+    MARK("divergence: outvoted");
+    list_for_each(l, &g->replica->sessions)
+        hold_drop(container_of(l, struct session, link), g);
+    if (g->acceptor.stream != ACCEPTOR_NO_LINK)
+        replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = g->acceptor.stream});
+    catchup_stop(g);
+}
+
+/* Only voters are recorded. A learner or a former voter may hold a log that `qbd recover` gave up, which is no fault (docs/rebuild.md section 3). */
+static void note_conflict(struct replica_group *g, const struct uuid *identity, uint64_t slot, bool peer_outvoted)
+{
+    const struct membership *voters = &g->acceptor.committed;
+    if (!acceptor_is_voter(&g->acceptor) || !is_voter(g, identity) || uuid_equal(identity, &g->acceptor.identity))
+        return;
+    struct divergence_record d = current_record(g, NULL);
+    bool was_outvoted = d.outvoted;
+    unsigned i = find_peer(&d, identity);
+    if (i == d.n_peers)
+        d.peer[d.n_peers++] = *identity;
+    d.peer_outvoted[i] |= peer_outvoted;
+    d.slot = d.slot != 0 && d.slot < slot ? d.slot : slot;
+    d.outvoted |= voters->n_voters - d.n_peers < membership_majority(voters);
+    if (!save_record(g, &d))
+        return;
+    MARK("divergence: a voter contradicts the own log");
+    log_record(g, &d);
+    if (d.outvoted && !was_outvoted)
+        stop_voting(g);
+    compare_in(g, 0); /* The other voters decide which side has a majority, and they need to know the result. */
+}
+
+static void compare_with(struct replica_group *g, const struct uuid *identity, const struct msg *m)
+{
+    struct log_history own;
+    committed_history(g, &own);
+    uint64_t slot = log_history_conflict(&own, m->u.history.log);
+    if (slot != 0) {
+        note_conflict(g, identity, slot, m->u.history.outvoted);
+    } else if (!divergence_is_outvoted(g) && log_history_agree(&own, m->u.history.log)) {
+        struct divergence_record d = current_record(g, identity);
+        (void)save_record(g, &d);
+    }
+}
+
+void divergence_on_history(struct session *s, struct replica_group *g, const struct msg *m)
+{
+    if (s->role == ROLE_REPLICA)
+        compare_with(g, &s->identity, m);
+    send_history(g, &s->peer, &s->identity);
+}
+
+/* ---- other messages that name a committed position ---- */
+
+static const struct log_pos *committed_position(const struct msg *m)
+{
+    switch (m->type) {
+    case MSG_CATCHUP:
+        return &m->u.catchup.from;
+    case MSG_CATCHUP_END:
+        return &m->u.catchup_end.commit;
+    case MSG_REGIONS:
+        return &m->u.regions.at;
+    case MSG_REGIONS_REPLY:
+        return &m->u.regions_reply.at;
+    case MSG_CHUNKS:
+        return &m->u.chunks.at;
+    case MSG_CHUNKS_REPLY:
+        return &m->u.chunks_reply.at;
+    case MSG_IMAGE:
+        return &m->u.image.at;
+    case MSG_IMAGE_REPLY:
+        return &m->u.image_reply.at;
+    default:
+        return NULL;
+    }
+}
+
+/* A front end may have taken its position from either side, so its word never stops a replica. It only makes the replicas compare their logs. */
+static void check_beat(struct replica_group *g, const struct msg *m)
+{
+    uint64_t slot = acceptor_is_voter(&g->acceptor) ? conflict_at(g, &m->u.beat.commit) : 0;
+    if (slot != 0 && g->divergence.frontend_slot == 0) {
+        MARK("divergence: a front end contradicts the own log");
+        log_error("group %llu: DIVERGED: its committed log contradicts the front end's log at slot %llu; comparing it with the other replicas",
+                  (unsigned long long)g->id, (unsigned long long)slot);
+        compare_in(g, 0);
+    }
+    g->divergence.frontend_slot = slot;
+}
+
+bool divergence_admits_request(struct session *s, struct replica_group *g, const struct msg *m)
+{
+    if (m->type == MSG_HISTORY || m->type == MSG_RECOVER)
+        return true;
+    if (s->role != ROLE_REPLICA) {
+        if (divergence_is_outvoted(g))
+            return false;
+        if (m->type == MSG_BEAT)
+            check_beat(g, m);
+        return true;
+    }
+    const struct log_pos *pos = committed_position(m);
+    uint64_t slot = pos ? conflict_at(g, pos) : 0;
+    if (slot != 0)
+        note_conflict(g, &s->identity, slot, false);
+    if (!divergence_excludes(g, &s->identity))
+        return true;
+    send_history(g, &s->peer, &s->identity); /* The requester may not have the proof yet. */
+    return false;
+}
+
+bool divergence_admits_answer(struct peer *p, struct replica_group *g, const struct msg *m)
+{
+    if (m->type == MSG_HISTORY) {
+        compare_with(g, &p->config.identity, m);
+        return true;
+    }
+    const struct log_pos *pos = committed_position(m);
+    uint64_t slot = pos ? conflict_at(g, pos) : 0;
+    if (slot != 0)
+        note_conflict(g, &p->config.identity, slot, false);
+    return !divergence_excludes(g, &p->config.identity);
+}
+
+/* ---- life ---- */
+
+void divergence_start(struct replica_group *g)
+{
+    struct divergence_record d = current_record(g, NULL);
+    if (d.n_peers > 0)
+        log_record(g, &d);
+    g->divergence.timer.fn = on_timer;
+    compare_in(g, d.n_peers > 0 ? 0 : COMPARE_INTERVAL_NS);
+}
+
+void divergence_stop(struct replica_group *g)
+{
+    timer_cancel(g->replica->reactor, &g->divergence.timer);
+}

@@ -1,0 +1,170 @@
+/* Why other replicas do not help this one: the lines in the log, and the problems in the status.
+ *
+ * A fault of the connection is kept in struct peer. An answer that is of no use concerns one volume and is kept in struct replica_group.
+ * Nothing here influences which peer is asked. */
+#include "replica/replica_internal.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "replica/group/problem.h"
+
+/* Longer than a peer takes to restart, and long enough to have tried each peer. */
+#define STALLED_NS (10 * NS_PER_S)
+
+/* A sharded peer has a connection for each volume. They share one filter, so that a fault is logged once for all of them. */
+static struct peer *common_peer(struct peer *p)
+{
+    return &p->replica->peers[p->index];
+}
+
+void peer_set_problem(struct peer *p, const char *fmt, ...)
+{
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(p->problem, sizeof p->problem, fmt, ap);
+    va_end(ap);
+    struct peer *common = common_peer(p);
+    if (!error_filter_admits(&common->log_filter, io_now(p->replica->reactor), p->problem))
+        return;
+    common->problem_logged = true;
+    log_warning("peer %s (%s): %s", p->config.name, p->config.address, p->problem);
+}
+
+void peer_timed_out(struct peer *p)
+{
+    if (p->state == PEER_UP)
+        peer_set_problem(p, "it is connected but does not answer requests (its disk or daemon hangs, or the network drops large packets)");
+}
+
+static const char *donor_obstacle(uint32_t status)
+{
+    switch (status) {
+    case DONOR_OK:
+        return NULL;
+    case DONOR_BEHIND:
+        return "it is behind itself";
+    case DONOR_INCOMPLETE:
+        return "it needs a copy itself";
+    default:
+        return "it is busy, or cannot read its disk";
+    }
+}
+
+static const char *catchup_obstacle(const struct replica_group *g, const struct msg *m)
+{
+    if (m->u.catchup_end.status == CATCHUP_TOO_OLD)
+        return "its log does not reach back far enough";
+    if (m->u.catchup_end.commit.slot <= g->acceptor.commit)
+        return "it has no newer log entries";
+    if (m->u.catchup_end.status != CATCHUP_OK)
+        return "its log does not match the log of this replica";
+    return m->u.catchup_end.through.slot > g->acceptor.commit ? NULL : "it cannot read the next log entry";
+}
+
+static const char *image_obstacle(const struct msg *m)
+{
+    if (m->u.image_reply.status != DONOR_OK)
+        return donor_obstacle(m->u.image_reply.status);
+    for (uint32_t i = 0; i < m->u.image_reply.nblocks; i++)
+        if (!((m->u.image_reply.bad[i / 64] | m->u.image_reply.lost[i / 64]) >> (i % 64) & 1))
+            return NULL;
+    return "the same blocks are damaged there";
+}
+
+static void note_obstacle(struct replica_group *g, const struct peer *p, const char *obstacle)
+{
+    g->peer_obstacle[p->index] = obstacle;
+    if (!obstacle)
+        g->peer_helped_ns = io_turn_now(g->replica->reactor);
+}
+
+void peer_note_answer(struct peer *p, struct replica_group *g, const struct msg *m)
+{
+    struct peer *common = common_peer(p);
+    p->problem[0] = 0;
+    if (common->problem_logged) {
+        log_info("peer %s (%s) answers again", p->config.name, p->config.address);
+        common->problem_logged = false;
+        common->log_filter = (struct error_filter){0};
+    }
+    if (!g)
+        return;
+    switch (m->type) {
+    case MSG_NACK:
+        note_obstacle(g, p, m->u.holder.unknown ? "it does not have this volume" : "its log has diverged");
+        break;
+    case MSG_CATCHUP_ENTRY:
+        note_obstacle(g, p, NULL);
+        break;
+    case MSG_CATCHUP_END:
+        note_obstacle(g, p, catchup_obstacle(g, m));
+        break;
+    case MSG_REGIONS_REPLY:
+        note_obstacle(g, p, donor_obstacle(m->u.regions_reply.status));
+        break;
+    case MSG_CHUNKS_REPLY:
+        note_obstacle(g, p, donor_obstacle(m->u.chunks_reply.status));
+        break;
+    case MSG_IMAGE_REPLY:
+        note_obstacle(g, p, image_obstacle(m));
+        break;
+    default:
+        break;
+    }
+}
+
+/* NULL if nothing is known against the peer. */
+static const char *obstacle_of(const struct replica_group *g, uint32_t index)
+{
+    const struct peer *p = g->own_peers[index] ? g->own_peers[index] : &g->replica->peers[index];
+    return p->problem[0] ? p->problem : g->peer_obstacle[index];
+}
+
+/* Lists each other voter with the reason why it does not help. Returns false if some voter may help, because then the peers are not the cause. */
+static bool list_obstacles(const struct replica_group *g, char *text, size_t size)
+{
+    const struct replica *r = g->replica;
+    unsigned unknown = g->acceptor.committed.n_voters - acceptor_is_voter(&g->acceptor);
+    size_t n = 0;
+    for (uint32_t i = 0; i < r->n_peers && n < size; i++) {
+        const struct replica_config *c = &r->peers[i].config;
+        if (!membership_has_voter(&g->acceptor.committed, &c->identity))
+            continue;
+        if (!obstacle_of(g, i))
+            return false;
+        unknown--;
+        n += (size_t)snprintf(text + n, size - n, "%s%s (%s): %s", n ? "; " : "", c->name, c->address, obstacle_of(g, i));
+    }
+    if (unknown > 0 && n < size)
+        n += (size_t)snprintf(text + n, size - n, "%sits configuration has no address for %u of the voters", n ? "; " : "", unknown);
+    return n > 0;
+}
+
+/* UINT64_MAX if no repair of the volume waits. The list is in the order of creation. */
+static uint64_t oldest_repair_ns(const struct replica_group *g)
+{
+    list_for_each(l, &g->replica->repairs) {
+        const struct repair *rp = container_of(l, struct repair, link);
+        if (rp->group == g)
+            return rp->since_ns;
+    }
+    return UINT64_MAX;
+}
+
+void peer_add_problems(const struct replica_group *g, json_t *problems)
+{
+    static const char advice[] = "Start the named replicas, or remove the cause given for them. Replicas must be able to connect to each other. "
+                                 "This replica then continues by itself.";
+    char peers[MEMBERS_MAX * (sizeof(struct replica_config) + PEER_PROBLEM_BYTES)];
+    uint64_t now = io_now(g->replica->reactor);
+    if (now < g->peer_helped_ns + STALLED_NS || g->state == GROUP_RETIRED || !list_obstacles(g, peers, sizeof peers))
+        return;
+    bool lasting = now - g->state_since_ns >= STALLED_NS;
+    if (lasting && g->state == GROUP_BEHIND)
+        problem_add(problems, "catchup_stalled", advice, "cannot catch up from any peer: %s", peers);
+    if (lasting && (g->state == GROUP_NEEDS_COPY || g->state == GROUP_COPYING))
+        problem_add(problems, "copy_stalled", advice, "cannot copy the volume from any peer: %s", peers);
+    if (now >= STALLED_NS && oldest_repair_ns(g) <= now - STALLED_NS)
+        problem_add(problems, "repair_stalled", advice, "cannot repair damaged blocks from any peer: %s", peers);
+}

@@ -1,0 +1,454 @@
+/* Catch-up from a peer's log (protocol.md A7), piece by piece: ask for what follows the own commit, hand each piece to the acceptor, ask on until
+ * nothing more comes.
+ *
+ * A piece ends at an entry that is committed at the donor, so each is an A7 of its own. States: IDLE; CONNECTING (a peer's connection is being made);
+ * RECEIVING (a request is under way); BLOCKED (the store has no room; catchup_continue goes on); PAUSING (nobody could help; tried again after a
+ * while); HELD (a jump is being made). When every other voter said that its log no longer reaches back, or those that can be asked did and the others
+ * had their time, this replica needs a copy (replica/resync/resync.c). */
+#include "replica/replica_internal.h"
+
+#include <errno.h>
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+
+static void set_timer(struct replica_group *g, uint64_t in_ns)
+{
+    timer_set(g->replica->reactor, &g->catchup.timer, io_now(g->replica->reactor) + in_ns);
+}
+
+static void wait_for_answer(struct replica_group *g)
+{
+    g->catchup.heard_ns = io_now(g->replica->reactor);
+    set_timer(g, CATCHUP_LINE_NS);
+}
+
+static void drop_piece(struct catchup *c)
+{
+    for (uint32_t i = 0; i < c->n_entries; i++)
+        entry_unref(c->entries[i]);
+    c->n_entries = 0;
+    c->received_bytes = 0;
+}
+
+static void become_idle(struct replica_group *g)
+{
+    struct catchup *c = &g->catchup;
+    drop_piece(c);
+    timer_cancel(g->replica->reactor, &c->timer);
+    c->state = CATCHUP_IDLE;
+    c->peer = NULL;
+    c->cookie = 0;
+    status_note_state(g);
+}
+
+static void forget_round(struct catchup *c)
+{
+    c->failed_peers = 0;
+    c->asked = c->too_old = c->behind = 0;
+    c->too_old_ns = 0;
+    c->best_commit = 0;
+}
+
+/* A piece must fit what wal_room() leaves out: the room is not looked at again while it is being taken. */
+static uint64_t piece_bytes(const struct replica *r)
+{
+    uint64_t most = r->superblock.wal_bytes / 4;
+    return most < CATCHUP_PIECE_BYTES ? most : CATCHUP_PIECE_BYTES;
+}
+
+static void ask(struct replica_group *g)
+{
+    struct catchup *c = &g->catchup;
+    drop_piece(c);
+    c->state = CATCHUP_RECEIVING;
+    c->cookie = g->replica->next_cookie++;
+    c->from = acceptor_commit_pos(&g->acceptor);
+    struct msg m = {.type = MSG_CATCHUP,
+                    .cookie = c->cookie,
+                    .group = g->id,
+                    .target = c->peer->config.identity,
+                    .u.catchup = {.from = c->from, .max_bytes = piece_bytes(g->replica)}};
+    wire_peer_send(&c->peer->wire, &m);
+    wait_for_answer(g);
+}
+
+/* Every other voter has no log that reaches back; or those who could be asked have not, they and this one are a majority, and the others had their time. */
+static bool must_copy(struct replica_group *g)
+{
+    const struct catchup *c = &g->catchup;
+    unsigned asked = (unsigned)__builtin_popcount(c->asked), voters = 0, too_old = 0;
+    if (c->too_old == 0 || divergence_is_unresolved(g))
+        return false;
+    for (uint32_t i = 0; i < g->replica->n_peers; i++) {
+        bool votes = membership_has_voter(&g->acceptor.committed, &g->replica->peers[i].config.identity);
+        voters += votes;
+        too_old += votes && (c->too_old & UINT32_C(1) << i);
+    }
+    if (too_old == voters && too_old + 1 >= g->acceptor.committed.n_voters)
+        return true;
+    /* Who copies anyway need not wait: else one that is started again and again would never come to its next jump. */
+    bool decided = g->copy.phase == COPY_WAITING || g->copy.phase == COPY_FILLING || io_now(g->replica->reactor) - c->too_old_ns >= CATCHUP_DECIDE_NS;
+    return decided && asked + 1 >= membership_majority(&g->acceptor.committed);
+}
+
+/* Most of the voters that it knows of have been replaced: whoever votes now, it has to find, or they miss its vote. */
+static bool is_cut_off(const struct replica_group *g)
+{
+    const struct membership *m = &g->acceptor.committed;
+    unsigned known = acceptor_is_voter(&g->acceptor);
+    for (uint32_t i = 0; i < g->replica->n_peers; i++)
+        known += membership_has_voter(m, &g->replica->peers[i].config.identity);
+    return known < membership_majority(m);
+}
+
+static bool looks_around(const struct replica_group *g)
+{
+    return g->catchup.asked == 0 && is_cut_off(g);
+}
+
+static void pause_or_give_up(struct replica_group *g)
+{
+    struct catchup *c = &g->catchup;
+    /* Whoever is no further than this replica has a log that reaches back to it, though it can't say so of a slot that it does not know to be committed. */
+    bool ahead = g->copy.phase == COPY_WAITING && c->behind != 0 && c->too_old == 0 && !is_cut_off(g);
+    MARK_IF(ahead, "catchup: needs a copy, and is ahead of who answers");
+    bool met = (c->target.slot > 0 || ahead) && c->target.slot <= g->acceptor.commit;
+    if (met || ahead) {
+        copy_log_suffices(g); /* what others may have besides comes by the stream, or they are there again and tell */
+        c->too_old_ns = 0;
+    }
+    if (met || (c->target.slot == 0 && g->copy.phase != COPY_WAITING && !looks_around(g))) { /* the stream has brought it meanwhile, or nothing was missing */
+        MARK("catchup: the stream brought it meanwhile");
+        c->anybody = false;
+        become_idle(g);
+        return;
+    }
+    drop_piece(c);
+    c->peer = NULL;
+    c->cookie = 0;
+    c->failed_peers = 0;
+    if (must_copy(g)) {
+        log_error("group %llu: behind at slot %llu, and no peer's log reaches back that far: needs copy", (unsigned long long)g->id,
+                  (unsigned long long)g->acceptor.commit);
+        copy_wanted(g);
+        if (c->state == CATCHUP_HELD)
+            return;
+    }
+    MARK_IF(!c->anybody, "catchup: no voter that it knows of could help");
+    c->anybody = true;
+    c->state = CATCHUP_PAUSING;
+    status_note_state(g);
+    set_timer(g, g->copy.phase == COPY_WAITING ? 10 * CATCHUP_RETRY_NS : CATCHUP_RETRY_NS);
+}
+
+static void try_next_peer(struct replica_group *g);
+
+/* It may be gone for good: nobody goes by what it said of its log any more, or those who are left would wait for it. */
+static void forget_peer(struct catchup *c, const struct peer *p)
+{
+    MARK_IF(c->too_old & UINT32_C(1) << p->index, "catchup: whose log does not reach back is gone");
+    c->too_old &= ~(UINT32_C(1) << p->index);
+    c->behind &= ~(UINT32_C(1) << p->index);
+}
+
+static void try_peer(struct replica_group *g, struct peer *p)
+{
+    struct catchup *c = &g->catchup;
+    c->peer = p;
+    if (p->state == PEER_UP) {
+        ask(g);
+        return;
+    }
+    peer_want(p);
+    if (p->state != PEER_CONNECTING) {
+        forget_peer(c, p);
+        c->failed_peers++;
+        try_next_peer(g);
+        return;
+    }
+    c->state = CATCHUP_CONNECTING;
+    set_timer(g, PEER_CONNECT_TIMEOUT_NS);
+}
+
+static void try_next_peer(struct replica_group *g)
+{
+    struct catchup *c = &g->catchup;
+    unsigned n = peers_of_group(g);
+    drop_piece(c);
+    c->cookie = 0;
+    if (n == 0 || c->failed_peers >= n) {
+        pause_or_give_up(g);
+        return;
+    }
+    try_peer(g, peer_of_group(g, c->next_peer++ % n));
+}
+
+static void peer_failed(struct replica_group *g)
+{
+    g->catchup.failed_peers++;
+    try_next_peer(g);
+}
+
+static void peer_is_silent(struct replica_group *g)
+{
+    forget_peer(&g->catchup, g->catchup.peer);
+    peer_failed(g);
+}
+
+/* A donor has one line for all groups, and gives no log while much else stands in it. A volume may not serve without this replica until it has caught
+ * up: copies have time. */
+static void have_copies_make_way(struct replica_group *g, uint64_t waited_ns)
+{
+    MARK("catchup: copies make way for a log");
+    pace_give_way(&g->replica->pace, io_now(g->replica->reactor) + CATCHUP_WAY_NS);
+    set_timer(g, CATCHUP_TIMEOUT_NS - waited_ns);
+}
+
+static void on_timer(struct timer *t)
+{
+    struct replica_group *g = container_of(t, struct replica_group, catchup.timer);
+    struct catchup *c = &g->catchup;
+    uint64_t waited_ns = io_now(g->replica->reactor) - c->heard_ns;
+    if (c->state == CATCHUP_PAUSING && c->target.slot <= g->acceptor.commit && g->copy.phase == COPY_NONE && !looks_around(g))
+        become_idle(g); /* it came back into the stream by itself */
+    else if (c->state == CATCHUP_PAUSING)
+        try_next_peer(g);
+    else if (c->state == CATCHUP_RECEIVING && waited_ns < CATCHUP_TIMEOUT_NS)
+        have_copies_make_way(g, waited_ns);
+    else if (c->state == CATCHUP_RECEIVING && io_now(g->replica->reactor) - c->peer->gave_log_ns < CATCHUP_TIMEOUT_NS) {
+        MARK("catchup: a donor gives another group's log first");
+        set_timer(g, CATCHUP_TIMEOUT_NS);
+    } else if (c->state == CATCHUP_CONNECTING || c->state == CATCHUP_RECEIVING) {
+        MARK("catchup: a peer did not answer in time");
+        peer_timed_out(c->peer);
+        peer_is_silent(g);
+    }
+}
+
+void catchup_init(struct replica_group *g)
+{
+    g->catchup.timer.fn = on_timer;
+    g->catchup.next_peer = g->replica->superblock.identity.b[0]; /* not everybody asks the same peer first */
+}
+
+void catchup_wanted(struct replica_group *g, const struct log_pos *target)
+{
+    struct catchup *c = &g->catchup;
+    if (target->slot > c->target.slot)
+        c->target = *target;
+    if (c->state != CATCHUP_IDLE || g->replica->closing || divergence_is_outvoted(g))
+        return;
+    forget_round(c);
+    try_next_peer(g);
+}
+
+void catchup_peer_changed(struct replica_group *g, struct peer *p)
+{
+    struct catchup *c = &g->catchup;
+    if (c->peer != p)
+        return;
+    if (p->state == PEER_UP && c->state == CATCHUP_CONNECTING)
+        ask(g);
+    else if (p->state == PEER_DOWN && (c->state == CATCHUP_CONNECTING || c->state == CATCHUP_RECEIVING))
+        peer_is_silent(g);
+}
+
+void catchup_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new)
+{
+    if (g->catchup.peer == old && g->catchup.state == CATCHUP_CONNECTING)
+        try_peer(g, new);
+}
+
+/* ---- receiving ---- */
+
+static void take_entry(struct replica_group *g, const struct msg *m)
+{
+    struct catchup *c = &g->catchup;
+    struct entry *e = m->u.catchup_entry.entry;
+    if (e->group != g->id || e->slot != c->from.slot + 1 + c->n_entries || c->n_entries == CATCHUP_PIECE_ENTRIES) {
+        log_warning("group %llu: %s sent an entry out of order; dropping it as a donor for now", (unsigned long long)g->id, c->peer->config.name);
+        wire_peer_close(&c->peer->wire); /* peer_failed follows */
+        return;
+    }
+    c->entries[c->n_entries++] = entry_ref(e);
+    c->received_bytes += entry_payload_bytes(e);
+    wait_for_answer(g);
+}
+
+static void block(struct replica_group *g)
+{
+    drop_piece(&g->catchup);
+    g->catchup.state = CATCHUP_BLOCKED;
+    timer_cancel(g->replica->reactor, &g->catchup.timer);
+}
+
+static bool has_tail(const struct replica_group *g)
+{
+    return paxos_log_last(&g->acceptor.log).slot > g->acceptor.commit;
+}
+
+/* How much of the piece can be taken now. The log may be full of what only this piece tells to be chosen: what is held already needs no room, and of
+ * a tail that was not chosen one entry cuts off the rest. */
+static uint32_t fitting(const struct replica_group *g)
+{
+    const struct catchup *c = &g->catchup;
+    const struct store *store = g->replica->store;
+    if (store_has_room(store)) /* nobody looked at this replica's credit for space: what write-back would find no slabs for is asked for again */
+        return store_can_take(store, c->entries, c->n_entries);
+    uint32_t n = 0;
+    while (n < c->n_entries && acceptor_holds(&g->acceptor, c->entries[n]))
+        n++;
+    MARK_IF(n > 0, "catchup: without room, what is held already");
+    return n > 0 ? n : has_tail(g) && store_has_reserve(store, c->entries[0]);
+}
+
+static void take_piece(struct replica_group *g, const struct msg *m)
+{
+    struct catchup *c = &g->catchup;
+    struct replica *r = g->replica;
+    const struct entry *last = c->entries[c->n_entries - 1];
+    if (m->u.catchup_end.through.slot != last->slot || !ballot_equal(&m->u.catchup_end.through.e, &last->e)) {
+        wire_peer_close(&c->peer->wire);
+        return;
+    }
+    uint32_t n = fitting(g);
+    if (n == 0 && !store_has_room(r->store) && !has_tail(g)) { /* there was when it was asked for; another group may have used it */
+        MARK("catchup: no room for the piece");
+        block(g);
+        return;
+    }
+    if (n == 0) { /* nobody says when there is reserve again; and the own tail may be what fills the log, which only this cuts off */
+        MARK("catchup: no space for a single entry");
+        drop_piece(c);
+        c->state = CATCHUP_PAUSING;
+        set_timer(g, CATCHUP_RETRY_NS);
+        return;
+    }
+    MARK_IF(n < c->n_entries, "catchup: a piece cut to the space that there is");
+    struct acceptor_event ev = {
+        .type = ACCEPTOR_CAUGHT_UP,
+        .from = c->from,
+        .through = {.slot = c->entries[n - 1]->slot, .e = c->entries[n - 1]->e},
+        .entries = c->entries,
+        .n_entries = n,
+    };
+    uint64_t before = g->acceptor.commit;
+    replica_step(g, &ev);
+    if (g->acceptor.commit == before) {
+        MARK("catchup: piece not usable");
+        peer_failed(g); /* stale by now, or not usable: don't ask for the same again and again */
+        return;
+    }
+    r->n_catchup_entries += n;
+    c->total_entries += n;
+    forget_round(c);
+    if (store_has_room(r->store) || has_tail(g)) {
+        ask(g);
+        return;
+    }
+    MARK("catchup: blocked until there is room");
+    block(g);
+}
+
+static void note_too_old(struct replica_group *g, const struct msg *m)
+{
+    struct catchup *c = &g->catchup;
+    const struct log_pos *commit = &m->u.catchup_end.commit;
+    if (c->too_old_ns == 0)
+        c->too_old_ns = io_now(g->replica->reactor);
+    c->too_old |= UINT32_C(1) << c->peer->index;
+    if (commit->slot > c->target.slot)
+        c->target = *commit;
+    if (commit->slot <= c->best_commit)
+        return;
+    c->best_commit = commit->slot;
+    for (unsigned i = 0; i < peers_of_group(g); i++)
+        if (peer_of_group(g, i) == c->peer)
+            c->best_peer = i;
+}
+
+static void on_end(struct replica_group *g, const struct msg *m)
+{
+    struct catchup *c = &g->catchup;
+    if (m->u.catchup_end.status == CATCHUP_OK && c->n_entries > 0) {
+        take_piece(g, m);
+        return;
+    }
+    if (m->u.catchup_end.status == CATCHUP_TOO_OLD) {
+        MARK("catchup: a peer's log does not reach back");
+        struct acceptor_event ev = {.type = ACCEPTOR_CAUGHT_UP, .through = m->u.catchup_end.through};
+        uint64_t before = g->acceptor.commit;
+        replica_step(g, &ev);
+        if (g->acceptor.commit > before) {
+            forget_round(c);
+            ask(g);
+            return;
+        }
+        note_too_old(g, m);
+    }
+    c->asked |= UINT32_C(1) << c->peer->index;
+    if (m->u.catchup_end.status != CATCHUP_TOO_OLD && m->u.catchup_end.commit.slot <= g->acceptor.commit &&
+        membership_has_voter(&g->acceptor.committed, &c->peer->config.identity))
+        c->behind |= UINT32_C(1) << c->peer->index;
+    if (m->u.catchup_end.status == CATCHUP_OK && m->u.catchup_end.commit.slot > c->target.slot)
+        c->target = m->u.catchup_end.commit; /* it has more, and could not give it now */
+    if (m->u.catchup_end.status == CATCHUP_OK && g->acceptor.commit >= c->target.slot && !is_cut_off(g)) {
+        MARK_IF(c->total_entries, "catchup: caught up from peers");
+        if (c->total_entries)
+            log_info("group %llu: caught up through slot %llu (%llu entries from peers)", (unsigned long long)g->id, (unsigned long long)g->acceptor.commit,
+                     (unsigned long long)c->total_entries);
+        c->total_entries = 0;
+        c->anybody = false;
+        become_idle(g);
+        copy_log_suffices(g);
+        return;
+    }
+    peer_failed(g); /* it has no more than we have, or can't help */
+}
+
+void catchup_on_msg(struct replica_group *g, struct peer *p, const struct msg *m)
+{
+    struct catchup *c = &g->catchup;
+    if (m->type == MSG_CATCHUP_ENTRY)
+        p->gave_log_ns = io_now(g->replica->reactor);
+    if (c->state != CATCHUP_RECEIVING || c->peer != p || m->cookie != c->cookie)
+        return; /* of a request that was given up */
+    if (m->type == MSG_CATCHUP_ENTRY)
+        take_entry(g, m);
+    else if (m->type == MSG_CATCHUP_END)
+        on_end(g, m);
+    else if (m->type == MSG_NACK)
+        peer_failed(g); /* the group is unknown there */
+}
+
+void catchup_continue(struct replica_group *g)
+{
+    if (g->catchup.state != CATCHUP_BLOCKED || !store_has_room(g->replica->store))
+        return;
+    if (g->catchup.peer && g->catchup.peer->state == PEER_UP)
+        ask(g);
+    else
+        try_next_peer(g);
+}
+
+void catchup_stop(struct replica_group *g)
+{
+    become_idle(g);
+}
+
+void catchup_hold(struct replica_group *g)
+{
+    become_idle(g);
+    g->catchup.state = CATCHUP_HELD;
+}
+
+void catchup_release(struct replica_group *g, uint64_t in_ns)
+{
+    struct catchup *c = &g->catchup;
+    if (c->state != CATCHUP_HELD || g->replica->closing)
+        return;
+    forget_round(c);
+    c->state = CATCHUP_PAUSING;
+    set_timer(g, in_ns);
+}

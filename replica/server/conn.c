@@ -1,0 +1,557 @@
+/* Incoming connections: the greeting, and which part of the replica each message is for.
+ *
+ * What always holds: nothing but HELLO is taken from a stranger; a message meant for another identity ends the connection (protocol.md "Messages");
+ * an unknown group is NACKed with `unknown`, never answered as an empty log. */
+#include "replica/replica_internal.h"
+
+#include <errno.h>
+#include <jansson.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "replica/shards.h"
+
+/* What the replica still has to say to it finds nobody. */
+static void leave(struct session *s)
+{
+    struct replica *r = s->replica;
+    uint32_t id = s->id;
+    if (s->paused)
+        r->sessions_paused--;
+    hold_drop(s, NULL);
+    newcomer_left(&r->newcomers, &s->newcomer);
+    list_remove(&s->owing);
+    list_remove(&s->link);
+    r->n_sessions--;
+    s->id = 0;
+    if (r->closing)
+        return;
+    list_for_each(p, &r->groups) {
+        struct replica_group *g = container_of(p, struct replica_group, link);
+        struct acceptor_event ev = {.type = ACCEPTOR_LINK_DOWN, .link = id};
+        reports_disconnected(&g->reports, id);
+        replica_step(g, &ev);
+    }
+}
+
+static void enter(struct session *s, struct replica *r)
+{
+    s->replica = r;
+    s->id = r->next_session++;
+    s->group = 0;
+    s->paused = s->slow = s->takes_log = false;
+    s->reading_bytes = 0; /* what another shard still reads for it finds nobody */
+    list_push_back(&r->sessions, &s->link);
+    r->n_sessions++;
+}
+
+static bool has_room(struct replica *r)
+{
+    return r->n_sessions < SESSIONS_MAX || newcomers_make_room(&r->newcomers);
+}
+
+void session_pause(struct session *s)
+{
+    wire_peer_pause(&s->peer, s->paused || s->slow || s->asking > 0);
+}
+
+void session_hello(const struct replica *r, struct msg *m)
+{
+    *m = (struct msg){.type = MSG_HELLO,
+                      .u.hello = {.version = WIRE_VERSION, .role = ROLE_REPLICA, .cluster = r->superblock.cluster, .identity = r->superblock.identity}};
+    m->u.hello.features = r->shards ? HELLO_SHARDS : 0;
+    memcpy(m->u.hello.name, r->superblock.name, sizeof m->u.hello.name);
+}
+
+/* The address is no part of the cause, because each attempt comes from another port. */
+static bool is_new_failure(struct replica *r, const char *name, const char *why)
+{
+    char cause[NAME_MAX_BYTES + 256];
+    snprintf(cause, sizeof cause, "%s: %s", name, why);
+    return error_filter_admits(&r->session_log_filter, io_now(r->reactor), cause);
+}
+
+static void refuse(struct session *s, const char *why)
+{
+    s->replica->n_refused++;
+    if (is_new_failure(s->replica, s->name, why))
+        log_warning("refused %s (%s): %s", s->name[0] ? s->name : "a peer", s->address, why);
+    wire_peer_refuse(&s->peer, "%s: %s", s->replica->superblock.name, why);
+}
+
+/* This refusal is not logged: front ends retry all the time, and their lines would bury the error that explains it. */
+static void refuse_without_storage(struct session *s)
+{
+    s->replica->n_refused++;
+    wire_peer_refuse(&s->peer, "%s has lost its storage and does not vote; qbd status says what to do", s->replica->superblock.name);
+}
+
+/* Closing also discards the answers that are queued or wait for the disk. */
+void session_close_frontends(struct replica *r)
+{
+    list_for_each_safe(p, &r->sessions) {
+        struct session *s = container_of(p, struct session, link);
+        if (!s->greeted || s->role != ROLE_FRONTEND)
+            continue;
+        hold_drop(s, NULL);
+        wire_peer_close(&s->peer);
+    }
+}
+
+/* Whether the sender relies on this replica to remember the message after a restart. */
+static bool needs_storage(const struct msg *m)
+{
+    return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT || m->type == MSG_BEAT ||
+           m->type == MSG_FORCE;
+}
+
+static void on_hello(struct session *s, const struct msg *m)
+{
+    struct replica *r = s->replica;
+    if (m->u.hello.version != WIRE_VERSION) {
+        refuse(s, "another protocol version");
+        return;
+    }
+    const char *wrong = wire_check_identity(s->peer.conn->identity, m);
+    if (wrong) {
+        refuse(s, wrong);
+        return;
+    }
+    memcpy(s->name, m->u.hello.name, sizeof s->name);
+    /* A tool may ask any replica for its status; everybody else must be of this cluster. */
+    s->foreign = !uuid_equal(&m->u.hello.cluster, &r->superblock.cluster);
+    if (m->u.hello.role != ROLE_TOOL && s->foreign) {
+        refuse(s, "it belongs to another cluster");
+        return;
+    }
+    if (r->storage.lost && m->u.hello.role == ROLE_FRONTEND) {
+        refuse_without_storage(s);
+        return;
+    }
+    if (m->u.hello.role != ROLE_TOOL && s->accept_error) {
+        refuse(s, error_text(s->accept_error));
+        return;
+    }
+    s->greeted = true;
+    newcomer_left(&r->newcomers, &s->newcomer);
+    s->role = (enum node_role)m->u.hello.role;
+    s->identity = m->u.hello.identity;
+    struct msg hello;
+    session_hello(r, &hello);
+    wire_peer_send(&s->peer, &hello);
+}
+
+static void nack_unknown(struct session *s, const struct msg *m)
+{
+    struct msg nack = {.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .ballot = m->ballot, .u.holder = {.unknown = 1}};
+    wire_peer_send(&s->peer, &nack);
+}
+
+static void keep_codes_only(json_t *problems)
+{
+    size_t i;
+    json_t *problem;
+    json_array_foreach(problems, i, problem) {
+        json_object_del(problem, "message");
+        json_object_del(problem, "advice");
+    }
+}
+
+/* What goes first when all of it does not fit one message. At last nobody may conclude that a volume is not here. */
+static bool shorten(json_t *status, unsigned step)
+{
+    json_t *groups = json_object_get(status, "groups"), *scrub = json_object_get(status, "scrub"), *group;
+    size_t i;
+    if (step == 0) {
+        json_array_foreach(groups, i, group)
+            json_object_del(group, "trace");
+    } else if (step == 1) {
+        for (i = 0; i < 2; i++) {
+            json_t *report = json_object_get(scrub, i ? "last" : "now");
+            json_object_del(report, "unrepaired");
+            json_object_del(report, "undecided");
+        }
+    } else if (step == 2) {
+        json_array_foreach(groups, i, group)
+            keep_codes_only(json_object_get(group, "problems"));
+    } else if (step == 3) {
+        json_array_foreach(groups, i, group)
+            reports_drop_stalls_of_others(json_object_get(group, "frontends"));
+    } else if (step == 4) {
+        json_array_foreach(groups, i, group)
+            reports_keep_essential(json_object_get(group, "frontends"));
+    } else if (step == 5) {
+        json_object_set_new(status, "state", json_string("has too many volumes to tell of"));
+        json_object_del(status, "groups");
+        json_object_del(scrub, "groups");
+    }
+    return step < 6;
+}
+
+void session_send_status(struct session *s, uint64_t cookie, json_t *status)
+{
+    char *json = json_dumps(status, JSON_COMPACT);
+    for (unsigned step = 0; json && strlen(json) > WIRE_BODY_MAX && shorten(status, step); step++) {
+        free(json);
+        json = json_dumps(status, JSON_COMPACT);
+    }
+    if (!json)
+        return;
+    struct msg answer = {.type = MSG_STATUS_REPLY, .cookie = cookie, .u.status_reply = {.json = json, .len = (uint32_t)strlen(json)}};
+    wire_peer_send(&s->peer, &answer);
+    free(json);
+}
+
+static void on_status(struct session *s, const struct msg *m)
+{
+    if (s->replica->shards) {
+        shards_status(s, m);
+        return;
+    }
+    json_t *status = replica_status(s->replica);
+    session_send_status(s, m->cookie, status);
+    json_decref(status);
+}
+
+struct fetch {
+    struct replica *replica;
+    uint32_t session;
+    struct msg answer;
+};
+
+static void on_fetched(void *user, struct entry *e, int err)
+{
+    struct fetch *f = user;
+    struct session *s = replica_find_session(f->replica, f->session);
+    if (s) {
+        /* Values are named by (slot, e): another entry at that slot is not what was asked for. */
+        bool found = e && e->slot == f->answer.u.value.at.slot && ballot_equal(&e->e, &f->answer.u.value.at.e);
+        f->answer.u.value.found = found;
+        f->answer.u.value.entry = found ? e : NULL;
+        wire_peer_send(&s->peer, &f->answer);
+    }
+    (void)err;
+    entry_unref(e);
+    free(f);
+}
+
+static void on_fetch(struct session *s, struct replica_group *g, const struct msg *m)
+{
+    struct fetch *f = calloc(1, sizeof *f);
+    if (!f)
+        return; /* the proposer asks again */
+    f->replica = s->replica;
+    f->session = s->id;
+    f->answer = (struct msg){.type = MSG_VALUE, .cookie = m->cookie, .group = m->group, .ballot = m->ballot, .u.value.at = m->u.fetch.at};
+    store_value(s->replica->store, g->id, m->u.fetch.at.slot, on_fetched, f);
+}
+
+/* What a stream brought while no slab was left is dropped with it, and would come again each time that the front end opens another one; one that
+ * brought no such thing may come: trims make room, and a volume that nobody can hold gets none. Likewise each higher ballot takes a page of the log,
+ * and starts that fail are followed by others. Refused, the front end asks again now and then, and everything else goes on. */
+static bool refuse_full(struct session *s, struct replica_group *g, const struct msg *m)
+{
+    const struct store *store = s->replica->store;
+    int c = ballot_compare(&m->ballot, &g->acceptor.promised);
+    bool no_slab = m->type == MSG_OPEN && c >= 0 && store_is_full(store) && ballot_equal(&m->ballot, &g->held_full);
+    bool no_page = (m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT) && c > 0 && !store_can_promise(store);
+    if (!no_slab && !no_page)
+        return false;
+    MARK_IF(no_slab, "session: stream refused, no slab is left");
+    MARK_IF(no_page, "session: ballot refused, the log is full");
+    s->replica->n_refused++;
+    struct msg nack = {.type = MSG_NACK,
+                       .cookie = m->cookie,
+                       .group = m->group,
+                       .target = m->ballot.proposer,
+                       .ballot = m->ballot,
+                       .u.holder = {.promised = g->acceptor.promised, .full = 1}};
+    wire_peer_send(&s->peer, &nack);
+    return true;
+}
+
+static void on_consensus(struct session *s, struct replica_group *g, const struct msg *m)
+{
+    if (m->type == MSG_ACCEPT) {
+        const struct entry *e = m->u.accept.entry;
+        if (e->group != g->id) {
+            refuse(s, "it proposed an entry of another group");
+            return;
+        }
+        s->replica->n_accepts++;
+        if (e->nblocks > 0)
+            store_note_client(s->replica->store);
+    }
+    if (refuse_full(s, g, m))
+        return;
+    if (copy_holds(s, g, m))
+        return;
+    if (m->type == MSG_OPEN)
+        hold_drop(s, g);
+    if (m->type == MSG_ACCEPT && hold_accept(s, g, m)) {
+        replica_update_pause(s->replica);
+        return;
+    }
+    struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->id, .msg = m};
+    replica_step(g, &ev);
+    if (m->type != MSG_ACCEPT)
+        return;
+    if (m->u.accept.entry->slot % TRACE_EVERY == 0)
+        trace_accept(g, m->u.accept.entry->slot);
+    replica_update_pause(s->replica);
+}
+
+void session_send_address_done(struct session *s, uint64_t cookie, int err)
+{
+    struct msg done = {.type = MSG_DONE, .cookie = cookie, .u.done.error = err};
+    if (done.u.done.error)
+        snprintf(done.u.done.text, sizeof done.u.done.text, "%s",
+                 done.u.done.error == EPERM ? "only a tool says where replicas live"
+                                            : "it knows too many replicas already; restart it with a shorter configuration");
+    wire_peer_send(&s->peer, &done);
+}
+
+static void on_address(struct session *s, const struct msg *m)
+{
+    if (s->role != ROLE_TOOL)
+        session_send_address_done(s, m->cookie, EPERM);
+    else if (s->replica->shards)
+        shards_address(s, m);
+    else
+        session_send_address_done(s, m->cookie, peers_learn(s->replica, &m->u.address.identity, m->u.address.name, m->u.address.address));
+}
+
+static void on_probe(struct session *s, const struct msg *m)
+{
+    struct msg ack = {.type = MSG_PROBE_ACK, .cookie = m->cookie, .group = m->group};
+    wire_peer_send(&s->peer, &ack);
+    store_probe_disk(s->replica->store);
+    /* A front end sends a probe only after the answer to its previous one has arrived. */
+    s->not_before_ns = s->probed_ns;
+    s->probed_ns = io_now(s->replica->reactor);
+}
+
+static void on_report(struct session *s, const struct msg *m)
+{
+    struct replica_group *g = replica_find_group(s->replica, m->group);
+    struct report_sender from = {.name = s->name, .identity = &s->identity, .session = s->id, .not_before_ns = s->not_before_ns};
+    if (s->role != ROLE_FRONTEND)
+        refuse(s, "only a front end may send a health report");
+    else if (g)
+        reports_take(&g->reports, &from, m, io_now(s->replica->reactor));
+}
+
+static bool is_for_us(struct session *s, const struct msg *m)
+{
+    return uuid_equal(&m->target, &s->replica->superblock.identity);
+}
+
+static void dispatch(struct session *s, const struct msg *m)
+{
+    struct replica *r = s->replica;
+    if (m->type == MSG_STATUS) {
+        on_status(s, m);
+        return;
+    }
+    if (s->foreign) {
+        refuse(s, "it belongs to another cluster");
+        return;
+    }
+    if (!is_for_us(s, m)) {
+        refuse(s, "a message was meant for another identity: the disk behind this name is not the one that the sender knows");
+        return;
+    }
+    if (r->storage.lost && (s->role == ROLE_FRONTEND || needs_storage(m))) {
+        refuse_without_storage(s);
+        return;
+    }
+    if (m->type == MSG_ADDRESS) {
+        on_address(s, m);
+        return;
+    }
+    if (m->type == MSG_PROBE) {
+        on_probe(s, m);
+        return;
+    }
+    if (m->type == MSG_REPORT) {
+        on_report(s, m);
+        return;
+    }
+    if (m->type == MSG_SCRUB) {
+        if (r->shards)
+            shards_scrub(s, m);
+        else
+            scrub_on_request(s, m);
+        return;
+    }
+    if (m->type == MSG_CREATE) {
+        replica_create_group(s, m);
+        return;
+    }
+    struct replica_group *g = replica_find_group(r, m->group);
+    if (!g) {
+        nack_unknown(s, m);
+        return;
+    }
+    if (!divergence_admits_request(s, g, m)) {
+        wire_peer_send(&s->peer, &(struct msg){.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .target = m->ballot.proposer, .ballot = m->ballot});
+        return;
+    }
+    switch (m->type) {
+    case MSG_HISTORY:
+        divergence_on_history(s, g, m);
+        return;
+    case MSG_RECOVER:
+        replica_recover_group(s, g, m);
+        return;
+    case MSG_QUERY:
+    case MSG_PREPARE:
+    case MSG_OPEN:
+    case MSG_ACCEPT:
+    case MSG_BEAT:
+    case MSG_RELEASE:
+    case MSG_FORCE:
+        on_consensus(s, g, m);
+        return;
+    case MSG_FETCH:
+        on_fetch(s, g, m);
+        return;
+    case MSG_READ:
+    case MSG_CACHE:
+    case MSG_SPANS:
+        serve_read(s, g, m);
+        return;
+    case MSG_CATCHUP:
+        donate_log(s, g, m);
+        return;
+    case MSG_REGIONS:
+        donate_regions(s, g, m);
+        return;
+    case MSG_CHUNKS:
+        donate_chunks(s, g, m);
+        return;
+    case MSG_IMAGE:
+        donate_image(s, g, m);
+        return;
+    case MSG_DIGESTS:
+        scrub_donate_digests(s, g, m);
+        return;
+    case MSG_CRCS:
+        scrub_donate_crcs(s, g, m);
+        return;
+    default:
+        refuse(s, "a message that a replica does not take");
+    }
+}
+
+static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
+{
+    struct session *s = p->user;
+    (void)payload;
+    if (s->greeted)
+        dispatch(s, m);
+    else if (m->type == MSG_HELLO)
+        on_hello(s, m);
+    else
+        refuse(s, "no HELLO");
+    if (p->refusing && !s->newcomer.peer) /* it need not take that in */
+        newcomer_came(&s->replica->newcomers, &s->newcomer, p);
+    answers_look(s);
+}
+
+static void on_closed(struct wire_peer *p, int err, const char *reason)
+{
+    struct session *s = p->user;
+    if (s->newcomer.dropped) {
+        s->replica->n_refused++;
+        if (is_new_failure(s->replica, "", "no HELLO"))
+            log_warning("a connection was closed that did not say HELLO, or did not take its refusal, in time, or there were too many such");
+    } else if (reason && is_new_failure(s->replica, s->name, reason))
+        log_warning("%s (%s): connection ended: %s", s->name[0] ? s->name : "a peer", s->address, reason);
+    else
+        log_debug("%s: connection ended (%s)", s->name[0] ? s->name : "a peer", err ? strerror(-err) : "end of stream");
+    leave(s);
+    free(s);
+}
+
+/* ---- between the shards of one replica ---- */
+
+/* False: it is closed, as one too many is that connects (session_accept). */
+static bool arrive(struct session *s, struct replica *r)
+{
+    bool room = has_room(r);
+    enter(s, r);
+    if (!room) {
+        r->n_refused++;
+        if (is_new_failure(r, s->name, "too many connections"))
+            log_warning("closed the connection of %s: shard %u has %u already", s->name, r->shard, r->n_sessions - 1);
+    }
+    if (!room || r->closing)
+        wire_peer_close(&s->peer);
+    return room && !r->closing;
+}
+
+static void on_moved(struct wire_peer *p)
+{
+    struct session *s = p->user;
+    atomic_fetch_sub(&s->replica->shards->moving, 1);
+    (void)arrive(s, s->replica);
+}
+
+/* A connection is where the group of its last message is. Front ends and replicas have one for each group, so theirs move once. */
+static bool on_header(struct wire_peer *p, const struct wire_header *h)
+{
+    struct session *s = p->user;
+    struct replica *r = s->replica;
+    if (!s->greeted || s->foreign || (h->group == s->group && h->group != 0 && h->type < MSG_CREATE))
+        return true;
+    s->leaving = false;
+    struct replica *home;
+    /* More than once: the first shard says where a new group goes. */
+    while ((home = shards_home(r, h)) != r) {
+        if (answers_come_first(s))
+            return false;
+        MARK("session: goes to another shard");
+        leave(s);
+        if (home->reactor != r->reactor) {
+            s->replica = home;
+            atomic_fetch_add(&r->shards->moving, 1);
+            wire_peer_move(p, home->reactor, on_moved);
+            return false;
+        }
+        if (!arrive(s, home))
+            return false;
+        r = home;
+    }
+    s->group = replica_find_group(r, h->group) ? h->group : 0;
+    return true;
+}
+
+static const struct wire_handler handler = {.on_msg = on_msg, .on_closed = on_closed};
+static const struct wire_handler shard_handler = {.on_header = on_header, .on_msg = on_msg, .on_closed = on_closed};
+
+void session_accept(struct listener *l, struct conn *c)
+{
+    struct replica *r = l->user;
+    bool room = has_room(r);
+    struct session *s = room ? calloc(1, sizeof *s) : NULL;
+    if (!s) {
+        const char *why = room ? error_text(-ENOMEM) : "too many connections";
+        r->n_refused++;
+        if (is_new_failure(r, "", why))
+            log_warning("refused %s, with %u connections open: %s", c->peer, r->n_sessions, why);
+        newcomer_refuse(c);
+        return;
+    }
+    snprintf(s->address, sizeof s->address, "%s", c->peer);
+    s->accept_error = l->error;
+    s->peer.verify_payload = true;
+    list_init(&s->held);
+    list_init(&s->owing);
+    enter(s, r);
+    wire_peer_accept(&s->peer, c, r->shards ? &shard_handler : &handler, s);
+    newcomer_came(&r->newcomers, &s->newcomer, &s->peer);
+    if (r->tls)
+        conn_start_tls(c, r->tls);
+}

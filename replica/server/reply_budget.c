@@ -1,0 +1,168 @@
+/* Answers that a connection does not take. Whoever asks for much and reads nothing, or died without a word, costs the
+ * others no memory.
+ *
+ * What always holds: a session owes what it was answered and has not taken, and what is being read for it. One that
+ * owes more than its share is not read from until it owes less; one that takes nothing for ANSWERS_PATIENCE_NS is
+ * closed. Those that owe little are left alone while there is memory; when it is short they are looked at like the
+ * others, since many of them have much together, and so is who began an entry and does not go on. */
+#include "replica/replica_internal.h"
+
+#include "base/util/mark.h"
+
+#define OWES_LITTLE (UINT64_C(8) << 20)  /* nobody looks, ... */
+#define OWES_TRIFLE (UINT64_C(64) << 10) /* ... and nobody does even when memory is short */
+#define ANSWERS_PATIENCE_NS (30 * NS_PER_S)
+#define ANSWERS_CHECK_NS (100 * NS_PER_MS)
+
+static uint64_t owed(const struct session *s)
+{
+    return s->reading_bytes + (s->peer.conn ? conn_unsent(s->peer.conn) : 0);
+}
+
+/* By now. TLS adds to what is unsent, so it may be less than before. */
+static int64_t taken(const struct session *s)
+{
+    return (int64_t)(s->peer.conn->queued_bytes - conn_unsent(s->peer.conn));
+}
+
+/* Before the store holds back writes for it (store_has_room), and long before reads find no buffer. */
+static bool memory_is_short(const struct replica *r)
+{
+    const struct arena *a = r->reactor->arena;
+    return arena_used_bytes(a) > arena_limit_bytes(a) / 4 * 3;
+}
+
+/* A quarter of all buffers; but little, while half of them are owed by all. */
+static uint64_t share(const struct replica *r)
+{
+    uint64_t all = 0, limit = arena_limit_bytes(r->reactor->arena);
+    list_for_each(l, &r->owing)
+        all += owed(container_of(l, struct session, owing));
+    return all > limit / 2 ? OWES_LITTLE : limit / 4;
+}
+
+static void pause_when_slow(struct session *s, uint64_t most)
+{
+    s->slow = owed(s) > (s->leaving ? OWES_TRIFLE : most);
+    MARK_IF(s->slow, "answers: a session is not read from, it owes too much");
+    session_pause(s);
+}
+
+static void look_soon(struct replica *r)
+{
+    if (!r->answers_timer.heap_index)
+        timer_set(r->reactor, &r->answers_timer, io_now(r->reactor) + ANSWERS_CHECK_NS);
+}
+
+static void watch(struct session *s)
+{
+    if (!list_empty(&s->owing))
+        return;
+    list_push_back(&s->replica->owing, &s->owing);
+    s->taken_bytes = taken(s);
+    s->took_ns = s->brought_ns = io_now(s->replica->reactor);
+    look_soon(s->replica);
+}
+
+void answers_look(struct session *s)
+{
+    struct replica *r = s->replica;
+    s->brought_ns = io_turn_now(r->reactor);
+    if (memory_is_short(r))
+        look_soon(r);
+    if (owed(s) <= OWES_LITTLE || !s->peer.conn)
+        return;
+    watch(s);
+    pause_when_slow(s, share(r));
+}
+
+bool answers_come_first(struct session *s)
+{
+    s->leaving = owed(s) > OWES_TRIFLE;
+    if (!s->leaving)
+        return false;
+    MARK("answers: a session takes them before it goes to another shard");
+    watch(s);
+    pause_when_slow(s, OWES_TRIFLE);
+    return true;
+}
+
+/* False: it has had its time. What is still being read here is not its fault. */
+static bool moves(struct session *s, uint64_t now)
+{
+    int64_t bytes = taken(s);
+    if (bytes > s->taken_bytes || conn_unsent(s->peer.conn) == 0) {
+        s->taken_bytes = bytes;
+        s->took_ns = now;
+    }
+    return now - s->took_ns < ANSWERS_PATIENCE_NS;
+}
+
+/* The same of an entry's payload, which has its buffer before it is there. */
+static bool brings(struct session *s, uint64_t now)
+{
+    if (!wire_peer_awaits_payload(&s->peer))
+        s->brought_ns = now;
+    return now - s->brought_ns < ANSWERS_PATIENCE_NS;
+}
+
+static void watch_many(struct replica *r)
+{
+    list_for_each(l, &r->sessions) {
+        struct session *s = container_of(l, struct session, link);
+        if (owed(s) > OWES_TRIFLE || wire_peer_awaits_payload(&s->peer))
+            watch(s);
+    }
+}
+
+/* Why it has to go, or NULL. */
+static const char *had_its_time(struct session *s, uint64_t now, bool is_short)
+{
+    bool goes_on = brings(s, now);
+    if (!moves(s, now))
+        return "took no answer";
+    return is_short && !goes_on ? "brought nothing of an entry that it began" : NULL;
+}
+
+static void on_timer(struct timer *t)
+{
+    struct replica *r = container_of(t, struct replica, answers_timer);
+    uint64_t now = io_now(r->reactor);
+    bool is_short = memory_is_short(r);
+    if (is_short)
+        watch_many(r);
+    uint64_t most = share(r);
+    list_for_each_safe(l, &r->owing) {
+        struct session *s = container_of(l, struct session, owing);
+        const char *why = had_its_time(s, now, is_short);
+        if (why) {
+            log_warning("%s %s for %llu s, %llu KiB of answers wait for it: connection closed", s->name, why,
+                        (unsigned long long)(ANSWERS_PATIENCE_NS / NS_PER_S), (unsigned long long)owed(s) >> 10);
+            list_remove(l);
+            wire_peer_close(&s->peer);
+            continue;
+        }
+        pause_when_slow(s, most);
+        if (!is_short && !s->slow && owed(s) <= OWES_LITTLE / 2)
+            list_remove(l);
+    }
+    if (is_short || !list_empty(&r->owing))
+        look_soon(r);
+}
+
+void answers_init(struct replica *r)
+{
+    list_init(&r->owing);
+    r->answers_timer.fn = on_timer;
+}
+
+void answers_begin(struct session *s, uint32_t nblocks)
+{
+    s->reading_bytes += (uint64_t)nblocks * BLOCK_SIZE;
+}
+
+void answers_end(struct session *s, uint32_t nblocks)
+{
+    assert(s->reading_bytes >= (uint64_t)nblocks * BLOCK_SIZE);
+    s->reading_bytes -= (uint64_t)nblocks * BLOCK_SIZE;
+}

@@ -1,0 +1,230 @@
+/* Spans: which blocks take room and which read as zeroes, told from the overlay and the leaves (store.h).
+ *
+ * What always holds:
+ *  - a block that is told to be zero reads as zeroes at that moment: whatever a read would not answer with zeroes is told
+ *    as data, and so is what is damaged or unknown.
+ *  - what the overlay holds is told as write-back will leave it, so the answer does not depend on when a checkpoint is made,
+ *    and replicas of equal slots agree but for damage.
+ *  - one call does a bounded amount of work. The first leaf is awaited alone, then twice as many each time: who wants one
+ *    span waits for few leaves, who wants all of them does not wait for each. */
+#include "replica/store/store_internal.h"
+
+#include <errno.h>
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+
+/* What one call does at most: 128 leaves (256 MiB) where there is something, 4096 regions (256 GiB) where nothing ever was. */
+#define WORK_MAX 4096u
+#define WORK_OF_LEAF 32u
+
+struct listing;
+
+struct listed_leaf {
+    struct leaf_wait wait;
+    struct listing *listing;
+    bool was_cached;
+};
+
+struct listing {
+    struct list link; /* in store.readings */
+    struct store *store;
+    struct group *group;
+    struct store_spans *x;
+    uint64_t at, end;
+    uint32_t work;
+    bool full;             /* the next block would need an span for which there is no room */
+    struct region *region; /* whose leaves these are: */
+    unsigned ahead, pending;
+    struct listed_leaf leaf[REGION_LEAVES];
+};
+
+static void tell(struct listing *k, uint64_t nblocks, uint32_t flags)
+{
+    struct store_spans *x = k->x;
+    struct span *last = x->n > 0 ? &x->span[x->n - 1] : NULL;
+    if (nblocks > k->end - k->at)
+        nblocks = k->end - k->at;
+    if (last && last->flags == flags) {
+        last->nblocks += (uint32_t)nblocks;
+    } else if (x->n == x->most) {
+        k->full = true;
+        return;
+    } else {
+        x->span[x->n++] = (struct span){.nblocks = (uint32_t)nblocks, .flags = flags};
+    }
+    k->at += nblocks;
+}
+
+/* ---- one slab ---- */
+
+struct slab_state {
+    uint16_t zero; /* bit per block */
+    uint16_t open; /* damaged, lost, unknown */
+    bool mapped;
+};
+
+static struct slab_state on_disk(const struct region *r, unsigned l, unsigned i, const struct leaf *p)
+{
+    struct slab_state st = {.zero = 0xffff};
+    const struct bad_leaf *found = bad_leaf(r, l);
+    if (p) {
+        st.mapped = p->slab[i] != SLAB_NONE;
+        st.zero = st.mapped ? slab_bits(p->zero, i) : 0xffff;
+        st.open = slab_bits(p->bad, i) | slab_bits(p->lost, i);
+    }
+    if (found)
+        st.open |= slab_bits((const uint8_t *)found->disowned, i);
+    if (chunk_unknown(r, l, i * SLAB_BLOCKS / CHUNK_BLOCKS, p))
+        st.open = 0xffff;
+    return st;
+}
+
+/* As prepare_slab (write_back.c) will change it. */
+static void write_back_over(struct slab_state *st, const struct oleaf *o, unsigned i)
+{
+    const struct oref *ref = o->ref ? o->ref[i] : NULL;
+    uint16_t zeros = slab_bits((const uint8_t *)o->zero, i), trims = slab_bits((const uint8_t *)o->trim, i), losts = slab_bits((const uint8_t *)o->lost, i),
+             data = (uint16_t)((o->slab && o->slab[i] ? o->slab[i]->mask : 0) | (ref ? ref->mask : 0));
+    st->mapped |= data || ref;
+    st->zero = (uint16_t)((st->zero & ~data) | zeros);
+    st->open = (uint16_t)((st->open & ~(data | zeros)) | losts);
+    if (st->zero == 0xffff && trims && !st->open)
+        st->mapped = false;
+}
+
+static void tell_slab(struct listing *k, unsigned l, unsigned i, const struct leaf *p)
+{
+    const struct store *s = k->store;
+    struct slab_state st = on_disk(k->region, l, i, p);
+    for (unsigned newer = 0; newer < 2; newer++) {
+        const struct oleaf *o = overlay_leaf(k->region, s->gen ^ !newer, l);
+        if (o)
+            write_back_over(&st, o, i);
+    }
+    uint32_t zero = st.zero & ~(uint32_t)st.open;
+    for (unsigned b = k->at % SLAB_BLOCKS; b < SLAB_BLOCKS && k->at < k->end && !k->full;) {
+        bool is_zero = zero >> b & 1;
+        uint32_t differs = (is_zero ? ~zero : zero) >> b | 1u << (SLAB_BLOCKS - b);
+        unsigned n = (unsigned)__builtin_ctz(differs);
+        tell(k, n, is_zero ? SPAN_ZERO | (st.mapped ? 0 : SPAN_HOLE) : 0);
+        b += n;
+    }
+}
+
+/* ---- leaves ---- */
+
+static bool is_there(const struct region *r, unsigned l)
+{
+    return leaf_present(r, l) || r->cached[l];
+}
+
+static void go_on(struct listing *k);
+
+static void on_leaf(struct leaf_wait *w)
+{
+    struct listing *k = container_of(w, struct listed_leaf, wait)->listing;
+    if (--k->pending == 0)
+        go_on(k);
+}
+
+/* False: some are under way. */
+static bool get_leaves(struct listing *k, unsigned first)
+{
+    for (unsigned l = first; l < REGION_LEAVES && l < first + k->ahead; l++) {
+        struct listed_leaf *leaf = &k->leaf[l];
+        if (leaf->wait.leaf || !is_there(k->region, l))
+            continue;
+        leaf->was_cached = k->region->cached[l] != NULL;
+        k->pending += !leaf_get(k->store, k->region, l, &leaf->wait);
+    }
+    k->ahead *= 2;
+    return k->pending == 0;
+}
+
+static void release(struct listing *k, unsigned l)
+{
+    struct listed_leaf *leaf = &k->leaf[l];
+    if (!leaf->wait.leaf)
+        return;
+    leaf_unpin(k->store, leaf->wait.leaf);
+    leaf->wait.leaf = NULL;
+    if (!leaf->was_cached)
+        leaf_chill(k->store, k->region, l);
+}
+
+static void enter_region(struct listing *k, struct region *r)
+{
+    for (unsigned l = 0; k->region && l < REGION_LEAVES; l++)
+        release(k, l);
+    k->region = r;
+}
+
+/* False: it has to be waited for. */
+static bool tell_leaf(struct listing *k)
+{
+    unsigned l = k->at % REGION_BLOCKS / LEAF_BLOCKS;
+    /* Asked anew after each wait: a checkpoint may have made it meanwhile. */
+    if (!k->leaf[l].wait.leaf && is_there(k->region, l) && !get_leaves(k, l))
+        return false;
+    const struct leaf *p = k->leaf[l].wait.leaf ? k->leaf[l].wait.leaf->page : NULL;
+    for (unsigned i = k->at % LEAF_BLOCKS / SLAB_BLOCKS; i < LEAF_SLABS && k->at < k->end && !k->full; i++)
+        tell_slab(k, l, i, p);
+    k->work += p ? WORK_OF_LEAF : 1;
+    release(k, l);
+    return true;
+}
+
+static void finish(struct listing *k)
+{
+    struct store_spans *x = k->x;
+    enter_region(k, NULL);
+    list_remove(&k->link);
+    if (k->store->closing)
+        store_schedule_kick(k->store);
+    free(k);
+    assert(x->n > 0);
+    x->fn(x);
+}
+
+static void go_on(struct listing *k)
+{
+    while (k->at < k->end && !k->full && k->work < WORK_MAX) {
+        struct region *r = region_find(k->store, k->group, k->at / REGION_BLOCKS);
+        if (r != k->region)
+            enter_region(k, r);
+        if (!r) {
+            tell(k, REGION_BLOCKS - k->at % REGION_BLOCKS, SPAN_HOLE | SPAN_ZERO);
+            k->work++;
+        } else if (!tell_leaf(k)) {
+            MARK("spans: wait for a leaf");
+            return;
+        }
+    }
+    MARK_IF(k->at < k->end && !k->full, "spans: enough for one answer");
+    finish(k);
+}
+
+void store_spans(struct store *s, struct store_spans *x)
+{
+    struct group *g = store_group(s, x->group);
+    x->n = 0;
+    x->err = 0;
+    if (!g)
+        x->err = -ENOENT;
+    else if (s->dead)
+        x->err = -EIO;
+    else if (x->nblocks == 0 || x->most == 0 || x->block > GROUP_BLOCKS_MAX - x->nblocks)
+        x->err = -EINVAL;
+    if (x->err) {
+        x->fn(x);
+        return;
+    }
+    struct listing *k = store_calloc(1, sizeof *k);
+    *k = (struct listing){.store = s, .group = g, .x = x, .at = x->block, .end = x->block + x->nblocks, .ahead = 1};
+    for (unsigned l = 0; l < REGION_LEAVES; l++)
+        k->leaf[l] = (struct listed_leaf){.wait.fn = on_leaf, .listing = k};
+    list_push_back(&s->readings, &k->link);
+    x->applied = g->applied;
+    go_on(k);
+}

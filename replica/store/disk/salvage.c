@@ -1,0 +1,106 @@
+/* A read that fails is repeated page by page.
+ *
+ * What always holds: a page counts as damaged only when it could not be read several times, and the disk gave another page right before the last of them.
+ * So a disk that answers nothing for a while, or has died, is an error, and never an empty log. */
+#include "replica/store/disk/salvage.h"
+
+#include "base/util/mark.h"
+
+#define TRIES 3u
+#define DAMAGED_MAX 64u /* pages of one read. More are no sectors that were being written when power failed, but a disk that dies */
+#define DAMAGED_BYTE 0xBD
+
+static void read_page(struct salvage *s);
+
+static void begin(struct salvage *s, uint64_t off, uint64_t len, void (*fn)(struct io_op *op))
+{
+    s->op.fn = fn;
+    s->iov = (struct iovec){s->to + s->at, len};
+    dev_read(s->dev, &s->iov, 1, off, &s->op);
+}
+
+static int result(const struct salvage *s)
+{
+    if (s->op.result < 0)
+        return (int)s->op.result;
+    return s->op.result == (int64_t)s->iov.iov_len ? 0 : -EIO;
+}
+
+static void over(struct salvage *s, int err)
+{
+    s->err = err;
+    s->fn(s);
+}
+
+static void on_other(struct io_op *op)
+{
+    struct salvage *s = container_of(op, struct salvage, op);
+    int err = result(s);
+    if (!err) {
+        s->failures++;
+        s->silences = 0;
+    } else if (!io_is_medium_error(err) || ++s->silences == TRIES) {
+        over(s, err);
+        return;
+    }
+    read_page(s);
+}
+
+/* Does the disk give anything at all? Another page each time, as that one may be bad, too; it goes where this one will. */
+static void read_other(struct salvage *s)
+{
+    uint64_t pages = s->dev->size_bytes / BLOCK_SIZE;
+    uint64_t page = (s->off + s->at) / BLOCK_SIZE + pages * (1 + s->failures + s->silences) / (2 * TRIES);
+    begin(s, page % pages * BLOCK_SIZE, BLOCK_SIZE, on_other);
+}
+
+static void on_page(struct io_op *op)
+{
+    struct salvage *s = container_of(op, struct salvage, op);
+    int err = result(s);
+    if (err && (!io_is_medium_error(err) || s->n_damaged == DAMAGED_MAX)) {
+        over(s, err);
+        return;
+    }
+    if (err && s->failures < TRIES) {
+        read_other(s);
+        return;
+    }
+    if (err) {
+        MARK("salvage: a page can't be read");
+        memset(s->to + s->at, DAMAGED_BYTE, BLOCK_SIZE);
+        s->n_damaged++;
+    }
+    s->at += BLOCK_SIZE;
+    s->failures = s->silences = 0;
+    if (s->at < s->len)
+        read_page(s);
+    else
+        over(s, 0);
+}
+
+static void read_page(struct salvage *s)
+{
+    begin(s, s->off + s->at, BLOCK_SIZE, on_page);
+}
+
+static void on_all(struct io_op *op)
+{
+    struct salvage *s = container_of(op, struct salvage, op);
+    int err = result(s);
+    if (io_is_medium_error(err))
+        read_page(s);
+    else
+        over(s, err);
+}
+
+void salvage_read(struct salvage *s, struct dev *dev, uint64_t off, void *to, uint64_t len, void (*fn)(struct salvage *s))
+{
+    *s = (struct salvage){.fn = fn, .dev = dev, .to = to, .off = off, .len = len};
+    begin(s, off, len, on_all);
+}
+
+bool salvage_is_filler(const uint8_t *page)
+{
+    return page[0] == DAMAGED_BYTE && memcmp(page, page + 1, BLOCK_SIZE - 1) == 0;
+}

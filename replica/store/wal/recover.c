@@ -1,0 +1,866 @@
+/* Recovery: what of the ring is the log, what is a torn tail, and what was lost by rot (store.md §2 "Recovery").
+ *
+ * The walk takes batches from the root's tail on while they are good and chained. At the first that is not, the survey looks at
+ * every page of the rest of the lap for headers of this WAL. What it sees proves how far batches were durable: the highest
+ * durable_seq. A bad batch above that was in flight: a torn tail, the log ends before it. One at or below was durable once: rot.
+ * "Calling a batch rot because a later one is valid while several were in flight" and "calling rot a torn tail" are both wrong
+ * (protocol.md).
+ *
+ * The root in force vouches for batches, too. No crash can remove them. If the log ends before the last of them, and no trace of that batch is left,
+ * the file was zeroed or replaced, and later batches may be gone as well: the state is lost (store.md §2 "Lost state"). If that batch is only damaged,
+ * the log ends there as if it were torn, because the checkpoint contains its effects. Entries that the damaged batches had cut then reappear, so the
+ * caller checks batches from before the checkpoint against it (wal_replay_is_covered).
+ *
+ * A batch that refers to slabs (WRITE_REF) is as good as they are, as long as nobody vouches for it: they are read and held against its checksums. What
+ * somebody vouches for is not looked at: later entries may have been written over it in place, and what is rotten in it is found by who reads it.
+ *
+ * What always holds:
+ *  - nothing is told twice, and nothing of a batch that is cut.
+ *  - a rotten batch never shortens the log: its payload's loss is told entry by entry; when its descriptors are gone, its
+ *    successor's front tells what it held; when that is gone too, the daemon must not start.
+ *  - a batch of a lower incarnation at or beyond the START of a higher one was cut once and is nothing. */
+#include <errno.h>
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "replica/store/disk/salvage.h"
+#include "replica/store/wal/wal_internal.h"
+
+/* A run of zeroes of this many maximal batches is not the result of a crash. A ring that has been written once has a header at least every maximal batch,
+ * and a crash can erase the old headers only under the WAL_IN_FLIGHT_MAX batches that it tears. */
+#define BLANK_RUN_BATCHES (2 * WAL_IN_FLIGHT_MAX)
+
+/* A header of this WAL in this lap, beyond the place where the walk stopped first. */
+struct sighting {
+    uint64_t lsn, seq, prev_lsn, durable_seq, incarnation, start_lsn;
+    uint32_t prev_crc;
+    bool stale;
+};
+
+struct lost_run {
+    uint64_t group, first, last; /* first 0: none */
+    struct ballot e;
+};
+
+struct wal_recovery {
+    struct wal *w;
+    struct wal_replay replay;
+    uint64_t limit_lsn; /* one lap from the tail */
+    uint64_t root_redo_lsn;
+
+    /* the walk */
+    struct wal_position next;        /* where the next batch should be, with its seq and chain */
+    uint64_t incarnation, start_lsn; /* of the batch before, when `linked` */
+    bool linked;
+    bool gap; /* the batch before is rotten and unreadable: what `next` says of it counts */
+    struct lost_run lost;
+
+    /* the slabs of the batch at `next`, when nobody vouches for it */
+    struct {
+        const struct wal_batch *batch; /* in the window */
+        struct wal_cursor cursor;
+        const struct wal_record *record;
+        uint32_t slab, n; /* of the record: those that are being read */
+        bool done, good, again;
+        struct buf *buf;
+    } refs;
+    struct {
+        uint64_t seq, incarnation, start_lsn;
+        uint32_t crc; /* of batch seq */
+    } vouched;        /* by the root */
+    bool covered;     /* what is being told: the root vouches for its batch */
+    uint32_t flush_next;
+    bool refers; /* some batch does: the slabs must be flushed, as what is read of them may not be durable */
+
+    /* the survey */
+    bool surveyed;
+    uint64_t survey_lsn;
+    struct sighting *sighting;
+    uint32_t n_sightings, cap_sightings;
+    uint64_t proven_seq;
+    uint64_t max_incarnation;
+    bool saw_vouched;     /* the header of the last batch that the root vouches for is there, perhaps damaged */
+    bool saw_header;      /* a page beyond the first of the ring looks like a header for its place, whatever its salt */
+    uint64_t blank_bytes; /* length of the run of zeroes that ends at survey_lsn */
+    uint64_t blank_lsn;   /* start of the first run of BLANK_RUN_BATCHES; UINT64_MAX: none */
+
+    /* the window: what was read last */
+    struct buf *window;
+    uint64_t window_lsn;
+    uint32_t window_bytes;
+    void (*resume)(struct wal_recovery *r);
+    struct salvage salvage;
+    struct io_op op;
+    struct iovec iov;
+    char why[200];
+};
+
+static void walk(struct wal_recovery *r);
+static void survey(struct wal_recovery *r);
+
+void wal_recovery_free(struct wal_recovery *r)
+{
+    buf_unref(r->window);
+    buf_unref(r->refs.buf);
+    free(r->sighting);
+    free(r);
+}
+
+/* The end, good or bad. */
+static void finish(struct wal_recovery *r, int err)
+{
+    struct wal *w = r->w;
+    struct wal_replay replay = r->replay;
+    char why[sizeof r->why];
+    memcpy(why, r->why, sizeof why);
+    w->recovery = NULL;
+    w->state = err ? WAL_DEAD : WAL_RUNNING;
+    wal_recovery_free(r);
+    replay.on_done(replay.user, err, err ? why : NULL);
+}
+
+static void refuse(struct wal_recovery *r, int err, const char *fmt, ...) PRINTF_LIKE(3, 4);
+static void refuse(struct wal_recovery *r, int err, const char *fmt, ...)
+{
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(r->why, sizeof r->why, fmt, ap);
+    va_end(ap);
+    finish(r, err);
+}
+
+/* A batch proves that a later checkpoint was in force than the one whose root was found: what that one freed has been used again. Starting from the
+ * older one would drop entries or read reused slabs. */
+static void refuse_stale_root(struct wal_recovery *r, uint64_t lsn)
+{
+    MARK("recovery: refused, stale root");
+    refuse(r, -EBADMSG, "the batch at LSN %" PRIu64 " was written after a later checkpoint than meta has: the newest root is damaged, or meta is an older copy",
+           lsn);
+}
+
+/* ---- the window ---- */
+
+/* A page that can't be read is one that fits no checksum. */
+static void window_read(struct salvage *s)
+{
+    struct wal_recovery *r = container_of(s, struct wal_recovery, salvage);
+    if (s->err) {
+        refuse(r, s->err, "reading the WAL at byte %" PRIu64 " failed: %s", r->window_lsn % r->w->wal_bytes, strerror(-s->err));
+        return;
+    }
+    r->window_bytes = (uint32_t)s->len;
+    r->resume(r);
+}
+
+/* Reads on from lsn; resume(r) follows. Near the limit that goes over it, to the tail's pages, so that a batch which should not reach there is read whole: see
+ * reaches_beyond. Only what begins before the limit is looked at. */
+static void window_load(struct wal_recovery *r, uint64_t lsn, void (*resume)(struct wal_recovery *r))
+{
+    struct wal *w = r->w;
+    uint64_t most = w->wal_bytes < WAL_BATCH_MAX_BYTES ? w->wal_bytes : WAL_BATCH_MAX_BYTES;
+    if (!r->window)
+        r->window = buf_alloc_must(w->reactor->arena, most);
+    uint64_t rest = w->wal_bytes - lsn % w->wal_bytes;
+    r->window_lsn = lsn;
+    r->window_bytes = 0;
+    r->resume = resume;
+    salvage_read(&r->salvage, w->dev, lsn % w->wal_bytes, r->window->data, rest < most ? rest : most, window_read);
+}
+
+/* The bytes at lsn and how many there are; none when lsn is not in the window. */
+static const uint8_t *window_at(const struct wal_recovery *r, uint64_t lsn, size_t *ret_len)
+{
+    if (lsn < r->window_lsn || lsn >= r->window_lsn + r->window_bytes) {
+        *ret_len = 0;
+        return NULL;
+    }
+    *ret_len = r->window_lsn + r->window_bytes - lsn;
+    return r->window->data + (lsn - r->window_lsn);
+}
+
+/* As wal_check_batch, of what the window has at lsn. MORE: load it. */
+static enum wal_check window_check(const struct wal_recovery *r, uint64_t lsn, const struct wal_batch **ret, size_t *ret_len)
+{
+    const uint8_t *p = window_at(r, lsn, ret_len);
+    if (!p)
+        return WAL_CHECK_MORE;
+    enum wal_check c = wal_check_batch(r->w->salt, r->w->wal_bytes, lsn, p, *ret_len);
+    *ret = (const void *)p;
+    if (c == WAL_CHECK_MORE && r->window_lsn == lsn)
+        return WAL_CHECK_BAD; /* longer than the longest */
+    return c;
+}
+
+/* ---- telling ---- */
+
+/* Does the root say that the batch was durable? Numbers may have been given out again since, by a later incarnation. */
+static bool root_vouches(const struct wal_recovery *r, uint64_t seq, uint64_t incarnation)
+{
+    return seq <= r->vouched.seq && incarnation <= r->vouched.incarnation;
+}
+
+bool wal_replay_is_covered(const struct wal *w)
+{
+    return w->recovery->covered;
+}
+
+static void tell_lost(struct wal_recovery *r)
+{
+    struct lost_run *l = &r->lost;
+    if (l->first == 0)
+        return;
+    r->w->stats.lost_slots += l->last - l->first + 1;
+    r->replay.on_lost(r->replay.user, l->group, 0, l->first, l->last, &l->e);
+    l->first = 0;
+}
+
+/* One entry's value is rotten, its descriptor is not. */
+static void note_lost(struct wal_recovery *r, const struct entry_format *e)
+{
+    struct lost_run *l = &r->lost;
+    struct ballot b = {.round = e->e_round};
+    memcpy(b.proposer.b, e->e_proposer, sizeof b.proposer.b);
+    MARK("recovery: an entry's value is rotten");
+    if (l->first && l->group == e->group && l->last + 1 == e->slot && ballot_equal(&l->e, &b)) {
+        l->last = e->slot;
+        return;
+    }
+    tell_lost(r);
+    *l = (struct lost_run){.group = e->group, .first = e->slot, .last = e->slot, .e = b};
+}
+
+/* payload: the entry's pages, or NULL. False: refused. */
+static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, struct wal_place place, const uint8_t *payload)
+{
+    uint32_t n_slabs, pages = wal_record_pages(rec);
+    struct arena *a = r->w->reactor->arena;
+    struct entry *e;
+    size_t used;
+    /* All of it has to be in memory before a checkpoint can take any of it out again. */
+    int err = entry_decode_must(a, wal_record_body(rec), rec->body_bytes, &e, &used);
+    if (err) {
+        refuse(r, -EBADMSG, "an entry in the WAL at LSN %" PRIu64 " cannot be taken: it is malformed", place.desc_lsn);
+        return false;
+    }
+    if (payload) {
+        /* A copy: the window is read over again, and a small entry must not pin a large buffer. */
+        e->payload = buf_alloc_must(a, (size_t)pages * BLOCK_SIZE);
+        memcpy(e->payload->data, payload, (size_t)pages * BLOCK_SIZE);
+    }
+    r->replay.on_entry(r->replay.user, e, place, wal_record_slabs(rec, &n_slabs), (rec->flags & (WAL_REFILL | WAL_ECHO)) != 0);
+    entry_unref(e);
+    return true;
+}
+
+/* All records but ENTRY. */
+static void tell_record(struct wal_recovery *r, const struct wal_record *rec)
+{
+    const struct wal_replay *to = &r->replay;
+    const struct wal_slot *s = (const void *)wal_record_body(rec);
+    switch (rec->type) {
+    case WAL_PROMISE:
+        to->on_promise(to->user, (const void *)wal_record_body(rec));
+        break;
+    case WAL_CUT:
+        to->on_cut(to->user, s->group, s->slot);
+        break;
+    case WAL_COMMIT:
+        to->on_commit(to->user, s->group, s->slot);
+        break;
+    case WAL_NEEDS_COPY:
+        to->on_needs_copy(to->user, (const void *)wal_record_body(rec));
+        break;
+    case WAL_GROUP:
+        to->on_group(to->user, (const void *)wal_record_body(rec));
+        break;
+    default:
+        assert(!"wal_check_batch lets no other type through");
+    }
+}
+
+static bool payload_is_good(const struct wal_record *rec, const uint8_t *payload)
+{
+    const uint32_t *crc = (const void *)(wal_record_body(rec) + sizeof(struct entry_format));
+    uint32_t n = wal_record_pages(rec);
+    for (uint32_t i = 0; i < n; i++)
+        if (crc32c(payload + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) != crc[wal_page_block(rec, i)])
+            return false;
+    return true;
+}
+
+static const uint8_t *payload_at(const struct wal_batch *b, const struct wal_cursor *c)
+{
+    return (const uint8_t *)b + (size_t)c->payload_page * BLOCK_SIZE;
+}
+
+static bool batch_payload_is_good(const struct wal_batch *b)
+{
+    struct wal_cursor c;
+    const struct wal_record *rec;
+    wal_cursor_init(&c, b);
+    while ((rec = wal_cursor_next(&c)))
+        if (!payload_is_good(rec, payload_at(b, &c)))
+            return false;
+    return true;
+}
+
+/* ---- the slabs that a batch refers to ---- */
+
+/* A reference that was copied forward is one to slabs that were durable before. */
+static bool is_to_be_read(const struct wal_record *rec)
+{
+    return rec->type == WAL_WRITE_REF && !(rec->flags & WAL_REFILL);
+}
+
+static bool batch_refers(const struct wal_batch *b)
+{
+    struct wal_cursor c;
+    const struct wal_record *rec;
+    wal_cursor_init(&c, b);
+    while ((rec = wal_cursor_next(&c)))
+        if (is_to_be_read(rec))
+            return true;
+    return false;
+}
+
+static void refs_next(struct wal_recovery *r);
+
+static void refs_over(struct wal_recovery *r, bool good)
+{
+    MARK_IF(!good, "recovery: torn slab of a whole batch");
+    r->refs.done = true;
+    r->refs.good = good;
+    buf_unref(r->refs.buf);
+    r->refs.buf = NULL;
+    walk(r);
+}
+
+static void refs_read(struct salvage *v)
+{
+    struct wal_recovery *r = container_of(v, struct wal_recovery, salvage);
+    const struct wal_record *rec = r->refs.record;
+    const struct entry_format *e = (const void *)wal_record_body(rec);
+    const uint32_t *crc = (const void *)(e + 1);
+    if (v->err && !r->refs.again) {
+        r->refs.again = true; /* a transient error would cost a restart */
+        refs_next(r);
+        return;
+    }
+    /* A page that was being written when power failed may be unreadable, and is as torn as one that is wrong. Where the disk gives nothing, the entry
+     * counts as accepted, and its value as lost. */
+    bool unreadable = v->err != 0;
+    MARK_IF(unreadable, "recovery: a slab can't be read");
+    uint32_t first = ref_head(e->block) + r->refs.slab * SLAB_BLOCKS;
+    for (uint32_t i = 0; !unreadable && i < r->refs.n * SLAB_BLOCKS; i++)
+        if (crc32c(r->refs.buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) != crc[first + i]) {
+            refs_over(r, false);
+            return;
+        }
+    r->refs.slab += r->refs.n;
+    r->refs.again = false;
+    refs_next(r);
+}
+
+/* The next neighbours. */
+static void refs_next(struct wal_recovery *r)
+{
+    uint32_t n = 0;
+    const uint32_t *slab;
+    while (r->refs.record && (slab = wal_record_slabs(r->refs.record, &n), r->refs.slab >= n || !is_to_be_read(r->refs.record))) {
+        r->refs.record = wal_cursor_next(&r->refs.cursor);
+        r->refs.slab = 0;
+    }
+    if (!r->refs.record) {
+        refs_over(r, true);
+        return;
+    }
+    struct dev *dev, *next;
+    uint64_t off, at;
+    uint32_t i = r->refs.slab, k = 1;
+    if (!r->replay.slab_place || !r->replay.slab_place(r->replay.user, slab[i], &dev, &off)) {
+        refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " refers to slab %" PRIu32 ", which is not there", r->refs.batch->lsn, slab[i]);
+        return;
+    }
+    while (i + k < n && slab[i + k] == slab[i] + k && r->replay.slab_place(r->replay.user, slab[i + k], &next, &at) && next == dev)
+        k++;
+    r->refs.n = k;
+    r->refers = true;
+    salvage_read(&r->salvage, dev, off, r->refs.buf->data, (uint64_t)k * SLAB_BYTES, refs_read);
+}
+
+static void refs_begin(struct wal_recovery *r, const struct wal_batch *b)
+{
+    r->refs.batch = b;
+    r->refs.done = r->refs.again = false;
+    r->refs.buf = buf_alloc_must(r->w->reactor->arena, REF_SLABS_MAX * SLAB_BYTES);
+    wal_cursor_init(&r->refs.cursor, b);
+    r->refs.record = wal_cursor_next(&r->refs.cursor);
+    r->refs.slab = 0;
+    refs_next(r);
+}
+
+/* ---- a batch whose descriptors are rotten, told by its successor's front ---- */
+
+static void tell_summary(struct wal_recovery *r, const struct wal_summary *s)
+{
+    const struct wal_replay *to = &r->replay;
+    struct ballot e = {.round = s->e_round};
+    memcpy(e.proposer.b, s->e_proposer, sizeof e.proposer.b);
+    if (s->first) {
+        MARK("recovery: slots lost with their descriptors");
+        r->w->stats.lost_slots += s->last - s->first + 1;
+        to->on_lost(to->user, s->group, s->cut, s->first, s->last, &e);
+    } else if (s->cut) {
+        to->on_cut(to->user, s->group, s->cut);
+    }
+    if (s->flags & WAL_SUMMARY_REFILL)
+        return;
+    struct wal_group_state *g = wal_states_get(&r->w->states, s->group);
+    if (s->promised_round) {
+        struct wal_promise p = {.group = s->group, .round = s->promised_round, .max_lease_ns = s->max_lease_ns};
+        memcpy(p.proposer, s->promised_proposer, sizeof p.proposer);
+        g->promised.round = p.round;
+        memcpy(g->promised.proposer.b, p.proposer, sizeof p.proposer);
+        g->max_lease_ns = p.max_lease_ns;
+        to->on_promise(to->user, &p);
+    }
+    if (s->cut && g->commit >= s->cut)
+        g->commit = s->cut - 1;
+    if (s->commit) {
+        g->commit = s->commit;
+        to->on_commit(to->user, s->group, s->commit);
+    }
+}
+
+/* The echoes at the beginning of b: creations of groups, or all others. */
+static bool tell_echoes(struct wal_recovery *r, const struct wal_batch *b, bool groups)
+{
+    struct wal_cursor c;
+    const struct wal_record *rec;
+    wal_cursor_init(&c, b);
+    while ((rec = wal_cursor_next(&c)) && (rec->flags & WAL_ECHO)) {
+        if ((rec->type == WAL_GROUP) != groups)
+            continue;
+        if (rec->type != WAL_ENTRY) {
+            tell_record(r, rec);
+            continue;
+        }
+        uint64_t at = (uint64_t)(wal_record_body(rec) - (const uint8_t *)b);
+        if (!tell_entry(r, rec, (struct wal_place){.desc_lsn = b->lsn + at}, NULL))
+            return false;
+    }
+    return true;
+}
+
+/* b's front becomes that of the START batch should the log end here: it then stands at b's LSN with the same bytes, so that the
+ * places of echoed entries hold for it too. */
+static bool tell_gap(struct wal_recovery *r, const struct wal_batch *b)
+{
+    struct wal *w = r->w;
+    r->gap = false;
+    /* Its incarnation is that of the batch before it: another one would have begun with it, and a START has no records. */
+    r->covered = root_vouches(r, r->next.seq - 1, r->incarnation);
+    if (b->flags & WAL_AFTER_PAD) { /* what rotted was a PAD: nothing lost, nothing to be named */
+        MARK("recovery: a PAD was rotten");
+        wal_front_clear(w->front);
+        return true;
+    }
+    wal_front_read(w->front, b);
+    if (!tell_echoes(r, b, true))
+        return false;
+    for (uint32_t i = 0; i < w->front->n_summaries; i++)
+        tell_summary(r, &w->front->summary[i]);
+    return tell_echoes(r, b, false);
+}
+
+/* ---- a readable batch ---- */
+
+static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bool rotten)
+{
+    struct wal *w = r->w;
+    struct wal_cursor c;
+    const struct wal_record *rec;
+    r->covered = root_vouches(r, b->seq, b->incarnation);
+    wal_front_clear(w->open_front);
+    wal_cursor_init(&c, b);
+    while ((rec = wal_cursor_next(&c))) {
+        if (rec->flags & WAL_ECHO)
+            continue;
+        if (!wal_front_note(w->open_front, rec)) {
+            refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " breaks the rules of its format", b->lsn);
+            return false;
+        }
+        wal_states_note(&w->states, rec);
+        uint32_t pages = wal_record_pages(rec);
+        r->refers |= rec->type == WAL_WRITE_REF;
+        if (rotten && !payload_is_good(rec, payload_at(b, &c))) {
+            note_lost(r, (const void *)wal_record_body(rec));
+            continue;
+        }
+        tell_lost(r);
+        if (!wal_record_is_entry(rec)) {
+            tell_record(r, rec);
+            continue;
+        }
+        struct wal_place place = {.desc_lsn = b->lsn + (uint64_t)(wal_record_body(rec) - (const uint8_t *)b)};
+        if (pages)
+            place.payload_lsn = b->lsn + (uint64_t)c.payload_page * BLOCK_SIZE;
+        if (!tell_entry(r, rec, place, pages ? payload_at(b, &c) : NULL))
+            return false;
+    }
+    tell_lost(r);
+    wal_front_finish(w->open_front, &w->states);
+    struct wal_front *f = w->front;
+    w->front = w->open_front;
+    w->open_front = f;
+    return true;
+}
+
+/* b stands at r->next, chained, with its payload in the window. */
+static bool replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool rotten)
+{
+    struct wal *w = r->w;
+    if (b->redo_lsn > r->root_redo_lsn) {
+        refuse_stale_root(r, b->lsn);
+        return false;
+    }
+    if (r->gap && !tell_gap(r, b))
+        return false;
+    if (!replay_records(r, b, rotten))
+        return false;
+    w->stats.rotten_batches += rotten;
+    wal_index_push(&w->index, &r->next, b->desc_pages);
+    r->refs.done = false;
+    r->next = (struct wal_position){.lsn = b->lsn + wal_batch_bytes(b), .seq = b->seq + 1, .prev_lsn = b->lsn, .prev_crc = b->crc};
+    r->linked = true;
+    r->incarnation = b->incarnation;
+    r->start_lsn = b->start_lsn;
+    if (b->incarnation > r->max_incarnation)
+        r->max_incarnation = b->incarnation;
+    return true;
+}
+
+/* ---- the walk ---- */
+
+static bool chained(const struct wal_recovery *r, const struct wal_batch *b)
+{
+    if (b->seq != r->next.seq || b->prev_lsn != r->next.prev_lsn || b->prev_crc != r->next.prev_crc)
+        return false;
+    if (b->lsn + wal_batch_bytes(b) > r->limit_lsn)
+        return false;
+    if (!r->linked)
+        return true;
+    return b->flags & WAL_START ? b->incarnation > r->incarnation : b->incarnation == r->incarnation && b->start_lsn == r->start_lsn;
+}
+
+static void flushed(struct io_op *op);
+
+/* The log ends at r->next. (4) What was read may not be durable yet: flush; (5) then write the START batch. */
+static void walk_end(struct wal_recovery *r)
+{
+    struct wal *w = r->w;
+    for (uint32_t i = 0; i < r->n_sightings; i++)
+        if (!r->sighting[i].stale && r->sighting[i].lsn > r->next.lsn)
+            w->stats.torn_batches++;
+    w->head = r->next;
+    if (w->redo_lsn > w->head.lsn) /* rot of the newest batches, which none vouches for, reached below the checkpoint's position */
+        w->redo_lsn = w->head.lsn;
+    MARK_IF(w->head.lsn / w->wal_bytes != w->tail.lsn / w->wal_bytes, "recovery: the log wraps");
+    w->incarnation = r->max_incarnation + 1;
+    uint32_t pages = (uint32_t)((sizeof(struct wal_batch) + wal_front_bytes(w->front) + BLOCK_SIZE - 1) / BLOCK_SIZE);
+    if (w->head.lsn + (pages + 1) * (uint64_t)BLOCK_SIZE > r->limit_lsn) {
+        MARK("recovery: refused, WAL full to its last page");
+        refuse(r, -ENOSPC, "the WAL is full to its last page: no batch fits at LSN %" PRIu64, w->head.lsn);
+        return;
+    }
+    r->op.fn = flushed;
+    dev_flush(w->dev, &r->op);
+}
+
+static void flushed(struct io_op *op)
+{
+    struct wal_recovery *r = container_of(op, struct wal_recovery, op);
+    if (op->result < 0) {
+        refuse(r, (int)op->result, "flushing the WAL and what it refers to failed: %s", strerror((int)-op->result));
+        return;
+    }
+    struct dev *slabs = r->refers ? r->replay.slab_dev(r->replay.user, r->flush_next++) : NULL;
+    if (slabs)
+        dev_flush(slabs, &r->op);
+    else
+        wal_start(r->w);
+}
+
+/* (6) only now answer anybody. */
+void wal_started(struct wal *w)
+{
+    struct wal_recovery *r = w->recovery;
+    if (w->state == WAL_DEAD)
+        refuse(r, -EIO, "writing the WAL's START batch at byte %" PRIu64 " failed", w->start_lsn % w->wal_bytes);
+    else
+        finish(r, 0);
+}
+
+/* r->next was durable once and its descriptors are unreadable: goes on at its successor, whose front names what it held.
+ * False: refused. */
+static bool skip_rotten(struct wal_recovery *r)
+{
+    const struct sighting *next = NULL;
+    for (uint32_t i = 0; i < r->n_sightings && !r->gap; i++) {
+        const struct sighting *s = &r->sighting[i];
+        if (!s->stale && s->prev_lsn == r->next.lsn && s->seq == r->next.seq + 1)
+            next = s;
+    }
+    if (!next) {
+        MARK("recovery: refused, damage beyond what neighbours tell");
+        /* Rather no service from this replica than one that forgot what it promised. */
+        refuse(r, -EBADMSG, "WAL batch %" PRIu64 " at byte %" PRIu64 " was durable and is damaged beyond what its neighbours tell", r->next.seq,
+               r->next.lsn % r->w->wal_bytes);
+        return false;
+    }
+    MARK("recovery: unreadable batch skipped");
+    wal_index_push(&r->w->index, &r->next, 0);
+    r->w->stats.rotten_batches++;
+    r->next = (struct wal_position){.lsn = next->lsn, .seq = next->seq, .prev_lsn = next->prev_lsn, .prev_crc = next->prev_crc};
+    r->linked = false;
+    r->gap = true;
+    return true;
+}
+
+static void survey_begin(struct wal_recovery *r)
+{
+    r->survey_lsn = r->next.lsn;
+    survey(r);
+}
+
+/* The writer never went over the tail of the root in force. */
+static bool reaches_beyond(const struct wal_recovery *r, const struct wal_batch *b)
+{
+    return b->lsn + wal_batch_bytes(b) > r->limit_lsn;
+}
+
+/* Is anything beyond r->next that counts? */
+static bool is_followed(const struct wal_recovery *r)
+{
+    for (uint32_t i = 0; i < r->n_sightings; i++)
+        if (!r->sighting[i].stale && r->sighting[i].lsn > r->next.lsn)
+            return true;
+    return false;
+}
+
+/* One bad sector in the last batch that the root vouches for. The page at r->next must be in the window. */
+static bool last_vouched_is_unreadable(const struct wal_recovery *r)
+{
+    size_t len;
+    const uint8_t *page = window_at(r, r->next.lsn, &len);
+    return r->next.seq == r->vouched.seq && salvage_is_filler(page) && (len == BLOCK_SIZE || !salvage_is_filler(page + BLOCK_SIZE));
+}
+
+/* The log seems to end at r->next. Refuses, and returns true, if no crash can have left it like that. */
+static bool refuse_lost_end(struct wal_recovery *r, bool vouched)
+{
+    if (vouched && !r->saw_vouched && !last_vouched_is_unreadable(r)) {
+        MARK("recovery: refused, batches of the checkpoint are missing");
+        refuse(r, -EBADMSG,
+               "batches %" PRIu64 " to %" PRIu64
+               " were durable at the last checkpoint and are missing: the file was zeroed, or replaced by an older or foreign one",
+               r->next.seq, r->vouched.seq);
+        return true;
+    }
+    if (r->next.lsn == 0 && r->saw_header) { /* nothing else is written before the first START is durable */
+        MARK("recovery: refused, batches without a first one");
+        refuse(r, -EBADMSG, "it holds batches, but the first one is not valid: the file is damaged, or belongs to another replica or shard");
+        return true;
+    }
+    if (r->blank_lsn <= r->next.lsn + r->w->batch_max_bytes) {
+        MARK("recovery: refused, the log ends in a run of zeroes");
+        refuse(r, -EBADMSG, "the log ends in a run of zeroes at byte %" PRIu64 ", where batches had been written: a part of the file was zeroed",
+               r->blank_lsn % r->w->wal_bytes);
+        return true;
+    }
+    return false;
+}
+
+static void walk(struct wal_recovery *r)
+{
+    for (;;) {
+        if (r->next.lsn >= r->limit_lsn) {
+            walk_end(r);
+            return;
+        }
+        const struct wal_batch *b;
+        size_t len;
+        enum wal_check c = window_check(r, r->next.lsn, &b, &len);
+        bool ok = c == WAL_CHECK_OK && chained(r, b);
+        if (c == WAL_CHECK_MORE || (ok && !(b->flags & WAL_PAD) && wal_batch_bytes(b) > len)) {
+            window_load(r, r->next.lsn, walk);
+            return;
+        }
+        if (ok && reaches_beyond(r, b)) {
+            refuse_stale_root(r, b->lsn);
+            return;
+        }
+        bool good = ok && (b->flags & WAL_PAD || batch_payload_is_good(b));
+        uint64_t incarnation = ok ? b->incarnation : r->linked ? r->incarnation : 0;
+        bool vouched = r->next.seq <= r->proven_seq || root_vouches(r, r->next.seq, incarnation);
+        bool refers = good && !(b->flags & WAL_PAD) && !vouched && batch_refers(b);
+        if ((!good || refers) && !r->surveyed) {
+            survey_begin(r);
+            return;
+        }
+        if (refers && !r->refs.done) {
+            refs_begin(r, b);
+            return;
+        }
+        good = good && (!refers || r->refs.good);
+        bool in_checkpoint = !ok && r->next.seq > r->proven_seq && !is_followed(r);
+        if (!good && (!vouched || in_checkpoint)) { /* a torn tail */
+            if (refuse_lost_end(r, root_vouches(r, r->next.seq, incarnation)))
+                return;
+            MARK_IF(vouched, "recovery: the log ends before what the root vouches for");
+            MARK("recovery: torn tail cut");
+            MARK_IF(r->gap, "recovery: torn tail behind an unreadable batch");
+            MARK_IF(ok, "recovery: torn batch with whole descriptors");
+            r->w->stats.torn_batches += ok;
+            if (r->gap && !ok)
+                skip_rotten(r); /* refuses: what was to name the batch before is gone */
+            else if (!r->gap || tell_gap(r, b))
+                walk_end(r);
+            return;
+        }
+        if (ok ? !replay_batch(r, b, !good) : !skip_rotten(r))
+            return;
+    }
+}
+
+/* ---- the survey ---- */
+
+static void survey_note(struct wal_recovery *r, const struct wal_batch *b)
+{
+    if (r->n_sightings == r->cap_sightings) {
+        r->cap_sightings = r->cap_sightings ? r->cap_sightings * 2 : 64;
+        r->sighting = realloc(r->sighting, r->cap_sightings * sizeof r->sighting[0]);
+        if (!r->sighting)
+            error_out_of_memory();
+    }
+    r->sighting[r->n_sightings++] = (struct sighting){
+        .lsn = b->lsn,
+        .seq = b->seq,
+        .prev_lsn = b->prev_lsn,
+        .durable_seq = b->durable_seq,
+        .incarnation = b->incarnation,
+        .start_lsn = b->start_lsn,
+        .prev_crc = b->prev_crc,
+    };
+}
+
+static int by_incarnation(const void *a, const void *b)
+{
+    const struct sighting *x = a, *y = b;
+    if (x->incarnation != y->incarnation)
+        return x->incarnation < y->incarnation ? -1 : 1;
+    return x->lsn < y->lsn ? -1 : x->lsn > y->lsn;
+}
+
+/* What an earlier recovery cut is nothing: a later incarnation began at or before it. Incarnations begin one behind the other,
+ * so the next higher one that was seen decides. */
+static void survey_end(struct wal_recovery *r)
+{
+    struct sighting *s = r->sighting;
+    uint32_t n = r->n_sightings;
+    if (n)
+        qsort(s, n, sizeof *s, by_incarnation);
+    uint64_t higher = 0, higher_start = UINT64_MAX;
+    for (uint32_t i = n; i-- > 0;) {
+        if (i + 1 < n && s[i + 1].incarnation != s[i].incarnation && s[i + 1].start_lsn < higher_start) {
+            higher = s[i + 1].incarnation;
+            higher_start = s[i + 1].start_lsn;
+        }
+        s[i].stale = (higher > s[i].incarnation && higher_start <= s[i].lsn) || (r->linked && s[i].incarnation < r->incarnation) ||
+                     (r->vouched.incarnation > s[i].incarnation && r->vouched.start_lsn <= s[i].lsn);
+        if (!s[i].stale && s[i].durable_seq > r->proven_seq)
+            r->proven_seq = s[i].durable_seq;
+        MARK_IF(s[i].stale, "recovery: batch of a cut incarnation");
+        if (s[i].incarnation > r->max_incarnation)
+            r->max_incarnation = s[i].incarnation;
+    }
+    r->surveyed = true;
+    walk(r);
+}
+
+/* Collects the evidence for refuse_lost_end() from the page at survey_lsn. */
+static void survey_page(struct wal_recovery *r, const uint8_t *page)
+{
+    const struct wal_batch *b = (const void *)page;
+    if (b->crc == r->vouched.crc && (b->magic == WAL_MAGIC || (b->lsn == r->survey_lsn && b->seq == r->vouched.seq)))
+        r->saw_vouched = true;
+    r->saw_header |= r->survey_lsn > 0 && b->magic == WAL_MAGIC && b->lsn % r->w->wal_bytes == r->survey_lsn;
+    bool written_before = r->survey_lsn >= r->w->wal_bytes; /* format fills the ring with zeroes */
+    bool blank = written_before && page[0] == 0 && memcmp(page, page + 1, BLOCK_SIZE - 1) == 0;
+    r->blank_bytes = blank ? r->blank_bytes + BLOCK_SIZE : 0;
+    if (r->blank_lsn == UINT64_MAX && r->blank_bytes >= (uint64_t)BLANK_RUN_BATCHES * r->w->batch_max_bytes)
+        r->blank_lsn = r->survey_lsn + BLOCK_SIZE - r->blank_bytes;
+}
+
+/* Is the page at survey_lsn a batch of a later lap than the root's tail allows? */
+static bool is_laps_ahead(const struct wal_recovery *r, const uint8_t *page, size_t len)
+{
+    const struct wal *w = r->w;
+    uint64_t lsn = ((const struct wal_batch *)(const void *)page)->lsn;
+    return lsn > r->survey_lsn && (lsn - r->survey_lsn) % w->wal_bytes == 0 && wal_check_batch(w->salt, w->wal_bytes, lsn, page, len) == WAL_CHECK_OK;
+}
+
+static void survey(struct wal_recovery *r)
+{
+    while (r->survey_lsn < r->limit_lsn) {
+        const struct wal_batch *b;
+        size_t len;
+        enum wal_check c = window_check(r, r->survey_lsn, &b, &len);
+        if (c == WAL_CHECK_MORE) {
+            window_load(r, r->survey_lsn, survey);
+            return;
+        }
+        if (c == WAL_CHECK_OK && reaches_beyond(r, b)) {
+            refuse_stale_root(r, b->lsn);
+            return;
+        }
+        if (c == WAL_CHECK_OK && r->survey_lsn > r->next.lsn)
+            survey_note(r, b);
+        const uint8_t *page = window_at(r, r->survey_lsn, &len);
+        if (c == WAL_CHECK_BAD && is_laps_ahead(r, page, len)) {
+            refuse_stale_root(r, ((const struct wal_batch *)(const void *)page)->lsn);
+            return;
+        }
+        survey_page(r, page);
+        /* Page by page also behind a good header: a PAD's pages, or a torn batch's, may hold something older. */
+        r->survey_lsn += BLOCK_SIZE;
+    }
+    survey_end(r);
+}
+
+void wal_recover(struct wal *w, const struct root *root, const struct wal_replay *replay)
+{
+    assert(w->state == WAL_NEW);
+    struct wal_recovery *r = calloc(1, sizeof *r);
+    if (!r)
+        error_out_of_memory();
+    w->state = WAL_RECOVERING;
+    w->recovery = r;
+    w->redo_lsn = r->root_redo_lsn = root->redo_lsn;
+    r->vouched.seq = root->durable_seq;
+    r->vouched.crc = root->durable_crc;
+    r->blank_lsn = UINT64_MAX;
+    r->vouched.incarnation = root->incarnation;
+    r->vouched.start_lsn = root->start_lsn;
+    r->max_incarnation = root->incarnation;
+    w->tail = (struct wal_position){.lsn = root->tail_lsn, .seq = root->tail_seq, .prev_lsn = root->tail_prev_lsn, .prev_crc = root->tail_prev_crc};
+    assert(w->tail.lsn % BLOCK_SIZE == 0 && w->tail.seq > 0);
+    r->w = w;
+    r->replay = *replay;
+    r->next = w->tail;
+    r->limit_lsn = w->tail.lsn + w->wal_bytes;
+    window_load(r, r->next.lsn, walk);
+}

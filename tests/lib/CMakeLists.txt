@@ -1,0 +1,20 @@
+# Harnesses that several unit tests and fuzzers share.
+
+# harness(NAME SOURCES... USES LIBRARIES...)
+function(harness name)
+  cmake_parse_arguments(PARSE_ARGV 1 arg "" "" "USES")
+  add_library(${name} STATIC ${arg_UNPARSED_ARGUMENTS})
+  target_link_libraries(${name} PUBLIC ${arg_USES} PkgConfig::CMOCKA)
+endfunction()
+
+harness(record base/record.c USES qbd_sim)
+harness(wire_samples base/wire_samples.c USES record)
+harness(px_cluster consensus/px_cluster.c consensus/px_front.c consensus/px_message.c
+  consensus/px_node.c consensus/px_resync.c USES qbd_consensus)
+harness(nbd_harness nbdserver/nbd_harness.c ../nbd/memory_export.c USES qbd_nbdserver qbd_sim)
+harness(volume_harness nbdserver/byte_history.c nbdserver/fake_replica.c nbdserver/volume_harness.c
+  USES qbd_nbdserver record)
+harness(replica_harness replica/replica_harness.c USES qbd_replica record)
+harness(wal_harness store/wal_harness.c store/wal_recovery.c USES qbd_replica qbd_sim)
+harness(store_harness store/large_harness.c store/resync_harness.c store/store_audit.c
+  store/store_harness.c store/store_random.c USES qbd_replica qbd_sim)

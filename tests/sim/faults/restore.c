@@ -1,0 +1,252 @@
+/* Two replicas choose entries while the third is away. One of the two is then restored from an older image, and chooses other entries with the third.
+ * Acknowledged writes are lost by then, so the usual checkers are switched off at the restore. This file checks what must still hold when the replica
+ * with the lost writes returns (protocol.md D1 to D3):
+ *  - every replica reports the contradiction, also after a restart without its peers;
+ *  - neither side is overwritten from the other;
+ *  - the majority goes on serving. */
+#include "tests/sim/faults/restore.h"
+
+#include <jansson.h>
+#include <stdio.h>
+
+#include "replica/replica_internal.h"
+#include "tests/sim/faults/internal.h"
+
+#define STEP_NS (5 * NS_PER_MS)
+#define PATIENCE_NS (60 * NS_PER_S)
+#define WATCH_NS (2 * CATCHUP_DECIDE_NS) /* long enough for a replica to decide on a copy and to finish it */
+
+/* Evaluates to false, and fails the run, if the condition does not become true in time. */
+#define AWAIT(r, condition, what)                                                          \
+    ({                                                                                     \
+        uint64_t deadline_ns = sim_now((r)->world) + PATIENCE_NS;                          \
+        while (!(r)->cluster->broken && !(condition) && sim_now((r)->world) < deadline_ns) \
+            sim_run_for((r)->world, STEP_NS);                                              \
+        if (!(r)->cluster->broken && !(condition))                                         \
+            fail_with_positions((r)->cluster, what);                                       \
+        !(r)->cluster->broken;                                                             \
+    })
+
+struct restore {
+    struct trial *run;
+    struct node *keeper;   /* holds the writes that the others lose */
+    struct node *restored; /* acknowledged those writes and forgets them */
+    struct node *absent;   /* never saw them */
+    struct sim_dir *image[2];
+    uint64_t common_last; /* neither the image nor the absent replica has a slot above this one */
+};
+
+static void fail_with_positions(struct cluster *c, const char *what)
+{
+    char how[300];
+    cluster_describe(c, how, sizeof how);
+    cluster_fail(c, "divergence: %s: %s", what, how);
+}
+
+static const struct acceptor *acceptor_of(const struct node *n)
+{
+    return &replica_find_group(n->replica, SIM_GROUP)->acceptor;
+}
+
+static uint64_t applied(const struct node *n)
+{
+    return n->ready ? store_applied(n->replica->store, SIM_GROUP) : 0;
+}
+
+static bool reports(const struct node *n, const char *state)
+{
+    if (!n->ready)
+        return false;
+    json_t *status = replica_status(n->replica), *group, *problem;
+    size_t i, k;
+    bool found = false;
+    json_array_foreach(json_object_get(status, "groups"), i, group) {
+        json_array_foreach(json_object_get(group, "problems"), k, problem)
+            found |= strcmp(json_string_value(json_object_get(problem, "code")), "log_diverged") == 0 &&
+                     strcmp(json_string_value(json_object_get(group, "state")), state) == 0;
+    }
+    json_decref(status);
+    return found;
+}
+
+static void copy_dir(struct sim_world *w, struct sim_dir *to, struct sim_dir *from)
+{
+    if (!to || !from)
+        return;
+    for (struct sim_disk *d; (d = sim_dir_next(to, NULL));)
+        sim_disk_remove(d);
+    for (struct sim_disk *d = NULL; (d = sim_dir_next(from, d));)
+        sim_disk_copy(sim_disk_new(w, to, sim_disk_name(d), sim_disk_size(d)), d);
+}
+
+static void restart_frontends(struct cluster *c)
+{
+    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
+        cluster_crash_frontend(&c->frontend[i], SIM_KILL);
+        cluster_start_frontend(&c->frontend[i]);
+    }
+}
+
+static void set_isolated(struct cluster *c, const struct node *n, bool isolated)
+{
+    void (*set)(struct sim_world *, const char *, const char *) = isolated ? sim_cut : sim_heal;
+    for (unsigned i = 0; i < SIM_REPLICAS; i++)
+        if (&c->node[i] != n)
+            set(c->world, n->host, c->node[i].host);
+    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+        set(c->world, n->host, c->frontend[i].host);
+}
+
+static uint64_t checkpoints(const struct node *n)
+{
+    struct store_stats stats;
+    store_get_stats(n->replica->store, &stats);
+    return stats.checkpoints_done;
+}
+
+/* A commit that is known only in memory is no proof after a crash. The checkpoint that is under way may be too old, so this waits for two. */
+static bool make_durable(struct trial *r, struct node *n)
+{
+    for (unsigned i = 0; i < 2; i++) {
+        uint64_t before = checkpoints(n);
+        store_checkpoint(n->replica->store);
+        if (!AWAIT(r, checkpoints(n) > before, "no checkpoint is made"))
+            return false;
+    }
+    return true;
+}
+
+static void on_digest(struct store_digest *d)
+{
+    *(bool *)d->user = true;
+}
+
+/* The volume fits into one region. */
+static bool take_digest(struct trial *r, struct node *n, struct store_digest *ret)
+{
+    static bool done;
+    done = false;
+    *ret = (struct store_digest){.group = SIM_GROUP, .fn = on_digest, .user = &done};
+    store_digest(n->replica->store, ret);
+    return AWAIT(r, done, "a replica's blocks cannot be read");
+}
+
+static bool has_same_data(const struct store_digest *a, const struct store_digest *b)
+{
+    bool same = !a->err && !b->err && a->applied == b->applied && a->comparable == b->comparable;
+    for (unsigned i = 0; same && i < REGION_CHUNKS; i++)
+        same = a->chunk[i].digest == b->chunk[i].digest;
+    return same;
+}
+
+static bool is_complete(const struct node *n)
+{
+    return replica_find_group(n->replica, SIM_GROUP)->copy.phase == COPY_NONE;
+}
+
+static bool commit_first_log(struct restore *s)
+{
+    struct trial *r = s->run;
+    if (!AWAIT(r, applied(s->restored) > 0 && applied(s->absent) > 0, "the volume does not start"))
+        return false;
+    sim_run_for(r->world, draw(r, 0, 300) * NS_PER_MS);
+    if (!AWAIT(r, is_complete(s->keeper) && is_complete(s->restored), "a copy does not end"))
+        return false;
+    copy_dir(r->world, s->image[0], s->restored->dir);
+    copy_dir(r->world, s->image[1], s->restored->idle_dir);
+    uint64_t in_image = paxos_log_last(&acceptor_of(s->restored)->log).slot, at_absent = paxos_log_last(&acceptor_of(s->absent)->log).slot;
+    s->common_last = in_image > at_absent ? in_image : at_absent;
+    cluster_crash_node(s->absent, SIM_KILL);
+    sim_run_for(r->world, draw(r, 1, 1000) * NS_PER_MS);
+    if (applied(s->keeper) <= s->common_last)
+        restart_frontends(r->cluster); /* The clients are idle, but a session start is an entry too. */
+    return AWAIT(r, applied(s->keeper) > s->common_last, "two replicas commit nothing") && make_durable(r, s->keeper);
+}
+
+static bool has_committed_newest_session(const struct node *n)
+{
+    if (!n->ready || !cluster_serving(n->cluster, 0))
+        return false;
+    struct log_pos commit = acceptor_commit_pos(acceptor_of(n));
+    return ballot_equal(&commit.e, &acceptor_of(n)->promised);
+}
+
+static bool commit_second_log(struct restore *s)
+{
+    struct trial *r = s->run;
+    set_isolated(r->cluster, s->keeper, true);
+    for (unsigned i = 0; i < SIM_FRONTENDS; i++) /* Late messages of the first session would legally change the keeper's data. */
+        sim_reset(r->world, s->keeper->host, r->cluster->frontend[i].host);
+    sim_reset(r->world, s->keeper->host, s->restored->host);
+    cluster_crash_node(s->restored, SIM_POWER);
+    copy_dir(r->world, s->restored->dir, s->image[0]);
+    copy_dir(r->world, s->restored->idle_dir, s->image[1]);
+    fault_count(r->faults, FAULT_RESTORED_DISK);
+    fault_tell(r, "%s is restored from an image, and %s is cut off", s->restored->host, s->keeper->host);
+    restart_frontends(r->cluster);
+    cluster_start_node(s->restored);
+    cluster_start_node(s->absent);
+    if (!AWAIT(r, has_committed_newest_session(s->restored) && has_committed_newest_session(s->absent), "the restored replica commits nothing"))
+        return false;
+    /* After a short time the second log is shorter than the first. After a long time the two no longer overlap. */
+    for (uint64_t sessions = draw(r, 1, 3); sessions > 0; sessions--) {
+        sim_run_for(r->world, sim_chance(r->world, 2) ? draw(r, 1, 50) * NS_PER_MS : draw(r, 500, 3000) * NS_PER_MS);
+        if (sessions > 1)
+            restart_frontends(r->cluster);
+    }
+    return !r->cluster->broken;
+}
+
+static bool all_report(const struct restore *s)
+{
+    return reports(s->keeper, "diverged") && reports(s->restored, "up to date") && reports(s->absent, "up to date");
+}
+
+static void judge_return(struct restore *s)
+{
+    static struct store_digest before, after;
+    struct trial *r = s->run;
+    struct cluster *c = r->cluster;
+    if (sim_chance(r->world, 2)) {
+        cluster_crash_node(s->keeper, SIM_KILL);
+        cluster_start_node(s->keeper);
+    }
+    if (!AWAIT(r, s->keeper->ready, "a replica does not start") || !take_digest(r, s->keeper, &before))
+        return;
+    set_isolated(c, s->keeper, false);
+    if (sim_chance(r->world, 2))
+        restart_frontends(c); /* The next session may hear promises from both sides. */
+    if (!AWAIT(r, all_report(s), "committed logs contradict each other, and the status does not say so"))
+        return;
+    sim_run_for(r->world, WATCH_NS);
+    uint64_t reached = applied(s->restored);
+    restart_frontends(c);
+    if (!AWAIT(r, applied(s->restored) > reached && all_report(s), "the majority does not go on with its own log"))
+        return;
+    set_isolated(c, s->keeper, true);
+    cluster_crash_node(s->keeper, SIM_POWER);
+    cluster_start_node(s->keeper);
+    if (!AWAIT(r, reports(s->keeper, "diverged"), "a restart forgets the contradiction") || !take_digest(r, s->keeper, &after))
+        return;
+    if (!has_same_data(&before, &after))
+        fail_with_positions(c, "the data of the outvoted replica was changed");
+}
+
+void restore_play(struct trial *r)
+{
+    struct cluster *c = r->cluster;
+    uint64_t first = draw(r, 0, SIM_REPLICAS - 1);
+    struct restore s = {.run = r,
+                        .keeper = &c->node[first],
+                        .restored = &c->node[(first + 1) % SIM_REPLICAS],
+                        .absent = &c->node[(first + 2) % SIM_REPLICAS],
+                        .image = {sim_dir_new(r->world, "image", UINT64_MAX), sim_dir_new(r->world, "idle-image", UINT64_MAX)}};
+    if (!commit_first_log(&s))
+        return;
+    struct checks *checks = r->checks;
+    checks_end(checks);
+    r->checks = NULL;
+    if (commit_second_log(&s))
+        judge_return(&s);
+    r->checks = checks;
+}

@@ -1,0 +1,10 @@
+/* The theme `restore`: a replica's disk goes back in time and votes, so that two committed logs contradict each other. */
+#ifndef QBD_TESTS_SIM_FAULTS_RESTORE_H
+#define QBD_TESTS_SIM_FAULTS_RESTORE_H
+
+#include "tests/sim/trial.h"
+
+/* Plays the whole run and judges it, after workload_start() and faults_start(). A violation goes to cluster_fail(). */
+void restore_play(struct trial *r);
+
+#endif

@@ -1,0 +1,195 @@
+#include "tests/sim/workload/resizes.h"
+
+#include <errno.h>
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "nbdserver/volume/volume_internal.h"
+#include "tests/sim/workload/workload_internal.h"
+
+#define SHRINKS_MAX 16u /* the checkers know of a bounded number of memberships */
+#define AGAIN_NS (50 * NS_PER_MS)
+
+/* What one front end was asked. It may die, or answer late. */
+struct order {
+    struct resizes *of;
+    uint64_t bytes;
+    uint32_t zeroed; /* what it cuts off, in the history; 0: nothing */
+};
+
+struct resizes {
+    struct trial *run;
+    struct fault_rng g;
+    unsigned shrinks; /* left */
+    bool over, full;
+    struct order *order; /* the last one; NULL: it was answered */
+    struct frontend *asked;
+    unsigned starts, fenced; /* its, then */
+    /* The volume may be as small as that from then on. */
+    struct bound {
+        uint64_t since_ns, bytes;
+    } * bound;
+    unsigned n_bounds;
+};
+
+static void step(struct fault_action *a);
+
+static void add_bound(struct resizes *z, uint64_t bytes)
+{
+    z->bound = realloc(z->bound, (z->n_bounds + 1) * sizeof *z->bound);
+    assert(z->bound);
+    z->bound[z->n_bounds++] = (struct bound){sim_now(z->run->world), bytes};
+}
+
+static uint64_t smallest(const struct resizes *z)
+{
+    return z->bound[z->n_bounds - 1].bytes;
+}
+
+static void again(struct resizes *z, uint64_t ns)
+{
+    fault_surely(z->run->faults, ns, step, 0, 0, 0);
+}
+
+static void on_done(void *user, int err, const char *text)
+{
+    struct order *o = user;
+    struct resizes *z = o->of;
+    struct trial *r = z->run;
+    if (z->order != o)
+        return; /* it was thought dead */
+    fault_tell(r, "resize to %llu: %s", (unsigned long long)o->bytes, text);
+    z->order = NULL;
+    if (err)
+        return;
+    MARK_IF(o->zeroed, "operator: the volume shrank");
+    MARK_IF(!o->zeroed, "operator: the volume grew");
+    if (o->zeroed)
+        history_written(r->history, sim_now(r->world), o->zeroed);
+    add_bound(z, o->bytes);
+    z->full = o->bytes == r->cluster->sizes.volume_bytes;
+}
+
+/* It is about to be asked: from now on clients may be refused, and cells be zero. */
+static void expect(struct resizes *z, struct order *o, const struct frontend *f)
+{
+    struct trial *r = z->run;
+    uint32_t first, n = cells_in_whole_blocks(&r->workload->cells, o->bytes, r->cluster->sizes.volume_bytes, &first);
+    if (n > 0)
+        o->zeroed = history_write(r->history, sim_now(r->world), f->session, first, n, true);
+    if (o->bytes < smallest(z))
+        add_bound(z, o->bytes);
+    z->full = false;
+}
+
+static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
+{
+    bool shrink = bytes < volume_export(f->volume)->size_bytes;
+    struct order *o = calloc(1, sizeof *o);
+    struct membership m = {.size_blocks = bytes / BLOCK_SIZE};
+    const char *text;
+    assert(o);
+    sim_bury(o);
+    *o = (struct order){.of = z, .bytes = bytes};
+    int rc = volume_members(f->volume, shrink ? MEMBERS_SHRINK : MEMBERS_GROW, &m, on_done, o, &text);
+    if (rc != -EINPROGRESS) {
+        MARK("operator: a resize is refused");
+        return;
+    }
+    fault_tell(z->run, "%s is asked to resize to %llu", f->host, (unsigned long long)bytes);
+    if (shrink)
+        expect(z, o, f);
+    z->shrinks -= shrink;
+    z->order = o;
+    z->asked = f;
+    z->starts = f->starts;
+    z->fenced = f->fenced;
+}
+
+static uint64_t choose_size(struct resizes *z)
+{
+    uint64_t full = z->run->cluster->sizes.volume_bytes;
+    if (z->over || z->shrinks == 0 || fault_chance(&z->g, 3))
+        return full;
+    return fault_draw(&z->g, 1, full / BLOCK_SIZE) * BLOCK_SIZE;
+}
+
+static void step(struct fault_action *a)
+{
+    struct trial *r = a->faults->run;
+    struct resizes *z = r->resizes;
+    if (r->cluster->broken || (z->over && z->full))
+        return;
+    struct frontend *f = z->asked;
+    if (z->order && (!f->reactor || f->starts != z->starts || f->fenced != z->fenced)) {
+        MARK("operator: a front end ends while it resizes");
+        z->order = NULL; /* nobody knows how it ended */
+    }
+    f = z->order ? NULL : cluster_serving(r->cluster, fault_draw(&z->g, 0, SIM_FRONTENDS - 1));
+    uint64_t bytes = choose_size(z);
+    if (f && !f->paused && !(z->full && bytes == r->cluster->sizes.volume_bytes))
+        ask(z, f, bytes);
+    again(z, z->order || z->over ? AGAIN_NS : fault_draw_log(&z->g, NS_PER_MS, r->scale.fault_ns / 4));
+}
+
+/* ---- the run ---- */
+
+void resizes_draw(struct faults *f)
+{
+    struct trial *r = f->run;
+    struct fault_rng g = fault_stream(f, UINT64_MAX - 5);
+    const struct run_options *o = r->options;
+    bool themed = f->theme == THEME_RESIZE;
+    if (!themed && (o->storms || f->theme != THEME_NONE || o->theme != THEME_DRAWN || !fault_chance(&g, 16)))
+        return;
+    struct resizes *z = calloc(1, sizeof *z);
+    assert(z);
+    r->resizes = z;
+    z->run = r;
+    z->g = g;
+    z->shrinks = (unsigned)fault_draw(&z->g, 1, SHRINKS_MAX);
+    if (fault_chance(&z->g, 2)) /* it was not always as large */
+        r->scale.sizes.created_bytes = fault_draw(&z->g, 1, r->scale.sizes.volume_bytes / BLOCK_SIZE) * BLOCK_SIZE;
+}
+
+void resizes_start(struct trial *r)
+{
+    struct resizes *z = r->resizes;
+    if (!z || r->cluster->broken)
+        return;
+    add_bound(z, cluster_created_bytes(r->cluster));
+    z->bound[0].since_ns = 0;
+    z->full = smallest(z) == r->cluster->sizes.volume_bytes;
+    again(z, fault_draw_log(&z->g, NS_PER_MS, r->scale.fault_ns / 2));
+}
+
+void resizes_stop(struct trial *r)
+{
+    if (r->resizes)
+        r->resizes->over = true;
+}
+
+bool resizes_are_idle(const struct trial *r)
+{
+    return !r->resizes || r->resizes->full;
+}
+
+bool resizes_may_refuse(const struct trial *r, uint64_t end, uint64_t since)
+{
+    const struct resizes *z = r->resizes;
+    for (unsigned i = z ? z->n_bounds : 0; i-- > 0;) {
+        if (z->bound[i].bytes < end)
+            return true;
+        if (z->bound[i].since_ns <= since)
+            break;
+    }
+    return false;
+}
+
+void resizes_free(struct trial *r)
+{
+    if (r->resizes)
+        free(r->resizes->bound);
+    free(r->resizes);
+    r->resizes = NULL;
+}

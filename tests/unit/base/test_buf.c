@@ -1,0 +1,342 @@
+/* The arena: size classes, the limit, reuse, memory given back. */
+#include <malloc.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+#include "base/util/buf.h"
+
+#define MIB (UINT64_C(1) << 20)
+
+static void test_classes(void **state)
+{
+    static const struct {
+        size_t len;
+        uint32_t cap;
+    } cases[] = {
+        {0, 256},           {1, 256},     {256, 256},    {257, 1024},    {1024, 1024},    {1025, 4096},       {4096, 4096},
+        {4097, 8192},       {8192, 8192}, {8193, 16384}, {65536, 65536}, {65537, 131072}, {1 << 20, 1 << 20}, {(1 << 20) + 1, 2 << 20},
+        {2 << 20, 2 << 20},
+    };
+    struct arena *a = arena_new(64 * MIB);
+    for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
+        struct buf *b = buf_alloc(a, cases[i].len);
+        assert_non_null(b);
+        assert_int_equal(b->cap, cases[i].cap);
+        assert_int_equal(b->refs, 1);
+        assert_int_equal(arena_used_bytes(a), b->cap);
+        if (b->cap >= BLOCK_SIZE)
+            assert_int_equal((uintptr_t)b->data % BLOCK_SIZE, 0);
+        memset(b->data, 0xaa, b->cap);
+        buf_unref(b);
+        assert_int_equal(arena_used_bytes(a), 0);
+    }
+    arena_free(a);
+}
+
+static void test_references(void **state)
+{
+    struct arena *a = arena_new(MIB);
+    struct buf *b = buf_alloc(a, 4096);
+    buf_ref(b);
+    buf_unref(b);
+    assert_int_equal(arena_used_bytes(a), 4096);
+    memset(b->data, 1, b->cap);
+    buf_unref(b);
+    buf_unref(NULL);
+    assert_int_equal(arena_used_bytes(a), 0);
+    arena_free(a);
+}
+
+static void test_limit_counts_capacity(void **state)
+{
+    struct arena *a = arena_new(3 * 4096);
+    struct buf *b[3];
+    assert_int_equal(arena_limit_bytes(a), 3 * 4096);
+    for (int i = 0; i < 3; i++)
+        assert_non_null(b[i] = buf_alloc(a, 1025)); /* a slice of 1025 costs the whole 4096 */
+    assert_null(buf_alloc(a, 1));
+    assert_null(buf_alloc(a, BUF_MAX_BYTES));
+    struct buf *must = buf_alloc_must(a, 2 * 4096);
+    assert_int_equal(arena_used_bytes(a), 5 * 4096);
+    buf_unref(b[0]);
+    assert_null(buf_alloc(a, 1)); /* still above it */
+    buf_unref(must);
+    assert_non_null(b[0] = buf_alloc(a, 4096));
+    assert_null(buf_alloc(a, 1));
+    for (int i = 0; i < 3; i++)
+        buf_unref(b[i]);
+    arena_free(a);
+}
+
+/* Random traffic over all classes against a model: no two buffers in use share a byte, and the sum is right. */
+static void traffic(bool huge_pages)
+{
+    struct arena *a = arena_new(32 * MIB);
+    if (huge_pages)
+        arena_use_huge_pages(a);
+    struct buf *live[512] = {0};
+    uint32_t stamp[512] = {0};
+    uint64_t used = 0;
+    uint32_t x = 12345;
+    for (uint32_t step = 1; step < 40000; step++) {
+        x = x * 1664525u + 1013904223u;
+        uint32_t i = x >> 23;
+        if (live[i]) {
+            struct buf *b = live[i];
+            uint32_t first, last;
+            memcpy(&first, b->data, sizeof first);
+            memcpy(&last, b->data + b->cap - sizeof last, sizeof last);
+            assert_int_equal(first, stamp[i]);
+            assert_int_equal(last, stamp[i]);
+            used -= b->cap;
+            buf_unref(b);
+            live[i] = NULL;
+        } else {
+            x = x * 1664525u + 1013904223u;
+            struct buf *b = buf_alloc(a, (x >> 8) % (1u << (8 + (x >> 24) % 14)));
+            if (b) {
+                used += b->cap;
+                memcpy(b->data, &step, sizeof step);
+                memcpy(b->data + b->cap - sizeof step, &step, sizeof step);
+            }
+            live[i] = b;
+            stamp[i] = step;
+        }
+        assert_int_equal(arena_used_bytes(a), used);
+        assert_true(used <= 32 * MIB);
+    }
+    for (size_t i = 0; i < ARRAY_LEN(live); i++)
+        buf_unref(live[i]);
+    arena_free(a);
+}
+
+static void test_traffic(void **state)
+{
+    traffic(false);
+}
+
+static void test_traffic_in_huge_pages(void **state)
+{
+    traffic(true);
+}
+
+/* Four times 512 KiB for buffers of one size, with one of them still in use; then of others: what is free of a chunk is used again, whatever it was
+ * cut into. */
+static void test_chunks_are_cut_anew(void **state)
+{
+    struct arena *a = arena_new(64 * MIB);
+    arena_use_huge_pages(a);
+    static struct buf *b[512];
+    for (size_t i = 0; i < ARRAY_LEN(b); i++)
+        b[i] = buf_alloc(a, 4096);
+    uint8_t *first = b[0]->data, *end = first + 2 * MIB;
+    assert_int_equal((uintptr_t)first % (2 * MIB), 0);
+    for (size_t i = 0; i < ARRAY_LEN(b); i++) {
+        assert_true(b[i]->data >= first && b[i]->data < end);
+        if (i != 7)
+            buf_unref(b[i]);
+    }
+    struct buf *large = buf_alloc(a, MIB), *half = buf_alloc(a, MIB / 2), *whole = buf_alloc(a, 2 * MIB);
+    assert_true(large->data > first && large->data < end && half->data > first && half->data < end);
+    assert_true(whole->data + 2 * MIB <= first || whole->data >= end);
+    assert_int_equal((uintptr_t)whole->data % (2 * MIB), 0);
+    memset(large->data, 1, MIB);
+    memset(half->data, 2, MIB / 2);
+    memset(b[7]->data, 3, 4096);
+    for (size_t i = 0; i < MIB; i++)
+        assert_int_equal(large->data[i], 1);
+    for (size_t i = 0; i < MIB / 2; i++)
+        assert_int_equal(half->data[i], 2);
+    buf_unref(b[7]);
+    buf_unref(large);
+    buf_unref(half);
+    buf_unref(whole);
+    arena_free(a);
+}
+
+/* The limit's worth of small buffers, then of larger ones, class after class: what is held must not become the sum over
+ * the classes. */
+#if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
+static uint64_t allocated(void)
+{
+    struct mallinfo2 m = mallinfo2();
+    return (uint64_t)m.uordblks + (uint64_t)m.hblkhd;
+}
+
+static void test_memory_comes_back(void **state)
+{
+    uint64_t before = allocated();
+    struct arena *a = arena_new(16 * MIB);
+    static struct buf *b[16 * MIB / 4096];
+    for (uint32_t size = 4096; size <= BUF_MAX_BYTES; size *= 2) {
+        size_t n = 16 * MIB / size;
+        for (size_t i = 0; i < n; i++)
+            assert_non_null(b[i] = buf_alloc(a, size));
+        assert_null(buf_alloc(a, 1));
+        assert_true(allocated() - before < 18 * MIB);
+        for (size_t i = 0; i < n; i++)
+            buf_unref(b[i]);
+    }
+    arena_free(a);
+    assert_true(allocated() - before < MIB / 4);
+}
+
+/* Much was needed once. Some is needed now and then, and that stays. */
+static void test_what_is_not_needed_is_given_back(void **state)
+{
+    uint64_t before = allocated(), held;
+    struct arena *a = arena_new(256 * MIB);
+    static struct buf *b[128 * MIB / 4096];
+    for (size_t i = 0; i < ARRAY_LEN(b); i++)
+        assert_non_null(b[i] = buf_alloc(a, 4096));
+    for (size_t i = 0; i < ARRAY_LEN(b); i++)
+        buf_unref(b[i]);
+    for (unsigned s = 0; s < 600; s++) {
+        for (size_t i = 0; i < 16 * MIB / 4096; i++)
+            assert_non_null(b[i] = buf_alloc(a, 4096));
+        for (size_t i = 0; i < 16 * MIB / 4096; i++)
+            buf_unref(b[i]);
+        held = allocated() - before;
+        assert_true(held > (s < 10 ? 100 : 16) * MIB);
+        arena_settle(a);
+    }
+    assert_true(held < 24 * MIB);
+    arena_free(a);
+}
+#else
+static void test_what_is_not_needed_is_given_back(void **state)
+{
+    print_message("SKIP: a sanitizer's allocator does not say what is allocated\n");
+    skip();
+}
+
+static void test_memory_comes_back(void **state)
+{
+    print_message("SKIP: a sanitizer's allocator does not say what is allocated\n");
+    skip();
+}
+#endif
+
+/* After a burst of large buffers, small ones that come and go as a replica's overlay does: up to 48 MiB, most of it freed at once, and
+ * some that stays. What is held comes down to what is needed, though the burst left those that stay all over its memory. */
+static void test_few_buffers_do_not_hold_much_memory(void **state)
+{
+    enum { N = 48 * MIB / 4096 };
+    struct arena *a = arena_new(256 * MIB);
+    arena_use_huge_pages(a);
+    static struct buf *b[N], *large[96];
+    uint32_t x = 1;
+    for (size_t i = 0; i < ARRAY_LEN(large); i++)
+        assert_non_null(large[i] = buf_alloc(a, MIB));
+    for (unsigned second = 0; second < 400; second++) {
+        for (size_t i = 0; i < N; i++) {
+            if (!b[i])
+                assert_non_null(b[i] = buf_alloc(a, 4096));
+            if (second == 0 && i % (N / ARRAY_LEN(large)) == 0)
+                buf_unref(large[i / (N / ARRAY_LEN(large))]);
+        }
+        for (size_t i = 0; i < N; i++) {
+            x = x * 1664525u + 1013904223u;
+            if (x >> 28) { /* 15 of 16 */
+                buf_unref(b[i]);
+                b[i] = NULL;
+            }
+        }
+        arena_settle(a);
+    }
+    assert_true(arena_held_bytes(a) >= arena_used_bytes(a));
+    assert_true(arena_held_bytes(a) < 54 * MIB);
+    for (size_t i = 0; i < N; i++)
+        buf_unref(b[i]);
+    arena_free(a);
+}
+
+/* Small buffers of which each is replaced as soon as it is freed, at random, so that no slab ever becomes idle by itself. */
+struct churn {
+    struct arena *arena;
+    struct buf *buf[32 * MIB / 4096];
+    uint32_t x;
+};
+
+static void churn_second(struct churn *c)
+{
+    for (size_t n = 0; n < ARRAY_LEN(c->buf); n++) {
+        c->x = c->x * 1664525u + 1013904223u;
+        struct buf **b = &c->buf[(c->x >> 8) % ARRAY_LEN(c->buf)];
+        buf_unref(*b);
+        assert_non_null(*b = buf_alloc(c->arena, 4096));
+    }
+    arena_settle(c->arena);
+}
+
+/* Large buffers take three quarters of each chunk for a moment, and leave the small ones one slab in each. */
+static void churn_burst(struct churn *c)
+{
+    enum { LARGE = 512 << 10, SMALL_IN_LARGE = LARGE / 4096 };
+    static struct buf *large[3 * ARRAY_LEN(c->buf) / SMALL_IN_LARGE];
+    size_t n = 0;
+    for (size_t i = 0; i < ARRAY_LEN(c->buf); i++)
+        buf_unref(c->buf[i]);
+    for (size_t i = 0; i < ARRAY_LEN(c->buf); i++) {
+        for (size_t k = 0; k < 3 && i % SMALL_IN_LARGE == 0; k++)
+            assert_non_null(large[n++] = buf_alloc(c->arena, LARGE));
+        assert_non_null(c->buf[i] = buf_alloc(c->arena, 4096));
+    }
+    while (n)
+        buf_unref(large[--n]);
+}
+
+/* Memory is what it was soon after the burst is forgotten; and a burst that comes while chunks drain takes those, not more. */
+static void test_chunks_drain(void **state)
+{
+    static struct churn c = {.x = 1};
+    c.arena = arena_new(256 * MIB);
+    arena_use_huge_pages(c.arena);
+    churn_burst(&c);
+    uint64_t most = arena_held_bytes(c.arena);
+    assert_int_equal(most, 128 * MIB);
+    for (unsigned second = 0; second < 63; second++)
+        churn_second(&c);
+    churn_burst(&c);
+    assert_int_equal(arena_held_bytes(c.arena), most);
+    for (unsigned second = 0; second < 80; second++)
+        churn_second(&c);
+    assert_in_range(arena_held_bytes(c.arena), 32 * MIB, 38 * MIB);
+    for (size_t i = 0; i < ARRAY_LEN(c.buf); i++)
+        buf_unref(c.buf[i]);
+    arena_free(c.arena);
+}
+
+/* A crashed process's arena goes with what is in use. The leak sanitizer sees whether it does. */
+static void test_drop(void **state)
+{
+    struct arena *a = arena_new(16 * MIB);
+    for (int i = 0; i < 100; i++)
+        assert_non_null(buf_alloc(a, 100u * (unsigned)i));
+    assert_non_null(buf_alloc(a, BUF_MAX_BYTES));
+    arena_drop(a);
+    arena_drop(NULL);
+    arena_free(NULL);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_classes),
+        cmocka_unit_test(test_references),
+        cmocka_unit_test(test_limit_counts_capacity),
+        cmocka_unit_test(test_traffic),
+        cmocka_unit_test(test_traffic_in_huge_pages),
+        cmocka_unit_test(test_chunks_are_cut_anew),
+        cmocka_unit_test(test_memory_comes_back),
+        cmocka_unit_test(test_what_is_not_needed_is_given_back),
+        cmocka_unit_test(test_few_buffers_do_not_hold_much_memory),
+        cmocka_unit_test(test_chunks_drain),
+        cmocka_unit_test(test_drop),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,45 @@
+/* The filter that keeps repeated failures out of the log. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stdio.h>
+
+#include <cmocka.h>
+
+#include "base/io/error.h"
+
+static void alternating_causes_are_admitted_once_each(void **state)
+{
+    struct error_filter f = {0};
+    for (uint64_t s = 0; s < 1000; s++)
+        assert_int_equal(error_filter_admits(&f, s * NS_PER_S, s % 2 ? "timed out" : "no route to host"), s < 2);
+    assert_true(error_filter_admits(&f, 1000 * NS_PER_S, "refused"));
+}
+
+static void a_cause_that_returns_after_a_pause_is_admitted_again(void **state)
+{
+    struct error_filter f = {0};
+    assert_true(error_filter_admits(&f, 0, "refused"));
+    assert_true(error_filter_admits(&f, ERROR_FILTER_FORGET_NS, "refused"));
+}
+
+static void a_full_filter_forgets_the_oldest_cause(void **state)
+{
+    struct error_filter f = {0};
+    char text[16];
+    for (unsigned i = 0; i <= ERROR_FILTER_CAUSES; i++) {
+        snprintf(text, sizeof text, "cause %u", i);
+        assert_true(error_filter_admits(&f, i, text));
+    }
+    assert_false(error_filter_admits(&f, 100, "cause 1"));
+    assert_true(error_filter_admits(&f, 101, "cause 0"));
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(alternating_causes_are_admitted_once_each),
+        cmocka_unit_test(a_cause_that_returns_after_a_pause_is_admitted_again),
+        cmocka_unit_test(a_full_filter_forgets_the_oldest_cause),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

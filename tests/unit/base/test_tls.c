@@ -1,0 +1,532 @@
+/* TLS on connections of the real reactor, with OpenSSL's own client at the other end: who is let in, as whom, and what becomes of those who are not. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <cmocka.h>
+
+#include <errno.h>
+#include <openssl/err.h>
+#include <openssl/pem.h>
+#include <openssl/ssl.h>
+#include <poll.h>
+#include <pthread.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+
+#include "tests/lib/base/tls_fixture.h"
+
+/* ---- the client, in a thread of its own ---- */
+
+struct caller {
+    const char *party; /* whose certificate it shows, a path below the program's directory; NULL: none */
+    int version;       /* 0: the best */
+    const char *psk;   /* a name to ask for, with the key of 16 times key_byte */
+    uint8_t key_byte;
+    const char *suites; /* of TLS 1.3; NULL: all */
+    const char *raw;    /* says this instead of a handshake ... */
+    size_t raw_len;
+    bool hangs; /* ... and then waits for whatever the server does */
+    bool deaf;  /* reads no answer, says something that is no record, and waits for the end */
+    /* out */
+    bool greeted; /* "hello" went there and came back */
+    pthread_t thread;
+};
+
+static struct caller *current; /* OpenSSL's callbacks know no better */
+
+static unsigned give_key(SSL *ssl, const char *hint, char *name, unsigned name_max, unsigned char *key, unsigned key_max)
+{
+    snprintf(name, name_max, "%s", current->psk);
+    memset(key, current->key_byte, 16);
+    return 16;
+}
+
+/* A key of TLS 1.3 for a suite that the server's keys are not for. */
+static int give_session(SSL *ssl, const EVP_MD *md, const unsigned char **id, size_t *id_len, SSL_SESSION **session)
+{
+    uint8_t key[48];
+    memset(key, current->key_byte, sizeof key);
+    const unsigned char aes256[] = {0x13, 0x02};
+    SSL_SESSION *s = SSL_SESSION_new();
+    assert_true(SSL_SESSION_set1_master_key(s, key, sizeof key) && SSL_SESSION_set_cipher(s, SSL_CIPHER_find(ssl, aes256)) &&
+                SSL_SESSION_set_protocol_version(s, TLS1_3_VERSION));
+    *id = (const unsigned char *)current->psk;
+    *id_len = strlen(current->psk);
+    *session = s;
+    return 1;
+}
+
+static SSL_CTX *caller_context(const struct caller *c)
+{
+    char path[300];
+    SSL_CTX *ctx = SSL_CTX_new(TLS_client_method());
+    SSL_CTX_set_cipher_list(ctx, "ALL:@SECLEVEL=0");
+    if (c->version) {
+        SSL_CTX_set_min_proto_version(ctx, c->version);
+        SSL_CTX_set_max_proto_version(ctx, c->version);
+    }
+    if (c->suites) {
+        SSL_CTX_set_ciphersuites(ctx, c->suites);
+        SSL_CTX_set_psk_use_session_callback(ctx, give_session);
+    } else if (c->psk) {
+        SSL_CTX_set_psk_client_callback(ctx, give_key);
+    }
+    if (c->party) {
+        snprintf(path, sizeof path, "%s/client-cert.pem", in_dir(c->party));
+        assert_int_equal(SSL_CTX_use_certificate_file(ctx, path, SSL_FILETYPE_PEM), 1);
+        snprintf(path, sizeof path, "%s/client-key.pem", in_dir(c->party));
+        assert_int_equal(SSL_CTX_use_PrivateKey_file(ctx, path, SSL_FILETYPE_PEM), 1);
+    }
+    return ctx;
+}
+
+static void speak(struct caller *c, int fd)
+{
+    char back[5] = "";
+    SSL_CTX *ctx = caller_context(c);
+    SSL *ssl = SSL_new(ctx);
+    SSL_set_fd(ssl, fd);
+    c->greeted = SSL_connect(ssl) == 1 && SSL_write(ssl, "hello", 5) == 5;
+    if (c->greeted && c->deaf) {
+        poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, -1);
+        (void)!send(fd, "no record", 9, MSG_NOSIGNAL);
+        poll(&(struct pollfd){.fd = fd}, 1, -1);
+    }
+    c->greeted = c->greeted && !c->deaf && SSL_read(ssl, back, 5) == 5 && memcmp(back, "hello", 5) == 0;
+    SSL_free(ssl);
+    SSL_CTX_free(ctx);
+}
+
+static void *call(void *arg)
+{
+    struct caller *c = arg;
+    struct sockaddr_un un = {.sun_family = AF_UNIX};
+    char byte[64];
+    snprintf(un.sun_path, sizeof un.sun_path, "%s", in_dir("socket"));
+    int fd = socket(AF_UNIX, SOCK_STREAM, 0);
+    if (connect(fd, (struct sockaddr *)&un, sizeof un) < 0)
+        return NULL;
+    if (c->raw) {
+        (void)!send(fd, c->raw, c->raw_len, MSG_NOSIGNAL);
+        while (c->hangs && recv(fd, byte, sizeof byte, 0) > 0)
+            ;
+    } else {
+        speak(c, fd);
+    }
+    close(fd);
+    return NULL;
+}
+
+/* ---- the server ---- */
+
+static struct tls *credentials;
+static struct listener *listener;
+static struct tls_identity seen;
+static char why[200];
+static int closed_err;
+static unsigned n_closed, n_heard;
+static uint32_t more; /* so many bytes follow the answer */
+
+static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
+{
+    assert_non_null(c->identity);
+    seen = *c->identity;
+    n_heard++;
+    static const uint8_t zeroes[16 << 20];
+    assert_true(more <= sizeof zeroes);
+    conn_send(c, (struct segment[]){{.ptr = data, .len = (uint32_t)len}, {.ptr = zeroes, .len = more}}, 2);
+    return len;
+}
+
+static void on_closed(struct conn *c, int err)
+{
+    closed_err = err;
+    snprintf(why, sizeof why, "%s", c->why ? c->why : "");
+    n_closed++;
+    reactor->stopping = true;
+}
+
+static const struct conn_handler handler = {.on_data = on_data, .on_closed = on_closed};
+
+static void on_accept(struct listener *l, struct conn *c)
+{
+    c->handler = &handler;
+    conn_start_tls(c, credentials);
+}
+
+static void serve(struct tls *t)
+{
+    char address[300];
+    credentials = t;
+    snprintf(address, sizeof address, "unix:%s", in_dir("socket"));
+    assert_int_equal(io_listen(reactor, address, on_accept, NULL, &listener), 0);
+}
+
+static void end(void)
+{
+    listener_close(listener);
+    reactor->stopping = true;
+    assert_int_equal(uring_reactor_run(reactor), 0);
+    tls_free(credentials);
+}
+
+/* One client from its beginning to its end. */
+static void take_call(struct caller *c)
+{
+    memset(&seen, 0, sizeof seen);
+    current = c;
+    pthread_create(&c->thread, NULL, call, c);
+    run();
+    pthread_join(c->thread, NULL);
+}
+
+static void expect_refusal(struct caller c, const char *text)
+{
+    n_heard = 0;
+    take_call(&c);
+    assert_false(c.greeted);
+    assert_int_equal(n_heard, 0);
+    assert_int_equal(closed_err, -EPROTO);
+    if (!strstr(why, text))
+        fail_msg("\"%s\" does not say \"%s\"", why, text);
+}
+
+static struct tls *nbd_credentials(bool any_client)
+{
+    char dir[200], keys[200], text[TLS_WHY_MAX];
+    snprintf(dir, sizeof dir, "%s/server", in_dir("pki"));
+    snprintf(keys, sizeof keys, "%s", in_dir("keys.psk"));
+    FILE *f = fopen(keys, "w");
+    fprintf(f, "# made for a test\nother:00ff\n\r\n#%1000s\nbackup:%s\r\n", "a long comment", "abababababababababababababababab");
+    fclose(f);
+    struct tls_options o = {.certificates = dir, .psk_file = keys, .any_client = any_client};
+    struct tls *t = NULL;
+    if (tls_new(&o, &t, text) < 0)
+        fail_msg("%s", text);
+    return t;
+}
+
+/* ---- who is let in ---- */
+
+static void certificates_say_who_it_is(void **state)
+{
+    serve(nbd_credentials(false));
+    for (int version = TLS1_2_VERSION; version <= TLS1_3_VERSION; version++) {
+        struct caller c = {.party = "pki/app-1", .version = version};
+        take_call(&c);
+        assert_true(c.greeted);
+        assert_string_equal(seen.subject, "CN=app-1,OU=client");
+        assert_string_equal(seen.name, "app-1");
+        assert_string_equal(seen.unit, "client");
+        assert_string_equal(seen.psk, "");
+        assert_non_null(strstr(seen.how, version == TLS1_2_VERSION ? "TLSv1.2" : "TLSv1.3, TLS_AES_128_GCM_SHA256"));
+        assert_int_equal(closed_err, 0);
+    }
+    expect_refusal((struct caller){.party = "pki/app-1", .version = TLS1_1_VERSION}, "unsupported protocol");
+    end();
+}
+
+static void keys_say_who_it_is(void **state)
+{
+    serve(nbd_credentials(false));
+    for (int version = TLS1_2_VERSION; version <= TLS1_3_VERSION; version++) {
+        struct caller c = {.psk = "backup", .key_byte = 0xab, .version = version};
+        take_call(&c);
+        if (!c.greeted)
+            fail_msg("with version 0x%x: %s", version, why);
+        assert_string_equal(seen.psk, "backup");
+        assert_string_equal(seen.subject, "");
+        expect_refusal((struct caller){.psk = "backup", .key_byte = 0xac, .version = version}, "");
+        expect_refusal((struct caller){.psk = "nobody", .key_byte = 0xab, .version = version}, "");
+    }
+    end();
+}
+
+/* The handshake goes on without the key that was asked for: then nobody has it. */
+static void a_name_without_its_key_is_nobodys(void **state)
+{
+    serve(nbd_credentials(true));
+    struct caller c = {.psk = "backup", .key_byte = 0x11, .suites = "TLS_AES_256_GCM_SHA384"};
+    take_call(&c);
+    assert_true(c.greeted);
+    assert_string_equal(seen.psk, "");
+    assert_string_equal(seen.subject, "");
+    end();
+}
+
+static void a_cluster_takes_only_its_own(void **state)
+{
+    serve(tls_of("replica-1"));
+    struct caller good = {.party = "pki/replica-1"};
+    take_call(&good);
+    assert_true(good.greeted);
+    assert_string_equal(seen.unit, "replica");
+    expect_refusal((struct caller){.party = "pki/replica-1", .version = TLS1_2_VERSION}, "TLS");
+    expect_refusal((struct caller){.party = NULL}, "neither a certificate nor a known key");
+    expect_refusal((struct caller){.party = "foreign/replica-1"}, "certificate is not accepted");
+    expect_refusal((struct caller){.party = "pki/expired"}, "certificate has expired");
+    expect_refusal((struct caller){.psk = "backup", .key_byte = 0xab}, "neither a certificate");
+    end();
+}
+
+/* ---- who is no client ---- */
+
+static void what_is_no_handshake_ends_it(void **state)
+{
+    static const char hello[] = "NBDMAGICIHAVEOPT\0\3............................";
+    static const uint8_t half[] = {22, 3, 1, 1, 0, 1, 0, 0, 0xfc, 3, 3, 1, 2, 3};
+    static uint8_t empty_records[5 * 50];
+    static const uint8_t huge_record[] = {22, 3, 1, 0xff, 0xff, 1, 0, 0xff, 0xff};
+    static char zeroes[200000];
+    for (size_t i = 0; i < sizeof empty_records; i += 5)
+        memcpy(empty_records + i, "\x16\3\1\0", 5);
+    serve(tls_of("replica-1"));
+    expect_refusal((struct caller){.raw = hello, .raw_len = sizeof hello, .hangs = true}, "does not speak TLS");
+    expect_refusal((struct caller){.raw = "GET / HTTP/1.1\r\n\r\n", .raw_len = 18, .hangs = true}, "does not speak TLS");
+    expect_refusal((struct caller){.raw = (const char *)half, .raw_len = sizeof half}, "closed the connection where TLS begins");
+    expect_refusal((struct caller){.raw = "", .raw_len = 0}, "closed the connection where TLS begins");
+    expect_refusal((struct caller){.raw = (const char *)empty_records, .raw_len = sizeof empty_records, .hangs = true}, "");
+    expect_refusal((struct caller){.raw = (const char *)huge_record, .raw_len = sizeof huge_record, .hangs = true}, "");
+    expect_refusal((struct caller){.raw = zeroes, .raw_len = sizeof zeroes}, "");
+    end();
+}
+
+static void garbage_of_any_kind_ends_it(void **state)
+{
+    uint8_t noise[600];
+    uint64_t x = 88172645463325252u;
+    serve(tls_of("replica-1"));
+    for (unsigned i = 0; i < 300; i++) {
+        size_t len = 1 + i * 2 % sizeof noise;
+        for (size_t k = 0; k < len; k++) {
+            x ^= x << 13, x ^= x >> 7, x ^= x << 17;
+            noise[k] = (uint8_t)x;
+        }
+        if (i % 2) { /* at least a record's and a ClientHello's beginning */
+            const uint8_t begin[] = {22, 3, 1, (uint8_t)((len - 5) >> 8), (uint8_t)(len - 5), 1, 0, (uint8_t)((len - 9) >> 8), (uint8_t)(len - 9), 3, 3};
+            memcpy(noise, begin, len < sizeof begin ? len : sizeof begin);
+        }
+        expect_refusal((struct caller){.raw = (const char *)noise, .raw_len = len}, "");
+    }
+    end();
+}
+
+/* One that says nothing more costs nobody else anything. */
+static void a_handshake_that_stops_holds_nobody_up(void **state)
+{
+    static const uint8_t half[] = {22, 3, 1, 1, 0, 1, 0, 0, 0xfc, 3, 3, 1, 2, 3};
+    struct caller quiet = {.raw = (const char *)half, .raw_len = sizeof half, .hangs = true}, good = {.party = "pki/replica-1"};
+    serve(tls_of("replica-1"));
+    n_closed = 0;
+    pthread_create(&quiet.thread, NULL, call, &quiet);
+    take_call(&good);
+    assert_true(good.greeted);
+    assert_int_equal(n_closed, 1);
+    listener_close(listener);
+    uring_reactor_free(reactor); /* closes it */
+    pthread_join(quiet.thread, NULL);
+    tls_free(credentials);
+    assert_int_equal(setup_reactor(state), 0);
+}
+
+/* The alert would wait behind what the peer does not take. */
+static void who_takes_nothing_does_not_outlive_a_failure(void **state)
+{
+    struct caller c = {.party = "pki/replica-1", .deaf = true};
+    serve(tls_of("replica-1"));
+    more = 16 << 20;
+    take_call(&c);
+    more = 0;
+    assert_int_equal(closed_err, -EPROTO);
+    end();
+}
+
+/* ---- files ---- */
+
+static void new_files_count_for_new_connections(void **state)
+{
+    char text[TLS_WHY_MAX];
+    serve(tls_of("renewed"));
+    assert_in_range(tls_days_left(credentials, TLS_CERTIFICATE), 2, 3);
+    struct caller c = {.party = "pki/replica-1"};
+    assert_int_equal(make_party("pki", "replica", "renewed", 9), 0);
+    assert_int_equal(tls_reload(credentials, text), 0);
+    assert_in_range(tls_days_left(credentials, TLS_CERTIFICATE), 8, 9);
+    take_call(&c);
+    assert_true(c.greeted);
+    /* Half a file: all stays as it was. */
+    char path[300];
+    snprintf(path, sizeof path, "%s/renewed/server-cert.pem", in_dir("pki"));
+    assert_int_equal(truncate(path, 100), 0);
+    assert_true(tls_reload(credentials, text) < 0);
+    assert_non_null(strstr(text, path));
+    take_call(&c);
+    assert_true(c.greeted);
+    end();
+}
+
+static void copy_to_end(const char *from, const char *to)
+{
+    char text[8192], path[300];
+    snprintf(path, sizeof path, "%s", in_dir(from));
+    FILE *f = fopen(path, "r"), *t = fopen(in_dir(to), "a");
+    assert_true(f && t);
+    size_t n = fread(text, 1, sizeof text, f);
+    assert_int_equal(fwrite(text, 1, n, t), n);
+    fclose(f);
+    fclose(t);
+}
+
+/* As docs/tls.md says to do it: for a while both count. */
+static void one_authority_takes_over_from_another(void **state)
+{
+    char text[TLS_WHY_MAX];
+    struct caller old = {.party = "pki/replica-1"}, new = {.party = "foreign/replica-1"};
+    serve(tls_of("heir"));
+    assert_in_range(tls_days_left(credentials, TLS_AUTHORITY), 9, 10);
+    expect_refusal(new, "certificate is not accepted");
+    copy_to_end("foreign/ca-cert.pem", "pki/heir/ca-cert.pem");
+    assert_int_equal(tls_reload(credentials, text), 0);
+    assert_in_range(tls_days_left(credentials, TLS_AUTHORITY), 4, 5);
+    take_call(&old);
+    take_call(&new);
+    assert_true(old.greeted && new.greeted);
+    end();
+}
+
+/* An empty list of what the authority has revoked, good for so many days. */
+static void make_list(int days)
+{
+    FILE *k = fopen(in_dir("pki/ca-key.pem"), "r"), *c = fopen(in_dir("pki/ca-cert.pem"), "r"), *to = fopen(in_dir("pki/heir/ca-crl.pem"), "w");
+    assert_true(k && c && to);
+    EVP_PKEY *key = PEM_read_PrivateKey(k, NULL, NULL, NULL);
+    X509 *ca = PEM_read_X509(c, NULL, NULL, NULL);
+    X509_CRL *list = X509_CRL_new();
+    ASN1_TIME *begin = X509_gmtime_adj(NULL, -30 * 86400L), *until = X509_gmtime_adj(NULL, days * 86400L);
+    assert_true(X509_CRL_set_version(list, X509_CRL_VERSION_2) && X509_CRL_set_issuer_name(list, X509_get_subject_name(ca)) &&
+                X509_CRL_set1_lastUpdate(list, begin) && X509_CRL_set1_nextUpdate(list, until) && X509_CRL_sign(list, key, EVP_sha256()) &&
+                PEM_write_X509_CRL(to, list));
+    ASN1_TIME_free(begin);
+    ASN1_TIME_free(until);
+    X509_CRL_free(list);
+    X509_free(ca);
+    EVP_PKEY_free(key);
+    fclose(k);
+    fclose(c);
+    fclose(to);
+}
+
+static void a_list_that_has_ended_lets_nobody_in(void **state)
+{
+    char text[TLS_WHY_MAX];
+    struct caller c = {.party = "pki/replica-1"};
+    make_list(7);
+    serve(tls_of("heir"));
+    assert_in_range(tls_days_left(credentials, TLS_REVOCATIONS), 6, 7);
+    take_call(&c);
+    assert_true(c.greeted);
+    make_list(-1);
+    assert_int_equal(tls_reload(credentials, text), 0);
+    assert_true(tls_days_left(credentials, TLS_REVOCATIONS) < 0);
+    expect_refusal(c, "CRL has expired");
+    end();
+    assert_int_equal(unlink(in_dir("pki/heir/ca-crl.pem")), 0);
+}
+
+static void no_certificate_outlives_its_authority(void **state)
+{
+    assert_int_equal(make_party("pki", "replica", "late", 1000), 0);
+    struct tls *t = tls_of("late");
+    assert_in_range(tls_days_left(t, TLS_CERTIFICATE), 9, 10);
+    assert_int_equal(tls_days_left(t, TLS_REVOCATIONS), INT64_MAX);
+    tls_free(t);
+    struct why text;
+    struct pki_request r = {.kind = pki_find_kind("replica"), .name = "late", .days = 5};
+    assert_int_equal(pki_init(in_dir("ended"), -1, &text), 0);
+    assert_int_equal(pki_issue(in_dir("ended"), &r, &text), -1);
+    assert_non_null(strstr(text.text, "the authority has ended"));
+}
+
+/* Files that are being replaced one by one are missing for a moment. */
+static void who_is_connected_to_keeps_its_certificate(void **state)
+{
+    char text[TLS_WHY_MAX], path[300], away[310], dir[300];
+    struct caller c = {.party = "pki/replica-1"};
+    snprintf(path, sizeof path, "%s/replica-1/server-cert.pem", in_dir("pki"));
+    snprintf(away, sizeof away, "%s.old", path);
+    serve(tls_of("replica-1"));
+    assert_int_equal(rename(path, away), 0);
+    assert_int_equal(tls_reload(credentials, text), -ENOENT);
+    assert_non_null(strstr(text, path));
+    take_call(&c);
+    assert_true(c.greeted);
+    end();
+    /* Nor does anything that is connected to begin without one. */
+    struct tls_options o = {.certificates = dir, .cluster = true};
+    struct tls *t = NULL;
+    snprintf(dir, sizeof dir, "%s/replica-1", in_dir("pki"));
+    assert_int_equal(tls_new(&o, &t, text), -ENOENT);
+    o.connects_alone = true;
+    assert_int_equal(tls_new(&o, &t, text), 0);
+    tls_free(t);
+    assert_int_equal(rename(away, path), 0);
+}
+
+static void wrong_files_are_named(void **state)
+{
+    static const struct {
+        const char *text, *says;
+    } keys[] = {{"", "there is no key"}, {"name\n", ":1: a key is NAME:HEX"},
+                {"a:00\nb:0\n", ":2:"},  {"a:0x12\n", ":1:"},
+                {":00\n", ":1:"},        {"a:00\n\r\nb:00\na:01\n", ":4: the key a for the second time"}};
+    char text[TLS_WHY_MAX], path[300];
+    struct tls *t = NULL;
+    snprintf(path, sizeof path, "%s", in_dir("bad.psk"));
+    struct tls_options o = {.psk_file = path};
+    assert_int_equal(tls_new(&o, &t, text), -ENOENT);
+    assert_non_null(strstr(text, "bad.psk: No such file"));
+    for (size_t i = 0; i < ARRAY_LEN(keys); i++) {
+        FILE *f = fopen(path, "w");
+        fputs(keys[i].text, f);
+        fclose(f);
+        assert_int_equal(tls_new(&o, &t, text), -EINVAL);
+        assert_non_null(strstr(text, keys[i].says));
+    }
+    struct tls_options missing = {.certificates = "/nowhere"};
+    assert_int_equal(tls_new(&missing, &t, text), -ENOENT);
+    assert_string_equal(text, "/nowhere/server-cert.pem: No such file or directory");
+    assert_null(t);
+}
+
+static int make_files(void **state)
+{
+    struct why text;
+    return make_dir(state) || make_authority("replica", "replica-1") || make_party("pki", "client", "app-1", 5) || make_party("pki", "frontend", "server", 5) ||
+           make_party("pki", "replica", "expired", -1) || make_party("pki", "replica", "renewed", 3) || make_party("pki", "replica", "heir", 5) ||
+           pki_init(in_dir("foreign"), 5, &text) || make_party("foreign", "replica", "replica-1", 5);
+}
+
+#define TEST(f) cmocka_unit_test_setup_teardown(f, setup_reactor, teardown_reactor)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(certificates_say_who_it_is),
+        TEST(keys_say_who_it_is),
+        TEST(a_name_without_its_key_is_nobodys),
+        TEST(a_cluster_takes_only_its_own),
+        TEST(what_is_no_handshake_ends_it),
+        TEST(garbage_of_any_kind_ends_it),
+        TEST(a_handshake_that_stops_holds_nobody_up),
+        TEST(who_takes_nothing_does_not_outlive_a_failure),
+        TEST(new_files_count_for_new_connections),
+        TEST(one_authority_takes_over_from_another),
+        TEST(a_list_that_has_ended_lets_nobody_in),
+        TEST(no_certificate_outlives_its_authority),
+        TEST(who_is_connected_to_keeps_its_certificate),
+        TEST(wrong_files_are_named),
+    };
+    signal(SIGPIPE, SIG_IGN);
+    return cmocka_run_group_tests(tests, make_files, remove_dir);
+}

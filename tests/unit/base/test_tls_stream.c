@@ -1,0 +1,323 @@
+/* Tests base/tls/stream.c against a plain OpenSSL peer in every TLS 1.3 cipher suite, including
+ * forged records, and the keys that base/tls/ktls.c derives. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <cmocka.h>
+
+#include <linux/tls.h>
+#include <netinet/in.h>
+#include <openssl/err.h>
+#include <openssl/ssl.h>
+
+#include "base/tls/ktls.h"
+#include "base/tls/stream.h"
+#include "tests/lib/base/tls_fixture.h"
+
+#define DATA_MAX 40000
+#define HEADER_BYTES 5
+#define TAG_BYTES 16
+#define OVERHEAD (HEADER_BYTES + 1 + TAG_BYTES) /* of a record; the 1 is the content type */
+
+static const char *suite;
+static uint8_t fragments; /* what the peer asks for */
+static struct tls *credentials;
+static struct tls_stream *ours;
+static SSL *peer;
+static struct tls_secrets secrets;
+static unsigned key_updates; /* that the peer has received */
+
+static void count_key_updates(int sent, int version, int type, const void *message, size_t len, SSL *ssl, void *arg)
+{
+    key_updates += !sent && type == SSL3_RT_HANDSHAKE && *(const uint8_t *)message == SSL3_MT_KEY_UPDATE;
+}
+
+static void to_peer(void)
+{
+    BIO_write(SSL_get_rbio(peer), ours->out + ours->out_at, (int)tls_stream_unsent(ours));
+    tls_stream_sent(ours, tls_stream_unsent(ours));
+}
+
+/* What the peer has said comes in pieces of `piece` bytes, and is read in those of `bite`. */
+static size_t from_peer(uint8_t *to, size_t piece, size_t bite)
+{
+    uint8_t *exact = malloc(bite); /* for the sanitizer */
+    size_t got = 0, room;
+    while (!ours->failed && !ours->ended && BIO_pending(SSL_get_wbio(peer))) {
+        uint8_t *space = tls_stream_space(ours, &room);
+        tls_stream_came(ours, (size_t)BIO_read(SSL_get_wbio(peer), space, (int)(piece < room ? piece : room)));
+        for (size_t n; (n = tls_stream_read(ours, exact, bite)); got += n)
+            memcpy(to + got, exact, n);
+    }
+    free(exact);
+    return got;
+}
+
+static size_t hear_all(void)
+{
+    static uint8_t heard[DATA_MAX];
+    return from_peer(heard, SIZE_MAX, DATA_MAX);
+}
+
+static void begin(bool server)
+{
+    ours = tls_stream_new(credentials, server);
+    peer = tls_session(credentials, !server);
+    SSL_set_bio(peer, BIO_new(BIO_s_mem()), BIO_new(BIO_s_mem()));
+    assert_true(SSL_set_ciphersuites(peer, suite) && tls_session_want_secrets(peer, &secrets));
+    SSL_set_tlsext_max_fragment_length(peer, fragments);
+    assert_int_equal(tls_stream_open(ours), 0);
+    tls_stream_read(ours, NULL, 0);
+    for (unsigned i = 0; i < 3; i++) {
+        to_peer();
+        SSL_do_handshake(peer);
+        assert_int_equal(hear_all(), 0);
+    }
+    assert_non_null(strstr(ours->identity.how, suite));
+    key_updates = 0;
+    SSL_set_msg_callback(peer, count_key_updates);
+}
+
+static void end(void)
+{
+    tls_stream_free(ours);
+    SSL_free(peer);
+}
+
+static void expect_to_go(size_t len, size_t cut)
+{
+    uint8_t said[DATA_MAX], heard[DATA_MAX];
+    pattern_at(said, len, cut, 1);
+    cut %= len;
+    const struct iovec iov[] = {{said, cut / 2}, {said + cut / 2, cut - cut / 2}, {said, 0}, {said + cut, len - cut}};
+    assert_int_equal(tls_stream_write(ours, iov, ARRAY_LEN(iov)), len);
+    to_peer();
+    for (size_t got = 0, n; got < len; got += n)
+        assert_true(SSL_read_ex(peer, heard + got, sizeof heard - got, &n));
+    assert_memory_equal(said, heard, len);
+}
+
+static void expect_to_come(size_t len, size_t piece, size_t bite)
+{
+    uint8_t said[DATA_MAX], heard[DATA_MAX];
+    pattern_at(said, len, piece, 2);
+    assert_int_equal(SSL_write(peer, said, (int)len), len);
+    assert_int_equal(from_peer(heard, piece, bite), len);
+    assert_memory_equal(said, heard, len);
+}
+
+static void data_of_any_size_in_any_pieces(void **state)
+{
+    static const size_t sizes[] = {1, 5, 15, 16, 17, 255, 4096, 16383, 16384, 16385, DATA_MAX};
+    for (unsigned kind = 0; kind < 4; kind++) {
+        begin(kind & 1);
+        SSL_set_block_padding(peer, kind & 2 ? 512 : 0);
+        for (unsigned i = 0; i < ARRAY_LEN(sizes); i++) {
+            for (unsigned k = 0; k < ARRAY_LEN(sizes); k++) {
+                expect_to_go(sizes[i], sizes[k]);
+                expect_to_come(sizes[i], sizes[1 + (i + k) % (ARRAY_LEN(sizes) - 1)], sizes[k]);
+            }
+        }
+        end();
+    }
+}
+
+static void who_asks_for_small_records_gets_them(void **state)
+{
+    fragments = TLSEXT_max_fragment_length_512;
+    begin(true);
+    fragments = TLSEXT_max_fragment_length_DISABLED;
+    expect_to_go(DATA_MAX, 100);
+    static uint8_t data[TLS_BUFFER_BYTES];
+    size_t n = tls_stream_write(ours, &(struct iovec){data, sizeof data}, 1);
+    assert_true(n > 0 && n < sizeof data && !ours->failed);
+    assert_int_equal(tls_stream_unsent(ours), n / 512 * (512 + OVERHEAD));
+    end();
+}
+
+static void small_segments_share_a_record(void **state)
+{
+    char text[] = "hello";
+    begin(true);
+    assert_int_equal(tls_stream_write(ours, (struct iovec[]){{text, 5}, {text, 2}, {text, 3}}, 3), 10);
+    assert_int_equal(tls_stream_unsent(ours), 10 + OVERHEAD);
+    end();
+}
+
+static void a_key_that_wears_out_is_changed(void **state)
+{
+    begin(true);
+    ours->records_left = 3;
+    for (unsigned i = 0; i < 5; i++)
+        expect_to_go(100, i);
+    assert_int_equal(key_updates, strcmp(suite, TLS_KERNEL_SUITE) == 0 ? 0 : 1);
+    end();
+}
+
+static void the_peer_changes_keys_and_asks_for_it(void **state)
+{
+    begin(true);
+    for (unsigned i = 0; i < 100; i++) {
+        assert_true(SSL_key_update(peer, i % 2 ? SSL_KEY_UPDATE_NOT_REQUESTED : SSL_KEY_UPDATE_REQUESTED));
+        expect_to_come(100, 7, 1 + i);
+        expect_to_go(100, i);
+        assert_int_equal(key_updates, 1 + i / 2);
+    }
+    end();
+}
+
+static void the_end_is_said_and_heard(void **state)
+{
+    char byte;
+    begin(true);
+    SSL_shutdown(peer);
+    assert_int_equal(hear_all(), 0);
+    assert_true(ours->ended && !ours->failed);
+    expect_to_go(100, 0);
+    tls_stream_end(ours);
+    to_peer();
+    assert_int_equal(SSL_get_error(peer, SSL_read(peer, &byte, 1)), SSL_ERROR_ZERO_RETURN);
+    end();
+}
+
+/* ---- forged records ---- */
+
+static uint8_t record[100];
+
+static void say(const void *bytes, size_t len)
+{
+    BIO_write(SSL_get_wbio(peer), bytes, (int)len);
+}
+
+/* Takes the peer's next record out of the stream, into `record`. Returns its length. */
+static size_t intercept(const char *text)
+{
+    assert_true(SSL_write(peer, text, (int)strlen(text)) > 0);
+    return (size_t)BIO_read(SSL_get_wbio(peer), record, sizeof record);
+}
+
+/* No more data is delivered, the cause is named, and the peer gets an alert. */
+static void expect_refusal(const char *cause)
+{
+    char byte;
+    say(record, intercept("more"));
+    assert_int_equal(hear_all(), 0);
+    assert_true(ours->failed);
+    if (!strstr(ours->why, cause))
+        fail_msg("expected '%s' in '%s'", cause, ours->why);
+    to_peer();
+    ERR_clear_error();
+    assert_true(SSL_read(peer, &byte, 1) <= 0);
+    assert_true(ERR_GET_REASON(ERR_get_error()) > SSL_AD_REASON_OFFSET);
+    end();
+}
+
+static void any_byte_that_was_changed_is_noticed(void **state)
+{
+    for (size_t at = 0; at < 5 + OVERHEAD; at++) {
+        begin(true);
+        size_t len = intercept("hello");
+        record[at] ^= at == 3 ? 0x80 : 1;
+        say(record, len);
+        expect_refusal(at < HEADER_BYTES ? "TLS failed: " : "bad record mac");
+    }
+}
+
+static void records_repeated_dropped_or_cut_short_are_noticed(void **state)
+{
+    begin(true);
+    size_t len = intercept("hello");
+    say(record, len);
+    assert_int_equal(hear_all(), 5);
+    say(record, len);
+    expect_refusal("bad record mac");
+    begin(true);
+    intercept("hello");
+    expect_refusal("bad record mac");
+    begin(true);
+    say(record, intercept("hello") - 1);
+    assert_int_equal(hear_all(), 0);
+    assert_false(ours->ended);
+    expect_refusal("bad record mac");
+}
+
+static void a_flood_of_key_updates_is_refused(void **state)
+{
+    for (unsigned n = 32; n <= 33; n++) {
+        begin(true);
+        for (unsigned i = 0; i < n; i++)
+            assert_true(SSL_key_update(peer, SSL_KEY_UPDATE_REQUESTED) && SSL_do_handshake(peer) == 1);
+        assert_int_equal(SSL_write(peer, "hello", 5), 5);
+        assert_int_equal(hear_all(), n == 32 ? 5 : 0);
+        assert_int_equal(ours->failed && strstr(ours->why, "without data"), n == 33);
+        end();
+    }
+}
+
+/* ---- the keys for the kernel ---- */
+
+static struct tls12_crypto_info_chacha20_poly1305 given[TLS_RX + 1];
+
+/* Replaces the system call, so that the test needs no kernel with TLS. */
+int setsockopt(int fd, int level, int name, const void *value, socklen_t len)
+{
+    if (level == SOL_TLS) {
+        assert_int_equal(len, sizeof given[name]);
+        memcpy(&given[name], value, len);
+    }
+    return 0;
+}
+
+static void expect_key_decrypts(int direction, const uint8_t *first_record)
+{
+    uint8_t text[5];
+    int n;
+    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
+    assert_true(EVP_DecryptInit(ctx, EVP_chacha20_poly1305(), given[direction].key, given[direction].iv));
+    assert_true(EVP_DecryptUpdate(ctx, text, &n, first_record + HEADER_BYTES, sizeof text));
+    assert_memory_equal(text, "hello", sizeof text);
+    EVP_CIPHER_CTX_free(ctx);
+}
+
+static void the_kernel_gets_the_keys_of_both_directions(void **state)
+{
+    char text[] = "hello";
+    suite = TLS_KERNEL_SUITE;
+    begin(true);
+    assert_int_equal(tls_kernel_give(-1, &secrets), 0);
+    intercept(text);
+    expect_key_decrypts(TLS_TX, record);
+    assert_int_equal(tls_stream_write(ours, &(struct iovec){text, 5}, 1), 5);
+    expect_key_decrypts(TLS_RX, ours->out + ours->out_at);
+    end();
+}
+
+int main(void)
+{
+    static const char *const suites[] = {"TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(data_of_any_size_in_any_pieces),
+        cmocka_unit_test(who_asks_for_small_records_gets_them),
+        cmocka_unit_test(a_key_that_wears_out_is_changed),
+        cmocka_unit_test(the_peer_changes_keys_and_asks_for_it),
+        cmocka_unit_test(the_end_is_said_and_heard),
+        cmocka_unit_test(any_byte_that_was_changed_is_noticed),
+        cmocka_unit_test(records_repeated_dropped_or_cut_short_are_noticed),
+        cmocka_unit_test(a_flood_of_key_updates_is_refused),
+        cmocka_unit_test(small_segments_share_a_record),
+    };
+    int failed = 0;
+    if (make_dir(NULL) || make_authority("replica", "replica-1"))
+        return 1;
+    credentials = tls_of("replica-1");
+    for (size_t i = 0; i < ARRAY_LEN(suites); i++) {
+        suite = suites[i];
+        print_message("%s\n", suite);
+        failed += cmocka_run_group_tests(tests, NULL, NULL);
+    }
+    const struct CMUnitTest kernel_tests[] = {cmocka_unit_test(the_kernel_gets_the_keys_of_both_directions)};
+    failed += cmocka_run_group_tests(kernel_tests, NULL, NULL);
+    tls_free(credentials);
+    return remove_dir(NULL) || failed;
+}

@@ -1,0 +1,500 @@
+/* Connections of the io_uring reactor over real unix and TCP sockets: io.h's promises, one by one. They hold over TLS, too.
+ * How they come about: test_uring_connect.c. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <cmocka.h>
+
+#include <errno.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+
+#include "base/uring/conn_internal.h"
+#include "tests/lib/base/conn_fixture.h"
+#include "tests/lib/base/tls_fixture.h"
+
+/* ---- streams ---- */
+
+static void finish_when_both_are_done(struct peer *p)
+{
+    if (client.received == client.to_receive && server.received == server.to_receive)
+        conn_finish(client.conn);
+}
+
+static void large_streams_flow_both_ways(void **state)
+{
+    for (unsigned where = 0; where < 3; where++) {
+        for (unsigned kind = 0; kind < 4; kind++) {
+            uint64_t bytes = 3 << 20;
+            client.received = client.queued = server.received = server.queued = 0;
+            client.to_send = server.to_receive = bytes;
+            server.to_send = client.to_receive = bytes / 2 + 12345;
+            client.use_fill = server.use_fill = kind & 1;
+            client.use_pause = server.use_pause = kind & 2;
+            client.when_received = server.when_received = finish_when_both_are_done;
+            client.n_open = client.n_closed = server.n_closed = 0;
+            client.paused = server.paused = false; /* the end may come in a pause */
+            begin(where);
+            run();
+            assert_int_equal(client.n_open, 1);
+            assert_int_equal(client.n_closed, 1);
+            assert_int_equal(client.err, -ECANCELED);
+            assert_int_equal(server.n_closed, 1);
+            assert_int_equal(server.err, 0);
+            assert_true(server.received == bytes && client.received == bytes / 2 + 12345);
+            assert_true(client.n_drained > 0 && server.n_drained > 0);
+            end();
+        }
+    }
+}
+
+/* More than the sockets hold: the kernel has a send of ours while more is queued, and takes parts of it. */
+static void what_the_socket_does_not_take_is_sent_later(void **state)
+{
+    for (unsigned where = 0; where < 3; where++) {
+        for (unsigned kind = 0; kind < 2; kind++) {
+            client.received = client.queued = server.received = server.queued = 0;
+            client.queue_max = server.queue_max = 12 << 20;
+            client.to_send = server.to_receive = 24 << 20;
+            server.to_send = client.to_receive = 13 << 20;
+            client.use_pause = server.use_pause = kind;
+            client.use_fill = server.use_fill = true;
+            client.when_received = server.when_received = finish_when_both_are_done;
+            begin(where);
+            run();
+            assert_int_equal(client.err, -ECANCELED);
+            assert_int_equal(server.err, 0);
+            assert_true(server.received == 24 << 20 && client.received == 13 << 20);
+            end();
+        }
+    }
+}
+
+/* ---- finish and close ---- */
+
+static void finish_sends_everything_first(void **state)
+{
+    for (unsigned where = 0; where < 3; where++) {
+        client.received = client.queued = server.received = server.queued = 0;
+        client.to_send = server.to_receive = 900 << 10; /* under a megabyte: all is queued at once */
+        /* The server sends what nobody will take: the client wants nothing more, and loses nothing of its own by that. */
+        server.to_send = 4096;
+        client.to_receive = 4096;
+        begin(where);
+        assert_true(client.queued == client.to_send);
+        conn_finish(client.conn);
+        run();
+        assert_true(server.received == 900 << 10);
+        assert_int_equal(server.err, 0);
+        assert_int_equal(client.err, -ECANCELED);
+        assert_true(client.received == 0);
+        end();
+    }
+}
+
+/* Neither hears the other any more, and neither waits for the other to. */
+static void both_may_finish(void **state)
+{
+    client.to_send = server.to_send = 900 << 10;
+    client.to_receive = server.to_receive = 900 << 10;
+    begin(0);
+    while (!server.conn)
+        run_for(NS_PER_MS / 10);
+    conn_finish(client.conn);
+    conn_finish(server.conn);
+    uint64_t begun = io_now(reactor);
+    run();
+    assert_true(io_now(reactor) - begun < 10 * NS_PER_S);
+    assert_int_equal(client.n_closed + server.n_closed, 2);
+    end();
+}
+
+/* It has something to say, and does not listen: that nobody hears it is told all the same. */
+static void a_pause_does_not_hide_the_end_from_who_sends(void **state)
+{
+    client.to_send = server.to_receive = 64 << 20;
+    begin(0);
+    while (!server.conn)
+        run_for(NS_PER_MS / 10);
+    conn_recv_pause(client.conn, true);
+    conn_recv_pause(server.conn, true);
+    client.paused = server.paused = true;
+    do /* until the socket is full */
+        run_for(NS_PER_MS);
+    while (conn_unsent(client.conn) == 0);
+    conn_close(server.conn);
+    run();
+    assert_true(client.err != 0 && client.err != -ECANCELED);
+    end();
+}
+
+static void close_drops_what_is_unsent(void **state)
+{
+    for (unsigned where = 0; where < 3; where++) {
+        client.received = client.queued = server.received = server.queued = 0;
+        client.n_closed = server.n_closed = 0;
+        client.paused = false;
+        client.to_send = server.to_receive = 64 << 20;
+        server.to_send = client.to_receive = 64 << 20;
+        server.use_fill = client.use_fill = true;
+        begin(where);
+        /* Closes in the middle of everything: both queues full, a receive and a send in the kernel's hands. */
+        while (server.received == 0)
+            run_for(NS_PER_MS / 10);
+        client.in_call = true;
+        conn_close(client.conn);
+        client.in_call = false;
+        client.paused = true; /* nothing but on_closed from here on: peer_on_data would fail */
+        assert_int_equal(client.n_closed, 0);
+        assert_int_equal(conn_unsent(client.conn), 0);
+        conn_close(client.conn); /* twice is once */
+        run();
+        assert_int_equal(client.n_closed, 1);
+        assert_int_equal(client.err, -ECANCELED);
+        assert_int_equal(server.n_closed, 1);
+        assert_true(server.err != -ECANCELED);
+        end();
+    }
+}
+
+static size_t swallow(struct conn *c, const uint8_t *data, size_t len)
+{
+    server.received += len;
+    return len;
+}
+
+/* The kernel is to send 64 MiB, and the other side takes a part of it: it is seen to take something. */
+static void who_takes_slowly_is_seen_to_take(void **state)
+{
+    static const struct conn_handler swallows = {.on_data = swallow, .on_closed = peer_on_closed};
+    client.to_send = client.to_receive = server.to_send = server.received = 0;
+    server_handler = &swallows;
+    begin(0);
+    struct buf *b = buf_alloc_must(reactor->arena, 1 << 20);
+    for (unsigned i = 0; i < 64; i++)
+        conn_send(client.conn, &(struct segment){b, b->data, 1 << 20}, 1);
+    buf_unref(b);
+    while (!server.conn)
+        run_for(NS_PER_MS / 10);
+    conn_recv_pause(server.conn, true);
+    run_for(20 * NS_PER_MS);
+    size_t before = conn_unsent(client.conn);
+    assert_true(before > 32 << 20);
+    conn_recv_pause(server.conn, false);
+    while (server.received < 16 << 20)
+        run_for(NS_PER_MS / 10);
+    conn_recv_pause(server.conn, true);
+    run_for(20 * NS_PER_MS);
+    assert_true(server.received < 60 << 20);
+    assert_true(conn_unsent(client.conn) < before);
+    conn_close(client.conn);
+    conn_close(server.conn);
+    run();
+    server_handler = &peer_handler;
+    end();
+}
+
+/* The server reads nothing: the client's send and its fill stay with the kernel, until it closes. */
+static void close_takes_back_what_the_kernel_has(void **state)
+{
+    for (unsigned where = 0; where < 3; where++) {
+        client.received = client.queued = server.received = server.queued = 0;
+        client.to_send = 64 << 20;
+        server.to_receive = 64 << 20;
+        begin(where);
+        while (!server.conn)
+            run_for(NS_PER_MS);
+        conn_recv_pause(server.conn, true);
+        server.paused = true;
+        for (uint64_t queued = 0; queued != client.queued || !conn_unsent(client.conn);) { /* until the sockets are full */
+            queued = client.queued;
+            run_for(20 * NS_PER_MS);
+        }
+        assert_true(conn_unsent(client.conn) > 0);
+        /* A fill that will not be served. */
+        conn_recv_into(client.conn, client.fill, FILL_MAX);
+        run_for(5 * NS_PER_MS);
+        conn_close(client.conn);
+        while (client.conn)
+            run_for(NS_PER_MS);
+        /* References on unsent buffers were dropped by then; the server's side holds none. */
+        assert_int_equal(arena_used_bytes(reactor->arena), 0);
+        free(client.fill);
+        client.fill = aligned_alloc(4096, FILL_MAX);
+        conn_close(server.conn);
+        run();
+        server.paused = false;
+        end();
+    }
+}
+
+static void paused_peers_hear_nothing(void **state)
+{
+    client.to_send = server.to_receive = 100000;
+    begin(0);
+    run_for(NS_PER_MS / 10);
+    while (!server.conn)
+        run_for(NS_PER_MS);
+    conn_recv_pause(server.conn, true);
+    server.paused = true;
+    conn_finish(client.conn);
+    run_for(10 * NS_PER_MS);
+    uint64_t before = server.received;
+    run_for(10 * NS_PER_MS);
+    assert_true(server.received == before);
+    assert_int_equal(server.n_closed, 0); /* the end comes after what came before it */
+    server.paused = false;
+    conn_recv_pause(server.conn, false);
+    assert_true(server.received == before); /* not from inside the call */
+    run();
+    assert_true(server.received == 100000);
+    assert_int_equal(server.err, 0);
+    end();
+}
+
+static size_t takes_nothing(struct conn *c, const uint8_t *data, size_t len)
+{
+    return 0;
+}
+
+static void what_never_fits_the_window_ends_the_connection(void **state)
+{
+    static const struct conn_handler stubborn = {.on_data = takes_nothing, .on_closed = peer_on_closed};
+    client.to_send = 4 << 20;
+    server_handler = &stubborn;
+    begin(0);
+    run();
+    server_handler = &peer_handler;
+    assert_int_equal(server.err, -EMSGSIZE);
+    assert_true(client.err != 0);
+    end();
+}
+
+static void close_in_on_data(struct peer *p)
+{
+    conn_close(p->conn);
+    conn_send(p->conn, &(struct segment){.ptr = "x", .len = 1}, 1); /* goes nowhere */
+    conn_finish(p->conn);
+    p->paused = true;
+}
+
+static void a_handler_may_close_in_a_callback(void **state)
+{
+    client.to_send = server.to_receive = 5000;
+    server.when_received = close_in_on_data;
+    begin(1);
+    run();
+    assert_int_equal(server.err, -ECANCELED);
+    assert_int_equal(server.n_closed, 1);
+    assert_int_equal(client.n_closed, 1);
+    server.paused = false;
+    end();
+}
+
+static void close_on_accept(struct listener *l, struct conn *c)
+{
+    c->handler = &peer_handler;
+    c->user = &server;
+    server.conn = c;
+    conn_close(c);
+}
+
+static void an_acceptor_may_refuse(void **state)
+{
+    assert_int_equal(io_listen(reactor, address_of(0), close_on_accept, &server, &listener), 0);
+    assert_int_equal(io_connect(reactor, listener->address, &peer_handler, &client, &client.conn), 0);
+    open_ends = 2;
+    run();
+    assert_int_equal(server.err, -ECANCELED);
+    assert_int_equal(client.n_closed, 1);
+    end();
+}
+
+/* What a peer said before it went away is heard, though our own sends to it fail. */
+static void last_words_are_heard(void **state)
+{
+    for (unsigned where = 0; where < 2; where++) {
+        client.received = client.queued = server.received = server.queued = 0;
+        client.to_send = 0;
+        server.to_send = client.to_receive = 60000;
+        begin(where);
+        conn_recv_pause(client.conn, true);
+        client.paused = true;
+        while (!server.conn || conn_unsent(server.conn))
+            run_for(NS_PER_MS);
+        conn_finish(server.conn);
+        run_for(10 * NS_PER_MS);
+        if (where == 0) { /* over TCP, the reset that follows takes unread bytes with it: that is TCP's */
+            conn_close(server.conn);
+            run_for(10 * NS_PER_MS);
+            uint8_t word[1000] = {0};
+            conn_send(client.conn, &(struct segment){.ptr = word, .len = sizeof word}, 1);
+            run_for(10 * NS_PER_MS);
+        }
+        client.paused = false;
+        conn_recv_pause(client.conn, false);
+        run();
+        assert_true(client.received == 60000);
+        end();
+    }
+}
+
+/* A plain socket, connected to the listener. */
+static int raw_client(void)
+{
+    struct sockaddr_un un = {.sun_family = AF_UNIX};
+    snprintf(un.sun_path, sizeof un.sun_path, "%s", in_dir("socket"));
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0);
+    assert_int_equal(connect(fd, (struct sockaddr *)&un, sizeof un), 0);
+    return fd;
+}
+
+static void accept_client(struct listener *l, struct conn *c)
+{
+    c->handler = &peer_handler;
+    c->user = &client;
+    client.conn = c;
+}
+
+static void peers_that_never_end_are_not_waited_for(void **state)
+{
+    struct listener *second;
+    char second_address[300];
+    uint8_t text[100];
+    assert_int_equal(io_listen(reactor, address_of(0), on_accept, &server, &listener), 0);
+    int quiet = raw_client();
+    while (!server.conn)
+        run_for(NS_PER_MS);
+    rename(in_dir("socket"), in_dir("socket1"));
+    snprintf(second_address, sizeof second_address, "unix:%s", in_dir("socket"));
+    assert_int_equal(io_listen(reactor, second_address, accept_client, NULL, &second), 0);
+    int deaf = raw_client();
+    while (!client.conn)
+        run_for(NS_PER_MS);
+    open_ends = 2;
+
+    /* One is finished, and its peer neither closes nor reads at first. */
+    server.to_send = 100;
+    pump(&server);
+    conn_finish(server.conn);
+    /* The other takes nothing any more, and says something still. */
+    assert_int_equal(shutdown(deaf, SHUT_RD), 0);
+    conn_send(client.conn, &(struct segment){.ptr = "x", .len = 1}, 1);
+    run_for(5 * NS_PER_MS);
+    assert_int_equal(client.n_closed, 0);
+    assert_int_equal(conn_unsent(client.conn), 0);
+    client.to_receive = 100;
+    pattern(text, sizeof text, client.stream_in);
+    assert_int_equal(send(deaf, text, sizeof text, 0), sizeof text);
+    run();
+    assert_true(client.received == 100);
+    assert_int_equal(client.err, -EPIPE);
+    assert_int_equal(server.err, -ECANCELED);
+    assert_int_equal(recv(quiet, text, sizeof text, 0), 100);
+    assert_int_equal(recv(quiet, text, sizeof text, 0), 0);
+    close(quiet);
+    close(deaf);
+    listener_close(second);
+    unlink(in_dir("socket1"));
+    end();
+}
+
+/* ---- the end of a reactor ---- */
+
+static void a_reactor_may_be_freed_with_open_connections(void **state)
+{
+    client.to_send = server.to_receive = 64 << 20;
+    begin(1);
+    run_for(NS_PER_MS);
+    client.in_call = server.in_call = true; /* nobody is called any more */
+    teardown_reactor(state);
+    assert_int_equal(client.n_closed + server.n_closed, 0);
+}
+
+/* ---- TLS key updates ---- */
+
+static unsigned keys_used;
+
+static void wear_out(struct turn_hook *h)
+{
+    struct tls_stream *t = open_ends == 2 ? uconn_of(client.conn)->tls : NULL;
+    if (t && t->records_left > 3) {
+        t->records_left = 3;
+        keys_used++;
+    }
+}
+
+static void keys_are_changed_on_the_way(void **state)
+{
+    static struct turn_hook hook = {.fn = wear_out};
+    reactor_add_hook(reactor, &hook);
+    client.to_send = server.to_receive = server.to_send = client.to_receive = 16 << 20;
+    client.when_received = server.when_received = finish_when_both_are_done;
+    begin(1);
+    run();
+    assert_int_equal(server.received, server.to_receive);
+    assert_int_equal(client.received, client.to_receive);
+    assert_true(keys_used > 2);
+    end();
+}
+
+static int setup_secret(void **state)
+{
+    secret = tls_of("replica-1");
+    return setup_conns(state);
+}
+
+static int teardown_secret(void **state)
+{
+    tls_free(secret);
+    secret = NULL;
+    return teardown_reactor(state);
+}
+
+static int make_files(void **state)
+{
+    return make_dir(state) || make_authority("replica", "replica-1");
+}
+
+#define SECRET(f)                                          \
+    {                                                      \
+        "tls: " #f, f, setup_secret, teardown_secret, NULL \
+    }
+
+/* test_uring_conn ["tls: *"]: all, or those of a pattern */
+int main(int argc, char **argv)
+{
+    if (argc > 1)
+        cmocka_set_test_filter(argv[1]);
+    const struct CMUnitTest tests[] = {
+        TEST(large_streams_flow_both_ways),
+        TEST(what_the_socket_does_not_take_is_sent_later),
+        TEST(finish_sends_everything_first),
+        TEST(both_may_finish),
+        TEST(a_pause_does_not_hide_the_end_from_who_sends),
+        TEST(close_drops_what_is_unsent),
+        TEST(who_takes_slowly_is_seen_to_take),
+        TEST(close_takes_back_what_the_kernel_has),
+        TEST(paused_peers_hear_nothing),
+        TEST(what_never_fits_the_window_ends_the_connection),
+        TEST(a_handler_may_close_in_a_callback),
+        TEST(an_acceptor_may_refuse),
+        TEST(last_words_are_heard),
+        TEST(peers_that_never_end_are_not_waited_for),
+        TEST(a_reactor_may_be_freed_with_open_connections),
+        SECRET(large_streams_flow_both_ways),
+        SECRET(what_the_socket_does_not_take_is_sent_later),
+        SECRET(finish_sends_everything_first),
+        SECRET(close_drops_what_is_unsent),
+        SECRET(close_takes_back_what_the_kernel_has),
+        SECRET(paused_peers_hear_nothing),
+        SECRET(what_never_fits_the_window_ends_the_connection),
+        SECRET(a_handler_may_close_in_a_callback),
+        SECRET(last_words_are_heard),
+        SECRET(keys_are_changed_on_the_way),
+    };
+    return cmocka_run_group_tests(tests, make_files, free_peers);
+}

@@ -1,0 +1,108 @@
+/* Connections that nobody reads, and whose other side hangs up with more unsent than this side takes: how that is
+ * noticed (docs/frontends.md, R4). */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include <arpa/inet.h>
+#include <netinet/in.h>
+#include <sys/socket.h>
+
+#include "tests/lib/base/uring_fixture.h"
+
+static struct conn *held, *sender; /* held: accepted, and not read */
+
+static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
+{
+    return len;
+}
+
+static void on_closed(struct conn *c, int err)
+{
+}
+
+static const struct conn_handler handler = {.on_data = on_data, .on_closed = on_closed};
+
+static void on_accept(struct listener *l, struct conn *c)
+{
+    c->handler = &handler;
+    conn_recv_pause(c, true);
+    held = c;
+}
+
+static struct listener *listen_tcp(void)
+{
+    struct listener *l;
+    held = NULL;
+    assert_int_equal(io_listen(reactor, "127.0.0.1:0", on_accept, NULL, &l), 0);
+    return l;
+}
+
+static void expect_end(void)
+{
+    for (unsigned i = 0; i < 10000 && !conn_has_ended(held); i++)
+        run_for(NS_PER_MS);
+    assert_true(conn_has_ended(held));
+}
+
+/* A socket as the kernel's nbd client has it. */
+static int connect_plain(const struct listener *l)
+{
+    struct sockaddr_in to = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    to.sin_port = htons((uint16_t)atoi(strchr(l->address, ':') + 1));
+    int fd = socket(AF_INET, SOCK_STREAM, 0);
+    assert_int_equal(connect(fd, (struct sockaddr *)&to, sizeof to), 0);
+    return fd;
+}
+
+/* Until neither side takes more. */
+static void fill(int fd)
+{
+    static const char bytes[1 << 16];
+    for (unsigned full = 0; full < 5; run_for(10 * NS_PER_MS), full++)
+        while (send(fd, bytes, sizeof bytes, MSG_DONTWAIT) > 0)
+            full = 0;
+}
+
+static void who_was_shut_down_answers_with_a_reset(void **state)
+{
+    struct listener *l = listen_tcp();
+    int fd = connect_plain(l);
+    fill(fd);
+    assert_int_equal(shutdown(fd, SHUT_RDWR), 0);
+    run_for(50 * NS_PER_MS);
+    assert_false(conn_has_ended(held)); /* that stands behind what was not sent */
+    conn_send(held, &(struct segment){NULL, "reply", 5}, 1);
+    expect_end();
+    close(fd);
+    listener_close(l);
+}
+
+static void an_abrupt_end_overtakes_what_is_unsent(void **state)
+{
+    static uint8_t bytes[1 << 20];
+    struct listener *l = listen_tcp();
+    assert_int_equal(io_connect(reactor, l->address, &handler, NULL, &sender), 0);
+    sender->abrupt = true;
+    for (unsigned i = 0; i < 32; i++)
+        conn_send(sender, &(struct segment){NULL, bytes, sizeof bytes}, 1);
+    run_for(100 * NS_PER_MS);
+    assert_true(conn_unsent(sender) > 0);
+    conn_close(sender);
+    expect_end();
+    listener_close(l);
+}
+
+#define TEST(f) cmocka_unit_test_setup_teardown(f, setup_reactor, teardown_reactor)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(who_was_shut_down_answers_with_a_reset),
+        TEST(an_abrupt_end_overtakes_what_is_unsent),
+    };
+    return cmocka_run_group_tests(tests, make_dir, remove_dir);
+}

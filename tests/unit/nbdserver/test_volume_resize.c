@@ -1,0 +1,249 @@
+/* A volume that grows and shrinks while it serves (docs/resize.md): what clients see, what is left beyond the end, and what becomes of it when the
+ * front end dies at any moment. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+#include <errno.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "nbdserver/volume/volume_internal.h"
+#include "tests/lib/nbdserver/volume_harness.h"
+
+#define HALF (VOLUME_BYTES / 2)
+
+struct resize {
+    unsigned answers;
+    int err;
+    char text[200];
+};
+
+static void on_done(void *user, int err, const char *text)
+{
+    struct resize *z = user;
+    z->answers++;
+    z->err = err;
+    snprintf(z->text, sizeof z->text, "%s", text);
+}
+
+static bool is_answered(void *user)
+{
+    return ((struct resize *)user)->answers > 0;
+}
+
+/* -EINPROGRESS, or why not. */
+static int begin(struct rig *rig, struct resize *z, enum members_verb verb, uint64_t bytes)
+{
+    struct membership m = {.size_blocks = bytes / BLOCK_SIZE};
+    const char *text;
+    *z = (struct resize){0};
+    int rc = volume_members(rig->frontend[0].volume, verb, &m, on_done, z, &text);
+    snprintf(z->text, sizeof z->text, "%s", text);
+    return rc;
+}
+
+static int resize(struct rig *rig, enum members_verb verb, uint64_t bytes)
+{
+    struct resize z;
+    int rc = begin(rig, &z, verb, bytes);
+    if (rc != -EINPROGRESS)
+        return rc;
+    assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
+    return z.err;
+}
+
+static int ask(struct rig *rig, enum export_op op, uint64_t offset)
+{
+    return await(rig, submit(&rig->frontend[0], op, offset, 4096, NULL, 9, 0));
+}
+
+static void what_was_cut_off_is_zero_when_it_comes_back(void **state)
+{
+    struct rig *rig = rig_attached(1);
+    struct export *x = rig->frontend[0].export;
+    write_value(rig, 0, VOLUME_BYTES, 1);
+    assert_int_equal(resize(rig, MEMBERS_GROW, HALF), -EINVAL); /* whoever asks may have an old idea of its size */
+    assert_int_equal(x->size_bytes, VOLUME_BYTES);
+    unsigned states = rig->frontend[0].states;
+    assert_int_equal(resize(rig, MEMBERS_SHRINK, HALF), 0);
+    assert_int_equal(x->size_bytes, HALF);
+    assert_true(rig->frontend[0].states > states);
+    assert_int_equal(resize(rig, MEMBERS_SHRINK, HALF), 0); /* again */
+    assert_int_equal(resize(rig, MEMBERS_SHRINK, VOLUME_BYTES), -EINVAL);
+    /* Who was told of a larger volume. */
+    assert_int_equal(ask(rig, EXPORT_WRITE, HALF), ENOSPC);
+    assert_int_equal(ask(rig, EXPORT_ZERO, HALF - 2048), ENOSPC);
+    assert_int_equal(ask(rig, EXPORT_READ, HALF), EINVAL);
+    assert_int_equal(ask(rig, EXPORT_TRIM, UINT64_MAX - 1024), EINVAL);
+    assert_int_equal(ask(rig, EXPORT_FLUSH, 0), 0);
+    check_value(rig, 0, HALF, 1);
+    /* A change of the voters leaves the size as it is. */
+    struct membership two = rig->members;
+    struct resize z = {0};
+    const char *text;
+    two.slot = rig->frontend[0].volume->group[0].proposer->committed.slot;
+    two.n_voters = 2;
+    memset(&two.voter[2], 0, sizeof two.voter[2]);
+    assert_int_equal(volume_members(rig->frontend[0].volume, MEMBERS_CHANGE, &two, on_done, &z, &text), -EINPROGRESS);
+    assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
+    assert_int_equal(z.err, 0);
+    assert_int_equal(x->size_bytes, HALF);
+    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES - 4096), 0);
+    check_value(rig, 0, HALF, 1);
+    check_value(rig, HALF, HALF - 4096, 0);
+    assert_int_equal(ask(rig, EXPORT_WRITE, VOLUME_BYTES - 8192), 0);
+    assert_int_equal(ask(rig, EXPORT_WRITE, VOLUME_BYTES - 4096), ENOSPC);
+    rig_free(rig);
+}
+
+/* What is under way beyond the new end when it shrinks is done first, and leaves nothing behind. */
+static void requests_under_way_end_before_the_volume_does(void **state)
+{
+    struct rig *rig = rig_attached(2);
+    struct request *q[60];
+    struct resize z;
+    for (unsigned i = 0; i < 60; i++)
+        q[i] = submit(&rig->frontend[0], EXPORT_WRITE, VOLUME_BYTES - (i + 1) * (VOLUME_BYTES / 61) + 512, 3000, NULL, 7, 0);
+    assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, HALF), -EINPROGRESS);
+    assert_int_equal(begin(rig, &(struct resize){0}, MEMBERS_GROW, VOLUME_BYTES), -EBUSY);
+    for (unsigned i = 0; i < 60; i++)
+        assert_int_equal(await(rig, q[i]), 0);
+    assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
+    assert_int_equal(z.err, 0);
+    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+    check_value(rig, HALF, VOLUME_BYTES - HALF, 0);
+    rig_free(rig);
+}
+
+/* A write across the new end waits for a part of a block before it, below the end: that is nothing to the trim, which would get its slot first.
+ * (Where the new end is also an end of entries, there is no such write.) */
+static void a_write_across_the_new_end_is_not_overtaken_by_the_trim(void **state)
+{
+    const uint64_t end = HALF + 5 * 4096;
+    for (unsigned seed = 1; seed <= 8; seed++) {
+        struct rig *rig = rig_attached(seed);
+        struct resize z;
+        struct request *part = submit(&rig->frontend[0], EXPORT_WRITE, end - 4096 + 512, 512, NULL, 6, 0);
+        struct request *across = submit(&rig->frontend[0], EXPORT_WRITE, end - 4096, 3 * 4096, NULL, 7, 0);
+        assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, end), -EINPROGRESS);
+        assert_int_equal(await(rig, part), 0);
+        assert_int_equal(await(rig, across), 0);
+        assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
+        assert_int_equal(z.err, 0);
+        assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+        check_value(rig, end - 4096, 4096, 7);
+        check_value(rig, end, VOLUME_BYTES - end, 0);
+        rig_free(rig);
+    }
+}
+
+/* The front end ends at some moment of a resize. Its successor finds one size or the other, and whoever shrank it asks again. */
+static void any_end_of_the_front_end_leaves_one_size_or_the_other(void **state)
+{
+    unsigned old = 0, new = 0;
+    for (uint64_t us = 1; us < 20000; us += us / 4 + 37) {
+        bool kill = us % 2;
+        struct rig *rig = rig_attached(us);
+        struct resize z;
+        write_value(rig, 0, VOLUME_BYTES, 3);
+        assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, HALF), -EINPROGRESS);
+        struct request *late = submit(&rig->frontend[0], EXPORT_WRITE, HALF, 4096, NULL, 4, 0);
+        sim_run_for(rig->world, us * 1000);
+        for (unsigned i = 0; kill && i < REPLICAS; i++)
+            cut(rig, 0, i); /* nobody hears of its end either */
+        rig_stop_frontend(rig, 0);
+        assert_true(late->done);
+        for (unsigned i = 0; kill && i < REPLICAS; i++)
+            heal(rig, 0, i);
+        rig_start_frontend(rig, 0, 0);
+        rig_attach(rig, 0);
+        uint64_t size = rig->frontend[0].export->size_bytes;
+        assert_true(size == HALF || size == VOLUME_BYTES);
+        old += size != HALF;
+        new += size == HALF;
+        check_value(rig, 0, HALF, 3);
+        assert_int_equal(resize(rig, MEMBERS_SHRINK, HALF), 0);
+        assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+        check_value(rig, 0, HALF, 3);
+        check_value(rig, HALF, HALF, 0);
+        rig_free(rig);
+    }
+    assert_true(old > 0 && new > 0);
+}
+
+static bool is_proposed(void *user)
+{
+    return ((struct rig *)user)->frontend[0].volume->group[0].proposer->has_uncommitted;
+}
+
+/* Proposed when the replicas were lost: whoever asked was told that it is open, and asks for another size. */
+static void no_other_size_before_the_last_one_is_committed(void **state)
+{
+    struct rig *rig = rig_attached(5);
+    struct resize z;
+    write_value(rig, 0, VOLUME_BYTES, 1);
+    assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, HALF / 2), -EINPROGRESS);
+    assert_true(sim_run_until(rig->world, is_proposed, rig, 60 * NS_PER_S));
+    for (unsigned i = 0; i < REPLICAS; i++)
+        cut(rig, 0, i);
+    assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
+    assert_int_equal(z.err, -ETIMEDOUT);
+    assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, HALF), -EBUSY);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        heal(rig, 0, i);
+    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 1, 0)), 0);
+    assert_int_equal(rig->frontend[0].export->size_bytes, HALF / 2);
+    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+    check_value(rig, 0, HALF / 2, 1);
+    check_value(rig, HALF / 2, VOLUME_BYTES - HALF / 2, 0);
+    rig_free(rig);
+}
+
+/* It may have been replaced, and the volume have another size by now. */
+static void who_has_no_lease_does_not_say_done(void **state)
+{
+    struct rig *rig = rig_attached(6);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        cut(rig, 0, i);
+    sim_run_for(rig->world, 5 * NS_PER_S);
+    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), -ETIMEDOUT);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        heal(rig, 0, i);
+    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+    rig_free(rig);
+}
+
+/* It hears from the replicas, for whoever asks it meanwhile. */
+static void a_front_end_that_stands_by_learns_the_size(void **state)
+{
+    struct rig *rig = rig_attached(4);
+    rig_start_frontend(rig, 1, 0);
+    sim_run_for(rig->world, 2 * NS_PER_S);
+    assert_int_equal(rig->frontend[1].export->size_bytes, VOLUME_BYTES);
+    assert_int_equal(resize(rig, MEMBERS_SHRINK, HALF), 0);
+    sim_run_for(rig->world, 3 * NS_PER_S);
+    assert_false(rig->frontend[1].export->attached);
+    assert_int_equal(rig->frontend[1].export->size_bytes, HALF);
+    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+    sim_run_for(rig->world, 3 * NS_PER_S);
+    assert_int_equal(rig->frontend[1].export->size_bytes, VOLUME_BYTES);
+    rig_free(rig);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(what_was_cut_off_is_zero_when_it_comes_back),
+        cmocka_unit_test(requests_under_way_end_before_the_volume_does),
+        cmocka_unit_test(a_write_across_the_new_end_is_not_overtaken_by_the_trim),
+        cmocka_unit_test(any_end_of_the_front_end_leaves_one_size_or_the_other),
+        cmocka_unit_test(no_other_size_before_the_last_one_is_committed),
+        cmocka_unit_test(who_has_no_lease_does_not_say_done),
+        cmocka_unit_test(a_front_end_that_stands_by_learns_the_size),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

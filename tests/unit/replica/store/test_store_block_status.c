@@ -1,0 +1,255 @@
+/* What the store tells of spans, against its model: zero is what reads as zeroes, room is what the slabs say, and a
+ * checkpoint changes nothing of it. */
+#include "tests/lib/store/store_harness.h"
+
+#include <errno.h>
+
+struct listing {
+    struct store_spans x;
+    bool done;
+    struct span span[SPANS_PER_MESSAGE];
+};
+
+static void on_spans(struct store_spans *x)
+{
+    container_of(x, struct listing, x)->done = true;
+}
+
+static bool is_done(void *user)
+{
+    return ((struct listing *)user)->done;
+}
+
+static void ask(struct store_test *t, unsigned g, uint64_t block, uint64_t nblocks, uint32_t most, struct listing *ret)
+{
+    ret->done = false;
+    ret->x = (struct store_spans){.group = t->group[g].id, .block = block, .nblocks = (uint32_t)nblocks, .most = most, .span = ret->span, .fn = on_spans};
+    store_spans(t->store, &ret->x);
+    assert_true(sim_run_until(t->world, is_done, ret, 10 * NS_PER_S));
+}
+
+/* The flags of each block, asked for in pieces as the store likes; in pieces of at most `most` spans. */
+static void flags_of(struct store_test *t, unsigned g, uint32_t most, uint8_t *to)
+{
+    static struct listing l;
+    uint64_t size = t->group[g].size_blocks, at = 0;
+    while (at < size) {
+        ask(t, g, at, size - at, most, &l);
+        assert_int_equal(l.x.err, 0);
+        assert_in_range(l.x.n, 1, most);
+        assert_true(l.x.applied >= t->group[g].committed);
+        for (uint32_t i = 0; i < l.x.n; i++) {
+            assert_true(l.span[i].nblocks > 0 && l.span[i].nblocks <= size - at);
+            assert_true(i == 0 || l.span[i].flags != l.span[i - 1].flags);
+            memset(to + at, (int)l.span[i].flags, l.span[i].nblocks);
+            at += l.span[i].nblocks;
+        }
+    }
+}
+
+static void assert_flags(const uint8_t *flags, uint64_t from, uint64_t to, uint8_t want)
+{
+    for (uint64_t i = from; i < to; i++)
+        if (flags[i] != want)
+            fail_msg("block %llu is %u, not %u", (unsigned long long)i, flags[i], want);
+}
+
+static void begin(struct store_test *t, uint64_t seed, uint64_t size_blocks)
+{
+    t_init(t, seed);
+    t_format(t);
+    t_start_ok(t);
+    t_create(t, size_blocks);
+}
+
+static void test_what_takes_room(void **state)
+{
+    enum { HOLE = SPAN_HOLE | SPAN_ZERO };
+    struct store_test t;
+    uint8_t flags[4096];
+    begin(&t, 1, sizeof flags);
+    t_append(&t, 0, ENTRY_WRITE, 100, 1);  /* slab 96..111 */
+    t_append(&t, 0, ENTRY_WRITE, 160, 32); /* two slabs, */
+    t_append(&t, 0, ENTRY_TRIM, 160, 20);  /* of which one is given back */
+    t_append(&t, 0, ENTRY_WRITE, 320, 8);
+    t_append(&t, 0, ENTRY_ZERO, 320, 8); /* never on disk: nothing to keep */
+    t_append(&t, 0, ENTRY_WRITE, 1000, 100);
+    t_commit_all(&t);
+    for (unsigned again = 0; again < 3; again++) {
+        flags_of(&t, 0, again ? SPANS_PER_MESSAGE : 1, flags);
+        assert_flags(flags, 0, 96, HOLE);
+        assert_flags(flags, 96, 100, SPAN_ZERO);
+        assert_flags(flags, 100, 101, 0);
+        assert_flags(flags, 101, 112, SPAN_ZERO);
+        assert_flags(flags, 112, 176, HOLE);
+        assert_flags(flags, 176, 180, SPAN_ZERO);
+        assert_flags(flags, 180, 192, 0);
+        assert_flags(flags, 192, 992, HOLE);
+        assert_flags(flags, 992, 1000, SPAN_ZERO);
+        assert_flags(flags, 1000, 1100, 0);
+        assert_flags(flags, 1104, 4096, HOLE);
+        if (again == 0)
+            t_checkpoint(&t);
+        if (again == 1) {
+            t_stop(&t);
+            t_start_ok(&t); /* no leaf is in memory */
+        }
+    }
+    t_append(&t, 0, ENTRY_ZERO, 1000, 100); /* these are: their room stays */
+    t_commit_all(&t);
+    for (unsigned again = 0; again < 2; again++) {
+        flags_of(&t, 0, 2, flags);
+        assert_flags(flags, 992, 1104, SPAN_ZERO);
+        t_checkpoint(&t);
+    }
+    t_stop(&t);
+    t_free(&t);
+}
+
+/* Slabs that are mapped are those of which some block takes room. */
+static uint64_t bytes_of(const uint8_t *flags, uint64_t n)
+{
+    uint64_t bytes = 0;
+    for (uint64_t i = 0; i < n; i += SLAB_BLOCKS) {
+        bool room = false;
+        for (uint64_t k = i; k < i + SLAB_BLOCKS && k < n; k++)
+            room |= !(flags[k] & SPAN_HOLE);
+        bytes += room ? SLAB_BYTES : 0;
+    }
+    return bytes;
+}
+
+static void check_against_model(struct store_test *t, unsigned gi)
+{
+    struct t_group *g = &t->group[gi];
+    uint8_t *before = malloc(g->size_blocks), *after = malloc(g->size_blocks);
+    assert_true(before && after);
+    t_check_image(t, gi); /* leaves the model's image at the committed slot */
+    flags_of(t, gi, 7, before);
+    for (uint64_t i = 0; i < g->size_blocks; i++)
+        if ((g->image[i] == 0) != !!(before[i] & SPAN_ZERO))
+            fail_msg("block %llu is told as %u and %s", (unsigned long long)i, before[i], g->image[i] ? "has data" : "is zero");
+    t_checkpoint(t);
+    flags_of(t, gi, SPANS_PER_MESSAGE, after);
+    assert_memory_equal(before, after, g->size_blocks);
+    assert_int_equal(bytes_of(after, g->size_blocks), store_mapped_bytes(t->store, g->id));
+    free(before);
+    free(after);
+}
+
+static void test_random_lives(void **state)
+{
+    for (uint64_t seed = 400; seed < 410; seed++) {
+        struct store_test t;
+        begin(&t, seed, 3000);
+        t_create(&t, 700);
+        for (unsigned life = 0; life < 4; life++) {
+            for (unsigned i = 0; i < 200; i++)
+                t_random(&t, 64);
+            t_read_settle(&t);
+            t_commit_all(&t);
+            for (unsigned g = 0; g < t.n_groups; g++)
+                check_against_model(&t, g);
+            if (life % 2)
+                t_stop(&t);
+            else
+                t_crash(&t, SIM_POWER);
+            t_start_ok(&t);
+        }
+        t_stop(&t);
+        t_free(&t);
+    }
+}
+
+/* Asked while entries are applied and checkpoints made: whatever comes was true at some moment since. Blocks that always
+ * hold data are never told to be zero, those that never do always. */
+static void test_while_it_changes(void **state)
+{
+    static struct listing l;
+    struct store_test t;
+    begin(&t, 420, 8192);
+    for (unsigned i = 0; i < 300; i++) {
+        uint64_t slab = sim_rand(t.world) % 500;
+        t_append(&t, 0, ENTRY_WRITE, slab * SLAB_BLOCKS, 4); /* 4..15 of each slab stay zero */
+        t_settle(&t);
+        t_commit(&t, 0, t.group[0].last);
+        if (i % 10 == 0)
+            store_checkpoint(t.store);
+        ask(&t, 0, slab * SLAB_BLOCKS, 64, SPANS_PER_MESSAGE, &l);
+        assert_int_equal(l.span[0].nblocks, 4);
+        assert_int_equal(l.span[0].flags, 0);
+        assert_true(l.span[1].flags & SPAN_ZERO);
+        assert_in_range(l.span[1].nblocks, 12, 60);
+    }
+    t_stop(&t);
+    t_free(&t);
+}
+
+static void test_one_answer_has_an_end(void **state)
+{
+    static struct listing l;
+    const uint64_t leaves = 140;
+    struct store_test t;
+    begin(&t, 430, leaves * LEAF_BLOCKS);
+    for (uint64_t i = 0; i < leaves; i++)
+        t_append(&t, 0, ENTRY_WRITE, i * LEAF_BLOCKS, 1);
+    t_commit_all(&t);
+    t_checkpoint(&t);
+    ask(&t, 0, 0, leaves * LEAF_BLOCKS, SPANS_PER_MESSAGE, &l);
+    uint64_t told = 0;
+    for (uint32_t i = 0; i < l.x.n; i++)
+        told += l.span[i].nblocks;
+    assert_int_equal(told, 128 * LEAF_BLOCKS);
+    ask(&t, 0, told, leaves * LEAF_BLOCKS - told, SPANS_PER_MESSAGE, &l);
+    assert_int_equal(l.x.n, 3 * (leaves - 128)); /* data, room, hole */
+    t_stop(&t);
+    t_free(&t);
+}
+
+/* What can't be read is no hole. */
+static void test_rotten_leaf(void **state)
+{
+    struct store_test t;
+    uint8_t flags[2048];
+    begin(&t, 440, sizeof flags);
+    t_append(&t, 0, ENTRY_WRITE, 600, 10);
+    t_commit_all(&t);
+    t_stop(&t);
+    uint64_t off;
+    struct sim_disk *d = t_find_leaf(&t, 0, 600, &off);
+    assert_non_null(d);
+    sim_disk_spoil(d, off, BLOCK_SIZE);
+    assert_int_equal(t_start(&t), 0);
+    flags_of(&t, 0, SPANS_PER_MESSAGE, flags);
+    assert_flags(flags, 0, 512, SPAN_HOLE | SPAN_ZERO);
+    assert_flags(flags, 512, 1024, 0);
+    assert_flags(flags, 1024, 2048, SPAN_HOLE | SPAN_ZERO);
+    t_stop(&t);
+    t_free(&t);
+}
+
+static void test_refused(void **state)
+{
+    static struct listing l;
+    struct store_test t;
+    begin(&t, 450, 1000);
+    ask(&t, 0, GROUP_BLOCKS_MAX - 1, 2, 1, &l);
+    assert_int_equal(l.x.err, -EINVAL);
+    ask(&t, 0, UINT64_MAX, 1, 1, &l);
+    assert_int_equal(l.x.err, -EINVAL);
+    t.group[0].id = 77;
+    ask(&t, 0, 0, 1, 1, &l);
+    assert_int_equal(l.x.err, -ENOENT);
+    t.group[0].id = 1;
+    t_stop(&t);
+    t_free(&t);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_what_takes_room),       cmocka_unit_test(test_random_lives), cmocka_unit_test(test_while_it_changes),
+        cmocka_unit_test(test_one_answer_has_an_end), cmocka_unit_test(test_rotten_leaf),  cmocka_unit_test(test_refused),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

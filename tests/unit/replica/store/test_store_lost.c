@@ -1,0 +1,223 @@
+/* The store refuses to open when its files show that durable state is lost, and only then (store.md §2 "Lost state"). */
+#include "tests/lib/store/store_harness.h"
+
+#include <errno.h>
+
+#include "replica/store/disk/superblock.h"
+
+static void write_some(struct store_test *t, unsigned n)
+{
+    for (unsigned i = 0; i < n; i++) {
+        t_append(t, 0, ENTRY_WRITE, i % 8 * 100 + 1, 14); /* no whole slab: all of it goes to the WAL */
+        t_commit_all(t);
+    }
+}
+
+/* A running store with one checkpoint. */
+static void begin(struct store_test *t, uint64_t seed)
+{
+    t_begin(t, seed);
+    t_create(t, 2048);
+    write_some(t, 4);
+    t_checkpoint(t);
+}
+
+static struct sim_disk *copy_of(struct store_test *t, struct sim_disk *d)
+{
+    struct sim_disk *copy = sim_disk_new(t->world, NULL, "copy", sim_disk_size(d));
+    sim_disk_copy(copy, d);
+    return copy;
+}
+
+static void zero_wal(struct store_test *t, uint64_t from_lsn, uint64_t to_lsn)
+{
+    static const uint8_t zeroes[BLOCK_SIZE];
+    for (uint64_t lsn = from_lsn; lsn < to_lsn; lsn += BLOCK_SIZE)
+        sim_disk_poke(t->wal, lsn % t->wal_bytes, zeroes, BLOCK_SIZE);
+}
+
+/* Twice, because a refusal must not destroy the evidence. */
+static void assert_lost(struct store_test *t, const char *evidence)
+{
+    for (unsigned i = 0; i < 2; i++) {
+        assert_int_equal(t_start(t), -EBADMSG);
+        if (!strstr(t->why, evidence))
+            fail_msg("expected \"%s\" in: %s", evidence, t->why);
+        t_crash(t, SIM_KILL);
+    }
+    t_free(t);
+}
+
+static void test_wal_zeroed_from_any_page_before_the_checkpoint(void **state)
+{
+    for (uint64_t from = 0;; from += BLOCK_SIZE) {
+        struct store_test t;
+        begin(&t, 1);
+        uint64_t last = wal_cut_position(t.store->wal).prev_lsn;
+        write_some(&t, 2);
+        t_crash(&t, SIM_POWER);
+        zero_wal(&t, from, t.wal_bytes);
+        assert_lost(&t, "were durable at the last checkpoint and are missing");
+        if (from == last)
+            break;
+    }
+}
+
+static void test_older_wal(void **state)
+{
+    struct store_test t;
+    begin(&t, 2);
+    struct sim_disk *older = copy_of(&t, t.wal);
+    write_some(&t, 1);
+    t_stop(&t);
+    sim_disk_copy(t.wal, older);
+    assert_lost(&t, "are missing");
+}
+
+/* Also the meta of a new store, which vouches for no batch, beside a WAL that is several laps ahead. */
+static void test_older_meta(void **state)
+{
+    for (unsigned writes = 1; writes <= 256; writes *= 16) {
+        struct store_test t;
+        t_begin(&t, 3);
+        struct sim_disk *older = copy_of(&t, t.meta);
+        t_create(&t, 2048);
+        write_some(&t, 1);
+        t_checkpoint(&t);
+        write_some(&t, writes);
+        assert_true(writes < 256 || wal_head_lsn(t.store->wal) > 3 * t.wal_bytes);
+        t_crash(&t, SIM_POWER);
+        sim_disk_copy(t.meta, older);
+        assert_lost(&t, "meta is an older copy");
+    }
+}
+
+static void test_older_superblock(void **state)
+{
+    struct store_test t;
+    t_init(&t, 4);
+    t.n_extents = 1;
+    t.capacity_bytes = 4 * t.extent_bytes;
+    t_format(&t);
+    struct sim_disk *older = copy_of(&t, t.superblock);
+    t_start_ok(&t);
+    t_create(&t, 4096);
+    for (uint64_t block = 0; block < 2560; block += SLAB_BLOCKS) {
+        t_append(&t, 0, ENTRY_WRITE, block, 1);
+        t_commit_all(&t);
+    }
+    t_stop(&t);
+    sim_disk_copy(t.superblock, older);
+    assert_lost(&t, "the superblock is older");
+}
+
+static void test_foreign_meta(void **state)
+{
+    for (unsigned shard = 0; shard < 2; shard++) {
+        struct store_test t;
+        begin(&t, 5);
+        struct root root = *t.store->root;
+        t_crash(&t, SIM_POWER);
+        root.identity.b[0] ^= !shard;
+        root.shard = shard;
+        root_seal(&root);
+        sim_disk_poke(t.meta, (root.checkpoint & 1) * BLOCK_SIZE, &root, sizeof root);
+        assert_lost(&t, shard ? "another shard" : "another replica");
+    }
+}
+
+/* The same batches at the same places, sealed with another salt. */
+static void foreign_wal(bool checkpoint)
+{
+    struct store_test t, other;
+    (checkpoint ? begin : t_begin)(&t, 6);
+    t_crash(&t, SIM_POWER);
+    t_init(&other, 6);
+    t_format(&other);
+    other.sb.salt[0] ^= 1;
+    other.sb.complete = 1;
+    other.sb.generation = 9;
+    superblock_seal(&other.sb);
+    sim_disk_poke(other.superblock, 0, &other.sb, sizeof other.sb);
+    t_start_ok(&other);
+    t_create(&other, 2048);
+    write_some(&other, 4);
+    t_stop(&other);
+    sim_disk_copy(t.wal, other.wal);
+    t_free(&other);
+    assert_lost(&t, checkpoint ? "are missing" : "belongs to another replica");
+}
+
+static void test_foreign_wal(void **state)
+{
+    foreign_wal(true);
+    foreign_wal(false);
+}
+
+static void test_shards_have_different_salts(void **state)
+{
+    struct superblock all = {.shard_count = 2, .features_incompat = FEATURE_INCOMPAT_SHARD_SALT}, first, second;
+    superblock_of_shard(&all, 0, &first);
+    superblock_of_shard(&all, 1, &second);
+    assert_memory_not_equal(first.salt, second.salt, sizeof first.salt);
+    all.features_incompat = 0;
+    superblock_of_shard(&all, 1, &second);
+    assert_memory_equal(all.salt, second.salt, sizeof all.salt);
+}
+
+/* The root knows nothing of these batches, but a ring that has been written once has no long run of zeroes. */
+static void test_zeroes_after_the_checkpoint_in_a_used_ring(void **state)
+{
+    struct store_test t;
+    t_init(&t, 7);
+    t.wal_bytes = 64u << 20;
+    t_format(&t);
+    t_start_ok(&t);
+    t_create(&t, 2048);
+    while (wal_head_lsn(t.store->wal) < t.wal_bytes)
+        write_some(&t, 1);
+    t_checkpoint(&t);
+    uint64_t cut = wal_head_lsn(t.store->wal);
+    write_some(&t, 2);
+    t_crash(&t, SIM_POWER);
+    struct sim_disk *whole = copy_of(&t, t.wal);
+    t_start_ok(&t);
+    t_crash(&t, SIM_POWER);
+    sim_disk_copy(t.wal, whole);
+    zero_wal(&t, cut, cut + (16u << 20));
+    assert_lost(&t, "run of zeroes");
+}
+
+/* The checkpoint contains the effects of that batch, so one bad sector in it does not cost the replica. */
+static void test_bad_sector_in_the_last_batch_is_no_loss(void **state)
+{
+    for (unsigned unreadable = 0; unreadable < 2; unreadable++) {
+        struct store_test t;
+        begin(&t, 8);
+        uint64_t last = wal_cut_position(t.store->wal).prev_lsn;
+        t_crash(&t, SIM_POWER);
+        if (unreadable)
+            sim_disk_spoil(t.wal, last, BLOCK_SIZE);
+        else
+            sim_disk_flip(t.wal, last, 1);
+        t_start_ok(&t);
+        t_stop(&t);
+        t_free(&t);
+    }
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_wal_zeroed_from_any_page_before_the_checkpoint),
+        cmocka_unit_test(test_older_wal),
+        cmocka_unit_test(test_older_meta),
+        cmocka_unit_test(test_older_superblock),
+        cmocka_unit_test(test_foreign_meta),
+        cmocka_unit_test(test_foreign_wal),
+        cmocka_unit_test(test_shards_have_different_salts),
+        cmocka_unit_test(test_zeroes_after_the_checkpoint_in_a_used_ring),
+        cmocka_unit_test(test_bad_sector_in_the_last_batch_is_no_loss),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

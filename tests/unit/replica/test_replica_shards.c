@@ -1,0 +1,627 @@
+/* A replica of three shards on two threads: each group lives in one of them, whoever connects comes to where his group is, and operators see one replica. */
+#include <errno.h>
+#include <jansson.h>
+
+#include "replica/store/store_internal.h"
+#include "replica/store/disk/superblock.h"
+#include "tests/lib/replica/replica_harness.h"
+
+#define SHARDS 3u /* the second is on the second thread, the others are on the first */
+
+static struct rr *begin(uint64_t seed)
+{
+    struct rr *rr = rr_new(seed);
+    rr->n_shards = SHARDS;
+    rr->capacity_bytes = 0;
+    rr->wal_bytes = 64u << 20; /* of each */
+    rr_start_ok(rr);
+    return rr;
+}
+
+/* Of this replica and two that never answer. */
+static int create(struct rr_probe *p, uint64_t group, uint64_t size_blocks)
+{
+    struct msg m = {.type = MSG_CREATE, .group = group, .u.create = {.size_blocks = size_blocks, .membership.n_voters = RR_REPLICAS}};
+    for (unsigned i = 0; i < RR_REPLICAS; i++)
+        m.u.create.membership.voter[i] = p->rr->config.replicas[i].identity;
+    rr_say(p, m);
+    struct rr_got *g = rr_take(p, MSG_CREATED);
+    assert_int_equal(g->m.group, group);
+    return g->m.u.created.error;
+}
+
+/* Which shard has it; it is in no other one. */
+static unsigned shard_of(struct rr *rr, uint64_t group)
+{
+    unsigned found = SHARDS;
+    for (unsigned i = 0; i < SHARDS; i++)
+        if (replica_find_group(rr->shards.replica[i], group)) {
+            assert_int_equal(found, SHARDS);
+            found = i;
+        }
+    return found;
+}
+
+static unsigned count(const struct list *l)
+{
+    unsigned n = 0;
+    list_for_each(p, l)
+        n++;
+    return n;
+}
+
+static void groups_go_to_the_emptiest_shard_and_stay(void **state)
+{
+    struct rr *rr = begin(1);
+    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    for (uint64_t g = 1; g <= 7; g++)
+        assert_int_equal(create(tool, g, 8), 0);
+    for (unsigned life = 0; life < 3; life++) {
+        for (uint64_t g = 1; g <= 7; g++)
+            assert_int_equal(shard_of(rr, g), (g - 1) % SHARDS);
+        tool = rr_greet(rr, ROLE_TOOL);
+        assert_int_equal(create(tool, 2, 8), 0); /* the same again is fine, ... */
+        assert_int_equal(create(tool, 3, 9), EEXIST);
+        assert_int_equal(create(tool, 8, GROUP_BLOCKS_MAX + 1), EINVAL);
+        if (life == 0)
+            rr_stop(rr);
+        else
+            rr_crash(rr, SIM_POWER);
+        rr_start_ok(rr);
+    }
+    tool = rr_greet(rr, ROLE_TOOL);
+    assert_int_equal(create(tool, 8, 8), 0); /* ... and who was refused may come again */
+    assert_int_equal(shard_of(rr, 8), 1);
+    rr_free(rr);
+}
+
+/* RR_GROUP is in the second shard, whose thread is the other one. */
+static struct rr *with_group(uint64_t seed, struct rr_probe **ret)
+{
+    struct rr *rr = begin(seed);
+    struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+    assert_int_equal(create(p, 1, 8), 0);
+    rr_create(rr, p);
+    assert_int_equal(shard_of(rr, RR_GROUP), 1);
+    *ret = rr_greet(rr, ROLE_FRONTEND);
+    return rr;
+}
+
+static void count_warnings(void *user, enum log_level level, const char *text)
+{
+    if (level != LOG_WARNING || !strstr(text, "in a log of"))
+        return;
+    assert_non_null(strstr(text, "has 2 volumes in a log of 64 MiB"));
+    assert_non_null(strstr(text, "--wal-size 80M"));
+    ++*(unsigned *)user;
+}
+
+static void a_shard_with_too_many_groups_for_its_log_says_so(void **state)
+{
+    struct rr *rr = begin(1);
+    unsigned warnings = 0;
+    log_set_sink(count_warnings, &warnings);
+    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    for (uint64_t g = 1; g <= SHARDS + 2; g++) {
+        assert_int_equal(create(tool, g, 8), 0);
+        assert_int_equal(warnings, g > SHARDS ? g - SHARDS : 0);
+    }
+    rr_stop(rr);
+    rr_start_ok(rr);
+    rr_run(rr, NS_PER_S);
+    assert_int_equal(warnings, 4); /* both shards once more */
+    rr_free(rr);
+}
+
+static void a_front_end_comes_to_its_group(void **state)
+{
+    for (uint64_t seed = 10; seed < 16; seed++) {
+        struct rr_probe *p;
+        struct rr *rr = with_group(seed, &p);
+        unsigned before = count(&rr->shards.replica[1]->sessions);
+        if (seed % 2)
+            sim_config(rr->world)->chunk_max = 1; /* byte by byte */
+        rr_prepare(p, 1, NS_PER_S);
+        sim_config(rr->world)->chunk_max = 64u << 10;
+        assert_int_equal(count(&rr->shards.replica[1]->sessions), before + 1);
+        rr_open(p, 1, (struct log_pos){0});
+        for (uint64_t slot = 1; slot <= 20; slot++)
+            rr_accept(p, 1, rr_entry(rr, slot, 1, slot, 1, (uint8_t)slot), slot - 1);
+        rr_beat(p, 1, 20);
+        rr_applied(rr, 20);
+        rr_say(p, (struct msg){.type = MSG_READ, .ballot = rr_ballot(1), .u.read = {.block = 7, .nblocks = 1, .watermark = 20}});
+        struct rr_got *g = rr_take(p, MSG_DATA);
+        assert_int_equal(g->data_len, BLOCK_SIZE);
+        assert_int_equal(g->data[0], 7);
+        assert_int_equal(rr->shards.replica[0]->n_accepts, 0);
+        assert_int_equal(rr->shards.replica[1]->n_accepts, 20);
+        rr_free(rr);
+    }
+}
+
+/* Everything that comes in one piece, in the order in which it was sent: frames that stand behind the one that moves the connection go along. */
+static void a_tool_goes_from_group_to_group(void **state)
+{
+    for (uint64_t seed = 20; seed < 40; seed++) {
+        struct rr *rr = begin(seed);
+        struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+        for (uint64_t g = 1; g <= 3; g++)
+            assert_int_equal(create(p, g, 8 * g), 0);
+        if (seed % 4 == 0)
+            sim_config(rr->world)->chunk_max = 7;
+        for (uint64_t i = 0; i < 12; i++) {
+            uint64_t group = 1 + (i * seed) % 4; /* nobody has the fourth */
+            rr_say(p, (struct msg){.type = MSG_QUERY, .cookie = 100 + i, .group = group});
+            struct rr_got *g = rr_take(p, group == 4 ? MSG_NACK : MSG_QUERY_ACK);
+            assert_int_equal(g->m.cookie, 100 + i);
+            assert_int_equal(g->m.group, group);
+            assert_int_equal(g->m.u.holder.unknown, group == 4);
+        }
+        rr_say(p, (struct msg){.type = MSG_QUERY, .cookie = 1, .group = 1});
+        rr_say(p, (struct msg){.type = MSG_QUERY, .cookie = 2, .group = 2});
+        rr_say(p, (struct msg){.type = MSG_QUERY, .cookie = 3, .group = 3});
+        while (rr_take(p, MSG_QUERY_ACK)->m.cookie != 3)
+            ;
+        rr_free(rr);
+    }
+}
+
+static bool is_moving(void *user)
+{
+    return atomic_load(&((struct rr *)user)->shards.moving) > 0;
+}
+
+static void a_connection_may_break_on_its_way(void **state)
+{
+    for (uint64_t seed = 40; seed < 60; seed++) {
+        struct rr_probe *p;
+        struct rr *rr = with_group(seed, &p);
+        rr_run(rr, 10 * NS_PER_MS);
+        unsigned before = count(&rr->shards.replica[1]->sessions);
+        rr_say(p, (struct msg){.type = MSG_QUERY});
+        assert_true(sim_run_until(rr->world, is_moving, rr, NS_PER_S));
+        wire_peer_close(&p->peer);
+        rr_run(rr, NS_PER_S);
+        assert_int_equal(atomic_load(&rr->shards.moving), 0);
+        assert_int_equal(count(&rr->shards.replica[1]->sessions), before);
+        rr_free(rr);
+    }
+}
+
+static void who_moves_into_a_shutdown_is_sent_away(void **state)
+{
+    for (uint64_t seed = 60; seed < 80; seed++) {
+        struct rr_probe *p;
+        struct rr *rr = with_group(seed, &p);
+        rr_say(p, (struct msg){.type = MSG_QUERY});
+        assert_true(sim_run_until(rr->world, is_moving, rr, NS_PER_S));
+        rr_stop(rr); /* asserts that nothing is left */
+        rr_free(rr);
+    }
+}
+
+/* ---- what operators see ---- */
+
+static json_t *status(struct rr *rr)
+{
+    char *text = rr_status(rr);
+    json_t *o = json_loads(text, 0, NULL);
+    assert_non_null(o);
+    free(text);
+    return o;
+}
+
+static json_int_t number(json_t *o, const char *name)
+{
+    json_t *n = json_object_get(o, name);
+    assert_true(json_is_integer(n));
+    return json_integer_value(n);
+}
+
+static void the_status_is_of_all_shards(void **state)
+{
+    struct rr_probe *p;
+    struct rr *rr = with_group(80, &p);
+    rr_prepare(p, 1, NS_PER_S);
+    rr_open(p, 1, (struct log_pos){0});
+    rr_accept(p, 1, rr_entry(rr, 1, 1, 0, 1, 7), 0);
+    rr_beat(p, 1, 1);
+    rr_applied(rr, 1);
+    json_t *o = status(rr), *groups = json_object_get(o, "groups");
+    assert_int_equal(number(o, "shards"), SHARDS);
+    assert_int_equal(number(o, "threads"), RR_THREADS);
+    assert_int_equal(json_array_size(json_object_get(o, "missing_threads")), 0);
+    assert_int_equal(json_array_size(groups), 2);
+    assert_int_equal(number(json_array_get(groups, 0), "group"), 1);
+    assert_int_equal(number(json_array_get(groups, 1), "group"), RR_GROUP);
+    assert_int_equal(number(json_array_get(groups, 1), "commit"), 1);
+    assert_int_equal(number(json_object_get(o, "counters"), "accepts"), 1);
+    struct store_stats st;
+    uint64_t slabs = 0, batches = 0;
+    for (unsigned i = 0; i < SHARDS; i++) {
+        store_get_stats(rr->shards.replica[i]->store, &st);
+        slabs += st.slabs_total;
+        batches += st.wal.batches;
+    }
+    assert_int_equal(number(json_object_get(o, "store"), "slabs_total"), slabs);
+    assert_int_equal(number(json_object_get(json_object_get(o, "store"), "wal"), "batches"), batches);
+    json_decref(o);
+
+    /* A thread that hangs is named, and nobody waits for it. */
+    sim_stall(rr->thread[1], 5 * NS_PER_S);
+    o = status(rr);
+    json_t *missing = json_object_get(o, "missing_threads");
+    assert_int_equal(json_array_size(missing), 1);
+    assert_int_equal(json_integer_value(json_array_get(missing, 0)), 1);
+    assert_int_equal(json_array_size(json_object_get(o, "groups")), 1);
+    assert_string_equal(json_string_value(json_object_get(o, "state")), "a thread hangs");
+    json_decref(o);
+    rr_run(rr, 6 * NS_PER_S);
+    rr_free(rr);
+}
+
+/* One message has room for so much; what says of each volume whether it is here goes last. */
+static void the_status_of_many_volumes_fits(void **state)
+{
+    struct rr *rr = begin(13);
+    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    uint64_t n = 0;
+    while (create(tool, n + 1, 8) == 0)
+        n++;
+    assert_int_equal(n, SHARDS * GROUPS_MAX);
+    char *text = rr_status(rr);
+    assert_true(strlen(text) <= WIRE_BODY_MAX);
+    json_t *status = json_loads(text, 0, NULL);
+    assert_int_equal(json_array_size(json_object_get(status, "groups")), n);
+    json_decref(status);
+    free(text);
+    rr_free(rr);
+}
+
+/* Reports are longest during a fault, which is when the status is needed most. */
+static void the_status_fits_with_the_reports_of_many_front_ends(void **state)
+{
+    struct rr *rr = begin(14);
+    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    struct report report = {.n_stalls = 2};
+    memset(report.cause, 'c', sizeof report.cause - 1);
+    for (unsigned i = 0; i < report.n_stalls; i++)
+        memset(report.stall[i].reason, 'r', sizeof report.stall[i].reason - 1);
+    for (uint64_t group = 1; group <= CONFIG_VOLUMES_MAX; group++) {
+        assert_int_equal(create(tool, group, 8), 0);
+        for (unsigned shard = 0; shard < SHARDS; shard++) {
+            struct replica_group *g = replica_find_group(rr->shards.replica[shard], group);
+            for (uint8_t i = 0; g && i < 8; i++) {
+                char name[] = {'f', (char)('0' + i), 0};
+                report.role = i == 3 ? REPORT_SERVING : REPORT_WAITING;
+                report.waiting_ns = i == 5 ? 2 * REPORT_STALL_NS : 0;
+                reports_take(&g->reports, &(struct report_sender){.name = name, .identity = &(struct uuid){.b = {i}}}, &(struct msg){.u.report = &report},
+                             io_now(g->replica->reactor));
+            }
+        }
+    }
+    char *text = rr_status(rr);
+    json_t *status = json_loads(text, 0, NULL), *groups = json_object_get(status, "groups");
+    assert_int_equal(json_array_size(groups), CONFIG_VOLUMES_MAX);
+    json_t *kept = json_object_get(json_array_get(groups, 0), "frontends");
+    assert_int_equal(json_array_size(kept), 2);
+    assert_string_equal(json_string_value(json_object_get(json_array_get(kept, 0), "name")), "f5");
+    assert_int_equal(json_array_size(json_object_get(json_array_get(kept, 1), "stalled")), 2);
+    json_decref(status);
+    free(text);
+    rr_free(rr);
+}
+
+static void all_shards_learn_an_address(void **state)
+{
+    struct rr_probe *p;
+    struct rr *rr = with_group(81, &p);
+    struct msg m = {.type = MSG_ADDRESS, .cookie = 9, .u.address.identity = {{0xaa, 1}}};
+    strcpy(m.u.address.name, "replica-9");
+    strcpy(m.u.address.address, "r9:7000");
+    rr_say(p, m);
+    assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error, EPERM); /* a front end's word does not count */
+    p = rr_greet(rr, ROLE_TOOL);
+    rr_say(p, (struct msg){.type = MSG_QUERY}); /* from another shard, too */
+    rr_take(p, MSG_QUERY_ACK);
+    rr_say(p, m);
+    struct rr_got *g = rr_take(p, MSG_DONE);
+    assert_int_equal(g->m.cookie, 9);
+    assert_int_equal(g->m.u.done.error, 0);
+    for (unsigned i = 0; i < SHARDS; i++) {
+        const struct replica *r = rr->shards.replica[i];
+        assert_int_equal(r->n_peers, RR_REPLICAS);
+        assert_string_equal(r->peers[RR_REPLICAS - 1].config.address, "r9:7000");
+    }
+    rr_free(rr);
+}
+
+static json_int_t last_pass(struct rr *rr)
+{
+    json_t *o = status(rr), *last = json_object_get(json_object_get(o, "scrub"), "last");
+    json_int_t pass = last ? number(last, "pass") : 0;
+    json_decref(o);
+    return pass;
+}
+
+static void a_scrub_is_over_when_all_shards_are_through(void **state)
+{
+    for (uint64_t group = 0; group <= RR_GROUP; group += RR_GROUP) {
+        struct rr_probe *p;
+        struct rr *rr = with_group(82 + group, &p);
+        rr_prepare(p, 1, NS_PER_S);
+        rr_open(p, 1, (struct log_pos){0});
+        rr_accept(p, 1, rr_entry(rr, 1, 1, 0, 256, 7), 0);
+        rr_beat(p, 1, 1);
+        rr_applied(rr, 1);
+        rr_run(rr, 10 * NS_PER_S); /* until it is written back */
+        p = rr_greet(rr, ROLE_TOOL);
+        struct msg m = {.type = MSG_SCRUB, .group = group, .target = rr->config.replicas[0].identity, .u.scrub.flags = SCRUB_AT_FULL_RATE};
+        wire_peer_send(&p->peer, &m); /* rr_say() knows no group 0 */
+        struct rr_got *g = rr_take(p, MSG_DONE);
+        assert_int_equal(g->m.u.done.error, 0);
+        json_int_t pass = strtoll(g->m.u.done.text, NULL, 10);
+        assert_true(pass > 0);
+        for (unsigned i = 0; i < 300 && last_pass(rr) < pass; i++)
+            rr_run(rr, NS_PER_S);
+        assert_int_equal(last_pass(rr), pass);
+        json_t *o = status(rr), *last = json_object_get(json_object_get(o, "scrub"), "last");
+        assert_int_equal(number(last, "verified_bytes"), ENTRY_MAX_BYTES);
+        assert_int_equal(number(last, "bad_blocks"), 0);
+        json_decref(o);
+        rr_free(rr);
+    }
+}
+
+static void a_scrub_of_a_group_that_nobody_has_is_refused(void **state)
+{
+    struct rr *rr = begin(90);
+    struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+    rr_say(p, (struct msg){.type = MSG_SCRUB, .group = 77});
+    assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error, ENOENT);
+    rr_free(rr);
+}
+
+/* ---- what one connection may cost ---- */
+
+#define BURST 1500u
+
+static bool is_answered(void *user)
+{
+    struct rr_probe *p = user;
+    assert_true(p->rr->shards.n_calls <= SHARDS); /* what one request needs */
+    return p->got[p->n_got - 1].m.cookie == BURST;
+}
+
+/* Each request to all shards costs memory, and places in their queues, until they have answered. */
+static void who_asks_all_shards_in_one_burst_is_answered_one_by_one(void **state)
+{
+    for (unsigned i = 0; i < 3; i++) {
+        struct rr *rr = begin(100 + i);
+        struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+        rr_create(rr, p);
+        struct msg m = {.type = i == 0 ? MSG_STATUS : i == 1 ? MSG_ADDRESS : MSG_SCRUB};
+        if (m.type == MSG_ADDRESS) {
+            m.u.address.identity = (struct uuid){{0xaa, 1}};
+            strcpy(m.u.address.name, "replica-9");
+            strcpy(m.u.address.address, "r9:7000");
+        }
+        for (m.cookie = 1; m.cookie <= BURST; m.cookie++)
+            rr_say(p, m);
+        assert_true(sim_run_until(rr->world, is_answered, p, 60 * NS_PER_S));
+        assert_int_equal(p->n_got, 2 + BURST); /* after HELLO and CREATED */
+        rr_free(rr);
+    }
+}
+
+/* Each of them is one of few where it is accepted, and one of many where it goes. */
+static void a_shard_has_no_more_connections_than_a_replica(void **state)
+{
+    struct rr_probe *p;
+    struct rr *rr = with_group(103, &p);
+    for (unsigned i = 0; i < SESSIONS_MAX + 20; i++) {
+        rr_say(p, (struct msg){.type = MSG_QUERY});
+        rr_run(rr, NS_PER_MS);
+        p = rr_greet(rr, ROLE_FRONTEND);
+    }
+    rr_run(rr, NS_PER_S);
+    assert_int_equal(rr->shards.replica[1]->n_sessions, SESSIONS_MAX);
+    assert_int_equal(rr->shards.replica[1]->n_refused, 21); /* who made the group is there, too */
+    assert_false(p->closed);
+    rr_free(rr);
+}
+
+/* It asks for 40 MiB of its group and takes nothing. */
+static void take_nothing(struct rr *rr, struct rr_probe *p)
+{
+    rr_prepare(p, 1, 600 * NS_PER_S);
+    rr_open(p, 1, (struct log_pos){0});
+    rr_accept(p, 1, rr_entry(rr, 1, 1, 0, ENTRY_MAX_BLOCKS, 7), 0);
+    rr_beat(p, 1, 1);
+    rr_run(rr, NS_PER_S);
+    wire_peer_pause(&p->peer, true);
+    for (unsigned i = 0; i < 40; i++)
+        rr_say(p, (struct msg){.type = MSG_READ, .cookie = 100 + i, .ballot = rr_ballot(1), .u.read = {.nblocks = ENTRY_MAX_BLOCKS}});
+    rr_run(rr, NS_PER_S);
+}
+
+/* Each shard would give it new time, and on another thread all that was not sent yet would arrive as a copy. */
+static void nobody_takes_his_debts_to_another_shard(void **state)
+{
+    for (unsigned home = 1; home < SHARDS; home++) { /* on the other thread, and on the same */
+        struct rr_probe *p;
+        struct rr *rr = with_group(104, &p);
+        assert_int_equal(create(rr_greet(rr, ROLE_TOOL), 9, RR_BLOCKS), 0);
+        p->group = home == 1 ? RR_GROUP : 9;
+        assert_int_equal(shard_of(rr, p->group), home);
+        take_nothing(rr, p);
+        uint32_t there = rr->shards.replica[home]->n_sessions;
+        for (unsigned i = 0; i < 5; i++) {
+            assert_int_equal(rr->shards.replica[home]->n_sessions, i < 4 ? there : there - 1);
+            rr_say(p, (struct msg){.type = MSG_QUERY, .group = i % 2 ? p->group : 1});
+            rr_run(rr, 8 * NS_PER_S);
+        }
+        assert_int_equal(rr->shards.replica[0]->n_sessions, 0);
+        rr_free(rr);
+    }
+}
+
+static void who_takes_them_goes_then(void **state)
+{
+    struct rr_probe *p;
+    struct rr *rr = with_group(105, &p);
+    take_nothing(rr, p);
+    rr_say(p, (struct msg){.type = MSG_QUERY, .group = 1, .cookie = 9});
+    rr_run(rr, 20 * NS_PER_S);
+    wire_peer_pause(&p->peer, false);
+    for (unsigned i = 0; i < 40; i++)
+        assert_int_equal(rr_take(p, MSG_DATA)->m.u.data.status, DATA_OK);
+    assert_int_equal(rr_take(p, MSG_QUERY_ACK)->m.cookie, 9);
+    rr_free(rr);
+}
+
+/* ---- disks ---- */
+
+/* Two shards grow at the same time; each extent is counted by the one superblock, also when the power fails. */
+static void every_shard_grows_by_its_own_extents(void **state)
+{
+    static uint8_t image[SUPERBLOCK_BYTES];
+    struct rr *rr = begin(91);
+    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    const uint64_t groups[] = {1, RR_GROUP}; /* in the shards 0 and 1 */
+    struct rr_probe *p[2];
+    for (unsigned i = 0; i < 2; i++) {
+        assert_int_equal(create(tool, groups[i], RR_BLOCKS), 0);
+        p[i] = rr_greet(rr, ROLE_FRONTEND);
+        rr_say(p[i], (struct msg){.type = MSG_PREPARE, .group = groups[i], .ballot = rr_ballot(1), .u.prepare = {.lease_ns = NS_PER_S}});
+        rr_take(p[i], MSG_PROMISE);
+        rr_say(p[i], (struct msg){.type = MSG_OPEN, .group = groups[i], .ballot = rr_ballot(1)});
+        rr_take(p[i], MSG_OPENED);
+    }
+    for (uint64_t slot = 1; slot <= 12; slot++)
+        for (unsigned i = 0; i < 2; i++) {
+            struct entry *e = rr_entry(rr, slot, 1, (slot - 1) * ENTRY_MAX_BLOCKS, ENTRY_MAX_BLOCKS, (uint8_t)(slot + i));
+            e->group = groups[i];
+            rr_say(p[i], (struct msg){.type = MSG_ACCEPT, .group = groups[i], .ballot = rr_ballot(1), .u.accept = {.commit = slot - 1, .entry = e}});
+            entry_unref(e);
+            while (rr_take(p[i], MSG_ACCEPTED)->m.u.accepted.through < slot)
+                ;
+        }
+    rr_run(rr, 20 * NS_PER_S);
+    for (unsigned life = 0; life < 2; life++) {
+        sim_disk_peek(rr->superblock, 0, image, sizeof image);
+        struct superblock sb;
+        assert_null(superblock_pick(image, &sb));
+        assert_int_equal(sb.shard_count, SHARDS);
+        assert_true(sb.n_extents >= 2 && sb.more_extents[0] >= 2);
+        assert_int_equal(sb.more_extents[1], 1);
+        for (unsigned i = 0; i < SHARDS; i++)
+            assert_int_equal(rr->shards.replica[i]->store->sb.n_extents, *superblock_extents(&sb, i));
+        rr_crash(rr, SIM_POWER);
+        rr_start_ok(rr);
+    }
+    rr_free(rr);
+}
+
+/* What a capacity allows is shared out evenly. */
+static void a_capacity_is_for_all_shards(void **state)
+{
+    struct rr *rr = rr_new(92);
+    rr->n_shards = 2;
+    rr->capacity_bytes = 64u << 20; /* of extents of 16 MiB: two for each */
+    rr_start_ok(rr);
+    for (unsigned i = 0; i < 2; i++)
+        assert_int_equal(rr->shards.replica[i]->store->sb.capacity_bytes, 32u << 20);
+    rr_free(rr);
+}
+
+static void a_group_in_two_shards_is_refused(void **state)
+{
+    struct rr_probe *p;
+    struct rr *rr = with_group(93, &p);
+    atomic_store(&rr->shards.n_places, 0); /* as if nobody had looked where it is */
+    memset(rr->shards.n_groups, 0, sizeof rr->shards.n_groups);
+    p = rr_greet(rr, ROLE_TOOL);
+    rr_create(rr, p);
+    rr_stop(rr);
+    assert_int_equal(rr_start(rr), -EBADMSG);
+    if (!strstr(rr->why, "group 5 is in shard 0 and in shard 1"))
+        fail_msg("%s", rr->why);
+    rr_free(rr);
+}
+
+static void damage_in_one_shard_keeps_the_replica_from_serving(void **state)
+{
+    struct rr *rr = begin(94);
+    rr_stop(rr);
+    struct sim_disk *meta = sim_dir_find(rr->dir, "meta.1");
+    for (uint64_t off = 0; off < 2 * BLOCK_SIZE; off += BLOCK_SIZE)
+        sim_disk_flip(meta, off + 100, 1);
+    assert_int_equal(rr_start(rr), -EBADMSG);
+    if (!strstr(rr->why, "shard 1: meta: no usable checkpoint"))
+        fail_msg("%s", rr->why);
+    rr_free(rr);
+}
+
+/* ---- other replicas ---- */
+
+/* To a replica whose groups live apart each group has a connection of its own, also when it said so only at the first one. */
+static void replicas_with_shards_are_asked_for_each_group_apart(void **state)
+{
+    for (unsigned n_shards = 1; n_shards <= SHARDS; n_shards += SHARDS - 1) {
+        struct rr *rr = rr_new(95);
+        rr->n_shards = n_shards;
+        rr->capacity_bytes = 0;
+        rr_start_ok(rr);
+        struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+        for (uint64_t g = 1; g <= 4; g++)
+            assert_int_equal(create(p, g, 8), 0);
+        rr_stop(rr);
+        rr->donor_features[1] = HELLO_SHARDS;
+        rr_donor(rr, 1, NULL);
+        rr_start_ok(rr); /* each group asks whether it is behind */
+        rr_run(rr, 3 * NS_PER_S);
+        unsigned asked[5] = {0};
+        for (p = rr->probes; p; p = p->next_probe) {
+            uint64_t group = 0;
+            for (unsigned i = 0; i < p->n_got; i++) {
+                if (p->got[i].m.type != MSG_CATCHUP)
+                    continue;
+                assert_true(group == 0 || group == p->got[i].m.group);
+                group = p->got[i].m.group;
+            }
+            asked[group]++;
+        }
+        for (uint64_t g = 1; g <= 4; g++)
+            assert_int_equal(asked[g], 1);
+        rr_free(rr);
+    }
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(groups_go_to_the_emptiest_shard_and_stay),
+        cmocka_unit_test(a_shard_with_too_many_groups_for_its_log_says_so),
+        cmocka_unit_test(a_front_end_comes_to_its_group),
+        cmocka_unit_test(a_tool_goes_from_group_to_group),
+        cmocka_unit_test(a_connection_may_break_on_its_way),
+        cmocka_unit_test(who_moves_into_a_shutdown_is_sent_away),
+        cmocka_unit_test(the_status_is_of_all_shards),
+        cmocka_unit_test(the_status_of_many_volumes_fits),
+        cmocka_unit_test(the_status_fits_with_the_reports_of_many_front_ends),
+        cmocka_unit_test(all_shards_learn_an_address),
+        cmocka_unit_test(a_scrub_is_over_when_all_shards_are_through),
+        cmocka_unit_test(a_scrub_of_a_group_that_nobody_has_is_refused),
+        cmocka_unit_test(who_asks_all_shards_in_one_burst_is_answered_one_by_one),
+        cmocka_unit_test(a_shard_has_no_more_connections_than_a_replica),
+        cmocka_unit_test(nobody_takes_his_debts_to_another_shard),
+        cmocka_unit_test(who_takes_them_goes_then),
+        cmocka_unit_test(every_shard_grows_by_its_own_extents),
+        cmocka_unit_test(a_capacity_is_for_all_shards),
+        cmocka_unit_test(a_group_in_two_shards_is_refused),
+        cmocka_unit_test(damage_in_one_shard_keeps_the_replica_from_serving),
+        cmocka_unit_test(replicas_with_shards_are_asked_for_each_group_apart),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,132 @@
+/* qbd's NBD client (tools/admin/client.h) against a server that says what it is told to: what the server hears, to the end. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <netinet/in.h>
+#include <pthread.h>
+#include <signal.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "tools/admin/client.h"
+
+#define TIMEOUT_MS 20000u
+#define GO_BYTES 39u       /* the client's flags, and GO for "vol0@holder" that asks for the description */
+#define STARTTLS_BYTES 20u /* likewise */
+
+#define GREETING "NBDMAGICIHAVEOPT\0\1"
+#define REPLY "\0\3\xe8\x89\4\x55\x65\xa9\0\0\0\7"
+#define REFUSAL REPLY "\x80\0\0\2\0\0\0\4held"
+#define CONSENT REPLY "\0\0\0\3\0\0\0\x0c\0\0\0\0\0\0\0\x10\0\0\0\1" REPLY "\0\0\0\1\0\0\0\0"
+#define ABORT "IHAVEOPT\0\0\0\2\0\0\0\0"
+#define NO_TLS "\0\3\xe8\x89\4\x55\x65\xa9\0\0\0\5\x80\0\0\1\0\0\0\4none"
+#define DISC "\x25\x60\x95\x13\0\0\0\2\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"
+
+struct server {
+    int listener;
+    pthread_t thread;
+    char address[32];
+    size_t asked; /* so many bytes come before the answer */
+    const char *answer;
+    size_t answer_len;
+    char heard[256]; /* behind them, to the end */
+    ssize_t n;
+};
+
+static void *serve(void *user)
+{
+    struct server *s = user;
+    char go[GO_BYTES];
+    int fd = accept(s->listener, NULL, NULL);
+    if (send(fd, GREETING, 18, 0) == 18 && recv(fd, go, s->asked, MSG_WAITALL) == (ssize_t)s->asked && send(fd, s->answer, s->answer_len, 0) > 0)
+        s->n = recv(fd, s->heard, sizeof s->heard, MSG_WAITALL);
+    close(fd);
+    return NULL;
+}
+
+static void listen_at(struct server *s)
+{
+    struct sockaddr_in a = {.sin_family = AF_INET, .sin_addr = {htonl(INADDR_LOOPBACK)}};
+    socklen_t size = sizeof a;
+    assert_int_equal(bind(s->listener, (struct sockaddr *)&a, size), 0);
+    assert_int_equal(listen(s->listener, 1), 0);
+    assert_int_equal(getsockname(s->listener, (struct sockaddr *)&a, &size), 0);
+    snprintf(s->address, sizeof s->address, "127.0.0.1:%u", ntohs(a.sin_port));
+}
+
+static void server_start(struct server *s, size_t asked, const char *answer, size_t len)
+{
+    *s = (struct server){.listener = socket(AF_INET, SOCK_STREAM, 0), .asked = asked, .answer = answer, .answer_len = len};
+    listen_at(s);
+    assert_int_equal(pthread_create(&s->thread, NULL, serve, s), 0);
+}
+
+static void server_heard(struct server *s, const char *text, size_t len)
+{
+    pthread_join(s->thread, NULL);
+    close(s->listener);
+    assert_int_equal(s->n, len);
+    assert_memory_equal(s->heard, text, len);
+}
+
+static void the_end_is_said(void **state)
+{
+    struct server s;
+    struct nbd_export x;
+    struct why why;
+    server_start(&s, GO_BYTES, REFUSAL, sizeof REFUSAL - 1);
+    assert_int_equal(nbd_open(s.address, "vol0", TIMEOUT_MS, &x, &why), -1);
+    assert_string_equal(why.text, "held");
+    server_heard(&s, ABORT, sizeof ABORT - 1);
+
+    server_start(&s, GO_BYTES, CONSENT, sizeof CONSENT - 1);
+    int fd = nbd_open(s.address, "vol0", TIMEOUT_MS, &x, &why);
+    assert_true(fd >= 0 && x.size_bytes == 1 << 20 && x.flags == 1);
+    nbd_leave(fd);
+    server_heard(&s, DISC, sizeof DISC - 1);
+}
+
+static void with_credentials_nothing_is_said_in_plain_text(void **state)
+{
+    struct server s;
+    struct nbd_export x;
+    struct why why;
+    stream_use_tls("none that are needed");
+    server_start(&s, STARTTLS_BYTES, NO_TLS, sizeof NO_TLS - 1);
+    assert_int_equal(nbd_open(s.address, "vol0", TIMEOUT_MS, &x, &why), -1);
+    assert_string_equal(why.text, "none");
+    server_heard(&s, ABORT, sizeof ABORT - 1);
+    stream_use_tls("");
+}
+
+static void on_alarm(int signo)
+{
+    (void)signo;
+    stream_give_up();
+}
+
+/* The last test: nothing is waited for after it. */
+static void a_signal_ends_the_wait(void **state)
+{
+    struct server s = {.listener = socket(AF_INET, SOCK_STREAM, 0)};
+    struct sigaction act = {.sa_handler = on_alarm};
+    struct nbd_export x;
+    struct why why;
+    listen_at(&s); /* and never answers */
+    sigaction(SIGALRM, &act, NULL);
+    uint64_t began = now_ms();
+    alarm(1);
+    assert_int_equal(nbd_open(s.address, "vol0", TIMEOUT_MS, &x, &why), -1);
+    assert_true(now_ms() - began < TIMEOUT_MS / 2);
+    close(s.listener);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(the_end_is_said), cmocka_unit_test(with_credentials_nothing_is_said_in_plain_text),
+                                       cmocka_unit_test(a_signal_ends_the_wait)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

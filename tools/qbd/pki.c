@@ -1,0 +1,112 @@
+/* qbd pki: the command line of the cluster's certificate authority. */
+#include "tools/admin/pki.h"
+
+#include "base/daemon/config.h"
+#include "tools/common/outcome.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#define DAYS_MAX 36500
+
+struct arguments {
+    const char *pki, *command;
+    struct pki_request request;
+};
+
+enum { OPT_HOST = 256, OPT_DAYS };
+
+static const struct argp_option options[] = {
+    {"pki", 'p', "DIR", 0, "The authority's directory", 0},
+    {"host", OPT_HOST, "HOST", 0, "issue: a name or an address under which clients reach it; again for more", 0},
+    {"days", OPT_DAYS, "N", 0, "How long it is good (init: ten years, issue: five, but no longer than the authority)", 0},
+    {0},
+};
+
+static const char args_doc[] = "init\nissue replica|frontend|operator|client NAME";
+static const char doc[] = "Certificates for TLS between a cluster's parts and its clients. `init` makes the authority, `issue` what one party needs: DIR/NAME, "
+                          "to be copied to its machine. The authority's key, DIR/ca-key.pem, stays where it is.";
+
+static void take_word(struct arguments *a, const char *arg, struct argp_state *state)
+{
+    bool issue = a->command && strcmp(a->command, "issue") == 0;
+    if (!a->command && (strcmp(arg, "init") == 0 || strcmp(arg, "issue") == 0))
+        a->command = arg;
+    else if (!a->command)
+        usage_error(state, "there is no command \"%s\": init and issue exist", arg);
+    else if (issue && !a->request.kind)
+        a->request.kind = pki_find_kind(arg);
+    else if (issue && !a->request.name)
+        a->request.name = arg;
+    else
+        usage_error(state, "%s: what is \"%s\" for?", a->command, arg);
+    if (issue && !a->request.kind)
+        usage_error(state, "a certificate is for a replica, a frontend, an operator or a client, not for \"%s\"", arg);
+}
+
+static void check(const struct arguments *a, struct argp_state *state)
+{
+    if (!a->command)
+        usage_error(state, "say what to do: init or issue");
+    if (!a->pki || !*a->pki)
+        usage_error(state, "say where the authority is: --pki DIR");
+    if (strcmp(a->command, "init") == 0)
+        return;
+    if (!a->request.kind || !a->request.name)
+        usage_error(state, "say for whom: issue replica|frontend|operator|client NAME");
+    if (!config_name_is_valid(a->request.name))
+        usage_error(state, "'%s' is no name: 1 to %d letters, digits, '-', '_' and '.'", a->request.name, NAME_MAX_BYTES - 1);
+}
+
+static error_t parse(int key, char *arg, struct argp_state *state)
+{
+    struct arguments *a = state->input;
+    char *end;
+    switch (key) {
+    case ARGP_KEY_INIT:
+        arguments_quiet(state);
+        return 0;
+    case 'p':
+        a->pki = arg;
+        return 0;
+    case OPT_HOST:
+        if (a->request.n_hosts == PKI_HOSTS_MAX)
+            usage_error(state, "--host: at most %d", PKI_HOSTS_MAX);
+        a->request.host[a->request.n_hosts++] = arg;
+        return 0;
+    case OPT_DAYS:
+        a->request.days = (int)strtol(arg, &end, 10);
+        if (end == arg || *end || a->request.days < 1 || a->request.days > DAYS_MAX)
+            usage_error(state, "--days is a number from 1 to %d, not \"%s\"", DAYS_MAX, arg);
+        return 0;
+    case ARGP_KEY_ARG:
+        take_word(a, arg, state);
+        return 0;
+    case ARGP_KEY_END:
+        check(a, state);
+        return 0;
+    default:
+        return ARGP_ERR_UNKNOWN;
+    }
+}
+
+static const struct argp argp = {.options = options, .parser = parse, .args_doc = args_doc, .doc = doc};
+
+int command_pki(int argc, char **argv)
+{
+    struct arguments a = {0};
+    struct why why;
+    parse_arguments(&argp, argc, argv, &a);
+    if (strcmp(a.command, "init") == 0) {
+        outcome_if_interrupted("the authority may have been made. It is safe to give the same command again, which never replaces an authority");
+        return command_end(argv[0], pki_init(a.pki, a.request.days ? a.request.days : PKI_CA_DAYS, &why), &why);
+    }
+    outcome_if_interrupted("the keys and certificates of %s may not match now. Give the same command again before they are used", a.request.name);
+    if (!a.request.days)
+        a.request.days = PKI_DAYS;
+    int err = pki_issue(a.pki, &a.request, &why);
+    if (!err)
+        printf("%s/%s\n", a.pki, a.request.name);
+    return command_end(argv[0], err, &why);
+}

@@ -1,0 +1,495 @@
+/* The command qbd trace: where writes spend their time now, and which member makes them slow.
+ *
+ * Front ends and replicas note the times of one write in 64, the same ones, by slot; their status has sums over them and the newest few. Asked twice,
+ * the difference is the interval between. Of a replica that is remote nothing is compared but durations: clocks of two machines are not. So the ways
+ * there and back are told apart in a local cluster alone.
+ *
+ * What always holds: what a daemon did not tell is shown as "-", never guessed. */
+#include "tools/common/outcome.h"
+#include "tools/common/table.h"
+#include "tools/admin/view.h"
+#include "tools/admin/cluster_args.h"
+
+#include <argp.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#define ASK_TIMEOUT_MS 1500u
+#define INTERVAL_DEFAULT_MS 1000u
+#define COLUMNS 10u
+#define PARTS 4u
+
+/* Where things stand in a sample of a front end (nbdserver/volume/status.c) and of a replica (replica/status.c). */
+enum { SAMPLE_SLOT = 0, FRONT_QUORUM = 3, FRONT_ACKS = 5, FRONT_PLACED_AT = 6, REPLICA_RECEIVED_AT = 5, REPLICA_ANSWERED_AT = 6 };
+
+static const char *const part_key[PARTS] = {"receive_us", "wait_us", "disk_us", "answer_us"};
+
+struct frontend_address {
+    char name[NAME_MAX_BYTES];
+    char address[CONFIG_ADDRESS_MAX];
+};
+
+struct trace_args {
+    struct which_cluster which;
+    const char *volume;
+    uint32_t interval_ms, count;
+    bool json;
+    struct frontend_address frontends[FRONTENDS_MAX];
+    uint32_t n_frontends;
+};
+
+/* What all daemons said at one time. */
+struct round {
+    json_t *frontends[FRONTENDS_MAX];
+    struct why why[FRONTENDS_MAX];
+    struct replica_view replicas[CONFIG_REPLICAS_MAX];
+};
+
+struct tracing {
+    struct trace_args *args;
+    struct cluster_dir dir;
+    struct round round[2];
+    bool tty;
+};
+
+/* ---- asking ---- */
+
+static void round_take(struct tracing *t, struct round *r)
+{
+    static const struct uuid any;
+    const struct cluster_config *conf = &t->dir.conf;
+    for (uint32_t i = 0; i < t->args->n_frontends; i++)
+        r->frontends[i] = client_status(t->args->frontends[i].address, &conf->id, &any, ASK_TIMEOUT_MS, &r->why[i]);
+    for (uint32_t i = 0; i < conf->n_replicas; i++)
+        replica_view_take(&r->replicas[i], conf, &conf->replicas[i], t->args->which.file ? NULL : &t->dir, 0);
+}
+
+static void round_drop(struct tracing *t, struct round *r)
+{
+    for (uint32_t i = 0; i < t->args->n_frontends; i++)
+        json_decref(r->frontends[i]);
+    for (uint32_t i = 0; i < t->dir.conf.n_replicas; i++)
+        replica_view_drop(&r->replicas[i]);
+    memset(r, 0, sizeof *r);
+}
+
+static json_t *named(json_t *array, const char *name)
+{
+    size_t i;
+    json_t *o;
+    json_array_foreach(array, i, o)
+        if (strcmp(json_text_or(o, "name", ""), name) == 0)
+            return o;
+    return NULL;
+}
+
+/* ---- differences ---- */
+
+/* now − before of a key; −1: not told, or the daemon began anew meanwhile. */
+static int64_t more(json_t *before, json_t *now, const char *key)
+{
+    int64_t a = json_number_or(before, key, -1), b = json_number_or(now, key, -1);
+    return a < 0 || b < a ? -1 : b - a;
+}
+
+static double mean(json_t *before, json_t *now, const char *sum, const char *n)
+{
+    int64_t of = more(before, now, n), s = more(before, now, sum);
+    return of > 0 && s >= 0 ? (double)s / (double)of : -1;
+}
+
+struct part_report {
+    const char *name;
+    int64_t acks, decided;
+    double ack_us, part_us[PARTS], ways_us;
+    double fan_out_us, way_back_us; /* of the newest samples alone */
+};
+
+struct volume_report {
+    const char *volume, *frontend;
+    bool left_out; /* of a status that is short of room */
+    int64_t writes, waiting;
+    double receive_us, checksum_us, quorum_us, reply_us;
+    uint32_t n_parts;
+    struct part_report part[MEMBERS_MAX * 2];
+    json_t *samples; /* borrowed: the front end's */
+};
+
+static json_t *group_trace(struct tracing *t, struct round *r, const char *replica, uint64_t group)
+{
+    for (uint32_t i = 0; i < t->dir.conf.n_replicas; i++) {
+        struct replica_view *v = &r->replicas[i];
+        if (strcmp(v->config->name, replica) != 0)
+            continue;
+        replica_view_select(v, group);
+        return json_object_get(v->group, "trace");
+    }
+    return NULL;
+}
+
+/* −1: not told. */
+static int64_t field(json_t *sample, size_t i)
+{
+    json_t *v = json_array_get(sample, i);
+    return json_is_integer(v) ? json_integer_value(v) : -1;
+}
+
+static json_t *sample_of(json_t *samples, int64_t slot)
+{
+    size_t i;
+    json_t *s;
+    json_array_foreach(samples, i, s)
+        if (field(s, SAMPLE_SLOT) == slot)
+            return s;
+    return NULL;
+}
+
+/* Of the samples that both ends tell whole. They have one clock. */
+static void report_ways(struct part_report *p, json_t *front_samples, json_t *replica_samples)
+{
+    int64_t n = 0, there = 0, back = 0;
+    size_t i;
+    json_t *front;
+    json_array_foreach(front_samples, i, front) {
+        json_t *replica = sample_of(replica_samples, field(front, SAMPLE_SLOT));
+        int64_t placed = field(front, FRONT_PLACED_AT), ack = json_number_or(json_array_get(front, FRONT_ACKS), p->name, -1);
+        int64_t received = field(replica, REPLICA_RECEIVED_AT), answered = field(replica, REPLICA_ANSWERED_AT);
+        if (placed < 0 || ack < 0 || answered < 0)
+            continue;
+        n++;
+        there += received > placed ? received - placed : 0; /* a turn of the replica may have begun before */
+        back += placed + ack > answered ? placed + ack - answered : 0;
+    }
+    if (n == 0)
+        return;
+    p->fan_out_us = (double)there / (double)n;
+    p->way_back_us = (double)back / (double)n;
+}
+
+static void report_part(struct tracing *t, struct part_report *p, uint64_t group, json_t *samples, json_t *before, json_t *now)
+{
+    p->name = json_text_or(now, "name", "?");
+    p->acks = more(before, now, "traced_acks");
+    p->decided = more(before, now, "traced_decided");
+    p->ack_us = mean(before, now, "traced_ack_us", "traced_acks");
+    json_t *was = group_trace(t, &t->round[0], p->name, group), *is = group_trace(t, &t->round[1], p->name, group);
+    double own = 0;
+    for (unsigned k = 0; k < PARTS; k++) {
+        p->part_us[k] = mean(was, is, part_key[k], "writes");
+        own = p->part_us[k] < 0 ? -1 : own + p->part_us[k];
+    }
+    p->ways_us = p->ack_us < 0 || p->part_us[PARTS - 1] < 0 ? -1 : p->ack_us > own ? p->ack_us - own : 0;
+    p->fan_out_us = p->way_back_us = -1;
+    if (!t->args->which.file && p->acks > 0)
+        report_ways(p, samples, json_object_get(is, "samples"));
+}
+
+static void report_volume(struct tracing *t, struct volume_report *v, const char *frontend, json_t *before, json_t *now)
+{
+    json_t *was = json_object_get(before, "trace"), *is = json_object_get(now, "trace"), *replica;
+    size_t i;
+    *v = (struct volume_report){.frontend = frontend, .volume = json_text_or(now, "name", "?"), .samples = json_object_get(is, "samples")};
+    v->left_out = !is;
+    v->writes = more(was, is, "writes");
+    v->waiting = json_number_or(now, "in_flight", 0);
+    double prepare_us = mean(was, is, "prepare_us", "writes");
+    v->checksum_us = mean(was, is, "checksum_us", "writes");
+    v->receive_us = prepare_us < 0 || v->checksum_us < 0 ? prepare_us : prepare_us > v->checksum_us ? prepare_us - v->checksum_us : 0;
+    v->quorum_us = mean(was, is, "quorum_us", "writes");
+    v->reply_us = mean(was, is, "reply_us", "writes");
+    json_array_foreach(json_object_get(now, "replicas"), i, replica) {
+        if (v->n_parts == ARRAY_LEN(v->part))
+            break;
+        report_part(t, &v->part[v->n_parts++], (uint64_t)json_number_or(now, "group", 0), v->samples,
+                    named(json_object_get(before, "replicas"), json_text_or(replica, "name", "")), replica);
+    }
+}
+
+/* ---- for people ---- */
+
+static char *cell(double us)
+{
+    char *s;
+    if ((us < 0 ? asprintf(&s, "-") : asprintf(&s, us < 100 ? "%.1f" : "%.0f", us)) < 0)
+        abort();
+    return s;
+}
+
+static void print_parts(const struct volume_report *v)
+{
+    static const char *const headings[COLUMNS] = {"REPLICA", "ACKS", "DECIDED", "ACK AFTER", "= RECEIVE", "+ WAIT", "+ DISK", "+ ANSWER", "+ WAYS", ""};
+    char *cells[ARRAY_LEN(v->part) * COLUMNS];
+    double slowest = 0;
+    for (uint32_t i = 0; i < v->n_parts; i++)
+        slowest = v->part[i].ack_us > slowest ? v->part[i].ack_us : slowest;
+    for (uint32_t i = 0; i < v->n_parts; i++) {
+        const struct part_report *p = &v->part[i];
+        char **c = &cells[i * COLUMNS];
+        bool bad = asprintf(&c[0], "%s", p->name) < 0;
+        bad |= (p->acks < 0 ? asprintf(&c[1], "-") : asprintf(&c[1], "%" PRId64, p->acks)) < 0;
+        bad |= (p->decided < 0 || v->writes <= 0 ? asprintf(&c[2], "-") : asprintf(&c[2], "%" PRId64 " %%", p->decided * 100 / v->writes)) < 0;
+        c[3] = cell(p->ack_us);
+        for (unsigned k = 0; k < PARTS; k++)
+            c[4 + k] = cell(p->part_us[k]);
+        c[8] = cell(p->ways_us);
+        if (p->acks == 0)
+            bad |= asprintf(&c[9], "acknowledged none") < 0;
+        else
+            bad |= asprintf(&c[9], "%.*s", slowest > 0 && p->ack_us > 0 ? (int)(p->ack_us * 20 / slowest) : 0, "####################") < 0;
+        if (bad)
+            abort();
+    }
+    print_table(headings, COLUMNS, cells, v->n_parts);
+    for (uint32_t i = 0; i < v->n_parts * COLUMNS; i++)
+        free(cells[i]);
+}
+
+static void print_ways(const struct volume_report *v)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < v->n_parts; i++) {
+        const struct part_report *p = &v->part[i];
+        if (p->fan_out_us >= 0)
+            printf("%s %s %.0f + %.0f", n++ ? "," : "ways of the newest, fan-out + acknowledgement:", p->name, p->fan_out_us, p->way_back_us);
+    }
+    if (n > 0)
+        printf("\n");
+}
+
+/* Of the newest samples the one that took longest: who was late? */
+static void print_slowest(const struct volume_report *v)
+{
+    size_t i;
+    json_t *s, *slowest = NULL;
+    const char *name;
+    json_t *us;
+    json_array_foreach(v->samples, i, s)
+        if (field(s, FRONT_QUORUM) > field(slowest, FRONT_QUORUM))
+            slowest = s;
+    if (!slowest)
+        return;
+    printf("slowest of the newest %zu: slot %" PRId64 ", %" PRId64 " us to a majority;", json_array_size(v->samples), field(slowest, SAMPLE_SLOT),
+           field(slowest, FRONT_QUORUM));
+    json_object_foreach(json_array_get(slowest, FRONT_ACKS), name, us)
+        printf(" %s %" JSON_INTEGER_FORMAT, name, json_integer_value(us));
+    printf("\n");
+}
+
+static void print_why_not(const struct volume_report *v)
+{
+    if (v->left_out)
+        printf("no trace: this front end serves too many volumes for its status to hold it\n");
+    else if (v->writes < 0)
+        printf("it tells of no writes (it began just now)\n");
+    else if (v->waiting > 0)
+        printf("no sampled write was answered, and %" PRId64 " wait for a majority; if that lasts, qbd status says who is missing\n", v->waiting);
+    else
+        printf("no sampled write (every 64th is)\n");
+}
+
+static void print_volume(const struct volume_report *v)
+{
+    printf("volume %s at %s: ", v->volume, v->frontend);
+    if (v->writes <= 0) {
+        print_why_not(v);
+        return;
+    }
+    char *checksum = cell(v->checksum_us);
+    printf("%" PRId64 " sampled writes; means in us: receive %.1f, checksum %s, quorum %.1f, reply %.1f\n", v->writes, v->receive_us, checksum, v->quorum_us,
+           v->reply_us);
+    free(checksum);
+    print_parts(v);
+    print_ways(v);
+    print_slowest(v);
+}
+
+/* ---- for programs ---- */
+
+static void set_real(json_t *o, const char *key, double us)
+{
+    json_object_set_new(o, key, us < 0 ? json_null() : json_real(us));
+}
+
+static json_t *volume_json(const struct volume_report *v)
+{
+    json_t *replicas = json_array();
+    json_t *o = json_pack("{s:s, s:s, s:I, s:o}", "name", v->volume, "frontend", v->frontend, "writes", (json_int_t)(v->writes < 0 ? 0 : v->writes), "replicas",
+                          replicas);
+    json_object_set_new(o, "left_out", json_boolean(v->left_out));
+    json_object_set_new(o, "waiting", json_integer(v->waiting));
+    set_real(o, "receive_us", v->receive_us);
+    set_real(o, "checksum_us", v->checksum_us);
+    set_real(o, "quorum_us", v->quorum_us);
+    set_real(o, "reply_us", v->reply_us);
+    for (uint32_t i = 0; i < v->n_parts; i++) {
+        const struct part_report *p = &v->part[i];
+        json_t *r = json_pack("{s:s, s:I, s:I}", "name", p->name, "acks", (json_int_t)(p->acks < 0 ? 0 : p->acks), "decided",
+                              (json_int_t)(p->decided < 0 ? 0 : p->decided));
+        set_real(r, "ack_us", p->ack_us);
+        for (unsigned k = 0; k < PARTS; k++)
+            set_real(r, part_key[k], p->part_us[k]);
+        set_real(r, "ways_us", p->ways_us);
+        set_real(r, "fan_out_us", p->fan_out_us);
+        set_real(r, "way_back_us", p->way_back_us);
+        json_array_append_new(replicas, r);
+    }
+    if (v->samples)
+        json_object_set(o, "samples", v->samples);
+    return o;
+}
+
+/* ---- the command ---- */
+
+static uint32_t report(struct tracing *t)
+{
+    struct trace_args *a = t->args;
+    json_t *volumes = json_array();
+    uint32_t n = 0;
+    if (t->tty && !a->json)
+        printf("\033[H\033[J");
+    for (uint32_t i = 0; i < a->n_frontends; i++) {
+        size_t k;
+        json_t *volume;
+        if (!t->round[1].frontends[i]) {
+            fprintf(stderr, "qbd trace: %s: %s\n", a->frontends[i].name, t->round[1].why[i].text);
+            continue;
+        }
+        json_array_foreach(json_object_get(t->round[1].frontends[i], "volumes"), k, volume) {
+            struct volume_report v;
+            const char *name = json_text_or(volume, "name", "?");
+            if (a->volume && strcmp(a->volume, name) != 0)
+                continue;
+            report_volume(t, &v, json_text_or(t->round[1].frontends[i], "name", a->frontends[i].name),
+                          named(json_object_get(t->round[0].frontends[i], "volumes"), name), volume);
+            n++;
+            if (a->json)
+                json_array_append_new(volumes, volume_json(&v));
+            else
+                print_volume(&v);
+        }
+    }
+    if (a->json) {
+        json_t *o = json_pack("{s:i, s:O}", "interval_ms", (int)a->interval_ms, "volumes", volumes);
+        json_dumpf(o, stdout, JSON_COMPACT);
+        putchar('\n');
+        json_decref(o);
+    }
+    json_decref(volumes);
+    outcome_flush_stdout();
+    return n;
+}
+
+static uint32_t parse_count(const struct argp_state *state, const char *what, const char *arg, uint32_t max)
+{
+    char *end;
+    errno = 0;
+    unsigned long n = strtoul(arg, &end, 10);
+    if (errno || *end || end == arg || arg[0] == '-' || n < 1 || n > max)
+        usage_error(state, "%s takes a number from 1 to %" PRIu32 ", not \"%s\"", what, max, arg);
+    return (uint32_t)n;
+}
+
+enum { OPTION_JSON = 256, OPTION_INTERVAL, OPTION_COUNT, OPTION_FRONTEND };
+
+static const struct argp_option options[] = {
+    {"interval", OPTION_INTERVAL, "MS", 0, "Time between two looks (default: 1000)", 1},
+    {"count", OPTION_COUNT, "N", 0, "End after so many (default: go on; with --json: 1)", 1},
+    {"json", OPTION_JSON, NULL, 0, "For programs: an object per look", 1},
+    {"frontend", OPTION_FRONTEND, "ADDR", 0, "A front end's --status address, not its NBD one (a local cluster knows its own); again for more", 1},
+    {0},
+};
+
+static error_t parse(int key, char *arg, struct argp_state *state)
+{
+    struct trace_args *a = state->input;
+    switch (key) {
+    case ARGP_KEY_INIT:
+        arguments_quiet(state);
+        state->child_inputs[0] = &a->which;
+        return 0;
+    case OPTION_JSON:
+        a->json = true;
+        return 0;
+    case OPTION_INTERVAL:
+        a->interval_ms = parse_count(state, "--interval", arg, 3600000);
+        return 0;
+    case OPTION_COUNT:
+        a->count = parse_count(state, "--count", arg, 1000000);
+        return 0;
+    case OPTION_FRONTEND: {
+        if (a->n_frontends == FRONTENDS_MAX)
+            usage_error(state, "at most %d front ends", FRONTENDS_MAX);
+        if (strlen(arg) >= CONFIG_ADDRESS_MAX)
+            usage_error(state, "the address is too long: %s", arg);
+        struct frontend_address *f = &a->frontends[a->n_frontends++];
+        snprintf(f->address, sizeof f->address, "%s", arg);
+        snprintf(f->name, sizeof f->name, "%.*s", (int)sizeof f->name - 1, arg);
+        return 0;
+    }
+    case ARGP_KEY_ARG:
+        if (a->volume)
+            usage_error(state, "one volume, or all");
+        a->volume = arg;
+        return 0;
+    default:
+        return ARGP_ERR_UNKNOWN;
+    }
+}
+
+static void own_frontends(struct tracing *t)
+{
+    for (uint32_t i = 0; i < t->dir.n_frontends && t->args->n_frontends < FRONTENDS_MAX; i++) {
+        struct frontend_address *f = &t->args->frontends[t->args->n_frontends++];
+        snprintf(f->name, sizeof f->name, "%s", t->dir.frontends[i].name);
+        cluster_socket_address(&t->dir, t->dir.frontends[i].name, "status", f->address);
+    }
+}
+
+int command_trace(int argc, char **argv)
+{
+    static const struct argp argp = {
+        .options = options,
+        .parser = parse,
+        .args_doc = "[VOLUME]",
+        .doc =
+            "Shows, again and again, where writes spent their time since the look before: in the front end (receive: until a write has its slot, without its checksum; quorum: until a majority of the replicas has it; reply), and "
+            "at each replica: its acknowledgement came after so long, of which it was receiving, waiting for its log, writing its log (disk) and answering; the rest are the ways there and back, which a local cluster tells apart. "
+            "DECIDED: how often it was this replica's acknowledgement that made the majority. The bar is ACK AFTER. "
+            "Only some writes are sampled; what is said of \"the newest\" samples may reach back before the last look.",
+        .children = which_cluster_children,
+    };
+    static struct tracing t;
+    static struct trace_args a = {.interval_ms = INTERVAL_DEFAULT_MS};
+    struct why why;
+    parse_arguments(&argp, argc, argv, &a);
+    t.args = &a;
+    t.tty = isatty(STDOUT_FILENO);
+    if (which_cluster_load(&a.which, &t.dir, &why) < 0) {
+        fprintf(stderr, "qbd: %s\n", why.text);
+        return 1;
+    }
+    own_frontends(&t);
+    if (a.n_frontends == 0) {
+        fprintf(stderr, "qbd trace: no front end is known: say --frontend ADDR\n");
+        return 1;
+    }
+    if (a.json && a.count == 0)
+        a.count = 1;
+    round_take(&t, &t.round[0]);
+    uint32_t shown = 0;
+    for (uint32_t i = 0; (a.count == 0 || i < a.count) && !ferror(stdout); i++) {
+        sleep_ms(a.interval_ms);
+        round_take(&t, &t.round[1]);
+        shown += report(&t);
+        round_drop(&t, &t.round[0]);
+        t.round[0] = t.round[1];
+        memset(&t.round[1], 0, sizeof t.round[1]);
+    }
+    round_drop(&t, &t.round[0]);
+    if (shown == 0)
+        fprintf(stderr, "qbd trace: no front end that answers serves %s\n", a.volume ? a.volume : "a volume");
+    return shown > 0 ? 0 : 1;
+}
