@@ -39,7 +39,7 @@ struct acceptor {
     };
     bool has_uncommitted;
     bool membership_changed; /* by the step under way */
-    bool needs_copy;         /* not complete: what it says counts for nothing (docs/rebuild.md "Counting"), though it says it and
+    bool needs_copy;         /* not complete: what it says counts for nothing (docs/internals/resync.md "Counting"), though it says it and
                         is in the stream. Changed by acceptor_set_needs_copy and ACCEPTOR_COMPLETE alone. */
     bool retired;            /* it was a voter, and the committed membership has it no more */
     /* volatile */
@@ -104,7 +104,7 @@ enum acceptor_event_type {
      * replica's vote; otherwise the log is emptied (a CUT(to.slot + 1) says so). Any stream is dropped. The COMMIT effect
      * that comes next is for a slot above `to`. Nothing that later effects bring may become durable before the jump. */
     ACCEPTOR_JUMP,
-    /* An operator's last resort (docs/rebuild.md "Recovery"): the log as it stands, without LOST entries and what follows them, is the group's from
+    /* An operator's last resort (docs/internals/resync.md "Recovery"): the log as it stands, without LOST entries and what follows them, is the group's from
      * now on, and this replica its only voter. entries[0] is an ENTRY_MEMBER with this voter alone; its slot, e and size are set here; `ballot` is
      * above promised. Only after acceptor_may_recover(). */
     ACCEPTOR_RECOVER,
@@ -164,7 +164,7 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev, struct a
 void acceptor_set_needs_copy(struct acceptor *a, bool on);
 /* True: the committed membership has this replica as a voter. Neither a voter nor retired: a learner. */
 bool acceptor_is_voter(const struct acceptor *a);
-/* The group's size, as far as it is known here to be committed: to tell people, not to judge entries by (S1 of docs/resize.md). */
+/* The group's size, as far as it is known here to be committed: to tell people, not to judge entries by (S1 of docs/guide/resize.md). */
 static inline uint64_t acceptor_size_blocks(const struct acceptor *a)
 {
     return membership_size(&a->committed, a->size_blocks);

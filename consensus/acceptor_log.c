@@ -337,7 +337,7 @@ void acceptor_on_trim(struct acceptor *a, uint64_t slot)
     paxos_log_trim(&a->log, slot);
 }
 
-/* ---- the jump (docs/rebuild.md section 3) ---- */
+/* ---- the jump (docs/internals/resync.md section 3) ---- */
 
 /* The own log does not hold `to`: it ends below, or parted from what was chosen at or below it. Nothing in it above `to`
  * was ever chosen, and what was chosen at or below it the peers have. */

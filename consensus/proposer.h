@@ -67,7 +67,7 @@ struct proposer_replica {
     bool configured; /* one of params.identity: asked for a majority while no membership is known */
     bool learner;    /* linked to be sent everything, voter or not (PROPOSER_ADD_LINK) */
     bool retired;    /* it says that it was voted out */
-    bool needs_copy; /* not complete: it is sent everything, and nothing of it counts (docs/rebuild.md "Counting") */
+    bool needs_copy; /* not complete: it is sent everything, and nothing of it counts (docs/internals/resync.md "Counting") */
     /* the log as its promise or Mismatch showed it */
     bool has_log;
     struct log_pos promise_commit;
@@ -207,7 +207,7 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
  * membership: what proposer_may_change() says. On failure the entry and its reference stay the caller's, unchanged. */
 MUST_USE int proposer_submit(struct proposer *p, uint64_t now_ns, struct entry *entry, struct proposer_sink *sink);
 
-/* Entries may reach so far: the committed size, or that of a membership under way if it is smaller (docs/resize.md). Known once SERVING. */
+/* Entries may reach so far: the committed size, or that of a membership under way if it is smaller (docs/guide/resize.md). Known once SERVING. */
 uint64_t proposer_size_blocks(const struct proposer *p);
 
 /* When the proposer wants a PROPOSER_TICK beside the usual ones, for entries that wait to be sent. 0: not at all. */

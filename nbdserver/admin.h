@@ -1,4 +1,4 @@
-/* The socket on which operators talk to a front end: HELLO, then STATUS (answered by JSON), ADDRESS and MEMBERS (answered by DONE; docs/rebuild.md §6).
+/* The socket on which operators talk to a front end: HELLO, then STATUS (answered by JSON), ADDRESS and MEMBERS (answered by DONE; docs/internals/resync.md §6).
  *
  * Who can reach it may change who holds a volume's data: it belongs on a unix socket that only the operator can open. With TLS it takes an operator's
  * certificate as well. */

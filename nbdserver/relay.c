@@ -1,4 +1,4 @@
-/* Requests to whoever holds the volume: see relay.h. R1 to R5 are docs/frontends.md's.
+/* Requests to whoever holds the volume: see relay.h. R1 to R5 are docs/guide/failover.md's.
  *
  * What always holds: each request is in one place: with the own session, on a client's link to the holder, or in that
  * client's queue. A request goes from a link back to the queue only if asking again changes nothing (R2), and from the

@@ -1,4 +1,4 @@
-/* The export that a volume's clients use at a front end that others can take the place of (docs/frontends.md): requests
+/* The export that a volume's clients use at a front end that others can take the place of (docs/guide/failover.md): requests
  * go to the own session when this front end holds the volume, else to the holder. */
 #ifndef QBD_NBDSERVER_RELAY_H
 #define QBD_NBDSERVER_RELAY_H

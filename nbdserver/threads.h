@@ -1,4 +1,4 @@
-/* The services of one front end of several threads, as one to the outside (docs/threads.md): who has which volume, the status of all, what
+/* The services of one front end of several threads, as one to the outside (docs/internals/threads.md): who has which volume, the status of all, what
  * operators order, and the end.
  *
  * What always holds: a service is touched in its own loop alone; what another is to do goes there as a message and comes back as one. The first

@@ -381,7 +381,7 @@ static void on_switch(int signo, void *user)
     log_warning("--inject: the log's writes are %s", s->on ? "slow from now on" : "no longer slow");
 }
 
-/* Fault injection (docs/testing.md). */
+/* Fault injection (docs/internals/testing.md). */
 static int make_slow(struct daemon *d)
 {
     static const int signals[] = {SIGUSR1};

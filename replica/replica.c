@@ -13,7 +13,7 @@
 
 #define LARGEST_WRITE_SLABS (ENTRY_MAX_BLOCKS / SLAB_BLOCKS)
 #define PAUSED_SAY_NS (10 * NS_PER_S)
-#define LOG_MIB_PER_GROUP 40u /* docs/store.md §2 "What waits for its commit" */
+#define LOG_MIB_PER_GROUP 40u /* docs/internals/store.md §2 "What waits for its commit" */
 
 struct replica_group *replica_find_group(struct replica *r, uint64_t group)
 {

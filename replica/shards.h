@@ -1,4 +1,4 @@
-/* The shards of one replica, as one to the outside (docs/threads.md section 3): who has which group, the beginning, what operators ask of all, and the end.
+/* The shards of one replica, as one to the outside (docs/internals/threads.md section 3): who has which group, the beginning, what operators ask of all, and the end.
  *
  * What always holds: a shard is touched in its own reactor's loop alone; what another is to do goes there as a message and comes back as one. The first shard
  * listens, keeps the superblock, answers what concerns all, and alone decides where a new group goes. Several shards may share a reactor. */

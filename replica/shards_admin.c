@@ -1,4 +1,4 @@
-/* What operators ask of a replica of several shards, answered by the first for all (docs/threads.md section 4). Whoever asked may have gone when the
+/* What operators ask of a replica of several shards, answered by the first for all (docs/internals/threads.md section 4). Whoever asked may have gone when the
  * answer is there. */
 #include <errno.h>
 #include <stdio.h>

@@ -1,4 +1,4 @@
-/* The cluster's configuration file: who the replicas are, which volumes exist (docs/operations.md).
+/* The cluster's configuration file: who the replicas are, which volumes exist (docs/guide/operations.md).
  *
  *   [cluster]            id = UUID, lease_ms = 2000, copy_floor = 16M, copy_ceiling = 1G, tls = DIR
  *   [replica replica-1]  identity = UUID, address = unix:PATH | HOST:PORT
@@ -20,7 +20,7 @@
 #define CONFIG_TLS_MAX_BYTES 400
 #define CONFIG_EXPORT_MAX_BYTES 192
 
-/* Behind a volume's name: from the front end's own session alone (docs/frontends.md). */
+/* Behind a volume's name: from the front end's own session alone (docs/guide/failover.md). */
 #define EXPORT_HOLDER_SUFFIX "@holder"
 #define EXPORT_STANDBY_SUFFIX "@standby" /* the same, asked for by a front end that stands by, on behalf of a client */
 
@@ -40,7 +40,7 @@ struct volume_config {
     uint32_t replica[MEMBERS_MAX]; /* indices into cluster_config.replicas */
 };
 
-/* Somebody who may use a volume (docs/tls.md). */
+/* Somebody who may use a volume (docs/guide/tls.md). */
 struct client_config {
     uint32_t volume; /* an index into cluster_config.volumes */
     bool psk;        /* a pre-shared key's name, not a certificate's subject */

@@ -71,7 +71,7 @@ static void on_day(struct timer *t)
         int warn_days; /* lists are made anew every few days or weeks */
     } parts[TLS_PARTS] = {
         [TLS_CERTIFICATE] = {"certificate", "issue another one (qbd pki issue)", 30},
-        [TLS_AUTHORITY] = {"CA (ca-cert.pem)", "make another one, and all certificates with it (see docs/tls.md)", 30},
+        [TLS_AUTHORITY] = {"CA (ca-cert.pem)", "make another one, and all certificates with it (see docs/guide/tls.md)", 30},
         [TLS_REVOCATIONS] = {"list of revoked certificates (ca-crl.pem)", "put a newer one of its CA there", 2},
     };
     struct daemon_tls *d = container_of(t, struct daemon_tls, timer);
@@ -95,7 +95,7 @@ int daemon_tls_open(struct daemon_tls *d, const struct cluster_config *config, c
     snprintf(dir, sizeof dir, "%s/%s", config->tls, name);
     int err = tls_new(&o, &d->tls, why);
     if (err == -EACCES)
-        log_error("%s (%s must be for the user that runs %s to read: docs/tls.md)", why, dir, name);
+        log_error("%s (%s must be for the user that runs %s to read: docs/guide/tls.md)", why, dir, name);
     else if (err)
         log_error("%s (the configuration says tls, and qbd pki issue makes what %s needs)", why, name);
     return err;

@@ -344,7 +344,7 @@ static inline void conn_finish(struct conn *c)
     c->reactor->io->conn_finish(c);
 }
 
-/* From here on the stream is TLS, both ways (docs/tls.md); what was queued before goes out as it is. Of a new connection: called in on_accept,
+/* From here on the stream is TLS, both ways (docs/guide/tls.md); what was queued before goes out as it is. Of a new connection: called in on_accept,
  * or behind io_connect() (on_open comes before the handshake; what is queued waits for it). Of one that talks already: called in on_data; the bytes
  * after those consumed are the handshake's. The simulator has none of this. */
 static inline void conn_start_tls(struct conn *c, struct tls *t)
@@ -352,7 +352,7 @@ static inline void conn_start_tls(struct conn *c, struct tls *t)
     c->reactor->io->conn_start_tls(c, t);
 }
 
-/* Gives the connection to another reactor of the process (docs/threads.md section 2); called in on_data or at a time when all that
+/* Gives the connection to another reactor of the process (docs/internals/threads.md section 2); called in on_data or at a time when all that
  * conn_recv_into() asked for is there. From this call on the connection is nobody's: no callback comes, and none of the calls above may
  * be made. In to's loop fn(c) is called then, once, also when the connection broke on its way (on_closed follows then); it sets c->handler
  * and c->user, as on_accept does. Bytes that were not consumed are presented there, those not sent yet are sent from there.

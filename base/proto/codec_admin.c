@@ -1,5 +1,5 @@
 /* Messages of operators' tools: groups are made, the status is asked for, where a replica lives, who is streamed to, who
- * votes (docs/rebuild.md section 6), how large a group is (docs/resize.md).
+ * votes (docs/internals/resync.md section 6), how large a group is (docs/guide/resize.md).
  *
  * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field. */
 #include "base/proto/codec.h"

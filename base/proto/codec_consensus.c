@@ -1,4 +1,4 @@
-/* Messages between a proposer and its acceptors (docs/protocol.md), but for reads.
+/* Messages between a proposer and its acceptors (docs/internals/protocol.md), but for reads.
  *
  * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field. Runs and LOST
  * slots that it hands out are in order, and these within those. */

@@ -1,4 +1,4 @@
-/* The codecs of the health messages: REPORT, PROBE and PROBE_ACK (docs/health.md). */
+/* The codecs of the health messages: REPORT, PROBE and PROBE_ACK (docs/guide/health.md). */
 #include "base/proto/codec.h"
 
 /* The texts quote peers and the operating system, so they may hold control characters. */

@@ -1,4 +1,4 @@
-/* Messages by which replicas copy from and repair each other (docs/rebuild.md): listings of regions, verdicts on chunks, images of blocks.
+/* Messages by which replicas copy from and repair each other (docs/internals/resync.md): listings of regions, verdicts on chunks, images of blocks.
  *
  * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field; an answer that is not DONOR_OK carries its status and its
  * subject, and nothing else. */

@@ -1,4 +1,4 @@
-/* Messages of the scrub (docs/rebuild.md section 9): digests of chunks, checksums of one chunk's blocks, an operator's wish for a pass.
+/* Messages of the scrub (docs/internals/resync.md section 9): digests of chunks, checksums of one chunk's blocks, an operator's wish for a pass.
  *
  * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field; an answer that is not DONOR_OK carries its status and its
  * subject, and nothing else; a chunk that is not comparable has no digest. */

@@ -66,7 +66,7 @@ MUST_USE int entry_verify(const struct entry *e);
 /* Counts in range, identities non-zero and distinct, and everything unused zero. */
 MUST_USE bool membership_is_valid(const struct membership *m);
 
-/* The fixed form of an entry on the wire and in the WAL (docs/formats.md). CRCs or the membership follow it. */
+/* The fixed form of an entry on the wire and in the WAL (docs/internals/formats.md). CRCs or the membership follow it. */
 struct entry_format {
     uint64_t group;
     uint64_t slot;

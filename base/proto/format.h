@@ -1,4 +1,4 @@
-/* The bodies of frames, byte by byte (docs/formats.md "Wire"): base/proto/codec.c alone includes this.
+/* The bodies of frames, byte by byte (docs/internals/formats.md "Wire"): base/proto/codec.c alone includes this.
  *
  * A body is one of these structs; where noted, arrays or an encoded entry follow it directly. Reserved bytes are zero. Bodies begin at a multiple
  * of 8 bytes in the receiver's memory, and every array's offset is a multiple of its element's alignment, so that a decoded

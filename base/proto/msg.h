@@ -35,7 +35,7 @@ enum msg_type {
     MSG_CACHE, /* as READ, but only to have the blocks in the replica's memory: answered by DATA without data */
     MSG_SPANS,
     MSG_SPANS_REPLY,
-    /* health (docs/health.md) */
+    /* health (docs/guide/health.md) */
     MSG_REPORT = 56, /* front end -> replica; it is not answered */
     MSG_PROBE,       /* front end -> replica, with PROBE_BYTES of padding */
     MSG_PROBE_ACK,   /* likewise, in the other direction */
@@ -154,7 +154,7 @@ enum catchup_status {
     CATCHUP_UNMATCHED = 2, /* `from` is above the donor's commit, or not its entry */
 };
 
-/* Answers of a replica that is asked for what stands in its store (docs/rebuild.md). */
+/* Answers of a replica that is asked for what stands in its store (docs/internals/resync.md). */
 enum donor_status {
     DONOR_OK = 0,
     DONOR_BEHIND = 1,     /* it has not applied what the request names; it catches up */
@@ -251,7 +251,7 @@ struct msg {
         struct {
             uint64_t m;
             struct credits credits;
-            uint32_t needs_copy; /* here and below: 1: not complete, so that nothing of it counts (docs/rebuild.md "Counting") */
+            uint32_t needs_copy; /* here and below: 1: not complete, so that nothing of it counts (docs/internals/resync.md "Counting") */
             uint32_t reserved;
         } opened;
         struct {

@@ -182,7 +182,7 @@ enum nbd_error {
     NBD_ESHUTDOWN = 108,
 };
 
-/* Between front ends alone (docs/frontends.md, R4): an answer to a request that was not done, and will be asked again; with
+/* Between front ends alone (docs/guide/failover.md, R4): an answer to a request that was not done, and will be asked again; with
  * this cookie, which no request has, it asks whether the client lives. A FLUSH with this cookie says so. */
 #define NBD_EAGAIN 11u
 #define NBD_LIFE_COOKIE 0u

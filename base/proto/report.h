@@ -1,4 +1,4 @@
-/* The health report that a front end sends to each replica of a volume once a second (docs/health.md).
+/* The health report that a front end sends to each replica of a volume once a second (docs/guide/health.md).
  *
  * Only a front end knows whether its clients wait, and which replica keeps up with its writes. The replicas pass the newest
  * report on in their status, so a tool that can reach any replica learns both. The struct is also the body of a REPORT message. */

@@ -1,4 +1,4 @@
-/* TLS credentials (docs/tls.md): what this process shows of itself, and whom it lets in or believes.
+/* TLS credentials (docs/guide/tls.md): what this process shows of itself, and whom it lets in or believes.
  *
  * A struct tls is shared by all connections and threads of a process, and is read again without disturbing any of them. */
 #ifndef QBD_BASE_TLS_TLS_H

@@ -1,4 +1,4 @@
-/* Messages between the reactors of a process: a bounded queue for each ordered pair, and a bell (docs/threads.md section 2).
+/* Messages between the reactors of a process: a bounded queue for each ordered pair, and a bell (docs/internals/threads.md section 2).
  *
  * A queue has one writer and one reader, so two indices are all that they share. The bell is IORING_OP_MSG_RING: a completion in the
  * receiver's ring, which ends its sleep; where the kernel has no such operation (before 5.18) or refuses, an eventfd that the receiver reads

@@ -79,7 +79,7 @@ struct membership {
     uint64_t slot; /* where the entry stands in the log; 0 for the one a group was created with */
     uint8_t n_voters;
     uint8_t n_learners;
-    uint64_t size_blocks : 48; /* 0: as the group was created (docs/resize.md) */
+    uint64_t size_blocks : 48; /* 0: as the group was created (docs/guide/resize.md) */
     struct uuid voter[MEMBERS_MAX];
     struct uuid learner[MEMBERS_MAX];
 };

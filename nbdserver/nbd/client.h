@@ -1,4 +1,4 @@
-/* A connection to another front end, as its NBD client (docs/frontends.md): structured replies and base:allocation,
+/* A connection to another front end, as its NBD client (docs/guide/failover.md): structured replies and base:allocation,
  * requests answered in any order.
  *
  * A request that was sent is the link's until it is answered or the link is closed; closed() gives back what was not

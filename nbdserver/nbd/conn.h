@@ -1,4 +1,4 @@
-/* One NBD client: fixed-newstyle handshake, then transmission (NBD's doc/proto.md; ../docs/nbd-rules.md lists which
+/* One NBD client: fixed-newstyle handshake, then transmission (NBD's doc/proto.md; docs/internals/nbd-conformance.md lists which
  * MUST is held where).
  *
  * A connection is a state machine fed by conn callbacks. Malformed input ends it alone, with one log line. */
@@ -13,7 +13,7 @@
 struct nbd_server;
 struct cluster_config;
 
-/* All exports of a front end of several threads (docs/threads.md): which server has which. It changes no more when the first client comes. */
+/* All exports of a front end of several threads (docs/internals/threads.md): which server has which. It changes no more when the first client comes. */
 struct nbd_directory {
     struct nbd_place {
         const char *name, *description;

@@ -72,7 +72,7 @@ struct export
     bool attached;   /* false: connections are refused or wait (attach under way); see state */
     bool refused;    /* while not attached: waiting is in vain for now (another live front end holds the volume): clients are told state at once */
     char state[160]; /* a sentence for people: "held by nbdserver-1 (lease ends in 1.2 s)" */
-    bool stands_by;  /* requests are for another front end, which may not be reached soon (docs/frontends.md) */
+    bool stands_by;  /* requests are for another front end, which may not be reached soon (docs/guide/failover.md) */
     void (*submit)(struct export * x, struct export_request * r);
     /* the NBD side's */
     uint32_t n_busy;        /* connections that use it now */

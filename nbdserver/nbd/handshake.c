@@ -97,7 +97,7 @@ static bool take_suffix(struct bytes *name, const char *suffix)
     return true;
 }
 
-/* From what a client says to a volume's own name. NAME@holder is NAME, but served by this front end's own session alone (docs/frontends.md). So is NAME@standby, which
+/* From what a client says to a volume's own name. NAME@holder is NAME, but served by this front end's own session alone (docs/guide/failover.md). So is NAME@standby, which
  * other front ends ask for. */
 static void resolve_name(const struct nbd_server *s, struct bytes *name, struct nbd_go *go)
 {

@@ -1,4 +1,4 @@
-/* TLS towards NBD clients (docs/tls.md): when it is needed, and which exports are whose.
+/* TLS towards NBD clients (docs/guide/tls.md): when it is needed, and which exports are whose.
  *
  * NOTLS is a server without credentials, SELECTIVETLS one with them, FORCEDTLS one that requires it. */
 #include <stdio.h>
@@ -24,7 +24,7 @@ void nbd_tls_is_up(struct nbd_conn *c)
     log_info("NBD client %s is %s (%s)", c->conn->peer, tls_identity_text(c->conn->identity, who), c->conn->identity->how);
 }
 
-/* What another front end asks for is its clients', whom it has compared with the same list (docs/frontends.md). An operator's certificate
+/* What another front end asks for is its clients', whom it has compared with the same list (docs/guide/failover.md). An operator's certificate
  * counts as a front end's towards replicas, too. */
 static bool is_front_end(const struct nbd_server *s, const struct tls_identity *who)
 {

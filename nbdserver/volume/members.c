@@ -1,5 +1,5 @@
-/* Who the volume's replicas are: links to learners and to voters that the configuration does not name, and changes of the voters (docs/rebuild.md
- * section 6) or of the size (docs/resize.md).
+/* Who the volume's replicas are: links to learners and to voters that the configuration does not name, and changes of the voters (docs/internals/resync.md
+ * section 6) or of the size (docs/guide/resize.md).
  *
  * What always holds:
  *  - the first n_configured links are the configuration's, for the life of the volume; the others come and go. Link i of the volume is link i of

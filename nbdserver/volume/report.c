@@ -1,4 +1,4 @@
-/* The health report of a volume session: which replicas make no progress, and why requests wait (docs/health.md).
+/* The health report of a volume session: which replicas make no progress, and why requests wait (docs/guide/health.md).
  *
  * A replica makes progress if it acknowledges each entry, and answers each probe, within REPORT_STALL_NS. Probes are large
  * messages. They find a broken path while the volume is idle, before a write depends on that path. Nothing here changes what

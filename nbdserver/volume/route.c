@@ -1,4 +1,4 @@
-/* Which replica a read goes to (docs/architecture.md, "The way of a read").
+/* Which replica a read goes to (docs/internals/architecture.md, "The way of a read").
  *
  * Replicas keep small reads in their page caches. So each MiB has a *home* among them, and three hosts hold three times as much as one: the replica
  * with the highest hash of that MiB and its own identity (rendezvous hashing: Thaler and Ravishankar, 1998). Every front end finds the same homes, and

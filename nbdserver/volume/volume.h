@@ -50,7 +50,7 @@ void volume_report(struct volume *v, const struct volume_clients *clients);
 /* Releases the leases; done when that was sent. */
 void volume_close(struct volume *v, void (*done)(void *user), void *user);
 void volume_free(struct volume *v);
-/* ---- who its replicas are (docs/rebuild.md section 6); the control socket's ---- */
+/* ---- who its replicas are (docs/internals/resync.md section 6); the control socket's ---- */
 
 /* This identity lives there: for learners, and for voters that the configuration does not name. 0, or -ENOSPC. */
 MUST_USE int volume_learn_address(struct volume *v, const struct uuid *identity, const char *name, const char *address);

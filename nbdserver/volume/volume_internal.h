@@ -331,7 +331,7 @@ void members_pump(struct volume *v);
 /* No write may get a slot now. */
 bool members_hold(const struct volume *v);
 void members_unplaced(struct volume *v);
-/* What clients are held to (docs/resize.md S3, S4). The volume serves. */
+/* What clients are held to (docs/guide/resize.md S3, S4). The volume serves. */
 uint64_t members_size_bytes(const struct volume *v);
 /* Nothing will come of it here; tells so at once. */
 void members_fail(struct volume *v, const char *text);

@@ -17,7 +17,7 @@
 #define COMPARE_UNRESOLVED_NS NS_PER_S
 
 static const char advice[] = "Acknowledged writes may be missing on each side. Decide which side to keep, then replace the other side's replicas with "
-                             "qbd rebuild --lost, or use qbd recover (docs/operations.md, \"Diverged replicas\").";
+                             "qbd rebuild --lost, or use qbd recover (docs/guide/operations.md, \"Diverged replicas\").";
 
 /* ---- the record ---- */
 
@@ -208,7 +208,7 @@ static void stop_voting(struct replica_group *g)
     catchup_stop(g);
 }
 
-/* Only voters are recorded. A learner or a former voter may hold a log that `qbd recover` gave up, which is no fault (docs/rebuild.md section 3). */
+/* Only voters are recorded. A learner or a former voter may hold a log that `qbd recover` gave up, which is no fault (docs/internals/resync.md section 3). */
 static void note_conflict(struct replica_group *g, const struct uuid *identity, uint64_t slot, bool peer_outvoted)
 {
     const struct membership *voters = &g->acceptor.committed;

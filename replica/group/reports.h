@@ -1,4 +1,4 @@
-/* The newest health report of each front end of a volume, kept for the replica's status (docs/health.md). */
+/* The newest health report of each front end of a volume, kept for the replica's status (docs/guide/health.md). */
 #ifndef QBD_REPLICA_GROUP_REPORTS_H
 #define QBD_REPLICA_GROUP_REPORTS_H
 

@@ -1,4 +1,4 @@
-/* One request for an image of unknown blocks: who is asked, what becomes of the answer (docs/rebuild.md section 4).
+/* One request for an image of unknown blocks: who is asked, what becomes of the answer (docs/internals/resync.md section 4).
  *
  * What always holds:
  *  - a request is in the store's hands (begun) or waits for room there; what was asked and is not here yet is counted for its donor;

@@ -1,5 +1,5 @@
 /* The copier: verdicts on the marked regions first, then images of what is unknown, in order of address, from all complete peers at once
- * (docs/rebuild.md section 4).
+ * (docs/internals/resync.md section 4).
  *
  * Two walks over the unknown chunks. The first asks one question per region and takes over what did not change. The second asks for images as room
  * and pace allow, and begins anew until nothing is unknown. All that is durable of it is in the store: after a restart both begin again, with less to

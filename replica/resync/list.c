@@ -1,4 +1,4 @@
-/* The listing of a donor's regions, as of one position: what a jump goes by (docs/rebuild.md section 3).
+/* The listing of a donor's regions, as of one position: what a jump goes by (docs/internals/resync.md section 3).
  *
  * A donor answers in one turn, in as many messages as it takes; one that can't, or whose answer is not usable, is followed by the next voter. When
  * all were asked in vain, catch-up is asked again whether a jump is needed at all. */

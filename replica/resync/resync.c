@@ -1,4 +1,4 @@
-/* From "needs copy" to "complete": the course of a copy (docs/rebuild.md sections 3 and 4).
+/* From "needs copy" to "complete": the course of a copy (docs/internals/resync.md sections 3 and 4).
  *
  * What always holds:
  *  - the acceptor says "needs copy" from when that is durable until the checkpoint that says otherwise is;
@@ -180,7 +180,7 @@ static void on_jumped(void *user)
     catchup_release(g, 0);
 }
 
-/* Whoever lived through an operator's recovery (docs/rebuild.md section 10) elsewhere may have applied entries that were given up with others' disks, under
+/* Whoever lived through an operator's recovery (docs/internals/resync.md section 10) elsewhere may have applied entries that were given up with others' disks, under
  * slots that were used again. A voter of then is not invited before it is formatted; but a learner is on no list. That the voters are not those that it
  * knows is all that it can see of it. */
 static bool is_history_doubtful(const struct replica_group *g)

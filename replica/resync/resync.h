@@ -1,4 +1,4 @@
-/* How a group of this replica becomes complete again when no peer's log reaches back to it (docs/rebuild.md): the state of that, and of the copier.
+/* How a group of this replica becomes complete again when no peer's log reaches back to it (docs/internals/resync.md): the state of that, and of the copier.
  *
  * - replica/resync/resync.c: from "needs copy" to the jump, and from the last block to "complete"
  * - replica/resync/list.c: the donor's listing

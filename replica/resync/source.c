@@ -1,4 +1,4 @@
-/* What a replica tells others of its store, for copies and repairs (docs/rebuild.md): which regions there are, what changed in them, images of
+/* What a replica tells others of its store, for copies and repairs (docs/internals/resync.md): which regions there are, what changed in them, images of
  * blocks; each as of its applied slot.
  *
  * What always holds: nothing is told while this replica needs a copy itself, and nothing as of an earlier position than the request names. */

@@ -1,4 +1,4 @@
-/* The scrub's comparison of a region with the peers: digests of chunks, then checksums of the blocks of those that differ (docs/rebuild.md section 9).
+/* The scrub's comparison of a region with the peers: digests of chunks, then checksums of the blocks of those that differ (docs/internals/resync.md section 9).
  *
  * What always holds:
  *  - two replicas' chunks are compared only when there is a slot at which both were what they told: the intervals from changed_at to applied meet.

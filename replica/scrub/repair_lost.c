@@ -1,4 +1,4 @@
-/* When a damaged block is lost (docs/rebuild.md sections 4 and 9): every other voter of every known membership said several times that it has not got
+/* When a damaged block is lost (docs/internals/resync.md sections 4 and 9): every other voter of every known membership said several times that it has not got
  * it intact, of images no older than the damage's discovery here. Nothing less will do: one that is away may have it. */
 #include "replica/replica_internal.h"
 

@@ -1,4 +1,4 @@
-/* The scrub of a replica: passes over all that it holds, in the background and when an operator asks (docs/rebuild.md section 9).
+/* The scrub of a replica: passes over all that it holds, in the background and when an operator asks (docs/internals/resync.md section 9).
  *
  * What always holds: one step of the store is in flight; the next one is begun by the timer, when the rate allows; a pass asked for begins at the
  * beginning and takes the place of one in the background. What is found is repaired by the ordinary ways: this only finds, waits and counts. */

@@ -1,4 +1,4 @@
-/* What the scrub's files share (docs/rebuild.md section 9): scrub.c goes over everything, replica/scrub/compare.c asks the peers, replica/scrub/status.c tells. */
+/* What the scrub's files share (docs/internals/resync.md section 9): scrub.c goes over everything, replica/scrub/compare.c asks the peers, replica/scrub/status.c tells. */
 #ifndef QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 #define QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 

@@ -6,7 +6,7 @@
  * begins only when all reads from before the freeze are over (read_epoch); a slab that is freed is not used anew before
  * the checkpoint after that.
  *
- * Small reads of clients go through the host's page cache (docs/store.md §3). What does not fit its checksum there is read
+ * Small reads of clients go through the host's page cache (docs/internals/store.md §3). What does not fit its checksum there is read
  * once more from the disk, whose word counts.
  *
  * Zero blocks between others in one slab are read along and not looked at: one operation instead of many. */

@@ -239,7 +239,7 @@ void store_append(struct store *s, struct entry *e, uint64_t seq)
     if (s->dead)
         return;
     assert(g && e->slot == g->last + 1);
-    assert(g->jumping == JUMP_NONE); /* docs/rebuild.md section 3: held back until the jump is durable */
+    assert(g->jumping == JUMP_NONE); /* docs/internals/resync.md section 3: held back until the jump is durable */
     log_commit(s, g);
     log_extend(g, e->slot);
     *log_slot(g, e->slot) = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
@@ -347,7 +347,7 @@ void store_commit(struct store *s, uint64_t group, uint64_t slot)
     uint64_t membership = g->committed.slot;
     store_apply(s, g, slot);
     if (g->committed.slot != membership && !s->dead)
-        log_membership(s, g); /* at once: a voter that is replaced may be gone, and only a commit replaces it (docs/rebuild.md section 6) */
+        log_membership(s, g); /* at once: a voter that is replaced may be gone, and only a commit replaces it (docs/internals/resync.md section 6) */
     store_touch(s);
     if (s->told_full)
         store_schedule_kick(s); /* the next cycle gives back what it took of the log */

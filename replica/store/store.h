@@ -177,7 +177,7 @@ void store_spans(struct store *s, struct store_spans *x);
 void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t image_slot, const uint8_t *data, uint32_t crc, void (*done)(void *user, int err),
                   void *user);
 
-/* ---- a copy, at the donor (docs/rebuild.md) ---- */
+/* ---- a copy, at the donor (docs/internals/resync.md) ---- */
 struct store_region {
     uint32_t region;     /* block / REGION_BLOCKS */
     uint32_t present;    /* bit l: leaf l exists (on disk or in the overlay) */
@@ -223,7 +223,7 @@ struct store_jump {
  * applied, no drain holds the group, the listing is out of order, or the group does not need copy;
  * -ENOSPC: the listing's regions do not fit the region table. Changes nothing: call it before the acceptor is told. */
 MUST_USE int store_jump_check(const struct store *s, uint64_t group, const struct store_jump *j);
-/* The jump (docs/rebuild.md section 3 step 4), in this turn: marks what may have changed since the own applied slot as unknown, position := to, log
+/* The jump (docs/internals/resync.md section 3 step 4), in this turn: marks what may have changed since the own applied slot as unknown, position := to, log
  * emptied (a CUT(to.slot + 1) record is written by the store itself; one that the acceptor's effects had the caller write with store_cut before is
  * fine too) or its part above `to` kept; starts the checkpoint that makes it durable. Asserts what store_jump_check says. Waiting repairs and images
  * of the group are dropped: their callbacks come with -ECANCELED before this returns. fn(user) when it is durable in BOTH roots; until then the
@@ -282,7 +282,7 @@ struct store_copy {
     uint32_t crc[CHUNK_BLOCKS]; /* of the data blocks, by block (index from `block`); checked against buf: a mismatch counts as bad */
     uint64_t zero[CHUNK_BLOCKS / 64];
     uint64_t bad[CHUNK_BLOCKS / 64];     /* the donor has it not: nothing is installed */
-    uint64_t lost[CHUNK_BLOCKS / 64];    /* no replica has it: reads say -EIO, by address (the caller's decision, docs/rebuild.md section 4) */
+    uint64_t lost[CHUNK_BLOCKS / 64];    /* no replica has it: reads say -EIO, by address (the caller's decision, docs/internals/resync.md section 4) */
     uint64_t give_up[CHUNK_BLOCKS / 64]; /* bad at all who can be asked: becomes an explicit bad block, which holds up nothing */
     /* results, when fn is called */
     int err; /* 0; -ERANGE: the image is older than `jump`: ask again; -ECANCELED: a jump came meanwhile */
@@ -305,7 +305,7 @@ void store_copy_abandon(struct store *s, struct store_copy *c);
  * fn(user, -ECANCELED): a jump came, or store_needs_copy(on). */
 void store_copy_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err), void *user);
 
-/* ---- scrub (docs/rebuild.md section 9) ---- */
+/* ---- scrub (docs/internals/resync.md section 9) ---- */
 /* Where a group's scrub is, kept with each checkpoint. */
 struct store_scrub_place {
     uint32_t next;    /* region */
@@ -385,7 +385,7 @@ void store_crcs(struct store *s, struct store_crcs *c);
  * fn alone. It is bad from now on, as if its checksum did not hold (on_bad), and repaired with an image of that crc alone. False: not now; it is about to be
  * written back. */
 MUST_USE bool store_disown(struct store *s, uint64_t group, uint64_t block, uint32_t crc);
-/* No replica has this damaged block intact (docs/rebuild.md section 4): it reads as lost until an entry overwrites it. False: it is not damaged (any more). */
+/* No replica has this damaged block intact (docs/internals/resync.md section 4): it reads as lost until an entry overwrites it. False: it is not damaged (any more). */
 MUST_USE bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t image_slot);
 
 struct store_stats {

@@ -7,14 +7,14 @@
  * - overlay.c: what was applied and not yet written back, in memory
  * - map.c: regions, leaves and their cache
  * - replica/store/map/allocator.c: bitmap, reservations, growth
- * - large.c, replica/store/write/large_read.c, replica/store/map/slab_refs.c: writes that go to disk once (docs/large-writes.md)
+ * - large.c, replica/store/write/large_read.c, replica/store/map/slab_refs.c: writes that go to disk once (docs/internals/large-writes.md)
  * - write_back.c, replica/store/write/throttle.c: the frozen overlay to the extents, leaves to their other places; how fast
  * - checkpoint.c: the cycle: commit records, freeze, write-back, meta, root
  * - replica/store/read.c, replica/store/repair/repair.c: reads; damaged blocks and their repair
  * - replica/store/block_status.c: what takes room, and what is zero
  * - replica/store/map/stale.c: which blocks are unknown since a jump
- * - replica/store/repair/scrub.c, replica/store/repair/digest.c: reading everything back; comparison with peers (docs/rebuild.md section 9)
- * - replica/store/repair/resync_begin.c, replica/store/repair/resync_target.c, replica/store/repair/resync_source.c: the jump, the copy at the target, the copy at the donor (docs/rebuild.md)
+ * - replica/store/repair/scrub.c, replica/store/repair/digest.c: reading everything back; comparison with peers (docs/internals/resync.md section 9)
+ * - replica/store/repair/resync_begin.c, replica/store/repair/resync_target.c, replica/store/repair/resync_source.c: the jump, the copy at the target, the copy at the donor (docs/internals/resync.md)
  *
  * One region (64 MiB of a group's addresses) carries all that is known about it in memory: overlay, cached leaves,
  * reservations, damage. So an entry costs one lookup, and a checkpoint goes through regions in order of addresses. */
@@ -96,7 +96,7 @@ void pool_drain(struct pool *p);
 
 enum slot_state { SLOT_NONE = 0, SLOT_LOST = 1, SLOT_VALUE = 2 };
 
-/* The whole slabs of a WRITE that went to disk once (docs/large-writes.md). */
+/* The whole slabs of a WRITE that went to disk once (docs/internals/large-writes.md). */
 struct slot_ref {
     uint32_t n;
     uint32_t slab[REF_SLABS_MAX];
@@ -130,7 +130,7 @@ struct group {
     struct store *store;
     uint64_t id;
     unsigned page;        /* its logical meta page */
-    uint64_t size_blocks; /* as it was created. Nothing here ends there (S2 of docs/resize.md), ... */
+    uint64_t size_blocks; /* as it was created. Nothing here ends there (S2 of docs/guide/resize.md), ... */
     uint64_t end_block;   /* ... but no region lies at or beyond this */
     struct ballot promised;
     uint64_t max_lease_ns;

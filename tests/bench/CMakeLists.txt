@@ -1,4 +1,4 @@
-# Measurements are run by hand (docs/performance.md); here only that they still run, and that a replica's death stalls nobody.
+# Measurements are run by hand (docs/guide/performance.md); here only that they still run, and that a replica's death stalls nobody.
 if(NOT LIBNBD_FOUND)
   return()
 endif()

@@ -110,7 +110,7 @@ def targets_of(results, who):
 
 
 def targets(results):
-    """{one of qbd's deployments: what docs/performance.md wants of it, as far as it was measured}"""
+    """{one of qbd's deployments: what docs/guide/performance.md wants of it, as far as it was measured}"""
     return {who: [t for t in targets_of(results, who) if t["long_turns"] or t["short_turns"]] for who in results["servers"] if who.startswith(QBD)}
 
 

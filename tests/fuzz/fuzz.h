@@ -1,4 +1,4 @@
-/* What the fuzzers share (docs/testing.md "Fuzzers").
+/* What the fuzzers share (docs/internals/testing.md "Fuzzers").
  *
  * A fuzzer is one file with one LLVMFuzzerTestOneInput. It keeps nothing from one input to the next but what is the
  * same for all, so that an input that fails fails again by itself, and it has no process, no real disk, and (but for

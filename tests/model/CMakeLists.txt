@@ -1,4 +1,4 @@
-# The protocol's core as a Promela model (docs/testing.md, "The model"). It says nothing about the build, so it is searched once: with what ships.
+# The protocol's core as a Promela model (docs/internals/testing.md, "The model"). It says nothing about the build, so it is searched once: with what ships.
 if(QBD_SANITIZE)
   return()
 endif()

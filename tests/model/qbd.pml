@@ -1,5 +1,5 @@
-/* The protocol's core as a model for spin: rules A1-A7 and P2-P5, P7 of the protocol (docs/consistency.md), N = 3
- * acceptors, one group, ballots 1..3, slots 1..S. tests/model/run checks it; docs/testing.md, "The model", says what is
+/* The protocol's core as a model for spin: rules A1-A7 and P2-P5, P7 of the protocol (docs/internals/consistency.md), N = 3
+ * acceptors, one group, ballots 1..3, slots 1..S. tests/model/run checks it; docs/internals/testing.md, "The model", says what is
  * in it, what is not, and how far it was searched.
  *
  * Nothing is queued. A message that was sent may arrive late, twice or never, on whatever connection; here that is:

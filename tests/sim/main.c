@@ -1,4 +1,4 @@
-/* qbd-sim: a whole cluster in one deterministic process. One seed, one history. See docs/testing.md.
+/* qbd-sim: a whole cluster in one deterministic process. One seed, one history. See docs/internals/testing.md.
  *
  *   qbd-sim --seed N [--trace] [--log] [--faults]            replays one run
  *   qbd-sim --seed N --shrink                                makes its schedule of faults small

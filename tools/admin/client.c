@@ -145,7 +145,7 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 #define NBD_INFO_DESCRIPTION 2u
 #define NBD_REP_ERROR 0x80000000u
 #define NBD_REP_ERR_TLS_REQD (NBD_REP_ERROR + 5)
-#define NBD_HOLDER "@holder" /* behind a volume's name: nobody but who holds it serves that (docs/frontends.md) */
+#define NBD_HOLDER "@holder" /* behind a volume's name: nobody but who holds it serves that (docs/guide/failover.md) */
 #define NBD_FLAG_FIXED_NEWSTYLE 1u
 
 struct nbd_reply {

@@ -430,6 +430,6 @@ int cluster_add_frontend(struct cluster_dir *d, const char *volume, bool tls, st
         cluster_socket_address(d, f->name, "nbd", f->listen);
         return 0;
     }
-    snprintf(f->listen, sizeof f->listen, "127.0.0.1:0"); /* the kernel has no TLS over unix sockets: docs/attach.md */
+    snprintf(f->listen, sizeof f->listen, "127.0.0.1:0"); /* the kernel has no TLS over unix sockets: docs/guide/attach.md */
     return nbd_choose_port(f->listen, sizeof f->listen, why);
 }

@@ -1,4 +1,4 @@
-/* The health of a volume, as one pure function of what its replicas report (docs/health.md).
+/* The health of a volume, as one pure function of what its replicas report (docs/guide/health.md).
  *
  * `qbd status`, `qbd status --check` and the metrics all show this result. The simulator checks two statements about it:
  *  - If clients' requests have waited or failed for more than 10 s, a problem says so and names the cause.

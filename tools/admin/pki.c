@@ -237,7 +237,7 @@ static X509 *sign(const struct authority *ca, EVP_PKEY *key, const struct pki_re
     if (host_names(r, hosts, sizeof hosts, why) < 0)
         return NULL;
     if (X509_cmp_current_time(X509_get0_notAfter(ca->certificate)) < 0) {
-        because(why, "the authority has ended, and nobody believes what it signs: make another one (see docs/tls.md)");
+        because(why, "the authority has ended, and nobody believes what it signs: make another one (see docs/guide/tls.md)");
         return NULL;
     }
     X509 *x = new_certificate(key, r->kind->unit, r->name, X509_get_subject_name(ca->certificate), r->days);

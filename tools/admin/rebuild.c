@@ -1,4 +1,4 @@
-/* qbd rebuild: who holds a volume's data is changed (docs/rebuild.md §6): a lost replica replaced, one added, one taken out.
+/* qbd rebuild: who holds a volume's data is changed (docs/internals/resync.md §6): a lost replica replaced, one added, one taken out.
  *
  * The steps, each found again from what the daemons say, so that an interrupted command is simply given again:
  *   plan     which groups vote with the old identity, whether a majority is complete, whether the new replica is fit

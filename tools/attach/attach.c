@@ -1,4 +1,4 @@
-/* qbd attach: a volume as a block device of this machine's kernel; and qbd detach (docs/attach.md).
+/* qbd attach: a volume as a block device of this machine's kernel; and qbd detach (docs/guide/attach.md).
  *
  * The kernel's nbd driver does the I/O. This agent gives it connections to front ends, and new ones for those that die:
  * from whichever front end serves the volume then. Until there is one the kernel lets requests wait.
@@ -30,7 +30,7 @@
 #define OFFER_PAUSE_MS 10u
 #define OPENERS 20u
 #define TIMEOUT_MAX_S 60u
-/* In place of the driver's 128: the two ends of each request may go to disk twice (docs/large-writes.md section 10). Longer than an entry they save
+/* In place of the driver's 128: the two ends of each request may go to disk twice (docs/internals/large-writes.md section 10). Longer than an entry they save
  * little more, and small ones wait behind them. */
 #define REQUEST_KIB (ENTRY_MAX_BLOCKS * BLOCK_SIZE >> 10)
 #define STUCK_MS 10000u /* beyond a request's timeout: then nobody waits for the news of dead connections */

@@ -1,4 +1,4 @@
-/* The agent that keeps a block device of this machine's kernel connected to front ends (docs/attach.md). */
+/* The agent that keeps a block device of this machine's kernel connected to front ends (docs/guide/attach.md). */
 #ifndef QBD_TOOLS_ATTACH_ATTACH_H
 #define QBD_TOOLS_ATTACH_ATTACH_H
 

@@ -1,4 +1,4 @@
-/* qbd bench: a load generator for NBD exports, and the proof that what was acknowledged is there (docs/bench.md).
+/* qbd bench: a load generator for NBD exports, and the proof that what was acknowledged is there (docs/guide/bench.md).
  *
  * tools/qbd/bench.c   the command line, and the consent to destroy
  * tools/bench/run.c       the load: connections, requests in flight, what they took

@@ -1,4 +1,4 @@
-/* What daemons say of themselves, as metrics for Prometheus (docs/metrics.md lists them all).
+/* What daemons say of themselves, as metrics for Prometheus (docs/guide/metrics.md lists them all).
  *
  * What always holds: a page is valid text format 0.0.4, whatever the daemons said: each name has its HELP and TYPE
  * once, before its samples, and no series comes twice. A daemon that did not answer has up 0 and nothing else that it

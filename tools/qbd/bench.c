@@ -1,4 +1,4 @@
-/* The command qbd bench: the command line, and the consent without which nothing is overwritten (docs/bench.md). */
+/* The command qbd bench: the command line, and the consent without which nothing is overwritten (docs/guide/bench.md). */
 #include "tools/bench/bench.h"
 #include "tools/local/local.h"
 
@@ -310,7 +310,7 @@ static const struct argp argp = {
     .args_doc = "[URI]",
     .doc = "Loads an NBD export, and says what it bore. A workload that writes needs --overwrite.\v"
            "With --verify, every write that was acknowledged can be proved to be there afterwards, whatever was killed "
-           "meanwhile: qbd bench --check --journal FILE. docs/bench.md has examples.",
+           "meanwhile: qbd bench --check --journal FILE. docs/guide/bench.md has examples.",
 };
 
 /* ---- what is loaded ---- */

@@ -1,4 +1,4 @@
-/* The command qbd metrics: a cluster's metrics for Prometheus, over HTTP or once (docs/metrics.md). */
+/* The command qbd metrics: a cluster's metrics for Prometheus, over HTTP or once (docs/guide/metrics.md). */
 #include "tools/metrics/http.h"
 
 #include <errno.h>

@@ -1,4 +1,4 @@
-/* qbd recover: when a majority of a volume's disks is lost for ever, what one survivor holds becomes the volume (docs/rebuild.md "Recovery"). Never
+/* qbd recover: when a majority of a volume's disks is lost for ever, what one survivor holds becomes the volume (docs/internals/resync.md "Recovery"). Never
  * automatic.
  *
  * What was acknowledged with votes of the lost disks alone is gone; what the survivor has and was never acknowledged stays. The survivor is then the

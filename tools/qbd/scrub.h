@@ -1,4 +1,4 @@
-/* What the replicas' scrubs found, for people (docs/rebuild.md section 9). */
+/* What the replicas' scrubs found, for people (docs/internals/resync.md section 9). */
 #ifndef QBD_TOOLS_QBD_SCRUB_H
 #define QBD_TOOLS_QBD_SCRUB_H
 

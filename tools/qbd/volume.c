@@ -1,5 +1,5 @@
 /* qbd volume: creating a volume's group on its replicas, as the cluster's configuration describes it; and changing its size
- * (docs/resize.md).
+ * (docs/guide/resize.md).
  *
  * CREATE is idempotent for the same content, so an interrupted creation is repeated, not repaired: but only as long as nobody has written. Whoever
  * lacks the group then has lost it, and would vote as if it had never promised or acknowledged anything. */

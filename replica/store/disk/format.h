@@ -1,4 +1,4 @@
-/* What stands on a replica's disk, byte by byte. The prose is in docs/formats.md; the rules are store.md §2.
+/* What stands on a replica's disk, byte by byte. The prose is in docs/internals/formats.md; the rules are store.md §2.
  *
  * A data directory holds the devices `superblock`, `wal`, `meta` and `extents/00000`, `extents/00001`, ...; one of several shards has the last three
  * once for each shard K, as `wal.K`, `meta.K` and `extents.K/00000`.
@@ -175,7 +175,7 @@ static_assert(sizeof(struct bitmap_page) == BLOCK_SIZE, "bitmap_page is one page
 struct region_entry {
     uint64_t group;                                      /* 0: entry free */
     uint32_t region;                                     /* block / REGION_BLOCKS */
-    uint32_t unknown;                                    /* bit l: leaf l may have unknown blocks since a jump (docs/rebuild.md); it need not exist */
+    uint32_t unknown;                                    /* bit l: leaf l may have unknown blocks since a jump (docs/internals/resync.md); it need not exist */
     uint32_t leaf_slab[REGION_LEAVES / LEAVES_PER_SLAB]; /* SLAB_NONE: not there */
     uint32_t present;                                    /* bit l: leaf l exists */
     uint32_t place;                                      /* bit l: which of its two places is in force */

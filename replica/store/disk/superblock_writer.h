@@ -1,4 +1,4 @@
-/* Who writes the superblock of a running replica: one for all of its shards, in the loop of the first (docs/threads.md section 3).
+/* Who writes the superblock of a running replica: one for all of its shards, in the loop of the first (docs/internals/threads.md section 3).
  *
  * What always holds: one request at a time is at the device, in the order in which they came; what is counted is durable before anybody hears of it. */
 #ifndef QBD_REPLICA_STORE_DISK_SUPERBLOCK_WRITER_H

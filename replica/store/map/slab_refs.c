@@ -1,4 +1,4 @@
-/* Which slabs the groups' logs refer to (docs/large-writes.md section 6): from a slab's number to the entry whose value
+/* Which slabs the groups' logs refer to (docs/internals/large-writes.md section 6): from a slab's number to the entry whose value
  * it holds, or held when its record was written.
  *
  * A peer may ask for that value as long as the entry is in the log, although the map may have nothing of it any more.

@@ -1,4 +1,4 @@
-/* Which blocks are unknown since a jump (docs/rebuild.md section 2).
+/* Which blocks are unknown since a jump (docs/internals/resync.md section 2).
  *
  * The region entry has a bit per leaf: some of its blocks may be unknown. Then, chunk by chunk, `version` of the leaf
  * says whether its bad bits speak of this jump: if it is not the group's `jump`, or if there is no leaf, all of the

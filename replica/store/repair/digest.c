@@ -1,5 +1,5 @@
 /* What replicas compare: digests of chunks and checksums of blocks, at one instant and without reading data; and what follows from the comparison
- * (docs/rebuild.md section 9).
+ * (docs/internals/resync.md section 9).
  *
  * What always holds:
  *  - equal contents give equal digests, however they are kept: a hole, a zero bit and a page of zeroes all count as a block of zeroes.

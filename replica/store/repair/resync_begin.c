@@ -1,4 +1,4 @@
-/* The jump (docs/rebuild.md section 3): this replica's log does not reach what peers' logs still hold, so its position
+/* The jump (docs/internals/resync.md section 3): this replica's log does not reach what peers' logs still hold, so its position
  * becomes a peer's, and every block that may have changed in between becomes unknown.
  *
  * First a drain: the group's overlay is written back, and nothing is installed any more. Then, in one turn and while no

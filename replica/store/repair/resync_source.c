@@ -1,4 +1,4 @@
-/* What a complete replica tells one that copies from it (docs/rebuild.md sections 3 and 4): its regions, and which
+/* What a complete replica tells one that copies from it (docs/internals/resync.md sections 3 and 4): its regions, and which
  * chunks changed since a slot. Images are ordinary reads (store_read).
  *
  * What always holds: an answer is of one instant, and names the slot applied then. What it says of changes is an upper

@@ -1,4 +1,4 @@
-/* The copy at the target (docs/rebuild.md section 4): what is still unknown, verdicts, images, completion.
+/* The copy at the target (docs/internals/resync.md section 4): what is still unknown, verdicts, images, completion.
  *
  * What always holds:
  *  - an image of slot D is installed only at applied >= D, only into blocks that are unknown or bad at that moment, and

@@ -1,4 +1,4 @@
-/* The scrub's part of the store (docs/rebuild.md section 9): reads back leaves, data, meta pages and superblock copies, one at a time, and says what
+/* The scrub's part of the store (docs/internals/resync.md section 9): reads back leaves, data, meta pages and superblock copies, one at a time, and says what
  * it found; heals from memory what memory still has. The digests for the comparison are in replica/store/repair/digest.c.
  *
  * What always holds:

@@ -627,7 +627,7 @@ static bool step(struct store *s)
         if (c->vouch)
             wal_vouch(s->wal, c->token = store_next_token(s));
         return true;
-    case CYCLE_VOUCH: /* what is written over next must not look torn when one page rots (docs/large-writes.md section 2) */
+    case CYCLE_VOUCH: /* what is written over next must not look torn when one page rots (docs/internals/large-writes.md section 2) */
         if (s->durable_token < c->token)
             return false;
         c->state = CYCLE_LOAD;

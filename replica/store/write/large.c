@@ -1,4 +1,4 @@
-/* Large writes go to disk once (docs/large-writes.md): the whole slabs of a WRITE are written to fresh slabs beside its
+/* Large writes go to disk once (docs/internals/large-writes.md): the whole slabs of a WRITE are written to fresh slabs beside its
  * batch of the WAL, which holds a reference only, and counts as durable when they are.
  *
  * What always holds:

@@ -1,4 +1,4 @@
-/* Values whose slabs are read back: for peers that catch up, and at the end of recovery (docs/large-writes.md sections
+/* Values whose slabs are read back: for peers that catch up, and at the end of recovery (docs/internals/large-writes.md sections
  * 5 and 6).
  *
  * What always holds: no write overlaps such a read. Slabs that are being read are not allocated (replica/store/map/allocator.c), and

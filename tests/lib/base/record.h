@@ -1,4 +1,4 @@
-/* What is said in a simulated world, kept as inputs of the fuzzers (docs/testing.md "Fuzzers"): while QBD_RECORD
+/* What is said in a simulated world, kept as inputs of the fuzzers (docs/internals/testing.md "Fuzzers"): while QBD_RECORD
  * names a directory, each world becomes a file of it. */
 #ifndef QBD_TESTS_LIB_BASE_RECORD_H
 #define QBD_TESTS_LIB_BASE_RECORD_H

@@ -214,7 +214,7 @@ void px_catchup_deliver(struct px_cluster *c, struct px_catchup *u, bool keep);
 /* Ask and answer until the node has what the peer knows as committed. */
 void px_catch_up(struct px_cluster *c, unsigned n, unsigned peer);
 
-/* ---- copying (docs/rebuild.md): the blocks themselves are left out, what may be said about them is not ---- */
+/* ---- copying (docs/internals/resync.md): the blocks themselves are left out, what may be said about them is not ---- */
 void px_need_copy(struct px_cluster *c, unsigned n); /* the peers' logs do not reach; noted on disk */
 /* No log that can be asked reaches back, and there is somebody to copy from. */
 bool px_is_too_old(const struct px_cluster *c, unsigned n);

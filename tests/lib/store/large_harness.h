@@ -1,4 +1,4 @@
-/* Tests of large writes (docs/large-writes.md): store_harness.h with a group that has them, and where their slabs are. */
+/* Tests of large writes (docs/internals/large-writes.md): store_harness.h with a group that has them, and where their slabs are. */
 #ifndef QBD_TESTS_LIB_STORE_LARGE_HARNESS_H
 #define QBD_TESTS_LIB_STORE_LARGE_HARNESS_H
 

@@ -1,5 +1,5 @@
 /* Checkers that stand apart from the code under test: they watch what processes send and write, read the disks by a
- * reader of their own, and keep a model of what was chosen. What they check is docs/consistency.md's list of
+ * reader of their own, and keep a model of what was chosen. What they check is docs/internals/consistency.md's list of
  * invariants:
  *
  *  - a name (slot, e) has one value, proposed first by e's proposer; a slot has one chosen value; what is committed,

@@ -1,4 +1,4 @@
-/* A replica's maps and extents: an own reader of meta, leaves and slabs (docs/formats.md "Disk"), what may be written
+/* A replica's maps and extents: an own reader of meta, leaves and slabs (docs/internals/formats.md "Disk"), what may be written
  * to extents, and the audit at a run's end. */
 #include <stdio.h>
 #include <stdlib.h>

@@ -85,7 +85,7 @@ struct ck_owner {
     uint32_t in_force; /* LEAVES: pages that are, as bits */
 };
 
-/* Whose value a slab holds that a record in the WAL refers to (docs/large-writes.md). */
+/* Whose value a slab holds that a record in the WAL refers to (docs/internals/large-writes.md). */
 struct ck_reference {
     uint64_t slot, hash; /* of the entry; 0: none */
     uint64_t block;      /* the slab's first */
@@ -235,7 +235,7 @@ uint64_t ck_quorum_acked(const struct checks *ck, const struct ck_ballot *b);
 void ck_member_sent(struct checks *ck, struct ck_ballot *b, const struct ck_entry *e);
 void ck_member_proposed(struct checks *ck, const char *host, const struct ck_entry *e);
 void ck_member_chosen(struct checks *ck, uint64_t slot, const uint8_t *data, uint32_t bytes, uint32_t ballot);
-/* An entry of these blocks is chosen: they are within the volume as it is then (docs/resize.md S1, S3). */
+/* An entry of these blocks is chosen: they are within the volume as it is then (docs/guide/resize.md S1, S3). */
 void ck_range_chosen(struct checks *ck, const struct entry_format *f);
 /* The root of a checkpoint knows who votes as of what it has applied (ST1), a jump included. */
 void ck_members_kept(struct ck_view *v, const struct group_page *g);
@@ -243,7 +243,7 @@ void ck_members_kept(struct ck_view *v, const struct group_page *g);
 void ck_session_proposed(struct checks *ck, const char *host, const struct ck_ballot *b);
 
 /* ---- tests/sim/checks/resync.c ---- */
-/* What is durable says that it is not complete (docs/rebuild.md "State"). */
+/* What is durable says that it is not complete (docs/internals/resync.md "State"). */
 bool ck_is_incomplete(struct ck_view *v);
 /* It says of itself whether it is. */
 void ck_says_complete(struct ck_view *v, uint32_t needs_copy, const char *what);

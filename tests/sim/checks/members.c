@@ -98,7 +98,7 @@ void ck_member_sent(struct checks *ck, struct ck_ballot *b, const struct ck_entr
 }
 
 /* P9: the pipeline is drained, no other change is open, and a majority of the new voters durably holds everything below. Whoever
- * joins is complete (docs/rebuild.md section 6; wrong 7). */
+ * joins is complete (docs/internals/resync.md section 6; wrong 7). */
 void ck_member_proposed(struct checks *ck, const char *host, const struct ck_entry *e)
 {
     struct membership m;

@@ -33,7 +33,7 @@ static void sample_scrub(struct checks *ck, const struct node *n)
         CK_FAIL(ck, "scrub: %s finds %llu bad blocks and %llu bad pages on disks that are intact", n->host, LLU(bad), LLU(pages));
 }
 
-/* What large writes took and no leaf maps (docs/large-writes.md): somebody knows of each, or its space would be gone
+/* What large writes took and no leaf maps (docs/internals/large-writes.md): somebody knows of each, or its space would be gone
  * until the next restart. */
 static void sample_loose(struct checks *ck, const struct node *n)
 {

@@ -1,4 +1,4 @@
-/* What copies rest on (docs/rebuild.md): who is complete, by what is durable on its disk, and what donors give.
+/* What copies rest on (docs/internals/resync.md): who is complete, by what is durable on its disk, and what donors give.
  *
  * What always holds: a replica that is not complete says so with everything that could count (invariant V), and gives nothing to
  * others; what is given is as of a position that was applied, with the front ends' checksums. */

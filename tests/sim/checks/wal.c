@@ -1,4 +1,4 @@
-/* A replica's log as its disk shows it: an own reader of the WAL (docs/formats.md "The write-ahead log"), which follows
+/* A replica's log as its disk shows it: an own reader of the WAL (docs/internals/formats.md "The write-ahead log"), which follows
  * what is durable batch by batch.
  *
  * What always holds: every batch below v->lsn was durable as a whole when it was read (header, descriptors, every
@@ -412,7 +412,7 @@ static bool was_chosen(const struct checks *ck, const struct log_pos *at)
     return true; /* its name is forgotten, or was never seen */
 }
 
-/* The root holds a jump (docs/rebuild.md): its position is one that was chosen, and what the log was below it counts no more. */
+/* The root holds a jump (docs/internals/resync.md): its position is one that was chosen, and what the log was below it counts no more. */
 static void take_jump(struct ck_view *v, const struct group_page *g)
 {
     struct checks *ck = v->ck;

@@ -1,5 +1,5 @@
 /* Connections that nobody reads, and whose other side hangs up with more unsent than this side takes: how that is
- * noticed (docs/frontends.md, R4). */
+ * noticed (docs/guide/failover.md, R4). */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -59,7 +59,7 @@ static void what_is_no_message_for_an_acceptor_changes_nothing(void **state)
     assert_null(find(r, ACCEPTOR_APPEND));
 }
 
-/* The group had 1000 blocks at first. Whether it has more by now only the proposer knows for sure (docs/resize.md S1). */
+/* The group had 1000 blocks at first. Whether it has more by now only the proposer knows for sure (docs/guide/resize.md S1). */
 static void entries_are_refused_without_a_ballot_but_not_for_where_they_reach(void **state)
 {
     struct rig *r = *state;

@@ -1,4 +1,4 @@
-/* The last resort (docs/rebuild.md "Recovery"): the other voters are gone for good, and an operator makes what stands at
+/* The last resort (docs/internals/resync.md "Recovery"): the other voters are gone for good, and an operator makes what stands at
  * one replica the group's. When that is refused, and what it leaves. */
 #include "tests/lib/consensus/acceptor_rig.h"
 

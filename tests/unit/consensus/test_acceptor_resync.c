@@ -1,4 +1,4 @@
-/* How an acceptor that fell behind comes back: catch-up (protocol.md A7), the jump of a copy (docs/rebuild.md section
+/* How an acceptor that fell behind comes back: catch-up (protocol.md A7), the jump of a copy (docs/internals/resync.md section
  * 3), and what one says that was voted out meanwhile. */
 #include "tests/lib/consensus/acceptor_rig.h"
 
@@ -102,7 +102,7 @@ static void test_a_piece_behind_an_uncommitted_slot_is_ignored(void **state)
     assert_int_equal(r->a.commit, 0);
 }
 
-/* ---- the jump (docs/rebuild.md section 3) ---- */
+/* ---- the jump (docs/internals/resync.md section 3) ---- */
 
 static void jump(struct rig *r, struct log_pos to, const struct membership *m)
 {

@@ -320,7 +320,7 @@ static void test_6_membership_change_completes(void **state)
     assert_true(node_has(c, 4, w));
 }
 
-/* ---- changing the voters (docs/rebuild.md section 6) ---- */
+/* ---- changing the voters (docs/internals/resync.md section 6) ---- */
 
 /* Everything about to happen between f and the nodes of mask, one message or record at a time, `n` of them at most. */
 static unsigned some_steps(struct px_cluster *c, unsigned f, uint32_t mask, unsigned n)

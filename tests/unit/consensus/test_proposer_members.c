@@ -1,8 +1,8 @@
-/* The proposer and its replicas (protocol.md P9, docs/rebuild.md), against answers written by hand: replicas that need
+/* The proposer and its replicas (protocol.md P9, docs/internals/resync.md), against answers written by hand: replicas that need
  * a copy, links that come and go, learners, changes of the voters. */
 #include "tests/lib/consensus/proposer_rig.h"
 
-/* ---- a replica that needs a copy (docs/rebuild.md "Counting") ---- */
+/* ---- a replica that needs a copy (docs/internals/resync.md "Counting") ---- */
 
 /* It is sent everything, and nothing is chosen with it, whatever it acknowledges. */
 static void test_an_incomplete_replica_is_sent_everything_and_counts_for_nothing(void **state)
@@ -595,7 +595,7 @@ static void test_proposing_a_membership(void **state)
     assert_int_equal(r->p.chosen, w->slot); /* what is behind it needs the new ones alone, and they have it */
 }
 
-/* ---- sizes (docs/resize.md) ---- */
+/* ---- sizes (docs/guide/resize.md) ---- */
 
 static int submit_at(struct rig *r, uint64_t block)
 {

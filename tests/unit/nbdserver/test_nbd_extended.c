@@ -2,7 +2,7 @@
  * and where they don't. Everything else that the transmission phase does runs with them too, in test_nbd_transmit.c and
  * test_nbd_status.c.
  *
- * The numbers in names are those of docs/nbd-rules.md. */
+ * The numbers in names are those of docs/internals/nbd-conformance.md. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <stdio.h>

@@ -1,7 +1,7 @@
 /* Fixed newstyle negotiation, driven over simulated connections: every option, every malformed form of it, waiting for
  * an export, limits, shutdown.
  *
- * The numbers in names are those of docs/nbd-rules.md. */
+ * The numbers in names are those of docs/internals/nbd-conformance.md. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <stdio.h>

@@ -1,4 +1,4 @@
-/* Two front ends of one volume (docs/frontends.md): clients of the one that stands by are served through the holder,
+/* Two front ends of one volume (docs/guide/failover.md): clients of the one that stands by are served through the holder,
  * and see one disk, whatever happens to front ends and to the network between them. */
 #include <setjmp.h>
 #include <stdarg.h>

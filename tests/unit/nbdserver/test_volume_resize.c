@@ -1,4 +1,4 @@
-/* A volume that grows and shrinks while it serves (docs/resize.md): what clients see, what is left beyond the end, and what becomes of it when the
+/* A volume that grows and shrinks while it serves (docs/guide/resize.md): what clients see, what is left beyond the end, and what becomes of it when the
  * front end dies at any moment. */
 #include <setjmp.h>
 #include <stdarg.h>

@@ -160,7 +160,7 @@ static void groups_are_created_once_and_stay(void **state)
     rr_free(rr);
 }
 
-/* It joins a group that was resized: the others were created with another size (docs/resize.md). */
+/* It joins a group that was resized: the others were created with another size (docs/guide/resize.md). */
 static void a_learners_membership_says_the_size(void **state)
 {
     struct rr *rr = begin(5);
@@ -269,7 +269,7 @@ static struct rr_probe *written(struct rr *rr)
 }
 
 /* The volume may have grown, and not all replicas have heard of it: whoever proposes an entry, or asks for blocks, knows where it ends
- * (docs/resize.md S1, S2). */
+ * (docs/guide/resize.md S1, S2). */
 static void the_group_has_no_end_for_a_replica(void **state)
 {
     static const uint64_t block[] = {RR_BLOCKS - 1, 3 * RR_BLOCKS, GROUP_BLOCKS_MAX - 2};

@@ -418,17 +418,17 @@ static void check_listed(void *user, const char *name, const char *type, const c
         fail_msg("%s is in the list and not on a page that has everything", name);
     snprintf(row, sizeof row, "| `%s` | %s | ", name, type);
     if (!strstr(l->docs, row))
-        fail_msg("docs/metrics.md has no row that begins with %s", row);
+        fail_msg("docs/guide/metrics.md has no row that begins with %s", row);
     assert_true(*help);
     l->n++;
 }
 
-/* The page, the list and docs/metrics.md name the same metrics. */
+/* The page, the list and docs/guide/metrics.md name the same metrics. */
 static void all_are_on_the_page_and_in_the_docs(void **state)
 {
     struct sheet s;
     (void)state;
-    FILE *f = fopen(QBD_DOCS "/metrics.md", "r");
+    FILE *f = fopen(QBD_DOCS "/guide/metrics.md", "r");
     assert_non_null(f);
     char *docs = calloc(1, 1 << 18);
     assert_non_null(docs);

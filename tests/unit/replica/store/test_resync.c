@@ -1,4 +1,4 @@
-/* The jump and the copy (docs/rebuild.md) against the model: a power cut and kill -9 at every event of a whole copy, two
+/* The jump and the copy (docs/internals/resync.md) against the model: a power cut and kill -9 at every event of a whole copy, two
  * jumps, images and verdicts of all ages, random lives; and each thing that section 8 of that page says is wrong, where
  * it concerns the store. */
 #include "tests/lib/store/resync_harness.h"

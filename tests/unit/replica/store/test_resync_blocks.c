@@ -1,4 +1,4 @@
-/* What the store does with single blocks while it copies (docs/rebuild.md section 4): unknown leaves, verdicts, images, repairs,
+/* What the store does with single blocks while it copies (docs/internals/resync.md section 4): unknown leaves, verdicts, images, repairs,
  * bounds. See test_resync.c for the jump and whole copies. */
 #include "tests/lib/store/resync_harness.h"
 

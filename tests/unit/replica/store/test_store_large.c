@@ -1,4 +1,4 @@
-/* Large writes go to disk once (docs/large-writes.md): what is written where, crashes at every event, slabs that can't
+/* Large writes go to disk once (docs/internals/large-writes.md): what is written where, crashes at every event, slabs that can't
  * be written, entries that are cut, values for peers, space. What rots: test_store_large_rot.c. */
 #include "tests/lib/store/large_harness.h"
 

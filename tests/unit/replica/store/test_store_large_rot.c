@@ -1,4 +1,4 @@
-/* Large writes on media that rot or can't be read (docs/large-writes.md sections 2 and 5): what may be taken for a torn
+/* Large writes on media that rot or can't be read (docs/internals/large-writes.md sections 2 and 5): what may be taken for a torn
  * write, what is lost and named, and what is neither. */
 #include "tests/lib/store/large_harness.h"
 
