@@ -1,4 +1,4 @@
-/* The replica's STATUS: the truth for an operator, as JSON. What `qbd status --json` makes of it is in docs/guide/operations.md. */
+/* The replica's STATUS: the truth for an operator, as JSON. What `qbd status --json` makes of it is in docs/guide/monitoring.md. */
 #include "replica/replica_internal.h"
 
 #include "replica/group/problem.h"

@@ -27,7 +27,7 @@ static void describe(const struct replica *r, char message[TEXT_BYTES], char adv
         snprintf(advice, TEXT_BYTES,
                  "Do not stop or restart this daemon or its host yet: that destroys the data. If a majority of the replicas is up to date, replace this "
                  "one with qbd rebuild. Otherwise pause it (kill -STOP %d), copy each deleted file from /proc/%d/fd back to its name, end it with kill "
-                 "-KILL, and start it again. The commands are in docs/guide/operations.md, \"When a replica's storage is gone\".",
+                 "-KILL, and start it again. The commands are in docs/guide/disaster-recovery.md, \"When a replica's storage is gone\".",
                  r->pid, r->pid);
     else if (f->fault == DIR_TRUNCATED)
         snprintf(advice, TEXT_BYTES, "Stop this daemon, format a new data directory, and replace the replica with qbd rebuild.");

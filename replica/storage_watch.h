@@ -1,4 +1,4 @@
-/* Checks every second that a restart would find the files that this replica has open (docs/guide/operations.md, "When a replica's storage is gone").
+/* Checks every second that a restart would find the files that this replica has open (docs/guide/disaster-recovery.md, "When a replica's storage is gone").
  *
  * Writes to a deleted or detached file succeed, but they do not survive the process. While the storage of any shard is lost, the replica
  * therefore serves no front end and casts no vote. It keeps running, because its descriptors may be the only way to the data, and it still

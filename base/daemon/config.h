@@ -1,4 +1,4 @@
-/* The cluster's configuration file: who the replicas are, which volumes exist (docs/guide/operations.md).
+/* The cluster's configuration file: who the replicas are, which volumes exist (docs/guide/deploy.md).
  *
  *   [cluster]            id = UUID, lease_ms = 2000, copy_floor = 16M, copy_ceiling = 1G, tls = DIR
  *   [replica replica-1]  identity = UUID, address = unix:PATH | HOST:PORT

@@ -17,7 +17,7 @@
 #define COMPARE_UNRESOLVED_NS NS_PER_S
 
 static const char advice[] = "Acknowledged writes may be missing on each side. Decide which side to keep, then replace the other side's replicas with "
-                             "qbd rebuild --lost, or use qbd recover (docs/guide/operations.md, \"Diverged replicas\").";
+                             "qbd rebuild --lost, or use qbd recover (docs/guide/disaster-recovery.md, \"Diverged replicas\").";
 
 /* ---- the record ---- */
 

@@ -1,4 +1,4 @@
-/* What the scrub does and found, for STATUS (docs/guide/operations.md). */
+/* What the scrub does and found, for STATUS (docs/guide/monitoring.md). */
 #include "replica/scrub/status.h"
 
 #include "replica/scrub/scrub_internal.h"

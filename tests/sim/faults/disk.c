@@ -581,7 +581,7 @@ bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g)
     }
 }
 
-/* What an unreadable leaf had mapped is used by nobody for ever (docs/guide/operations.md "Failures"). Beyond, all leaves of a tiny store are hit again and again. */
+/* What an unreadable leaf had mapped is used by nobody for ever (docs/guide/troubleshooting.md "Effects of failures"). Beyond, all leaves of a tiny store are hit again and again. */
 static bool is_out_of_space(const struct faults *f, const struct node *n, bool refused, int err)
 {
     return f->run->options->beyond && !refused && err == -ENOSPC && f->disk->atlas.damage[n->index] & DAMAGE_LEAF;
