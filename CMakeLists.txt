@@ -26,6 +26,12 @@ if(QBD_SANITIZE)
   string(APPEND CMAKE_C_FLAGS_DEBUG " -O1") # or each use of a local variable is checked, too
   add_compile_options($<$<C_COMPILER_ID:GNU>:-Wno-maybe-uninitialized>) # the checks mislead it; the release build has that warning
 endif()
+# Hardening. The fortified functions need optimization, and they hide accesses from the sanitizers.
+add_compile_options(-fstack-clash-protection)
+add_link_options(-Wl,-z,relro,-z,now)
+if(NOT QBD_SANITIZE)
+  add_compile_options("$<$<CONFIG:Release,RelWithDebInfo>:-U_FORTIFY_SOURCE;-D_FORTIFY_SOURCE=2>")
+endif()
 if(QBD_FUZZ)
   add_compile_options(-fsanitize=fuzzer-no-link)
 endif()
@@ -55,4 +61,5 @@ add_subdirectory(consensus)
 add_subdirectory(replica)
 add_subdirectory(nbdserver)
 add_subdirectory(tools)
+add_subdirectory(tools/packaging)
 add_subdirectory(tests)
