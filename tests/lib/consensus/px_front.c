@@ -9,11 +9,15 @@ static unsigned gone_voters(const struct px_cluster *c, const struct membership 
     return m->n_voters - (unsigned)__builtin_popcount(px_voter_mask(c, m));
 }
 
-/* Invariant V at the front end's side, apart from its own counting: who acknowledged this slot, complete. */
-static void check_counted(const struct px_cluster *c, const struct px_front *f, uint64_t slot)
+/* Checks invariant V independently of the proposer's counting: a majority of complete voters acknowledged the slot.
+ * One step can commit a membership and then choose later slots by the new voters alone (P5). The old voters must
+ * therefore acknowledge only up to the membership entry, or up to the session start if that is later. */
+static void check_counted(const struct px_cluster *c, const struct px_front *f, uint64_t chosen)
 {
+    uint64_t joint_end = f->before[1].slot > f->p->session_slot ? f->before[1].slot : f->p->session_slot;
     for (unsigned w = 0; w < 1u + f->before_joint; w++) {
         const struct membership *m = &f->before[w];
+        uint64_t slot = w == 0 && f->before_joint && joint_end < chosen ? joint_end : chosen;
         unsigned n = gone_voters(c, m);
         for (unsigned k = 0; k < c->n_nodes; k++)
             n += membership_has_voter(m, &c->node[k].identity) && f->sound[k] >= slot;
