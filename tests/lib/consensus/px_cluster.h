@@ -59,6 +59,7 @@ struct px_record {
     bool keep;   /* JUMP: the log held the place, its tail stayed */
     struct log_pos to;
     struct membership membership;
+    uint64_t commit_before; /* JUMP: the node's commit before the jump */
 };
 
 struct px_node {
@@ -70,6 +71,7 @@ struct px_node {
     struct px_record *record;
     uint32_t n_records, cap_records, n_durable; /* records [0, n_durable) are durable */
     struct log_pos floor;                       /* trimmed, durable */
+    uint64_t commit_limit;                      /* the highest commit that the disk can hold after the last crash */
     uint64_t size_blocks;
     struct membership first;
     struct list held;

@@ -214,8 +214,14 @@ void px_crash(struct px_cluster *c, unsigned n, uint32_t landed)
     TRACE(c, "crash node %u", n);
     uint32_t left = d->n_records - d->n_durable;
     d->n_durable += landed < left ? landed : left;
-    while (d->n_records > d->n_durable)
-        px_drop(d->record[--d->n_records].entry);
+    d->commit_limit = d->a.told;
+    while (d->n_records > d->n_durable) {
+        const struct px_record *r = &d->record[--d->n_records];
+        /* The store writes no commit until a jump is durable, because that commit would apply to the old log. */
+        if (r->type == PX_JUMP)
+            d->commit_limit = r->commit_before;
+        px_drop(r->entry);
+    }
     px_queue_free(&d->held);
     d->up = false;
     d->epoch++;
@@ -352,7 +358,7 @@ void px_restart(struct px_cluster *c, unsigned n, uint64_t commit)
     d->jumped = 0;
     for (uint32_t i = 0; i < d->n_records; i++)
         replay_record(&x, c, n, &d->record[i]);
-    replay_log(&x, c, d, commit);
+    replay_log(&x, c, d, commit < d->commit_limit ? commit : d->commit_limit);
     d->up = true;
     d->needs_copy = x.s.needs_copy;
     d->known_from = x.base.slot;

@@ -104,6 +104,7 @@ bool px_jump(struct px_cluster *c, unsigned n, unsigned peer)
     (void)held;
     bool keep = paxos_log_holds(&d->a.log, &to);
     TRACE(c, "node %u jumps to %" PRIu64 " of node %u%s", n, to.slot, peer, keep ? ", keeping its tail" : "");
+    uint64_t commit_before = d->a.told;
     d->jumped = d->known_from = to.slot;
     d->jumped_to = to;
     c->n_jumps++;
@@ -114,6 +115,7 @@ bool px_jump(struct px_cluster *c, unsigned n, unsigned peer)
         px_forget_values(d);
     struct px_record *r = px_record_new(d, PX_JUMP, d->a.seq);
     r->keep = keep;
+    r->commit_before = commit_before;
     r->to = to;
     r->membership = p->committed;
     return true;
