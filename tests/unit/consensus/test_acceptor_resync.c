@@ -166,6 +166,23 @@ static void test_a_jump_to_what_the_log_does_not_hold_empties_it(void **state)
     assert_int_equal(paxos_log_last(&r->a.log).slot, 100);
 }
 
+/* The entries that the stream had matched may be gone after a jump, so the proposer must open the stream again. */
+static void test_a_jump_closes_the_stream(void **state)
+{
+    struct rig *r = *state;
+    acceptor_set_needs_copy(&r->a, true); /* This also closes a stream, so it must come first. */
+    stream(r, A(1), pos(0, A(0)));
+    fill(r, A(1), 1, 5, A(1));
+    assert_int_equal(r->a.stream, 1);
+    jump(r, pos(4, B(2)), NULL);
+    assert_int_equal(r->a.stream, ACCEPTOR_NO_LINK);
+    assert_false(r->a.match_valid);
+    accept_on(r, 1, A(1), entry(r, 5, A(1)), 0);
+    assert_non_null(sent(r, MSG_NACK));
+    assert_null(sent(r, MSG_ACCEPTED));
+    assert_null(find(r, ACCEPTOR_APPEND));
+}
+
 static void test_a_jump_within_what_is_not_durable_yet(void **state)
 {
     struct rig *r = *state;
@@ -321,6 +338,7 @@ int main(void)
         T(test_a_piece_behind_an_uncommitted_slot_is_ignored),
         T(test_a_jump_keeps_the_tail_above_what_the_log_holds),
         T(test_a_jump_to_what_the_log_does_not_hold_empties_it),
+        T(test_a_jump_closes_the_stream),
         T(test_a_jump_within_what_is_not_durable_yet),
         T(test_a_jump_is_upwards_and_for_those_that_need_it),
         T(test_a_copy_that_is_complete_says_so),
