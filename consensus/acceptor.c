@@ -42,27 +42,27 @@ static struct msg *answer(struct acceptor *a, struct acceptor_effects *fx, const
 
 /* ---- leases (A8) ---- */
 
-struct hold {
+struct lease {
     const struct uuid *holder; /* NULL: free */
     uint64_t until_ns;
     const char *name;
 };
 
 /* Who keeps others from being promised anything: a Force, a lease, or after a restart whoever might still have one. */
-static struct hold current_hold(const struct acceptor *a, uint64_t now_ns)
+static struct lease current_lease(const struct acceptor *a, uint64_t now_ns)
 {
     if (now_ns < a->force_until_ns)
-        return (struct hold){.holder = &a->force_proposer, .until_ns = a->force_until_ns, .name = ""};
+        return (struct lease){.holder = &a->force_proposer, .until_ns = a->force_until_ns, .name = ""};
     if (now_ns < a->lease_until_ns)
-        return (struct hold){.holder = &a->holder, .until_ns = a->lease_until_ns, .name = a->holder_name};
+        return (struct lease){.holder = &a->holder, .until_ns = a->lease_until_ns, .name = a->holder_name};
     if (now_ns < a->restart_until_ns)
-        return (struct hold){.holder = &a->promised.proposer, .until_ns = a->restart_until_ns, .name = ""};
-    return (struct hold){0};
+        return (struct lease){.holder = &a->promised.proposer, .until_ns = a->restart_until_ns, .name = ""};
+    return (struct lease){0};
 }
 
 static bool held_against(const struct acceptor *a, uint64_t now_ns, const struct uuid *proposer)
 {
-    struct hold h = current_hold(a, now_ns);
+    struct lease h = current_lease(a, now_ns);
     MARK_IF(h.holder == &a->force_proposer, "acceptor: held by a force");
     MARK_IF(h.holder == &a->promised.proposer, "acceptor: held since a restart");
     return h.holder && !uuid_equal(h.holder, proposer);
@@ -70,7 +70,7 @@ static bool held_against(const struct acceptor *a, uint64_t now_ns, const struct
 
 static void fill_holder(const struct acceptor *a, uint64_t now_ns, struct msg *m)
 {
-    struct hold h = current_hold(a, now_ns);
+    struct lease h = current_lease(a, now_ns);
     m->u.holder.promised = a->promised;
     m->u.holder.retired = a->retired;
     if (!h.holder)
@@ -207,7 +207,7 @@ static void on_prepare(struct acceptor *a, struct acceptor_effects *fx, const st
     p->u.promise.lost = a->lost;
     p->u.promise.n_memberships = 1 + a->has_uncommitted;
     p->u.promise.memberships = a->memberships;
-    p->u.promise.needs_copy = a->needs_copy;
+    p->u.promise.needs_resync = a->needs_resync;
     p->u.promise.retired = a->retired;
 }
 
@@ -229,7 +229,7 @@ static void acknowledge(struct acceptor *a, struct acceptor_effects *fx, bool ag
     e->msg.ballot = a->promised;
     e->msg.u.accepted.through = through;
     e->msg.u.accepted.credits = a->credits;
-    e->msg.u.accepted.needs_copy = a->needs_copy;
+    e->msg.u.accepted.needs_resync = a->needs_resync;
 }
 
 static void on_open(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
@@ -275,7 +275,7 @@ static void on_open(struct acceptor *a, struct acceptor_effects *fx, const struc
     struct msg *r = answer(a, fx, ev, MSG_OPENED, a->promise_seq);
     r->u.opened.m = at->slot;
     r->u.opened.credits = a->credits;
-    r->u.opened.needs_copy = a->needs_copy;
+    r->u.opened.needs_resync = a->needs_resync;
     acknowledge(a, fx, false);
 }
 
@@ -350,7 +350,7 @@ static void on_beat(struct acceptor *a, struct acceptor_effects *fx, const struc
     r->u.beat_ack.applied = a->commit < a->durable ? a->commit : a->durable;
     r->u.beat_ack.last = paxos_log_last(&a->log).slot;
     r->u.beat_ack.credits = a->credits;
-    r->u.beat_ack.needs_copy = a->needs_copy;
+    r->u.beat_ack.needs_resync = a->needs_resync;
     r->u.beat_ack.retired = a->retired;
     /* A late OPEN of an older connection may have taken the stream along when that ended: whoever has nothing to send would never know. */
     if (a->stream != ev->link)
@@ -448,8 +448,8 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev, struct a
     case ACCEPTOR_TRIM:
         acceptor_on_trim(a, ev->trim);
         break;
-    case ACCEPTOR_JUMP:
-        acceptor_on_jump(a, effects, ev);
+    case ACCEPTOR_RESYNC_START:
+        acceptor_on_resync_start(a, effects, ev);
         break;
     case ACCEPTOR_RECOVER:
         raise_promised(a, &ev->ballot);
@@ -457,7 +457,7 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev, struct a
         acceptor_on_recover(a, effects, ev);
         break;
     case ACCEPTOR_COMPLETE:
-        acceptor_set_needs_copy(a, false);
+        acceptor_set_needs_resync(a, false);
         break;
     }
     if (ev->type == ACCEPTOR_DURABLE || ev->type == ACCEPTOR_CAUGHT_UP || a->tell_complete)
@@ -481,7 +481,7 @@ enum acceptor_read_verdict acceptor_read(struct acceptor *a, uint64_t now_ns, ui
         return ACCEPTOR_READ_NACK;
     }
     int c = ballot_compare(&read->ballot, &a->promised);
-    if (c < 0 || a->needs_copy) {
+    if (c < 0 || a->needs_resync) {
         MARK_IF(c < 0, "acceptor: read below promised");
         nack(a, effects, &ev); /* A8: reads with a ballot < promised are refused */
         return ACCEPTOR_READ_NACK;
@@ -509,10 +509,10 @@ struct log_pos acceptor_commit_pos(const struct acceptor *a)
     return pos;
 }
 
-void acceptor_set_needs_copy(struct acceptor *a, bool on)
+void acceptor_set_needs_resync(struct acceptor *a, bool on)
 {
-    a->tell_complete = a->needs_copy && !on;
-    a->needs_copy = on;
+    a->tell_complete = a->needs_resync && !on;
+    a->needs_resync = on;
     if (on)
         acceptor_drop_stream(a);
 }
@@ -524,13 +524,13 @@ bool acceptor_is_voter(const struct acceptor *a)
 
 const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
 {
-    if (a->needs_copy)
+    if (a->needs_resync)
         return "it does not hold a complete copy itself";
     if (a->retired)
         return "it was voted out of the group";
     if (acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted)
         return "it is the group's only voter already";
-    if (current_hold(a, now_ns).holder)
+    if (current_lease(a, now_ns).holder)
         return "a front end holds a lease of it: end that front end, and try again when the lease has run out";
     if (a->log.n == RUNS_MAX || !acceptor_has_room(a))
         return "its log is busy: try again";
@@ -561,7 +561,7 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, uint64_t 
         a->uncommitted = *s->uncommitted;
         a->has_uncommitted = true;
     }
-    a->needs_copy = s->needs_copy;
+    a->needs_resync = s->needs_resync;
     acceptor_find_durable(a);
     /* Commit is volatile and may be forgotten: below a LOST slot, so that catch-up starts there and fills it. */
     a->commit = s->commit < a->durable ? s->commit : a->durable;

@@ -6,7 +6,7 @@
  *  - commit <= last slot of the log + base; no CUT at or below commit.
  *  - match is meaningful only under promised, and only for the stream (link) that opened it.
  *  - durable <= last; no LOST slot <= durable or <= commit; Accepted(through): through = min(match, durable).
- *  - while needs_copy holds, every answer says so; the log may be empty, and `log.base` what the last jump took over.
+ *  - while needs_resync holds, every answer says so; the log may be empty, and `log.base` what the last jump took over.
  *  - at most one uncommitted membership is known, and it stands above commit. The one before it is committed (P9),
  *    whether that was heard here or not.
  *
@@ -39,8 +39,8 @@ struct acceptor {
     };
     bool has_uncommitted;
     bool membership_changed; /* by the step under way */
-    bool needs_copy;         /* not complete: what it says counts for nothing (docs/internals/resync.md "Counting"), though it says it and
-                        is in the stream. Changed by acceptor_set_needs_copy and ACCEPTOR_COMPLETE alone. */
+    bool needs_resync;         /* not complete: what it says counts for nothing (docs/internals/resync.md "Counting"), though it says it and
+                        is in the stream. Changed by acceptor_set_needs_resync and ACCEPTOR_COMPLETE alone. */
     bool retired;            /* it was a voter, and the committed membership has it no more */
     /* volatile */
     uint64_t commit;
@@ -83,7 +83,7 @@ struct acceptor_state {
     const struct membership *uncommitted; /* or NULL */
     uint64_t commit;
     bool restarted; /* false for a group just created: no restart wait */
-    bool needs_copy;
+    bool needs_resync;
     bool retired; /* known from before; what the memberships show is found without it */
 };
 
@@ -99,16 +99,16 @@ enum acceptor_event_type {
     ACCEPTOR_CAUGHT_UP,
     ACCEPTOR_TRIM, /* the log's floor rises to `trim` (<= the last COMMIT effect's slot) */
     /* A7 by copy: `to` is committed (a donor's applied position), with the membership that was committed then, and the store
-     * takes it for its own position in the same turn. Only while needs_copy, and only above the last COMMIT effect's slot;
+     * takes it for its own position in the same turn. Only while needs_resync, and only above the last COMMIT effect's slot;
      * else nothing happens. If the log holds `to`, what stands above it stays, for it may have been acknowledged with this
      * replica's vote; otherwise the log is emptied (a CUT(to.slot + 1) says so). Any stream is dropped. The COMMIT effect
      * that comes next is for a slot above `to`. Nothing that later effects bring may become durable before the jump. */
-    ACCEPTOR_JUMP,
+    ACCEPTOR_RESYNC_START,
     /* An operator's last resort (docs/internals/resync.md "Recovery"): the log as it stands, without LOST entries and what follows them, is the group's from
      * now on, and this replica its only voter. entries[0] is an ENTRY_MEMBER with this voter alone; its slot, e and size are set here; `ballot` is
      * above promised. Only after acceptor_may_recover(). */
     ACCEPTOR_RECOVER,
-    ACCEPTOR_COMPLETE, /* the copy is complete, durably: it counts from now on, and says so */
+    ACCEPTOR_COMPLETE, /* the resync is complete, durably: it counts from now on, and says so */
 };
 
 struct acceptor_event {
@@ -161,7 +161,7 @@ struct acceptor_effects {
 void acceptor_step(struct acceptor *a, const struct acceptor_event *ev, struct acceptor_effects *effects);
 /* The group lost what peers still hold, or regained it by a copy that is durable. `on` drops the stream: another one may be
  * opened, and is of use to the copy. Off is the same as ACCEPTOR_COMPLETE, but is told with the next step. */
-void acceptor_set_needs_copy(struct acceptor *a, bool on);
+void acceptor_set_needs_resync(struct acceptor *a, bool on);
 /* True: the committed membership has this replica as a voter. Neither a voter nor retired: a learner. */
 bool acceptor_is_voter(const struct acceptor *a);
 /* The group's size, as far as it is known here to be committed: to tell people, not to judge entries by (S1 of docs/guide/resize.md). */
@@ -181,7 +181,7 @@ bool acceptor_has_room(const struct acceptor *a);
 enum acceptor_read_verdict {
     ACCEPTOR_READ_OK,     /* serve when applied >= watermark (it will be without further messages) */
     ACCEPTOR_READ_BEHIND, /* the watermark is neither committed nor matched under this ballot */
-    ACCEPTOR_READ_NACK,   /* ballot < promised (effects hold the NACK), or needs_copy */
+    ACCEPTOR_READ_NACK,   /* ballot < promised (effects hold the NACK), or needs_resync */
 };
 /* P8 at the acceptor: the watermark is an announced commit as well (A6), so a COMMIT effect may follow. */
 enum acceptor_read_verdict acceptor_read(struct acceptor *a, uint64_t now_ns, uint32_t link, const struct msg *read, struct acceptor_effects *effects);

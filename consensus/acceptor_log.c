@@ -286,12 +286,12 @@ bool acceptor_take(struct acceptor *a, struct acceptor_effects *fx, struct entry
 
 /* A7 without a value: what a peer has committed at `at` is committed here as well when the own log holds that very
  * entry, for then it holds all that the peer has below it (up to the first LOST slot). */
-static void vouched_for(struct acceptor *a, const struct log_pos *at)
+static void confirmed(struct acceptor *a, const struct log_pos *at)
 {
     if (!paxos_log_holds(&a->log, at))
         return;
     uint64_t slot = a->n_lost > 0 && a->lost[0] <= at->slot ? a->lost[0] - 1 : at->slot;
-    MARK_IF(slot > a->commit, "acceptor: the floor of a peer's log vouches for the own one");
+    MARK_IF(slot > a->commit, "acceptor: the floor of a peer's log confirms the own one");
     acceptor_commit_to(a, slot);
     acceptor_find_durable(a);
 }
@@ -302,7 +302,7 @@ void acceptor_on_caught_up(struct acceptor *a, struct acceptor_effects *fx, cons
 {
     uint64_t slot = ev->from.slot;
     if (ev->n_entries == 0) {
-        vouched_for(a, &ev->through);
+        confirmed(a, &ev->through);
         return;
     }
     if (ev->through.slot - slot != ev->n_entries || ev->through.slot < slot || slot > a->commit)
@@ -343,7 +343,7 @@ void acceptor_on_trim(struct acceptor *a, uint64_t slot)
  * was ever chosen, and what was chosen at or below it the peers have. */
 static void empty_log(struct acceptor *a, struct acceptor_effects *fx, const struct log_pos *to)
 {
-    MARK("acceptor: a jump empties the log");
+    MARK("acceptor: a resync start empties the log");
     acceptor_persist(a, fx, ACCEPTOR_CUT)->slot = to->slot + 1;
     a->log.base = *to;
     a->log.n = 0;
@@ -355,20 +355,20 @@ static void empty_log(struct acceptor *a, struct acceptor_effects *fx, const str
 /* The tail above `to` stays: its entries may have been chosen by this replica's acknowledgement. */
 static void keep_tail(struct acceptor *a, const struct log_pos *to)
 {
-    MARK_IF(paxos_log_last(&a->log).slot > to->slot, "acceptor: a jump keeps a tail");
+    MARK_IF(paxos_log_last(&a->log).slot > to->slot, "acceptor: a resync start keeps a tail");
     paxos_log_trim(&a->log, to->slot);
     uint32_t gone = paxos_lower_bound(a->lost, a->n_lost, to->slot + 1);
-    MARK_IF(gone > 0, "acceptor: a jump over LOST slots");
+    MARK_IF(gone > 0, "acceptor: a resync start over LOST slots");
     a->n_lost -= gone;
     memmove(a->lost, a->lost + gone, a->n_lost * sizeof a->lost[0]);
     pending_forget(a, to->slot);
 }
 
-void acceptor_on_jump(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+void acceptor_on_resync_start(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
 {
     const struct log_pos *to = &ev->to;
     const struct membership *m = ev->membership;
-    if (!a->needs_copy || to->slot <= a->told)
+    if (!a->needs_resync || to->slot <= a->told)
         return;
     if (paxos_log_holds(&a->log, to))
         keep_tail(a, to);

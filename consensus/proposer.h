@@ -8,7 +8,7 @@
  *    on. A round is never used twice.
  *  - chosen < next; once STARTING, every slot in (floor, next) has its entry here, with its e; once SERVING, floor <=
  *    chosen.
- *  - a replica that needs a copy counts for nothing: no quorum, lease, credit or majority has it in.
+ *  - a replica that needs a resync counts for nothing: no quorum, lease, credit or majority has it in.
  *  - chosen >= session start once SERVING; only W or chosen slots are announced as commit.
  *  - at most ring_slots / 2 slots are not yet chosen. Chosen ones are kept for replicas that have not acknowledged
  *    them, up to retain_bytes in all.
@@ -51,7 +51,7 @@ struct proposer_replica {
     bool answered_query, said_free;
     bool refused;            /* its Nack: a lease holds there for another */
     uint64_t next;           /* slot to be sent next */
-    uint64_t acked;          /* Accepted(through) under the own ballot, since it last said that it needs a copy */
+    uint64_t acked;          /* Accepted(through) under the own ballot, since it last said that it needs a resync */
     uint64_t received;       /* how far it is known to have come: through here it needs nothing from here any more */
     uint64_t lease_until_ns; /* counted from the send time of the echoed request, less the drift bound */
     uint64_t beat_sent_ns;
@@ -67,7 +67,7 @@ struct proposer_replica {
     bool configured; /* one of params.identity: asked for a majority while no membership is known */
     bool learner;    /* linked to be sent everything, voter or not (PROPOSER_ADD_LINK) */
     bool retired;    /* it says that it was voted out */
-    bool needs_copy; /* not complete: it is sent everything, and nothing of it counts (docs/internals/resync.md "Counting") */
+    bool needs_resync; /* not complete: it is sent everything, and nothing of it counts (docs/internals/resync.md "Counting") */
     /* the log as its promise or Mismatch showed it */
     bool has_log;
     struct log_pos promise_commit;

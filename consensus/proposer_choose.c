@@ -100,7 +100,7 @@ static uint32_t voting_mask(const struct proposer *p)
 {
     uint32_t mask = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        mask |= (uint32_t)(p->replica[i].has_promised && !p->replica[i].needs_copy) << i;
+        mask |= (uint32_t)(p->replica[i].has_promised && !p->replica[i].needs_resync) << i;
     return mask;
 }
 
@@ -152,14 +152,14 @@ static uint64_t quorum_match(const struct proposer *p, const struct paxos_log *b
  * that it is committed (this process knows, or an incomplete replica), it passes through here like what is above W. */
 static uint64_t below_w(const struct proposer *p, const struct paxos_log *best, uint64_t w, uint32_t mask)
 {
-    uint64_t donors = 0;
+    uint64_t sources = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        if ((mask >> i & 1) && p->replica[i].promise_commit.slot > donors)
-            donors = p->replica[i].promise_commit.slot;
-    if (donors >= w || donors < best->base.slot || quorum_match(p, best, mask) >= w)
+        if ((mask >> i & 1) && p->replica[i].promise_commit.slot > sources)
+            sources = p->replica[i].promise_commit.slot;
+    if (sources >= w || sources < best->base.slot || quorum_match(p, best, mask) >= w)
         return w;
     MARK("proposer: ring begins below W, nobody can donate it");
-    return donors;
+    return sources;
 }
 
 /* Where the ring starts: at W; where the tail above it does not fit, higher, as far as a quorum needs nothing (the
@@ -255,7 +255,7 @@ static void select_log(struct step *x)
     }
     uint32_t mask = voting_mask(p);
     if (!proposer_is_quorum(p, mask)) {
-        /* It may have been one before somebody said that it needs a copy: what was chosen from then must not go on without
+        /* It may have been one before somebody said that it needs a resync: what was chosen from then must not go on without
          * the voters that were proposed in it. */
         proposer_set_state(x, PROPOSER_PREPARING);
         return;
@@ -314,7 +314,7 @@ void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m)
     r->refused = false;
     r->promise_commit = m->u.promise.commit;
     r->commit = m->u.promise.commit.slot;
-    r->needs_copy = m->u.promise.needs_copy != 0;
+    r->needs_resync = m->u.promise.needs_resync != 0;
     r->size_blocks = m->u.promise.size_blocks;
     r->credits = m->u.promise.credits;
     r->has_credits = true;

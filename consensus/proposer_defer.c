@@ -1,6 +1,6 @@
 /* Entries for replicas that do not count go out together, a moment later.
  *
- * A learner, or one that needs a copy, is sent every entry, and no write ever waits for it. So it gets those of some milliseconds at once: one
+ * A learner, or one that needs a resync, is sent every entry, and no write ever waits for it. So it gets those of some milliseconds at once: one
  * wake-up, one write of its log and one acknowledgement for many entries, while its disk, its donors and the links have a copy to bring in besides,
  * and clients are to notice as little of that as can be.
  *
@@ -12,7 +12,7 @@
 
 static bool counts(const struct proposer *p, uint32_t i)
 {
-    return !p->replica[i].needs_copy && proposer_is_voter(p, i);
+    return !p->replica[i].needs_resync && proposer_is_voter(p, i);
 }
 
 void proposer_send_rest(struct step *x, uint32_t i)

@@ -3,7 +3,7 @@
  * What always holds:
  *  - a stream that is OPEN has been sent everything up to its own next - 1: entries go out the moment they get their
  *    slot, or a moment later (proposer_defer.c).
- *  - `acked` only grows under a ballot and only by its own Accepted, but for a replica that says that it needs a copy:
+ *  - `acked` only grows under a ballot and only by its own Accepted, but for a replica that says that it needs a resync:
  *    that begins anew. n is chosen when a quorum acked >= n >= session start.
  *  - a slot leaves the ring only when it is chosen. */
 #include "consensus/proposer_internal.h"
@@ -180,7 +180,7 @@ void proposer_on_opened(struct step *x, uint32_t i, const struct msg *m)
         return;
     r->credits = m->u.opened.credits;
     r->has_credits = true;
-    proposer_note_incomplete(r, m->u.opened.needs_copy);
+    proposer_note_incomplete(r, m->u.opened.needs_resync);
     r->has_log = false;
     if (r->opened.slot < p->floor) {
         MARK("proposer: opened at what was forgotten meanwhile");
@@ -355,10 +355,10 @@ void proposer_on_accepted(struct step *x, uint32_t i, const struct msg *m)
     }
     r->credits = m->u.accepted.credits;
     r->has_credits = true;
-    proposer_note_incomplete(r, m->u.accepted.needs_copy);
-    r->needs_copy = m->u.accepted.needs_copy != 0;
+    proposer_note_incomplete(r, m->u.accepted.needs_resync);
+    r->needs_resync = m->u.accepted.needs_resync != 0;
     r->received = through > r->received ? through : r->received;
-    if (!r->needs_copy && through > r->acked) {
+    if (!r->needs_resync && through > r->acked) {
         r->acked = through;
         if (p->state == PROPOSER_STARTING)
             p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
@@ -375,7 +375,7 @@ static uint32_t open_streams(const struct proposer *p)
 {
     uint32_t set = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        set |= (uint32_t)(p->replica[i].stream == STREAM_OPEN && !p->replica[i].needs_copy) << i;
+        set |= (uint32_t)(p->replica[i].stream == STREAM_OPEN && !p->replica[i].needs_resync) << i;
     return set;
 }
 
@@ -385,7 +385,7 @@ static int check_credits(const struct proposer *p, uint64_t now_ns, uint64_t nee
     uint32_t room = 0, hope = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];
-        if (r->needs_copy)
+        if (r->needs_resync)
             continue;
         if (r->stream != STREAM_OPEN || !r->has_credits) {
             /* What it said before says nothing of now; but if it was there a moment ago, it may soon be back. */
@@ -420,8 +420,8 @@ static int check_new_voter(const struct proposer *p, const struct uuid *identity
         *why = "a new voter is not connected, or not in the stream yet";
         return -ENOLINK;
     }
-    if (r->needs_copy) {
-        *why = "a new voter is not complete: its copy is under way";
+    if (r->needs_resync) {
+        *why = "a new voter is not complete: its resync is under way";
         return -ENODATA;
     }
     *why = "a new voter does not hold the newest entries yet";

@@ -14,7 +14,7 @@ struct operator_connection {
     struct list link;
     struct wire_peer peer;
     struct operator_server *server;
-    struct newcomer newcomer;
+    struct pending_conn pending_conn;
     bool greeted;
     bool foreign;   /* of another cluster: only the status is told */
     bool gathering; /* a STATUS or an ADDRESS that others answer */
@@ -60,7 +60,7 @@ static void on_hello(struct operator_connection *c, const struct msg *m)
     }
     c->greeted = true;
     c->foreign = !uuid_equal(&m->u.hello.cluster, &s->cluster);
-    newcomer_left(&s->newcomers, &c->newcomer);
+    pending_conn_left(&s->pending_conns, &c->pending_conn);
     struct msg answer = {.type = MSG_HELLO, .cookie = m->cookie};
     answer.u.hello.version = WIRE_VERSION;
     answer.u.hello.role = ROLE_FRONTEND;
@@ -182,7 +182,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
 static void on_closed(struct wire_peer *p, int err, const char *reason)
 {
     struct operator_connection *c = p->user;
-    newcomer_left(&c->server->newcomers, &c->newcomer);
+    pending_conn_left(&c->server->pending_conns, &c->pending_conn);
     if (reason)
         log_warning("an operator's connection ended: %s", reason);
     list_remove(&c->link);
@@ -196,10 +196,10 @@ static const struct wire_handler operator_wire = {.on_msg = on_msg, .on_closed =
 static void on_accept(struct listener *l, struct conn *conn)
 {
     struct operator_server *s = l->user;
-    bool room = s->n_connections < OPERATOR_CONNECTIONS_MAX || newcomers_make_room(&s->newcomers);
+    bool room = s->n_connections < OPERATOR_CONNECTIONS_MAX || pending_conns_make_room(&s->pending_conns);
     struct operator_connection *c = room ? calloc(1, sizeof *c) : NULL;
     if (!c) {
-        newcomer_refuse(conn);
+        pending_conn_refuse(conn);
         return;
     }
     c->server = s;
@@ -207,7 +207,7 @@ static void on_accept(struct listener *l, struct conn *conn)
     list_push_back(&s->connections, &c->link);
     s->n_connections++;
     wire_peer_accept(&c->peer, conn, &operator_wire, c);
-    newcomer_came(&s->newcomers, &c->newcomer, &c->peer);
+    pending_conn_came(&s->pending_conns, &c->pending_conn, &c->peer);
     if (s->tls)
         conn_start_tls(conn, s->tls);
 }
@@ -216,7 +216,7 @@ int operator_server_open(struct operator_server *s, struct reactor *r, const cha
 {
     s->reactor = r;
     list_init(&s->connections);
-    newcomers_init(&s->newcomers, r);
+    pending_conns_init(&s->pending_conns, r);
     s->timer = (struct timer){.fn = on_timer};
     s->n_connections = 0;
     io_random(r, s->identity.b, sizeof s->identity.b);

@@ -31,7 +31,7 @@ struct operator_server {
     struct listener *listener;
     struct list connections;
     uint32_t n_connections;
-    struct newcomers newcomers;
+    struct pending_conns pending_conns;
     struct timer timer; /* set while somebody does not take his answers */
 };
 

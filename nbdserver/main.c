@@ -35,13 +35,13 @@ struct frontend_arguments {
 
 struct frontend {
     struct frontend_arguments *arguments;
-    struct uring_team *threads;
+    struct uring_pool *threads;
     unsigned n; /* of services, each on a thread of its own */
     struct cluster_config config;
     struct daemon_tls cluster_tls, client_tls;
     bool client_tls_is_cluster;
     struct service service[REACTORS_MAX];
-    struct team team;
+    struct thread_pool pool;
     bool stopping;
 };
 
@@ -280,7 +280,7 @@ static int frontend_load(struct frontend *f, struct frontend_arguments *a)
 static void stop_now(void *user)
 {
     struct frontend *f = user;
-    uring_team_reactor(f->threads, 0)->stopping = true; /* the others follow */
+    uring_pool_reactor(f->threads, 0)->stopping = true; /* the others follow */
 }
 
 /* In the thread's own context. */
@@ -301,9 +301,9 @@ static int open_service(void *user, unsigned thread)
         .tls_required = a->tls_required,
     };
     struct service_callbacks cb = {.on_stopped = stop_now, .user = f};
-    service_init(&f->service[thread], uring_team_reactor(f->threads, thread), &o, &cb);
+    service_init(&f->service[thread], uring_pool_reactor(f->threads, thread), &o, &cb);
     for (unsigned i = 0; i < a->n_volumes; i++)
-        if (team_index(i, f->n) == thread && service_add_volume(&f->service[thread], a->volume[i]) < 0)
+        if (pool_index(i, f->n) == thread && service_add_volume(&f->service[thread], a->volume[i]) < 0)
             return -1;
     return 0;
 }
@@ -320,17 +320,17 @@ static int open_listeners(struct frontend *f)
 static int frontend_start(struct frontend *f)
 {
     struct service *services[REACTORS_MAX];
-    int err = uring_team_each(f->threads, open_service, f);
+    int err = uring_pool_each(f->threads, open_service, f);
     if (err < 0)
         return err;
     for (unsigned i = 0; i < f->n; i++)
         services[i] = &f->service[i];
-    team_init(&f->team, services, f->n);
+    pool_init(&f->pool, services, f->n);
     err = open_listeners(f);
     if (err < 0)
         return err;
-    daemon_tls_watch(&f->cluster_tls, uring_team_reactor(f->threads, 0));
-    daemon_tls_watch(&f->client_tls, uring_team_reactor(f->threads, 0));
+    daemon_tls_watch(&f->cluster_tls, uring_pool_reactor(f->threads, 0));
+    daemon_tls_watch(&f->client_tls, uring_pool_reactor(f->threads, 0));
     return 0;
 }
 
@@ -338,14 +338,14 @@ static void on_signal(int signo, void *user)
 {
     struct frontend *f = user;
     if (signo == SIGHUP) {
-        daemon_tls_reload(&f->cluster_tls, uring_team_reactor(f->threads, 0));
-        daemon_tls_reload(&f->client_tls, uring_team_reactor(f->threads, 0));
+        daemon_tls_reload(&f->cluster_tls, uring_pool_reactor(f->threads, 0));
+        daemon_tls_reload(&f->client_tls, uring_pool_reactor(f->threads, 0));
     } else if (f->stopping) {
         stop_now(f);
     } else {
         log_info("stopping (%s)", strsignal(signo));
         f->stopping = true;
-        team_stop(&f->team);
+        pool_stop(&f->pool);
     }
 }
 
@@ -358,21 +358,21 @@ static int run(struct frontend_arguments *a)
     if (daemon_become(a->user) < 0 || log_start_writer() < 0 || frontend_load(&frontend, a) < 0)
         return 1;
     struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend), .spin_us = a->spin_us};
-    if (uring_team_new(frontend.n, &o, &frontend.threads, &why) < 0) {
+    if (uring_pool_new(frontend.n, &o, &frontend.threads, &why) < 0) {
         log_error("%s", why);
         return 1;
     }
-    int rc = uring_on_signals(uring_team_reactor(frontend.threads, 0), signals, ARRAY_LEN(signals), on_signal, &frontend);
+    int rc = uring_on_signals(uring_pool_reactor(frontend.threads, 0), signals, ARRAY_LEN(signals), on_signal, &frontend);
     if (rc < 0) {
         log_error("can't receive signals: %s", error_text(rc));
         return 1;
     }
     if (frontend_start(&frontend) < 0)
         return 1;
-    daemon_finish_setup(uring_team_reactor(frontend.threads, 0), frontend.n, &frontend.cluster_tls);
+    daemon_finish_setup(uring_pool_reactor(frontend.threads, 0), frontend.n, &frontend.cluster_tls);
     signal(SIGPIPE, SIG_IGN); /* whoever reads the log may go before us */
     daemon_tell_ready();      /* listening: clients that come now wait until their volume is attached */
-    rc = uring_team_run(frontend.threads);
+    rc = uring_pool_run(frontend.threads);
     if (rc < 0) {
         log_error("the event loop failed: %s", strerror(-rc));
         return 1;

@@ -124,7 +124,7 @@ static void client_link_closed(struct nbd_link *l)
     k->pumping = true;
     for (struct list *n; (n = list_pop_front(&l->sent));) {
         struct export_request *q = container_of(n, struct export_request, link);
-        if ((q->op == EXPORT_READ || q->op == EXPORT_SPANS || q->op == EXPORT_CACHE) && !q->abandoned) {
+        if ((q->op == EXPORT_READ || q->op == EXPORT_BLOCK_STATUS || q->op == EXPORT_CACHE) && !q->abandoned) {
             MARK("relay: a read is asked again");
             q->scratch[0] = io_now(k->relay->reactor);
             list_push_back(&again, n);

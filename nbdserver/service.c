@@ -22,11 +22,11 @@ static int own_accept_error(const struct service *s)
 static int accept_error(const struct service *s)
 {
     int own = own_accept_error(s);
-    if (!s->team)
+    if (!s->pool)
         return own;
-    if (s == s->team->service[0])
-        s->team->accept_error = own;
-    return own ? own : s->team->accept_error;
+    if (s == s->pool->service[0])
+        s->pool->accept_error = own;
+    return own ? own : s->pool->accept_error;
 }
 
 static void report(struct served_volume *sv)
@@ -149,7 +149,7 @@ static size_t render_status(void *user, char *buf)
 static bool on_status(void *user, struct operator_caller who)
 {
     struct service *s = user;
-    return s->team && team_status(s->team, who);
+    return s->pool && pool_status(s->pool, who);
 }
 
 /* ---- what operators order ---- */
@@ -173,7 +173,7 @@ int service_learn_address(struct service *s, const struct uuid *identity, const 
 static int on_address(void *user, struct operator_caller who, const struct uuid *identity, const char *name, const char *address)
 {
     struct service *s = user;
-    return s->team ? team_learn_address(s->team, who, identity, name, address) : service_learn_address(s, identity, name, address);
+    return s->pool ? pool_learn_address(s->pool, who, identity, name, address) : service_learn_address(s, identity, name, address);
 }
 
 static void on_members_done(void *user, int err, const char *text)
@@ -197,7 +197,7 @@ static void on_members(void *user, uint64_t request, uint64_t group, enum member
 {
     struct service *s = user;
     struct volume *v = service_find_group(s, group);
-    if (!v && s->team && team_members(s->team, request, group, verb, m))
+    if (!v && s->pool && pool_members(s->pool, request, group, verb, m))
         return;
     struct members_request *q = v ? malloc(sizeof *q) : NULL;
     const char *text = "";
@@ -219,8 +219,8 @@ static void on_volume_closed(void *user)
     if (++s->n_closed < s->n_volumes)
         return;
     s->stopped = true;
-    if (s->team)
-        team_service_stopped(s);
+    if (s->pool)
+        pool_service_stopped(s);
     else if (s->cb.on_stopped)
         s->cb.on_stopped(s->cb.user);
 }

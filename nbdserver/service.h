@@ -38,8 +38,8 @@ struct service_callbacks {                          /* each may be NULL */
 };
 
 struct service;
-struct team;
-struct team_call;
+struct thread_pool;
+struct pool_call;
 
 struct served_volume {
     struct service *service;
@@ -51,8 +51,8 @@ struct served_volume {
 
 struct service {
     struct reactor *reactor;
-    struct team *team;           /* NULL: it is the whole front end */
-    struct team_call *stop_call; /* another member's, answered when it has stopped */
+    struct thread_pool *pool;           /* NULL: it is the whole front end */
+    struct pool_call *stop_call; /* another member's, answered when it has stopped */
     struct service_options options;
     struct service_callbacks cb;
     struct nbd_server nbd; /* its limits may be changed between service_init() and the first service_listen() */

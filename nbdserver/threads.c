@@ -7,7 +7,7 @@
 
 #include "base/util/log.h"
 
-static struct service *first(const struct team *t)
+static struct service *first(const struct thread_pool *t)
 {
     return t->service[0];
 }
@@ -16,29 +16,29 @@ static struct service *first(const struct team *t)
 
 static void on_there(struct reactor_msg *m)
 {
-    struct team_call *c = container_of(m, struct team_call, msg);
+    struct pool_call *c = container_of(m, struct pool_call, msg);
     c->there(c);
 }
 
 static void on_back(struct reactor_msg *m)
 {
-    struct team_call *c = container_of(m, struct team_call, msg);
-    c->team->n_calls--;
+    struct pool_call *c = container_of(m, struct pool_call, msg);
+    c->pool->n_calls--;
     c->back(c);
 }
 
-static void call(struct team *t, struct team_call *c, unsigned member, void (*there)(struct team_call *), void (*back)(struct team_call *))
+static void call(struct thread_pool *t, struct pool_call *c, unsigned member, void (*there)(struct pool_call *), void (*back)(struct pool_call *))
 {
     assert(member > 0 && member < t->n);
-    *c = (struct team_call){.msg.fn = on_there, .team = t, .to = t->service[member], .there = there, .back = back};
+    *c = (struct pool_call){.msg.fn = on_there, .pool = t, .to = t->service[member], .there = there, .back = back};
     t->n_calls++;
     reactor_post(first(t)->reactor, c->to->reactor, &c->msg);
 }
 
-void team_return(struct team_call *c)
+void pool_return(struct pool_call *c)
 {
     c->msg.fn = on_back;
-    reactor_post(c->to->reactor, first(c->team)->reactor, &c->msg);
+    reactor_post(c->to->reactor, first(c->pool)->reactor, &c->msg);
 }
 
 static void *must(void *p)
@@ -54,7 +54,7 @@ static void *must(void *p)
 
 /* What one member has to say. */
 struct part {
-    struct team_call call;
+    struct pool_call call;
     struct gathering *gathering;
     bool here;
     struct service_sums sums;
@@ -64,7 +64,7 @@ struct part {
 };
 
 struct gathering {
-    struct team *team;
+    struct thread_pool *pool;
     struct operator_caller who;
     struct timer timeout;
     unsigned left; /* parts that have not come */
@@ -84,7 +84,7 @@ static void say(struct part *p, struct service *s)
 /* The volumes stand in the order of the configuration, which goes round the members. */
 static size_t compose(const struct gathering *g, char *buf)
 {
-    const struct team *t = g->team;
+    const struct thread_pool *t = g->pool;
     struct service_sums sums = {0};
     char missing[8 * REACTORS_MAX] = "";
     size_t used = 0;
@@ -103,7 +103,7 @@ static size_t compose(const struct gathering *g, char *buf)
     }
     size_t n = service_status_head(first(t), &sums, t->n, missing, buf), begin = n;
     for (uint32_t v = 0; v < t->directory.n; v++) {
-        const struct part *p = &g->part[team_index(v, t->n)];
+        const struct part *p = &g->part[pool_index(v, t->n)];
         uint32_t k = v / t->n;
         if (!p->here)
             continue;
@@ -118,7 +118,7 @@ static size_t compose(const struct gathering *g, char *buf)
 
 static void answer(struct gathering *g)
 {
-    struct service *s = first(g->team);
+    struct service *s = first(g->pool);
     char *text = must(malloc(WIRE_BODY_MAX));
     g->answered = true;
     timer_cancel(s->reactor, &g->timeout);
@@ -126,7 +126,7 @@ static void answer(struct gathering *g)
     free(text);
 }
 
-static void on_part(struct team_call *c)
+static void on_part(struct pool_call *c)
 {
     struct part *p = container_of(c, struct part, call);
     struct gathering *g = p->gathering;
@@ -135,15 +135,15 @@ static void on_part(struct team_call *c)
         return;
     if (!g->answered)
         answer(g);
-    for (unsigned i = 0; i < g->team->n; i++)
+    for (unsigned i = 0; i < g->pool->n; i++)
         free(g->part[i].text);
     free(g);
 }
 
-static void on_say(struct team_call *c)
+static void on_say(struct pool_call *c)
 {
     say(container_of(c, struct part, call), c->to);
-    team_return(c);
+    pool_return(c);
 }
 
 static void on_status_timeout(struct timer *t)
@@ -151,15 +151,15 @@ static void on_status_timeout(struct timer *t)
     answer(container_of(t, struct gathering, timeout));
 }
 
-bool team_status(struct team *t, struct operator_caller who)
+bool pool_status(struct thread_pool *t, struct operator_caller who)
 {
     struct service *s = first(t);
     struct gathering *g = must(calloc(1, sizeof *g + t->n * sizeof g->part[0]));
-    g->team = t;
+    g->pool = t;
     g->who = who;
     g->left = t->n - 1;
     g->timeout.fn = on_status_timeout;
-    timer_set(s->reactor, &g->timeout, io_now(s->reactor) + TEAM_STATUS_WAIT_NS);
+    timer_set(s->reactor, &g->timeout, io_now(s->reactor) + POOL_STATUS_WAIT_NS);
     for (unsigned i = 0; i < t->n; i++)
         g->part[i].share = service_status_share(t->directory.n);
     say(&g->part[0], s);
@@ -174,7 +174,7 @@ bool team_status(struct team *t, struct operator_caller who)
 /* ---- where a replica lives ---- */
 
 struct address_call {
-    struct team_call call;
+    struct pool_call call;
     struct address_order *order;
     int err;
 };
@@ -188,14 +188,14 @@ struct address_order {
     struct address_call to[REACTORS_MAX];
 };
 
-static void on_learn(struct team_call *c)
+static void on_learn(struct pool_call *c)
 {
     struct address_call *a = container_of(c, struct address_call, call);
     a->err = service_learn_address(c->to, &a->order->identity, a->order->name, a->order->address);
-    team_return(c);
+    pool_return(c);
 }
 
-static void on_learned(struct team_call *c)
+static void on_learned(struct pool_call *c)
 {
     struct address_call *a = container_of(c, struct address_call, call);
     struct address_order *o = a->order;
@@ -203,11 +203,11 @@ static void on_learned(struct team_call *c)
         o->err = a->err;
     if (--o->left > 0)
         return;
-    operator_server_address(&first(c->team)->operators, o->who, o->err);
+    operator_server_address(&first(c->pool)->operators, o->who, o->err);
     free(o);
 }
 
-int team_learn_address(struct team *t, struct operator_caller who, const struct uuid *identity, const char *name, const char *address)
+int pool_learn_address(struct thread_pool *t, struct operator_caller who, const struct uuid *identity, const char *name, const char *address)
 {
     struct address_order *o = must(calloc(1, sizeof *o));
     o->who = who;
@@ -226,7 +226,7 @@ int team_learn_address(struct team *t, struct operator_caller who, const struct 
 /* ---- who its replicas are ---- */
 
 struct members_call {
-    struct team_call call;
+    struct pool_call call;
     uint64_t request, group;
     enum members_verb verb;
     struct membership membership;
@@ -239,10 +239,10 @@ static void members_done(void *user, int err, const char *text)
     struct members_call *m = user;
     m->err = err;
     snprintf(m->text, sizeof m->text, "%s", text);
-    team_return(&m->call);
+    pool_return(&m->call);
 }
 
-static void on_members(struct team_call *c)
+static void on_members(struct pool_call *c)
 {
     struct members_call *m = container_of(c, struct members_call, call);
     const char *text = "";
@@ -251,14 +251,14 @@ static void on_members(struct team_call *c)
         members_done(m, rc, text);
 }
 
-static void on_members_back(struct team_call *c)
+static void on_members_back(struct pool_call *c)
 {
     struct members_call *m = container_of(c, struct members_call, call);
-    operator_server_done(&first(c->team)->operators, m->request, -m->err, m->text);
+    operator_server_done(&first(c->pool)->operators, m->request, -m->err, m->text);
     free(m);
 }
 
-bool team_members(struct team *t, uint64_t request, uint64_t group, enum members_verb verb, const struct membership *membership)
+bool pool_members(struct thread_pool *t, uint64_t request, uint64_t group, enum members_verb verb, const struct membership *membership)
 {
     for (uint32_t v = 0; v < t->directory.n; v++) {
         const struct volume_config *vc = config_find_volume(first(t)->options.config, t->place[v].name);
@@ -269,7 +269,7 @@ bool team_members(struct team *t, uint64_t request, uint64_t group, enum members
         m->group = group;
         m->verb = verb;
         m->membership = *membership;
-        call(t, &m->call, team_index(v, t->n), on_members, on_members_back);
+        call(t, &m->call, pool_index(v, t->n), on_members, on_members_back);
         return true;
     }
     return false;
@@ -277,40 +277,40 @@ bool team_members(struct team *t, uint64_t request, uint64_t group, enum members
 
 /* ---- the end ---- */
 
-static void one_stopped(struct team *t)
+static void one_stopped(struct thread_pool *t)
 {
     struct service *s = first(t);
     if (++t->n_stopped == t->n && s->cb.on_stopped)
         s->cb.on_stopped(s->cb.user);
 }
 
-static void on_stop(struct team_call *c)
+static void on_stop(struct pool_call *c)
 {
     c->to->stop_call = c;
     service_stop(c->to);
 }
 
-static void on_stop_back(struct team_call *c)
+static void on_stop_back(struct pool_call *c)
 {
-    one_stopped(c->team);
+    one_stopped(c->pool);
 }
 
-void team_service_stopped(struct service *s)
+void pool_service_stopped(struct service *s)
 {
-    if (s == first(s->team))
-        one_stopped(s->team);
+    if (s == first(s->pool))
+        one_stopped(s->pool);
     else
-        team_return(s->stop_call);
+        pool_return(s->stop_call);
 }
 
-void team_stop(struct team *t)
+void pool_stop(struct thread_pool *t)
 {
     for (unsigned i = 1; i < t->n; i++)
         call(t, &t->stop[i], i, on_stop, on_stop_back);
     service_stop(first(t));
 }
 
-bool team_free(struct team *t)
+bool pool_free(struct thread_pool *t)
 {
     bool idle = t->n_calls == 0 && atomic_load(&t->directory.moving) == 0;
     for (unsigned i = 0; i < t->n; i++)
@@ -322,7 +322,7 @@ bool team_free(struct team *t)
 
 /* ---- the beginning ---- */
 
-void team_init(struct team *t, struct service *const *services, unsigned n)
+void pool_init(struct thread_pool *t, struct service *const *services, unsigned n)
 {
     assert(n >= 1 && n <= REACTORS_MAX);
     memset(t, 0, sizeof *t);
@@ -336,12 +336,12 @@ void team_init(struct team *t, struct service *const *services, unsigned n)
     if (n == 1)
         return;
     for (uint32_t v = 0; v < t->directory.n; v++) {
-        struct service *s = services[team_index(v, n)];
+        struct service *s = services[pool_index(v, n)];
         const struct export *x = s->export[v / n];
         t->place[v] = (struct nbd_place){.name = x->name, .description = x->description, .server = &s->nbd};
     }
     for (unsigned i = 0; i < n; i++) {
-        services[i]->team = t;
+        services[i]->pool = t;
         services[i]->nbd.directory = &t->directory;
         services[i]->nbd.exports.default_export = NULL; /* there is more than one volume */
     }

@@ -283,7 +283,7 @@ static char *failed_too_often(const struct arguments *a)
 
 struct daemon {
     struct arguments *arguments;
-    struct uring_team *team;
+    struct uring_pool *pool;
     struct reactor *reactor[REACTORS_MAX];
     unsigned n; /* of threads */
     struct cluster_config config;
@@ -464,7 +464,7 @@ static int serve(struct daemon *d)
         return stay_up_failed(d, failed);
     }
     shards_init(&d->shards, d->data.superblock.shard_count, &cb);
-    int err = uring_team_each(d->team, open_shards, d);
+    int err = uring_pool_each(d->pool, open_shards, d);
     d->open = !err;
     if (err)
         log_error("can't start: %s", error_text(err));
@@ -480,13 +480,13 @@ static int make_threads(struct daemon *d)
     const char *why;
     d->n = a->threads < shards ? a->threads : shards;
     struct uring_options uo = {.arena_limit_bytes = a->memory_bytes / d->n < MEMORY_MIN ? MEMORY_MIN : a->memory_bytes / d->n, .spin_us = a->spin_us};
-    int err = uring_team_new(d->n, &uo, &d->team, &why);
+    int err = uring_pool_new(d->n, &uo, &d->pool, &why);
     if (err < 0) {
         log_error("%s", why);
         return err;
     }
     for (unsigned i = 0; i < d->n; i++)
-        d->reactor[i] = uring_team_reactor(d->team, i);
+        d->reactor[i] = uring_pool_reactor(d->pool, i);
     err = uring_on_signals(d->reactor[0], signals, ARRAY_LEN(signals), on_signal, d);
     if (err < 0)
         log_error("can't take signals: %s", error_text(err));
@@ -513,7 +513,7 @@ static int run_daemon(struct arguments *a)
         return 1;
     daemon_tls_watch(&d.tls, d.reactor[0]);
     daemon_finish_setup(d.reactor[0], d.n, &d.tls);
-    int err = uring_team_run(d.team);
+    int err = uring_pool_run(d.pool);
     if (err < 0) {
         log_error("the event loop failed: %s", strerror(-err));
         return 1;

@@ -25,10 +25,10 @@ struct replica_group *replica_find_group(struct replica *r, uint64_t group)
     return NULL;
 }
 
-struct session *replica_find_session(struct replica *r, uint32_t id)
+struct connection *replica_find_connection(struct replica *r, uint32_t id)
 {
-    list_for_each(p, &r->sessions) {
-        struct session *s = container_of(p, struct session, link);
+    list_for_each(p, &r->connections) {
+        struct connection *s = container_of(p, struct connection, link);
         if (s->id == id)
             return s;
     }
@@ -52,7 +52,7 @@ static void send_or_defer(struct replica_group *g, const struct acceptor_effect 
 {
     struct replica *r = g->replica;
     if (e->after <= g->acceptor.durable_seq && list_empty(&g->deferred)) {
-        struct session *s = replica_find_session(r, e->link);
+        struct connection *s = replica_find_connection(r, e->link);
         if (s)
             wire_peer_send(&s->peer, &e->msg);
         return;
@@ -65,7 +65,7 @@ static void send_or_defer(struct replica_group *g, const struct acceptor_effect 
         abort();
     }
     d->after = e->after;
-    d->session = e->link;
+    d->connection = e->link;
     d->frame = buf_alloc_must(r->reactor->arena, n);
     memcpy(d->frame->data, r->scratch, n);
     d->frame_len = (uint32_t)n;
@@ -85,7 +85,7 @@ static void release_deferred(struct replica_group *g)
         if (d->after > g->acceptor.durable_seq)
             break;
         list_remove(&d->link);
-        struct session *s = replica_find_session(g->replica, d->session);
+        struct connection *s = replica_find_connection(g->replica, d->connection);
         if (s && s->peer.conn) {
             struct segment seg = {.buf = d->frame, .ptr = d->frame->data, .len = d->frame_len};
             conn_send(s->peer.conn, &seg, 1);
@@ -146,7 +146,7 @@ void replica_step(struct replica_group *g, struct acceptor_event *ev)
     assert(g->replica->effects.n == 0); /* never from inside an effect */
     /* Leases are granted by the clock. Entries and their durability, most of what comes, need no time but that in a refusal. */
     bool exact = ev->type == ACCEPTOR_MSG ? ev->msg->type != MSG_ACCEPT : ev->type != ACCEPTOR_DURABLE;
-    ev->now_ns = exact ? io_now(g->replica->reactor) : io_turn_now(g->replica->reactor);
+    ev->now_ns = exact ? io_now(g->replica->reactor) : io_iteration_now(g->replica->reactor);
     acceptor_step(&g->acceptor, ev, &g->replica->effects);
     replica_run_effects(g);
 }
@@ -189,21 +189,21 @@ void replica_update_pause(struct replica *r)
             catchup_continue(container_of(p, struct replica_group, link));
         }
     }
-    hold_release(r);
+    backlog_release(r);
     r->no_room = !replica_has_room(r);
     if (r->held_bytes > 0)
         say_held(r);
     if (r->held_bytes == 0 && !r->sessions_paused)
         return;
-    list_for_each_safe(p, &r->sessions) {
-        struct session *s = container_of(p, struct session, link);
-        bool pause = hold_is_full(s);
+    list_for_each_safe(p, &r->connections) {
+        struct connection *s = container_of(p, struct connection, link);
+        bool pause = backlog_is_full(s);
         if (pause == s->paused || !s->peer.conn)
             continue;
         MARK_IF(pause, "replica: a front end is not read from, it holds too much");
         s->paused = pause;
         r->sessions_paused += pause ? 1 : -1u;
-        session_pause(s);
+        connection_pause(s);
     }
 }
 
@@ -225,7 +225,7 @@ static void on_store_group(void *user, const struct store_group_state *st)
         .uncommitted = st->uncommitted.n_voters ? &st->uncommitted : NULL,
         .commit = st->commit,
         .restarted = true,
-        .needs_copy = st->needs_copy,
+        .needs_resync = st->needs_resync,
         .retired = st->retired,
     };
     struct replica_group *g = replica_add_group(r, &s);
@@ -233,12 +233,12 @@ static void on_store_group(void *user, const struct store_group_state *st)
     struct log_pos last = paxos_log_last(st->log);
     log_info("group %llu: recovered: committed and applied through slot %llu, log %llu..%llu%s%s", (unsigned long long)g->id, (unsigned long long)st->commit,
              (unsigned long long)st->log->base.slot + 1, (unsigned long long)last.slot, st->n_lost ? ", with lost entries (to be refilled by peers)" : "",
-             st->needs_copy ? ", needs copy" : "");
+             st->needs_resync ? ", needs resync" : "");
 }
 
 int replica_listen(struct replica *r, char why[256])
 {
-    int err = io_listen(r->reactor, r->listen_address, session_accept, r, &r->listener);
+    int err = io_listen(r->reactor, r->listen_address, connection_accept, r, &r->listener);
     if (err)
         snprintf(why, 256, "can't listen on %.112s: %s", r->listen_address, error_text_listen(err));
     return err;
@@ -297,7 +297,7 @@ void replica_begin(struct replica *r)
     list_for_each(p, &r->groups) {
         struct replica_group *g = container_of(p, struct replica_group, link);
         divergence_start(g);
-        copy_resume(g);
+        resync_resume(g);
         catchup_wanted(g, &unknown);
     }
 }
@@ -337,11 +337,11 @@ static void on_store_trimmed(void *user, uint64_t group, uint64_t floor)
     replica_update_pause(g->replica);
 }
 
-static void on_store_copy_room(void *user, uint64_t group)
+static void on_store_resync_room(void *user, uint64_t group)
 {
     struct replica_group *g = replica_find_group(user, group);
     if (g && !g->replica->closing)
-        copy_has_room(g);
+        resync_has_room(g);
 }
 
 static void on_store_credits(void *user, uint64_t group, const struct credits *c)
@@ -395,7 +395,7 @@ struct replica_group *replica_add_group(struct replica *r, const struct acceptor
     list_init(&g->waiting_reads);
     acceptor_init(&g->acceptor, s, io_now(r->reactor));
     catchup_init(g);
-    copy_init(g);
+    resync_init(g);
     reports_init(&g->reports);
     g->state_since_ns = io_now(r->reactor);
     list_push_back(&r->groups, &g->link);
@@ -431,7 +431,7 @@ static int refuse_create(struct replica *r, const struct replica_group *g, const
 }
 
 /* CREATE is answered when the group's record is durable: until then nothing else is answered for it either, as all of it depends on later records. */
-void replica_create_group(struct session *s, const struct msg *m)
+void replica_create_group(struct connection *s, const struct msg *m)
 {
     struct replica *r = s->replica;
     struct replica_group *g = replica_find_group(r, m->group);
@@ -452,22 +452,22 @@ void replica_create_group(struct session *s, const struct msg *m)
             .size_blocks = rec.size_blocks,
             .log = &empty,
             .committed = rec.membership,
-            .needs_copy = has_learner(&rec.membership, &r->superblock.identity),
+            .needs_resync = has_learner(&rec.membership, &r->superblock.identity),
         };
         g = replica_add_group(r, &st);
         g->acceptor.seq++; /* its record is the group's first */
         store_create_group(r->store, &rec, g->acceptor.seq);
         store_checkpoint(r->store); /* without a checkpoint, a zeroed WAL looks like that of a new disk */
         divergence_start(g);
-        log_info("group %llu: created%s: %llu bytes, %u voters", (unsigned long long)g->id, st.needs_copy ? " as a learner" : "",
+        log_info("group %llu: created%s: %llu bytes, %u voters", (unsigned long long)g->id, st.needs_resync ? " as a learner" : "",
                  (unsigned long long)rec.size_blocks * BLOCK_SIZE, rec.membership.n_voters);
         warn_of_small_log(r);
     }
     if (has_learner(&m->u.create.membership, &r->superblock.identity)) {
-        MARK_IF(g->acceptor.needs_copy, "replica: a new learner starts its own catch-up");
-        g->copy.invited = true;
+        MARK_IF(g->acceptor.needs_resync, "replica: a new learner starts its own catch-up");
+        g->resync.invited = true;
         /* It asks by itself, as after a restart: a stream that begins at slot 1 would bring it all, and nobody would say that this is enough. */
-        if (g->acceptor.needs_copy)
+        if (g->acceptor.needs_resync)
             catchup_wanted(g, &(struct log_pos){0});
     }
     /* The record is the group's first (seq 1) when it was created in this life; one that was recovered is durable. */
@@ -477,7 +477,7 @@ void replica_create_group(struct session *s, const struct msg *m)
 
 /* ---- the last resort ---- */
 
-static void answer_recover(struct replica_group *g, struct session *s, const struct msg *m, int err, const char *why)
+static void answer_recover(struct replica_group *g, struct connection *s, const struct msg *m, int err, const char *why)
 {
     struct acceptor_effect e = {.type = ACCEPTOR_SEND,
                                 .after = err ? 0 : g->acceptor.seq,
@@ -490,7 +490,7 @@ static void answer_recover(struct replica_group *g, struct session *s, const str
         send_or_defer(g, &e);
 }
 
-void replica_recover_group(struct session *s, struct replica_group *g, const struct msg *m)
+void replica_recover_group(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = g->replica;
     uint64_t now = io_now(r->reactor);
@@ -539,10 +539,10 @@ int replica_open(struct reactor *reactor, const struct replica_options *o, const
     r->next_cookie = 1;
     r->tls = o->tls;
     strncpy(r->listen_address, o->listen_address, sizeof r->listen_address - 1);
-    list_init(&r->sessions);
-    newcomers_init(&r->newcomers, reactor);
+    list_init(&r->connections);
+    pending_conns_init(&r->pending_conns, reactor);
     answers_init(r);
-    donate_log_init(r);
+    serve_log_init(r);
     list_init(&r->groups);
     list_init(&r->spare_reads);
     r->scratch = malloc(sizeof(struct wire_header) + WIRE_BODY_MAX);
@@ -554,7 +554,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o, const
     }
     peers_init(r);
     repair_init(r);
-    pace_init(&r->pace, o->config->copy_floor_bytes_per_s, o->config->copy_ceiling_bytes_per_s, r->started_ns);
+    pace_init(&r->pace, o->config->resync_floor_bytes_per_s, o->config->resync_ceiling_bytes_per_s, r->started_ns);
     pace_share(&r->pace, r->superblock.shard_count);
     if (!scrub_init(r, o->scrub_bytes_per_s, o->scrub_interval_ns)) {
         replica_free(r);
@@ -567,7 +567,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o, const
         .on_applied = on_store_applied,
         .on_trimmed = on_store_trimmed,
         .on_credits = on_store_credits,
-        .on_copy_room = on_store_copy_room,
+        .on_resync_room = on_store_resync_room,
         .on_bad = on_store_bad,
         .on_fatal = on_store_fatal,
         .user = r,
@@ -605,17 +605,17 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     r->listener = NULL;
     timer_cancel(r->reactor, &r->repair_timer);
     timer_cancel(r->reactor, &r->answers_timer);
-    donate_log_stop(r);
+    serve_log_stop(r);
     scrub_stop(r);
     storage_watch_stop(r);
     list_for_each(p, &r->groups) {
         catchup_stop(container_of(p, struct replica_group, link));
-        copy_stop(container_of(p, struct replica_group, link));
+        resync_stop(container_of(p, struct replica_group, link));
         divergence_stop(container_of(p, struct replica_group, link));
     }
     peers_close(r);
-    list_for_each_safe(p, &r->sessions) {
-        wire_peer_close(&container_of(p, struct session, link)->peer);
+    list_for_each_safe(p, &r->connections) {
+        wire_peer_close(&container_of(p, struct connection, link)->peer);
     }
     store_close(r->store, on_store_closed, r);
 }

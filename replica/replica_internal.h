@@ -30,10 +30,10 @@
 #define REPAIR_TIMEOUT_NS (5 * NS_PER_S)
 #define READS_WAITING_MAX 4096u
 #define SPARE_READS_MAX 64u
-#define SESSIONS_MAX 1024u /* a front end has one for each volume */
+#define REPLICA_CONNECTIONS_MAX 1024u /* a front end has one for each volume */
 
 /* ---- an incoming connection: a front end, a peer or a tool ---- */
-struct session {
+struct connection {
     struct list link; /* in replica.sessions */
     struct wire_peer peer;
     struct replica *replica;
@@ -44,17 +44,17 @@ struct session {
     int accept_error;         /* listener.error when it was accepted: it holds the reserved descriptor, which is for tools */
     bool foreign;             /* a tool of another cluster: it gets the status, nothing else */
     uint64_t group;           /* of the last frame, where there are several shards and this one has it; 0: look where it is */
-    struct newcomer newcomer; /* until it said HELLO, and again once it was refused */
+    struct pending_conn pending_conn; /* until it said HELLO, and again once it was refused */
     bool paused;              /* it holds too much that there is no room for */
     bool slow;                /* it does not take its answers (replica/server/reply_budget.c), ... */
     bool leaving;             /* ... or has to, before it goes to another shard */
     unsigned asking;          /* requests of it that other shards have not answered (replica/shards_admin.c) */
-    struct list owing;        /* in replica.owing, or by itself */
+    struct list reply_backlog;        /* in replica.owing, or by itself */
     uint64_t reading_bytes;
     int64_t taken_bytes; /* when it was in replica.owing and last took something, at took_ns */
     uint64_t took_ns;
     uint64_t brought_ns; /* likewise, when it last let nobody wait for the rest of a message */
-    struct list held;    /* ACCEPTs that there was no room for (replica/server/accept_backlog.c) */
+    struct list backlog;    /* ACCEPTs that there was no room for (replica/server/accept_backlog.c) */
     uint64_t held_bytes;
     bool takes_log; /* a piece of it is on its way (replica/resync/catchup_source.c) */
     enum node_role role;
@@ -67,18 +67,18 @@ struct session {
 struct deferred {
     struct list link;
     uint64_t after;
-    uint32_t session;
+    uint32_t connection;
     struct buf *frame;
     uint32_t frame_len;
 };
 
-/* A READ, CACHE or SPANS whose watermark is not applied yet, or that the store works on. */
+/* A READ, CACHE or BLOCK_STATUS whose watermark is not applied yet, or that the store works on. */
 struct pending_read {
     struct list link;
     struct replica_group *group;
-    uint32_t session;
+    uint32_t connection;
     uint16_t type;
-    uint32_t most; /* SPANS: so many */
+    uint32_t most; /* BLOCK_STATUS: so many */
     uint64_t cookie;
     uint64_t watermark;
     struct ballot ballot;
@@ -164,7 +164,7 @@ struct accept_trace {
     uint64_t finished, receive_ns, wait_ns, disk_ns, answer_ns; /* those that went all the way, and their sums */
 };
 
-enum group_state { GROUP_UP_TO_DATE, GROUP_LEARNER_COMPLETE, GROUP_BEHIND, GROUP_NEEDS_COPY, GROUP_COPYING, GROUP_DIVERGED, GROUP_RETIRED, GROUP_STORAGE_LOST };
+enum group_state { GROUP_UP_TO_DATE, GROUP_LEARNER_COMPLETE, GROUP_BEHIND, GROUP_NEEDS_RESYNC, GROUP_RESYNCING, GROUP_DIVERGED, GROUP_RETIRED, GROUP_STORAGE_LOST };
 
 /* divergence.c. The findings themselves are durable: store_divergence(). */
 struct divergence {
@@ -179,7 +179,7 @@ struct replica_group {
     uint64_t id;
     bool recovered; /* found on disk, not created in this life */
     struct acceptor acceptor;
-    struct ballot held_full;   /* the last one whose entries were held because no slab was left */
+    struct ballot backlog_full;   /* the last one whose entries were held because no slab was left */
     struct list deferred;      /* struct deferred, in order of `after` */
     struct list waiting_reads; /* struct pending_read */
     uint32_t n_waiting_reads;
@@ -187,7 +187,7 @@ struct replica_group {
     const char *peer_obstacle[CONFIG_REPLICAS_MAX]; /* by their index: why the last answer was of no use, or NULL */
     uint64_t peer_helped_ns;                        /* when some peer last gave a useful answer */
     struct catchup catchup;
-    struct copy copy;
+    struct resync resync;
     struct divergence divergence;
     uint32_t n_repairs;     /* of replica.repairs */
     enum group_state state; /* as last looked at, for status */
@@ -214,14 +214,14 @@ struct replica {
     struct replica_callbacks cb;
     struct store *store;
     struct listener *listener;
-    struct list sessions;
-    uint32_t n_sessions;
-    struct newcomers newcomers;
-    struct error_filter session_log_filter; /* a daemon that is refused tries again and again */
-    struct list owing;                      /* sessions that have much to take */
+    struct list connections;
+    uint32_t n_connections;
+    struct pending_conns pending_conns;
+    struct error_filter connection_log_filter; /* a daemon that is refused tries again and again */
+    struct list reply_backlog;                      /* sessions that have much to take */
     struct timer answers_timer;
-    struct list donations; /* of the log, that wait for their turn (replica/resync/catchup_source.c) */
-    struct timer donations_timer;
+    struct list transfers; /* of the log, that wait for their turn (replica/resync/catchup_source.c) */
+    struct timer transfers_timer;
     struct list groups;
     struct list spare_reads; /* struct pending_read */
     unsigned n_spare_reads;
@@ -249,7 +249,7 @@ struct replica {
     void (*closed)(void *user);
     void *closed_user;
     /* counters for status */
-    uint64_t n_accepts, n_reads, n_behind, n_catchup_entries, n_donated_entries, n_repaired, n_refused, n_images_served, n_lost_blocks;
+    uint64_t n_accepts, n_reads, n_behind, n_catchup_entries, n_served_entries, n_repaired, n_refused, n_blocks_served, n_lost_blocks;
     uint64_t n_bytes_copied; /* data blocks that came in images of a copy */
     char last_error[128];    /* of a disk */
     uint64_t last_error_ns;
@@ -257,7 +257,7 @@ struct replica {
 
 /* replica.c */
 struct replica_group *replica_find_group(struct replica *r, uint64_t group);
-struct session *replica_find_session(struct replica *r, uint32_t id);
+struct connection *replica_find_connection(struct replica *r, uint32_t id);
 /* Carries out replica->effects, in order. */
 void replica_run_effects(struct replica_group *g);
 /* Steps the group's acceptor and carries out what comes of it. */
@@ -266,9 +266,9 @@ struct replica_group *replica_add_group(struct replica *r, const struct acceptor
 /* The applied slot and its ballot; false: the log does not reach back to it. */
 bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret);
 /* CREATE: idempotent for the same content. Answered when the group's record is durable. */
-void replica_create_group(struct session *s, const struct msg *m);
+void replica_create_group(struct connection *s, const struct msg *m);
 /* RECOVER: answered when it is durable. */
-void replica_recover_group(struct session *s, struct replica_group *g, const struct msg *m);
+void replica_recover_group(struct connection *s, struct replica_group *g, const struct msg *m);
 /* Holds back or lets in the streams, as the acceptor's and the store's room demand. */
 void replica_update_pause(struct replica *r);
 
@@ -281,44 +281,44 @@ void replica_begin(struct replica *r);
 bool replica_has_room(const struct replica *r);
 
 /* replica/server/accept_backlog.c: ACCEPTs that wait for room */
-bool hold_accept(struct session *s, struct replica_group *g, const struct msg *m); /* true: it is kept */
-void hold_drop(struct session *s, const struct replica_group *g);                  /* NULL: of all groups */
-void hold_release(struct replica *r);                                              /* as far as there is room, or it need not wait for any */
-bool hold_is_full(const struct session *s);                                        /* it is not to bring more now */
+bool backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m); /* true: it is kept */
+void backlog_drop(struct connection *s, const struct replica_group *g);                  /* NULL: of all groups */
+void backlog_release(struct replica *r);                                              /* as far as there is room, or it need not wait for any */
+bool backlog_is_full(const struct connection *s);                                        /* it is not to bring more now */
 
 /* replica/server/conn.c */
 struct json_t;
-void session_accept(struct listener *l, struct conn *c);
-void session_send_status(struct session *s, uint64_t cookie, struct json_t *status);
-void session_send_address_done(struct session *s, uint64_t cookie, int err);
-void session_close_frontends(struct replica *r);
-void session_hello(const struct replica *r, struct msg *m);
-void session_pause(struct session *s); /* reads from it, or not, as `paused`, `slow` and `asking` say */
+void connection_accept(struct listener *l, struct conn *c);
+void connection_send_status(struct connection *s, uint64_t cookie, struct json_t *status);
+void connection_send_address_done(struct connection *s, uint64_t cookie, int err);
+void connection_close_frontends(struct replica *r);
+void connection_hello(const struct replica *r, struct msg *m);
+void connection_pause(struct connection *s); /* reads from it, or not, as `paused`, `slow` and `asking` say */
 
 /* replica/server/reply_budget.c */
 void answers_init(struct replica *r);
 /* After each message: does it owe too much? */
-void answers_look(struct session *s);
+void answers_look(struct connection *s);
 /* Before it goes to another shard, where its time begins anew, and what was not sent yet arrives as a copy when that is on another thread. True: not
  * now, it owes too much; it is not read from until it took that. */
-bool answers_come_first(struct session *s);
+bool answers_come_first(struct connection *s);
 /* So many blocks are read for it from now on; no longer. */
-void answers_begin(struct session *s, uint32_t nblocks);
-void answers_end(struct session *s, uint32_t nblocks);
+void answers_begin(struct connection *s, uint32_t nblocks);
+void answers_end(struct connection *s, uint32_t nblocks);
 
 /* replica/server/read.c */
-void serve_read(struct session *s, struct replica_group *g, const struct msg *m);
+void serve_read(struct connection *s, struct replica_group *g, const struct msg *m);
 void serve_waiting_reads(struct replica_group *g);
 void serve_drop_reads(struct replica_group *g);
 void serve_free_spares(struct replica *r);
 /* The blocks that `skip` does not name, as slices of the read's buffer (which may be another one then): neighbours go as one. segs has room for
  * ENTRY_MAX_BLOCKS / 2 + 1. */
-unsigned serve_payload(const struct session *s, struct store_read *r, const uint64_t *skip, struct segment *segs, uint32_t *ret_bytes);
+unsigned serve_payload(const struct connection *s, struct store_read *r, const uint64_t *skip, struct segment *segs, uint32_t *ret_bytes);
 
 /* replica/resync/source.c: what peers ask of the own store */
-void donate_regions(struct session *s, struct replica_group *g, const struct msg *m);
-void donate_chunks(struct session *s, struct replica_group *g, const struct msg *m);
-void donate_image(struct session *s, struct replica_group *g, const struct msg *m);
+void serve_regions(struct connection *s, struct replica_group *g, const struct msg *m);
+void serve_chunks(struct connection *s, struct replica_group *g, const struct msg *m);
+void serve_blocks(struct connection *s, struct replica_group *g, const struct msg *m);
 
 /* latency.c: how long a batch takes the WAL now; r->latency.quiet_ns is then current, too, and what this returns while no client is here. */
 uint64_t latency_now(struct replica *r);
@@ -384,66 +384,66 @@ bool divergence_is_unresolved(const struct replica_group *g);
 /* No data may be taken from this replica, or given to it. */
 bool divergence_excludes(const struct replica_group *g, const struct uuid *identity);
 /* Both look at a message before it is handled. False: the request must be refused, or the answer must not be used. */
-bool divergence_admits_request(struct session *s, struct replica_group *g, const struct msg *m);
+bool divergence_admits_request(struct connection *s, struct replica_group *g, const struct msg *m);
 bool divergence_admits_answer(struct peer *p, struct replica_group *g, const struct msg *m);
 /* Sends HISTORY to a peer that is up. Its answer arrives before the answer to any later request. */
 void divergence_ask(struct replica_group *g, struct peer *p);
-void divergence_on_history(struct session *s, struct replica_group *g, const struct msg *m);
+void divergence_on_history(struct connection *s, struct replica_group *g, const struct msg *m);
 void divergence_peer_changed(struct replica_group *g, struct peer *p);
 /* Appends `log_diverged` to the JSON array if there is a contradiction. */
 void divergence_report(const struct replica_group *g, struct json_t *problems);
 
 /* replica/resync/catchup_source.c */
-void donate_log_init(struct replica *r);
-void donate_log_stop(struct replica *r);
-void donate_log(struct session *s, struct replica_group *g, const struct msg *m); /* a CATCHUP */
+void serve_log_init(struct replica *r);
+void serve_log_stop(struct replica *r);
+void serve_log(struct connection *s, struct replica_group *g, const struct msg *m); /* a CATCHUP */
 
 /* replica/resync/resync.c */
-void copy_init(struct replica_group *g);
-void copy_resume(struct replica_group *g);   /* after recovery */
-void copy_has_room(struct replica_group *g); /* the store wrote back what it had */
+void resync_init(struct replica_group *g);
+void resync_resume(struct replica_group *g);   /* after recovery */
+void resync_has_room(struct replica_group *g); /* the store wrote back what it had */
 /* Catch-up found that nobody's log reaches back, ... */
-void copy_wanted(struct replica_group *g);
+void resync_wanted(struct replica_group *g);
 /* ... or that this one's log meets those of peers. */
-void copy_log_suffices(struct replica_group *g);
+void resync_log_suffices(struct replica_group *g);
 /* True: a jump is being made durable, and the message waits for that. */
-bool copy_holds(struct session *s, struct replica_group *g, const struct msg *m);
-void copy_peer_changed(struct replica_group *g, struct peer *p);
+bool resync_holds(struct connection *s, struct replica_group *g, const struct msg *m);
+void resync_peer_changed(struct replica_group *g, struct peer *p);
 /* An answer of a peer: perhaps one to the copy. */
-void copy_on_msg(struct replica_group *g, struct peer *p, const struct msg *m, struct buf *payload);
-void copy_stop(struct replica_group *g);
+void resync_on_msg(struct replica_group *g, struct peer *p, const struct msg *m, struct buf *payload);
+void resync_stop(struct replica_group *g);
 /* ... for the other files of the copy */
-void copy_set_timer(struct replica_group *g, uint64_t in_ns);
-void copy_give_way(struct replica_group *g, uint64_t in_ns);
-void copy_listed(struct replica_group *g);
-void copy_filled(struct replica_group *g);
+void resync_set_timer(struct replica_group *g, uint64_t in_ns);
+void resync_give_way(struct replica_group *g, uint64_t in_ns);
+void resync_listed(struct replica_group *g);
+void resync_filled(struct replica_group *g);
 
 /* replica/resync/list.c */
-void copy_list_begin(struct replica_group *g);
-void copy_list_drop(struct replica_group *g);
-void copy_list_timeout(struct replica_group *g);
-void copy_list_peer_changed(struct replica_group *g, struct peer *p);
-void copy_list_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new);
-void copy_list_on_msg(struct replica_group *g, struct peer *p, const struct msg *m);
+void resync_list_begin(struct replica_group *g);
+void resync_list_drop(struct replica_group *g);
+void resync_list_timeout(struct replica_group *g);
+void resync_list_peer_changed(struct replica_group *g, struct peer *p);
+void resync_list_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new);
+void resync_list_on_msg(struct replica_group *g, struct peer *p, const struct msg *m);
 
 /* replica/resync/fill.c */
-void copy_fill_begin(struct replica_group *g);
-void copy_fill_stop(struct replica_group *g);
-void copy_fill_tick(struct replica_group *g);
-void copy_fill_soon(struct replica_group *g);
-void copy_fill_peer_changed(struct replica_group *g, struct peer *p);
-void copy_fill_on_msg(struct replica_group *g, struct peer *p, const struct msg *m, struct buf *payload);
-void copy_avoid(struct replica_group *g, const struct peer *p, uint64_t ns);
-void copy_vouch(const struct replica_group *g, struct log_pos *ret);
-void copy_is_ahead(struct replica_group *g, const struct log_pos *at);
+void resync_fill_begin(struct replica_group *g);
+void resync_fill_stop(struct replica_group *g);
+void resync_fill_tick(struct replica_group *g);
+void resync_fill_soon(struct replica_group *g);
+void resync_fill_peer_changed(struct replica_group *g, struct peer *p);
+void resync_fill_on_msg(struct replica_group *g, struct peer *p, const struct msg *m, struct buf *payload);
+void resync_avoid(struct replica_group *g, const struct peer *p, uint64_t ns);
+void resync_confirm(const struct replica_group *g, struct log_pos *ret);
+void resync_is_ahead(struct replica_group *g, const struct log_pos *at);
 
 /* replica/resync/fetch.c */
 /* Asks for these blocks (bits, from the chunk's first) of some donor. False: not now. */
-bool copy_image_want(struct replica_group *g, uint64_t chunk, const uint64_t *want);
-void copy_image_ask(struct copy_request *rq);
-void copy_image_failed(struct copy_request *rq, uint64_t avoid_ns);
-void copy_image_on_msg(struct copy_request *rq, const struct msg *m, struct buf *payload);
-void copy_image_abandon(struct copy_request *rq);
+bool resync_blocks_want(struct replica_group *g, uint64_t chunk, const uint64_t *want);
+void resync_blocks_ask(struct resync_request *rq);
+void resync_blocks_failed(struct resync_request *rq, uint64_t avoid_ns);
+void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct buf *payload);
+void resync_blocks_abandon(struct resync_request *rq);
 
 /* replica.c: the store is closed, or what kept the end waiting is over. */
 void replica_close_poll(struct replica *r);
@@ -453,16 +453,16 @@ bool scrub_init(struct replica *r, uint64_t bytes_per_s, uint64_t interval_ns);
 void scrub_start(struct replica *r);
 void scrub_stop(struct replica *r);
 bool scrub_is_busy(const struct replica *r);
-void scrub_on_request(struct session *s, const struct msg *m);
+void scrub_on_request(struct connection *s, const struct msg *m);
 /* A pass of this number, over this group (0: all) and the metadata. */
 void scrub_order(struct replica *r, uint64_t id, uint64_t group, bool full_rate);
-void scrub_answer_request(struct session *s, const struct msg *m, uint64_t id); /* 0: there is no such group */
+void scrub_answer_request(struct connection *s, const struct msg *m, uint64_t id); /* 0: there is no such group */
 /* replica/scrub/compare.c */
 void scrub_peer_changed(struct peer *p);
 void scrub_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new);
 void scrub_on_answer(struct peer *p, const struct msg *m);
-void scrub_donate_digests(struct session *s, struct replica_group *g, const struct msg *m);
-void scrub_donate_crcs(struct session *s, struct replica_group *g, const struct msg *m);
+void scrub_serve_digests(struct connection *s, struct replica_group *g, const struct msg *m);
+void scrub_serve_crcs(struct connection *s, struct replica_group *g, const struct msg *m);
 
 /* repair_lost.c */
 void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m);
@@ -471,7 +471,7 @@ bool repair_is_lost(struct repair *rp, uint32_t i);
 
 /* repair.c */
 void repair_wanted(struct replica_group *g, uint64_t block, uint32_t nblocks);
-/* An IMAGE_REPLY or a NACK: perhaps a repair's. */
+/* An BLOCKS_REPLY or a NACK: perhaps a repair's. */
 void repair_on_answer(struct peer *p, const struct msg *m, struct buf *payload);
 void repair_peer_changed(struct peer *p);
 void repair_run(struct replica *r);

@@ -192,7 +192,7 @@ int shards_open_one(struct shards *sh, struct reactor *r, const struct replica_o
         sh->n_calls++;
     }
     if (shard > 0)
-        own.devices.keeper = store_keeper(sh->replica[0]->store);
+        own.devices.superblock_writer = store_superblock_writer(sh->replica[0]->store);
     return replica_open(r, &own, &sh->cb, &sh->replica[shard]);
 }
 

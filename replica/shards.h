@@ -66,16 +66,16 @@ void shards_close(struct shards *sh, void (*done)(void *user), void *user);
 bool shards_free(struct shards *sh);
 
 /* ---- for the shards' own code, in a shard's loop ---- */
-struct session;
+struct connection;
 
 /* Recovery is over, or failed. */
 void shards_recovered(struct replica *r, int err, const char *why);
 /* The shard that a frame is for. What concerns all is for the first, and so is a group that nobody has; but a new one gets its place. */
 struct replica *shards_home(struct replica *r, const struct wire_header *h);
 /* What the first answers for all. */
-void shards_status(struct session *s, const struct msg *m);
-void shards_address(struct session *s, const struct msg *m);
-void shards_scrub(struct session *s, const struct msg *m);
+void shards_status(struct connection *s, const struct msg *m);
+void shards_address(struct connection *s, const struct msg *m);
+void shards_scrub(struct connection *s, const struct msg *m);
 
 static inline uint64_t shards_next_pass(struct shards *sh)
 {

@@ -17,20 +17,20 @@ static void *must(void *p)
 }
 
 /* Each request costs memory, and places in the queues of other threads. Who makes one is not read from until it is answered. */
-static void begin_asking(struct session *s)
+static void begin_asking(struct connection *s)
 {
     s->asking++;
-    session_pause(s);
+    connection_pause(s);
 }
 
 /* NULL: it has gone. */
-static struct session *end_asking(struct shards *sh, uint32_t session)
+static struct connection *end_asking(struct shards *sh, uint32_t connection)
 {
-    struct session *s = replica_find_session(sh->replica[0], session);
+    struct connection *s = replica_find_connection(sh->replica[0], connection);
     if (s) {
         assert(s->asking > 0);
         s->asking--;
-        session_pause(s);
+        connection_pause(s);
     }
     return s;
 }
@@ -46,7 +46,7 @@ struct part {
 
 struct gathering {
     struct shards *shards;
-    uint32_t session;
+    uint32_t connection;
     uint64_t cookie;
     struct timer timeout;
     unsigned left; /* parts that have not come */
@@ -77,7 +77,7 @@ static void add_threads(const struct gathering *g, json_t *to)
 static void answer(struct gathering *g)
 {
     struct replica *first = g->shards->replica[0];
-    struct session *s = end_asking(g->shards, g->session);
+    struct connection *s = end_asking(g->shards, g->connection);
     json_t *part[SHARDS_MAX];
     for (unsigned i = 0; i < g->shards->n; i++)
         part[i] = g->part[i].here ? g->part[i].status : NULL;
@@ -86,7 +86,7 @@ static void answer(struct gathering *g)
     json_t *all = status_join(part, g->shards->n);
     add_threads(g, all);
     if (s)
-        session_send_status(s, g->cookie, all);
+        connection_send_status(s, g->cookie, all);
     json_decref(all);
 }
 
@@ -115,13 +115,13 @@ static void on_timeout(struct timer *t)
     answer(container_of(t, struct gathering, timeout));
 }
 
-void shards_status(struct session *s, const struct msg *m)
+void shards_status(struct connection *s, const struct msg *m)
 {
     struct replica *r = s->replica;
     unsigned n = r->shards->n;
     struct gathering *g = must(calloc(1, sizeof *g));
     g->shards = r->shards;
-    g->session = s->id;
+    g->connection = s->id;
     g->cookie = m->cookie;
     g->left = n;
     g->timeout.fn = on_timeout;
@@ -144,7 +144,7 @@ struct address_call {
 };
 
 struct address_order {
-    uint32_t session;
+    uint32_t connection;
     uint64_t cookie;
     struct uuid identity;
     char name[NAME_MAX_BYTES], address[ADDRESS_MAX_BYTES];
@@ -168,17 +168,17 @@ static void on_learned(struct shard_call *c)
         o->err = a->err;
     if (--o->left > 0)
         return;
-    struct session *s = end_asking(c->shards, o->session);
+    struct connection *s = end_asking(c->shards, o->connection);
     if (s)
-        session_send_address_done(s, o->cookie, o->err);
+        connection_send_address_done(s, o->cookie, o->err);
     free(o);
 }
 
-void shards_address(struct session *s, const struct msg *m)
+void shards_address(struct connection *s, const struct msg *m)
 {
     struct shards *sh = s->replica->shards;
     struct address_order *o = must(calloc(1, sizeof *o));
-    o->session = s->id;
+    o->connection = s->id;
     o->cookie = m->cookie;
     o->identity = m->u.address.identity;
     snprintf(o->name, sizeof o->name, "%s", m->u.address.name);
@@ -195,7 +195,7 @@ void shards_address(struct session *s, const struct msg *m)
 
 struct scrub_call {
     struct shard_call call;
-    uint32_t session;
+    uint32_t connection;
     uint64_t id, group;
     bool full_rate;
 };
@@ -211,12 +211,12 @@ static void on_scrub(struct shard_call *c)
 static void on_scrub_back(struct shard_call *c)
 {
     struct scrub_call *o = container_of(c, struct scrub_call, call);
-    (void)end_asking(c->shards, o->session);
+    (void)end_asking(c->shards, o->connection);
     free(o);
 }
 
 /* Each shard makes a pass of the same number, also one without the group: so all of them know how far the operator's wish is. */
-void shards_scrub(struct session *s, const struct msg *m)
+void shards_scrub(struct connection *s, const struct msg *m)
 {
     struct shards *sh = s->replica->shards;
     if (m->group && !shards_have(sh, m->group)) {
@@ -226,7 +226,7 @@ void shards_scrub(struct session *s, const struct msg *m)
     uint64_t id = shards_next_pass(sh);
     for (unsigned i = 0; i < sh->n; i++) {
         struct scrub_call *o = must(calloc(1, sizeof *o));
-        *o = (struct scrub_call){.session = s->id, .id = id, .group = m->group, .full_rate = m->u.scrub.flags & SCRUB_AT_FULL_RATE};
+        *o = (struct scrub_call){.connection = s->id, .id = id, .group = m->group, .full_rate = m->u.scrub.flags & SCRUB_AT_FULL_RATE};
         begin_asking(s);
         shard_call(sh, &o->call, i, on_scrub, on_scrub_back);
     }

@@ -9,15 +9,15 @@ static enum group_state state_of(const struct replica_group *g)
     bool voter = membership_has_voter(&g->acceptor.committed, &g->acceptor.identity);
     if (g->replica->storage.lost)
         return GROUP_STORAGE_LOST;
-    if (g->copy.retired || g->acceptor.retired)
+    if (g->resync.retired || g->acceptor.retired)
         return GROUP_RETIRED;
     /* A replica in a front end's stream is on the side that is being served. */
     if (g->acceptor.stream == ACCEPTOR_NO_LINK && (divergence_is_unresolved(g) || g->divergence.frontend_slot != 0))
         return GROUP_DIVERGED;
-    if (g->copy.phase == COPY_FILLING || g->copy.phase == COPY_COMPLETING)
-        return GROUP_COPYING;
-    if (g->acceptor.needs_copy || g->copy.phase != COPY_NONE)
-        return GROUP_NEEDS_COPY;
+    if (g->resync.phase == RESYNC_FILLING || g->resync.phase == RESYNC_COMPLETING)
+        return GROUP_RESYNCING;
+    if (g->acceptor.needs_resync || g->resync.phase != RESYNC_NONE)
+        return GROUP_NEEDS_RESYNC;
     if (g->catchup.state != CATCHUP_IDLE && g->catchup.target.slot > g->acceptor.commit)
         return GROUP_BEHIND;
     return voter ? GROUP_UP_TO_DATE : GROUP_LEARNER_COMPLETE;
@@ -39,8 +39,8 @@ static const char *state_text(enum group_state state)
         [GROUP_UP_TO_DATE] = "up to date",
         [GROUP_LEARNER_COMPLETE] = "learner, complete",
         [GROUP_BEHIND] = "behind",
-        [GROUP_NEEDS_COPY] = "needs copy",
-        [GROUP_COPYING] = "copying",
+        [GROUP_NEEDS_RESYNC] = "needs resync",
+        [GROUP_RESYNCING] = "resyncing",
         [GROUP_RETIRED] = "not a member",
         [GROUP_STORAGE_LOST] = "storage lost",
         [GROUP_DIVERGED] = "diverged",
@@ -49,17 +49,17 @@ static const char *state_text(enum group_state state)
 }
 
 /* How far a copy is; NULL: none is under way. */
-static json_t *copy_json(struct replica_group *g, uint64_t now)
+static json_t *resync_json(struct replica_group *g, uint64_t now)
 {
-    const struct copy *c = &g->copy;
-    struct store_copy_state st;
-    store_copy_state(g->replica->store, g->id, &st);
-    if (c->phase == COPY_NONE)
+    const struct resync *c = &g->resync;
+    struct store_resync_state st;
+    store_resync_state(g->replica->store, g->id, &st);
+    if (c->phase == RESYNC_NONE)
         return NULL;
-    uint64_t eta = c->rate > 0 ? st.unknown_bytes / c->rate : 0;
-    json_t *o = json_pack("{s:I, s:I, s:I, s:I, s:o, s:I, s:I}", "done_bytes", (json_int_t)st.copied_bytes, "left_bytes", (json_int_t)st.unknown_bytes,
+    uint64_t eta = c->rate > 0 ? st.stale_bytes / c->rate : 0;
+    json_t *o = json_pack("{s:I, s:I, s:I, s:I, s:o, s:I, s:I}", "done_bytes", (json_int_t)st.resynced_bytes, "left_bytes", (json_int_t)st.stale_bytes,
                           "unchanged_bytes", (json_int_t)st.unchanged_bytes, "rate_bytes_per_s", (json_int_t)c->rate, "eta_s",
-                          c->rate > 0 && st.copying ? json_integer((json_int_t)eta) : json_null(), "donor_latency_us", (json_int_t)(c->donor_ns / 1000),
+                          c->rate > 0 && st.resyncing ? json_integer((json_int_t)eta) : json_null(), "source_latency_us", (json_int_t)(c->source_ns / 1000),
                           "since_ms", (json_int_t)((now - c->since_ns) / NS_PER_MS));
     if (c->refused)
         json_object_set_new(o, "refused", json_string(c->refused));
@@ -128,8 +128,8 @@ static json_t *group_problems(const struct replica_group *g)
     json_t *problems = json_array();
     divergence_report(g, problems);
     peer_add_problems(g, problems);
-    if (g->copy.phase != COPY_NONE && g->copy.refused)
-        problem_add(problems, "copy_refused", "Replace this replica with qbd rebuild.", "cannot copy the volume: %s", g->copy.refused);
+    if (g->resync.phase != RESYNC_NONE && g->resync.refused)
+        problem_add(problems, "resync_refused", "Replace this replica with qbd rebuild.", "cannot resync the volume: %s", g->resync.refused);
     if (g->out_of_space)
         problem_add(problems, "disk_full", "Free space on its file system, or trim the volume.", "its disk has no space for new writes");
     return problems;
@@ -179,7 +179,7 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     json_object_set_new(o, "whole", whole_json(a));
     json_object_set_new(o, "holder", lease_json(g, now));
     json_object_set_new(o, "state_ms", json_integer((json_int_t)((now - g->state_since_ns) / NS_PER_MS)));
-    json_object_set_new(o, "complete", json_boolean(!a->needs_copy && state != GROUP_STORAGE_LOST));
+    json_object_set_new(o, "complete", json_boolean(!a->needs_resync && state != GROUP_STORAGE_LOST));
     json_object_set_new(o, "membership_slot", json_integer((json_int_t)a->committed.slot));
     json_object_set_new(o, "membership_durable_slot", json_integer((json_int_t)store_durable_membership(g->replica->store, g->id)));
     json_object_set_new(o, "voters", ids_json(a->committed.voter, a->committed.n_voters));
@@ -191,9 +191,9 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     json_object_set_new(o, "trace", trace_json(g));
     if (g->replica->shards)
         json_object_set_new(o, "shard", json_integer(g->replica->shard));
-    json_t *copy = copy_json(g, now);
-    if (copy)
-        json_object_set_new(o, "copy", copy);
+    json_t *resync = resync_json(g, now);
+    if (resync)
+        json_object_set_new(o, "resync", resync);
     return o;
 }
 
@@ -232,15 +232,15 @@ json_t *replica_status(struct replica *r)
     json_t *groups = json_array();
     list_for_each(p, &r->groups) {
         struct replica_group *g = container_of(p, struct replica_group, link);
-        struct store_copy_state st;
-        store_copy_state(r->store, g->id, &st);
+        struct store_resync_state st;
+        store_resync_state(r->store, g->id, &st);
         unchanged += st.unchanged_bytes;
         json_array_append_new(groups, group_json(g, now));
     }
     json_t *counters = json_pack("{s:I, s:I, s:I, s:I, s:I, s:I}", "accepts", (json_int_t)r->n_accepts, "reads", (json_int_t)r->n_reads, "catchup_entries",
-                                 (json_int_t)r->n_catchup_entries, "donated_entries", (json_int_t)r->n_donated_entries, "repairs_open",
+                                 (json_int_t)r->n_catchup_entries, "served_entries", (json_int_t)r->n_served_entries, "repairs_open",
                                  (json_int_t)r->n_repairs, "refused", (json_int_t)r->n_refused);
-    json_object_set_new(counters, "images_served", json_integer((json_int_t)r->n_images_served));
+    json_object_set_new(counters, "blocks_served", json_integer((json_int_t)r->n_blocks_served));
     json_object_set_new(counters, "bytes_copied", json_integer((json_int_t)r->n_bytes_copied));
     json_object_set_new(counters, "bytes_unchanged", json_integer((json_int_t)unchanged));
     json_object_set_new(counters, "memory_bytes", json_integer((json_int_t)arena_used_bytes(r->reactor->arena)));

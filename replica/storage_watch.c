@@ -98,7 +98,7 @@ static void update_voting(struct replica *r)
     MARK_IF(lost, "replica: its storage is lost");
     MARK_IF(!lost, "replica: its storage is back");
     if (lost)
-        session_close_frontends(r);
+        connection_close_frontends(r);
     else if (r->shard == 0)
         log_info("the files in %s are back in place: the replica votes again", r->storage.dir->path);
 }

@@ -17,8 +17,8 @@
 #define LEASE_MS_DEFAULT 2000
 #define LEASE_MS_MIN 100
 #define LEASE_MS_MAX 600000
-#define COPY_RATE_MIN (UINT64_C(64) << 10)
-#define COPY_RATE_MAX (UINT64_C(1) << 40)
+#define RESYNC_RATE_MIN (UINT64_C(64) << 10)
+#define RESYNC_RATE_MAX (UINT64_C(1) << 40)
 
 enum section { SECTION_NONE, SECTION_CLUSTER, SECTION_REPLICA, SECTION_VOLUME, SECTION_FRONTEND };
 
@@ -266,18 +266,18 @@ static int set_cluster(struct parser *p, const char *name, const char *value)
         p->c->lease_ms = (uint32_t)v;
         return 0;
     }
-    bool floor = strcmp(name, "copy_floor") == 0;
-    if (floor || strcmp(name, "copy_ceiling") == 0) {
+    bool floor = strcmp(name, "resync_floor") == 0;
+    if (floor || strcmp(name, "resync_ceiling") == 0) {
         if (key_once(p, floor ? KEY_FLOOR : KEY_CEILING, name) < 0)
             return p->err;
-        if (config_parse_size(value, &v) < 0 || v < COPY_RATE_MIN || v > COPY_RATE_MAX)
+        if (config_parse_size(value, &v) < 0 || v < RESYNC_RATE_MIN || v > RESYNC_RATE_MAX)
             return fail(p, p->line, "%s is a number of bytes a second from 64K to 1T", name);
-        *(floor ? &p->c->copy_floor_bytes_per_s : &p->c->copy_ceiling_bytes_per_s) = v;
-        if (p->c->copy_ceiling_bytes_per_s > 0 && p->c->copy_floor_bytes_per_s > p->c->copy_ceiling_bytes_per_s)
-            return fail(p, p->line, "copy_floor is above copy_ceiling");
+        *(floor ? &p->c->resync_floor_bytes_per_s : &p->c->resync_ceiling_bytes_per_s) = v;
+        if (p->c->resync_ceiling_bytes_per_s > 0 && p->c->resync_floor_bytes_per_s > p->c->resync_ceiling_bytes_per_s)
+            return fail(p, p->line, "resync_floor is above resync_ceiling");
         return 0;
     }
-    return fail(p, p->line, "unknown key %.64s in [cluster]: id, lease_ms, copy_floor, copy_ceiling and tls exist", name);
+    return fail(p, p->line, "unknown key %.64s in [cluster]: id, lease_ms, resync_floor, resync_ceiling and tls exist", name);
 }
 
 static int set_replica(struct parser *p, const char *name, const char *value)

@@ -1,6 +1,6 @@
 /* The cluster's configuration file: who the replicas are, which volumes exist (docs/guide/deploy.md).
  *
- *   [cluster]            id = UUID, lease_ms = 2000, copy_floor = 16M, copy_ceiling = 1G, tls = DIR
+ *   [cluster]            id = UUID, lease_ms = 2000, resync_floor = 16M, resync_ceiling = 1G, tls = DIR
  *   [replica replica-1]  identity = UUID, address = unix:PATH | HOST:PORT
  *   [volume vol0]        group = 1, size = BYTES, replicas = replica-1 replica-2 replica-3, read_only = yes | no,
  *                        export = TEXT, client = subject DN | psk NAME (again for more)
@@ -55,7 +55,7 @@ struct frontend_config {
 struct cluster_config {
     struct uuid id;
     uint32_t lease_ms;
-    uint64_t copy_floor_bytes_per_s, copy_ceiling_bytes_per_s; /* of what a replica copies from others; 0: not said */
+    uint64_t resync_floor_bytes_per_s, resync_ceiling_bytes_per_s; /* of what a replica copies from others; 0: not said */
     char tls[CONFIG_TLS_MAX_BYTES];                            /* where the parts' credentials are, from wherever the file was loaded; "": no TLS */
     uint32_t n_replicas, n_volumes, n_clients, n_frontends;
     struct replica_config replicas[CONFIG_REPLICAS_MAX];

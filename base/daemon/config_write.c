@@ -33,10 +33,10 @@ static void print_cluster(FILE *f, const struct cluster_config *c, const char *d
     print_number(f, "lease_ms", c->lease_ms);
     if (*tls)
         print_key(f, "tls", tls);
-    if (c->copy_floor_bytes_per_s)
-        print_number(f, "copy_floor", c->copy_floor_bytes_per_s);
-    if (c->copy_ceiling_bytes_per_s)
-        print_number(f, "copy_ceiling", c->copy_ceiling_bytes_per_s);
+    if (c->resync_floor_bytes_per_s)
+        print_number(f, "resync_floor", c->resync_floor_bytes_per_s);
+    if (c->resync_ceiling_bytes_per_s)
+        print_number(f, "resync_ceiling", c->resync_ceiling_bytes_per_s);
 }
 
 static void print_volume(FILE *f, const struct cluster_config *c, uint32_t volume)

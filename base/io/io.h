@@ -39,9 +39,9 @@ struct timer {
     uint32_t heap_index; /* 0: not set */
 };
 
-struct turn_hook {
-    void (*fn)(struct turn_hook *h);
-    struct turn_hook *next;
+struct iteration_hook {
+    void (*fn)(struct iteration_hook *h);
+    struct iteration_hook *next;
 };
 
 /* ---- devices: a flat byte space, opened and locked before the logic starts ---- */
@@ -176,8 +176,8 @@ struct io_vtable {
 struct reactor {
     const struct io_vtable *io;
     struct arena *arena;
-    struct turn_hook *hooks; /* singly linked, in the order of addition */
-    uint64_t turn_ns;        /* the implementation's: when this turn began; 0 before the first */
+    struct iteration_hook *hooks; /* singly linked, in the order of addition */
+    uint64_t iteration_ns;        /* the implementation's: when this turn began; 0 before the first */
     bool stopping;
     unsigned index; /* among the process's reactors: 0 is the first, and the only one of most */
 };
@@ -194,9 +194,9 @@ static inline uint64_t io_now(struct reactor *r)
 }
 
 /* When this turn began: a clock that costs nothing, for what a turn's length does not matter to. Never for leases. */
-static inline uint64_t io_turn_now(struct reactor *r)
+static inline uint64_t io_iteration_now(struct reactor *r)
 {
-    return r->turn_ns ? r->turn_ns : io_now(r);
+    return r->iteration_ns ? r->iteration_ns : io_now(r);
 }
 
 /* Nanoseconds since 1970, for people (log lines, status). Logic never decides by it. */
@@ -370,9 +370,9 @@ static inline void reactor_post(struct reactor *from, struct reactor *to, struct
 }
 
 /* Adds a hook at the end of the list. Hooks are never removed; they live as long as the reactor. */
-static inline void reactor_add_hook(struct reactor *r, struct turn_hook *h)
+static inline void reactor_add_hook(struct reactor *r, struct iteration_hook *h)
 {
-    struct turn_hook **p = &r->hooks;
+    struct iteration_hook **p = &r->hooks;
     while (*p)
         p = &(*p)->next;
     h->next = NULL;

@@ -96,9 +96,9 @@ static const struct codec codecs[] = {
     [MSG_DATA] = {"DATA", sizeof(struct wire_data), sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t), WIRE_PAYLOAD_MAX, wire_encode_data,
                   wire_decode_data},
     [MSG_CACHE] = {"CACHE", FIXED(read)},
-    [MSG_SPANS] = {"SPANS", FIXED(read)},
-    [MSG_SPANS_REPLY] = {"SPANS_REPLY", sizeof(struct wire_spans_reply), sizeof(struct wire_spans_reply) + SPANS_PER_MESSAGE * sizeof(struct span), 0,
-                         wire_encode_spans_reply, wire_decode_spans_reply},
+    [MSG_BLOCK_STATUS] = {"BLOCK_STATUS", FIXED(read)},
+    [MSG_BLOCK_STATUS_REPLY] = {"BLOCK_STATUS_REPLY", sizeof(struct wire_block_status_reply), sizeof(struct wire_block_status_reply) + STATUS_EXTENTS_PER_MESSAGE * sizeof(struct status_extent), 0,
+                         wire_encode_block_status_reply, wire_decode_block_status_reply},
     [MSG_REPORT] = {"REPORT", offsetof(struct report, stall), sizeof(struct report), 0, wire_encode_report, wire_decode_report},
     [MSG_PROBE] = {"PROBE", PROBE_BYTES, PROBE_BYTES, 0, wire_encode_probe, wire_decode_probe},
     [MSG_PROBE_ACK] = {"PROBE_ACK", PROBE_BYTES, PROBE_BYTES, 0, wire_encode_probe, wire_decode_probe},
@@ -112,9 +112,9 @@ static const struct codec codecs[] = {
     [MSG_CHUNKS] = {"CHUNKS", FIXED(chunks)},
     [MSG_CHUNKS_REPLY] = {"CHUNKS_REPLY", sizeof(struct wire_chunks_reply), sizeof(struct wire_chunks_reply) + REGION_CHUNKS * sizeof(uint64_t), 0,
                           wire_encode_chunks_reply, wire_decode_chunks_reply},
-    [MSG_IMAGE] = {"IMAGE", FIXED(image)},
-    [MSG_IMAGE_REPLY] = {"IMAGE_REPLY", sizeof(struct wire_image_reply), sizeof(struct wire_image_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t),
-                         WIRE_PAYLOAD_MAX, wire_encode_image_reply, wire_decode_image_reply},
+    [MSG_BLOCKS] = {"BLOCKS", FIXED(blocks)},
+    [MSG_BLOCKS_REPLY] = {"BLOCKS_REPLY", sizeof(struct wire_blocks_reply), sizeof(struct wire_blocks_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t),
+                         WIRE_PAYLOAD_MAX, wire_encode_blocks_reply, wire_decode_blocks_reply},
     [MSG_DIGESTS] = {"DIGESTS", FIXED(digests)},
     [MSG_DIGESTS_REPLY] = {"DIGESTS_REPLY", sizeof(struct wire_digests_reply), sizeof(struct wire_digests_reply) + REGION_CHUNKS * sizeof(struct chunk_digest),
                            0, wire_encode_digests_reply, wire_decode_digests_reply},
@@ -165,7 +165,7 @@ size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to)
     const struct codec *c = &codecs[m->type];
     const struct entry *e = m->type == MSG_VALUE && !m->u.value.found ? NULL : wire_msg_entry(m);
     assert(payload_len == (m->type == MSG_DATA          ? m->u.data.payload_len
-                           : m->type == MSG_IMAGE_REPLY ? m->u.image_reply.payload_len
+                           : m->type == MSG_BLOCKS_REPLY ? m->u.blocks_reply.payload_len
                            : e                          ? entry_payload_bytes(e)
                                                         : 0));
 

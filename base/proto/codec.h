@@ -56,7 +56,7 @@ WIRE_CODEC(force);
 /* base/proto/codec_read.c */
 WIRE_CODEC(read);
 WIRE_CODEC(data);
-WIRE_CODEC(spans_reply);
+WIRE_CODEC(block_status_reply);
 WIRE_CODEC(catchup);
 WIRE_CODEC(catchup_entry);
 WIRE_CODEC(catchup_end);
@@ -70,8 +70,8 @@ WIRE_CODEC(regions);
 WIRE_CODEC(regions_reply);
 WIRE_CODEC(chunks);
 WIRE_CODEC(chunks_reply);
-WIRE_CODEC(image);
-WIRE_CODEC(image_reply);
+WIRE_CODEC(blocks);
+WIRE_CODEC(blocks_reply);
 WIRE_CODEC(history);
 
 /* base/proto/codec_scrub.c */

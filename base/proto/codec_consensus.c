@@ -70,7 +70,7 @@ size_t wire_encode_promise(const struct msg *m, uint8_t *to)
         .n_runs = m->u.promise.n_runs,
         .n_lost = m->u.promise.n_lost,
         .n_memberships = m->u.promise.n_memberships,
-        .needs_copy = m->u.promise.needs_copy ? 1 : 0,
+        .needs_resync = m->u.promise.needs_resync ? 1 : 0,
         .retired = m->u.promise.retired ? 1 : 0,
     };
     assert(w.n_memberships <= WIRE_MEMBERSHIPS_MAX);
@@ -85,7 +85,7 @@ size_t wire_encode_promise(const struct msg *m, uint8_t *to)
 const char *wire_decode_promise(const struct body *b, struct msg *m)
 {
     const struct wire_promise *w = (const void *)b->p;
-    if (w->n_runs > RUNS_MAX || w->n_lost > LOST_MAX || w->n_memberships > WIRE_MEMBERSHIPS_MAX || w->needs_copy > 1)
+    if (w->n_runs > RUNS_MAX || w->n_lost > LOST_MAX || w->n_memberships > WIRE_MEMBERSHIPS_MAX || w->needs_resync > 1)
         return "a PROMISE with a count out of bounds";
     if (w->retired > 1 || w->reserved != 0)
         return "a malformed PROMISE";
@@ -103,7 +103,7 @@ const char *wire_decode_promise(const struct body *b, struct msg *m)
     m->u.promise.n_runs = w->n_runs;
     m->u.promise.n_lost = w->n_lost;
     m->u.promise.n_memberships = w->n_memberships;
-    m->u.promise.needs_copy = w->needs_copy;
+    m->u.promise.needs_resync = w->needs_resync;
     m->u.promise.retired = w->retired;
     m->u.promise.reserved = 0;
     m->u.promise.runs = (const void *)(b->p + sizeof *w);
@@ -180,7 +180,7 @@ size_t wire_encode_opened(const struct msg *m, uint8_t *to)
     struct wire_opened w = {
         .m = m->u.opened.m,
         .credits = wire_encode_credits(&m->u.opened.credits),
-        .needs_copy = m->u.opened.needs_copy ? 1 : 0,
+        .needs_resync = m->u.opened.needs_resync ? 1 : 0,
     };
     memcpy(to, &w, sizeof w);
     return sizeof w;
@@ -191,9 +191,9 @@ const char *wire_decode_opened(const struct body *b, struct msg *m)
     const struct wire_opened *w = (const void *)b->p;
     m->u.opened.m = w->m;
     m->u.opened.credits = w->credits;
-    m->u.opened.needs_copy = w->needs_copy;
+    m->u.opened.needs_resync = w->needs_resync;
     m->u.opened.reserved = 0;
-    if (w->needs_copy > 1 || w->reserved != 0)
+    if (w->needs_resync > 1 || w->reserved != 0)
         return "a malformed OPENED";
     return wire_check_credits(&w->credits);
 }
@@ -246,7 +246,7 @@ size_t wire_encode_accepted(const struct msg *m, uint8_t *to)
     struct wire_accepted w = {
         .through = m->u.accepted.through,
         .credits = wire_encode_credits(&m->u.accepted.credits),
-        .needs_copy = m->u.accepted.needs_copy ? 1 : 0,
+        .needs_resync = m->u.accepted.needs_resync ? 1 : 0,
     };
     memcpy(to, &w, sizeof w);
     return sizeof w;
@@ -257,9 +257,9 @@ const char *wire_decode_accepted(const struct body *b, struct msg *m)
     const struct wire_accepted *w = (const void *)b->p;
     m->u.accepted.through = w->through;
     m->u.accepted.credits = w->credits;
-    m->u.accepted.needs_copy = w->needs_copy;
+    m->u.accepted.needs_resync = w->needs_resync;
     m->u.accepted.reserved = 0;
-    if (w->needs_copy > 1 || w->reserved != 0)
+    if (w->needs_resync > 1 || w->reserved != 0)
         return "a malformed ACCEPTED";
     return wire_check_credits(&w->credits);
 }
@@ -289,7 +289,7 @@ size_t wire_encode_beat_ack(const struct msg *m, uint8_t *to)
         .applied = m->u.beat_ack.applied,
         .last = m->u.beat_ack.last,
         .credits = wire_encode_credits(&m->u.beat_ack.credits),
-        .needs_copy = m->u.beat_ack.needs_copy ? 1 : 0,
+        .needs_resync = m->u.beat_ack.needs_resync ? 1 : 0,
         .retired = m->u.beat_ack.retired ? 1 : 0,
     };
     memcpy(to, &w, sizeof w);
@@ -305,9 +305,9 @@ const char *wire_decode_beat_ack(const struct body *b, struct msg *m)
     m->u.beat_ack.applied = w->applied;
     m->u.beat_ack.last = w->last;
     m->u.beat_ack.credits = w->credits;
-    m->u.beat_ack.needs_copy = w->needs_copy;
+    m->u.beat_ack.needs_resync = w->needs_resync;
     m->u.beat_ack.retired = w->retired;
-    if (w->needs_copy > 1 || w->retired > 1)
+    if (w->needs_resync > 1 || w->retired > 1)
         return "a malformed BEAT_ACK";
     return wire_check_credits(&w->credits);
 }

@@ -9,10 +9,10 @@
 
 static bool read_is_possible(uint16_t type, uint32_t nblocks, uint32_t most)
 {
-    return nblocks >= 1 && (type == MSG_SPANS ? most >= 1 && most <= SPANS_PER_MESSAGE : nblocks <= ENTRY_MAX_BLOCKS && most == 0);
+    return nblocks >= 1 && (type == MSG_BLOCK_STATUS ? most >= 1 && most <= STATUS_EXTENTS_PER_MESSAGE : nblocks <= ENTRY_MAX_BLOCKS && most == 0);
 }
 
-/* READ, CACHE and SPANS */
+/* READ, CACHE and BLOCK_STATUS */
 size_t wire_encode_read(const struct msg *m, uint8_t *to)
 {
     struct wire_read w = {
@@ -30,7 +30,7 @@ const char *wire_decode_read(const struct body *b, struct msg *m)
 {
     const struct wire_read *w = (const void *)b->p;
     if (!read_is_possible(m->type, w->nblocks, w->most) || !wire_range_valid(w->block, w->nblocks))
-        return "a READ, CACHE or SPANS of an impossible range";
+        return "a READ, CACHE or BLOCK_STATUS of an impossible range";
     m->u.read.block = w->block;
     m->u.read.nblocks = w->nblocks;
     m->u.read.most = w->most;
@@ -101,51 +101,51 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
 /* ---- spans ---- */
 
 /* None is empty, neighbours differ, and a hole reads as zeroes. */
-static bool spans_are_valid(uint64_t block, const struct span *span, uint32_t n)
+static bool extents_are_valid(uint64_t block, const struct status_extent *extent, uint32_t n)
 {
     uint64_t nblocks = 0;
     for (uint32_t i = 0; i < n; i++) {
-        const struct span *x = &span[i];
-        if (x->nblocks == 0 || x->flags > (SPAN_HOLE | SPAN_ZERO) || x->flags == SPAN_HOLE)
+        const struct status_extent *x = &extent[i];
+        if (x->nblocks == 0 || x->flags > (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO) || x->flags == STATUS_EXTENT_HOLE)
             return false;
-        if (i > 0 && x->flags == span[i - 1].flags)
+        if (i > 0 && x->flags == extent[i - 1].flags)
             return false;
         nblocks += x->nblocks;
     }
     return wire_range_valid(block, nblocks);
 }
 
-size_t wire_encode_spans_reply(const struct msg *m, uint8_t *to)
+size_t wire_encode_block_status_reply(const struct msg *m, uint8_t *to)
 {
-    struct wire_spans_reply w = {
-        .status = m->u.spans.status,
-        .n = m->u.spans.n,
-        .block = m->u.spans.block,
-        .applied = m->u.spans.applied,
+    struct wire_block_status_reply w = {
+        .status = m->u.block_status.status,
+        .n = m->u.block_status.n,
+        .block = m->u.block_status.block,
+        .applied = m->u.block_status.applied,
     };
-    assert(w.status == DATA_OK ? w.n >= 1 && w.n <= SPANS_PER_MESSAGE : w.status == DATA_BEHIND && w.n == 0);
-    assert(spans_are_valid(w.block, m->u.spans.span, w.n));
+    assert(w.status == DATA_OK ? w.n >= 1 && w.n <= STATUS_EXTENTS_PER_MESSAGE : w.status == DATA_BEHIND && w.n == 0);
+    assert(extents_are_valid(w.block, m->u.block_status.extent, w.n));
     memcpy(to, &w, sizeof w);
     if (w.n > 0)
-        memcpy(to + sizeof w, m->u.spans.span, w.n * sizeof(struct span));
-    return sizeof w + w.n * sizeof(struct span);
+        memcpy(to + sizeof w, m->u.block_status.extent, w.n * sizeof(struct status_extent));
+    return sizeof w + w.n * sizeof(struct status_extent);
 }
 
-const char *wire_decode_spans_reply(const struct body *b, struct msg *m)
+const char *wire_decode_block_status_reply(const struct body *b, struct msg *m)
 {
-    const struct wire_spans_reply *w = (const void *)b->p;
-    const struct span *span = (const void *)(b->p + sizeof *w);
-    if (w->n > SPANS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof *span)
-        return "a SPANS_REPLY whose length is not that of its list";
+    const struct wire_block_status_reply *w = (const void *)b->p;
+    const struct status_extent *extent = (const void *)(b->p + sizeof *w);
+    if (w->n > STATUS_EXTENTS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof *extent)
+        return "a BLOCK_STATUS_REPLY whose length is not that of its list";
     if (w->status == DATA_OK ? w->n == 0 : w->status != DATA_BEHIND || w->n != 0)
-        return "a SPANS_REPLY of an unknown status, or without spans";
-    if (!spans_are_valid(w->block, span, w->n))
-        return "a SPANS_REPLY with impossible spans";
-    m->u.spans.status = w->status;
-    m->u.spans.n = w->n;
-    m->u.spans.block = w->block;
-    m->u.spans.applied = w->applied;
-    m->u.spans.span = w->n > 0 ? span : NULL;
+        return "a BLOCK_STATUS_REPLY of an unknown status, or without extents";
+    if (!extents_are_valid(w->block, extent, w->n))
+        return "a BLOCK_STATUS_REPLY with impossible extents";
+    m->u.block_status.status = w->status;
+    m->u.block_status.n = w->n;
+    m->u.block_status.block = w->block;
+    m->u.block_status.applied = w->applied;
+    m->u.block_status.extent = w->n > 0 ? extent : NULL;
     return NULL;
 }
 

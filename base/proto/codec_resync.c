@@ -1,6 +1,6 @@
 /* Messages by which replicas copy from and repair each other (docs/internals/resync.md): listings of regions, verdicts on chunks, images of blocks.
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field; an answer that is not DONOR_OK carries its status and its
+ * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field; an answer that is not SOURCE_OK carries its status and its
  * subject, and nothing else. */
 #include "base/util/crc32c.h"
 #include "base/proto/codec.h"
@@ -40,8 +40,8 @@ static bool regions_ascend(const struct listed_region *region, uint32_t n)
 size_t wire_encode_regions_reply(const struct msg *m, uint8_t *to)
 {
     struct wire_regions_reply w = {.status = m->u.regions_reply.status};
-    assert(w.status <= DONOR_BUSY);
-    if (w.status == DONOR_OK) {
+    assert(w.status <= SOURCE_BUSY);
+    if (w.status == SOURCE_OK) {
         assert(m->u.regions_reply.n <= REGIONS_PER_MESSAGE && membership_is_valid(&m->u.regions_reply.membership));
         assert(regions_ascend(m->u.regions_reply.region, m->u.regions_reply.n));
         w.n = m->u.regions_reply.n;
@@ -59,11 +59,11 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
 {
     const struct wire_regions_reply *w = (const void *)b->p;
     const struct listed_region *region = (const void *)(b->p + sizeof *w);
-    if (w->status > DONOR_BUSY || w->n > REGIONS_PER_MESSAGE || w->more > 1 || w->reserved != 0)
+    if (w->status > SOURCE_BUSY || w->n > REGIONS_PER_MESSAGE || w->more > 1 || w->reserved != 0)
         return "a malformed REGIONS_REPLY";
     if (b->len != sizeof *w + w->n * sizeof *region)
         return "a REGIONS_REPLY whose length is not that of its list";
-    if (w->status == DONOR_OK ? !membership_is_valid(&w->membership) || !regions_ascend(region, w->n)
+    if (w->status == SOURCE_OK ? !membership_is_valid(&w->membership) || !regions_ascend(region, w->n)
                               : !is_zero((const uint8_t *)w + sizeof w->status, sizeof *w - sizeof w->status))
         return "a REGIONS_REPLY with a malformed membership or list";
     m->u.regions_reply.status = w->status;
@@ -100,8 +100,8 @@ const char *wire_decode_chunks(const struct body *b, struct msg *m)
 size_t wire_encode_chunks_reply(const struct msg *m, uint8_t *to)
 {
     struct wire_chunks_reply w = {.status = m->u.chunks_reply.status, .region = m->u.chunks_reply.region};
-    assert(w.status <= DONOR_BUSY);
-    if (w.status != DONOR_OK) {
+    assert(w.status <= SOURCE_BUSY);
+    if (w.status != SOURCE_OK) {
         memcpy(to, &w, sizeof w);
         return sizeof w;
     }
@@ -115,8 +115,8 @@ size_t wire_encode_chunks_reply(const struct msg *m, uint8_t *to)
 const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
 {
     const struct wire_chunks_reply *w = (const void *)b->p;
-    bool ok = w->status == DONOR_OK;
-    if (w->status > DONOR_BUSY || b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof(uint64_t) : 0))
+    bool ok = w->status == SOURCE_OK;
+    if (w->status > SOURCE_BUSY || b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof(uint64_t) : 0))
         return "a CHUNKS_REPLY of an unknown status or a wrong length";
     if (!ok && (w->changed != 0 || !is_zero(&w->at, sizeof w->at)))
         return "a CHUNKS_REPLY without verdicts that has content";
@@ -130,29 +130,29 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
 
 /* ---- images ---- */
 
-size_t wire_encode_image(const struct msg *m, uint8_t *to)
+size_t wire_encode_blocks(const struct msg *m, uint8_t *to)
 {
-    struct wire_image w = {.at = m->u.image.at, .block = m->u.image.block, .nblocks = m->u.image.nblocks};
+    struct wire_blocks w = {.at = m->u.blocks.at, .block = m->u.blocks.block, .nblocks = m->u.blocks.nblocks};
     assert(w.nblocks >= 1 && w.nblocks <= ENTRY_MAX_BLOCKS);
     memcpy(to, &w, sizeof w);
     return sizeof w;
 }
 
-const char *wire_decode_image(const struct body *b, struct msg *m)
+const char *wire_decode_blocks(const struct body *b, struct msg *m)
 {
-    const struct wire_image *w = (const void *)b->p;
+    const struct wire_blocks *w = (const void *)b->p;
     if (w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS || !wire_range_valid(w->block, w->nblocks) || w->reserved != 0)
-        return "an IMAGE of an impossible range";
-    m->u.image.at = w->at;
-    m->u.image.block = w->block;
-    m->u.image.nblocks = w->nblocks;
-    m->u.image.reserved = 0;
+        return "a BLOCKS of an impossible range";
+    m->u.blocks.at = w->at;
+    m->u.blocks.block = w->block;
+    m->u.blocks.nblocks = w->nblocks;
+    m->u.blocks.reserved = 0;
     return NULL;
 }
 
 /* Bytes of payload: the blocks that no map names. UINT32_MAX when a map names blocks outside of the range, two maps the same, or a CRC is not that of
  * its map. */
-static uint32_t image_payload_bytes(const uint64_t *zero, const uint64_t *bad, const uint64_t *lost, const uint32_t *crc, uint32_t nblocks)
+static uint32_t blocks_payload_bytes(const uint64_t *zero, const uint64_t *bad, const uint64_t *lost, const uint32_t *crc, uint32_t nblocks)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < ENTRY_MAX_BLOCKS; i++) {
@@ -169,57 +169,57 @@ static uint32_t image_payload_bytes(const uint64_t *zero, const uint64_t *bad, c
     return n * BLOCK_SIZE;
 }
 
-size_t wire_encode_image_reply(const struct msg *m, uint8_t *to)
+size_t wire_encode_blocks_reply(const struct msg *m, uint8_t *to)
 {
-    struct wire_image_reply w = {
-        .status = m->u.image_reply.status,
-        .nblocks = m->u.image_reply.nblocks,
-        .block = m->u.image_reply.block,
+    struct wire_blocks_reply w = {
+        .status = m->u.blocks_reply.status,
+        .nblocks = m->u.blocks_reply.nblocks,
+        .block = m->u.blocks_reply.block,
     };
-    assert(w.status <= DONOR_BUSY && w.nblocks >= 1 && w.nblocks <= ENTRY_MAX_BLOCKS);
-    if (w.status != DONOR_OK) {
-        assert(m->u.image_reply.payload_len == 0);
+    assert(w.status <= SOURCE_BUSY && w.nblocks >= 1 && w.nblocks <= ENTRY_MAX_BLOCKS);
+    if (w.status != SOURCE_OK) {
+        assert(m->u.blocks_reply.payload_len == 0);
         memcpy(to, &w, sizeof w);
         return sizeof w;
     }
-    w.at = m->u.image_reply.at;
-    w.changed_at = m->u.image_reply.changed_at;
-    w.wal_ns = m->u.image_reply.wal_ns;
-    w.wal_quiet_ns = m->u.image_reply.wal_quiet_ns;
-    memcpy(w.zero, m->u.image_reply.zero, sizeof w.zero);
-    memcpy(w.bad, m->u.image_reply.bad, sizeof w.bad);
-    memcpy(w.lost, m->u.image_reply.lost, sizeof w.lost);
-    assert(image_payload_bytes(w.zero, w.bad, w.lost, m->u.image_reply.crc, w.nblocks) == m->u.image_reply.payload_len);
+    w.at = m->u.blocks_reply.at;
+    w.changed_at = m->u.blocks_reply.changed_at;
+    w.wal_ns = m->u.blocks_reply.wal_ns;
+    w.wal_quiet_ns = m->u.blocks_reply.wal_quiet_ns;
+    memcpy(w.zero, m->u.blocks_reply.zero, sizeof w.zero);
+    memcpy(w.bad, m->u.blocks_reply.bad, sizeof w.bad);
+    memcpy(w.lost, m->u.blocks_reply.lost, sizeof w.lost);
+    assert(blocks_payload_bytes(w.zero, w.bad, w.lost, m->u.blocks_reply.crc, w.nblocks) == m->u.blocks_reply.payload_len);
     memcpy(to, &w, sizeof w);
-    memcpy(to + sizeof w, m->u.image_reply.crc, w.nblocks * sizeof(uint32_t));
+    memcpy(to + sizeof w, m->u.blocks_reply.crc, w.nblocks * sizeof(uint32_t));
     return sizeof w + w.nblocks * sizeof(uint32_t);
 }
 
-const char *wire_decode_image_reply(const struct body *b, struct msg *m)
+const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
 {
-    const struct wire_image_reply *w = (const void *)b->p;
+    const struct wire_blocks_reply *w = (const void *)b->p;
     const uint32_t *crc = (const void *)(b->p + sizeof *w);
-    bool ok = w->status == DONOR_OK;
-    if (w->status > DONOR_BUSY || w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS || !wire_range_valid(w->block, w->nblocks))
-        return "an IMAGE_REPLY of an impossible range or status";
+    bool ok = w->status == SOURCE_OK;
+    if (w->status > SOURCE_BUSY || w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS || !wire_range_valid(w->block, w->nblocks))
+        return "a BLOCKS_REPLY of an impossible range or status";
     if (b->len != sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0))
-        return "an IMAGE_REPLY whose length is not that of its checksums";
-    if (!ok && (b->payload_len != 0 || !is_zero(&w->at, sizeof *w - offsetof(struct wire_image_reply, at))))
-        return "an IMAGE_REPLY without an image that has content";
-    if (ok && image_payload_bytes(w->zero, w->bad, w->lost, crc, w->nblocks) != b->payload_len)
-        return "an IMAGE_REPLY whose payload is not the blocks that its maps leave";
-    m->u.image_reply.status = w->status;
-    m->u.image_reply.nblocks = w->nblocks;
-    m->u.image_reply.block = w->block;
-    m->u.image_reply.at = w->at;
-    m->u.image_reply.changed_at = w->changed_at;
-    m->u.image_reply.wal_ns = w->wal_ns;
-    m->u.image_reply.wal_quiet_ns = w->wal_quiet_ns;
-    m->u.image_reply.crc = ok ? crc : NULL;
-    m->u.image_reply.zero = ok ? w->zero : NULL;
-    m->u.image_reply.bad = ok ? w->bad : NULL;
-    m->u.image_reply.lost = ok ? w->lost : NULL;
-    m->u.image_reply.payload_len = b->payload_len;
+        return "a BLOCKS_REPLY whose length is not that of its checksums";
+    if (!ok && (b->payload_len != 0 || !is_zero(&w->at, sizeof *w - offsetof(struct wire_blocks_reply, at))))
+        return "a BLOCKS_REPLY without blocks that has content";
+    if (ok && blocks_payload_bytes(w->zero, w->bad, w->lost, crc, w->nblocks) != b->payload_len)
+        return "a BLOCKS_REPLY whose payload is not the blocks that its maps leave";
+    m->u.blocks_reply.status = w->status;
+    m->u.blocks_reply.nblocks = w->nblocks;
+    m->u.blocks_reply.block = w->block;
+    m->u.blocks_reply.at = w->at;
+    m->u.blocks_reply.changed_at = w->changed_at;
+    m->u.blocks_reply.wal_ns = w->wal_ns;
+    m->u.blocks_reply.wal_quiet_ns = w->wal_quiet_ns;
+    m->u.blocks_reply.crc = ok ? crc : NULL;
+    m->u.blocks_reply.zero = ok ? w->zero : NULL;
+    m->u.blocks_reply.bad = ok ? w->bad : NULL;
+    m->u.blocks_reply.lost = ok ? w->lost : NULL;
+    m->u.blocks_reply.payload_len = b->payload_len;
     return NULL;
 }
 

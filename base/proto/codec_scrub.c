@@ -1,6 +1,6 @@
 /* Messages of the scrub (docs/internals/resync.md section 9): digests of chunks, checksums of one chunk's blocks, an operator's wish for a pass.
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field; an answer that is not DONOR_OK carries its status and its
+ * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field; an answer that is not SOURCE_OK carries its status and its
  * subject, and nothing else; a chunk that is not comparable has no digest. */
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
@@ -25,8 +25,8 @@ const char *wire_decode_digests(const struct body *b, struct msg *m)
 size_t wire_encode_digests_reply(const struct msg *m, uint8_t *to)
 {
     struct wire_digests_reply w = {.status = m->u.digests_reply.status, .region = m->u.digests_reply.region};
-    assert(w.status <= DONOR_BUSY);
-    if (w.status != DONOR_OK) {
+    assert(w.status <= SOURCE_BUSY);
+    if (w.status != SOURCE_OK) {
         memcpy(to, &w, sizeof w);
         return sizeof w;
     }
@@ -45,8 +45,8 @@ const char *wire_decode_digests_reply(const struct body *b, struct msg *m)
 {
     const struct wire_digests_reply *w = (const void *)b->p;
     const struct chunk_digest *chunk = (const void *)(b->p + sizeof *w);
-    bool ok = w->status == DONOR_OK;
-    if (w->status > DONOR_BUSY || w->reserved != 0)
+    bool ok = w->status == SOURCE_OK;
+    if (w->status > SOURCE_BUSY || w->reserved != 0)
         return "a malformed DIGESTS_REPLY";
     if (b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof *chunk : 0))
         return "a DIGESTS_REPLY whose length is not that of its digests";
@@ -85,8 +85,8 @@ const char *wire_decode_crcs(const struct body *b, struct msg *m)
 size_t wire_encode_crcs_reply(const struct msg *m, uint8_t *to)
 {
     struct wire_crcs_reply w = {.status = m->u.crcs_reply.status, .block = m->u.crcs_reply.block};
-    assert(w.status <= DONOR_BUSY);
-    if (w.status == DONOR_OK) {
+    assert(w.status <= SOURCE_BUSY);
+    if (w.status == SOURCE_OK) {
         w.nblocks = m->u.crcs_reply.nblocks;
         w.applied = m->u.crcs_reply.applied;
         w.changed_at = m->u.crcs_reply.changed_at;
@@ -100,8 +100,8 @@ size_t wire_encode_crcs_reply(const struct msg *m, uint8_t *to)
 const char *wire_decode_crcs_reply(const struct body *b, struct msg *m)
 {
     const struct wire_crcs_reply *w = (const void *)b->p;
-    bool ok = w->status == DONOR_OK;
-    if (w->status > DONOR_BUSY || w->nblocks > ENTRY_MAX_BLOCKS || ok != (w->nblocks > 0) || w->block % ENTRY_MAX_BLOCKS != 0 ||
+    bool ok = w->status == SOURCE_OK;
+    if (w->status > SOURCE_BUSY || w->nblocks > ENTRY_MAX_BLOCKS || ok != (w->nblocks > 0) || w->block % ENTRY_MAX_BLOCKS != 0 ||
         !wire_range_valid(w->block, ENTRY_MAX_BLOCKS))
         return "a CRCS_REPLY of an impossible range or status";
     if (b->len != sizeof *w + w->nblocks * sizeof(uint32_t))

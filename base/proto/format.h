@@ -63,7 +63,7 @@ struct wire_promise {
     uint32_t n_runs;
     uint32_t n_lost;
     uint32_t n_memberships;
-    uint32_t needs_copy;
+    uint32_t needs_resync;
     uint32_t retired;
     uint32_t reserved;
 };
@@ -95,7 +95,7 @@ static_assert(sizeof(struct wire_open) == 96, "wire_open has no padding");
 struct wire_opened {
     uint64_t m;
     struct credits credits;
-    uint32_t needs_copy;
+    uint32_t needs_resync;
     uint32_t reserved;
 };
 static_assert(sizeof(struct wire_opened) == 40, "wire_opened has no padding");
@@ -118,7 +118,7 @@ static_assert(sizeof(struct wire_accept) == 8, "wire_accept has no padding");
 struct wire_accepted {
     uint64_t through;
     struct credits credits;
-    uint32_t needs_copy;
+    uint32_t needs_resync;
     uint32_t reserved;
 };
 static_assert(sizeof(struct wire_accepted) == 40, "wire_accepted has no padding");
@@ -137,7 +137,7 @@ struct wire_beat_ack {
     uint64_t applied;
     uint64_t last;
     struct credits credits;
-    uint32_t needs_copy;
+    uint32_t needs_resync;
     uint32_t retired;
 };
 static_assert(sizeof(struct wire_beat_ack) == 72, "wire_beat_ack has no padding");
@@ -147,7 +147,7 @@ struct wire_force {
 };
 static_assert(sizeof(struct wire_force) == 8, "wire_force has no padding");
 
-/* READ, CACHE and SPANS */
+/* READ, CACHE and BLOCK_STATUS */
 struct wire_read {
     uint64_t block;
     uint32_t nblocks;
@@ -167,14 +167,14 @@ struct wire_data {
 static_assert(sizeof(struct wire_data) == 56, "wire_data has no padding");
 
 /* followed by n struct span */
-struct wire_spans_reply {
+struct wire_block_status_reply {
     uint32_t status;
     uint32_t n;
     uint64_t block;
     uint64_t applied;
 };
-static_assert(sizeof(struct wire_spans_reply) == 24, "wire_spans_reply has no padding");
-static_assert(sizeof(struct wire_spans_reply) + SPANS_PER_MESSAGE * sizeof(struct span) <= WIRE_BODY_MAX, "the longest list of spans fits into a body");
+static_assert(sizeof(struct wire_block_status_reply) == 24, "wire_block_status_reply has no padding");
+static_assert(sizeof(struct wire_block_status_reply) + STATUS_EXTENTS_PER_MESSAGE * sizeof(struct status_extent) <= WIRE_BODY_MAX, "the longest list of extents fits into a body");
 
 struct wire_catchup {
     struct log_pos from;
@@ -218,7 +218,7 @@ struct wire_chunks {
 };
 static_assert(sizeof(struct wire_chunks) == 48, "wire_chunks has no padding");
 
-/* followed by REGION_CHUNKS uint64_t when the status is DONOR_OK */
+/* followed by REGION_CHUNKS uint64_t when the status is SOURCE_OK */
 struct wire_chunks_reply {
     uint32_t status;
     uint32_t region;
@@ -227,16 +227,16 @@ struct wire_chunks_reply {
 };
 static_assert(sizeof(struct wire_chunks_reply) == 48, "wire_chunks_reply has no padding");
 
-struct wire_image {
+struct wire_blocks {
     struct log_pos at;
     uint64_t block;
     uint32_t nblocks;
     uint32_t reserved;
 };
-static_assert(sizeof(struct wire_image) == 48, "wire_image has no padding");
+static_assert(sizeof(struct wire_blocks) == 48, "wire_blocks has no padding");
 
-/* followed by nblocks uint32_t CRCs when the status is DONOR_OK */
-struct wire_image_reply {
+/* followed by nblocks uint32_t CRCs when the status is SOURCE_OK */
+struct wire_blocks_reply {
     uint32_t status;
     uint32_t nblocks;
     uint64_t block;
@@ -248,7 +248,7 @@ struct wire_image_reply {
     uint64_t bad[WIRE_ZERO_WORDS];
     uint64_t lost[WIRE_ZERO_WORDS];
 };
-static_assert(sizeof(struct wire_image_reply) == 168, "wire_image_reply has no padding");
+static_assert(sizeof(struct wire_blocks_reply) == 168, "wire_blocks_reply has no padding");
 
 struct wire_digests {
     uint32_t region;
@@ -256,7 +256,7 @@ struct wire_digests {
 };
 static_assert(sizeof(struct wire_digests) == 8, "wire_digests has no padding");
 
-/* followed by REGION_CHUNKS struct chunk_digest when the status is DONOR_OK */
+/* followed by REGION_CHUNKS struct chunk_digest when the status is SOURCE_OK */
 struct wire_digests_reply {
     uint32_t status;
     uint32_t region;

@@ -33,8 +33,8 @@ enum msg_type {
     MSG_READ = 48,
     MSG_DATA,
     MSG_CACHE, /* as READ, but only to have the blocks in the replica's memory: answered by DATA without data */
-    MSG_SPANS,
-    MSG_SPANS_REPLY,
+    MSG_BLOCK_STATUS,
+    MSG_BLOCK_STATUS_REPLY,
     /* health (docs/guide/health.md) */
     MSG_REPORT = 56, /* front end -> replica; it is not answered */
     MSG_PROBE,       /* front end -> replica, with PROBE_BYTES of padding */
@@ -47,8 +47,8 @@ enum msg_type {
     MSG_REGIONS_REPLY,
     MSG_CHUNKS,
     MSG_CHUNKS_REPLY,
-    MSG_IMAGE,
-    MSG_IMAGE_REPLY,
+    MSG_BLOCKS,
+    MSG_BLOCKS_REPLY,
     MSG_DIGESTS,
     MSG_DIGESTS_REPLY,
     MSG_CRCS,
@@ -136,30 +136,30 @@ enum data_status {
 };
 
 /* What a replica knows of consecutive blocks without reading them. ZERO is true as a READ's zeroes are. No flag: data, or it does not know. */
-enum span_flag {
-    SPAN_HOLE = 1, /* no room is taken for them; only together with ZERO */
-    SPAN_ZERO = 2, /* they read as zeroes */
+enum status_extent_flag {
+    STATUS_EXTENT_HOLE = 1, /* no room is taken for them; only together with ZERO */
+    STATUS_EXTENT_ZERO = 2, /* they read as zeroes */
 };
-#define SPANS_PER_MESSAGE 4096u /* of one answer */
+#define STATUS_EXTENTS_PER_MESSAGE 4096u /* of one answer */
 
-struct span {
+struct status_extent {
     uint32_t nblocks;
     uint32_t flags;
 };
-static_assert(sizeof(struct span) == 8, "span has no padding");
+static_assert(sizeof(struct status_extent) == 8, "span has no padding");
 
 enum catchup_status {
     CATCHUP_OK = 0,
-    CATCHUP_TOO_OLD = 1,   /* the donor's log no longer reaches back to `from`: needs copy, unless `through` is held */
+    CATCHUP_TOO_OLD = 1,   /* the donor's log no longer reaches back to `from`: needs resync, unless `through` is held */
     CATCHUP_UNMATCHED = 2, /* `from` is above the donor's commit, or not its entry */
 };
 
 /* Answers of a replica that is asked for what stands in its store (docs/internals/resync.md). */
-enum donor_status {
-    DONOR_OK = 0,
-    DONOR_BEHIND = 1,     /* it has not applied what the request names; it catches up */
-    DONOR_INCOMPLETE = 2, /* it needs a copy itself */
-    DONOR_BUSY = 3,       /* not now: ask again, or somebody else */
+enum source_status {
+    SOURCE_OK = 0,
+    SOURCE_BEHIND = 1,     /* it has not applied what the request names; it catches up */
+    SOURCE_INCOMPLETE = 2, /* it needs a resync itself */
+    SOURCE_BUSY = 3,       /* not now: ask again, or somebody else */
 };
 
 /* A region (64 MiB of a group's addresses) as a donor lists it. */
@@ -228,7 +228,7 @@ struct msg {
             uint64_t size_blocks;
             struct credits credits;
             uint32_t n_runs, n_lost, n_memberships; /* memberships: the committed one, then any uncommitted */
-            uint32_t needs_copy;                    /* 1: not complete; it promises but its log must not be selected or counted as voter */
+            uint32_t needs_resync;                    /* 1: not complete; it promises but its log must not be selected or counted as voter */
             uint32_t retired;                       /* 1: it was a voter, and the committed membership has it no more */
             uint32_t reserved;
             const struct run *runs; /* slots > base.slot, ascending, without gaps */
@@ -251,7 +251,7 @@ struct msg {
         struct {
             uint64_t m;
             struct credits credits;
-            uint32_t needs_copy; /* here and below: 1: not complete, so that nothing of it counts (docs/internals/resync.md "Counting") */
+            uint32_t needs_resync; /* here and below: 1: not complete, so that nothing of it counts (docs/internals/resync.md "Counting") */
             uint32_t reserved;
         } opened;
         struct {
@@ -269,7 +269,7 @@ struct msg {
         struct {
             uint64_t through;
             struct credits credits;
-            uint32_t needs_copy; /* 0 also says that what it acknowledges counts from now on */
+            uint32_t needs_resync; /* 0 also says that what it acknowledges counts from now on */
             uint32_t reserved;
         } accepted;
         struct {
@@ -284,17 +284,17 @@ struct msg {
             uint64_t applied;
             uint64_t last;
             struct credits credits;
-            uint32_t needs_copy;
+            uint32_t needs_resync;
             uint32_t retired; /* as in promise */
         } beat_ack;
         struct {
             uint64_t expiry_ns; /* how long from receipt Prepares of other proposers are refused while `ballot.proposer` may break the lease */
         } force;
-        /* READ, CACHE and SPANS */
+        /* READ, CACHE and BLOCK_STATUS */
         struct {
             uint64_t block;
-            uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS; of SPANS, any */
-            uint32_t most;    /* SPANS: no more than so many are wanted, 1..SPANS_PER_MESSAGE; else 0 */
+            uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS; of BLOCK_STATUS, any */
+            uint32_t most;    /* BLOCK_STATUS: no more than so many are wanted, 1..STATUS_EXTENTS_PER_MESSAGE; else 0 */
             uint64_t watermark;
         } read;
         struct {
@@ -312,8 +312,8 @@ struct msg {
             uint32_t n;      /* 0: not DATA_OK */
             uint64_t block;
             uint64_t applied; /* each block is told as of this slot or a later one */
-            const struct span *span;
-        } spans;
+            const struct status_extent *extent;
+        } block_status;
         struct {
             struct log_pos from; /* the requester's commit: it wants what follows */
             uint64_t max_bytes;
@@ -327,13 +327,13 @@ struct msg {
             struct log_pos through; /* last entry sent: committed; TOO_OLD: the donor's log begins right above it */
             struct log_pos commit;  /* the donor's */
         } catchup_end;
-        /* REGIONS, CHUNKS and IMAGE ask a donor at `at` or later. Where its log holds that position its own commit rises to it: the requester vouches. */
+        /* REGIONS, CHUNKS and BLOCKS ask a donor at `at` or later. Where its log holds that position its own commit rises to it: the requester vouches. */
         struct {
             struct log_pos at;
         } regions;
         /* All of the donor's regions, in one turn: as many answers as it takes, of one position. */
         struct {
-            uint32_t status; /* enum donor_status; with anything but DONOR_OK the rest is zero */
+            uint32_t status; /* enum source_status; with anything but SOURCE_OK the rest is zero */
             uint32_t n;
             uint32_t more; /* 1: another answer follows, with regions above these */
             uint32_t reserved;
@@ -348,37 +348,37 @@ struct msg {
             uint32_t reserved;
         } chunks;
         struct {
-            uint32_t status; /* enum donor_status */
+            uint32_t status; /* enum source_status */
             uint32_t region;
             struct log_pos at;
             uint64_t changed;           /* a bit per chunk: some slot above `since` may have touched it, or its leaf is not there */
-            const uint64_t *changed_at; /* REGION_CHUNKS; NULL when not DONOR_OK */
+            const uint64_t *changed_at; /* REGION_CHUNKS; NULL when not SOURCE_OK */
         } chunks_reply;
         struct {
             struct log_pos at;
             uint64_t block;
             uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS */
             uint32_t reserved;
-        } image;
+        } blocks;
         struct {
-            uint32_t status; /* enum donor_status */
+            uint32_t status; /* enum source_status */
             uint32_t nblocks;
             uint64_t block;
             struct log_pos at;             /* the image's: every entry up to it and none above */
             uint64_t changed_at;           /* no slot above this, up to there, touched the chunks that the image is of */
             uint64_t wal_ns, wal_quiet_ns; /* how long a batch takes the donor's WAL now (0: it has no clients), and when it has little to do */
-            const uint32_t *crc;  /* nblocks; NULL when not DONOR_OK, as are the maps. CRC32C_ZERO_BLOCK for blocks in the zero map, 0 for bad and lost ones */
+            const uint32_t *crc;  /* nblocks; NULL when not SOURCE_OK, as are the maps. CRC32C_ZERO_BLOCK for blocks in the zero map, 0 for bad and lost ones */
             const uint64_t *zero; /* ENTRY_MAX_BLOCKS bits: not in the payload, as are bad and lost ones. No block is in two maps */
             const uint64_t *bad;  /* damaged there: ask another one */
             const uint64_t *lost; /* no replica has it */
             uint32_t payload_len;
-        } image_reply;
+        } blocks_reply;
         struct {
             uint32_t region;
             uint32_t reserved;
         } digests;
         struct {
-            uint32_t status; /* enum donor_status; with anything but DONOR_OK the rest is zero */
+            uint32_t status; /* enum source_status; with anything but SOURCE_OK the rest is zero */
             uint32_t region;
             uint64_t applied;
             uint64_t comparable; /* a bit per chunk: nothing of it is bad, lost or unknown */
@@ -390,7 +390,7 @@ struct msg {
             uint64_t block; /* the first of a chunk */
         } crcs;
         struct {
-            uint32_t status;  /* enum donor_status; DONOR_BUSY also: not comparable */
+            uint32_t status;  /* enum source_status; SOURCE_BUSY also: not comparable */
             uint32_t nblocks; /* of the chunk */
             uint64_t block;
             uint64_t applied, changed_at; /* as of a chunk_digest */

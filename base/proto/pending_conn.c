@@ -1,34 +1,34 @@
 #include "base/proto/pending_conn.h"
 
-static void drop(struct newcomers *s, struct newcomer *x)
+static void drop(struct pending_conns *s, struct pending_conn *x)
 {
     x->dropped = true;
     wire_peer_close(x->peer);
-    newcomer_left(s, x);
+    pending_conn_left(s, x);
 }
 
-static struct newcomer *oldest(struct newcomers *s)
+static struct pending_conn *oldest(struct pending_conns *s)
 {
-    return list_empty(&s->all) ? NULL : container_of(s->all.next, struct newcomer, link);
+    return list_empty(&s->all) ? NULL : container_of(s->all.next, struct pending_conn, link);
 }
 
 static void on_timer(struct timer *t)
 {
-    struct newcomers *s = container_of(t, struct newcomers, timer);
+    struct pending_conns *s = container_of(t, struct pending_conns, timer);
     uint64_t now = io_now(s->reactor);
-    for (struct newcomer *x; (x = oldest(s)) && x->until_ns <= now;)
+    for (struct pending_conn *x; (x = oldest(s)) && x->until_ns <= now;)
         drop(s, x);
     if (oldest(s))
         timer_set(s->reactor, t, oldest(s)->until_ns);
 }
 
-void newcomers_init(struct newcomers *s, struct reactor *r)
+void pending_conns_init(struct pending_conns *s, struct reactor *r)
 {
-    *s = (struct newcomers){.reactor = r, .timer.fn = on_timer};
+    *s = (struct pending_conns){.reactor = r, .timer.fn = on_timer};
     list_init(&s->all);
 }
 
-bool newcomers_make_room(struct newcomers *s)
+bool pending_conns_make_room(struct pending_conns *s)
 {
     if (!oldest(s))
         return false;
@@ -36,22 +36,22 @@ bool newcomers_make_room(struct newcomers *s)
     return true;
 }
 
-void newcomer_came(struct newcomers *s, struct newcomer *x, struct wire_peer *p)
+void pending_conn_came(struct pending_conns *s, struct pending_conn *x, struct wire_peer *p)
 {
-    if (s->n == NEWCOMERS_MAX)
-        newcomers_make_room(s);
-    *x = (struct newcomer){.peer = p, .until_ns = io_now(s->reactor) + HELLO_TIMEOUT_NS};
-    p->newcomer = true;
+    if (s->n == PENDING_CONNS_MAX)
+        pending_conns_make_room(s);
+    *x = (struct pending_conn){.peer = p, .until_ns = io_now(s->reactor) + HELLO_TIMEOUT_NS};
+    p->pending_conn = true;
     if (s->n++ == 0)
         timer_set(s->reactor, &s->timer, x->until_ns);
     list_push_back(&s->all, &x->link);
 }
 
-void newcomer_left(struct newcomers *s, struct newcomer *x)
+void pending_conn_left(struct pending_conns *s, struct pending_conn *x)
 {
     if (!x->peer)
         return;
-    x->peer->newcomer = false;
+    x->peer->pending_conn = false;
     x->peer = NULL;
     list_remove(&x->link);
     if (--s->n == 0)
@@ -69,7 +69,7 @@ static void on_closed(struct conn *c, int err)
 {
 }
 
-void newcomer_refuse(struct conn *c)
+void pending_conn_refuse(struct conn *c)
 {
     static const struct conn_handler handler = {.on_data = on_data, .on_closed = on_closed};
     c->handler = &handler;

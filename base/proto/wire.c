@@ -25,7 +25,7 @@ static size_t frame_bound(const struct msg *m)
     case MSG_MISMATCH:
     case MSG_STATUS_REPLY:
     case MSG_REGIONS_REPLY:
-    case MSG_SPANS_REPLY:
+    case MSG_BLOCK_STATUS_REPLY:
     case MSG_PROBE:
     case MSG_PROBE_ACK:
         return sizeof(struct wire_header) + WIRE_BODY_MAX;
@@ -37,12 +37,12 @@ static size_t frame_bound(const struct msg *m)
 static_assert(sizeof(struct wire_value) + WIRE_ENTRY_MAX <= BODY_SCRATCH, "an entry's body is a small one");
 static_assert(sizeof(struct wire_history) <= BODY_SCRATCH, "a HISTORY's body is a small one");
 static_assert(sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <= BODY_SCRATCH, "a DATA's body is a small one");
-static_assert(sizeof(struct wire_image_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <= BODY_SCRATCH, "an IMAGE_REPLY's body is a small one");
+static_assert(sizeof(struct wire_blocks_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <= BODY_SCRATCH, "a BLOCKS_REPLY's body is a small one");
 
 /* Blocks that belong to no entry follow such a message. */
 static bool carries_blocks(uint16_t type)
 {
-    return type == MSG_DATA || type == MSG_IMAGE_REPLY;
+    return type == MSG_DATA || type == MSG_BLOCKS_REPLY;
 }
 
 static void send_frame(struct conn *c, const struct msg *m, uint8_t *to, const struct segment *payload, unsigned n_payload, uint32_t payload_len)
@@ -114,7 +114,7 @@ static void deliver(struct wire_peer *p)
     drop_message(p);
 }
 
-/* Decodes the body that begins at data. A DATA's or an IMAGE_REPLY's body is kept until its payload has come, since the message points into it. */
+/* Decodes the body that begins at data. A DATA's or a BLOCKS_REPLY's body is kept until its payload has come, since the message points into it. */
 static const char *take_body(struct wire_peer *p, const uint8_t *data, uint8_t scratch[BODY_SCRATCH])
 {
     const struct wire_header *h = &p->header;
@@ -152,7 +152,7 @@ static size_t take_some(struct wire_peer *p, const uint8_t *data, size_t len, bo
             return 0;
         memcpy(h, data, sizeof *h);
         const char *why = wire_check_header(h);
-        if (!why && p->newcomer && (h->payload_len || h->body_len > BODY_SCRATCH))
+        if (!why && p->pending_conn && (h->payload_len || h->body_len > BODY_SCRATCH))
             why = "a long message from somebody who did not say HELLO";
         if (why)
             violated(p, why);
@@ -233,7 +233,7 @@ static void peer_init(struct wire_peer *p, const struct wire_handler *h, void *u
 {
     p->handler = h;
     p->user = user;
-    p->have_header = p->paused = p->closing = p->refusing = p->newcomer = false;
+    p->have_header = p->paused = p->closing = p->refusing = p->pending_conn = false;
     p->body = p->payload = NULL;
     p->violation = NULL;
     p->msg.type = 0;

@@ -18,28 +18,28 @@
 #define CACHE_LINE 64
 #define RETRY_NS NS_PER_MS /* a full queue: the reader has not come by yet */
 
-struct mail_queue {
+struct msg_queue_push {
     _Alignas(CACHE_LINE) atomic_uint head; /* the reader's: those before it are taken */
     _Alignas(CACHE_LINE) atomic_uint tail; /* the writer's: those before it are there */
     struct reactor_msg *slot[SLOTS];
     /* the writer's alone */
     struct list waiting;
     struct timer retry;
-    struct ureq bell;
+    struct ureq doorbell;
     struct uring *from, *to;
 };
 
-struct mail {
+struct msg_queue {
     unsigned n;
-    struct mail_queue *queue; /* [from * n + to] */
+    struct msg_queue_push *queue; /* [from * n + to] */
 };
 
-static struct mail_queue *queue_of(struct mail *m, const struct uring *from, const struct uring *to)
+static struct msg_queue_push *queue_of(struct msg_queue *m, const struct uring *from, const struct uring *to)
 {
     return &m->queue[from->reactor.index * m->n + to->reactor.index];
 }
 
-static bool queue_put(struct mail_queue *q, struct reactor_msg *m)
+static bool queue_put(struct msg_queue_push *q, struct reactor_msg *m)
 {
     unsigned tail = atomic_load_explicit(&q->tail, memory_order_relaxed);
     if (tail - atomic_load_explicit(&q->head, memory_order_acquire) == SLOTS)
@@ -49,7 +49,7 @@ static bool queue_put(struct mail_queue *q, struct reactor_msg *m)
     return true;
 }
 
-static struct reactor_msg *queue_take(struct mail_queue *q)
+static struct reactor_msg *queue_take(struct msg_queue_push *q)
 {
     unsigned head = atomic_load_explicit(&q->head, memory_order_relaxed);
     if (head == atomic_load_explicit(&q->tail, memory_order_acquire))
@@ -60,7 +60,7 @@ static struct reactor_msg *queue_take(struct mail_queue *q)
 }
 
 /* What the queue has is the reader's, who may free it at once: a message leaves the list first. */
-static void put_waiting(struct mail_queue *q)
+static void put_waiting(struct msg_queue_push *q)
 {
     for (struct list *l; (l = list_pop_front(&q->waiting));)
         if (!queue_put(q, container_of(l, struct reactor_msg, link))) {
@@ -74,58 +74,58 @@ static void put_waiting(struct mail_queue *q)
 static void ring_event(struct uring *to)
 {
     uint64_t one = 1;
-    while (write(to->mail_event, &one, sizeof one) < 0 && errno == EINTR)
+    while (write(to->msg_queue_event, &one, sizeof one) < 0 && errno == EINTR)
         ;
 }
 
-/* True: nobody has rung since it last looked. The exchange and the one in uring_mail_take() make what was put before seen after. */
+/* True: nobody has rung since it last looked. The exchange and the one in uring_msg_queue_take() make what was put before seen after. */
 static bool must_ring(struct uring *to)
 {
-    return !atomic_exchange(&to->mail_came, true);
+    return !atomic_exchange(&to->msg_came, true);
 }
 
-static void on_rung(struct ureq *bell, int res, unsigned flags)
+static void on_rung(struct ureq *doorbell, int res, unsigned flags)
 {
-    struct mail_queue *q = container_of(bell, struct mail_queue, bell);
+    struct msg_queue_push *q = container_of(doorbell, struct msg_queue_push, doorbell);
     if (res < 0 && !q->from->draining)
         ring_event(q->to);
 }
 
-static void ring(struct mail_queue *q)
+static void ring(struct msg_queue_push *q)
 {
     if (!must_ring(q->to))
         return;
-    struct io_uring_sqe *sqe = uring_sqe(q->from, &q->bell);
-    io_uring_prep_msg_ring(sqe, q->to->ring.ring_fd, 0, URING_MAIL, 0);
-    uring_sqe_set(sqe, &q->bell);
+    struct io_uring_sqe *sqe = uring_sqe(q->from, &q->doorbell);
+    io_uring_prep_msg_ring(sqe, q->to->ring.ring_fd, 0, URING_MSG_QUEUE, 0);
+    uring_sqe_set(sqe, &q->doorbell);
 }
 
 static void event_arm(struct uring *u)
 {
-    struct io_uring_sqe *sqe = uring_sqe(u, &u->mail_req);
-    io_uring_prep_read(sqe, u->mail_event, &u->mail_count, sizeof u->mail_count, 0);
-    uring_sqe_set(sqe, &u->mail_req);
+    struct io_uring_sqe *sqe = uring_sqe(u, &u->msg_queue_req);
+    io_uring_prep_read(sqe, u->msg_queue_event, &u->msg_count, sizeof u->msg_count, 0);
+    uring_sqe_set(sqe, &u->msg_queue_req);
 }
 
 static void on_event(struct ureq *q, int res, unsigned flags)
 {
-    struct uring *u = container_of(q, struct uring, mail_req);
+    struct uring *u = container_of(q, struct uring, msg_queue_req);
     if (u->draining)
         return;
     event_arm(u);
-    uring_mail_take(u);
+    uring_msg_queue_take(u);
 }
 
 /* ---- posting and taking ---- */
 
-static void retry_later(struct mail_queue *q)
+static void retry_later(struct msg_queue_push *q)
 {
     uring_timer_set(&q->from->reactor, &q->retry, uring_now(&q->from->reactor) + RETRY_NS);
 }
 
 static void on_retry(struct timer *t)
 {
-    struct mail_queue *q = container_of(t, struct mail_queue, retry);
+    struct msg_queue_push *q = container_of(t, struct msg_queue_push, retry);
     put_waiting(q);
     if (!list_empty(&q->waiting))
         retry_later(q);
@@ -134,8 +134,8 @@ static void on_retry(struct timer *t)
 
 void uring_post(struct reactor *from, struct reactor *to, struct reactor_msg *m)
 {
-    assert(from != to && uring_of(from)->mail && uring_of(from)->mail == uring_of(to)->mail);
-    struct mail_queue *q = queue_of(uring_of(from)->mail, uring_of(from), uring_of(to));
+    assert(from != to && uring_of(from)->msg_queue && uring_of(from)->msg_queue == uring_of(to)->msg_queue);
+    struct msg_queue_push *q = queue_of(uring_of(from)->msg_queue, uring_of(from), uring_of(to));
     if (list_empty(&q->waiting) && queue_put(q, m)) {
         ring(q);
         return;
@@ -148,11 +148,11 @@ void uring_post(struct reactor *from, struct reactor *to, struct reactor_msg *m)
 /* A full queue does not mean that its reader is awake: the bell for it may be an entry that this ring never submitted. */
 void uring_post_at_once(struct uring *from, struct uring *to, struct reactor_msg *m)
 {
-    struct mail_queue *q = queue_of(from->mail, from, to);
+    struct msg_queue_push *q = queue_of(from->msg_queue, from, to);
     list_push_back(&q->waiting, &m->link);
     for (;;) {
         put_waiting(q);
-        atomic_store(&to->mail_came, true);
+        atomic_store(&to->msg_came, true);
         ring_event(to);
         if (list_empty(&q->waiting))
             return;
@@ -160,13 +160,13 @@ void uring_post_at_once(struct uring *from, struct uring *to, struct reactor_msg
     }
 }
 
-void uring_mail_take(struct uring *u)
+void uring_msg_queue_take(struct uring *u)
 {
     if (u->draining)
         return;
-    (void)atomic_exchange(&u->mail_came, false);
-    for (unsigned i = 0; i < u->mail->n; i++) {
-        struct mail_queue *q = &u->mail->queue[i * u->mail->n + u->reactor.index];
+    (void)atomic_exchange(&u->msg_came, false);
+    for (unsigned i = 0; i < u->msg_queue->n; i++) {
+        struct msg_queue_push *q = &u->msg_queue->queue[i * u->msg_queue->n + u->reactor.index];
         /* No more than were there: an answer to an answer is for another turn. */
         unsigned n = atomic_load_explicit(&q->tail, memory_order_acquire) - atomic_load_explicit(&q->head, memory_order_relaxed);
         for (struct reactor_msg *m; n > 0 && (m = queue_take(q)); n--)
@@ -176,10 +176,10 @@ void uring_mail_take(struct uring *u)
 
 /* ---- beginning and end ---- */
 
-int uring_mail_new(struct uring **rings, unsigned n, struct mail **ret)
+int uring_msg_queue_new(struct uring **rings, unsigned n, struct msg_queue **ret)
 {
-    struct mail *m = calloc(1, sizeof *m);
-    struct mail_queue *queue = aligned_alloc(CACHE_LINE, n * n * sizeof *queue);
+    struct msg_queue *m = calloc(1, sizeof *m);
+    struct msg_queue_push *queue = aligned_alloc(CACHE_LINE, n * n * sizeof *queue);
     if (!m || !queue) {
         free(m);
         free(queue);
@@ -189,20 +189,20 @@ int uring_mail_new(struct uring **rings, unsigned n, struct mail **ret)
     m->n = n;
     m->queue = queue;
     for (unsigned i = 0; i < n * n; i++) {
-        struct mail_queue *q = &queue[i];
+        struct msg_queue_push *q = &queue[i];
         list_init(&q->waiting);
         q->retry.fn = on_retry;
-        q->bell.fn = on_rung;
+        q->doorbell.fn = on_rung;
         q->from = rings[i / n];
         q->to = rings[i % n];
     }
     for (unsigned i = 0; i < n; i++)
-        rings[i]->mail = m;
+        rings[i]->msg_queue = m;
     *ret = m;
     return 0;
 }
 
-void uring_mail_free(struct mail *m)
+void uring_msg_queue_free(struct msg_queue *m)
 {
     if (!m)
         return;
@@ -210,18 +210,18 @@ void uring_mail_free(struct mail *m)
     free(m);
 }
 
-int uring_mail_open(struct uring *u)
+int uring_msg_queue_open(struct uring *u)
 {
-    u->mail_event = eventfd(0, EFD_CLOEXEC);
-    if (u->mail_event < 0)
+    u->msg_queue_event = eventfd(0, EFD_CLOEXEC);
+    if (u->msg_queue_event < 0)
         return -errno;
-    u->mail_req.fn = on_event;
+    u->msg_queue_req.fn = on_event;
     event_arm(u);
     return 0;
 }
 
 /* What nobody will take: connections are closed, other messages are their owners'. */
-static void drop(struct mail_queue *q)
+static void drop(struct msg_queue_push *q)
 {
     for (struct list *l; (l = list_pop_front(&q->waiting));)
         uring_conn_drop_moved(container_of(l, struct reactor_msg, link));
@@ -229,13 +229,13 @@ static void drop(struct mail_queue *q)
         uring_conn_drop_moved(m);
 }
 
-void uring_mail_close(struct uring *u)
+void uring_msg_queue_close(struct uring *u)
 {
-    if (!u->mail)
+    if (!u->msg_queue)
         return;
-    for (unsigned i = 0; i < u->mail->n; i++)
-        drop(&u->mail->queue[i * u->mail->n + u->reactor.index]);
-    if (u->mail_event >= 0)
-        close(u->mail_event);
-    u->mail_event = -1;
+    for (unsigned i = 0; i < u->msg_queue->n; i++)
+        drop(&u->msg_queue->queue[i * u->msg_queue->n + u->reactor.index]);
+    if (u->msg_queue_event >= 0)
+        close(u->msg_queue_event);
+    u->msg_queue_event = -1;
 }

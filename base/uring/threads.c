@@ -13,22 +13,22 @@
 #include "base/io/error.h"
 #include "base/util/log.h"
 
-enum order { ORDER_NONE, ORDER_OPEN, ORDER_CALL, ORDER_RUN, ORDER_FREE };
+enum command { COMMAND_NONE, COMMAND_OPEN, COMMAND_CALL, COMMAND_RUN, COMMAND_FREE };
 
-struct member {
-    struct uring_team *team;
+struct worker {
+    struct uring_pool *pool;
     unsigned index;
     pthread_t thread;
     struct uring *ring;
-    enum order order; /* under the team's lock */
+    enum command command; /* under the team's lock */
     struct reactor_msg stop;
 };
 
-struct uring_team {
+struct uring_pool {
     unsigned n;
     struct uring_options options;
-    struct member member[REACTORS_MAX];
-    struct mail *mail;
+    struct worker worker[REACTORS_MAX];
+    struct msg_queue *msg_queue;
     pthread_mutex_t lock;
     pthread_cond_t change;
     /* of the order under way */
@@ -40,10 +40,10 @@ struct uring_team {
 
 /* ---- what a member does ---- */
 
-static int open_ring(struct member *m)
+static int open_ring(struct worker *m)
 {
     struct reactor *r;
-    int err = uring_reactor_new(&m->team->options, &r, &m->team->why);
+    int err = uring_reactor_new(&m->pool->options, &r, &m->pool->why);
     if (err < 0)
         return err;
     r->index = m->index;
@@ -51,7 +51,7 @@ static int open_ring(struct member *m)
     return 0;
 }
 
-static int run_ring(struct member *m)
+static int run_ring(struct worker *m)
 {
     int err = uring_reactor_run(&m->ring->reactor);
     if (err < 0 && m->index > 0) {
@@ -62,22 +62,22 @@ static int run_ring(struct member *m)
     return err;
 }
 
-static int carry_out(struct member *m, enum order order)
+static int carry_out(struct worker *m, enum command command)
 {
-    switch (order) {
-    case ORDER_OPEN:
+    switch (command) {
+    case COMMAND_OPEN:
         return open_ring(m);
-    case ORDER_CALL:
-        return m->team->fn(m->team->user, m->index);
-    case ORDER_RUN:
+    case COMMAND_CALL:
+        return m->pool->fn(m->pool->user, m->index);
+    case COMMAND_RUN:
         return run_ring(m);
-    case ORDER_FREE:
+    case COMMAND_FREE:
         if (m->ring) {
-            uring_mail_close(m->ring);
+            uring_msg_queue_close(m->ring);
             uring_reactor_free(&m->ring->reactor);
         }
         return 0;
-    case ORDER_NONE:
+    case COMMAND_NONE:
         break;
     }
     return 0;
@@ -85,20 +85,20 @@ static int carry_out(struct member *m, enum order order)
 
 static void *member_thread(void *arg)
 {
-    struct member *m = arg;
-    struct uring_team *t = m->team;
+    struct worker *m = arg;
+    struct uring_pool *t = m->pool;
     char name[16];
     snprintf(name, sizeof name, "qbd-%u", m->index);
     pthread_setname_np(pthread_self(), name);
-    for (enum order order = ORDER_NONE; order != ORDER_FREE;) {
+    for (enum command command = COMMAND_NONE; command != COMMAND_FREE;) {
         pthread_mutex_lock(&t->lock);
-        while (m->order == ORDER_NONE)
+        while (m->command == COMMAND_NONE)
             pthread_cond_wait(&t->change, &t->lock);
-        order = m->order;
+        command = m->command;
         pthread_mutex_unlock(&t->lock);
-        int result = carry_out(m, order);
+        int result = carry_out(m, command);
         pthread_mutex_lock(&t->lock);
-        m->order = ORDER_NONE;
+        m->command = COMMAND_NONE;
         t->result = result;
         pthread_cond_broadcast(&t->change);
         pthread_mutex_unlock(&t->lock);
@@ -108,35 +108,35 @@ static void *member_thread(void *arg)
 
 /* ---- orders ---- */
 
-static void give(struct member *m, enum order order)
+static void give(struct worker *m, enum command command)
 {
-    pthread_mutex_lock(&m->team->lock);
-    m->order = order;
-    pthread_cond_broadcast(&m->team->change);
-    pthread_mutex_unlock(&m->team->lock);
+    pthread_mutex_lock(&m->pool->lock);
+    m->command = command;
+    pthread_cond_broadcast(&m->pool->change);
+    pthread_mutex_unlock(&m->pool->lock);
 }
 
-static int wait_for(struct member *m)
+static int wait_for(struct worker *m)
 {
-    struct uring_team *t = m->team;
+    struct uring_pool *t = m->pool;
     pthread_mutex_lock(&t->lock);
-    while (m->order != ORDER_NONE)
+    while (m->command != COMMAND_NONE)
         pthread_cond_wait(&t->change, &t->lock);
     int result = t->result;
     pthread_mutex_unlock(&t->lock);
     return result;
 }
 
-static int order_one(struct member *m, enum order order)
+static int command_one(struct worker *m, enum command command)
 {
     if (m->index == 0)
-        return carry_out(m, order);
-    give(m, order);
+        return carry_out(m, command);
+    give(m, command);
     return wait_for(m);
 }
 
 /* Signals are the first's: it takes them through its ring. */
-static int start_thread(struct member *m)
+static int start_thread(struct worker *m)
 {
     sigset_t all, before;
     sigfillset(&all);
@@ -146,25 +146,25 @@ static int start_thread(struct member *m)
     return err;
 }
 
-static int open_mail(void *user, unsigned i)
+static int open_msg_queue(void *user, unsigned i)
 {
-    struct uring_team *t = user;
-    return uring_mail_open(t->member[i].ring);
+    struct uring_pool *t = user;
+    return uring_msg_queue_open(t->worker[i].ring);
 }
 
-static int introduce(struct uring_team *t)
+static int introduce(struct uring_pool *t)
 {
     struct uring *rings[REACTORS_MAX];
     for (unsigned i = 0; i < t->n; i++)
-        rings[i] = t->member[i].ring;
-    int err = uring_mail_new(rings, t->n, &t->mail);
-    return err < 0 ? err : uring_team_each(t, open_mail, t);
+        rings[i] = t->worker[i].ring;
+    int err = uring_msg_queue_new(rings, t->n, &t->msg_queue);
+    return err < 0 ? err : uring_pool_each(t, open_msg_queue, t);
 }
 
-int uring_team_new(unsigned n, const struct uring_options *opt, struct uring_team **ret, const char **ret_why)
+int uring_pool_new(unsigned n, const struct uring_options *opt, struct uring_pool **ret, const char **ret_why)
 {
     assert(n >= 1 && n <= REACTORS_MAX);
-    struct uring_team *t = calloc(1, sizeof *t);
+    struct uring_pool *t = calloc(1, sizeof *t);
     int err = t ? 0 : -ENOMEM;
     *ret_why = "out of memory";
     if (err)
@@ -173,8 +173,8 @@ int uring_team_new(unsigned n, const struct uring_options *opt, struct uring_tea
     pthread_mutex_init(&t->lock, NULL);
     pthread_cond_init(&t->change, NULL);
     for (unsigned i = 0; i < n && !err; i++) {
-        struct member *m = &t->member[i];
-        m->team = t;
+        struct worker *m = &t->worker[i];
+        m->pool = t;
         m->index = i;
         if (i > 0)
             err = start_thread(m);
@@ -183,7 +183,7 @@ int uring_team_new(unsigned n, const struct uring_options *opt, struct uring_tea
             break;
         }
         t->n = i + 1;
-        err = order_one(m, ORDER_OPEN);
+        err = command_one(m, COMMAND_OPEN);
     }
     if (!err && n > 1) {
         err = introduce(t);
@@ -191,60 +191,60 @@ int uring_team_new(unsigned n, const struct uring_options *opt, struct uring_tea
     }
     if (err) {
         *ret_why = t->why;
-        uring_team_free(t);
+        uring_pool_free(t);
         return err;
     }
     *ret = t;
     return 0;
 }
 
-struct reactor *uring_team_reactor(struct uring_team *t, unsigned i)
+struct reactor *uring_pool_reactor(struct uring_pool *t, unsigned i)
 {
     assert(i < t->n);
-    return &t->member[i].ring->reactor;
+    return &t->worker[i].ring->reactor;
 }
 
-int uring_team_each(struct uring_team *t, int (*fn)(void *user, unsigned i), void *user)
+int uring_pool_each(struct uring_pool *t, int (*fn)(void *user, unsigned i), void *user)
 {
     int result = 0;
     t->fn = fn;
     t->user = user;
     for (unsigned i = 0; i < t->n && !result; i++)
-        result = order_one(&t->member[i], ORDER_CALL);
+        result = command_one(&t->worker[i], COMMAND_CALL);
     return result;
 }
 
 static void on_stop(struct reactor_msg *msg)
 {
-    container_of(msg, struct member, stop)->ring->reactor.stopping = true;
+    container_of(msg, struct worker, stop)->ring->reactor.stopping = true;
 }
 
-int uring_team_run(struct uring_team *t)
+int uring_pool_run(struct uring_pool *t)
 {
     for (unsigned i = 1; i < t->n; i++) {
-        t->member[i].ring->reactor.stopping = false;
-        give(&t->member[i], ORDER_RUN);
+        t->worker[i].ring->reactor.stopping = false;
+        give(&t->worker[i], COMMAND_RUN);
     }
-    int result = carry_out(&t->member[0], ORDER_RUN);
+    int result = carry_out(&t->worker[0], COMMAND_RUN);
     for (unsigned i = 1; i < t->n; i++) {
-        t->member[i].stop.fn = on_stop;
-        uring_post_at_once(t->member[0].ring, t->member[i].ring, &t->member[i].stop);
-        wait_for(&t->member[i]);
+        t->worker[i].stop.fn = on_stop;
+        uring_post_at_once(t->worker[0].ring, t->worker[i].ring, &t->worker[i].stop);
+        wait_for(&t->worker[i]);
     }
     return result;
 }
 
-void uring_team_free(struct uring_team *t)
+void uring_pool_free(struct uring_pool *t)
 {
     if (!t)
         return;
     for (unsigned i = t->n; i-- > 0;) {
-        struct member *m = &t->member[i];
-        order_one(m, ORDER_FREE);
+        struct worker *m = &t->worker[i];
+        command_one(m, COMMAND_FREE);
         if (i > 0)
             pthread_join(m->thread, NULL);
     }
-    uring_mail_free(t->mail);
+    uring_msg_queue_free(t->msg_queue);
     pthread_mutex_destroy(&t->lock);
     pthread_cond_destroy(&t->change);
     free(t);

@@ -6,7 +6,7 @@
  * Flags of the ring: SINGLE_ISSUER, since one thread owns it; DEFER_TASKRUN, so that completions are worked off when we
  * ask for them and never interrupt a turn; TASKRUN_FLAG, so that spinning sees in memory that there is such work.
  *
- * What always holds: no callback runs from inside one of io.h's calls, only from run_turn(). */
+ * What always holds: no callback runs from inside one of io.h's calls, only from run_iteration(). */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -143,8 +143,8 @@ struct io_uring_sqe *uring_sqe_op(struct uring *u, struct io_op *op)
 
 static void handle(struct uring *u, struct uring_cqe cqe)
 {
-    if (cqe.user_data == URING_MAIL) {
-        uring_mail_take(u);
+    if (cqe.user_data == URING_MSG_QUEUE) {
+        uring_msg_queue_take(u);
         return;
     }
     assert(u->in_flight > 0);
@@ -249,18 +249,18 @@ static int enter(struct uring *u)
     return r < 0 ? r : 0;
 }
 
-static void run_turn(struct uring *u)
+static void run_iteration(struct uring *u)
 {
-    u->reactor.turn_ns = uring_now(&u->reactor);
+    u->reactor.iteration_ns = uring_now(&u->reactor);
     uring_conns_ready(u);
     handle_completions(u);
     if (u->timers.n)
-        timer_heap_run(&u->timers, u->reactor.turn_ns); /* what came due meanwhile fires in the next turn, which then comes at once */
-    for (struct turn_hook *h = u->reactor.hooks; h; h = h->next)
+        timer_heap_run(&u->timers, u->reactor.iteration_ns); /* what came due meanwhile fires in the next turn, which then comes at once */
+    for (struct iteration_hook *h = u->reactor.hooks; h; h = h->next)
         h->fn(h);
     uring_conns_kick(u);
-    if (u->reactor.turn_ns >= u->settle_ns) {
-        u->settle_ns = u->reactor.turn_ns + NS_PER_S;
+    if (u->reactor.iteration_ns >= u->settle_ns) {
+        u->settle_ns = u->reactor.iteration_ns + NS_PER_S;
         arena_settle(u->reactor.arena);
     }
 }
@@ -270,7 +270,7 @@ int uring_reactor_run(struct reactor *r)
     struct uring *u = uring_of(r);
     /* A turn comes first: what was queued before the start is sent by it. */
     for (;;) {
-        run_turn(u);
+        run_iteration(u);
         if (r->stopping)
             return 0;
         int err = enter(u);
@@ -458,7 +458,7 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
     arena_use_huge_pages(u->reactor.arena);
     u->spin.max_ns = (uint64_t)opt->spin_us * 1000;
     u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
-    u->jobs_event = u->mail_event = -1;
+    u->jobs_event = u->msg_queue_event = -1;
     pthread_mutex_init(&u->jobs_lock, NULL);
     timer_heap_init(&u->timers);
     struct list *lists[] = {&u->conns, &u->listeners, &u->ready, &u->ready_now, &u->dirty, &u->signals, &u->jobs, &u->jobs_done, &u->lookups};

@@ -1,7 +1,7 @@
 /* What the parts of the io_uring reactor share. Only uring*.c include this.
  *
  * user_data of a submission is a pointer to a struct ureq, or to a struct io_op with bit 0 set, or 0 for what nobody waits for;
- * URING_MAIL is a completion that another ring has put there. */
+ * URING_MSG_QUEUE is a completion that another ring has put there. */
 #ifndef QBD_BASE_URING_URING_INTERNAL_H
 #define QBD_BASE_URING_URING_INTERNAL_H
 
@@ -70,11 +70,11 @@ struct uring {
     struct ureq jobs_req;
     atomic_bool jobs_cancel;
     struct list lookups;   /* whose results nobody has yet */
-    struct mail *mail;     /* of the process; NULL: there is no other reactor */
-    atomic_bool mail_came; /* the owner was told, and has not looked yet */
-    int mail_event;        /* eventfd: the bell where rings cannot write to each other */
-    uint64_t mail_count;
-    struct ureq mail_req;
+    struct msg_queue *msg_queue;     /* of the process; NULL: there is no other reactor */
+    atomic_bool msg_came; /* the owner was told, and has not looked yet */
+    int msg_queue_event;        /* eventfd: the bell where rings cannot write to each other */
+    uint64_t msg_count;
+    struct ureq msg_queue_req;
     atomic_ulong dev_ops; /* device operations begun: how helper threads see that the disk is in use */
 };
 
@@ -92,18 +92,18 @@ static inline void uring_sqe_set(struct io_uring_sqe *sqe, struct ureq *q)
     sqe->user_data = (uintptr_t)q;
 }
 
-#define URING_MAIL UINT64_C(2) /* no pointer: bit 0 is clear, and nothing lives there */
+#define URING_MSG_QUEUE UINT64_C(2) /* no pointer: bit 0 is clear, and nothing lives there */
 
 uint64_t uring_now(struct reactor *r);
 void uring_timer_set(struct reactor *r, struct timer *t, uint64_t at_ns);
 void uring_timer_cancel(struct reactor *r, struct timer *t);
 
 /* base/uring/msg_queue.c */
-MUST_USE int uring_mail_new(struct uring **rings, unsigned n, struct mail **ret); /* once all rings are there, before any runs */
-void uring_mail_free(struct mail *m);
-MUST_USE int uring_mail_open(struct uring *u); /* by its own thread: it can be told from now on */
-void uring_mail_close(struct uring *u);        /* when none of the rings runs any more */
-void uring_mail_take(struct uring *u);
+MUST_USE int uring_msg_queue_new(struct uring **rings, unsigned n, struct msg_queue **ret); /* once all rings are there, before any runs */
+void uring_msg_queue_free(struct msg_queue *m);
+MUST_USE int uring_msg_queue_open(struct uring *u); /* by its own thread: it can be told from now on */
+void uring_msg_queue_close(struct uring *u);        /* when none of the rings runs any more */
+void uring_msg_queue_take(struct uring *u);
 void uring_post(struct reactor *from, struct reactor *to, struct reactor_msg *m);
 /* The same from a thread whose ring does not run: nothing is submitted. */
 void uring_post_at_once(struct uring *from, struct uring *to, struct reactor_msg *m);

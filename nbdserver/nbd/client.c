@@ -235,19 +235,19 @@ static bool take_content(struct nbd_link *l, struct export_request *r, uint64_t 
 static bool take_extents(struct nbd_link *l, struct export_request *r, const uint8_t *data, uint32_t len)
 {
     struct nbd_extent e;
-    if (r->op != EXPORT_SPANS)
+    if (r->op != EXPORT_BLOCK_STATUS)
         return false;
-    struct export_span *spans = (struct export_span *)(void *)r->data[0]->data;
+    struct export_extent *block_status = (struct export_extent *)(void *)r->data[0]->data;
     uint64_t left = r->length;
     uint32_t n = 0;
     for (size_t at = sizeof(struct nbd_block_status); at + sizeof e <= len && n < r->most && left > 0; at += sizeof e) {
         memcpy(&e, data + at, sizeof e);
         if (e.length == 0)
             return false;
-        spans[n] = (struct export_span){be32toh(e.length) < left ? be32toh(e.length) : left, be32toh(e.status) & (SPAN_HOLE | SPAN_ZERO)};
-        left -= spans[n++].length;
+        block_status[n] = (struct export_extent){be32toh(e.length) < left ? be32toh(e.length) : left, be32toh(e.status) & (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO)};
+        left -= block_status[n++].length;
     }
-    r->n_spans = n;
+    r->n_status_extents = n;
     if (n > 0)
         answered(l, r, 0);
     return n > 0;
@@ -304,7 +304,7 @@ static bool take_result(struct nbd_link *l, uint64_t cookie, uint32_t error)
     struct export_request *r = find_sent(l, cookie);
     if (cookie == NBD_LIFE_COOKIE) {
         on_doubt(l, error);
-    } else if (!r || (error == NBD_SUCCESS && (r->op == EXPORT_READ || r->op == EXPORT_SPANS))) {
+    } else if (!r || (error == NBD_SUCCESS && (r->op == EXPORT_READ || r->op == EXPORT_BLOCK_STATUS))) {
         return false;
     } else if (error == NBD_EAGAIN && l->doubted) {
         drop_data(r);
@@ -485,7 +485,7 @@ void nbd_link_close(struct nbd_link *l)
 
 static const uint16_t commands[] = {
     [EXPORT_READ] = NBD_CMD_READ,   [EXPORT_WRITE] = NBD_CMD_WRITE,        [EXPORT_TRIM] = NBD_CMD_TRIM,   [EXPORT_ZERO] = NBD_CMD_WRITE_ZEROES,
-    [EXPORT_FLUSH] = NBD_CMD_FLUSH, [EXPORT_SPANS] = NBD_CMD_BLOCK_STATUS, [EXPORT_CACHE] = NBD_CMD_CACHE,
+    [EXPORT_FLUSH] = NBD_CMD_FLUSH, [EXPORT_BLOCK_STATUS] = NBD_CMD_BLOCK_STATUS, [EXPORT_CACHE] = NBD_CMD_CACHE,
 };
 
 static void send_part(struct nbd_link *l, struct export_request *r)
@@ -497,7 +497,7 @@ static void send_part(struct nbd_link *l, struct export_request *r)
     struct nbd_request_header h = {
         .magic = htobe32(NBD_REQUEST_MAGIC),
         .flags = htobe16((r->flags & EXPORT_FUA ? NBD_CMD_FLAG_FUA : 0) | (r->flags & EXPORT_NO_HOLE ? NBD_CMD_FLAG_NO_HOLE : 0) |
-                         (r->op == EXPORT_SPANS && r->most == 1 ? NBD_CMD_FLAG_REQ_ONE : 0)),
+                         (r->op == EXPORT_BLOCK_STATUS && r->most == 1 ? NBD_CMD_FLAG_REQ_ONE : 0)),
         .type = htobe16(commands[r->op]),
         .cookie = w->cookie,
         .offset = htobe64(r->offset + w->done_bytes),
@@ -512,7 +512,7 @@ static void send_part(struct nbd_link *l, struct export_request *r)
 
 void nbd_link_send(struct nbd_link *l, struct export_request *r)
 {
-    assert(l->state == NBD_LINK_UP && (r->op == EXPORT_WRITE || r->op == EXPORT_SPANS) == (r->n_pieces > 0));
+    assert(l->state == NBD_LINK_UP && (r->op == EXPORT_WRITE || r->op == EXPORT_BLOCK_STATUS) == (r->n_pieces > 0));
     *way_of(r) = (struct on_its_way){0};
     list_push_back(&l->sent, &r->link);
     if (!l->doubted)

@@ -75,7 +75,7 @@ void nbd_pause(struct nbd_conn *c, enum nbd_pause why)
     struct nbd_server *s = c->server;
     if (c->paused == 0 && c->state != NBD_CLOSED) {
         conn_recv_pause(c->conn, true);
-        uint64_t now = io_turn_now(s->reactor);
+        uint64_t now = io_iteration_now(s->reactor);
         c->alive_ns = now < s->stale_until_ns ? 0 : now;
         c->asked_ns = 0;
     }
@@ -88,7 +88,7 @@ void nbd_pause(struct nbd_conn *c, enum nbd_pause why)
  * the same blocks there. Elsewhere all is done, whenever that can be. */
 bool nbd_left_long_ago(const struct nbd_conn *c)
 {
-    return c->export->stands_by && io_turn_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
+    return c->export->stands_by && io_iteration_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
 }
 
 /* What waited in a socket may be old. Who has hung up since may have sent the same again elsewhere, and newer things
@@ -121,12 +121,12 @@ static void look_for_end(struct nbd_conn *c)
  * answers a reply with a reset. So whoever was held back for long is read again when a reply has brought none. */
 static bool is_in_doubt(const struct nbd_conn *c)
 {
-    return nbd_in_transmission(c) && !c->parting && io_turn_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
+    return nbd_in_transmission(c) && !c->parting && io_iteration_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
 }
 
 static void look_for_life(struct nbd_conn *c)
 {
-    uint64_t now = io_turn_now(c->server->reactor);
+    uint64_t now = io_iteration_now(c->server->reactor);
     if (c->relayed || c->asked_ns == 0 || now - c->asked_ns < NBD_LOOK_NS)
         return;
     c->alive_ns = now;
@@ -139,7 +139,7 @@ static void look_for_life(struct nbd_conn *c)
 void nbd_ask_standby(struct nbd_conn *c)
 {
     MARK("nbd: a standby is asked whether its client lives");
-    c->doubted_ns = io_turn_now(c->server->reactor);
+    c->doubted_ns = io_iteration_now(c->server->reactor);
     nbd_reply_error(c, &(struct nbd_header){.cookie = NBD_LIFE_COOKIE}, NBD_EAGAIN, "");
 }
 
@@ -172,7 +172,7 @@ void nbd_resume(struct nbd_conn *c, enum nbd_pause why)
     MARK("nbd: a client was held back for so long that it may have given up");
     c->paused = NBD_PAUSE_IN_DOUBT;
     if (c->asked_ns == 0) /* it waited for memory; whatever gave that back is about to answer its own requests, too */
-        c->asked_ns = io_turn_now(c->server->reactor);
+        c->asked_ns = io_iteration_now(c->server->reactor);
 }
 
 /* The end of a connection that is not read goes unnoticed. Requests that wait for it, here or at another front end, are
@@ -215,7 +215,7 @@ void nbd_after_send(struct nbd_conn *c)
 {
     count_unsent(c);
     if (c->asked_ns == 0)
-        c->asked_ns = io_turn_now(c->server->reactor);
+        c->asked_ns = io_iteration_now(c->server->reactor);
     if ((c->paused & NBD_PAUSE_UNSENT) || !has_too_much_unsent(c))
         return;
     uint64_t quarter = c->unsent_charge / 4;
@@ -434,7 +434,7 @@ static void on_timer(struct timer *t)
  * turn: whoever is stopped in his sleep wakes up with nothing. */
 static void note_standstill(struct nbd_server *s)
 {
-    uint64_t now = io_turn_now(s->reactor);
+    uint64_t now = io_iteration_now(s->reactor);
     if (s->due_ns && now > s->due_ns + NBD_STALE_NS - NBD_PULSE_NS)
         s->stale_until_ns = now + NBD_STALE_NS;
 }
@@ -442,7 +442,7 @@ static void note_standstill(struct nbd_server *s)
 static bool is_stale(struct nbd_server *s)
 {
     note_standstill(s);
-    return io_turn_now(s->reactor) < s->stale_until_ns;
+    return io_iteration_now(s->reactor) < s->stale_until_ns;
 }
 
 static size_t on_data(struct conn *conn, const uint8_t *data, size_t len)
@@ -655,14 +655,14 @@ static void end_shutdown(struct nbd_server *s)
 
 static void on_pulse(struct timer *t)
 {
-    /* on_turn does the rest */
+    /* on_iteration does the rest */
 }
 
-static void on_turn(struct turn_hook *h)
+static void on_iteration(struct iteration_hook *h)
 {
     struct nbd_server *s = container_of(h, struct nbd_server, hook);
     note_standstill(s);
-    s->due_ns = s->n_connections > 0 ? io_turn_now(s->reactor) + NBD_PULSE_NS : 0;
+    s->due_ns = s->n_connections > 0 ? io_iteration_now(s->reactor) + NBD_PULSE_NS : 0;
     if (s->due_ns && !s->pulse.heap_index)
         timer_set(s->reactor, &s->pulse, s->due_ns);
     serve_memory_waiters(s);
@@ -680,7 +680,7 @@ void nbd_server_init(struct nbd_server *s, struct reactor *r)
     s->attach_wait_ns = 30 * NS_PER_S;
     s->unsent_max_bytes = 64u << 20;
     s->in_flight_max = 1024;
-    s->hook.fn = on_turn;
+    s->hook.fn = on_iteration;
     s->stall_timer.fn = on_stall_timer;
     s->look_timer.fn = on_look_timer;
     s->pulse.fn = on_pulse;

@@ -50,7 +50,7 @@ struct nbd_server {
     uint64_t requests, errors; /* counters for status */
     void (*drained)(struct nbd_server *s);
     struct list memory_waiters; /* connections in the order in which they were stopped */
-    struct turn_hook hook;      /* gives memory to waiters once per turn; ends a shutdown */
+    struct iteration_hook hook;      /* gives memory to waiters once per turn; ends a shutdown */
     struct timer pulse;         /* while there are connections a turn comes at least this often, unless this process is stopped */
     uint64_t due_ns;            /* by when the next one is to come; 0: nobody is connected */
     uint64_t stale_until_ns;    /* until then what clients say may be old */

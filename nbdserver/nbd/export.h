@@ -11,14 +11,14 @@
 #include "base/util/list.h"
 #include "base/proto/msg.h"
 
-/* SPANS: which parts take room, and which read as zeroes. CACHE: they will be read soon. */
-enum export_op { EXPORT_READ, EXPORT_WRITE, EXPORT_TRIM, EXPORT_ZERO, EXPORT_FLUSH, EXPORT_SPANS, EXPORT_CACHE };
+/* BLOCK_STATUS: which parts take room, and which read as zeroes. CACHE: they will be read soon. */
+enum export_op { EXPORT_READ, EXPORT_WRITE, EXPORT_TRIM, EXPORT_ZERO, EXPORT_FLUSH, EXPORT_BLOCK_STATUS, EXPORT_CACHE };
 
 #define EXPORT_FUA 1u     /* no effect: every acknowledged write is durable */
 #define EXPORT_NO_HOLE 2u /* ZERO: keep the space */
 
-/* flags: enum span_flag. ZERO is true. */
-struct export_span {
+/* flags: enum status_extent_flag. ZERO is true. */
+struct export_extent {
     uint64_t length;
     uint64_t flags;
 };
@@ -49,9 +49,9 @@ struct export_request {
     struct buf *data[EXPORT_PIECES_MAX];
     uint32_t data_off[EXPORT_PIECES_MAX];
     uint32_t data_len[EXPORT_PIECES_MAX];
-    /* SPANS: data[0] is the only piece, a buffer of the NBD side with room for `most` struct export_span. The volume fills in n_spans of them, one at
+    /* BLOCK_STATUS: data[0] is the only piece, a buffer of the NBD side with room for `most` struct export_extent. The volume fills in n_status_extents of them, one at
      * least, from offset on without gaps and not beyond the range; they may end before it does. */
-    uint32_t most, n_spans;
+    uint32_t most, n_status_extents;
     /* result: 0, an errno of NBD's eight (EPERM, EIO, ENOMEM, EINVAL, ENOSPC, EOVERFLOW, ENOTSUP, ESHUTDOWN), positive, or EXPORT_IN_DOUBT */
     int error;
     void (*done)(struct export_request *r);

@@ -55,7 +55,7 @@ static bool has_share(const struct nbd_conn *c, uint32_t eighths)
 
 void nbd_share_take(struct nbd_conn *c, const struct nbd_header *h)
 {
-    uint64_t now = io_turn_now(c->server->reactor);
+    uint64_t now = io_iteration_now(c->server->reactor);
     c->in_flight++;
     c->load += load_of(h);
     c->submitted_ns = now;

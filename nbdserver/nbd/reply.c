@@ -193,17 +193,17 @@ static void check_pieces(const struct export_request *x)
 
 /* ---- BLOCK_STATUS ---- */
 
-static_assert(NBD_STATE_HOLE == (int)SPAN_HOLE && NBD_STATE_ZERO == (int)SPAN_ZERO, "flags go out as they are");
+static_assert(NBD_STATE_HOLE == (int)STATUS_EXTENT_HOLE && NBD_STATE_ZERO == (int)STATUS_EXTENT_ZERO, "flags go out as they are");
 
 /* "The server MUST return at least one status descriptor", each of "non-zero length"; and, here, none beyond what was
  * asked for. */
 static void check_extents(const struct export_request *x)
 {
-    const struct export_span *e = (const struct export_span *)(const void *)x->data[0]->data;
+    const struct export_extent *e = (const struct export_extent *)(const void *)x->data[0]->data;
     uint64_t sum = 0;
-    assert(x->n_spans >= 1 && x->n_spans <= x->most);
-    for (uint32_t i = 0; i < x->n_spans; i++) {
-        assert(e[i].length > 0 && e[i].flags <= (SPAN_HOLE | SPAN_ZERO));
+    assert(x->n_status_extents >= 1 && x->n_status_extents <= x->most);
+    for (uint32_t i = 0; i < x->n_status_extents; i++) {
+        assert(e[i].length > 0 && e[i].flags <= (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO));
         sum += e[i].length;
     }
     assert(sum <= x->length);
@@ -212,18 +212,18 @@ static void check_extents(const struct export_request *x)
 /* The export's list becomes the wire's in its own buffer: that is no longer. Returns its length. */
 static uint32_t encode_extents(const struct export_request *x, bool extended)
 {
-    static_assert(sizeof(struct nbd_extent_ext) <= sizeof(struct export_span) && sizeof(struct nbd_extent) <= sizeof(struct export_span),
+    static_assert(sizeof(struct nbd_extent_ext) <= sizeof(struct export_extent) && sizeof(struct nbd_extent) <= sizeof(struct export_extent),
                   "none is overwritten before it is read");
     uint8_t *bytes = x->data[0]->data;
     size_t size = extended ? sizeof(struct nbd_extent_ext) : sizeof(struct nbd_extent);
-    for (uint32_t i = 0; i < x->n_spans; i++) {
-        struct export_span s;
+    for (uint32_t i = 0; i < x->n_status_extents; i++) {
+        struct export_extent s;
         memcpy(&s, bytes + i * sizeof s, sizeof s);
         struct nbd_extent_ext e = {htobe64(s.length), htobe64(s.flags)};
         struct nbd_extent k = {htobe32((uint32_t)s.length), htobe32((uint32_t)s.flags)};
         memcpy(bytes + i * size, extended ? (void *)&e : (void *)&k, size);
     }
-    return (uint32_t)(x->n_spans * size);
+    return (uint32_t)(x->n_status_extents * size);
 }
 
 /* "When extended headers are in use, the extended reply chunk MUST be used". */
@@ -234,7 +234,7 @@ static void reply_extents(struct nbd_conn *c, const struct nbd_request *r)
     check_extents(&r->x);
     bool extended = c->agreed.extended_headers;
     uint32_t len = encode_extents(&r->x, extended);
-    struct nbd_block_status_ext first = {htobe32(NBD_BASE_ALLOCATION_ID), htobe32(r->x.n_spans)};
+    struct nbd_block_status_ext first = {htobe32(NBD_BASE_ALLOCATION_ID), htobe32(r->x.n_status_extents)};
     static_assert(offsetof(struct nbd_block_status_ext, context) == offsetof(struct nbd_block_status, context), "without the number it is the other one");
     add_chunk(c, &o, &r->header, extended ? NBD_REPLY_TYPE_BLOCK_STATUS_EXT : NBD_REPLY_TYPE_BLOCK_STATUS, NBD_REPLY_FLAG_DONE, &first,
               extended ? sizeof first : sizeof(struct nbd_block_status), len);

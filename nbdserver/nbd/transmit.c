@@ -21,7 +21,7 @@ static const struct command commands[] = {
     [NBD_CMD_TRIM] = {true, true, 0, NBD_EINVAL, EXPORT_TRIM},
     [NBD_CMD_CACHE] = {true, false, 0, NBD_EINVAL, EXPORT_CACHE},
     [NBD_CMD_WRITE_ZEROES] = {true, true, NBD_CMD_FLAG_NO_HOLE | NBD_CMD_FLAG_FAST_ZERO, NBD_ENOSPC, EXPORT_ZERO},
-    [NBD_CMD_BLOCK_STATUS] = {true, false, NBD_CMD_FLAG_REQ_ONE, NBD_EINVAL, EXPORT_SPANS},
+    [NBD_CMD_BLOCK_STATUS] = {true, false, NBD_CMD_FLAG_REQ_ONE, NBD_EINVAL, EXPORT_BLOCK_STATUS},
 };
 
 /* "The flag will trigger an NBD_EINVAL error unless the command documents an optional payload form". */
@@ -94,7 +94,7 @@ static void note_failure(const struct nbd_conn *c, const struct nbd_request *r)
     int error = r->x.error;
     if (error != EIO && error != ENOMEM && (error != ENOSPC || r->x.offset + r->x.length > c->export->size_bytes))
         return;
-    volume->failed_ns = io_turn_now(c->server->reactor);
+    volume->failed_ns = io_iteration_now(c->server->reactor);
     volume->failed_error = error;
 }
 
@@ -122,7 +122,7 @@ static void on_done(struct export_request *x)
 
 static void submit(struct nbd_conn *c, struct nbd_request *r)
 {
-    r->submitted_ns = io_turn_now(c->server->reactor);
+    r->submitted_ns = io_iteration_now(c->server->reactor);
     list_push_back(&c->requests, &r->link);
     nbd_share_take(c, &r->header);
     c->export->submit(c->export, &r->x); /* may be done, and c closed, when this returns */
@@ -178,7 +178,7 @@ static struct nbd_request *new_request(struct nbd_conn *c, const struct nbd_head
     r->x.offset = h->offset;
     r->x.length = h->length;
     r->x.n_pieces = 0;
-    r->x.n_spans = 0;
+    r->x.n_status_extents = 0;
     r->x.error = 0;
     r->x.done = on_done;
     r->x.user = NULL;
@@ -191,7 +191,7 @@ static struct nbd_request *new_request(struct nbd_conn *c, const struct nbd_head
 /* "If the client used the NBD_CMD_FLAG_REQ_ONE flag ..., then every reply chunk MUST contain exactly one descriptor". */
 static uint32_t extents_most(const struct nbd_header *h)
 {
-    return h->flags & NBD_CMD_FLAG_REQ_ONE ? 1 : SPANS_PER_MESSAGE;
+    return h->flags & NBD_CMD_FLAG_REQ_ONE ? 1 : STATUS_EXTENTS_PER_MESSAGE;
 }
 
 static uint32_t blocks_bytes(uint32_t off, uint32_t len)
@@ -205,7 +205,7 @@ static uint64_t memory_of(const struct nbd_header *h)
     if (h->type == NBD_CMD_READ || h->type == NBD_CMD_WRITE)
         return blocks_bytes((uint32_t)(h->offset % BLOCK_SIZE), (uint32_t)h->length);
     if (h->type == NBD_CMD_BLOCK_STATUS)
-        return blocks_bytes(0, extents_most(h) * (uint32_t)sizeof(struct export_span));
+        return blocks_bytes(0, extents_most(h) * (uint32_t)sizeof(struct export_extent));
     return 0;
 }
 
@@ -355,7 +355,7 @@ static void on_doubted(struct nbd_conn *c, const struct nbd_header *h)
 {
     if (h->type != NBD_CMD_FLUSH || h->cookie != NBD_LIFE_COOKIE) {
         refuse(c, h, NBD_EAGAIN, "not done: it may have been given up");
-    } else if (io_turn_now(c->server->reactor) - c->doubted_ns > NBD_STALE_NS) {
+    } else if (io_iteration_now(c->server->reactor) - c->doubted_ns > NBD_STALE_NS) {
         nbd_ask_standby(c);
     } else {
         c->doubted_ns = 0;
@@ -388,7 +388,7 @@ static void on_request(struct nbd_conn *c, const struct nbd_header *h)
         return;
     }
     c->header = *h;
-    c->header_ns = io_turn_now(c->server->reactor);
+    c->header_ns = io_iteration_now(c->server->reactor);
     c->state = NBD_ADMISSION;
     if (!nbd_admit(c))
         nbd_wait_for_memory(c);

@@ -1,4 +1,4 @@
-/* Requests that want to know or to have at hand, and move no data: SPANS and CACHE.
+/* Requests that want to know or to have at hand, and move no data: BLOCK_STATUS and CACHE.
  *
  * Both are questions to one replica under the watermark of a READ (nbdserver/volume/read.c). A replica tells of as much as it can in one
  * go, and the client asks on from there. */
@@ -24,37 +24,37 @@ static struct volume_op *op_ask(struct volume *v, struct export_request *r)
     return op;
 }
 
-/* ---- SPANS ---- */
+/* ---- BLOCK_STATUS ---- */
 
 /* In bytes, and of the request's range alone. */
-static void take_spans(struct export_request *r, const struct volume_read *read)
+static void take_block_status(struct export_request *r, const struct volume_read *read)
 {
-    struct export_span *to = (struct export_span *)(void *)r->data[0]->data;
+    struct export_extent *to = (struct export_extent *)(void *)r->data[0]->data;
     uint64_t at = r->offset, end = r->offset + r->length, block = read->block;
-    r->n_spans = 0;
-    for (uint32_t i = 0; i < read->n_spans && at < end; i++) {
-        block += read->span[i].nblocks;
+    r->n_status_extents = 0;
+    for (uint32_t i = 0; i < read->n_status_extents && at < end; i++) {
+        block += read->extent[i].nblocks;
         uint64_t stop = block * BLOCK_SIZE < end ? block * BLOCK_SIZE : end;
-        to[r->n_spans++] = (struct export_span){.length = stop - at, .flags = read->span[i].flags};
+        to[r->n_status_extents++] = (struct export_extent){.length = stop - at, .flags = read->extent[i].flags};
         at = stop;
     }
-    assert(r->n_spans > 0);
+    assert(r->n_status_extents > 0);
 }
 
-static void spans_done(struct volume_read *read, int error)
+static void block_status_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
     if (!error)
-        take_spans(op->request, read);
+        take_block_status(op->request, read);
     op_finish(op->group->volume, op, error);
 }
 
-void spans_submit(struct volume *v, struct export_request *r)
+void block_status_submit(struct volume *v, struct export_request *r)
 {
     struct volume_op *op = op_ask(v, r);
     uint64_t first = first_block(r), n = end_block(r) - first;
-    assert(r->most >= 1 && r->most <= SPANS_PER_MESSAGE && r->data[0]->cap >= r->most * sizeof(struct export_span));
-    volume_spans_start(op->group, &op->read, first, n < UINT32_MAX ? (uint32_t)n : UINT32_MAX, r->most, spans_done);
+    assert(r->most >= 1 && r->most <= STATUS_EXTENTS_PER_MESSAGE && r->data[0]->cap >= r->most * sizeof(struct export_extent));
+    volume_block_status_start(op->group, &op->read, first, n < UINT32_MAX ? (uint32_t)n : UINT32_MAX, r->most, block_status_done);
 }
 
 /* ---- CACHE ---- */

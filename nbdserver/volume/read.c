@@ -75,7 +75,7 @@ static uint32_t range_nblocks(const struct volume_read *r)
 
 static void read_timer_at(struct volume_group *g, uint64_t at)
 {
-    uint64_t soonest = io_turn_now(g->volume->reactor) + READ_TIMER_GRAIN_NS;
+    uint64_t soonest = io_iteration_now(g->volume->reactor) + READ_TIMER_GRAIN_NS;
     at = max_u64(at, soonest);
     if (g->read_timer_ns != 0 && g->read_timer_ns <= at)
         return;
@@ -176,7 +176,7 @@ static void read_try(struct volume_group *g, struct volume_read *r, uint64_t now
 
 static void read_begin(struct volume_group *g, struct volume_read *r, const struct volume_read *what)
 {
-    assert(what->nblocks > 0 && (what->ask == MSG_SPANS || what->nblocks <= ENTRY_MAX_BLOCKS));
+    assert(what->nblocks > 0 && (what->ask == MSG_BLOCK_STATUS || what->nblocks <= ENTRY_MAX_BLOCKS));
     *r = *what;
     r->group = g;
     r->active = true;
@@ -197,9 +197,9 @@ void volume_cache_start(struct volume_group *g, struct volume_read *r, uint64_t 
     read_begin(g, r, &(struct volume_read){.ask = MSG_CACHE, .block = block, .nblocks = nblocks, .done = done});
 }
 
-void volume_spans_start(struct volume_group *g, struct volume_read *r, uint64_t block, uint32_t nblocks, uint32_t most, void (*done)(struct volume_read *, int))
+void volume_block_status_start(struct volume_group *g, struct volume_read *r, uint64_t block, uint32_t nblocks, uint32_t most, void (*done)(struct volume_read *, int))
 {
-    read_begin(g, r, &(struct volume_read){.ask = MSG_SPANS, .block = block, .nblocks = nblocks, .most = most, .done = done});
+    read_begin(g, r, &(struct volume_read){.ask = MSG_BLOCK_STATUS, .block = block, .nblocks = nblocks, .most = most, .done = done});
 }
 
 static void read_detach_all(struct volume_read *r)
@@ -373,11 +373,11 @@ static void data_ok(struct volume_group *g, struct volume_read *r, uint32_t repl
 /* NULL, or what is wrong with an answer that says that all is well. */
 static const char *check_answer(const struct volume_read *r, const struct msg *m)
 {
-    if (r->ask == MSG_SPANS) {
+    if (r->ask == MSG_BLOCK_STATUS) {
         uint64_t n = 0;
-        for (uint32_t i = 0; m->type == MSG_SPANS_REPLY && i < m->u.spans.n; i++)
-            n += m->u.spans.span[i].nblocks;
-        return n > 0 && n <= r->nblocks && m->u.spans.n <= r->most && m->u.spans.block == r->block ? NULL : "spans of another range than was asked for";
+        for (uint32_t i = 0; m->type == MSG_BLOCK_STATUS_REPLY && i < m->u.block_status.n; i++)
+            n += m->u.block_status.extent[i].nblocks;
+        return n > 0 && n <= r->nblocks && m->u.block_status.n <= r->most && m->u.block_status.block == r->block ? NULL : "block status of another range than was asked for";
     }
     if (m->type != MSG_DATA || m->u.data.status != (r->ask == MSG_CACHE ? DATA_CACHED : DATA_OK))
         return "an answer to another question";
@@ -390,9 +390,9 @@ static void answer_ok(struct volume_group *g, struct volume_read *r, uint32_t re
         data_ok(g, r, replica, m, payload);
         return;
     }
-    if (r->ask == MSG_SPANS) {
-        r->span = m->u.spans.span;
-        r->n_spans = m->u.spans.n;
+    if (r->ask == MSG_BLOCK_STATUS) {
+        r->extent = m->u.block_status.extent;
+        r->n_status_extents = m->u.block_status.n;
     }
     read_end(r, 0);
 }
@@ -415,7 +415,7 @@ const char *read_answer(struct volume_group *g, uint32_t replica, const struct m
     uint64_t now = io_now(g->volume->reactor);
     struct volume_read *r = a->read;
     bool refused = m->type == MSG_NACK;
-    uint32_t status = refused ? DATA_BEHIND : m->type == MSG_DATA ? m->u.data.status : m->u.spans.status;
+    uint32_t status = refused ? DATA_BEHIND : m->type == MSG_DATA ? m->u.data.status : m->u.block_status.status;
     bool ok = status == DATA_OK || status == DATA_CACHED;
     if (ok) {
         const char *wrong = r ? check_answer(r, m) : NULL;

@@ -67,7 +67,7 @@ static void watch_link(struct volume *v, uint32_t i, uint64_t overdue, uint64_t 
         probe(v, i, now);
     /* A replica that catches up from its peers says so itself. */
     const struct proposer_replica *r = &v->group[0].proposer->replica[i];
-    if (r->acked >= overdue || r->needs_copy || r->stream == STREAM_BEHIND)
+    if (r->acked >= overdue || r->needs_resync || r->stream == STREAM_BEHIND)
         p->lagging_since_ns = 0;
     else if (p->lagging_since_ns == 0)
         p->lagging_since_ns = now - REPORT_STALL_NS;
@@ -126,7 +126,7 @@ static const char *wait_cause(const struct volume *v, const struct volume_client
     struct export_request *oldest = container_of(v->requests.next, struct export_request, link);
     if (request_reads_in_vain(oldest))
         return "no reachable replica has an intact copy of a requested block";
-    if (oldest->op == EXPORT_READ || oldest->op == EXPORT_SPANS || oldest->op == EXPORT_CACHE)
+    if (oldest->op == EXPORT_READ || oldest->op == EXPORT_BLOCK_STATUS || oldest->op == EXPORT_CACHE)
         return "the replicas do not answer reads";
     if (!list_empty(&g->inflight))
         return "no majority of the replicas acknowledges writes";

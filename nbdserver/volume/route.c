@@ -65,7 +65,7 @@ static uint32_t candidates(const struct volume_group *g, const struct volume_rea
     uint32_t all = 0, holders = 0;
     for (uint32_t i = 0; i < g->volume->n_links; i++) {
         const struct proposer_replica *pr = &g->proposer->replica[i];
-        if (r->tried >> i & 1 || pr->stream != STREAM_OPEN || pr->needs_copy || !replica_link_is_up(&g->volume->link[i]) ||
+        if (r->tried >> i & 1 || pr->stream != STREAM_OPEN || pr->needs_resync || !replica_link_is_up(&g->volume->link[i]) ||
             g->replica[i].n_outstanding >= READ_PER_LINK_MAX)
             continue;
         all |= 1u << i;

@@ -192,12 +192,12 @@ static void put_replica(struct json *j, const struct volume *v, uint32_t i)
     put_key_string(j, "link", link_name(l->state));
     put_key_string(j, "problem", l->problem);
     put_key_string(j, "stream", stream_name(pr->stream));
-    put(j, "\"needs_copy\":%s,\"voter\":%s,\"learner\":%s,\"retired\":%s,", json_bool(pr->needs_copy), json_bool(voter), json_bool(pr->learner && !voter),
+    put(j, "\"needs_resync\":%s,\"voter\":%s,\"learner\":%s,\"retired\":%s,", json_bool(pr->needs_resync), json_bool(voter), json_bool(pr->learner && !voter),
         json_bool(pr->retired));
     if (pr->learner && !voter)
         put_key_string(j, "learner_state",
                        pr->stream == STREAM_DOWN   ? "away"
-                       : pr->needs_copy            ? "copying"
+                       : pr->needs_resync            ? "resyncing"
                        : pr->stream != STREAM_OPEN ? "catching up"
                                                    : "complete");
     if (j->detail >= DETAIL_COUNTERS)

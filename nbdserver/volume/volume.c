@@ -82,7 +82,7 @@ void volume_group_step(struct volume_group *g, struct proposer_event ev)
 
 int group_propose(struct volume_group *g, struct entry *e)
 {
-    return proposer_submit(g->proposer, io_turn_now(g->volume->reactor), e, &g->sink);
+    return proposer_submit(g->proposer, io_iteration_now(g->volume->reactor), e, &g->sink);
 }
 
 static void group_give_session_entry(struct volume_group *g)
@@ -117,7 +117,7 @@ static void volume_submit(struct export *x, struct export_request *r)
     struct request_state *s = request_state(r);
     r->error = 0;
     r->pending = 1; /* not done before all of it is cut */
-    *s = (struct request_state){.submitted_ns = io_turn_now(v->reactor)};
+    *s = (struct request_state){.submitted_ns = io_iteration_now(v->reactor)};
     list_init(&s->ops);
     list_push_back(&v->requests, &r->link);
     v->n_requests++;
@@ -127,8 +127,8 @@ static void volume_submit(struct export *x, struct export_request *r)
         r->error = r->op == EXPORT_WRITE || r->op == EXPORT_ZERO ? ENOSPC : EINVAL;
     else if (r->op == EXPORT_READ)
         read_submit(v, r);
-    else if (r->op == EXPORT_SPANS)
-        spans_submit(v, r);
+    else if (r->op == EXPORT_BLOCK_STATUS)
+        block_status_submit(v, r);
     else if (r->op == EXPORT_CACHE)
         cache_submit(v, r);
     else if (r->op != EXPORT_FLUSH)
@@ -531,7 +531,7 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
         v->unknown_at &= ~(1u << l->index);
     switch (m->type) {
     case MSG_DATA:
-    case MSG_SPANS_REPLY:
+    case MSG_BLOCK_STATUS_REPLY:
         wrong = read_answer(g, l->index, m, payload);
         break;
     case MSG_NACK: /* of a READ, perhaps: the read goes elsewhere; the proposer learns of the higher ballot either way */

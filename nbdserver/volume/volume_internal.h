@@ -93,14 +93,14 @@ struct read_replica {
 struct volume_read {
     struct list link; /* in the group's reads_waiting, reads_retry or reads_active */
     struct volume_group *group;
-    uint16_t ask; /* MSG_READ, MSG_CACHE or MSG_SPANS */
+    uint16_t ask; /* MSG_READ, MSG_CACHE or MSG_BLOCK_STATUS */
     uint64_t block;
     uint32_t nblocks;
     uint32_t most;                                     /* spans */
     void (*done)(struct volume_read *read, int error); /* error 0: buf holds the blocks (reference the owner's), or is NULL: all zero. Else EIO. */
     struct buf *buf;
-    const struct span *span; /* SPANS: n_spans of them, during done() */
-    uint32_t n_spans;
+    const struct status_extent *extent; /* BLOCK_STATUS: n_status_extents of them, during done() */
+    uint32_t n_status_extents;
     /* nbdserver/volume/read.c's own */
     uint32_t tried, bad; /* replicas, as bits; bad: they said BAD (or their answer was) for the range being asked for in this round */
     uint32_t n_attempts;
@@ -378,19 +378,19 @@ void volume_read_start(struct volume_group *g, struct volume_read *read, uint64_
 /* Likewise. The blocks are to be in a replica's memory. */
 void volume_cache_start(struct volume_group *g, struct volume_read *read, uint64_t block, uint32_t nblocks, void (*done)(struct volume_read *, int));
 /* Likewise. At most `most` spans, from the first block on; they may end early. */
-void volume_spans_start(struct volume_group *g, struct volume_read *read, uint64_t block, uint32_t nblocks, uint32_t most,
+void volume_block_status_start(struct volume_group *g, struct volume_read *read, uint64_t block, uint32_t nblocks, uint32_t most,
                         void (*done)(struct volume_read *, int));
 /* Forgets it; done is not called, late answers are dropped. */
 void volume_read_cancel(struct volume_read *read);
 void read_pump(struct volume_group *g);
 void read_timer_fn(struct timer *t);
 void read_link_down(struct volume_group *g, uint32_t replica);
-/* A DATA or an SPANS_REPLY, or a NACK that answers such a question. Returns what is wrong with it, if it violates the protocol, else NULL. */
+/* A DATA or an BLOCK_STATUS_REPLY, or a NACK that answers such a question. Returns what is wrong with it, if it violates the protocol, else NULL. */
 const char *read_answer(struct volume_group *g, uint32_t replica, const struct msg *m, struct buf *payload);
 struct buf *read_payload_buf(struct volume_group *g, uint32_t replica, const struct msg *m, uint32_t len);
 
 /* ---- nbdserver/volume/block_status.c ---- */
-void spans_submit(struct volume *v, struct export_request *r);
+void block_status_submit(struct volume *v, struct export_request *r);
 void cache_submit(struct volume *v, struct export_request *r);
 
 #endif

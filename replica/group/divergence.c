@@ -201,8 +201,8 @@ static void on_timer(struct timer *t)
 static void stop_voting(struct replica_group *g)
 {
     MARK("divergence: outvoted");
-    list_for_each(l, &g->replica->sessions)
-        hold_drop(container_of(l, struct session, link), g);
+    list_for_each(l, &g->replica->connections)
+        backlog_drop(container_of(l, struct connection, link), g);
     if (g->acceptor.stream != ACCEPTOR_NO_LINK)
         replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = g->acceptor.stream});
     catchup_stop(g);
@@ -244,7 +244,7 @@ static void compare_with(struct replica_group *g, const struct uuid *identity, c
     }
 }
 
-void divergence_on_history(struct session *s, struct replica_group *g, const struct msg *m)
+void divergence_on_history(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     if (s->role == ROLE_REPLICA)
         compare_with(g, &s->identity, m);
@@ -268,10 +268,10 @@ static const struct log_pos *committed_position(const struct msg *m)
         return &m->u.chunks.at;
     case MSG_CHUNKS_REPLY:
         return &m->u.chunks_reply.at;
-    case MSG_IMAGE:
-        return &m->u.image.at;
-    case MSG_IMAGE_REPLY:
-        return &m->u.image_reply.at;
+    case MSG_BLOCKS:
+        return &m->u.blocks.at;
+    case MSG_BLOCKS_REPLY:
+        return &m->u.blocks_reply.at;
     default:
         return NULL;
     }
@@ -290,7 +290,7 @@ static void check_beat(struct replica_group *g, const struct msg *m)
     g->divergence.frontend_slot = slot;
 }
 
-bool divergence_admits_request(struct session *s, struct replica_group *g, const struct msg *m)
+bool divergence_admits_request(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     if (m->type == MSG_HISTORY || m->type == MSG_RECOVER)
         return true;

@@ -16,7 +16,7 @@ static void peer_changed(struct peer *p)
     list_for_each(l, &p->replica->groups) {
         divergence_peer_changed(container_of(l, struct replica_group, link), p);
         catchup_peer_changed(container_of(l, struct replica_group, link), p);
-        copy_peer_changed(container_of(l, struct replica_group, link), p);
+        resync_peer_changed(container_of(l, struct replica_group, link), p);
     }
     repair_peer_changed(p);
     scrub_peer_changed(p);
@@ -45,7 +45,7 @@ static void split(struct peer *p)
         struct replica_group *g = container_of(l, struct replica_group, link);
         struct peer *own = own_peer(g, p);
         catchup_peer_replaced(g, p, own);
-        copy_list_peer_replaced(g, p, own);
+        resync_list_peer_replaced(g, p, own);
         scrub_peer_replaced(g, p, own);
     }
     wire_peer_close(&p->wire);
@@ -56,7 +56,7 @@ static void on_open(struct wire_peer *w)
     struct peer *p = w->user;
     struct msg hello;
     p->established = true;
-    session_hello(p->replica, &hello);
+    connection_hello(p->replica, &hello);
     wire_peer_send(w, &hello);
 }
 
@@ -114,14 +114,14 @@ static void on_msg(struct wire_peer *w, const struct msg *m, struct buf *payload
         m = &refusal;
     }
     peer_note_answer(p, g, m);
-    if (m->type == MSG_IMAGE_REPLY || m->type == MSG_NACK)
+    if (m->type == MSG_BLOCKS_REPLY || m->type == MSG_NACK)
         repair_on_answer(p, m, payload);
     if (m->type == MSG_DIGESTS_REPLY || m->type == MSG_CRCS_REPLY || m->type == MSG_NACK)
         scrub_on_answer(p, m);
     if (!g || m->type == MSG_HISTORY)
         return;
     catchup_on_msg(g, p, m);
-    copy_on_msg(g, p, m, payload);
+    resync_on_msg(g, p, m, payload);
 }
 
 static void note_closed(struct peer *p, int err, const char *reason)

@@ -37,15 +37,15 @@ void peer_timed_out(struct peer *p)
         peer_set_problem(p, "it is connected but does not answer requests (its disk or daemon hangs, or the network drops large packets)");
 }
 
-static const char *donor_obstacle(uint32_t status)
+static const char *source_obstacle(uint32_t status)
 {
     switch (status) {
-    case DONOR_OK:
+    case SOURCE_OK:
         return NULL;
-    case DONOR_BEHIND:
+    case SOURCE_BEHIND:
         return "it is behind itself";
-    case DONOR_INCOMPLETE:
-        return "it needs a copy itself";
+    case SOURCE_INCOMPLETE:
+        return "it needs a resync itself";
     default:
         return "it is busy, or cannot read its disk";
     }
@@ -62,12 +62,12 @@ static const char *catchup_obstacle(const struct replica_group *g, const struct 
     return m->u.catchup_end.through.slot > g->acceptor.commit ? NULL : "it cannot read the next log entry";
 }
 
-static const char *image_obstacle(const struct msg *m)
+static const char *blocks_obstacle(const struct msg *m)
 {
-    if (m->u.image_reply.status != DONOR_OK)
-        return donor_obstacle(m->u.image_reply.status);
-    for (uint32_t i = 0; i < m->u.image_reply.nblocks; i++)
-        if (!((m->u.image_reply.bad[i / 64] | m->u.image_reply.lost[i / 64]) >> (i % 64) & 1))
+    if (m->u.blocks_reply.status != SOURCE_OK)
+        return source_obstacle(m->u.blocks_reply.status);
+    for (uint32_t i = 0; i < m->u.blocks_reply.nblocks; i++)
+        if (!((m->u.blocks_reply.bad[i / 64] | m->u.blocks_reply.lost[i / 64]) >> (i % 64) & 1))
             return NULL;
     return "the same blocks are damaged there";
 }
@@ -76,7 +76,7 @@ static void note_obstacle(struct replica_group *g, const struct peer *p, const c
 {
     g->peer_obstacle[p->index] = obstacle;
     if (!obstacle)
-        g->peer_helped_ns = io_turn_now(g->replica->reactor);
+        g->peer_helped_ns = io_iteration_now(g->replica->reactor);
 }
 
 void peer_note_answer(struct peer *p, struct replica_group *g, const struct msg *m)
@@ -101,13 +101,13 @@ void peer_note_answer(struct peer *p, struct replica_group *g, const struct msg 
         note_obstacle(g, p, catchup_obstacle(g, m));
         break;
     case MSG_REGIONS_REPLY:
-        note_obstacle(g, p, donor_obstacle(m->u.regions_reply.status));
+        note_obstacle(g, p, source_obstacle(m->u.regions_reply.status));
         break;
     case MSG_CHUNKS_REPLY:
-        note_obstacle(g, p, donor_obstacle(m->u.chunks_reply.status));
+        note_obstacle(g, p, source_obstacle(m->u.chunks_reply.status));
         break;
-    case MSG_IMAGE_REPLY:
-        note_obstacle(g, p, image_obstacle(m));
+    case MSG_BLOCKS_REPLY:
+        note_obstacle(g, p, blocks_obstacle(m));
         break;
     default:
         break;
@@ -163,8 +163,8 @@ void peer_add_problems(const struct replica_group *g, json_t *problems)
     bool lasting = now - g->state_since_ns >= STALLED_NS;
     if (lasting && g->state == GROUP_BEHIND)
         problem_add(problems, "catchup_stalled", advice, "cannot catch up from any peer: %s", peers);
-    if (lasting && (g->state == GROUP_NEEDS_COPY || g->state == GROUP_COPYING))
-        problem_add(problems, "copy_stalled", advice, "cannot copy the volume from any peer: %s", peers);
+    if (lasting && (g->state == GROUP_NEEDS_RESYNC || g->state == GROUP_RESYNCING))
+        problem_add(problems, "resync_stalled", advice, "cannot resync the volume from any peer: %s", peers);
     if (now >= STALLED_NS && oldest_repair_ns(g) <= now - STALLED_NS)
         problem_add(problems, "repair_stalled", advice, "cannot repair damaged blocks from any peer: %s", peers);
 }

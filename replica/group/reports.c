@@ -13,7 +13,7 @@ struct frontend_report {
     struct list link;
     char name[NAME_MAX_BYTES];
     struct uuid identity;
-    uint32_t session;
+    uint32_t connection;
     bool connected;
     uint64_t round;
     uint64_t made_ns; /* when the front end made the report, by this replica's clock */
@@ -87,7 +87,7 @@ void reports_take(struct reports *all, const struct report_sender *from, const s
             made_ns = from->not_before_ns;
     }
     f->identity = *from->identity;
-    f->session = from->session;
+    f->connection = from->connection;
     f->connected = true;
     f->round = m->ballot.round;
     f->made_ns = made_ns;
@@ -96,11 +96,11 @@ void reports_take(struct reports *all, const struct report_sender *from, const s
     list_push_front(&all->frontends, &f->link);
 }
 
-void reports_disconnected(struct reports *all, uint32_t session)
+void reports_disconnected(struct reports *all, uint32_t connection)
 {
     list_for_each(l, &all->frontends) {
         struct frontend_report *f = container_of(l, struct frontend_report, link);
-        if (f->session == session)
+        if (f->connection == connection)
             f->connected = false;
     }
 }

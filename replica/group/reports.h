@@ -16,7 +16,7 @@ struct reports {
 struct report_sender {
     const char *name;
     const struct uuid *identity; /* changes when the front end restarts, and its clock may change with it */
-    uint32_t session;
+    uint32_t connection;
     uint64_t not_before_ns; /* the report was certainly made after this time of the replica's clock; 0: not known */
 };
 
@@ -24,7 +24,7 @@ void reports_init(struct reports *all);
 void reports_free(struct reports *all);
 /* Copies the REPORT `m`. If many front ends have reported, the one that has been silent longest is forgotten. */
 void reports_take(struct reports *all, const struct report_sender *from, const struct msg *m, uint64_t now_ns);
-void reports_disconnected(struct reports *all, uint32_t session);
+void reports_disconnected(struct reports *all, uint32_t connection);
 /* Returns an array with one object for each front end. The caller owns the reference. */
 struct json_t *reports_json(const struct reports *all, uint64_t now_ns);
 /* These two shorten such an array when the status is too large. The first removes the stalls that front ends see while they do not serve.

@@ -4,7 +4,7 @@
  * A piece ends at an entry that is committed at the donor, so each is an A7 of its own. States: IDLE; CONNECTING (a peer's connection is being made);
  * RECEIVING (a request is under way); BLOCKED (the store has no room; catchup_continue goes on); PAUSING (nobody could help; tried again after a
  * while); HELD (a jump is being made). When every other voter said that its log no longer reaches back, or those that can be asked did and the others
- * had their time, this replica needs a copy (replica/resync/resync.c). */
+ * had their time, this replica needs a resync (replica/resync/resync.c). */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -74,7 +74,7 @@ static void ask(struct replica_group *g)
 }
 
 /* Every other voter has no log that reaches back; or those who could be asked have not, they and this one are a majority, and the others had their time. */
-static bool must_copy(struct replica_group *g)
+static bool must_resync(struct replica_group *g)
 {
     const struct catchup *c = &g->catchup;
     unsigned asked = (unsigned)__builtin_popcount(c->asked), voters = 0, too_old = 0;
@@ -88,7 +88,7 @@ static bool must_copy(struct replica_group *g)
     if (too_old == voters && too_old + 1 >= g->acceptor.committed.n_voters)
         return true;
     /* Who copies anyway need not wait: else one that is started again and again would never come to its next jump. */
-    bool decided = g->copy.phase == COPY_WAITING || g->copy.phase == COPY_FILLING || io_now(g->replica->reactor) - c->too_old_ns >= CATCHUP_DECIDE_NS;
+    bool decided = g->resync.phase == RESYNC_WAITING || g->resync.phase == RESYNC_FILLING || io_now(g->replica->reactor) - c->too_old_ns >= CATCHUP_DECIDE_NS;
     return decided && asked + 1 >= membership_majority(&g->acceptor.committed);
 }
 
@@ -111,14 +111,14 @@ static void pause_or_give_up(struct replica_group *g)
 {
     struct catchup *c = &g->catchup;
     /* Whoever is no further than this replica has a log that reaches back to it, though it can't say so of a slot that it does not know to be committed. */
-    bool ahead = g->copy.phase == COPY_WAITING && c->behind != 0 && c->too_old == 0 && !is_cut_off(g);
-    MARK_IF(ahead, "catchup: needs a copy, and is ahead of who answers");
+    bool ahead = g->resync.phase == RESYNC_WAITING && c->behind != 0 && c->too_old == 0 && !is_cut_off(g);
+    MARK_IF(ahead, "catchup: needs a resync, and is ahead of who answers");
     bool met = (c->target.slot > 0 || ahead) && c->target.slot <= g->acceptor.commit;
     if (met || ahead) {
-        copy_log_suffices(g); /* what others may have besides comes by the stream, or they are there again and tell */
+        resync_log_suffices(g); /* what others may have besides comes by the stream, or they are there again and tell */
         c->too_old_ns = 0;
     }
-    if (met || (c->target.slot == 0 && g->copy.phase != COPY_WAITING && !looks_around(g))) { /* the stream has brought it meanwhile, or nothing was missing */
+    if (met || (c->target.slot == 0 && g->resync.phase != RESYNC_WAITING && !looks_around(g))) { /* the stream has brought it meanwhile, or nothing was missing */
         MARK("catchup: the stream brought it meanwhile");
         c->anybody = false;
         become_idle(g);
@@ -128,10 +128,10 @@ static void pause_or_give_up(struct replica_group *g)
     c->peer = NULL;
     c->cookie = 0;
     c->failed_peers = 0;
-    if (must_copy(g)) {
-        log_error("group %llu: behind at slot %llu, and no peer's log reaches back that far: needs copy", (unsigned long long)g->id,
+    if (must_resync(g)) {
+        log_error("group %llu: behind at slot %llu, and no peer's log reaches back that far: needs resync", (unsigned long long)g->id,
                   (unsigned long long)g->acceptor.commit);
-        copy_wanted(g);
+        resync_wanted(g);
         if (c->state == CATCHUP_HELD)
             return;
     }
@@ -139,7 +139,7 @@ static void pause_or_give_up(struct replica_group *g)
     c->anybody = true;
     c->state = CATCHUP_PAUSING;
     status_note_state(g);
-    set_timer(g, g->copy.phase == COPY_WAITING ? 10 * CATCHUP_RETRY_NS : CATCHUP_RETRY_NS);
+    set_timer(g, g->resync.phase == RESYNC_WAITING ? 10 * CATCHUP_RETRY_NS : CATCHUP_RETRY_NS);
 }
 
 static void try_next_peer(struct replica_group *g);
@@ -198,9 +198,9 @@ static void peer_is_silent(struct replica_group *g)
 
 /* A donor has one line for all groups, and gives no log while much else stands in it. A volume may not serve without this replica until it has caught
  * up: copies have time. */
-static void have_copies_make_way(struct replica_group *g, uint64_t waited_ns)
+static void make_resyncs_yield(struct replica_group *g, uint64_t waited_ns)
 {
-    MARK("catchup: copies make way for a log");
+    MARK("catchup: resyncs make way for a log");
     pace_give_way(&g->replica->pace, io_now(g->replica->reactor) + CATCHUP_WAY_NS);
     set_timer(g, CATCHUP_TIMEOUT_NS - waited_ns);
 }
@@ -210,14 +210,14 @@ static void on_timer(struct timer *t)
     struct replica_group *g = container_of(t, struct replica_group, catchup.timer);
     struct catchup *c = &g->catchup;
     uint64_t waited_ns = io_now(g->replica->reactor) - c->heard_ns;
-    if (c->state == CATCHUP_PAUSING && c->target.slot <= g->acceptor.commit && g->copy.phase == COPY_NONE && !looks_around(g))
+    if (c->state == CATCHUP_PAUSING && c->target.slot <= g->acceptor.commit && g->resync.phase == RESYNC_NONE && !looks_around(g))
         become_idle(g); /* it came back into the stream by itself */
     else if (c->state == CATCHUP_PAUSING)
         try_next_peer(g);
     else if (c->state == CATCHUP_RECEIVING && waited_ns < CATCHUP_TIMEOUT_NS)
-        have_copies_make_way(g, waited_ns);
+        make_resyncs_yield(g, waited_ns);
     else if (c->state == CATCHUP_RECEIVING && io_now(g->replica->reactor) - c->peer->gave_log_ns < CATCHUP_TIMEOUT_NS) {
-        MARK("catchup: a donor gives another group's log first");
+        MARK("catchup: a source gives another group's log first");
         set_timer(g, CATCHUP_TIMEOUT_NS);
     } else if (c->state == CATCHUP_CONNECTING || c->state == CATCHUP_RECEIVING) {
         MARK("catchup: a peer did not answer in time");
@@ -267,7 +267,7 @@ static void take_entry(struct replica_group *g, const struct msg *m)
     struct catchup *c = &g->catchup;
     struct entry *e = m->u.catchup_entry.entry;
     if (e->group != g->id || e->slot != c->from.slot + 1 + c->n_entries || c->n_entries == CATCHUP_PIECE_ENTRIES) {
-        log_warning("group %llu: %s sent an entry out of order; dropping it as a donor for now", (unsigned long long)g->id, c->peer->config.name);
+        log_warning("group %llu: %s sent an entry out of order; dropping it as a source for now", (unsigned long long)g->id, c->peer->config.name);
         wire_peer_close(&c->peer->wire); /* peer_failed follows */
         return;
     }
@@ -401,7 +401,7 @@ static void on_end(struct replica_group *g, const struct msg *m)
         c->total_entries = 0;
         c->anybody = false;
         become_idle(g);
-        copy_log_suffices(g);
+        resync_log_suffices(g);
         return;
     }
     peer_failed(g); /* it has no more than we have, or can't help */

@@ -9,23 +9,23 @@
 
 #include "base/util/mark.h"
 
-#define DONATION_LOOK_NS NS_PER_MS /* whether those that wait may begin */
+#define TRANSFER_LOOK_NS NS_PER_MS /* whether those that wait may begin */
 
 /* So many values are asked of the store ahead of the one that is due: the disk answers many reads in the time of one. */
-#define DONATION_AHEAD 32u
+#define TRANSFER_AHEAD 32u
 
-struct donated_value {
-    struct donation *donation;
+struct served_value {
+    struct transfer *transfer;
     struct entry *entry; /* NULL once here: it can't be given, because of err */
     int err;
     bool here;
 };
 
-struct donation {
+struct transfer {
     struct list link; /* of replica.donations, while it waits */
     struct replica *replica;
     uint64_t group;
-    uint32_t session;
+    uint32_t connection;
     uint64_t cookie;
     struct log_pos sent; /* through here; at first: where the other one's log ends */
     uint64_t asked;      /* of the store, through here */
@@ -35,10 +35,10 @@ struct donation {
     unsigned reading; /* values that the store has not answered yet: it is freed after them */
     bool running;     /* the store may answer before it returns: loop instead of recursing */
     bool ended;
-    struct donated_value value[DONATION_AHEAD]; /* at slot % DONATION_AHEAD, sent < slot <= asked */
+    struct served_value value[TRANSFER_AHEAD]; /* at slot % TRANSFER_AHEAD, sent < slot <= asked */
 };
 
-static void donation_end(struct donation *d, struct replica_group *g, struct session *s, enum catchup_status status)
+static void transfer_end(struct transfer *d, struct replica_group *g, struct connection *s, enum catchup_status status)
 {
     d->ended = true;
     if (!s)
@@ -50,7 +50,7 @@ static void donation_end(struct donation *d, struct replica_group *g, struct ses
     s->takes_log = false;
 }
 
-static void send_value(struct donation *d, struct session *s, struct donated_value *v)
+static void send_value(struct transfer *d, struct connection *s, struct served_value *v)
 {
     struct entry *e = v->entry;
     struct msg m = {.type = MSG_CATCHUP_ENTRY, .cookie = d->cookie, .group = d->group, .u.catchup_entry.entry = e};
@@ -58,73 +58,73 @@ static void send_value(struct donation *d, struct session *s, struct donated_val
     d->sent = (struct log_pos){.slot = e->slot, .e = e->e};
     d->bytes += entry_payload_bytes(e) + BLOCK_SIZE / 8;
     d->n++;
-    d->replica->n_donated_entries++;
+    d->replica->n_served_entries++;
     v->entry = NULL;
     entry_unref(e);
 }
 
 /* The value that is due is lost here, or was overwritten meanwhile: what was sent so far is a piece of its own. */
-static void cut_short(struct donation *d, struct replica_group *g, struct session *s, int err)
+static void cut_short(struct transfer *d, struct replica_group *g, struct connection *s, int err)
 {
     struct log_pos due = {.slot = d->sent.slot + 1};
     /* What was applied and rots in the log is in place all the same: as good as overwritten. Other errors pass, or are of what is not applied yet. */
     bool rotten = err == -EIO && due.slot <= store_applied(d->replica->store, d->group);
-    MARK("catchup: donor can't give a value");
-    MARK_IF(rotten, "catchup: donor's next value rotted");
+    MARK("catchup: source can't give a value");
+    MARK_IF(rotten, "catchup: source's next value rotted");
     if (d->n > 0 || (err != -ESTALE && !rotten) || !paxos_log_at(&g->acceptor.log, due.slot, &due.e)) {
-        donation_end(d, g, s, CATCHUP_OK);
+        transfer_end(d, g, s, CATCHUP_OK);
         return;
     }
-    MARK_IF(!rotten, "catchup: donor's next value is overwritten");
+    MARK_IF(!rotten, "catchup: source's next value is overwritten");
     d->sent = due; /* who holds that entry needs none before it: the logs do meet */
-    donation_end(d, g, s, CATCHUP_TOO_OLD);
+    transfer_end(d, g, s, CATCHUP_TOO_OLD);
 }
 
-static bool piece_is_whole(const struct donation *d)
+static bool piece_is_whole(const struct transfer *d)
 {
     return d->sent.slot >= d->through || d->bytes >= d->max_bytes || d->n >= CATCHUP_PIECE_ENTRIES;
 }
 
 /* The values ahead are taken to be as large as those before them: little is read for nothing, and they take no more memory than a piece. */
-static bool may_ask(const struct donation *d)
+static bool may_ask(const struct transfer *d)
 {
-    uint64_t ahead = d->asked - d->sent.slot, most = d->n < DONATION_AHEAD ? d->n + 1 : DONATION_AHEAD;
+    uint64_t ahead = d->asked - d->sent.slot, most = d->n < TRANSFER_AHEAD ? d->n + 1 : TRANSFER_AHEAD;
     return d->asked < d->through && ahead < most && d->n + ahead < CATCHUP_PIECE_ENTRIES && (ahead == 0 || d->bytes + ahead * (d->bytes / d->n) < d->max_bytes);
 }
 
-static void donation_run(struct donation *d);
+static void transfer_run(struct transfer *d);
 
 static void on_value(void *user, struct entry *e, int err)
 {
-    struct donated_value *v = user;
-    struct donation *d = v->donation;
+    struct served_value *v = user;
+    struct transfer *d = v->transfer;
     v->entry = e;
     v->err = err;
     v->here = true;
     d->reading--;
-    donation_run(d);
+    transfer_run(d);
 }
 
-static void ask_store(struct donation *d)
+static void ask_store(struct transfer *d)
 {
-    struct donated_value *v = &d->value[++d->asked % DONATION_AHEAD];
-    *v = (struct donated_value){.donation = d};
+    struct served_value *v = &d->value[++d->asked % TRANSFER_AHEAD];
+    *v = (struct served_value){.transfer = d};
     d->reading++;
     store_value(d->replica->store, d->group, d->asked, on_value, v);
 }
 
-static void donation_run(struct donation *d)
+static void transfer_run(struct transfer *d)
 {
     if (d->running)
         return;
     d->running = true;
     while (!d->ended) {
-        struct session *s = replica_find_session(d->replica, d->session);
+        struct connection *s = replica_find_connection(d->replica, d->connection);
         struct replica_group *g = replica_find_group(d->replica, d->group);
-        struct donated_value *due = &d->value[(d->sent.slot + 1) % DONATION_AHEAD];
+        struct served_value *due = &d->value[(d->sent.slot + 1) % TRANSFER_AHEAD];
         bool here = d->asked > d->sent.slot && due->here;
         if (!s || !g || d->replica->closing || piece_is_whole(d))
-            donation_end(d, g, s, CATCHUP_OK);
+            transfer_end(d, g, s, CATCHUP_OK);
         else if (here && due->entry)
             send_value(d, s, due);
         else if (here)
@@ -137,7 +137,7 @@ static void donation_run(struct donation *d)
     d->running = false;
     if (!d->ended || d->reading > 0)
         return;
-    for (unsigned i = 0; i < DONATION_AHEAD; i++)
+    for (unsigned i = 0; i < TRANSFER_AHEAD; i++)
         entry_unref(d->value[i].entry);
     free(d);
 }
@@ -146,12 +146,12 @@ static void donation_run(struct donation *d)
 static enum catchup_status can_follow(const struct replica_group *g, const struct log_pos *from, struct log_pos *ret_base)
 {
     const struct paxos_log *log = &g->acceptor.log;
-    if (g->acceptor.needs_copy || from->slot > g->acceptor.commit) {
-        MARK("catchup: asked for more than the donor has");
+    if (g->acceptor.needs_resync || from->slot > g->acceptor.commit) {
+        MARK("catchup: asked for more than the source has");
         return CATCHUP_UNMATCHED;
     }
     if (from->slot < log->base.slot) {
-        MARK("catchup: donor's log does not reach back");
+        MARK("catchup: source's log does not reach back");
         *ret_base = log->base; /* if the other one holds this, the logs do meet */
         return CATCHUP_TOO_OLD;
     }
@@ -160,22 +160,22 @@ static enum catchup_status can_follow(const struct replica_group *g, const struc
     return known && ballot_equal(&e, &from->e) ? CATCHUP_OK : CATCHUP_UNMATCHED;
 }
 
-static void begin(struct donation *d, struct session *s, struct replica_group *g)
+static void begin(struct transfer *d, struct connection *s, struct replica_group *g)
 {
     s->takes_log = true;
     d->through = g ? g->acceptor.commit : 0;
     d->asked = d->sent.slot;
     enum catchup_status status = g ? can_follow(g, &d->sent, &d->sent) : CATCHUP_UNMATCHED;
     if (status != CATCHUP_OK)
-        donation_end(d, g, s, status);
-    donation_run(d);
+        transfer_end(d, g, s, status);
+    transfer_run(d);
 }
 
 static void begin_waiting(struct replica *r)
 {
-    list_for_each_safe(l, &r->donations) {
-        struct donation *d = container_of(l, struct donation, link);
-        struct session *s = replica_find_session(r, d->session);
+    list_for_each_safe(l, &r->transfers) {
+        struct transfer *d = container_of(l, struct transfer, link);
+        struct connection *s = replica_find_connection(r, d->connection);
         if (s && (s->takes_log || (s->peer.conn && conn_unsent(s->peer.conn) > CATCHUP_PIECE_BYTES)))
             continue;
         list_remove(l);
@@ -184,51 +184,51 @@ static void begin_waiting(struct replica *r)
         else
             free(d);
     }
-    if (!list_empty(&r->donations))
-        timer_set(r->reactor, &r->donations_timer, io_now(r->reactor) + DONATION_LOOK_NS);
+    if (!list_empty(&r->transfers))
+        timer_set(r->reactor, &r->transfers_timer, io_now(r->reactor) + TRANSFER_LOOK_NS);
 }
 
 static void on_timer(struct timer *t)
 {
-    begin_waiting(container_of(t, struct replica, donations_timer));
+    begin_waiting(container_of(t, struct replica, transfers_timer));
 }
 
-static struct donation *waiting(struct replica *r, uint32_t session, uint64_t group)
+static struct transfer *waiting(struct replica *r, uint32_t connection, uint64_t group)
 {
-    list_for_each(l, &r->donations) {
-        struct donation *d = container_of(l, struct donation, link);
-        if (d->session == session && d->group == group)
+    list_for_each(l, &r->transfers) {
+        struct transfer *d = container_of(l, struct transfer, link);
+        if (d->connection == connection && d->group == group)
             return d;
     }
     return NULL;
 }
 
-void donate_log(struct session *s, struct replica_group *g, const struct msg *m)
+void serve_log(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = g->replica;
-    struct donation *d = waiting(r, s->id, g->id); /* who asks again has given up what it asked before */
+    struct transfer *d = waiting(r, s->id, g->id); /* who asks again has given up what it asked before */
     if (!d && !(d = calloc(1, sizeof *d)))
         return; /* the requester's timer asks again */
     if (!d->replica)
-        list_push_back(&r->donations, &d->link);
+        list_push_back(&r->transfers, &d->link);
     d->replica = r;
     d->group = g->id;
-    d->session = s->id;
+    d->connection = s->id;
     d->cookie = m->cookie;
     d->sent = m->u.catchup.from;
     d->max_bytes = m->u.catchup.max_bytes < CATCHUP_PIECE_BYTES ? m->u.catchup.max_bytes : CATCHUP_PIECE_BYTES;
     begin_waiting(r);
 }
 
-void donate_log_init(struct replica *r)
+void serve_log_init(struct replica *r)
 {
-    list_init(&r->donations);
-    r->donations_timer.fn = on_timer;
+    list_init(&r->transfers);
+    r->transfers_timer.fn = on_timer;
 }
 
-void donate_log_stop(struct replica *r)
+void serve_log_stop(struct replica *r)
 {
-    timer_cancel(r->reactor, &r->donations_timer);
-    while (!list_empty(&r->donations))
-        free(container_of(list_pop_front(&r->donations), struct donation, link));
+    timer_cancel(r->reactor, &r->transfers_timer);
+    while (!list_empty(&r->transfers))
+        free(container_of(list_pop_front(&r->transfers), struct transfer, link));
 }

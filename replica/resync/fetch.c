@@ -12,7 +12,7 @@
 #include "base/util/mark.h"
 
 #define EXHAUSTED_NS (5 * NS_PER_S) /* so long somebody may come back who has the block */
-static_assert(COPY_HOPELESS_NS >= EXHAUSTED_NS + COPY_ANSWER_NS, "else there is hope again before anything is given up");
+static_assert(RESYNC_HOPELESS_NS >= EXHAUSTED_NS + RESYNC_ANSWER_NS, "else there is hope again before anything is given up");
 
 static bool any(const uint64_t *map)
 {
@@ -34,10 +34,10 @@ static void set(uint64_t *map, uint32_t i)
 
 /* ---- beginning and ending ---- */
 
-static void on_installed(struct store_copy *c);
+static void on_installed(struct store_resync *c);
 
 /* From the first wanted block to the last. */
-static void cut_to_wanted(struct copy_request *rq)
+static void cut_to_wanted(struct resync_request *rq)
 {
     uint32_t first = 0, end = CHUNK_BLOCKS;
     while (first < end && !get(rq->want, first))
@@ -49,71 +49,71 @@ static void cut_to_wanted(struct copy_request *rq)
     rq->c.nblocks = end - first;
 }
 
-static bool begin(struct copy_request *rq)
+static bool begin(struct resync_request *rq)
 {
     struct replica_group *g = rq->group;
     cut_to_wanted(rq);
     rq->c.group = g->id;
     rq->c.fn = on_installed;
     rq->c.user = rq;
-    rq->begun = store_copy_begin(g->replica->store, &rq->c);
-    MARK_IF(!rq->begun, "copy: no room for another image");
+    rq->begun = store_resync_begin(g->replica->store, &rq->c);
+    MARK_IF(!rq->begun, "resync: no room for another block range");
     return rq->begun;
 }
 
-static void no_more_asked(struct copy_request *rq)
+static void no_more_asked(struct resync_request *rq)
 {
-    if (rq->state == COPY_ASKED)
-        rq->group->copy.asked_bytes[rq->peer->index] -= (uint64_t)rq->c.nblocks * BLOCK_SIZE;
+    if (rq->state == RESYNC_ASKED)
+        rq->group->resync.asked_bytes[rq->peer->index] -= (uint64_t)rq->c.nblocks * BLOCK_SIZE;
     rq->cookie = 0;
     rq->peer = NULL;
 }
 
-static void request_free(struct copy_request *rq)
+static void request_free(struct resync_request *rq)
 {
-    struct copy *c = &rq->group->copy;
+    struct resync *c = &rq->group->resync;
     list_remove(&rq->link);
     c->n_requests--;
     free(rq);
 }
 
 /* The room of one that has nobody to ask: another group's copy may need it. */
-static void give_back(struct copy_request *rq)
+static void give_back(struct resync_request *rq)
 {
     if (rq->begun)
-        store_copy_abandon(rq->group->replica->store, &rq->c);
+        store_resync_abandon(rq->group->replica->store, &rq->c);
     rq->begun = false;
 }
 
-void copy_image_abandon(struct copy_request *rq)
+void resync_blocks_abandon(struct resync_request *rq)
 {
     no_more_asked(rq);
     give_back(rq);
     request_free(rq);
 }
 
-bool copy_image_want(struct replica_group *g, uint64_t chunk, const uint64_t *want)
+bool resync_blocks_want(struct replica_group *g, uint64_t chunk, const uint64_t *want)
 {
-    struct copy_request *rq = calloc(1, sizeof *rq);
+    struct resync_request *rq = calloc(1, sizeof *rq);
     if (!rq)
         return false;
     rq->group = g;
     rq->chunk = chunk;
-    rq->state = COPY_TO_ASK;
+    rq->state = RESYNC_TO_ASK;
     memcpy(rq->want, want, sizeof rq->want);
     if (!begin(rq)) {
         free(rq);
         return false;
     }
-    list_push_back(&g->copy.requests, &rq->link);
-    g->copy.n_requests++;
-    copy_image_ask(rq);
+    list_push_back(&g->resync.requests, &rq->link);
+    g->resync.n_requests++;
+    resync_blocks_ask(rq);
     return true;
 }
 
 /* ---- whom to ask ---- */
 
-static bool said_all_bad(const struct copy_request *rq, unsigned peer)
+static bool said_all_bad(const struct resync_request *rq, unsigned peer)
 {
     for (unsigned i = 0; i < CHUNK_BLOCKS / 64; i++)
         if (rq->want[i] & ~rq->said_bad[peer][i])
@@ -122,7 +122,7 @@ static bool said_all_bad(const struct copy_request *rq, unsigned peer)
 }
 
 /* The peer to be asked now, or NULL; *ret_exhausted: nobody who can be asked has it. */
-static struct peer *choose(const struct copy_request *rq, bool *ret_exhausted)
+static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
 {
     struct replica_group *g = rq->group;
     uint64_t now = io_now(g->replica->reactor);
@@ -137,10 +137,10 @@ static struct peer *choose(const struct copy_request *rq, bool *ret_exhausted)
             asked = true;
             continue;
         }
-        hope |= p->state == PEER_UP && now >= g->copy.hopeless_until_ns[k];
-        if (p->state != PEER_UP || now < g->copy.avoid_until_ns[k] || g->copy.asked_bytes[k] >= COPY_PER_DONOR_BYTES)
+        hope |= p->state == PEER_UP && now >= g->resync.hopeless_until_ns[k];
+        if (p->state != PEER_UP || now < g->resync.avoid_until_ns[k] || g->resync.asked_bytes[k] >= RESYNC_PER_SOURCE_BYTES)
             continue;
-        if (!best || g->copy.asked_bytes[k] < g->copy.asked_bytes[best->index])
+        if (!best || g->resync.asked_bytes[k] < g->resync.asked_bytes[best->index])
             best = p;
     }
     *ret_exhausted = asked && !hope;
@@ -148,7 +148,7 @@ static struct peer *choose(const struct copy_request *rq, bool *ret_exhausted)
 }
 
 /* Every other voter of the committed and of any other known membership said so; one that the configuration does not name cannot have. */
-static bool all_voters_said(const struct copy_request *rq, uint32_t block)
+static bool all_voters_said(const struct resync_request *rq, uint32_t block)
 {
     const struct acceptor *a = &rq->group->acceptor;
     const struct replica *r = rq->group->replica;
@@ -166,12 +166,12 @@ static bool all_voters_said(const struct copy_request *rq, uint32_t block)
 }
 
 /* Nobody has what is wanted: it becomes damage that is known, block by block, and holds up nothing. */
-static void settle(struct copy_request *rq)
+static void settle(struct resync_request *rq)
 {
     struct replica_group *g = rq->group;
-    struct store_copy *c = &rq->c;
-    struct store_copy_state st;
-    store_copy_state(g->replica->store, g->id, &st);
+    struct store_resync *c = &rq->c;
+    struct store_resync_state st;
+    store_resync_state(g->replica->store, g->id, &st);
     unsigned n_lost = 0, n = 0;
     memset(c->zero, 0, sizeof c->zero);
     memset(c->bad, 0, sizeof c->bad);
@@ -188,25 +188,25 @@ static void settle(struct copy_request *rq)
         n_lost += lost;
         n++;
     }
-    MARK_IF(n_lost > 0, "copy: blocks are lost, no voter has them");
-    MARK_IF(n > n_lost, "copy: blocks given up, nobody who can be asked has them");
+    MARK_IF(n_lost > 0, "resync: blocks are lost, no voter has them");
+    MARK_IF(n > n_lost, "resync: blocks are unrecoverable, nobody who can be asked has them");
     log_error("group %llu: %u blocks from block %llu on are damaged at every replica that can be asked%s", (unsigned long long)g->id, n,
               (unsigned long long)c->block, n_lost ? "; those that no voter has are lost: reads of them fail" : "");
     c->buf = NULL;
     c->buf_off = 0;
-    c->image_slot = rq->newer && rq->said_at > st.jump ? rq->said_at : st.jump;
-    c->changed_at = st.jump;
-    rq->state = COPY_INSTALLING;
-    store_copy_install(g->replica->store, c);
+    c->blocks_slot = rq->newer && rq->said_at > st.resync_start ? rq->said_at : st.resync_start;
+    c->changed_at = st.resync_start;
+    rq->state = RESYNC_INSTALLING;
+    store_resync_install(g->replica->store, c);
 }
 
-void copy_image_ask(struct copy_request *rq)
+void resync_blocks_ask(struct resync_request *rq)
 {
     struct replica_group *g = rq->group;
     struct replica *r = g->replica;
     uint64_t now = io_now(r->reactor);
     bool exhausted;
-    if (rq->state != COPY_TO_ASK)
+    if (rq->state != RESYNC_TO_ASK)
         return;
     struct peer *p = choose(rq, &exhausted);
     if (!exhausted)
@@ -227,41 +227,41 @@ void copy_image_ask(struct copy_request *rq)
         give_back(rq);
     if (!p || (!rq->begun && !begin(rq)))
         return;
-    rq->state = COPY_ASKED;
+    rq->state = RESYNC_ASKED;
     rq->peer = p;
     rq->cookie = r->next_cookie++;
     rq->asked_ns = now;
-    g->copy.asked_bytes[p->index] += (uint64_t)rq->c.nblocks * BLOCK_SIZE;
-    struct msg m = {.type = MSG_IMAGE,
+    g->resync.asked_bytes[p->index] += (uint64_t)rq->c.nblocks * BLOCK_SIZE;
+    struct msg m = {.type = MSG_BLOCKS,
                     .cookie = rq->cookie,
                     .group = g->id,
                     .target = p->config.identity,
-                    .u.image = {.at = g->acceptor.log.base, .block = rq->c.block, .nblocks = rq->c.nblocks}};
-    MARK_IF(rq->newer, "copy: asks for a newer image");
-    if (!rq->newer || !replica_applied_pos(g, &m.u.image.at))
-        copy_vouch(g, &m.u.image.at);
+                    .u.blocks = {.at = g->acceptor.log.base, .block = rq->c.block, .nblocks = rq->c.nblocks}};
+    MARK_IF(rq->newer, "resync: asks for a newer block range");
+    if (!rq->newer || !replica_applied_pos(g, &m.u.blocks.at))
+        resync_confirm(g, &m.u.blocks.at);
     wire_peer_send(&p->wire, &m);
 }
 
 /* ---- what came ---- */
 
-static void ask_again(struct copy_request *rq)
+static void ask_again(struct resync_request *rq)
 {
     no_more_asked(rq);
-    rq->state = COPY_TO_ASK;
+    rq->state = RESYNC_TO_ASK;
 }
 
-void copy_image_failed(struct copy_request *rq, uint64_t avoid_ns)
+void resync_blocks_failed(struct resync_request *rq, uint64_t avoid_ns)
 {
     struct replica_group *g = rq->group;
-    copy_avoid(g, rq->peer, avoid_ns);
+    resync_avoid(g, rq->peer, avoid_ns);
     ask_again(rq);
 }
 
 /* The store gives the request back. */
-static void on_installed(struct store_copy *c)
+static void on_installed(struct store_resync *c)
 {
-    struct copy_request *rq = c->user;
+    struct resync_request *rq = c->user;
     struct replica_group *g = rq->group;
     bool wrong = c->err == -ERANGE; /* too old, or not what its checksums say: not asked of the same at once */
     rq->begun = false;
@@ -275,77 +275,77 @@ static void on_installed(struct store_copy *c)
             wrong |= !get(c->bad, i);
             if (rq->peer && get(c->bad, i)) {
                 set(rq->said_bad[rq->peer->index], at);
-                rq->said_at = rq->said_at == 0 || c->image_slot < rq->said_at ? c->image_slot : rq->said_at;
+                rq->said_at = rq->said_at == 0 || c->blocks_slot < rq->said_at ? c->blocks_slot : rq->said_at;
             }
         }
     }
-    bool done = g->copy.phase != COPY_FILLING || g->replica->closing || (c->err == 0 && !any(rq->want)) || (c->err && c->err != -ERANGE);
+    bool done = g->resync.phase != RESYNC_FILLING || g->replica->closing || (c->err == 0 && !any(rq->want)) || (c->err && c->err != -ERANGE);
     if (done) {
         no_more_asked(rq);
         request_free(rq);
-        if (g->copy.phase == COPY_FILLING)
-            copy_fill_soon(g);
+        if (g->resync.phase == RESYNC_FILLING)
+            resync_fill_soon(g);
         return;
     }
-    MARK_IF(c->err == 0, "copy: blocks of an image could not be used");
-    MARK_IF(c->err == -ERANGE, "copy: an image from before the jump");
+    MARK_IF(c->err == 0, "resync: blocks of a block range could not be used");
+    MARK_IF(c->err == -ERANGE, "resync: a block range from before the resync start");
     if (wrong && (!rq->newer || !rq->peer)) { /* what was said of older images says nothing of damage that was found since */
-        MARK_IF(rq->said_at > 0, "copy: damaged at donors, as of before the damage here");
+        MARK_IF(rq->said_at > 0, "resync: damaged at sources, as of before the damage here");
         memset(rq->said_bad, 0, sizeof rq->said_bad);
         rq->said_at = 0;
         rq->exhausted_ns = 0;
     }
     rq->newer |= wrong;
     if (rq->peer && wrong)
-        copy_avoid(g, rq->peer, COPY_BEHIND_NS);
+        resync_avoid(g, rq->peer, RESYNC_BEHIND_NS);
     ask_again(rq);
-    copy_fill_soon(g);
+    resync_fill_soon(g);
 }
 
-static void take(struct copy_request *rq, const struct msg *m, struct buf *payload)
+static void take(struct resync_request *rq, const struct msg *m, struct buf *payload)
 {
     struct replica_group *g = rq->group;
-    struct store_copy *c = &rq->c;
-    const struct log_pos *at = &m->u.image_reply.at;
-    pace_observe(&g->replica->pace, m->u.image_reply.wal_ns, m->u.image_reply.wal_quiet_ns, io_now(g->replica->reactor));
-    if (m->u.image_reply.wal_ns > 0)
+    struct store_resync *c = &rq->c;
+    const struct log_pos *at = &m->u.blocks_reply.at;
+    pace_observe(&g->replica->pace, m->u.blocks_reply.wal_ns, m->u.blocks_reply.wal_quiet_ns, io_now(g->replica->reactor));
+    if (m->u.blocks_reply.wal_ns > 0)
         store_note_client(g->replica->store); /* they read there, and here is what they share a disk or a line with */
-    g->copy.donor_ns = m->u.image_reply.wal_ns;
-    c->image_slot = at->slot;
-    c->changed_at = m->u.image_reply.changed_at;
+    g->resync.source_ns = m->u.blocks_reply.wal_ns;
+    c->blocks_slot = at->slot;
+    c->changed_at = m->u.blocks_reply.changed_at;
     c->buf = payload;
     c->buf_off = 0;
-    memcpy(c->crc, m->u.image_reply.crc, c->nblocks * sizeof c->crc[0]);
-    memcpy(c->zero, m->u.image_reply.zero, sizeof c->zero);
+    memcpy(c->crc, m->u.blocks_reply.crc, c->nblocks * sizeof c->crc[0]);
+    memcpy(c->zero, m->u.blocks_reply.zero, sizeof c->zero);
     memset(c->lost, 0, sizeof c->lost);
     memset(c->give_up, 0, sizeof c->give_up);
     for (unsigned i = 0; i < CHUNK_BLOCKS / 64; i++) /* lost there: others say so as well, or have it */
-        c->bad[i] = m->u.image_reply.bad[i] | m->u.image_reply.lost[i];
+        c->bad[i] = m->u.blocks_reply.bad[i] | m->u.blocks_reply.lost[i];
     for (uint32_t i = 0; i < c->nblocks; i++)
         g->replica->n_bytes_copied += get(c->bad, i) || get(c->zero, i) ? 0 : BLOCK_SIZE;
-    MARK_IF(any(c->bad), "copy: damaged at a donor");
-    g->copy.asked_bytes[rq->peer->index] -= (uint64_t)c->nblocks * BLOCK_SIZE;
+    MARK_IF(any(c->bad), "resync: damaged at a source");
+    g->resync.asked_bytes[rq->peer->index] -= (uint64_t)c->nblocks * BLOCK_SIZE;
     rq->cookie = 0;
-    rq->state = COPY_INSTALLING;
+    rq->state = RESYNC_INSTALLING;
     if (at->slot > g->acceptor.commit)
-        copy_is_ahead(g, at);
-    store_copy_install(g->replica->store, c);
+        resync_is_ahead(g, at);
+    store_resync_install(g->replica->store, c);
 }
 
-void copy_image_on_msg(struct copy_request *rq, const struct msg *m, struct buf *payload)
+void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct buf *payload)
 {
-    static const uint64_t avoid_ns[] = {[DONOR_BEHIND] = COPY_BEHIND_NS, [DONOR_INCOMPLETE] = COPY_INCOMPLETE_NS, [DONOR_BUSY] = COPY_BEHIND_NS};
+    static const uint64_t avoid_ns[] = {[SOURCE_BEHIND] = RESYNC_BEHIND_NS, [SOURCE_INCOMPLETE] = RESYNC_INCOMPLETE_NS, [SOURCE_BUSY] = RESYNC_BEHIND_NS};
     struct replica_group *g = rq->group;
-    if (m->type != MSG_IMAGE_REPLY) { /* it does not have the volume */
-        g->copy.hopeless_until_ns[rq->peer->index] = io_now(g->replica->reactor) + COPY_HOPELESS_NS;
-        copy_image_failed(rq, COPY_INCOMPLETE_NS);
-    } else if (m->u.image_reply.status != DONOR_OK) {
-        MARK("copy: a donor that can't give an image");
-        if (m->u.image_reply.status == DONOR_INCOMPLETE)
-            g->copy.hopeless_until_ns[rq->peer->index] = io_now(g->replica->reactor) + COPY_HOPELESS_NS;
-        copy_image_failed(rq, avoid_ns[m->u.image_reply.status]);
-    } else if (m->u.image_reply.block != rq->c.block || m->u.image_reply.nblocks != rq->c.nblocks) {
-        wire_peer_close(&rq->peer->wire); /* copy_fill_peer_changed follows */
+    if (m->type != MSG_BLOCKS_REPLY) { /* it does not have the volume */
+        g->resync.hopeless_until_ns[rq->peer->index] = io_now(g->replica->reactor) + RESYNC_HOPELESS_NS;
+        resync_blocks_failed(rq, RESYNC_INCOMPLETE_NS);
+    } else if (m->u.blocks_reply.status != SOURCE_OK) {
+        MARK("resync: a source that can't give a block range");
+        if (m->u.blocks_reply.status == SOURCE_INCOMPLETE)
+            g->resync.hopeless_until_ns[rq->peer->index] = io_now(g->replica->reactor) + RESYNC_HOPELESS_NS;
+        resync_blocks_failed(rq, avoid_ns[m->u.blocks_reply.status]);
+    } else if (m->u.blocks_reply.block != rq->c.block || m->u.blocks_reply.nblocks != rq->c.nblocks) {
+        wire_peer_close(&rq->peer->wire); /* resync_fill_peer_changed follows */
     } else {
         take(rq, m, payload);
     }

@@ -14,69 +14,69 @@ static_assert(offsetof(struct store_region, present) == offsetof(struct listed_r
                   offsetof(struct store_region, changed_at) == offsetof(struct listed_region, changed_at),
               "a region is listed alike by the store and on the wire");
 
-void copy_list_drop(struct replica_group *g)
+void resync_list_drop(struct replica_group *g)
 {
-    struct copy *c = &g->copy;
+    struct resync *c = &g->resync;
     free(c->listing);
     c->listing = NULL;
     c->n_listing = c->cap_listing = 0;
     c->cookie = 0;
-    c->donor = NULL;
+    c->source = NULL;
 }
 
 static void ask(struct replica_group *g)
 {
-    struct copy *c = &g->copy;
+    struct resync *c = &g->resync;
     c->n_listing = 0;
     c->at = (struct log_pos){0};
     c->cookie = g->replica->next_cookie++;
     struct msg m = {
-        .type = MSG_REGIONS, .cookie = c->cookie, .group = g->id, .target = c->donor->config.identity, .u.regions.at = acceptor_commit_pos(&g->acceptor)};
-    wire_peer_send(&c->donor->wire, &m);
-    copy_set_timer(g, COPY_ANSWER_NS);
+        .type = MSG_REGIONS, .cookie = c->cookie, .group = g->id, .target = c->source->config.identity, .u.regions.at = acceptor_commit_pos(&g->acceptor)};
+    wire_peer_send(&c->source->wire, &m);
+    resync_set_timer(g, RESYNC_ANSWER_NS);
 }
 
 static void try_next(struct replica_group *g)
 {
-    struct copy *c = &g->copy;
+    struct resync *c = &g->resync;
     unsigned n = peers_of_group(g);
     c->cookie = 0;
-    while (c->donors_tried < n) {
+    while (c->sources_tried < n) {
         /* The one that is known to have most comes first. */
-        c->donor = peer_of_group(g, (g->catchup.best_peer + c->donors_tried++) % n);
-        if (c->donor->state == PEER_UP) {
+        c->source = peer_of_group(g, (g->catchup.best_peer + c->sources_tried++) % n);
+        if (c->source->state == PEER_UP) {
             ask(g);
             return;
         }
-        peer_want(c->donor);
-        if (c->donor->state == PEER_CONNECTING) {
-            copy_set_timer(g, PEER_CONNECT_TIMEOUT_NS);
+        peer_want(c->source);
+        if (c->source->state == PEER_CONNECTING) {
+            resync_set_timer(g, PEER_CONNECT_TIMEOUT_NS);
             return;
         }
     }
-    MARK("copy: nobody can give a listing");
-    copy_give_way(g, 10 * CATCHUP_RETRY_NS);
+    MARK("resync: nobody can give a listing");
+    resync_give_way(g, 10 * CATCHUP_RETRY_NS);
 }
 
-void copy_list_begin(struct replica_group *g)
+void resync_list_begin(struct replica_group *g)
 {
-    g->copy.phase = COPY_LISTING;
-    g->copy.donors_tried = 0;
+    g->resync.phase = RESYNC_LISTING;
+    g->resync.sources_tried = 0;
     try_next(g);
 }
 
-void copy_list_timeout(struct replica_group *g)
+void resync_list_timeout(struct replica_group *g)
 {
-    MARK("copy: a donor did not list in time");
-    if (g->copy.cookie)
-        peer_timed_out(g->copy.donor);
+    MARK("resync: a source did not list in time");
+    if (g->resync.cookie)
+        peer_timed_out(g->resync.source);
     try_next(g);
 }
 
-void copy_list_peer_changed(struct replica_group *g, struct peer *p)
+void resync_list_peer_changed(struct replica_group *g, struct peer *p)
 {
-    struct copy *c = &g->copy;
-    if (c->donor != p)
+    struct resync *c = &g->resync;
+    if (c->source != p)
         return;
     if (p->state == PEER_UP && c->cookie == 0)
         ask(g);
@@ -84,15 +84,15 @@ void copy_list_peer_changed(struct replica_group *g, struct peer *p)
         try_next(g);
 }
 
-void copy_list_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new)
+void resync_list_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new)
 {
-    if (g->copy.phase != COPY_LISTING || g->copy.donor != old)
+    if (g->resync.phase != RESYNC_LISTING || g->resync.source != old)
         return;
-    g->copy.donor = new;
+    g->resync.source = new;
     peer_want(new);
 }
 
-static bool take_page(struct copy *c, const struct msg *m)
+static bool take_page(struct resync *c, const struct msg *m)
 {
     uint32_t n = m->u.regions_reply.n;
     const struct listed_region *page = m->u.regions_reply.region;
@@ -114,38 +114,38 @@ static bool take_page(struct copy *c, const struct msg *m)
 
 static void listed(struct replica_group *g, const struct msg *m)
 {
-    struct copy *c = &g->copy;
+    struct resync *c = &g->resync;
     c->at = m->u.regions_reply.at;
     c->membership = m->u.regions_reply.membership;
     if (c->at.slot <= g->acceptor.commit || c->at.slot > UINT64_MAX - 2 || c->membership.slot > c->at.slot) {
-        MARK("copy: a donor that is not ahead");
+        MARK("resync: a source that is not ahead");
         try_next(g);
         return;
     }
     /* A learner is named by no membership: it takes what it is given until it votes. So does a former voter that is to vote again, whether it has
      * heard of its retirement or not. */
-    MARK_IF(c->invited && acceptor_is_voter(&g->acceptor) && !membership_has_voter(&c->membership, &g->acceptor.identity), "copy: a former voter is a learner");
+    MARK_IF(c->invited && acceptor_is_voter(&g->acceptor) && !membership_has_voter(&c->membership, &g->acceptor.identity), "resync: a former voter is a learner");
     if (!c->invited && acceptor_is_voter(&g->acceptor) && !membership_has_voter(&c->membership, &g->acceptor.identity)) {
-        MARK_IF(!c->retired, "copy: retired, the membership names it no more");
+        MARK_IF(!c->retired, "resync: retired, the membership names it no more");
         if (!c->retired)
-            log_error("group %llu: this replica is no member any more: it is not copied to", (unsigned long long)g->id);
+            log_error("group %llu: this replica is no member any more: it is not resynced", (unsigned long long)g->id);
         c->retired = true;
-        copy_give_way(g, COPY_REFUSED_NS);
+        resync_give_way(g, RESYNC_REFUSED_NS);
         return;
     }
     c->retired = false;
     c->cookie = 0;
     timer_cancel(g->replica->reactor, &c->timer);
-    copy_listed(g);
+    resync_listed(g);
 }
 
-void copy_list_on_msg(struct replica_group *g, struct peer *p, const struct msg *m)
+void resync_list_on_msg(struct replica_group *g, struct peer *p, const struct msg *m)
 {
-    struct copy *c = &g->copy;
-    if (c->donor != p || c->cookie == 0 || m->cookie != c->cookie)
+    struct resync *c = &g->resync;
+    if (c->source != p || c->cookie == 0 || m->cookie != c->cookie)
         return;
-    if (m->type != MSG_REGIONS_REPLY || m->u.regions_reply.status != DONOR_OK) {
-        MARK("copy: a donor that can't list");
+    if (m->type != MSG_REGIONS_REPLY || m->u.regions_reply.status != SOURCE_OK) {
+        MARK("resync: a source that can't list");
         try_next(g);
         return;
     }
@@ -153,11 +153,11 @@ void copy_list_on_msg(struct replica_group *g, struct peer *p, const struct msg 
         c->at = m->u.regions_reply.at;
     bool same = log_pos_compare(&c->at, &m->u.regions_reply.at) == 0;
     if (!same || !take_page(c, m)) {
-        wire_peer_close(&p->wire); /* copy_list_peer_changed follows */
+        wire_peer_close(&p->wire); /* resync_list_peer_changed follows */
         return;
     }
     if (m->u.regions_reply.more)
-        copy_set_timer(g, COPY_ANSWER_NS);
+        resync_set_timer(g, RESYNC_ANSWER_NS);
     else
         listed(g, m);
 }

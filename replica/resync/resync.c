@@ -1,10 +1,10 @@
-/* From "needs copy" to "complete": the course of a copy (docs/internals/resync.md sections 3 and 4).
+/* From "needs resync" to "complete": the course of a copy (docs/internals/resync.md sections 3 and 4).
  *
  * What always holds:
- *  - the acceptor says "needs copy" from when that is durable until the checkpoint that says otherwise is;
+ *  - the acceptor says "needs resync" from when that is durable until the checkpoint that says otherwise is;
  *  - from the listing's last page to the jump nothing is applied, from the jump until it is durable nothing is persisted for the group but promises:
  *    Opens are held back, catch-up is not under way;
- *  - catch-up decides that a jump is needed (copy_wanted) and that logs suffice (copy_log_suffices); a copy under way never waits for a stream. */
+ *  - catch-up decides that a jump is needed (resync_wanted) and that logs suffice (resync_log_suffices); a copy under way never waits for a stream. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -17,32 +17,32 @@
 /* An Open that came while a jump was being made durable. */
 struct held_open {
     struct list link;
-    uint32_t session;
+    uint32_t connection;
     struct msg msg;
 };
 
-static void begin_drain(struct replica_group *g, enum copy_phase phase);
+static void begin_drain(struct replica_group *g, enum resync_phase phase);
 
 static unsigned long long id_of(const struct replica_group *g)
 {
     return (unsigned long long)g->id;
 }
 
-void copy_set_timer(struct replica_group *g, uint64_t in_ns)
+void resync_set_timer(struct replica_group *g, uint64_t in_ns)
 {
-    timer_set(g->replica->reactor, &g->copy.timer, io_now(g->replica->reactor) + in_ns);
+    timer_set(g->replica->reactor, &g->resync.timer, io_now(g->replica->reactor) + in_ns);
 }
 
 /* ---- what is held back ---- */
 
-bool copy_holds(struct session *s, struct replica_group *g, const struct msg *m)
+bool resync_holds(struct connection *s, struct replica_group *g, const struct msg *m)
 {
-    if (g->copy.phase != COPY_JUMPING || m->type != MSG_OPEN)
+    if (g->resync.phase != RESYNC_BEGINNING || m->type != MSG_OPEN)
         return false;
-    MARK("copy: an open is held back during the jump");
-    list_for_each(l, &g->copy.held) {
+    MARK("resync: an open is held back during the resync start");
+    list_for_each(l, &g->resync.held) {
         struct held_open *h = container_of(l, struct held_open, link);
-        if (h->session == s->id) {
+        if (h->connection == s->id) {
             h->msg = *m;
             return true;
         }
@@ -52,26 +52,26 @@ bool copy_holds(struct session *s, struct replica_group *g, const struct msg *m)
         log_error("out of memory for what a front end asks; exiting");
         abort();
     }
-    h->session = s->id;
+    h->connection = s->id;
     h->msg = *m;
-    list_push_back(&g->copy.held, &h->link);
+    list_push_back(&g->resync.held, &h->link);
     return true;
 }
 
 static void drop_held(struct replica_group *g)
 {
     struct list *l;
-    while ((l = list_pop_front(&g->copy.held)))
+    while ((l = list_pop_front(&g->resync.held)))
         free(container_of(l, struct held_open, link));
 }
 
 static void let_in_held(struct replica_group *g)
 {
     struct list *l;
-    while ((l = list_pop_front(&g->copy.held))) {
+    while ((l = list_pop_front(&g->resync.held))) {
         struct held_open *h = container_of(l, struct held_open, link);
-        if (replica_find_session(g->replica, h->session)) {
-            struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = h->session, .msg = &h->msg};
+        if (replica_find_connection(g->replica, h->connection)) {
+            struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = h->connection, .msg = &h->msg};
             replica_step(g, &ev);
         }
         free(h);
@@ -85,37 +85,37 @@ static void on_marked(void *user, int err)
     struct replica_group *g = user;
     if (err || g->replica->closing)
         return; /* the store is dead: so is the daemon, soon */
-    acceptor_set_needs_copy(&g->acceptor, true);
+    acceptor_set_needs_resync(&g->acceptor, true);
     status_note_state(g);
-    begin_drain(g, COPY_DRAINING);
+    begin_drain(g, RESYNC_DRAINING);
 }
 
-void copy_wanted(struct replica_group *g)
+void resync_wanted(struct replica_group *g)
 {
-    struct copy *c = &g->copy;
+    struct resync *c = &g->resync;
     struct replica *r = g->replica;
-    if (c->phase == COPY_COMPLETING || c->phase == COPY_UNMARKING) {
+    if (c->phase == RESYNC_COMPLETING || c->phase == RESYNC_UNMARKING) {
         c->wanted_again = true;
         return;
     }
-    if (c->phase != COPY_NONE && c->phase != COPY_WAITING && c->phase != COPY_FILLING)
+    if (c->phase != RESYNC_NONE && c->phase != RESYNC_WAITING && c->phase != RESYNC_FILLING)
         return; /* on its way */
     catchup_hold(g);
-    if (c->phase == COPY_NONE) {
-        MARK("copy: needs copy");
+    if (c->phase == RESYNC_NONE) {
+        MARK("resync: needs resync");
         c->since_ns = io_now(r->reactor);
-        c->phase = COPY_MARKING;
-        store_needs_copy(r->store, g->id, true, on_marked, g);
+        c->phase = RESYNC_MARKING;
+        store_needs_resync(r->store, g->id, true, on_marked, g);
         return;
     }
-    MARK_IF(c->phase == COPY_FILLING, "copy: jumps again, the logs were trimmed meanwhile");
-    begin_drain(g, COPY_DRAINING);
+    MARK_IF(c->phase == RESYNC_FILLING, "resync: starts again, the logs were trimmed meanwhile");
+    begin_drain(g, RESYNC_DRAINING);
 }
 
 static void be_complete(struct replica_group *g)
 {
-    struct copy *c = &g->copy;
-    c->phase = COPY_NONE;
+    struct resync *c = &g->resync;
+    c->phase = RESYNC_NONE;
     c->since_ns = 0;
     timer_cancel(g->replica->reactor, &c->timer);
     struct acceptor_event ev = {.type = ACCEPTOR_COMPLETE};
@@ -123,7 +123,7 @@ static void be_complete(struct replica_group *g)
     status_note_state(g);
     if (c->wanted_again) {
         c->wanted_again = false;
-        copy_wanted(g);
+        resync_wanted(g);
     }
 }
 
@@ -132,50 +132,50 @@ static void on_unmarked(void *user, int err)
     struct replica_group *g = user;
     if (err || g->replica->closing)
         return;
-    log_info("group %llu: needs no copy after all: peers' logs reach back far enough", id_of(g));
+    log_info("group %llu: needs no resync after all: peers' logs reach back far enough", id_of(g));
     be_complete(g);
 }
 
-void copy_log_suffices(struct replica_group *g)
+void resync_log_suffices(struct replica_group *g)
 {
-    struct copy *c = &g->copy;
-    struct store_copy_state st;
-    if (c->phase != COPY_WAITING)
+    struct resync *c = &g->resync;
+    struct store_resync_state st;
+    if (c->phase != RESYNC_WAITING)
         return;
-    store_copy_state(g->replica->store, g->id, &st);
-    if (st.copying)
+    store_resync_state(g->replica->store, g->id, &st);
+    if (st.resyncing)
         return; /* cannot be: a copy under way fills */
-    MARK("copy: the logs suffice after all");
-    c->phase = COPY_UNMARKING;
-    store_needs_copy(g->replica->store, g->id, false, on_unmarked, g);
+    MARK("resync: the logs suffice after all");
+    c->phase = RESYNC_UNMARKING;
+    store_needs_resync(g->replica->store, g->id, false, on_unmarked, g);
 }
 
 /* ---- the jump ---- */
 
 /* No jump this time: catch-up looks again whether one is needed, and calls. */
-void copy_give_way(struct replica_group *g, uint64_t in_ns)
+void resync_give_way(struct replica_group *g, uint64_t in_ns)
 {
-    struct copy *c = &g->copy;
-    struct store_copy_state st;
-    store_jump_cancel(g->replica->store, g->id);
-    store_copy_state(g->replica->store, g->id, &st);
-    copy_list_drop(g);
-    if (st.copying)
-        copy_fill_begin(g);
+    struct resync *c = &g->resync;
+    struct store_resync_state st;
+    store_resync_start_cancel(g->replica->store, g->id);
+    store_resync_state(g->replica->store, g->id, &st);
+    resync_list_drop(g);
+    if (st.resyncing)
+        resync_fill_begin(g);
     else
-        c->phase = COPY_WAITING;
+        c->phase = RESYNC_WAITING;
     catchup_release(g, in_ns);
 }
 
-static void on_jumped(void *user)
+static void on_resync_started(void *user)
 {
     struct replica_group *g = user;
     if (g->replica->closing)
         return;
-    assert(g->copy.phase == COPY_JUMPING);
-    MARK("copy: jumped");
-    log_info("group %llu: continues at slot %llu, what changed before it is copied from peers", id_of(g), (unsigned long long)g->acceptor.commit);
-    copy_fill_begin(g);
+    assert(g->resync.phase == RESYNC_BEGINNING);
+    MARK("resync: started");
+    log_info("group %llu: continues at slot %llu, what changed before it is resynced from peers", id_of(g), (unsigned long long)g->acceptor.commit);
+    resync_fill_begin(g);
     let_in_held(g);
     catchup_release(g, 0);
 }
@@ -185,47 +185,47 @@ static void on_jumped(void *user)
  * knows is all that it can see of it. */
 static bool is_history_doubtful(const struct replica_group *g)
 {
-    const struct membership *own = &g->acceptor.committed, *now = &g->copy.membership;
+    const struct membership *own = &g->acceptor.committed, *now = &g->resync.membership;
     return !acceptor_is_voter(&g->acceptor) && !membership_same_voters(own, now);
 }
 
-static void jump(struct replica_group *g)
+static void resync_start(struct replica_group *g)
 {
-    struct copy *c = &g->copy;
+    struct resync *c = &g->resync;
     struct replica *r = g->replica;
     if (c->at.slot <= g->acceptor.commit) { /* a stream was faster */
-        MARK("copy: no jump, the position was reached meanwhile");
-        copy_give_way(g, 0);
+        MARK("resync: no resync start, the position was reached meanwhile");
+        resync_give_way(g, 0);
         return;
     }
     if (divergence_is_unresolved(g)) { /* D2: the donor may be on the other side even if it has no proof of that itself. */
-        copy_give_way(g, COPY_REFUSED_NS);
+        resync_give_way(g, RESYNC_REFUSED_NS);
         return;
     }
-    struct store_jump j = {
+    struct store_resync_start j = {
         .to = c->at, .membership = c->membership, .keep_log = paxos_log_holds(&g->acceptor.log, &c->at), .listing = c->listing, .n = c->n_listing};
     j.anew = !j.keep_log && is_history_doubtful(g);
-    MARK_IF(j.anew, "copy: of what may be another history nothing is kept");
-    int err = store_jump_check(r->store, g->id, &j);
+    MARK_IF(j.anew, "resync: of what may be another history nothing is kept");
+    int err = store_resync_start_check(r->store, g->id, &j);
     if (err == -EAGAIN) {
-        begin_drain(g, COPY_REDRAINING);
+        begin_drain(g, RESYNC_REDRAINING);
         return;
     }
     if (err) {
         c->refused =
-            err == -ENOSPC ? "what a copy would mark does not fit into this disk's region table: it needs a larger one" : "the donor's listing can't be used";
-        log_error("group %llu: can't be copied: %s", id_of(g), c->refused);
-        copy_give_way(g, COPY_REFUSED_NS);
+            err == -ENOSPC ? "what a resync would mark does not fit into this disk's region table: it needs a larger one" : "the source's listing can't be used";
+        log_error("group %llu: cannot be resynced: %s", id_of(g), c->refused);
+        resync_give_way(g, RESYNC_REFUSED_NS);
         return;
     }
-    MARK_IF(j.keep_log, "copy: jumps to a position that the own log holds");
-    MARK_IF(!j.keep_log, "copy: jumps, the log is emptied");
+    MARK_IF(j.keep_log, "resync: starts to a position that the own log holds");
+    MARK_IF(!j.keep_log, "resync: starts, the log is emptied");
     c->refused = NULL;
-    c->phase = COPY_JUMPING;
-    struct acceptor_event ev = {.type = ACCEPTOR_JUMP, .to = c->at, .membership = &c->membership};
+    c->phase = RESYNC_BEGINNING;
+    struct acceptor_event ev = {.type = ACCEPTOR_RESYNC_START, .to = c->at, .membership = &c->membership};
     replica_step(g, &ev);
-    store_jump(r->store, g->id, &j, on_jumped, g);
-    copy_list_drop(g);
+    store_resync_start(r->store, g->id, &j, on_resync_started, g);
+    resync_list_drop(g);
 }
 
 static void on_drained(void *user)
@@ -233,23 +233,23 @@ static void on_drained(void *user)
     struct replica_group *g = user;
     if (g->replica->closing)
         return;
-    if (g->copy.phase == COPY_REDRAINING)
-        jump(g);
-    else if (g->copy.phase == COPY_DRAINING)
-        copy_list_begin(g);
+    if (g->resync.phase == RESYNC_REDRAINING)
+        resync_start(g);
+    else if (g->resync.phase == RESYNC_DRAINING)
+        resync_list_begin(g);
 }
 
-static void begin_drain(struct replica_group *g, enum copy_phase phase)
+static void begin_drain(struct replica_group *g, enum resync_phase phase)
 {
-    copy_fill_stop(g);
-    g->copy.phase = phase;
-    copy_set_timer(g, DRAIN_LOOK_NS);
+    resync_fill_stop(g);
+    g->resync.phase = phase;
+    resync_set_timer(g, DRAIN_LOOK_NS);
     store_drain(g->replica->store, g->id, on_drained, g);
 }
 
-void copy_listed(struct replica_group *g)
+void resync_listed(struct replica_group *g)
 {
-    begin_drain(g, COPY_REDRAINING);
+    begin_drain(g, RESYNC_REDRAINING);
 }
 
 /* ---- the end ---- */
@@ -257,103 +257,103 @@ void copy_listed(struct replica_group *g)
 static void on_complete(void *user, int err)
 {
     struct replica_group *g = user;
-    if (g->replica->closing || g->copy.phase != COPY_COMPLETING)
+    if (g->replica->closing || g->resync.phase != RESYNC_COMPLETING)
         return;
     if (err) {
-        copy_fill_begin(g);
+        resync_fill_begin(g);
         return;
     }
-    MARK("copy: complete");
-    log_info("group %llu: the copy is complete: it counts again", id_of(g));
+    MARK("resync: complete");
+    log_info("group %llu: the resync is complete: it counts again", id_of(g));
     be_complete(g);
     repair_run(g->replica);
 }
 
-void copy_filled(struct replica_group *g)
+void resync_filled(struct replica_group *g)
 {
-    copy_fill_stop(g);
-    g->copy.phase = COPY_COMPLETING;
-    store_copy_complete(g->replica->store, g->id, on_complete, g);
+    resync_fill_stop(g);
+    g->resync.phase = RESYNC_COMPLETING;
+    store_resync_complete(g->replica->store, g->id, on_complete, g);
 }
 
 /* A stream may be open meanwhile, and while it brings anything nothing is drained. But it may bring all that the jump is for. */
 static void look_at_drain(struct replica_group *g)
 {
-    uint64_t to = g->copy.phase == COPY_DRAINING ? g->catchup.target.slot : g->copy.at.slot;
+    uint64_t to = g->resync.phase == RESYNC_DRAINING ? g->catchup.target.slot : g->resync.at.slot;
     if (to > 0 && to <= g->acceptor.commit) {
-        MARK("copy: nothing is missing any more, before all was drained");
-        copy_give_way(g, 0);
+        MARK("resync: nothing is missing any more, before all was drained");
+        resync_give_way(g, 0);
         return;
     }
-    copy_set_timer(g, DRAIN_LOOK_NS);
+    resync_set_timer(g, DRAIN_LOOK_NS);
 }
 
 /* ---- life ---- */
 
 static void on_timer(struct timer *t)
 {
-    struct replica_group *g = container_of(t, struct replica_group, copy.timer);
-    if (g->copy.phase == COPY_DRAINING || g->copy.phase == COPY_REDRAINING)
+    struct replica_group *g = container_of(t, struct replica_group, resync.timer);
+    if (g->resync.phase == RESYNC_DRAINING || g->resync.phase == RESYNC_REDRAINING)
         look_at_drain(g);
-    else if (g->copy.phase == COPY_LISTING)
-        copy_list_timeout(g);
-    else if (g->copy.phase == COPY_FILLING)
-        copy_fill_tick(g);
+    else if (g->resync.phase == RESYNC_LISTING)
+        resync_list_timeout(g);
+    else if (g->resync.phase == RESYNC_FILLING)
+        resync_fill_tick(g);
 }
 
-void copy_init(struct replica_group *g)
+void resync_init(struct replica_group *g)
 {
-    struct copy *c = &g->copy;
+    struct resync *c = &g->resync;
     c->timer.fn = on_timer;
     list_init(&c->held);
     list_init(&c->requests);
-    if (g->acceptor.needs_copy) {
-        c->phase = COPY_WAITING;
+    if (g->acceptor.needs_resync) {
+        c->phase = RESYNC_WAITING;
         c->since_ns = io_now(g->replica->reactor);
     }
 }
 
-void copy_resume(struct replica_group *g)
+void resync_resume(struct replica_group *g)
 {
-    struct store_copy_state st;
-    if (g->copy.phase != COPY_WAITING)
+    struct store_resync_state st;
+    if (g->resync.phase != RESYNC_WAITING)
         return;
-    store_copy_state(g->replica->store, g->id, &st);
-    if (!st.copying)
+    store_resync_state(g->replica->store, g->id, &st);
+    if (!st.resyncing)
         return;
-    MARK("copy: goes on after a restart");
-    copy_fill_begin(g);
+    MARK("resync: goes on after a restart");
+    resync_fill_begin(g);
 }
 
-void copy_has_room(struct replica_group *g)
+void resync_has_room(struct replica_group *g)
 {
-    if (g->copy.phase == COPY_FILLING)
-        copy_fill_soon(g);
+    if (g->resync.phase == RESYNC_FILLING)
+        resync_fill_soon(g);
 }
 
-void copy_peer_changed(struct replica_group *g, struct peer *p)
+void resync_peer_changed(struct replica_group *g, struct peer *p)
 {
-    if (g->copy.phase == COPY_LISTING)
-        copy_list_peer_changed(g, p);
-    else if (g->copy.phase == COPY_FILLING)
-        copy_fill_peer_changed(g, p);
+    if (g->resync.phase == RESYNC_LISTING)
+        resync_list_peer_changed(g, p);
+    else if (g->resync.phase == RESYNC_FILLING)
+        resync_fill_peer_changed(g, p);
 }
 
-void copy_on_msg(struct replica_group *g, struct peer *p, const struct msg *m, struct buf *payload)
+void resync_on_msg(struct replica_group *g, struct peer *p, const struct msg *m, struct buf *payload)
 {
-    if (g->copy.phase == COPY_LISTING)
-        copy_list_on_msg(g, p, m);
-    else if (g->copy.phase == COPY_FILLING)
-        copy_fill_on_msg(g, p, m, payload);
+    if (g->resync.phase == RESYNC_LISTING)
+        resync_list_on_msg(g, p, m);
+    else if (g->resync.phase == RESYNC_FILLING)
+        resync_fill_on_msg(g, p, m, payload);
 }
 
-void copy_stop(struct replica_group *g)
+void resync_stop(struct replica_group *g)
 {
-    struct copy *c = &g->copy;
-    copy_fill_stop(g);
-    copy_list_drop(g);
+    struct resync *c = &g->resync;
+    resync_fill_stop(g);
+    resync_list_drop(g);
     drop_held(g);
-    if (c->phase == COPY_DRAINING || c->phase == COPY_LISTING || c->phase == COPY_REDRAINING)
-        store_jump_cancel(g->replica->store, g->id);
+    if (c->phase == RESYNC_DRAINING || c->phase == RESYNC_LISTING || c->phase == RESYNC_REDRAINING)
+        store_resync_start_cancel(g->replica->store, g->id);
     timer_cancel(g->replica->reactor, &c->timer);
 }

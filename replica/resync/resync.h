@@ -1,52 +1,52 @@
 /* How a group of this replica becomes complete again when no peer's log reaches back to it (docs/internals/resync.md): the state of that, and of the copier.
  *
- * - replica/resync/resync.c: from "needs copy" to the jump, and from the last block to "complete"
- * - replica/resync/list.c: the donor's listing
+ * - replica/resync/resync.c: from "needs resync" to the jump, and from the last block to "complete"
+ * - replica/resync/list.c: the source's listing
  * - replica/resync/fill.c: verdicts, and which chunk is asked for next
  * - replica/resync/fetch.c: one request for an image: who is asked, what becomes of the answer
  * - pace.c: how fast */
-#ifndef QBD_REPLICA_RESYNC_RESYNC_H
-#define QBD_REPLICA_RESYNC_RESYNC_H
+#ifndef QBD_REPLICA_RESYNC_H
+#define QBD_REPLICA_RESYNC_H
 
 #include "base/daemon/config.h"
 #include "replica/store/store.h"
 
-#define COPY_REQUESTS_MAX 64u
-#define COPY_PER_DONOR_BYTES (4u << 20) /* asked of one donor and not yet here */
+#define RESYNC_REQUESTS_MAX 64u
+#define RESYNC_PER_SOURCE_BYTES (4u << 20) /* asked of one donor and not yet here */
 /* While clients are there: */
-#define COPY_GENTLE_REQUESTS 2u
-#define COPY_GENTLE_BLOCKS 16u
-#define COPY_TICK_NS (50 * NS_PER_MS)
-#define COPY_ANSWER_NS (5 * NS_PER_S)    /* who does not answer for so long is not waited for */
-#define COPY_AHEAD_NS (10 * NS_PER_S)    /* how long an image from further ahead than the own log reaches is kept */
-#define COPY_BEHIND_NS (200 * NS_PER_MS) /* a donor that can't help now is left alone for so long */
-#define COPY_INCOMPLETE_NS (2 * NS_PER_S)
-#define COPY_HOPELESS_NS (10 * NS_PER_S) /* who needs a copy itself, or hangs, is not counted on for so long */
-#define COPY_REFUSED_NS (30 * NS_PER_S)  /* before a jump that does not fit is tried again */
+#define RESYNC_GENTLE_REQUESTS 2u
+#define RESYNC_GENTLE_BLOCKS 16u
+#define RESYNC_TICK_NS (50 * NS_PER_MS)
+#define RESYNC_ANSWER_NS (5 * NS_PER_S)    /* who does not answer for so long is not waited for */
+#define RESYNC_AHEAD_NS (10 * NS_PER_S)    /* how long an image from further ahead than the own log reaches is kept */
+#define RESYNC_BEHIND_NS (200 * NS_PER_MS) /* a donor that can't help now is left alone for so long */
+#define RESYNC_INCOMPLETE_NS (2 * NS_PER_S)
+#define RESYNC_HOPELESS_NS (10 * NS_PER_S) /* who needs a resync itself, or hangs, is not counted on for so long */
+#define RESYNC_REFUSED_NS (30 * NS_PER_S)  /* before a jump that does not fit is tried again */
 
 struct peer;
 struct replica_group;
 
-enum copy_phase {
-    COPY_NONE,     /* complete, or not known to be anything else */
-    COPY_MARKING,  /* that it needs a copy is being made durable */
-    COPY_WAITING,  /* for catch-up's word: a jump, or the logs suffice after all */
-    COPY_DRAINING, /* before the listing */
-    COPY_LISTING,
-    COPY_REDRAINING, /* nothing may be in the overlay at the jump */
-    COPY_JUMPING,    /* until the jump is durable, everything above it is held back */
-    COPY_FILLING,    /* verdicts, then images */
-    COPY_COMPLETING,
-    COPY_UNMARKING, /* the logs suffice: that is being made durable */
+enum resync_phase {
+    RESYNC_NONE,     /* complete, or not known to be anything else */
+    RESYNC_MARKING,  /* that it needs a resync is being made durable */
+    RESYNC_WAITING,  /* for catch-up's word: a jump, or the logs suffice after all */
+    RESYNC_DRAINING, /* before the listing */
+    RESYNC_LISTING,
+    RESYNC_REDRAINING, /* nothing may be in the overlay at the jump */
+    RESYNC_BEGINNING,    /* until the jump is durable, everything above it is held back */
+    RESYNC_FILLING,    /* verdicts, then images */
+    RESYNC_COMPLETING,
+    RESYNC_UNMARKING, /* the logs suffice: that is being made durable */
 };
 
 /* One range of a chunk that is unknown here. */
-struct copy_request {
+struct resync_request {
     struct list link; /* in copy.requests */
     struct replica_group *group;
-    enum { COPY_TO_ASK, COPY_ASKED, COPY_INSTALLING } state;
+    enum { RESYNC_TO_ASK, RESYNC_ASKED, RESYNC_INSTALLING } state;
     bool begun; /* the store has set room aside */
-    struct store_copy c;
+    struct store_resync c;
     uint64_t chunk; /* first block; the maps below count from it */
     uint64_t want[CHUNK_BLOCKS / 64];
     uint64_t said_bad[CONFIG_REPLICAS_MAX][CHUNK_BLOCKS / 64]; /* by the peer's index: damaged there at or after the jump */
@@ -57,8 +57,8 @@ struct copy_request {
     uint64_t exhausted_ns; /* since then nobody is left to be asked; 0: somebody is */
 };
 
-struct copy {
-    enum copy_phase phase;
+struct resync {
+    enum resync_phase phase;
     bool wanted_again;   /* catch-up found while something was being made durable that the logs do not reach */
     bool retired;        /* a donor's membership does not name this replica any more */
     bool invited;        /* CREATE named it as a learner: it is copied to although it was voted out */
@@ -66,9 +66,9 @@ struct copy {
     uint64_t since_ns;   /* when it was found to need a copy */
     struct timer timer;
     /* the listing */
-    struct peer *donor;
+    struct peer *source;
     uint64_t cookie;
-    unsigned donors_tried;
+    unsigned sources_tried;
     struct store_region *listing;
     uint32_t n_listing, cap_listing;
     struct log_pos at;
@@ -76,29 +76,29 @@ struct copy {
     /* Opens that came during the jump: answered when it is durable */
     struct list held; /* struct held_open */
     /* verdicts and the walk over unknown chunks */
-    enum { COPY_VERDICTS, COPY_IMAGES } pass;
+    enum { RESYNC_DELTAS, RESYNC_BLOCKS } pass;
     uint64_t cursor, next_cursor;
-    struct store_unknown unknown;
+    struct store_stale stale;
     bool walking, in_walk, walked; /* the store looks for the next; ... its call has not returned; ... but its answer came */
-    bool stale;                    /* ... of a walk that was given up */
+    bool walk_abandoned;                    /* ... of a walk that was given up */
     bool round_over;               /* the walk came to the end */
     uint64_t checkpoints;          /* done when the last round ended */
     struct {
-        enum { VERDICT_NONE, VERDICT_TO_ASK, VERDICT_ASKED, VERDICT_TAKEN } state;
+        enum { DELTA_NONE, DELTA_TO_ASK, DELTA_ASKED, DELTA_TAKEN } state;
         uint32_t region;
         struct peer *peer;
         uint64_t cookie, asked_ns;
-    } verdict;
+    } delta;
     /* images */
     struct list requests;
     unsigned n_requests;
     uint64_t asked_bytes[CONFIG_REPLICAS_MAX]; /* by the peer's index */
     uint64_t avoid_until_ns[CONFIG_REPLICAS_MAX];
-    uint64_t hopeless_until_ns[CONFIG_REPLICAS_MAX]; /* it said that it needs a copy itself, or hangs: nobody waits for what it may have later */
+    uint64_t hopeless_until_ns[CONFIG_REPLICAS_MAX]; /* it said that it needs a resync itself, or hangs: nobody waits for what it may have later */
     uint64_t ahead_ns;                               /* since when an image waits for slots that are not here; 0: none does */
     struct log_pos ahead;
     /* for status */
-    uint64_t counted_ns, counted_bytes, rate, donor_ns;
+    uint64_t counted_ns, counted_bytes, rate, source_ns;
 };
 
 /* pace.c: of all copies of this replica together. */

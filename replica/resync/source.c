@@ -1,7 +1,7 @@
 /* What a replica tells others of its store, for copies and repairs (docs/internals/resync.md): which regions there are, what changed in them, images of
  * blocks; each as of its applied slot.
  *
- * What always holds: nothing is told while this replica needs a copy itself, and nothing as of an earlier position than the request names. */
+ * What always holds: nothing is told while this replica needs a resync itself, and nothing as of an earlier position than the request names. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -11,35 +11,35 @@
 
 /* Position `at` is committed: the requester applied it or heard so from a donor. Where the own log holds it the own commit rises to it, as after a
  * power cut nobody else may be there to announce it; else the peers have to bring it. */
-static enum donor_status donor_reach(struct replica_group *g, const struct log_pos *at)
+static enum source_status source_reach(struct replica_group *g, const struct log_pos *at)
 {
     struct replica *r = g->replica;
-    if (g->acceptor.needs_copy) {
-        MARK("donate: asked while it needs a copy itself");
-        return DONOR_INCOMPLETE;
+    if (g->acceptor.needs_resync) {
+        MARK("source: asked while it needs a resync itself");
+        return SOURCE_INCOMPLETE;
     }
     if (at->slot > g->acceptor.commit) {
         struct acceptor_event ev = {.type = ACCEPTOR_CAUGHT_UP, .through = *at};
         replica_step(g, &ev);
-        MARK_IF(at->slot <= g->acceptor.commit, "donate: the requester vouches for the own log");
+        MARK_IF(at->slot <= g->acceptor.commit, "source: the requester confirms the own log");
         if (at->slot > g->acceptor.commit)
             catchup_wanted(g, at);
     }
     if (store_applied(r->store, g->id) >= at->slot)
-        return DONOR_OK;
-    MARK("donate: asked for more than was applied");
-    return DONOR_BEHIND;
+        return SOURCE_OK;
+    MARK("source: asked for more than was applied");
+    return SOURCE_BEHIND;
 }
 
 /* ---- listings ---- */
 
-static void refuse_listing(struct session *s, const struct replica_group *g, const struct msg *m, enum donor_status status)
+static void refuse_listing(struct connection *s, const struct replica_group *g, const struct msg *m, enum source_status status)
 {
     wire_peer_send(&s->peer, &(struct msg){.type = MSG_REGIONS_REPLY, .cookie = m->cookie, .group = g->id, .u.regions_reply.status = status});
 }
 
 /* All of it in this turn: it is of one position. */
-static void send_listing(struct session *s, struct replica_group *g, const struct msg *m, const struct log_pos *at)
+static void send_listing(struct connection *s, struct replica_group *g, const struct msg *m, const struct log_pos *at)
 {
     struct buf *b = buf_alloc_must(g->replica->reactor->arena, REGIONS_PER_MESSAGE * sizeof(struct store_region));
     struct store_region *page = (void *)b->data;
@@ -57,13 +57,13 @@ static void send_listing(struct session *s, struct replica_group *g, const struc
     buf_unref(b);
 }
 
-void donate_regions(struct session *s, struct replica_group *g, const struct msg *m)
+void serve_regions(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct log_pos at;
-    enum donor_status status = donor_reach(g, &m->u.regions.at);
-    if (status == DONOR_OK && (!replica_applied_pos(g, &at) || g->acceptor.committed.slot > at.slot))
-        status = DONOR_BUSY; /* the membership at the applied slot is not known any more; soon it is this one */
-    if (status != DONOR_OK)
+    enum source_status status = source_reach(g, &m->u.regions.at);
+    if (status == SOURCE_OK && (!replica_applied_pos(g, &at) || g->acceptor.committed.slot > at.slot))
+        status = SOURCE_BUSY; /* the membership at the applied slot is not known any more; soon it is this one */
+    if (status != SOURCE_OK)
         refuse_listing(s, g, m, status);
     else
         send_listing(s, g, m, &at);
@@ -71,17 +71,17 @@ void donate_regions(struct session *s, struct replica_group *g, const struct msg
 
 /* ---- verdicts ---- */
 
-struct donated_chunks {
+struct served_chunks {
     struct replica *replica;
-    uint32_t session;
+    uint32_t connection;
     uint64_t cookie;
     struct store_chunks chunks;
 };
 
 static void on_chunks(struct store_chunks *c)
 {
-    struct donated_chunks *d = container_of(c, struct donated_chunks, chunks);
-    struct session *s = replica_find_session(d->replica, d->session);
+    struct served_chunks *d = container_of(c, struct served_chunks, chunks);
+    struct connection *s = replica_find_connection(d->replica, d->connection);
     struct replica_group *g = replica_find_group(d->replica, c->group);
     struct msg m = {.type = MSG_CHUNKS_REPLY,
                     .cookie = d->cookie,
@@ -89,26 +89,26 @@ static void on_chunks(struct store_chunks *c)
                     .u.chunks_reply = {.region = c->region, .at.slot = c->applied, .changed = ~c->unchanged, .changed_at = c->changed_at}};
     bool ok = g && !c->err && paxos_log_at(&g->acceptor.log, c->applied, &m.u.chunks_reply.at.e);
     if (!ok)
-        m.u.chunks_reply.status = c->err == -EAGAIN ? DONOR_INCOMPLETE : DONOR_BUSY;
+        m.u.chunks_reply.status = c->err == -EAGAIN ? SOURCE_INCOMPLETE : SOURCE_BUSY;
     if (s)
         wire_peer_send(&s->peer, &m);
     free(d);
 }
 
-void donate_chunks(struct session *s, struct replica_group *g, const struct msg *m)
+void serve_chunks(struct connection *s, struct replica_group *g, const struct msg *m)
 {
-    enum donor_status status = donor_reach(g, &m->u.chunks.at);
-    struct donated_chunks *d = status == DONOR_OK ? calloc(1, sizeof *d) : NULL;
+    enum source_status status = source_reach(g, &m->u.chunks.at);
+    struct served_chunks *d = status == SOURCE_OK ? calloc(1, sizeof *d) : NULL;
     if (!d) {
         struct msg no = {.type = MSG_CHUNKS_REPLY,
                          .cookie = m->cookie,
                          .group = g->id,
-                         .u.chunks_reply = {.status = status == DONOR_OK ? DONOR_BUSY : status, .region = m->u.chunks.region}};
+                         .u.chunks_reply = {.status = status == SOURCE_OK ? SOURCE_BUSY : status, .region = m->u.chunks.region}};
         wire_peer_send(&s->peer, &no);
         return;
     }
-    *d = (struct donated_chunks){.replica = g->replica,
-                                 .session = s->id,
+    *d = (struct served_chunks){.replica = g->replica,
+                                 .connection = s->id,
                                  .cookie = m->cookie,
                                  .chunks = {.group = g->id, .since = m->u.chunks.since, .region = m->u.chunks.region, .fn = on_chunks}};
     store_chunks_changed(g->replica->store, &d->chunks);
@@ -116,21 +116,21 @@ void donate_chunks(struct session *s, struct replica_group *g, const struct msg 
 
 /* ---- images ---- */
 
-struct donated_image {
+struct served_blocks {
     struct replica *replica;
     uint64_t group;
-    uint32_t session;
+    uint32_t connection;
     uint64_t cookie;
     struct store_read read;
 };
 
-static void refuse_image(struct session *s, uint64_t group, uint64_t cookie, uint64_t block, uint32_t nblocks, enum donor_status status)
+static void refuse_blocks(struct connection *s, uint64_t group, uint64_t cookie, uint64_t block, uint32_t nblocks, enum source_status status)
 {
-    struct msg m = {.type = MSG_IMAGE_REPLY, .cookie = cookie, .group = group, .u.image_reply = {.status = status, .nblocks = nblocks, .block = block}};
+    struct msg m = {.type = MSG_BLOCKS_REPLY, .cookie = cookie, .group = group, .u.blocks_reply = {.status = status, .nblocks = nblocks, .block = block}};
     wire_peer_send(&s->peer, &m);
 }
 
-static void send_image(struct session *s, struct replica_group *g, struct donated_image *d)
+static void send_blocks(struct connection *s, struct replica_group *g, struct served_blocks *d)
 {
     struct store_read *r = &d->read;
     struct segment segs[ENTRY_MAX_BLOCKS / 2 + 1];
@@ -147,13 +147,13 @@ static void send_image(struct session *s, struct replica_group *g, struct donate
     unsigned n = serve_payload(s, r, skip, segs, &bytes);
     struct log_pos at = {.slot = r->applied};
     if (!paxos_log_at(&g->acceptor.log, at.slot, &at.e)) { /* its log was emptied meanwhile: this is another one's image */
-        refuse_image(s, d->group, d->cookie, r->block, r->nblocks, DONOR_BUSY);
+        refuse_blocks(s, d->group, d->cookie, r->block, r->nblocks, SOURCE_BUSY);
         return;
     }
-    struct msg m = {.type = MSG_IMAGE_REPLY,
+    struct msg m = {.type = MSG_BLOCKS_REPLY,
                     .cookie = d->cookie,
                     .group = d->group,
-                    .u.image_reply = {.status = DONOR_OK,
+                    .u.blocks_reply = {.status = SOURCE_OK,
                                       .nblocks = r->nblocks,
                                       .block = r->block,
                                       .at = at,
@@ -165,39 +165,39 @@ static void send_image(struct session *s, struct replica_group *g, struct donate
                                       .bad = r->bad,
                                       .lost = r->lost,
                                       .payload_len = bytes}};
-    d->replica->n_images_served++;
+    d->replica->n_blocks_served++;
     if (s->peer.conn)
         wire_send(s->peer.conn, &m, segs, n);
 }
 
-static void on_image_read(struct store_read *r)
+static void on_blocks_read(struct store_read *r)
 {
-    struct donated_image *d = container_of(r, struct donated_image, read);
-    struct session *s = replica_find_session(d->replica, d->session);
+    struct served_blocks *d = container_of(r, struct served_blocks, read);
+    struct connection *s = replica_find_connection(d->replica, d->connection);
     struct replica_group *g = replica_find_group(d->replica, d->group);
     if (s)
         answers_end(s, r->nblocks);
     if (s && g && r->buf)
-        send_image(s, g, d);
+        send_blocks(s, g, d);
     else if (s)
-        refuse_image(s, d->group, d->cookie, r->block, r->nblocks, DONOR_BUSY);
+        refuse_blocks(s, d->group, d->cookie, r->block, r->nblocks, SOURCE_BUSY);
     buf_unref(r->buf);
     free(d);
 }
 
-void donate_image(struct session *s, struct replica_group *g, const struct msg *m)
+void serve_blocks(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = g->replica;
-    uint64_t block = m->u.image.block;
-    uint32_t nblocks = m->u.image.nblocks;
-    enum donor_status status = donor_reach(g, &m->u.image.at);
-    struct donated_image *d = status == DONOR_OK ? calloc(1, sizeof *d) : NULL;
+    uint64_t block = m->u.blocks.block;
+    uint32_t nblocks = m->u.blocks.nblocks;
+    enum source_status status = source_reach(g, &m->u.blocks.at);
+    struct served_blocks *d = status == SOURCE_OK ? calloc(1, sizeof *d) : NULL;
     if (!d) {
-        refuse_image(s, g->id, m->cookie, block, nblocks, status == DONOR_OK ? DONOR_BUSY : status);
+        refuse_blocks(s, g->id, m->cookie, block, nblocks, status == SOURCE_OK ? SOURCE_BUSY : status);
         return;
     }
-    *d = (struct donated_image){
-        .replica = r, .group = g->id, .session = s->id, .cookie = m->cookie, .read = {.group = g->id, .block = block, .nblocks = nblocks, .fn = on_image_read}};
+    *d = (struct served_blocks){
+        .replica = r, .group = g->id, .connection = s->id, .cookie = m->cookie, .read = {.group = g->id, .block = block, .nblocks = nblocks, .fn = on_blocks_read}};
     answers_begin(s, nblocks);
     store_read(r->store, &d->read);
 }

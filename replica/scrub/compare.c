@@ -194,10 +194,10 @@ static void judge_block(struct scrub *sc, const struct replica_group *g, uint32_
                     (unsigned long long)block);
         return;
     }
-    if (v.decided && store_disown(sc->replica->store, sc->group, block, v.crc)) {
+    if (v.decided && store_mark_divergent(sc->replica->store, sc->group, block, v.crc)) {
         log_error("group %llu: block %llu is not what %u of %u replicas hold, though its checksum is right; repairing it from them",
                   (unsigned long long)sc->group, (unsigned long long)block, v.votes, g->acceptor.committed.n_voters);
-        sc->now.disowned_blocks++;
+        sc->now.divergent_blocks++;
         scrub_list_add(&sc->now.found, sc->group, block, 1, false);
         return;
     }
@@ -312,14 +312,14 @@ void scrub_on_answer(struct peer *p, const struct msg *m)
     if (!a || a->cookie == 0 || a->cookie != m->cookie)
         return;
     a->cookie = 0;
-    if (m->type == MSG_DIGESTS_REPLY && sc->state == SCRUB_DIGESTS && m->u.digests_reply.status == DONOR_OK && m->u.digests_reply.region == sc->region) {
+    if (m->type == MSG_DIGESTS_REPLY && sc->state == SCRUB_DIGESTS && m->u.digests_reply.status == SOURCE_OK && m->u.digests_reply.region == sc->region) {
         a->here = true;
         a->applied = m->u.digests_reply.applied;
         a->comparable = m->u.digests_reply.comparable;
         memcpy(a->chunk, m->u.digests_reply.chunk, sizeof a->chunk);
         if (m->u.digests_reply.next < sc->next_region)
             sc->next_region = m->u.digests_reply.next;
-    } else if (m->type == MSG_CRCS_REPLY && sc->state == SCRUB_CRCS && m->u.crcs_reply.status == DONOR_OK) {
+    } else if (m->type == MSG_CRCS_REPLY && sc->state == SCRUB_CRCS && m->u.crcs_reply.status == SOURCE_OK) {
         a->here = true;
         a->applied = m->u.crcs_reply.applied;
         a->changed_at = m->u.crcs_reply.changed_at;
@@ -333,24 +333,24 @@ void scrub_on_answer(struct peer *p, const struct msg *m)
 
 struct digest_request {
     struct replica *replica;
-    uint32_t session;
+    uint32_t connection;
     uint64_t cookie;
     struct store_digest digest;
     struct store_crcs crcs;
 };
 
-static enum donor_status donor_status_of(int err)
+static enum source_status source_status_of(int err)
 {
-    return err == 0 ? DONOR_OK : err == -EAGAIN ? DONOR_INCOMPLETE : DONOR_BUSY;
+    return err == 0 ? SOURCE_OK : err == -EAGAIN ? SOURCE_INCOMPLETE : SOURCE_BUSY;
 }
 
-static struct digest_request *request_new(const struct session *s, const struct msg *m)
+static struct digest_request *request_new(const struct connection *s, const struct msg *m)
 {
     struct digest_request *q = calloc(1, sizeof *q);
     if (!q)
         return NULL; /* the asker goes on without it */
     q->replica = s->replica;
-    q->session = s->id;
+    q->connection = s->id;
     q->cookie = m->cookie;
     return q;
 }
@@ -358,19 +358,19 @@ static struct digest_request *request_new(const struct session *s, const struct 
 static void on_asked_digest(struct store_digest *d)
 {
     struct digest_request *q = d->user;
-    struct session *s = replica_find_session(q->replica, q->session);
+    struct connection *s = replica_find_connection(q->replica, q->connection);
     struct msg m = {
         .type = MSG_DIGESTS_REPLY,
         .cookie = q->cookie,
         .group = d->group,
         .u.digests_reply = {
-            .status = donor_status_of(d->err), .region = d->region, .applied = d->applied, .comparable = d->comparable, .next = d->next, .chunk = d->chunk}};
+            .status = source_status_of(d->err), .region = d->region, .applied = d->applied, .comparable = d->comparable, .next = d->next, .chunk = d->chunk}};
     if (s)
         wire_peer_send(&s->peer, &m);
     free(q);
 }
 
-void scrub_donate_digests(struct session *s, struct replica_group *g, const struct msg *m)
+void scrub_serve_digests(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct digest_request *q = request_new(s, m);
     if (!q)
@@ -382,19 +382,19 @@ void scrub_donate_digests(struct session *s, struct replica_group *g, const stru
 static void on_asked_crcs(struct store_crcs *c)
 {
     struct digest_request *q = c->user;
-    struct session *s = replica_find_session(q->replica, q->session);
+    struct connection *s = replica_find_connection(q->replica, q->connection);
     struct msg m = {
         .type = MSG_CRCS_REPLY,
         .cookie = q->cookie,
         .group = c->group,
         .u.crcs_reply = {
-            .status = donor_status_of(c->err), .nblocks = CHUNK_BLOCKS, .block = c->block, .applied = c->applied, .changed_at = c->changed_at, .crc = c->crc}};
+            .status = source_status_of(c->err), .nblocks = CHUNK_BLOCKS, .block = c->block, .applied = c->applied, .changed_at = c->changed_at, .crc = c->crc}};
     if (s)
         wire_peer_send(&s->peer, &m);
     free(q);
 }
 
-void scrub_donate_crcs(struct session *s, struct replica_group *g, const struct msg *m)
+void scrub_serve_crcs(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct digest_request *q = request_new(s, m);
     if (!q)

@@ -80,8 +80,8 @@ static void ask(struct repair *rp, struct peer *p)
     rp->cookie = r->next_cookie++;
     rp->asked_ns = io_now(r->reactor);
     struct msg m = {
-        .type = MSG_IMAGE, .cookie = rp->cookie, .group = rp->group->id, .target = p->config.identity, .u.image = {.block = rp->block, .nblocks = rp->nblocks}};
-    if (!replica_applied_pos(rp->group, &m.u.image.at)) {
+        .type = MSG_BLOCKS, .cookie = rp->cookie, .group = rp->group->id, .target = p->config.identity, .u.blocks = {.block = rp->block, .nblocks = rp->nblocks}};
+    if (!replica_applied_pos(rp->group, &m.u.blocks.at)) {
         rp->cookie = 0; /* the log says no more what stands there; the timer asks again */
         return;
     }
@@ -94,7 +94,7 @@ static void look_ahead(struct repair *rp)
     struct replica_group *g = rp->group;
     if (rp->at.slot <= g->acceptor.commit || g->acceptor.stream != ACCEPTOR_NO_LINK)
         return;
-    MARK("repair: catches up to an image");
+    MARK("repair: catches up to a block range");
     catchup_wanted(g, &rp->at);
 }
 
@@ -167,7 +167,7 @@ static void on_installed(void *user, int err)
     free(in);
     /* -ESTALE: an entry has overwritten it, which healed it. Other errors (the image was too old, or damaged): the range is asked for again. */
     MARK_IF(err == -ESTALE, "repair: overwritten meanwhile");
-    MARK_IF(err != 0 && err != -ESTALE, "repair: image not usable");
+    MARK_IF(err != 0 && err != -ESTALE, "repair: block range not usable");
     rp->unfinished |= err != 0 && err != -ESTALE;
     install_over(rp);
 }
@@ -178,11 +178,11 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
     const uint8_t *next = payload ? payload->data : NULL;
     rp->cookie = 0;
     rp->open = 1; /* held until all are handed over */
-    rp->at = m->u.image_reply.at;
+    rp->at = m->u.blocks_reply.at;
     repair_denied(rp, rp->peer, m);
     for (uint32_t i = 0; i < rp->nblocks; i++) {
-        bool zero = m->u.image_reply.zero[i / 64] >> (i % 64) & 1;
-        if ((m->u.image_reply.bad[i / 64] | m->u.image_reply.lost[i / 64]) >> (i % 64) & 1) {
+        bool zero = m->u.blocks_reply.zero[i / 64] >> (i % 64) & 1;
+        if ((m->u.blocks_reply.bad[i / 64] | m->u.blocks_reply.lost[i / 64]) >> (i % 64) & 1) {
             MARK("repair: damaged at the peer as well");
             rp->unfinished |= !repair_is_lost(rp, i);
             continue;
@@ -190,8 +190,8 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
         const uint8_t *data = zero ? NULL : next;
         if (!zero)
             next += BLOCK_SIZE;
-        if (data && crc32c(data, BLOCK_SIZE) != m->u.image_reply.crc[i]) {
-            MARK("repair: image damaged");
+        if (data && crc32c(data, BLOCK_SIZE) != m->u.blocks_reply.crc[i]) {
+            MARK("repair: block range damaged");
             rp->unfinished = true; /* damaged on the way or there */
             continue;
         }
@@ -200,7 +200,7 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
             break;
         *in = (struct install){.repair = rp, .block = rp->block + i};
         rp->open++;
-        store_repair(r->store, rp->group->id, in->block, m->u.image_reply.at.slot, data, m->u.image_reply.crc[i], on_installed, in);
+        store_repair(r->store, rp->group->id, in->block, m->u.blocks_reply.at.slot, data, m->u.blocks_reply.crc[i], on_installed, in);
     }
     install_over(rp);
 }
@@ -211,12 +211,12 @@ void repair_on_answer(struct peer *p, const struct msg *m, struct buf *payload)
         struct repair *rp = container_of(l, struct repair, link);
         if (rp->cookie == 0 || rp->cookie != m->cookie || rp->peer != p)
             continue;
-        bool answers = m->type == MSG_IMAGE_REPLY && m->u.image_reply.block == rp->block && m->u.image_reply.nblocks == rp->nblocks;
-        if (answers && m->u.image_reply.status == DONOR_OK)
+        bool answers = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.block == rp->block && m->u.blocks_reply.nblocks == rp->nblocks;
+        if (answers && m->u.blocks_reply.status == SOURCE_OK)
             install(rp, m, payload);
         else
             rp->cookie = 0; /* asked elsewhere by the timer */
-        MARK_IF(!answers || m->u.image_reply.status != DONOR_OK, "repair: the peer can't help");
+        MARK_IF(!answers || m->u.blocks_reply.status != SOURCE_OK, "repair: the peer can't help");
         return;
     }
 }

@@ -20,9 +20,9 @@ void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m)
         d = &rp->denial[rp->n_denials++];
     d->said_ns = now;
     d->who = p->config.identity;
-    d->at = m->u.image_reply.at.slot;
+    d->at = m->u.blocks_reply.at.slot;
     for (uint32_t i = 0; i < rp->nblocks; i++) {
-        bool bad = (m->u.image_reply.bad[i / 64] | m->u.image_reply.lost[i / 64]) >> (i % 64) & 1;
+        bool bad = (m->u.blocks_reply.bad[i / 64] | m->u.blocks_reply.lost[i / 64]) >> (i % 64) & 1;
         if (!bad)
             d->times[i] = 0;
         else if (d->times[i] < REPAIR_DENIALS)

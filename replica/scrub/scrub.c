@@ -121,7 +121,7 @@ static bool next_group(struct scrub *sc)
         }
         if (sc->now.only && g->id != sc->now.only)
             continue;
-        if (g->acceptor.needs_copy)
+        if (g->acceptor.needs_resync)
             continue; /* the copy verifies what it brings */
         struct store_scrub_place p;
         store_scrub_place(sc->replica->store, g->id, &p);
@@ -193,7 +193,7 @@ static void begin_pass(struct scrub *sc)
 
 static void say_findings(const struct scrub_report *rep)
 {
-    uint64_t found = rep->bad_blocks + rep->lost_blocks + rep->disowned_blocks;
+    uint64_t found = rep->bad_blocks + rep->lost_blocks + rep->divergent_blocks;
     if (found + rep->rewritten_pages + rep->undecided.blocks == 0)
         return;
     log_warning(
@@ -433,7 +433,7 @@ void scrub_order(struct replica *r, uint64_t id, uint64_t group, bool full_rate)
         scrub_schedule(sc, now_ns(sc));
 }
 
-void scrub_answer_request(struct session *s, const struct msg *m, uint64_t id)
+void scrub_answer_request(struct connection *s, const struct msg *m, uint64_t id)
 {
     struct msg done = {.type = MSG_DONE, .cookie = m->cookie, .group = m->group, .u.done.error = id ? 0 : ENOENT};
     if (id)
@@ -445,7 +445,7 @@ void scrub_answer_request(struct session *s, const struct msg *m, uint64_t id)
     wire_peer_send(&s->peer, &done);
 }
 
-void scrub_on_request(struct session *s, const struct msg *m)
+void scrub_on_request(struct connection *s, const struct msg *m)
 {
     struct scrub *sc = s->replica->scrub;
     uint64_t id = 0;

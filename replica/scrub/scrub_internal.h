@@ -36,7 +36,7 @@ struct scrub_report {
     uint64_t only; /* the group; 0: all */
     uint64_t total_bytes, done_bytes, verified_bytes;
     uint64_t bad_blocks, lost_blocks, rewritten_pages;
-    uint64_t disowned_blocks, odd_peer_blocks;
+    uint64_t divergent_blocks, odd_peer_blocks;
     uint64_t compared_chunks, skipped_chunks;
     uint64_t finished_at;        /* seconds since 1970 */
     struct scrub_list found;     /* bad, lost or disowned; when the pass is over: still so */

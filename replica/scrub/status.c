@@ -17,15 +17,15 @@ static json_t *report_json(const struct scrub_report *rep)
 {
     return json_pack("{s:I, s:b, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I}", "pass", (json_int_t)rep->id, "asked", rep->asked, "total_bytes",
                      (json_int_t)rep->total_bytes, "done_bytes", (json_int_t)rep->done_bytes, "verified_bytes", (json_int_t)rep->verified_bytes, "bad_blocks",
-                     (json_int_t)(rep->bad_blocks + rep->disowned_blocks), "lost_blocks", (json_int_t)rep->lost_blocks, "odd_blocks",
-                     (json_int_t)rep->disowned_blocks, "rewritten_pages", (json_int_t)rep->rewritten_pages, "undecided_blocks",
+                     (json_int_t)(rep->bad_blocks + rep->divergent_blocks), "lost_blocks", (json_int_t)rep->lost_blocks, "odd_blocks",
+                     (json_int_t)rep->divergent_blocks, "rewritten_pages", (json_int_t)rep->rewritten_pages, "undecided_blocks",
                      (json_int_t)rep->undecided.blocks, "compared_chunks", (json_int_t)rep->compared_chunks, "skipped_chunks", (json_int_t)rep->skipped_chunks);
 }
 
 static json_t *last_json(const struct scrub_report *rep)
 {
     json_t *o = report_json(rep);
-    uint64_t found = rep->bad_blocks + rep->lost_blocks + rep->disowned_blocks, left = rep->found.blocks;
+    uint64_t found = rep->bad_blocks + rep->lost_blocks + rep->divergent_blocks, left = rep->found.blocks;
     json_object_set_new(o, "repaired_blocks", json_integer((json_int_t)(found > left ? found - left : 0)));
     json_object_set_new(o, "unrepaired_blocks", json_integer((json_int_t)left));
     json_object_set_new(o, "unrepaired", ranges_json(&rep->found));

@@ -11,19 +11,19 @@
 
 #include "base/util/mark.h"
 
-#define SESSION_HELD_MAX (UINT64_C(24) << 20) /* what the front end of one volume may have in flight, and a half more */
+#define CONNECTION_BACKLOG_MAX (UINT64_C(24) << 20) /* what the front end of one volume may have in flight, and a half more */
 
-struct held_accept {
+struct backlog_entry {
     struct list link;
     struct msg msg; /* with a reference to its entry */
 };
 
 static uint64_t bytes_of(const struct msg *m)
 {
-    return sizeof(struct held_accept) + entry_payload_bytes(m->u.accept.entry);
+    return sizeof(struct backlog_entry) + entry_payload_bytes(m->u.accept.entry);
 }
 
-static void forget(struct session *s, struct held_accept *h)
+static void forget(struct connection *s, struct backlog_entry *h)
 {
     uint64_t bytes = bytes_of(&h->msg);
     list_remove(&h->link);
@@ -34,16 +34,16 @@ static void forget(struct session *s, struct held_accept *h)
 }
 
 /* Of an eighth of the memory a session may hold as much as it leaves free: those that bring little go on beside those that bring much. */
-bool hold_is_full(const struct session *s)
+bool backlog_is_full(const struct connection *s)
 {
     uint64_t most = arena_limit_bytes(s->replica->reactor->arena) / 8;
-    return s->held_bytes > 0 && (s->held_bytes >= SESSION_HELD_MAX || s->held_bytes + s->replica->held_bytes >= most);
+    return s->held_bytes > 0 && (s->held_bytes >= CONNECTION_BACKLOG_MAX || s->held_bytes + s->replica->held_bytes >= most);
 }
 
 /* What need not wait until a checkpoint has made room for data. A take-over may be what the checkpoints wait for: what it brings until it is
  * complete, its session start (or new voters) and before that what an earlier session proposed, uses the log's reserve, as far as that goes. And
  * trims take no slabs: where no more can be made, they give some back. */
-static bool goes_on(const struct session *s, const struct replica_group *g, const struct msg *m)
+static bool goes_on(const struct connection *s, const struct replica_group *g, const struct msg *m)
 {
     const struct entry *e = m->u.accept.entry;
     const struct store *store = s->replica->store;
@@ -51,43 +51,43 @@ static bool goes_on(const struct session *s, const struct replica_group *g, cons
     return acceptor_has_room(&g->acceptor) && ((of_a_start && store_has_reserve(store, e)) || (e->kind != ENTRY_WRITE && store_has_room_without_slabs(store)));
 }
 
-bool hold_accept(struct session *s, struct replica_group *g, const struct msg *m)
+bool backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct entry *e = m->u.accept.entry;
-    if (list_empty(&s->held) && (!s->replica->no_room || goes_on(s, g, m)))
+    if (list_empty(&s->backlog) && (!s->replica->no_room || goes_on(s, g, m)))
         return false;
     if (store_is_full(s->replica->store))
-        g->held_full = m->ballot;
-    struct held_accept *h = malloc(sizeof *h);
+        g->backlog_full = m->ballot;
+    struct backlog_entry *h = malloc(sizeof *h);
     if (!h)
         error_out_of_memory();
-    MARK("replica: an entry is held until there is room");
+    MARK("replica: an entry is in the backlog until there is room");
     h->msg = *m;
     entry_ref(e);
     s->held_bytes += bytes_of(m);
     s->replica->held_bytes += bytes_of(m);
-    list_push_back(&s->held, &h->link);
+    list_push_back(&s->backlog, &h->link);
     struct acceptor_event ev = {.type = ACCEPTOR_HELD, .link = s->id, .msg = m};
     replica_step(g, &ev);
     return true;
 }
 
-void hold_drop(struct session *s, const struct replica_group *g)
+void backlog_drop(struct connection *s, const struct replica_group *g)
 {
-    list_for_each_safe(l, &s->held) {
-        struct held_accept *h = container_of(l, struct held_accept, link);
+    list_for_each_safe(l, &s->backlog) {
+        struct backlog_entry *h = container_of(l, struct backlog_entry, link);
         if (!g || h->msg.group == g->id)
             forget(s, h);
     }
 }
 
 /* One entry. False: there is none, or no room for it. */
-static bool release_one(struct session *s)
+static bool release_one(struct connection *s)
 {
     struct replica *r = s->replica;
-    if (list_empty(&s->held))
+    if (list_empty(&s->backlog))
         return false;
-    struct held_accept *h = container_of(s->held.next, struct held_accept, link);
+    struct backlog_entry *h = container_of(s->backlog.next, struct backlog_entry, link);
     struct replica_group *g = replica_find_group(r, h->msg.group);
     if (!replica_has_room(r) && !(g && goes_on(s, g, &h->msg)))
         return false;
@@ -99,12 +99,12 @@ static bool release_one(struct session *s)
 }
 
 /* In turn: of replicas that let in different volumes each would wait for the other's, whose commits alone make room. */
-void hold_release(struct replica *r)
+void backlog_release(struct replica *r)
 {
-    for (uint32_t idle = 0; r->held_bytes > 0 && idle < r->n_sessions; idle++) {
-        struct list *l = list_pop_front(&r->sessions);
-        list_push_back(&r->sessions, l);
-        if (release_one(container_of(l, struct session, link)))
+    for (uint32_t idle = 0; r->held_bytes > 0 && idle < r->n_connections; idle++) {
+        struct list *l = list_pop_front(&r->connections);
+        list_push_back(&r->connections, l);
+        if (release_one(container_of(l, struct connection, link)))
             idle = UINT32_MAX; /* all are asked again */
     }
 }

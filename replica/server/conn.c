@@ -13,17 +13,17 @@
 #include "replica/shards.h"
 
 /* What the replica still has to say to it finds nobody. */
-static void leave(struct session *s)
+static void leave(struct connection *s)
 {
     struct replica *r = s->replica;
     uint32_t id = s->id;
     if (s->paused)
         r->sessions_paused--;
-    hold_drop(s, NULL);
-    newcomer_left(&r->newcomers, &s->newcomer);
-    list_remove(&s->owing);
+    backlog_drop(s, NULL);
+    pending_conn_left(&r->pending_conns, &s->pending_conn);
+    list_remove(&s->reply_backlog);
     list_remove(&s->link);
-    r->n_sessions--;
+    r->n_connections--;
     s->id = 0;
     if (r->closing)
         return;
@@ -35,28 +35,28 @@ static void leave(struct session *s)
     }
 }
 
-static void enter(struct session *s, struct replica *r)
+static void enter(struct connection *s, struct replica *r)
 {
     s->replica = r;
     s->id = r->next_session++;
     s->group = 0;
     s->paused = s->slow = s->takes_log = false;
     s->reading_bytes = 0; /* what another shard still reads for it finds nobody */
-    list_push_back(&r->sessions, &s->link);
-    r->n_sessions++;
+    list_push_back(&r->connections, &s->link);
+    r->n_connections++;
 }
 
 static bool has_room(struct replica *r)
 {
-    return r->n_sessions < SESSIONS_MAX || newcomers_make_room(&r->newcomers);
+    return r->n_connections < REPLICA_CONNECTIONS_MAX || pending_conns_make_room(&r->pending_conns);
 }
 
-void session_pause(struct session *s)
+void connection_pause(struct connection *s)
 {
     wire_peer_pause(&s->peer, s->paused || s->slow || s->asking > 0);
 }
 
-void session_hello(const struct replica *r, struct msg *m)
+void connection_hello(const struct replica *r, struct msg *m)
 {
     *m = (struct msg){.type = MSG_HELLO,
                       .u.hello = {.version = WIRE_VERSION, .role = ROLE_REPLICA, .cluster = r->superblock.cluster, .identity = r->superblock.identity}};
@@ -69,10 +69,10 @@ static bool is_new_failure(struct replica *r, const char *name, const char *why)
 {
     char cause[NAME_MAX_BYTES + 256];
     snprintf(cause, sizeof cause, "%s: %s", name, why);
-    return error_filter_admits(&r->session_log_filter, io_now(r->reactor), cause);
+    return error_filter_admits(&r->connection_log_filter, io_now(r->reactor), cause);
 }
 
-static void refuse(struct session *s, const char *why)
+static void refuse(struct connection *s, const char *why)
 {
     s->replica->n_refused++;
     if (is_new_failure(s->replica, s->name, why))
@@ -81,20 +81,20 @@ static void refuse(struct session *s, const char *why)
 }
 
 /* This refusal is not logged: front ends retry all the time, and their lines would bury the error that explains it. */
-static void refuse_without_storage(struct session *s)
+static void refuse_without_storage(struct connection *s)
 {
     s->replica->n_refused++;
     wire_peer_refuse(&s->peer, "%s has lost its storage and does not vote; qbd status says what to do", s->replica->superblock.name);
 }
 
 /* Closing also discards the answers that are queued or wait for the disk. */
-void session_close_frontends(struct replica *r)
+void connection_close_frontends(struct replica *r)
 {
-    list_for_each_safe(p, &r->sessions) {
-        struct session *s = container_of(p, struct session, link);
+    list_for_each_safe(p, &r->connections) {
+        struct connection *s = container_of(p, struct connection, link);
         if (!s->greeted || s->role != ROLE_FRONTEND)
             continue;
-        hold_drop(s, NULL);
+        backlog_drop(s, NULL);
         wire_peer_close(&s->peer);
     }
 }
@@ -106,7 +106,7 @@ static bool needs_storage(const struct msg *m)
            m->type == MSG_FORCE;
 }
 
-static void on_hello(struct session *s, const struct msg *m)
+static void on_hello(struct connection *s, const struct msg *m)
 {
     struct replica *r = s->replica;
     if (m->u.hello.version != WIRE_VERSION) {
@@ -134,15 +134,15 @@ static void on_hello(struct session *s, const struct msg *m)
         return;
     }
     s->greeted = true;
-    newcomer_left(&r->newcomers, &s->newcomer);
+    pending_conn_left(&r->pending_conns, &s->pending_conn);
     s->role = (enum node_role)m->u.hello.role;
     s->identity = m->u.hello.identity;
     struct msg hello;
-    session_hello(r, &hello);
+    connection_hello(r, &hello);
     wire_peer_send(&s->peer, &hello);
 }
 
-static void nack_unknown(struct session *s, const struct msg *m)
+static void nack_unknown(struct connection *s, const struct msg *m)
 {
     struct msg nack = {.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .ballot = m->ballot, .u.holder = {.unknown = 1}};
     wire_peer_send(&s->peer, &nack);
@@ -189,7 +189,7 @@ static bool shorten(json_t *status, unsigned step)
     return step < 6;
 }
 
-void session_send_status(struct session *s, uint64_t cookie, json_t *status)
+void connection_send_status(struct connection *s, uint64_t cookie, json_t *status)
 {
     char *json = json_dumps(status, JSON_COMPACT);
     for (unsigned step = 0; json && strlen(json) > WIRE_BODY_MAX && shorten(status, step); step++) {
@@ -203,27 +203,27 @@ void session_send_status(struct session *s, uint64_t cookie, json_t *status)
     free(json);
 }
 
-static void on_status(struct session *s, const struct msg *m)
+static void on_status(struct connection *s, const struct msg *m)
 {
     if (s->replica->shards) {
         shards_status(s, m);
         return;
     }
     json_t *status = replica_status(s->replica);
-    session_send_status(s, m->cookie, status);
+    connection_send_status(s, m->cookie, status);
     json_decref(status);
 }
 
 struct fetch {
     struct replica *replica;
-    uint32_t session;
+    uint32_t connection;
     struct msg answer;
 };
 
 static void on_fetched(void *user, struct entry *e, int err)
 {
     struct fetch *f = user;
-    struct session *s = replica_find_session(f->replica, f->session);
+    struct connection *s = replica_find_connection(f->replica, f->connection);
     if (s) {
         /* Values are named by (slot, e): another entry at that slot is not what was asked for. */
         bool found = e && e->slot == f->answer.u.value.at.slot && ballot_equal(&e->e, &f->answer.u.value.at.e);
@@ -236,13 +236,13 @@ static void on_fetched(void *user, struct entry *e, int err)
     free(f);
 }
 
-static void on_fetch(struct session *s, struct replica_group *g, const struct msg *m)
+static void on_fetch(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct fetch *f = calloc(1, sizeof *f);
     if (!f)
         return; /* the proposer asks again */
     f->replica = s->replica;
-    f->session = s->id;
+    f->connection = s->id;
     f->answer = (struct msg){.type = MSG_VALUE, .cookie = m->cookie, .group = m->group, .ballot = m->ballot, .u.value.at = m->u.fetch.at};
     store_value(s->replica->store, g->id, m->u.fetch.at.slot, on_fetched, f);
 }
@@ -250,16 +250,16 @@ static void on_fetch(struct session *s, struct replica_group *g, const struct ms
 /* What a stream brought while no slab was left is dropped with it, and would come again each time that the front end opens another one; one that
  * brought no such thing may come: trims make room, and a volume that nobody can hold gets none. Likewise each higher ballot takes a page of the log,
  * and starts that fail are followed by others. Refused, the front end asks again now and then, and everything else goes on. */
-static bool refuse_full(struct session *s, struct replica_group *g, const struct msg *m)
+static bool refuse_full(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     const struct store *store = s->replica->store;
     int c = ballot_compare(&m->ballot, &g->acceptor.promised);
-    bool no_slab = m->type == MSG_OPEN && c >= 0 && store_is_full(store) && ballot_equal(&m->ballot, &g->held_full);
+    bool no_slab = m->type == MSG_OPEN && c >= 0 && store_is_full(store) && ballot_equal(&m->ballot, &g->backlog_full);
     bool no_page = (m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT) && c > 0 && !store_can_promise(store);
     if (!no_slab && !no_page)
         return false;
-    MARK_IF(no_slab, "session: stream refused, no slab is left");
-    MARK_IF(no_page, "session: ballot refused, the log is full");
+    MARK_IF(no_slab, "connection: stream refused, no slab is left");
+    MARK_IF(no_page, "connection: ballot refused, the log is full");
     s->replica->n_refused++;
     struct msg nack = {.type = MSG_NACK,
                        .cookie = m->cookie,
@@ -271,7 +271,7 @@ static bool refuse_full(struct session *s, struct replica_group *g, const struct
     return true;
 }
 
-static void on_consensus(struct session *s, struct replica_group *g, const struct msg *m)
+static void on_consensus(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     if (m->type == MSG_ACCEPT) {
         const struct entry *e = m->u.accept.entry;
@@ -285,11 +285,11 @@ static void on_consensus(struct session *s, struct replica_group *g, const struc
     }
     if (refuse_full(s, g, m))
         return;
-    if (copy_holds(s, g, m))
+    if (resync_holds(s, g, m))
         return;
     if (m->type == MSG_OPEN)
-        hold_drop(s, g);
-    if (m->type == MSG_ACCEPT && hold_accept(s, g, m)) {
+        backlog_drop(s, g);
+    if (m->type == MSG_ACCEPT && backlog_accept(s, g, m)) {
         replica_update_pause(s->replica);
         return;
     }
@@ -302,7 +302,7 @@ static void on_consensus(struct session *s, struct replica_group *g, const struc
     replica_update_pause(s->replica);
 }
 
-void session_send_address_done(struct session *s, uint64_t cookie, int err)
+void connection_send_address_done(struct connection *s, uint64_t cookie, int err)
 {
     struct msg done = {.type = MSG_DONE, .cookie = cookie, .u.done.error = err};
     if (done.u.done.error)
@@ -312,17 +312,17 @@ void session_send_address_done(struct session *s, uint64_t cookie, int err)
     wire_peer_send(&s->peer, &done);
 }
 
-static void on_address(struct session *s, const struct msg *m)
+static void on_address(struct connection *s, const struct msg *m)
 {
     if (s->role != ROLE_TOOL)
-        session_send_address_done(s, m->cookie, EPERM);
+        connection_send_address_done(s, m->cookie, EPERM);
     else if (s->replica->shards)
         shards_address(s, m);
     else
-        session_send_address_done(s, m->cookie, peers_learn(s->replica, &m->u.address.identity, m->u.address.name, m->u.address.address));
+        connection_send_address_done(s, m->cookie, peers_learn(s->replica, &m->u.address.identity, m->u.address.name, m->u.address.address));
 }
 
-static void on_probe(struct session *s, const struct msg *m)
+static void on_probe(struct connection *s, const struct msg *m)
 {
     struct msg ack = {.type = MSG_PROBE_ACK, .cookie = m->cookie, .group = m->group};
     wire_peer_send(&s->peer, &ack);
@@ -332,22 +332,22 @@ static void on_probe(struct session *s, const struct msg *m)
     s->probed_ns = io_now(s->replica->reactor);
 }
 
-static void on_report(struct session *s, const struct msg *m)
+static void on_report(struct connection *s, const struct msg *m)
 {
     struct replica_group *g = replica_find_group(s->replica, m->group);
-    struct report_sender from = {.name = s->name, .identity = &s->identity, .session = s->id, .not_before_ns = s->not_before_ns};
+    struct report_sender from = {.name = s->name, .identity = &s->identity, .connection = s->id, .not_before_ns = s->not_before_ns};
     if (s->role != ROLE_FRONTEND)
         refuse(s, "only a front end may send a health report");
     else if (g)
         reports_take(&g->reports, &from, m, io_now(s->replica->reactor));
 }
 
-static bool is_for_us(struct session *s, const struct msg *m)
+static bool is_for_us(struct connection *s, const struct msg *m)
 {
     return uuid_equal(&m->target, &s->replica->superblock.identity);
 }
 
-static void dispatch(struct session *s, const struct msg *m)
+static void dispatch(struct connection *s, const struct msg *m)
 {
     struct replica *r = s->replica;
     if (m->type == MSG_STATUS) {
@@ -419,26 +419,26 @@ static void dispatch(struct session *s, const struct msg *m)
         return;
     case MSG_READ:
     case MSG_CACHE:
-    case MSG_SPANS:
+    case MSG_BLOCK_STATUS:
         serve_read(s, g, m);
         return;
     case MSG_CATCHUP:
-        donate_log(s, g, m);
+        serve_log(s, g, m);
         return;
     case MSG_REGIONS:
-        donate_regions(s, g, m);
+        serve_regions(s, g, m);
         return;
     case MSG_CHUNKS:
-        donate_chunks(s, g, m);
+        serve_chunks(s, g, m);
         return;
-    case MSG_IMAGE:
-        donate_image(s, g, m);
+    case MSG_BLOCKS:
+        serve_blocks(s, g, m);
         return;
     case MSG_DIGESTS:
-        scrub_donate_digests(s, g, m);
+        scrub_serve_digests(s, g, m);
         return;
     case MSG_CRCS:
-        scrub_donate_crcs(s, g, m);
+        scrub_serve_crcs(s, g, m);
         return;
     default:
         refuse(s, "a message that a replica does not take");
@@ -447,7 +447,7 @@ static void dispatch(struct session *s, const struct msg *m)
 
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
 {
-    struct session *s = p->user;
+    struct connection *s = p->user;
     (void)payload;
     if (s->greeted)
         dispatch(s, m);
@@ -455,15 +455,15 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         on_hello(s, m);
     else
         refuse(s, "no HELLO");
-    if (p->refusing && !s->newcomer.peer) /* it need not take that in */
-        newcomer_came(&s->replica->newcomers, &s->newcomer, p);
+    if (p->refusing && !s->pending_conn.peer) /* it need not take that in */
+        pending_conn_came(&s->replica->pending_conns, &s->pending_conn, p);
     answers_look(s);
 }
 
 static void on_closed(struct wire_peer *p, int err, const char *reason)
 {
-    struct session *s = p->user;
-    if (s->newcomer.dropped) {
+    struct connection *s = p->user;
+    if (s->pending_conn.dropped) {
         s->replica->n_refused++;
         if (is_new_failure(s->replica, "", "no HELLO"))
             log_warning("a connection was closed that did not say HELLO, or did not take its refusal, in time, or there were too many such");
@@ -477,15 +477,15 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
 
 /* ---- between the shards of one replica ---- */
 
-/* False: it is closed, as one too many is that connects (session_accept). */
-static bool arrive(struct session *s, struct replica *r)
+/* False: it is closed, as one too many is that connects (connection_accept). */
+static bool arrive(struct connection *s, struct replica *r)
 {
     bool room = has_room(r);
     enter(s, r);
     if (!room) {
         r->n_refused++;
         if (is_new_failure(r, s->name, "too many connections"))
-            log_warning("closed the connection of %s: shard %u has %u already", s->name, r->shard, r->n_sessions - 1);
+            log_warning("closed the connection of %s: shard %u has %u already", s->name, r->shard, r->n_connections - 1);
     }
     if (!room || r->closing)
         wire_peer_close(&s->peer);
@@ -494,7 +494,7 @@ static bool arrive(struct session *s, struct replica *r)
 
 static void on_moved(struct wire_peer *p)
 {
-    struct session *s = p->user;
+    struct connection *s = p->user;
     atomic_fetch_sub(&s->replica->shards->moving, 1);
     (void)arrive(s, s->replica);
 }
@@ -502,7 +502,7 @@ static void on_moved(struct wire_peer *p)
 /* A connection is where the group of its last message is. Front ends and replicas have one for each group, so theirs move once. */
 static bool on_header(struct wire_peer *p, const struct wire_header *h)
 {
-    struct session *s = p->user;
+    struct connection *s = p->user;
     struct replica *r = s->replica;
     if (!s->greeted || s->foreign || (h->group == s->group && h->group != 0 && h->type < MSG_CREATE))
         return true;
@@ -512,7 +512,7 @@ static bool on_header(struct wire_peer *p, const struct wire_header *h)
     while ((home = shards_home(r, h)) != r) {
         if (answers_come_first(s))
             return false;
-        MARK("session: goes to another shard");
+        MARK("connection: goes to another shard");
         leave(s);
         if (home->reactor != r->reactor) {
             s->replica = home;
@@ -531,27 +531,27 @@ static bool on_header(struct wire_peer *p, const struct wire_header *h)
 static const struct wire_handler handler = {.on_msg = on_msg, .on_closed = on_closed};
 static const struct wire_handler shard_handler = {.on_header = on_header, .on_msg = on_msg, .on_closed = on_closed};
 
-void session_accept(struct listener *l, struct conn *c)
+void connection_accept(struct listener *l, struct conn *c)
 {
     struct replica *r = l->user;
     bool room = has_room(r);
-    struct session *s = room ? calloc(1, sizeof *s) : NULL;
+    struct connection *s = room ? calloc(1, sizeof *s) : NULL;
     if (!s) {
         const char *why = room ? error_text(-ENOMEM) : "too many connections";
         r->n_refused++;
         if (is_new_failure(r, "", why))
-            log_warning("refused %s, with %u connections open: %s", c->peer, r->n_sessions, why);
-        newcomer_refuse(c);
+            log_warning("refused %s, with %u connections open: %s", c->peer, r->n_connections, why);
+        pending_conn_refuse(c);
         return;
     }
     snprintf(s->address, sizeof s->address, "%s", c->peer);
     s->accept_error = l->error;
     s->peer.verify_payload = true;
-    list_init(&s->held);
-    list_init(&s->owing);
+    list_init(&s->backlog);
+    list_init(&s->reply_backlog);
     enter(s, r);
     wire_peer_accept(&s->peer, c, r->shards ? &shard_handler : &handler, s);
-    newcomer_came(&r->newcomers, &s->newcomer, &s->peer);
+    pending_conn_came(&r->pending_conns, &s->pending_conn, &s->peer);
     if (r->tls)
         conn_start_tls(c, r->tls);
 }

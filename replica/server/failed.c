@@ -10,18 +10,18 @@ struct failed {
     const char *why;
     int pid;
     struct listener *listener;
-    struct newcomers newcomers;
+    struct pending_conns pending_conns;
     struct tls *tls;
 };
 
-struct failed_session {
+struct failed_connection {
     struct wire_peer peer;
-    struct newcomer newcomer; /* to its end: a question and its answer take no longer */
+    struct pending_conn pending_conn; /* to its end: a question and its answer take no longer */
     bool greeted;
     struct failed *failed;
 };
 
-static void send_status(struct failed_session *s, const struct msg *m)
+static void send_status(struct failed_connection *s, const struct msg *m)
 {
     char identity[37], cluster[37];
     json_t *o = json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:s, s:[]}", "name", s->failed->superblock.name, "role", "replica", "identity",
@@ -38,7 +38,7 @@ static void send_status(struct failed_session *s, const struct msg *m)
 
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
 {
-    struct failed_session *s = p->user;
+    struct failed_connection *s = p->user;
     (void)payload;
     if (m->type == MSG_STATUS && s->greeted) {
         s->greeted = false; /* one for each */
@@ -59,8 +59,8 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
 
 static void on_closed(struct wire_peer *p, int err, const char *reason)
 {
-    struct failed_session *s = p->user;
-    newcomer_left(&s->failed->newcomers, &s->newcomer);
+    struct failed_connection *s = p->user;
+    pending_conn_left(&s->failed->pending_conns, &s->pending_conn);
     free(s);
 }
 
@@ -68,12 +68,12 @@ static const struct wire_handler handler = {.on_msg = on_msg, .on_closed = on_cl
 
 static void on_accept(struct listener *l, struct conn *c)
 {
-    struct failed_session *s = calloc(1, sizeof *s);
+    struct failed_connection *s = calloc(1, sizeof *s);
     if (!s)
         error_out_of_memory();
     s->failed = l->user;
     wire_peer_accept(&s->peer, c, &handler, s);
-    newcomer_came(&s->failed->newcomers, &s->newcomer, &s->peer);
+    pending_conn_came(&s->failed->pending_conns, &s->pending_conn, &s->peer);
     if (s->failed->tls)
         conn_start_tls(c, s->failed->tls);
 }
@@ -83,7 +83,7 @@ int replica_open_failed(struct reactor *r, const struct superblock *sb, const ch
     struct buf *b = buf_alloc_must(r->arena, sizeof(struct failed)); /* lives as long as the reactor */
     struct failed *f = (void *)b->data;
     *f = (struct failed){.superblock = *sb, .why = why, .pid = pid, .tls = tls};
-    newcomers_init(&f->newcomers, r);
+    pending_conns_init(&f->pending_conns, r);
     int err = io_listen(r, listen_address, on_accept, f, &f->listener);
     if (err)
         buf_unref(b);

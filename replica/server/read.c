@@ -1,5 +1,5 @@
 /* What front ends want to know of the blocks, at an applied slot at or above the watermark (P8). READ: an image with the checksums that
- * the front end gave them. CACHE: the same, kept here. SPANS: what takes room, and what is zero. */
+ * the front end gave them. CACHE: the same, kept here. BLOCK_STATUS: what takes room, and what is zero. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -9,10 +9,10 @@
 
 #define UNSENT_LITTLE (64u << 10)
 
-static void answer_status(struct session *s, const struct pending_read *p, enum data_status status)
+static void answer_status(struct connection *s, const struct pending_read *p, enum data_status status)
 {
-    if (p->type == MSG_SPANS) {
-        struct msg m = {.type = MSG_SPANS_REPLY, .cookie = p->cookie, .group = p->group->id, .u.spans = {.status = DATA_BEHIND, .block = p->read.block}};
+    if (p->type == MSG_BLOCK_STATUS) {
+        struct msg m = {.type = MSG_BLOCK_STATUS_REPLY, .cookie = p->cookie, .group = p->group->id, .u.block_status = {.status = DATA_BEHIND, .block = p->read.block}};
         wire_peer_send(&s->peer, &m);
         return;
     }
@@ -35,7 +35,7 @@ static bool bit(const uint64_t *map, uint32_t i)
 }
 
 /* A buffer lives until its last byte was sent: of one that holds little else than zeroes a slow connection keeps only the rest. */
-static unsigned keep_little(const struct session *s, struct store_read *r, struct segment *segs, unsigned n, uint32_t bytes)
+static unsigned keep_little(const struct connection *s, struct store_read *r, struct segment *segs, unsigned n, uint32_t bytes)
 {
     if (bytes == 0 || bytes > r->buf->cap / 2 || !s->peer.conn || conn_unsent(s->peer.conn) < UNSENT_LITTLE)
         return n;
@@ -49,7 +49,7 @@ static unsigned keep_little(const struct session *s, struct store_read *r, struc
     return 1;
 }
 
-unsigned serve_payload(const struct session *s, struct store_read *r, const uint64_t *skip, struct segment *segs, uint32_t *ret_bytes)
+unsigned serve_payload(const struct connection *s, struct store_read *r, const uint64_t *skip, struct segment *segs, uint32_t *ret_bytes)
 {
     unsigned n = 0;
     *ret_bytes = 0;
@@ -65,7 +65,7 @@ unsigned serve_payload(const struct session *s, struct store_read *r, const uint
     return keep_little(s, r, segs, n, *ret_bytes);
 }
 
-static void answer_data(struct session *s, struct pending_read *p)
+static void answer_data(struct connection *s, struct pending_read *p)
 {
     struct store_read *r = &p->read;
     struct segment segs[ENTRY_MAX_BLOCKS / 2 + 1];
@@ -93,7 +93,7 @@ static bool is_superseded(const struct pending_read *p)
 /* In blocks of memory; where they lie costs none. */
 static uint32_t cost(const struct pending_read *p)
 {
-    return p->type == MSG_SPANS ? 0 : p->read.nblocks;
+    return p->type == MSG_BLOCK_STATUS ? 0 : p->read.nblocks;
 }
 
 /* Some are kept: they are of a size that malloc has to look for. */
@@ -110,7 +110,7 @@ static void pending_put(struct replica *r, struct pending_read *p)
 static void on_read(struct store_read *r)
 {
     struct pending_read *p = container_of(r, struct pending_read, read);
-    struct session *s = replica_find_session(p->group->replica, p->session);
+    struct connection *s = replica_find_connection(p->group->replica, p->connection);
     if (s) {
         answers_end(s, r->nblocks);
         bool damaged = any_bit(r->bad) || any_bit(r->lost);
@@ -131,47 +131,47 @@ static void on_read(struct store_read *r)
 
 /* ---- spans ---- */
 
-struct pending_spans {
-    struct store_spans x;
+struct pending_block_status {
+    struct store_block_status x;
     struct pending_read *pending;
-    struct span span[];
+    struct status_extent extent[];
 };
 
-static void answer_spans(struct session *s, const struct pending_read *p, const struct store_spans *x)
+static void answer_block_status(struct connection *s, const struct pending_read *p, const struct store_block_status *x)
 {
-    struct msg m = {.type = MSG_SPANS_REPLY,
+    struct msg m = {.type = MSG_BLOCK_STATUS_REPLY,
                     .cookie = p->cookie,
                     .group = p->group->id,
-                    .u.spans = {.status = DATA_OK, .n = x->n, .block = x->block, .applied = x->applied, .span = x->span}};
+                    .u.block_status = {.status = DATA_OK, .n = x->n, .block = x->block, .applied = x->applied, .extent = x->extent}};
     wire_peer_send(&s->peer, &m);
 }
 
-static void on_spans(struct store_spans *x)
+static void on_block_status(struct store_block_status *x)
 {
-    struct pending_spans *e = container_of(x, struct pending_spans, x);
+    struct pending_block_status *e = container_of(x, struct pending_block_status, x);
     struct pending_read *p = e->pending;
-    struct session *s = replica_find_session(p->group->replica, p->session);
+    struct connection *s = replica_find_connection(p->group->replica, p->connection);
     if (s && (x->err || is_superseded(p)))
         answer_status(s, p, DATA_BEHIND);
     else if (s)
-        answer_spans(s, p, x);
+        answer_block_status(s, p, x);
     free(e);
     pending_put(p->group->replica, p);
 }
 
-static void start_spans(struct pending_read *p)
+static void start_block_status(struct pending_read *p)
 {
-    struct pending_spans *e = malloc(sizeof *e + p->most * sizeof *e->span);
+    struct pending_block_status *e = malloc(sizeof *e + p->most * sizeof *e->extent);
     if (!e) {
-        struct session *s = replica_find_session(p->group->replica, p->session);
+        struct connection *s = replica_find_connection(p->group->replica, p->connection);
         if (s)
             answer_status(s, p, DATA_BEHIND);
         pending_put(p->group->replica, p);
         return;
     }
     e->pending = p;
-    e->x = (struct store_spans){.group = p->group->id, .block = p->read.block, .nblocks = p->read.nblocks, .most = p->most, .span = e->span, .fn = on_spans};
-    store_spans(p->group->replica->store, &e->x);
+    e->x = (struct store_block_status){.group = p->group->id, .block = p->read.block, .nblocks = p->read.nblocks, .most = p->most, .extent = e->extent, .fn = on_block_status};
+    store_block_status(p->group->replica->store, &e->x);
 }
 
 /* ---- what was asked ---- */
@@ -179,8 +179,8 @@ static void start_spans(struct pending_read *p)
 static void start(struct pending_read *p)
 {
     store_note_client(p->group->replica->store);
-    if (p->type == MSG_SPANS) {
-        start_spans(p);
+    if (p->type == MSG_BLOCK_STATUS) {
+        start_block_status(p);
         return;
     }
     p->read.fn = on_read;
@@ -198,7 +198,7 @@ void serve_free_spares(struct replica *r)
     r->n_spare_reads = 0;
 }
 
-static struct pending_read *pending_new(struct session *s, struct replica_group *g, const struct msg *m)
+static struct pending_read *pending_new(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = g->replica;
     struct list *spare = list_pop_front(&r->spare_reads);
@@ -208,7 +208,7 @@ static struct pending_read *pending_new(struct session *s, struct replica_group 
     r->n_spare_reads -= spare != NULL;
     memset(p, 0, offsetof(struct pending_read, read.crc)); /* what follows is the store's to fill */
     p->group = g;
-    p->session = s->id;
+    p->connection = s->id;
     p->type = m->type;
     p->most = m->u.read.most;
     p->cookie = m->cookie;
@@ -220,17 +220,17 @@ static struct pending_read *pending_new(struct session *s, struct replica_group 
     return p;
 }
 
-static void refuse_status(struct session *s, struct replica_group *g, const struct msg *m, enum data_status status)
+static void refuse_status(struct connection *s, struct replica_group *g, const struct msg *m, enum data_status status)
 {
     struct pending_read p = {.group = g, .type = m->type, .cookie = m->cookie, .read = {.block = m->u.read.block, .nblocks = m->u.read.nblocks}};
     answer_status(s, &p, status);
 }
 
-void serve_read(struct session *s, struct replica_group *g, const struct msg *m)
+void serve_read(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = g->replica;
     assert(r->effects.n == 0);
-    enum acceptor_read_verdict v = acceptor_read(&g->acceptor, io_turn_now(r->reactor), s->id, m, &r->effects);
+    enum acceptor_read_verdict v = acceptor_read(&g->acceptor, io_iteration_now(r->reactor), s->id, m, &r->effects);
     replica_run_effects(g);
     if (v == ACCEPTOR_READ_NACK)
         return;
@@ -267,7 +267,7 @@ void serve_waiting_reads(struct replica_group *g)
             start(p);
             continue;
         }
-        struct session *s = replica_find_session(g->replica, p->session);
+        struct connection *s = replica_find_connection(g->replica, p->connection);
         if (s) {
             answers_end(s, cost(p));
             answer_status(s, p, DATA_BEHIND);

@@ -9,18 +9,18 @@
 
 #include "base/util/mark.h"
 
-#define OWES_LITTLE (UINT64_C(8) << 20)  /* nobody looks, ... */
-#define OWES_TRIFLE (UINT64_C(64) << 10) /* ... and nobody does even when memory is short */
+#define REPLY_BACKLOG_HIGH_WATERMARK (UINT64_C(8) << 20)  /* nobody looks, ... */
+#define REPLY_BACKLOG_LOW_WATERMARK (UINT64_C(64) << 10) /* ... and nobody does even when memory is short */
 #define ANSWERS_PATIENCE_NS (30 * NS_PER_S)
 #define ANSWERS_CHECK_NS (100 * NS_PER_MS)
 
-static uint64_t owed(const struct session *s)
+static uint64_t reply_backlog_bytes(const struct connection *s)
 {
     return s->reading_bytes + (s->peer.conn ? conn_unsent(s->peer.conn) : 0);
 }
 
 /* By now. TLS adds to what is unsent, so it may be less than before. */
-static int64_t taken(const struct session *s)
+static int64_t taken(const struct connection *s)
 {
     return (int64_t)(s->peer.conn->queued_bytes - conn_unsent(s->peer.conn));
 }
@@ -36,16 +36,16 @@ static bool memory_is_short(const struct replica *r)
 static uint64_t share(const struct replica *r)
 {
     uint64_t all = 0, limit = arena_limit_bytes(r->reactor->arena);
-    list_for_each(l, &r->owing)
-        all += owed(container_of(l, struct session, owing));
-    return all > limit / 2 ? OWES_LITTLE : limit / 4;
+    list_for_each(l, &r->reply_backlog)
+        all += reply_backlog_bytes(container_of(l, struct connection, reply_backlog));
+    return all > limit / 2 ? REPLY_BACKLOG_HIGH_WATERMARK : limit / 4;
 }
 
-static void pause_when_slow(struct session *s, uint64_t most)
+static void pause_when_slow(struct connection *s, uint64_t most)
 {
-    s->slow = owed(s) > (s->leaving ? OWES_TRIFLE : most);
-    MARK_IF(s->slow, "answers: a session is not read from, it owes too much");
-    session_pause(s);
+    s->slow = reply_backlog_bytes(s) > (s->leaving ? REPLY_BACKLOG_LOW_WATERMARK : most);
+    MARK_IF(s->slow, "answers: a connection is not read from, its reply backlog is too large");
+    connection_pause(s);
 }
 
 static void look_soon(struct replica *r)
@@ -54,41 +54,41 @@ static void look_soon(struct replica *r)
         timer_set(r->reactor, &r->answers_timer, io_now(r->reactor) + ANSWERS_CHECK_NS);
 }
 
-static void watch(struct session *s)
+static void watch(struct connection *s)
 {
-    if (!list_empty(&s->owing))
+    if (!list_empty(&s->reply_backlog))
         return;
-    list_push_back(&s->replica->owing, &s->owing);
+    list_push_back(&s->replica->reply_backlog, &s->reply_backlog);
     s->taken_bytes = taken(s);
     s->took_ns = s->brought_ns = io_now(s->replica->reactor);
     look_soon(s->replica);
 }
 
-void answers_look(struct session *s)
+void answers_look(struct connection *s)
 {
     struct replica *r = s->replica;
-    s->brought_ns = io_turn_now(r->reactor);
+    s->brought_ns = io_iteration_now(r->reactor);
     if (memory_is_short(r))
         look_soon(r);
-    if (owed(s) <= OWES_LITTLE || !s->peer.conn)
+    if (reply_backlog_bytes(s) <= REPLY_BACKLOG_HIGH_WATERMARK || !s->peer.conn)
         return;
     watch(s);
     pause_when_slow(s, share(r));
 }
 
-bool answers_come_first(struct session *s)
+bool answers_come_first(struct connection *s)
 {
-    s->leaving = owed(s) > OWES_TRIFLE;
+    s->leaving = reply_backlog_bytes(s) > REPLY_BACKLOG_LOW_WATERMARK;
     if (!s->leaving)
         return false;
-    MARK("answers: a session takes them before it goes to another shard");
+    MARK("answers: a connection takes them before it goes to another shard");
     watch(s);
-    pause_when_slow(s, OWES_TRIFLE);
+    pause_when_slow(s, REPLY_BACKLOG_LOW_WATERMARK);
     return true;
 }
 
 /* False: it has had its time. What is still being read here is not its fault. */
-static bool moves(struct session *s, uint64_t now)
+static bool moves(struct connection *s, uint64_t now)
 {
     int64_t bytes = taken(s);
     if (bytes > s->taken_bytes || conn_unsent(s->peer.conn) == 0) {
@@ -99,7 +99,7 @@ static bool moves(struct session *s, uint64_t now)
 }
 
 /* The same of an entry's payload, which has its buffer before it is there. */
-static bool brings(struct session *s, uint64_t now)
+static bool brings(struct connection *s, uint64_t now)
 {
     if (!wire_peer_awaits_payload(&s->peer))
         s->brought_ns = now;
@@ -108,15 +108,15 @@ static bool brings(struct session *s, uint64_t now)
 
 static void watch_many(struct replica *r)
 {
-    list_for_each(l, &r->sessions) {
-        struct session *s = container_of(l, struct session, link);
-        if (owed(s) > OWES_TRIFLE || wire_peer_awaits_payload(&s->peer))
+    list_for_each(l, &r->connections) {
+        struct connection *s = container_of(l, struct connection, link);
+        if (reply_backlog_bytes(s) > REPLY_BACKLOG_LOW_WATERMARK || wire_peer_awaits_payload(&s->peer))
             watch(s);
     }
 }
 
 /* Why it has to go, or NULL. */
-static const char *had_its_time(struct session *s, uint64_t now, bool is_short)
+static const char *had_its_time(struct connection *s, uint64_t now, bool is_short)
 {
     bool goes_on = brings(s, now);
     if (!moves(s, now))
@@ -132,36 +132,36 @@ static void on_timer(struct timer *t)
     if (is_short)
         watch_many(r);
     uint64_t most = share(r);
-    list_for_each_safe(l, &r->owing) {
-        struct session *s = container_of(l, struct session, owing);
+    list_for_each_safe(l, &r->reply_backlog) {
+        struct connection *s = container_of(l, struct connection, reply_backlog);
         const char *why = had_its_time(s, now, is_short);
         if (why) {
             log_warning("%s %s for %llu s, %llu KiB of answers wait for it: connection closed", s->name, why,
-                        (unsigned long long)(ANSWERS_PATIENCE_NS / NS_PER_S), (unsigned long long)owed(s) >> 10);
+                        (unsigned long long)(ANSWERS_PATIENCE_NS / NS_PER_S), (unsigned long long)reply_backlog_bytes(s) >> 10);
             list_remove(l);
             wire_peer_close(&s->peer);
             continue;
         }
         pause_when_slow(s, most);
-        if (!is_short && !s->slow && owed(s) <= OWES_LITTLE / 2)
+        if (!is_short && !s->slow && reply_backlog_bytes(s) <= REPLY_BACKLOG_HIGH_WATERMARK / 2)
             list_remove(l);
     }
-    if (is_short || !list_empty(&r->owing))
+    if (is_short || !list_empty(&r->reply_backlog))
         look_soon(r);
 }
 
 void answers_init(struct replica *r)
 {
-    list_init(&r->owing);
+    list_init(&r->reply_backlog);
     r->answers_timer.fn = on_timer;
 }
 
-void answers_begin(struct session *s, uint32_t nblocks)
+void answers_begin(struct connection *s, uint32_t nblocks)
 {
     s->reading_bytes += (uint64_t)nblocks * BLOCK_SIZE;
 }
 
-void answers_end(struct session *s, uint32_t nblocks)
+void answers_end(struct connection *s, uint32_t nblocks)
 {
     assert(s->reading_bytes >= (uint64_t)nblocks * BLOCK_SIZE);
     s->reading_bytes -= (uint64_t)nblocks * BLOCK_SIZE;

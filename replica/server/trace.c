@@ -22,7 +22,7 @@ void trace_accept(struct replica_group *g, uint64_t slot)
         t->durable = t->n; /* the log was cut: what had this slot is gone */
     struct accept_sample *s = sample_at(t, t->n++);
     *s = (struct accept_sample){.slot = slot, .appended_ns = io_now(g->replica->reactor)};
-    s->received_ns = io_turn_now(g->replica->reactor);
+    s->received_ns = io_iteration_now(g->replica->reactor);
     if (s->received_ns > s->appended_ns)
         s->received_ns = s->appended_ns;
 }

@@ -30,7 +30,7 @@ struct listing {
     struct list link; /* in store.readings */
     struct store *store;
     struct group *group;
-    struct store_spans *x;
+    struct store_block_status *x;
     uint64_t at, end;
     uint32_t work;
     bool full;             /* the next block would need an span for which there is no room */
@@ -41,8 +41,8 @@ struct listing {
 
 static void tell(struct listing *k, uint64_t nblocks, uint32_t flags)
 {
-    struct store_spans *x = k->x;
-    struct span *last = x->n > 0 ? &x->span[x->n - 1] : NULL;
+    struct store_block_status *x = k->x;
+    struct status_extent *last = x->n > 0 ? &x->extent[x->n - 1] : NULL;
     if (nblocks > k->end - k->at)
         nblocks = k->end - k->at;
     if (last && last->flags == flags) {
@@ -51,7 +51,7 @@ static void tell(struct listing *k, uint64_t nblocks, uint32_t flags)
         k->full = true;
         return;
     } else {
-        x->span[x->n++] = (struct span){.nblocks = (uint32_t)nblocks, .flags = flags};
+        x->extent[x->n++] = (struct status_extent){.nblocks = (uint32_t)nblocks, .flags = flags};
     }
     k->at += nblocks;
 }
@@ -74,8 +74,8 @@ static struct slab_state on_disk(const struct region *r, unsigned l, unsigned i,
         st.open = slab_bits(p->bad, i) | slab_bits(p->lost, i);
     }
     if (found)
-        st.open |= slab_bits((const uint8_t *)found->disowned, i);
-    if (chunk_unknown(r, l, i * SLAB_BLOCKS / CHUNK_BLOCKS, p))
+        st.open |= slab_bits((const uint8_t *)found->divergent, i);
+    if (chunk_stale(r, l, i * SLAB_BLOCKS / CHUNK_BLOCKS, p))
         st.open = 0xffff;
     return st;
 }
@@ -107,7 +107,7 @@ static void tell_slab(struct listing *k, unsigned l, unsigned i, const struct le
         bool is_zero = zero >> b & 1;
         uint32_t differs = (is_zero ? ~zero : zero) >> b | 1u << (SLAB_BLOCKS - b);
         unsigned n = (unsigned)__builtin_ctz(differs);
-        tell(k, n, is_zero ? SPAN_ZERO | (st.mapped ? 0 : SPAN_HOLE) : 0);
+        tell(k, n, is_zero ? STATUS_EXTENT_ZERO | (st.mapped ? 0 : STATUS_EXTENT_HOLE) : 0);
         b += n;
     }
 }
@@ -177,7 +177,7 @@ static bool tell_leaf(struct listing *k)
 
 static void finish(struct listing *k)
 {
-    struct store_spans *x = k->x;
+    struct store_block_status *x = k->x;
     enter_region(k, NULL);
     list_remove(&k->link);
     if (k->store->closing)
@@ -194,18 +194,18 @@ static void go_on(struct listing *k)
         if (r != k->region)
             enter_region(k, r);
         if (!r) {
-            tell(k, REGION_BLOCKS - k->at % REGION_BLOCKS, SPAN_HOLE | SPAN_ZERO);
+            tell(k, REGION_BLOCKS - k->at % REGION_BLOCKS, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO);
             k->work++;
         } else if (!tell_leaf(k)) {
-            MARK("spans: wait for a leaf");
+            MARK("block status: wait for a leaf");
             return;
         }
     }
-    MARK_IF(k->at < k->end && !k->full, "spans: enough for one answer");
+    MARK_IF(k->at < k->end && !k->full, "block status: enough for one answer");
     finish(k);
 }
 
-void store_spans(struct store *s, struct store_spans *x)
+void store_block_status(struct store *s, struct store_block_status *x)
 {
     struct group *g = store_group(s, x->group);
     x->n = 0;

@@ -17,7 +17,7 @@
 
 struct opening {
     struct store *store;
-    struct keeper_request flush; /* of the superblock */
+    struct superblock_writer_request flush; /* of the superblock */
     struct io_op op;
     struct salvage salvage;
     uint8_t *buffer; /* 4 KiB-aligned, 2 * CHUNK_PAGES pages */
@@ -114,21 +114,21 @@ static const char *take_group(struct store *s, uint32_t page, const struct group
         return NULL;
     bool no_slot = p->applied.slot > UINT64_MAX / 2; /* the next ones must be numbers, too */
     if (store_group(s, p->group) || !membership_ok(&p->committed) || p->floor.slot > p->applied.slot || p->n_tail > GROUP_TAIL_RUNS ||
-        p->jump > p->applied.slot || no_slot || !log_history_is_valid(&p->history) || p->divergence.n_peers > MEMBERS_MAX)
+        p->resync_start > p->applied.slot || no_slot || !log_history_is_valid(&p->history) || p->divergence.n_peers > MEMBERS_MAX)
         return "holds impossible values";
     struct wal_group wg = {.group = p->group, .size_blocks = p->size_blocks, .membership = p->committed};
     struct group *g = store_group_new(s, &wg, page);
     g->promised = p->promised;
     g->max_lease_ns = p->max_lease_ns;
-    g->needs_copy = p->needs_copy;
+    g->needs_resync = p->needs_resync;
     g->retired = p->retired;
     g->history = p->history;
     log_history_add(&g->history, &p->applied);
     g->divergence = p->divergence;
     g->since = p->since;
-    g->jump = p->jump;
+    g->resync_start = p->resync_start;
     g->scrub = (struct store_scrub_place){.next = p->scrub_next, .passes = p->scrub_passes, .done_at = p->scrub_done_at};
-    g->image_floor = p->applied.slot;
+    g->blocks_floor = p->applied.slot;
     replay_seed(s, g, p);
     s->opening->n_groups++;
     return NULL;
@@ -158,7 +158,7 @@ static const char *take_regions(struct store *s, uint32_t index, const struct re
         s->regions_used = at + 1;
         if (!region_adopt(s, g, &s->regions[at]))
             return "names a region twice";
-        g->n_unknown += (unsigned)__builtin_popcount(from->unknown);
+        g->n_stale += (unsigned)__builtin_popcount(from->stale);
     }
     return NULL;
 }
@@ -283,7 +283,7 @@ static void on_meta_flushed(struct io_op *op)
         read_at(o, 0, 2 * BLOCK_SIZE, on_roots);
 }
 
-static void on_superblock_flushed(struct keeper_request *q)
+static void on_superblock_flushed(struct superblock_writer_request *q)
 {
     struct opening *o = container_of(q, struct opening, flush);
     if (q->err) {
@@ -304,9 +304,9 @@ void opening_begin(struct store *s)
         error_out_of_memory();
     memset(s->root, 0, sizeof *s->root);
     s->opening = o;
-    o->flush.wish = KEEPER_FLUSH;
+    o->flush.op = SUPERBLOCK_WRITER_FLUSH;
     o->flush.fn = on_superblock_flushed;
-    keeper_ask(s->keeper, s->reactor, &o->flush);
+    superblock_writer_submit(s->superblock_writer, s->reactor, &o->flush);
 }
 
 void opening_free(struct store *s)

@@ -53,7 +53,7 @@ struct reading {
     uint32_t n_fragments;
     struct fragment *fragment;
     struct fragment one;
-    uint64_t unknown[ENTRY_MAX_BLOCKS / 64]; /* bad because of a jump: the copy fetches them, nobody else need be told */
+    uint64_t stale[ENTRY_MAX_BLOCKS / 64]; /* bad because of a jump: the copy fetches them, nobody else need be told */
     uint64_t place[ENTRY_MAX_BLOCKS];        /* on disk, also of a zero block that has room there; UINT64_MAX: not read from there. Not zeroed, and last */
 };
 static_assert(ENTRY_MAX_BLOCKS <= LEAF_BLOCKS, "a read touches at most two leaves");
@@ -72,8 +72,8 @@ uint64_t reads_begin(struct store *s)
 void reads_over(struct store *s, uint64_t epoch)
 {
     assert(s->reads_in_flight[epoch & 1] > 0);
-    if (--s->reads_in_flight[epoch & 1] == 0 && s->cycle.state == CYCLE_COMMIT)
-        cycle_advance(s);
+    if (--s->reads_in_flight[epoch & 1] == 0 && s->checkpoint.state == CHECKPOINT_COMMIT)
+        checkpoint_advance(s);
 }
 
 /* A large write has replaced the slab that the block was read from. */
@@ -103,8 +103,8 @@ static void finish(struct reading *rd)
                 bit_clear(bits, (r->block + i) % LEAF_BLOCKS);
                 continue;
             }
-            any |= !bit_get(rd->unknown, i);
-            if (bit_get(rd->unknown, i))
+            any |= !bit_get(rd->stale, i);
+            if (bit_get(rd->stale, i))
                 bit_clear(bits, (r->block + i) % LEAF_BLOCKS);
         }
         if (any)
@@ -252,10 +252,10 @@ static void take_zero(struct store_read *r, uint32_t i)
     r->crc[i] = CRC32C_ZERO_BLOCK;
 }
 
-static void take_unknown(struct reading *rd, uint32_t i)
+static void take_stale(struct reading *rd, uint32_t i)
 {
     bit_set(rd->r->bad, i);
-    bit_set(rd->unknown, i);
+    bit_set(rd->stale, i);
 }
 
 static void take_from_leaf(struct reading *rd, const struct part *pt, const struct leaf *leaf, uint32_t i)
@@ -264,9 +264,9 @@ static void take_from_leaf(struct reading *rd, const struct part *pt, const stru
     unsigned b = (r->block + i) % LEAF_BLOCKS;
     uint32_t slab = leaf->slab[b / SLAB_BLOCKS];
     const struct bad_leaf *found = bad_leaf(pt->region, pt->leaf);
-    bool copied = leaf_unknown(pt->region, pt->leaf) && !(found && bit_get(found->bits, b));
-    if (chunk_unknown(pt->region, pt->leaf, b / CHUNK_BLOCKS, leaf) || (copied && bit_get(leaf->bad, b))) {
-        take_unknown(rd, i);
+    bool copied = leaf_stale(pt->region, pt->leaf) && !(found && bit_get(found->bits, b));
+    if (chunk_stale(pt->region, pt->leaf, b / CHUNK_BLOCKS, leaf) || (copied && bit_get(leaf->bad, b))) {
+        take_stale(rd, i);
     } else if (bit_get(leaf->lost, b)) {
         bit_set(r->lost, i);
     } else if (bit_get(leaf->bad, b)) {
@@ -310,12 +310,12 @@ static void take(struct reading *rd)
                 bit_set(r->lost, i);
             } else if (st == OVERLAY_ZERO) {
                 take_zero(r, i);
-            } else if (pt->region && block_disowned(pt->region, pt->leaf, (r->block + i) % LEAF_BLOCKS)) {
+            } else if (pt->region && block_divergent(pt->region, pt->leaf, (r->block + i) % LEAF_BLOCKS)) {
                 bit_set(r->bad, i);
             } else if (leaf) {
                 take_from_leaf(rd, pt, leaf, i);
-            } else if (pt->region && chunk_unknown(pt->region, pt->leaf, c, NULL)) {
-                take_unknown(rd, i);
+            } else if (pt->region && chunk_stale(pt->region, pt->leaf, c, NULL)) {
+                take_stale(rd, i);
             } else {
                 take_zero(r, i);
             }

@@ -226,14 +226,14 @@ static void on_commit(void *user, uint64_t group, uint64_t slot)
 
 /* One from before the checkpoint is in it: the copy that it asked for may be complete by now, and a later word may have
  * rotted. */
-static void on_needs_copy(void *user, const struct wal_needs_copy *n)
+static void on_needs_resync(void *user, const struct wal_needs_resync *n)
 {
     struct store *s = user;
     struct group *g = store_group(s, n->group);
     bool old = g && (n->slot <= g->page_applied.slot || wal_replay_is_covered(s->wal));
-    MARK_IF(old, "replay: NEEDS_COPY older than the checkpoint");
+    MARK_IF(old, "replay: NEEDS_RESYNC older than the checkpoint");
     if (g && !old)
-        g->needs_copy = n->on;
+        g->needs_resync = n->on;
 }
 
 /* ---- the end ---- */
@@ -319,7 +319,7 @@ static void tell_memberships(const struct store *s, struct group *g, struct stor
         const struct entry *e = log_slot(g, slot)->entry;
         if (!e || e->kind != ENTRY_MEMBER)
             continue;
-        MARK("replay: a membership that another one vouches for");
+        MARK("replay: a membership that another one confirms");
         st->retired |= membership_has_voter(&st->committed, self);
         st->committed = e->u[0].membership;
         st->committed.slot = slot;
@@ -345,7 +345,7 @@ static void tell_group(struct store *s, struct group *g)
         .committed = g->committed,
         .uncommitted = g->uncommitted,
         .commit = g->applied,
-        .needs_copy = g->needs_copy,
+        .needs_resync = g->needs_resync,
         .retired = g->retired,
     };
     tell_memberships(s, g, &st);
@@ -512,7 +512,7 @@ void replay_begin(struct store *s)
         .on_entry = on_entry,
         .on_lost = on_lost,
         .on_commit = on_commit,
-        .on_needs_copy = on_needs_copy,
+        .on_needs_resync = on_needs_resync,
         .slab_place = slab_place,
         .slab_dev = slab_dev_at,
         .on_done = on_done,

@@ -52,7 +52,7 @@ struct group *store_group_new(struct store *s, const struct wal_group *wg, unsig
     g->size_blocks = wg->size_blocks;
     g->committed = wg->membership;
     for (unsigned i = 0; i < wg->membership.n_learners; i++)
-        g->needs_copy |= uuid_equal(&wg->membership.learner[i], &s->sb.identity);
+        g->needs_resync |= uuid_equal(&wg->membership.learner[i], &s->sb.identity);
     g->since = GROUP_SINCE_NONE;
     g->image = aligned_alloc(BLOCK_SIZE, sizeof *g->image);
     if (!g->image)
@@ -99,13 +99,13 @@ static uint64_t token_for(struct store *s, struct group *g, uint64_t seq)
     return token;
 }
 
-static void needs_copy_durable(struct group *g, uint64_t token)
+static void needs_resync_durable(struct group *g, uint64_t token)
 {
-    if (!g->needs_copy_fn || g->needs_copy_token > token)
+    if (!g->needs_resync_fn || g->needs_resync_token > token)
         return;
-    void (*fn)(void *, int) = g->needs_copy_fn;
-    g->needs_copy_fn = NULL;
-    fn(g->needs_copy_user, 0);
+    void (*fn)(void *, int) = g->needs_resync_fn;
+    g->needs_resync_fn = NULL;
+    fn(g->needs_resync_user, 0);
 }
 
 void store_wal_durable(void *user, uint64_t token)
@@ -132,9 +132,9 @@ void store_wal_durable(void *user, uint64_t token)
         s->cb.on_durable(s->cb.user, changed[i]->id, changed[i]->durable_seq);
     for (unsigned i = 0; i < s->groups_end && !s->dead; i++)
         if (s->groups[i])
-            needs_copy_durable(s->groups[i], token);
-    if (s->cycle.state == CYCLE_COMMIT || s->cycle.state == CYCLE_VOUCH)
-        cycle_advance(s);
+            needs_resync_durable(s->groups[i], token);
+    if (s->checkpoint.state == CHECKPOINT_COMMIT || s->checkpoint.state == CHECKPOINT_CONFIRM)
+        checkpoint_advance(s);
     if (s->told_full)
         store_schedule_kick(s); /* what could not be copied forward before may be now */
 }
@@ -199,7 +199,7 @@ void store_cut(struct store *s, uint64_t group, uint64_t slot, uint64_t seq)
     if (s->dead)
         return;
     assert(g && slot > g->applied); /* A4: nothing committed is cut */
-    assert(g->jumping == JUMP_NONE);
+    assert(g->resync_starting == RESYNC_START_NONE);
     log_cut(g, slot);
     wal_append_cut(s->wal, token_for(s, g, seq), group, slot);
     store_touch(s);
@@ -239,7 +239,7 @@ void store_append(struct store *s, struct entry *e, uint64_t seq)
     if (s->dead)
         return;
     assert(g && e->slot == g->last + 1);
-    assert(g->jumping == JUMP_NONE); /* docs/internals/resync.md section 3: held back until the jump is durable */
+    assert(g->resync_starting == RESYNC_START_NONE); /* docs/internals/resync.md section 3: held back until the jump is durable */
     log_commit(s, g);
     log_extend(g, e->slot);
     *log_slot(g, e->slot) = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
@@ -264,7 +264,7 @@ void store_refill(struct store *s, struct entry *e, uint64_t seq)
         return;
     assert(g && e->slot > g->applied && paxos_log_at(&g->log, e->slot, &named) && ballot_equal(&named, &e->e));
     struct slot_info *i = log_slot(g, e->slot);
-    assert(i->state == SLOT_LOST && g->jumping == JUMP_NONE);
+    assert(i->state == SLOT_LOST && g->resync_starting == RESYNC_START_NONE);
     g->n_lost--;
     *i = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
     note_membership(g, e);
@@ -273,7 +273,7 @@ void store_refill(struct store *s, struct entry *e, uint64_t seq)
     touch_group(s, g);
 }
 
-void store_needs_copy(struct store *s, uint64_t group, bool on, void (*fn)(void *user, int err), void *user)
+void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(void *user, int err), void *user)
 {
     struct group *g = store_group(s, group);
     if (s->dead)
@@ -281,14 +281,14 @@ void store_needs_copy(struct store *s, uint64_t group, bool on, void (*fn)(void 
     assert(g);
     if (!on && g->since != GROUP_SINCE_NONE)
         on = true; /* what a jump made unknown no log brings back */
-    g->needs_copy = on;
-    g->needs_copy_token = store_next_token(s);
-    g->needs_copy_fn = fn;
-    g->needs_copy_user = user;
-    wal_append_needs_copy(s->wal, g->needs_copy_token, group, g->applied + 1, on);
+    g->needs_resync = on;
+    g->needs_resync_token = store_next_token(s);
+    g->needs_resync_fn = fn;
+    g->needs_resync_user = user;
+    wal_append_needs_resync(s->wal, g->needs_resync_token, group, g->applied + 1, on);
     store_touch(s);
     if (on)
-        copy_cancel_completion(g);
+        resync_cancel_completion(g);
 }
 
 /* ---- apply ---- */
@@ -334,7 +334,7 @@ void store_apply(struct store *s, struct group *g, uint64_t through)
         }
     }
     repairs_on_applied(s, g);
-    copies_on_applied(s, g);
+    resync_on_applied(s, g);
 }
 
 void store_commit(struct store *s, uint64_t group, uint64_t slot)
@@ -343,7 +343,7 @@ void store_commit(struct store *s, uint64_t group, uint64_t slot)
     assert(g);
     if (s->dead || slot <= g->applied)
         return;
-    assert(slot <= g->last && g->jumping == JUMP_NONE);
+    assert(slot <= g->last && g->resync_starting == RESYNC_START_NONE);
     uint64_t membership = g->committed.slot;
     store_apply(s, g, slot);
     if (g->committed.slot != membership && !s->dead)
@@ -358,7 +358,7 @@ void store_commit(struct store *s, uint64_t group, uint64_t slot)
 uint64_t store_durable_membership(const struct store *s, uint64_t group)
 {
     const struct group *g = store_group(s, group);
-    return g && g->jumping == JUMP_NONE && g->membership_token <= s->durable_token ? g->committed.slot : 0;
+    return g && g->resync_starting == RESYNC_START_NONE && g->membership_token <= s->durable_token ? g->committed.slot : 0;
 }
 
 uint64_t store_applied(const struct store *s, uint64_t group)
@@ -491,7 +491,7 @@ bool store_has_room(const struct store *s)
     bool room = has_room(s);
     if (!room && !s->told_full) {
         struct store *own = (struct store *)(uintptr_t)s;
-        own->told_full = own->kick_set = true; /* notes for cycle_wanted and store_publish, no change of state */
+        own->told_full = own->kick_set = true; /* notes for checkpoint_wanted and store_publish, no change of state */
     }
     return room;
 }
@@ -556,7 +556,7 @@ void store_touch(struct store *s)
         s->idle_mutations = s->mutations;
         timer_set(s->reactor, &s->idle_timer, io_now(s->reactor) + s->options.checkpoint_idle_ns);
     }
-    if (s->cycle.state == CYCLE_IDLE && !s->kick_set && cycle_wanted(s, false))
+    if (s->checkpoint.state == CHECKPOINT_IDLE && !s->kick_set && checkpoint_wanted(s, false))
         s->kick_set = true;
 }
 
@@ -567,11 +567,11 @@ void store_schedule_kick(struct store *s)
 
 static void try_close(struct store *s)
 {
-    if (!s->closing || s->cycle.state != CYCLE_IDLE || s->growing || !list_empty(&s->readings) || !list_empty(&s->large_writes) ||
+    if (!s->closing || s->checkpoint.state != CHECKPOINT_IDLE || s->growing || !list_empty(&s->readings) || !list_empty(&s->large_writes) ||
         !list_empty(&s->value_reads) || s->probing)
         return;
     if (s->ready && !s->dead && store_dirty(s)) {
-        cycle_start(s);
+        checkpoint_start(s);
         return;
     }
     if (s->close_done) {
@@ -583,7 +583,7 @@ static void try_close(struct store *s)
     }
 }
 
-static void turn(struct turn_hook *h)
+static void turn(struct iteration_hook *h)
 {
     struct store *s = container_of(h, struct store, hook);
     if (s->growing)
@@ -593,11 +593,11 @@ static void turn(struct turn_hook *h)
     s->kick_set = false;
     if (s->ready && !s->dead) {
         slabs_maybe_grow(s);
-        jump_poll(s);
+        resync_start_poll(s);
         if (tails_are_long(s))
             tails_count(s);
-        if (s->cycle.state == CYCLE_IDLE && (s->cycle.again || cycle_wanted(s, true)) && !slabs_must_grow(s))
-            cycle_start(s);
+        if (s->checkpoint.state == CHECKPOINT_IDLE && (s->checkpoint.again || checkpoint_wanted(s, true)) && !slabs_must_grow(s))
+            checkpoint_start(s);
         store_publish(s);
         wal_kick(s->wal); /* its own hook ran before this one */
     }
@@ -606,7 +606,7 @@ static void turn(struct turn_hook *h)
 
 void store_checkpoint(struct store *s)
 {
-    s->cycle.again = true;
+    s->checkpoint.again = true;
     store_schedule_kick(s);
 }
 
@@ -614,12 +614,12 @@ void store_checkpoint(struct store *s)
 
 void store_note_client(struct store *s)
 {
-    s->clients_until_ns = io_turn_now(s->reactor) + CLIENTS_NS;
+    s->clients_until_ns = io_iteration_now(s->reactor) + CLIENTS_NS;
 }
 
 bool store_has_clients(const struct store *s)
 {
-    return io_turn_now(s->reactor) < s->clients_until_ns;
+    return io_iteration_now(s->reactor) < s->clients_until_ns;
 }
 
 /* ---- life ---- */
@@ -628,8 +628,8 @@ struct dev **store_list_devs(const struct store *s, uint32_t *ret_n)
 {
     struct dev **devs = store_calloc(s->sb.n_extents + 3, sizeof *devs);
     uint32_t n = 0;
-    if (s->keeper == &s->own_keeper)
-        devs[n++] = s->keeper->dev;
+    if (s->superblock_writer == &s->own_superblock_writer)
+        devs[n++] = s->superblock_writer->dev;
     devs[n++] = s->meta;
     devs[n++] = s->wal_dev;
     for (uint32_t i = 0; i < s->sb.n_extents; i++)
@@ -651,9 +651,9 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     s->dir = d->dir;
     snprintf(s->folder, sizeof s->folder, "%s", d->folder[0] ? d->folder : "extents");
     s->shard = d->shard;
-    s->keeper = d->superblock ? &s->own_keeper : d->keeper;
+    s->superblock_writer = d->superblock ? &s->own_superblock_writer : d->superblock_writer;
     if (d->superblock)
-        keeper_init(s->keeper, d->superblock, sb);
+        superblock_writer_init(s->superblock_writer, d->superblock, sb);
     s->wal_dev = d->wal;
     s->meta = d->meta;
     s->sb = own;
@@ -686,10 +686,10 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     list_init(&s->large_runs);
     list_init(&s->value_reads);
     list_init(&s->readings);
-    list_init(&s->witnesses);
+    list_init(&s->disk_probes);
     list_init(&s->leaf_lru);
     list_init(&s->repairs);
-    list_init(&s->copies);
+    list_init(&s->resyncs);
     list_init(&s->reserved_regions);
     list_init(&s->overlay_regions[0]);
     list_init(&s->overlay_regions[1]);
@@ -707,9 +707,9 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     return 0;
 }
 
-struct keeper *store_keeper(struct store *s)
+struct superblock_writer *store_superblock_writer(struct store *s)
 {
-    return s->keeper;
+    return s->superblock_writer;
 }
 
 void store_close(struct store *s, void (*done)(void *user), void *user)
@@ -724,7 +724,7 @@ void store_free(struct store *s)
 {
     if (!s)
         return;
-    struct turn_hook **h = &s->reactor->hooks;
+    struct iteration_hook **h = &s->reactor->hooks;
     while (*h && *h != &s->hook)
         h = &(*h)->next;
     if (*h)
@@ -734,8 +734,8 @@ void store_free(struct store *s)
     write_pace_end(s);
     wal_free(s->wal);
     repairs_free(s);
-    copies_free(s);
-    witnesses_free(s);
+    resync_free_all(s);
+    disk_probes_free(s);
     write_back_free(s);
     map_free(s);
     free(s->meta_check);
@@ -757,7 +757,7 @@ void store_free(struct store *s)
     slabs_free_memory(s);
     free(s->fifo);
     free(s->root);
-    free(s->cycle.root);
+    free(s->checkpoint.root);
     free(s->extents);
     free(s);
 }
@@ -772,14 +772,14 @@ void store_get_stats(const struct store *s, struct store_stats *ret)
         .overlay_bytes = s->overlay_bytes[0] + s->overlay_bytes[1],
         .overlay_peak_bytes = s->overlay_peak_bytes,
         .leaf_cache_bytes = s->n_leaves * CACHED_LEAF_BYTES,
-        .dirty_leaves = s->cycle.n_leaves,
+        .dirty_leaves = s->checkpoint.n_leaves,
         .checkpoint = s->root ? s->root->checkpoint : 0,
         .checkpoints_done = s->checkpoints_done,
         .write_back_bytes = s->write_back_bytes,
         .large_bytes = s->large_bytes,
         .bad_blocks = s->bad_blocks,
         .repaired_blocks = s->repaired_blocks,
-        .checkpointing = s->cycle.state != CYCLE_IDLE,
+        .checkpointing = s->checkpoint.state != CHECKPOINT_IDLE,
         .growing = s->growing,
     };
     wal_get_stats(s->wal, &ret->wal);

@@ -19,14 +19,14 @@
 #include "replica/store/wal/wal.h"
 
 struct store;
-struct keeper;
+struct superblock_writer;
 
 struct store_devices {
     unsigned shard;
     struct dir *dir;        /* to make extents in, ... */
     char folder[16];        /* ... under this name there; "": "extents" */
     struct dev *superblock; /* NULL: another shard's store has it, ... */
-    struct keeper *keeper;  /* ... whose store_keeper() this is */
+    struct superblock_writer *superblock_writer;  /* ... whose store_superblock_writer() this is */
     struct dev *wal, *meta;
     struct dev **extents; /* as many as the superblock says of this shard; the array is copied */
     uint32_t n_extents;
@@ -53,7 +53,7 @@ struct store_group_state {
     struct membership committed;
     struct membership uncommitted; /* n_voters = 0: none */
     uint64_t commit;               /* applied up to here */
-    bool needs_copy;
+    bool needs_resync;
     bool retired; /* it was a voter, and the committed membership has it no more */
 };
 
@@ -66,7 +66,7 @@ struct store_callbacks {
     void (*on_applied)(void *user, uint64_t group, uint64_t slot);  /* applied advanced (called in the turn of store_commit or later) */
     void (*on_trimmed)(void *user, uint64_t group, uint64_t floor); /* the log's floor rose (ACCEPTOR_TRIM) */
     void (*on_credits)(void *user, uint64_t group, const struct credits *c);
-    void (*on_copy_room)(void *user, uint64_t group); /* what a copy had brought is written back: there is room for more of it */
+    void (*on_resync_room)(void *user, uint64_t group); /* what a copy had brought is written back: there is room for more of it */
     /* A block is damaged: data (crc), leaf (unreadable). Repair it: fetch an image from a peer and store_repair it. Not called for what is unknown
      * since a jump: the copy fetches that. */
     void (*on_bad)(void *user, uint64_t group, uint64_t block, uint32_t nblocks);
@@ -78,7 +78,7 @@ struct store_callbacks {
 MUST_USE int store_open(struct reactor *r, const struct store_devices *d, const struct superblock *sb, const struct store_options *o,
                         const struct store_callbacks *cb, struct store **ret);
 /* Who has the superblock: for the stores of the other shards, which must be gone before this one is freed. */
-struct keeper *store_keeper(struct store *s);
+struct superblock_writer *store_superblock_writer(struct store *s);
 /* Returns all devices that this store has open, in an array of *ret_n elements that the caller frees. */
 struct dev **store_list_devs(const struct store *s, uint32_t *ret_n);
 /* Formats the devices (they are zero-filled): meta roots, group table; then, where d has it, the superblock with complete = 1: the shard
@@ -95,16 +95,16 @@ void store_free(struct store *s);
 /* ---- persistence, in the order of the acceptor's effects; seq is the effect's ---- */
 /* False: the group exists, or there are GROUPS_MAX. */
 bool store_can_create(const struct store *s, uint64_t group);
-/* With the own identity among the membership's learners the group needs a copy from the beginning: position 0. */
+/* With the own identity among the membership's learners the group needs a resync from the beginning: position 0. */
 void store_create_group(struct store *s, const struct wal_group *g, uint64_t seq);
 void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns, uint64_t seq);
 void store_cut(struct store *s, uint64_t group, uint64_t slot, uint64_t seq);
 void store_append(struct store *s, struct entry *e, uint64_t seq);
 void store_refill(struct store *s, struct entry *e, uint64_t seq);
 /* The log does not reach what peers' logs hold (on), or does after all (off; ignored once a jump was made: completion is
- * store_copy_complete's). The record names the group's applied slot + 1 and counts at replay only when that is above the
+ * store_resync_complete's). The record names the group's applied slot + 1 and counts at replay only when that is above the
  * checkpoint's applied slot. fn(user, 0) (may be NULL) when it is durable; a later call replaces an fn that is still due. */
-void store_needs_copy(struct store *s, uint64_t group, bool on, void (*fn)(void *user, int err), void *user);
+void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(void *user, int err), void *user);
 /* Apply through slot (committed and locally durable). The membership in force at the checkpoint is taken from MEMBER
  * entries as they are applied. */
 void store_commit(struct store *s, uint64_t group, uint64_t slot);
@@ -155,26 +155,26 @@ struct store_read {
 void store_read(struct store *s, struct store_read *r);
 
 /* Which blocks take room and which read as zeroes, as the next checkpoint will have them; no data is read. */
-struct store_spans {
+struct store_block_status {
     /* set by the caller */
     uint64_t group, block;
     uint32_t nblocks;
     uint32_t most; /* span has room for so many */
-    struct span *span;
-    void (*fn)(struct store_spans *x);
+    struct status_extent *extent;
+    void (*fn)(struct store_block_status *x);
     /* results, when fn is called */
     int err;          /* 0; -ENOENT: no such group; -EINVAL: beyond its end; -EIO: the store is dead */
     uint32_t n;       /* from `block` on without gaps, neighbours of different flags; they may end early, but there is one at least */
     uint64_t applied; /* each block is told as of this slot or a later one */
 };
 /* May call fn before it returns. */
-void store_spans(struct store *s, struct store_spans *x);
+void store_block_status(struct store *s, struct store_block_status *x);
 
-/* Installs a peer's image of one block that on_bad named (data NULL: the block is zero). `image_slot` is the peer's
- * applied slot at reading. The store keeps it until its own applied >= image_slot and installs it unless an entry has
+/* Installs a peer's image of one block that on_bad named (data NULL: the block is zero). `blocks_slot` is the peer's
+ * applied slot at reading. The store keeps it until its own applied >= blocks_slot and installs it unless an entry has
  * overwritten the block since on_bad: exact at every applied slot, hence nothing fuzzy. done(err): -ESTALE when it was
  * overwritten (which healed it), -ECANCELED: a jump went over it. */
-void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t image_slot, const uint8_t *data, uint32_t crc, void (*done)(void *user, int err),
+void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot, const uint8_t *data, uint32_t crc, void (*done)(void *user, int err),
                   void *user);
 
 /* ---- a copy, at the donor (docs/internals/resync.md) ---- */
@@ -195,7 +195,7 @@ struct store_chunks {
     void (*fn)(struct store_chunks *c);
     void *user;
     /* results */
-    int err;                 /* 0, -ENOENT (no such group), -EAGAIN (this replica needs copy itself), -EIO (the store is dead) */
+    int err;                 /* 0, -ENOENT (no such group), -EAGAIN (this replica needs resync itself), -EIO (the store is dead) */
     uint64_t applied;        /* the verdicts are for this slot */
     uint64_t unchanged;      /* bit per 1 MiB chunk of the region: not changed in (since, applied]; never set where the leaf is absent */
     uint64_t changed_at[64]; /* per chunk */
@@ -203,15 +203,15 @@ struct store_chunks {
 void store_chunks_changed(struct store *s, struct store_chunks *c);
 
 /* ---- the jump, at the target ---- */
-/* Writes the group's overlay back (checkpoints as needed) and holds back every repair and image of the group from now until store_jump is over or
- * store_jump_cancel. fn is called at the end of a turn, when both generations of the group's overlay are empty and no checkpoint is under way: store_jump
+/* Writes the group's overlay back (checkpoints as needed) and holds back every repair and image of the group from now until store_resync_start is over or
+ * store_resync_start_cancel. fn is called at the end of a turn, when both generations of the group's overlay are empty and no checkpoint is under way: store_resync_start
  * called from within fn does not answer -EAGAIN. The caller applies nothing to the group meanwhile (else this takes as long as it does). May be
- * called again at any time (before the jump, after the listing); one at a time per group. fn never comes after store_jump_cancel, store_close or on_fatal. */
+ * called again at any time (before the jump, after the listing); one at a time per group. fn never comes after store_resync_start_cancel, store_close or on_fatal. */
 void store_drain(struct store *s, uint64_t group, void (*fn)(void *user), void *user);
-void store_jump_cancel(struct store *s, uint64_t group);
+void store_resync_start_cancel(struct store *s, uint64_t group);
 
-struct store_jump {
-    /* set by the caller; all of it is copied or used up before store_jump returns */
+struct store_resync_start {
+    /* set by the caller; all of it is copied or used up before store_resync_start returns */
     struct log_pos to;                  /* C: the donor's APPLIED position in the turn of the listing's last page; to.slot > the own applied slot */
     struct membership membership;       /* committed at C, with its slot */
     bool keep_log;                      /* the own log holds `to` (same ballot): its tail above C stays. Else the log is emptied */
@@ -219,61 +219,61 @@ struct store_jump {
     const struct store_region *listing; /* the donor's whole listing as of C, in order of number, no number twice */
     uint32_t n;
 };
-/* Could store_jump be called now? 0; -EAGAIN: a checkpoint is under way or the group's overlay is not empty (store_drain again); -EINVAL: `to` is not above
+/* Could store_resync_start be called now? 0; -EAGAIN: a checkpoint is under way or the group's overlay is not empty (store_drain again); -EINVAL: `to` is not above
  * applied, no drain holds the group, the listing is out of order, or the group does not need copy;
  * -ENOSPC: the listing's regions do not fit the region table. Changes nothing: call it before the acceptor is told. */
-MUST_USE int store_jump_check(const struct store *s, uint64_t group, const struct store_jump *j);
+MUST_USE int store_resync_start_check(const struct store *s, uint64_t group, const struct store_resync_start *j);
 /* The jump (docs/internals/resync.md section 3 step 4), in this turn: marks what may have changed since the own applied slot as unknown, position := to, log
  * emptied (a CUT(to.slot + 1) record is written by the store itself; one that the acceptor's effects had the caller write with store_cut before is
- * fine too) or its part above `to` kept; starts the checkpoint that makes it durable. Asserts what store_jump_check says. Waiting repairs and images
+ * fine too) or its part above `to` kept; starts the checkpoint that makes it durable. Asserts what store_resync_start_check says. Waiting repairs and images
  * of the group are dropped: their callbacks come with -ECANCELED before this returns. fn(user) when it is durable in BOTH roots; until then the
  * caller hands over no append, refill, cut or commit of the group (asserted); promises are fine. A crash before the first root: the old position,
- * needs copy. */
-void store_jump(struct store *s, uint64_t group, const struct store_jump *j, void (*fn)(void *user), void *user);
+ * needs resync. */
+void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j, void (*fn)(void *user), void *user);
 
-struct store_copy_state {
-    bool needs_copy;
-    bool copying;             /* a jump was made in this copy: there is something to fill, or to complete */
+struct store_resync_state {
+    bool needs_resync;
+    bool resyncing;             /* a jump was made in this copy: there is something to fill, or to complete */
     uint64_t since;           /* verdicts are asked since this slot (only when copying) */
-    uint64_t jump;            /* images must be no older; 0: never jumped */
-    uint64_t unknown_leaves;  /* 0 and copying: store_copy_complete */
-    uint64_t unknown_bytes;   /* upper bound: 2 MiB (less at the end of the volume) per unknown leaf, minus what was installed and is not written back yet */
-    uint64_t copied_bytes;    /* installed since the start of the daemon, zero blocks included */
+    uint64_t resync_start;            /* images must be no older; 0: never jumped */
+    uint64_t stale_leaves;  /* 0 and copying: store_resync_complete */
+    uint64_t stale_bytes;   /* upper bound: 2 MiB (less at the end of the volume) per unknown leaf, minus what was installed and is not written back yet */
+    uint64_t resynced_bytes;    /* installed since the start of the daemon, zero blocks included */
     uint64_t unchanged_bytes; /* taken over by verdict, since the start of the daemon */
 };
-void store_copy_state(const struct store *s, uint64_t group, struct store_copy_state *ret);
+void store_resync_state(const struct store *s, uint64_t group, struct store_resync_state *ret);
 
 /* ---- the copy, at the target ---- */
 /* The next chunk with unknown blocks at or after block `from`. Owned by the caller until fn; may read a leaf; may call fn before it returns. */
-struct store_unknown {
+struct store_stale {
     /* set by the caller */
     uint64_t group, from;
-    void (*fn)(struct store_unknown *u);
+    void (*fn)(struct store_stale *u);
     void *user;
     /* results */
-    int err;                          /* 0; -ENOENT: none from there on (look at unknown_leaves, begin again at 0); -ECANCELED: a jump came; -EIO: dead */
+    int err;                          /* 0; -ENOENT: none from there on (look at stale_leaves, begin again at 0); -ECANCELED: a jump came; -EIO: dead */
     uint64_t block;                   /* the chunk's first block (aligned to CHUNK_BLOCKS) */
     uint32_t nblocks;                 /* CHUNK_BLOCKS, less at the end of the volume */
     bool whole;                       /* nothing of it was written back since the jump: a verdict *unchanged* may still settle it */
     uint64_t want[CHUNK_BLOCKS / 64]; /* bit per block from `block`: unknown and not given up. What an image in flight will fill is still in it. */
 };
-void store_unknown_next(struct store *s, struct store_unknown *u);
+void store_stale_next(struct store *s, struct store_stale *u);
 
-/* A donor's verdict for one region: `unchanged` (as in store_chunks) in (since, image_slot]. Takes it where it may: chunks that are unknown as a
- * whole, without an explicit bad block; since <= the copy's `since` and image_slot >= `jump`, else none. fn(user, accepted bits): what is not
+/* A donor's verdict for one region: `unchanged` (as in store_chunks) in (since, blocks_slot]. Takes it where it may: chunks that are unknown as a
+ * whole, without an explicit bad block; since <= the copy's `since` and blocks_slot >= `jump`, else none. fn(user, accepted bits): what is not
  * accepted is fetched as images. May call fn before it returns. */
-void store_chunks_unchanged(struct store *s, uint64_t group, uint32_t region, uint64_t unchanged, uint64_t since, uint64_t image_slot,
+void store_chunks_unchanged(struct store *s, uint64_t group, uint32_t region, uint64_t unchanged, uint64_t since, uint64_t blocks_slot,
                             void (*fn)(void *user, uint64_t accepted), void *user);
 
-/* One request for an image: within one chunk. Owned by the caller (embedded); the store's from store_copy_begin until fn or store_copy_abandon. */
-struct store_copy {
-    /* set by the caller before store_copy_begin */
+/* One request for an image: within one chunk. Owned by the caller (embedded); the store's from store_resync_begin until fn or store_resync_abandon. */
+struct store_resync {
+    /* set by the caller before store_resync_begin */
     uint64_t group, block;
     uint32_t nblocks;
-    void (*fn)(struct store_copy *c);
+    void (*fn)(struct store_resync *c);
     void *user;
-    /* set by the caller before store_copy_install */
-    uint64_t image_slot; /* D: the donor's applied slot at reading */
+    /* set by the caller before store_resync_install */
+    uint64_t blocks_slot; /* D: the donor's applied slot at reading */
     uint64_t changed_at; /* the donor's, of the chunk */
     /* the store takes its own reference; data of the blocks that are neither zero, bad, lost nor given up, one after another from buf_off; NULL when
      * there is none */
@@ -293,17 +293,17 @@ struct store_copy {
 };
 /* Takes room for it: bytes and slabs. False: not now (too much under way, space short: ask again after the next checkpoint or in a while), or a
  * drain/jump holds the group. */
-MUST_USE bool store_copy_begin(struct store *s, struct store_copy *c);
-/* The image came. Kept until applied >= image_slot and the leaf is there; then installed block by block where still unknown (exact at every applied
+MUST_USE bool store_resync_begin(struct store *s, struct store_resync *c);
+/* The image came. Kept until applied >= blocks_slot and the leaf is there; then installed block by block where still unknown (exact at every applied
  * slot; a block that an entry wrote meanwhile is left alone). fn when done; may come before this returns. */
-void store_copy_install(struct store *s, struct store_copy *c);
+void store_resync_install(struct store *s, struct store_resync *c);
 /* So fast a copy may go while clients are there: what it brings is written back at twice that, so that there is room for what comes next. */
-void store_set_copy_rate(struct store *s, uint64_t bytes_per_s);
+void store_set_resync_rate(struct store *s, uint64_t bytes_per_s);
 /* It will not come (or: nobody waits for it any more; an image handed over is dropped). fn is not called. */
-void store_copy_abandon(struct store *s, struct store_copy *c);
+void store_resync_abandon(struct store *s, struct store_resync *c);
 /* No leaf is unknown (asserted): makes the checkpoint whose group page says complete. fn(user, 0) when its root is durable: only now the acceptor may be told.
- * fn(user, -ECANCELED): a jump came, or store_needs_copy(on). */
-void store_copy_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err), void *user);
+ * fn(user, -ECANCELED): a jump came, or store_needs_resync(on). */
+void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err), void *user);
 
 /* ---- scrub (docs/internals/resync.md section 9) ---- */
 /* Where a group's scrub is, kept with each checkpoint. */
@@ -327,7 +327,7 @@ struct store_scrub {
     void (*fn)(struct store_scrub *c);
     void *user;
     /* results of the step */
-    int err; /* 0; -ENOENT: the region is over; -EAGAIN: the group needs a copy; -EIO: the store is dead */
+    int err; /* 0; -ENOENT: the region is over; -EAGAIN: the group needs a resync; -EIO: the store is dead */
     uint32_t read_bytes, verified_blocks;
     uint64_t leaf_block;              /* the leaf's first block: */
     uint64_t found[LEAF_BLOCKS / 64]; /* a bit per block of it, found bad or lost in this step and not in an earlier one */
@@ -361,7 +361,7 @@ struct store_digest {
     void (*fn)(struct store_digest *d);
     void *user;
     /* results */
-    int err; /* 0; -ENOENT: no such group; -EAGAIN: it needs a copy; -EIO: the store is dead */
+    int err; /* 0; -ENOENT: no such group; -EAGAIN: it needs a resync; -EIO: the store is dead */
     uint64_t applied, comparable;
     uint32_t next; /* region above it that is there; UINT32_MAX: none */
     struct chunk_digest chunk[REGION_CHUNKS];
@@ -384,9 +384,9 @@ void store_crcs(struct store *s, struct store_crcs *c);
 /* The majority of the replicas has other content in this block than this one, at a slot that is this one's now: to be called from within store_crcs'
  * fn alone. It is bad from now on, as if its checksum did not hold (on_bad), and repaired with an image of that crc alone. False: not now; it is about to be
  * written back. */
-MUST_USE bool store_disown(struct store *s, uint64_t group, uint64_t block, uint32_t crc);
+MUST_USE bool store_mark_divergent(struct store *s, uint64_t group, uint64_t block, uint32_t crc);
 /* No replica has this damaged block intact (docs/internals/resync.md section 4): it reads as lost until an entry overwrites it. False: it is not damaged (any more). */
-MUST_USE bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t image_slot);
+MUST_USE bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot);
 
 struct store_stats {
     struct wal_stats wal;

@@ -45,9 +45,9 @@
 #define RELOCATE_TRIES 4u
 #define REGIONS_SPARE 8u /* entries of the region table that credits never give out, at least */
 #define GROW_RETRY_NS (30 * NS_PER_S)
-#define COPY_CLEAN_CYCLE 8u                  /* a cycle begins when a copy has brought this part of the overlay */
-#define COPY_CLEAN_MOST 4u                   /* ... and this part is the most that is requested, waiting or not yet written back */
-#define COPY_CREDIT_MIN (UINT64_C(32) << 20) /* what a copy leaves to writers, or a sixteenth of a tiny store */
+#define RESYNC_CLEAN_CHECKPOINT 8u                  /* a cycle begins when a copy has brought this part of the overlay */
+#define RESYNC_CLEAN_MOST 4u                   /* ... and this part is the most that is requested, waiting or not yet written back */
+#define RESYNC_CREDIT_MIN (UINT64_C(32) << 20) /* what a copy leaves to writers, or a sixteenth of a tiny store */
 static_assert(REGION_LEAVES * LEAF_CHUNKS == 64, "a region's verdicts are one word");
 
 /* ---- bits ---- */
@@ -123,8 +123,8 @@ struct slot_info {
 };
 
 /* A jump is in force for good when both roots have it: a newest root that rots may not lead back before it. */
-enum jump_state { JUMP_NONE, JUMP_FIRST_ROOT, JUMP_SECOND_ROOT };
-enum complete_state { COMPLETE_NONE, COMPLETE_WANTED, COMPLETE_IN_IMAGE };
+enum resync_start_state { RESYNC_START_NONE, RESYNC_START_FIRST_ROOT, RESYNC_START_SECOND_ROOT };
+enum complete_state { COMPLETE_NONE, COMPLETE_WANTED, COMPLETE_IN_BLOCKS };
 
 struct group {
     struct store *store;
@@ -142,7 +142,7 @@ struct group {
     uint64_t applied;
     uint64_t replay_commit;                   /* as far as the WAL said at the start: above `applied` where something before it was lost */
     struct membership committed, uncommitted; /* uncommitted.n_voters = 0: none */
-    bool needs_copy, retired;
+    bool needs_resync, retired;
     uint64_t durable_seq; /* largest seq of the turn's durable records, to be reported */
     bool durable_reported;
     uint64_t slot_limit, slabs_told; /* as last published */
@@ -151,25 +151,25 @@ struct group {
     unsigned n_repairs;              /* waiting for `applied` */
     unsigned n_copies;               /* images waiting for it */
     /* a copy */
-    uint64_t since, jump; /* as in the group page */
-    uint64_t n_unknown;   /* leaves */
-    uint64_t image_floor; /* images for bad bits of an earlier life must be no older */
-    uint64_t copied_blocks, unchanged_blocks;
+    uint64_t since, resync_start; /* as in the group page */
+    uint64_t n_stale;   /* leaves */
+    uint64_t blocks_floor; /* images for bad bits of an earlier life must be no older */
+    uint64_t resynced_blocks, unchanged_blocks;
     uint64_t clean_blocks[2]; /* installed images in an overlay generation, zeroes included */
     bool held;                /* from the drain until the jump is over: nothing is installed */
-    enum jump_state jumping;
+    enum resync_start_state resync_starting;
     enum complete_state completing;
-    uint64_t needs_copy_token;
+    uint64_t needs_resync_token;
     uint64_t membership_token; /* the COMMIT record that says that `committed` is; 0: it was there at the start */
-    void (*needs_copy_fn)(void *user, int err);
+    void (*needs_resync_fn)(void *user, int err);
     void (*drain_fn)(void *user);
-    void (*jump_fn)(void *user);
+    void (*resync_start_fn)(void *user);
     void (*complete_fn)(void *user, int err);
-    void *needs_copy_user, *drain_user, *jump_user, *complete_user;
+    void *needs_resync_user, *drain_user, *resync_start_user, *complete_user;
     struct store_scrub_place scrub;
     struct log_history history; /* ends at `applied` */
     struct divergence_record divergence;
-    uint64_t n_disowned; /* blocks, in memory alone: while there are any, a restart scrubs from the beginning and finds them again */
+    uint64_t n_divergent; /* blocks, in memory alone: while there are any, a restart scrubs from the beginning and finds them again */
     /* the checkpoint under way */
     struct group_page *image;           /* as of the freeze; 4 KiB-aligned */
     uint64_t copied_first, copied_last; /* slots copied forward; 0: none */
@@ -253,11 +253,11 @@ struct leaf_wait {
 
 struct bad_leaf {
     uint64_t bits[LEAF_BLOCKS / 64];
-    uint64_t disowned[LEAF_BLOCKS / 64]; /* of them: good by its checksum, but the majority of the replicas has something else */
-    uint64_t given_up[LEAF_BLOCKS / 64]; /* of them: nobody could give it to the copy, which does not wait for it */
+    uint64_t divergent[LEAF_BLOCKS / 64]; /* of them: good by its checksum, but the majority of the replicas has something else */
+    uint64_t unrecoverable[LEAF_BLOCKS / 64]; /* of them: nobody could give it to the copy, which does not wait for it */
     uint64_t since;                      /* applied when the last of them was found: an image must be no older */
     unsigned n;
-    uint64_t right_jump;             /* the group's when right_crc was told: another jump brings what no entry told */
+    uint64_t right_resync_start;             /* the group's when right_crc was told: another jump brings what no entry told */
     uint32_t right_crc[LEAF_BLOCKS]; /* of what is disowned: the majority's */
 };
 
@@ -295,18 +295,18 @@ struct extent {
 
 /* ---- the cycle: write-back, then checkpoint ---- */
 
-enum cycle_state {
-    CYCLE_IDLE,
-    CYCLE_COMMIT, /* until the commit records are durable and older reads are over */
-    CYCLE_VOUCH,  /* until two batches say of what the log refers to that it was durable */
-    CYCLE_LOAD,
-    CYCLE_WRITE,
-    CYCLE_RELOCATE,
-    CYCLE_LEAVES,
-    CYCLE_FLUSH,
-    CYCLE_META,
-    CYCLE_META_FLUSH,
-    CYCLE_ROOT,
+enum checkpoint_state {
+    CHECKPOINT_IDLE,
+    CHECKPOINT_COMMIT, /* until the commit records are durable and older reads are over */
+    CHECKPOINT_CONFIRM,  /* until two batches say of what the log refers to that it was durable */
+    CHECKPOINT_LOAD,
+    CHECKPOINT_WRITE,
+    CHECKPOINT_RELOCATE,
+    CHECKPOINT_LEAVES,
+    CHECKPOINT_FLUSH,
+    CHECKPOINT_META,
+    CHECKPOINT_META_FLUSH,
+    CHECKPOINT_ROOT,
 };
 
 struct batch_leaf {
@@ -359,10 +359,10 @@ struct write_pace {
     struct timer timer;
 };
 
-struct cycle {
-    enum cycle_state state;
+struct checkpoint {
+    enum checkpoint_state state;
     bool again; /* asked for meanwhile */
-    bool advancing, vouch;
+    bool advancing, confirm;
     bool futile;         /* the last one copied nothing forward, and brought the redo position no further */
     uint64_t token;      /* the records that must be durable first */
     uint64_t read_epoch; /* reads of this and earlier epochs must be over */
@@ -370,7 +370,7 @@ struct cycle {
     uint64_t loose_left;   /* slabs that the last one could not map */
     uint64_t refs_applied; /* before it */
     struct wal_position cut, redo, tail;
-    uint64_t hold_lsn;       /* the tail stays at or before it; UINT64_MAX: anywhere */
+    uint64_t barrier_lsn;       /* the tail stays at or before it; UINT64_MAX: anywhere */
     struct region **regions; /* with frozen leaves, in order */
     uint32_t n_regions, region, leaf;
     struct batch_leaf *leaves;
@@ -391,7 +391,7 @@ struct cycle {
 struct repair_wait {
     struct list link;
     struct group *group;
-    uint64_t block, image_slot;
+    uint64_t block, blocks_slot;
     struct buf *buf; /* NULL: zero */
     uint32_t crc;
     void (*done)(void *user, int err);
@@ -413,8 +413,8 @@ struct store {
     struct extent *extents;
     unsigned shard;
     struct superblock sb;  /* as this shard sees it */
-    struct keeper *keeper; /* the own one, or another shard's */
-    struct keeper own_keeper;
+    struct superblock_writer *superblock_writer; /* the own one, or another shard's */
+    struct superblock_writer own_superblock_writer;
     struct store_options options;
     struct store_callbacks cb;
     struct wal *wal;
@@ -442,19 +442,19 @@ struct store {
     uint32_t *pending_list;
     uint64_t n_pending, cap_pending;
     struct dev_create_op create_op;
-    struct keeper_request count;
+    struct superblock_writer_request count;
     bool growing, grow_blocked;
     char grow_error[256]; /* store_grow_error(); "": none */
     /* bitmaps: taken by a large write and mapped by no leaf yet; of these, that no root will give one back for, as far as is known; in kept_table */
     uint8_t *loose, *more, *kept;
     uint64_t n_loose, n_more, n_kept_free;
     uint64_t fresh_taken, refs_applied; /* so many since the start */
-    bool unvouched;                     /* the log refers to slabs since the last cycle began */
+    bool unconfirmed;                     /* the log refers to slabs since the last cycle began */
     int64_t large_trend;                /* above 0: the slabs that were wanted lately were mostly for large writes */
     bool fresh_wanted;                  /* a large write found none: some are to be ahead of need from now on */
     struct kept_slab *kept_table;       /* replica/store/map/slab_refs.c: a hash table; cap is a power of two */
     uint32_t kept_cap, n_kept;
-    struct keeper_request check; /* the scrub's, of the superblock, for: */
+    struct superblock_writer_request check; /* the scrub's, of the superblock, for: */
     struct store_scrub_meta *superblock_check;
     struct meta_check *meta_check; /* the scrub's read of meta under way: one at a time */
     struct timer grow_timer;
@@ -491,7 +491,7 @@ struct store {
 
     /* reads */
     uint64_t read_epoch;
-    struct list witnesses;
+    struct list disk_probes;
     uint64_t probed_ns; /* when store_probe_disk() last began a read */
     bool probing;
     struct list readings;        /* calls of store_read() that have not been answered: the store is not closed before they are */
@@ -499,16 +499,16 @@ struct store {
     struct list repairs;
 
     /* copies: requests (struct pending in replica/store/repair/resync_target.c) in the order in which they were begun */
-    struct list copies;
-    uint64_t copy_bytes;     /* requested or waiting */
+    struct list resyncs;
+    uint64_t resync_bytes;     /* requested or waiting */
     uint64_t clean_bytes[2]; /* installed, by overlay generation */
-    uint64_t copy_bytes_per_s;
+    uint64_t resync_bytes_per_s;
 
-    struct cycle cycle;
+    struct checkpoint checkpoint;
     uint64_t mutations; /* what a checkpoint would save is counted */
     uint64_t idle_mutations;
     struct timer idle_timer;
-    struct turn_hook hook;
+    struct iteration_hook hook;
     bool idle_set, kick_set, told_full;
     bool credits_published;
     uint8_t growing_told;
@@ -639,7 +639,7 @@ void large_drop_slab(struct store *s, uint32_t slab); /* no leaf maps it, and no
 /* The WAL says that records through `token` are durable: through which they are with their slabs. */
 uint64_t large_on_durable(struct store *s, uint64_t token);
 void large_release_dropped(struct store *s, unsigned gen); /* the generation is frozen */
-bool large_wants_cycle(const struct store *s);
+bool large_wants_checkpoint(const struct store *s);
 void large_free(struct store *s);
 
 /* replica/store/write/large_read.c */
@@ -696,23 +696,23 @@ uint64_t leaf_own_place(const struct store *s, const struct region *r, unsigned 
 void map_free(struct store *s);
 
 /* replica/store/map/stale.c */
-static inline bool leaf_unknown(const struct region *r, unsigned l)
+static inline bool leaf_stale(const struct region *r, unsigned l)
 {
-    return r->entry->unknown >> l & 1;
+    return r->entry->stale >> l & 1;
 }
 /* Is the chunk unknown as a whole, but for what the overlay has? p: the leaf; NULL: there is none. */
-bool chunk_unknown(const struct region *r, unsigned l, unsigned c, const struct leaf *p);
+bool chunk_stale(const struct region *r, unsigned l, unsigned c, const struct leaf *p);
 /* Does the leaf's own page leave the block's content open (unknown since a jump, or bad)? */
-static inline bool block_unknown(const struct region *r, unsigned l, unsigned i, const struct leaf *p)
+static inline bool block_stale(const struct region *r, unsigned l, unsigned i, const struct leaf *p)
 {
-    return chunk_unknown(r, l, i / CHUNK_BLOCKS, p) || (p && bit_get(p->bad, i));
+    return chunk_stale(r, l, i / CHUNK_BLOCKS, p) || (p && bit_get(p->bad, i));
 }
 /* Marks leaves of a jump. */
-void unknown_mark(struct store *s, struct region *r, uint32_t leaves);
+void stale_mark(struct store *s, struct region *r, uint32_t leaves);
 /* Before write-back changes the leaf of an unknown region: bad bits of the chunks that it touches become explicit. */
-void unknown_make_explicit(struct region *r, unsigned l, struct leaf *p, const struct oleaf *o);
+void stale_make_explicit(struct region *r, unsigned l, struct leaf *p, const struct oleaf *o);
 /* Clears the region's bit when all of the leaf is known. */
-void unknown_settle(struct store *s, struct region *r, unsigned l, const struct leaf *p);
+void stale_settle(struct store *s, struct region *r, unsigned l, const struct leaf *p);
 
 /* write_back.c */
 void write_back_begin(struct store *s); /* after the freeze */
@@ -724,21 +724,21 @@ void write_back_free(struct store *s);
 void write_pace_begin(struct store *s, uint64_t wal_budget);
 void write_pace_end(struct store *s);
 bool write_pace_is_gentle(const struct store *s);
-/* False: not now; cycle_advance is called when it may be. */
+/* False: not now; checkpoint_advance is called when it may be. */
 bool write_pace_allows(struct store *s);
 void write_pace_took(struct store *s, uint64_t bytes);
 unsigned write_pace_depth(const struct store *s);
 
 /* checkpoint.c */
 /* One of the cycle's operations that is not in use, of the first `depth`; NULL: all are. */
-struct write_op *cycle_op(struct store *s, unsigned depth, void (*fn)(struct io_op *op));
-void cycle_op_over(struct write_op *w);
+struct write_op *checkpoint_op(struct store *s, unsigned depth, void (*fn)(struct io_op *op));
+void checkpoint_op_over(struct write_op *w);
 bool store_log_is_full(const struct store *s); /* for data */
 void tails_count(struct store *s);
 bool tails_are_long(const struct store *s);            /* as far as is known without counting */
-bool cycle_wanted(const struct store *s, bool groups); /* groups: look at their logs, too */
-void cycle_start(struct store *s);
-void cycle_advance(struct store *s);
+bool checkpoint_wanted(const struct store *s, bool groups); /* groups: look at their logs, too */
+void checkpoint_start(struct store *s);
+void checkpoint_advance(struct store *s);
 bool store_dirty(const struct store *s);
 uint64_t store_wal_keep(const struct store *s); /* old log behind redo, for peers that catch up */
 
@@ -748,24 +748,24 @@ uint64_t reads_begin(struct store *s);
 void reads_over(struct store *s, uint64_t epoch);
 
 /* replica/store/repair/disk_probe.c: fn is called when the disk gives something, though not what was asked for before; else the process ends, and its restart looks again. */
-void witness_ask(struct store *s, void (*fn)(void *user), void *user);
-void witnesses_free(struct store *s);
+void disk_probe_start(struct store *s, void (*fn)(void *user), void *user);
+void disk_probes_free(struct store *s);
 
 /* replica/store/repair/repair.c */
 struct bad_leaf *bad_leaf_make(struct region *r, unsigned l);
 void bad_found(struct store *s, struct region *r, unsigned l, const uint64_t bits[LEAF_BLOCKS / 64]);
 void bad_cleared(struct store *s, struct region *r, unsigned l, unsigned first, unsigned n);
-void bad_given_up(struct store *s, struct region *r, unsigned l, unsigned i);
+void bad_unrecoverable(struct store *s, struct region *r, unsigned l, unsigned i);
 void repairs_on_applied(struct store *s, struct group *g);
 void repairs_drop(struct store *s, struct group *g); /* a jump: -ECANCELED */
 void repairs_free(struct store *s);
 
 /* replica/store/repair/digest.c */
 /* Is the block's content not what the majority of the replicas has? */
-static inline bool block_disowned(const struct region *r, unsigned l, unsigned i)
+static inline bool block_divergent(const struct region *r, unsigned l, unsigned i)
 {
     const struct bad_leaf *b = bad_leaf(r, l);
-    return b && bit_get(b->disowned, i);
+    return b && bit_get(b->divergent, i);
 }
 
 /* replica/store/repair/resync_source.c */
@@ -773,16 +773,16 @@ static inline bool block_disowned(const struct region *r, unsigned l, unsigned i
 uint64_t chunk_changed_at(const struct region *r, unsigned l, unsigned c, const struct leaf *p);
 
 /* replica/store/repair/resync_begin.c */
-void jump_poll(struct store *s); /* at the end of a turn without a cycle: drains that are over, before another begins */
-void jump_on_root(struct store *s, struct group *g);
+void resync_start_poll(struct store *s); /* at the end of a turn without a cycle: drains that are over, before another begins */
+void resync_start_on_root(struct store *s, struct group *g);
 
 /* replica/store/repair/resync_target.c */
-void copies_on_applied(struct store *s, struct group *g);
-void copies_drop(struct store *s, struct group *g);
-void copies_reserve_again(struct store *s);
-void copies_free(struct store *s);
-void copy_on_root(struct store *s, struct group *g);
-void copy_cancel_completion(struct group *g);
+void resync_on_applied(struct store *s, struct group *g);
+void resync_drop_all(struct store *s, struct group *g);
+void resync_reserve_again(struct store *s);
+void resync_free_all(struct store *s);
+void resync_on_root(struct store *s, struct group *g);
+void resync_cancel_completion(struct group *g);
 
 /* replica/store/open.c */
 void page_seal(struct meta_header *h, enum meta_kind kind, uint64_t checkpoint, uint64_t group, uint64_t number);

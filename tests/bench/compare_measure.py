@@ -121,7 +121,7 @@ class Rest:
     probe shows how full it is. So what was written is counted, and is given time to drain: nobody is to pay for those who were measured before."""
 
     CACHE_MIB = 10 << 10  # more than this is not thought to wait there
-    LEFT_MIB = 1 << 10    # so much may be there when a turn begins
+    LEFT_MIB = 1 << 10    # so much may be there when a round begins
 
     def __init__(self, disk, drain_mib_s):
         self.disk, self.drain_mib_s = disk, drain_mib_s
@@ -219,7 +219,7 @@ def warm_up(server, load):
     return runs
 
 
-def one_turn(server, row, a, disk, rest):
+def one_round(server, row, a, disk, rest):
     size = a.volume_size if row.again else a.size
 
     def load():
@@ -228,7 +228,7 @@ def one_turn(server, row, a, disk, rest):
     rested = rest.take()
     warm = warm_up(server, load) if row.writes and row.small else []
     if row.again:
-        read_before(server, size)  # before each turn: some hosts take back pages that were not used for a minute
+        read_before(server, size)  # before each round: some hosts take back pages that were not used for a minute
     elif row.reads:
         server.evict()
     meter = Meter(server, disk)
@@ -260,16 +260,16 @@ def fill(server, size, uris):
         call(["fio", "--name=fill", "--ioengine=nbd", f"--uri={uri}", "--rw=write", "--bs=1m", "--iodepth=8", f"--size={size}", "--randrepeat=0", "--refill_buffers", "--end_fsync=1"], env=server.environment)
 
 
-def median_of(turns):
+def median_of(rounds):
     """Of dictionaries of numbers of the same shape; what not all of them have is left out."""
     got = {}
-    for k, v in turns[0].items():
-        if any(k not in t for t in turns):
+    for k, v in rounds[0].items():
+        if any(k not in t for t in rounds):
             continue
         if isinstance(v, dict):
-            got[k] = median_of([t[k] for t in turns])
+            got[k] = median_of([t[k] for t in rounds])
         elif isinstance(v, (int, float)):
-            got[k] = statistics.median(t[k] for t in turns)
+            got[k] = statistics.median(t[k] for t in rounds)
     return got
 
 
@@ -292,24 +292,24 @@ def first_fill(server, size_mib, disk):
 
 
 def measure_row(servers, row, a, disk, rest, say):
-    """All turns of one row, A B C, C B A: nobody always follows the same one."""
+    """All rounds of one row, A B C, C B A: nobody always follows the same one."""
     meters = {}
     for s in servers:
         s.settle()
     for s in servers:
         if row.writes:
             meters[s.key] = Meter(s, disk)
-    turns = {s.key: [] for s in servers}
-    for i in range(a.turns):
+    rounds = {s.key: [] for s in servers}
+    for i in range(a.rounds):
         for s in reversed(servers) if i % 2 else servers:
-            turns[s.key].append(one_turn(s, row, a, disk, rest))
+            rounds[s.key].append(one_round(s, row, a, disk, rest))
             if row.writes:
                 s.settle()
-            say(f"  {row.title}: turn {i + 1}, {s.name}: {turns[s.key][-1]['iops']:.0f} /s")
+            say(f"  {row.title}: round {i + 1}, {s.name}: {rounds[s.key][-1]['iops']:.0f} /s")
     got = {}
     for s in servers:
-        got[s.key] = {"median": median_of(turns[s.key]), "turns": turns[s.key]}
-        payload = sum(t["write_payload_bytes"] for t in turns[s.key])
+        got[s.key] = {"median": median_of(rounds[s.key]), "rounds": rounds[s.key]}
+        payload = sum(t["write_payload_bytes"] for t in rounds[s.key])
         if s.key in meters and payload:
             cost = meters[s.key].read()
             got[s.key]["bytes_per_payload_byte"] = sum(p["write_bytes"] for p in cost["processes"].values()) / payload
@@ -351,6 +351,6 @@ def conditions(a, base, disk, left_out):
         "disk": {"name": os.path.basename(disk), "rotational": read_line(os.path.join(queue, "rotational")), "write_cache": read_line(os.path.join(queue, "write_cache")),
                  "scheduler": (re.findall(r"\[(.*?)\]", read_line(os.path.join(queue, "scheduler"))) or ["?"])[0]} if disk else None,
         "versions": {"fio": first_line(["fio", "--version"]), "qemu-nbd": first_line(["qemu-nbd", "--version"]), "nbdkit": first_line(["nbdkit", "--version"]), "glusterfs": first_line(["glusterd", "--version"]), "ceph": first_line(["ceph-osd", "--version"])},
-        "runtime_s": a.runtime, "turns": a.turns, "short_turns": a.short_turns, "size": a.size, "drain_mib_s": a.drain,
+        "runtime_s": a.runtime, "rounds": a.rounds, "short_rounds": a.short_rounds, "size": a.size, "drain_mib_s": a.drain,
         "not_measured": left_out,
     }

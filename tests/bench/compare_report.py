@@ -5,7 +5,7 @@ import shutil
 import subprocess
 
 from compare_measure import ROWS
-from compare_short import TURNS_LEAST, interval
+from compare_short import ROUNDS_LEAST, interval
 
 QBD, QBD_TCP, QBD_TLS, QEMU, NBDKIT = "qbd", "qbd-tcp", "qbd-tls", "qemu-nbd", "nbdkit"
 MIB = 1 << 20
@@ -46,8 +46,8 @@ def worst_replica(results, who, row, key):
 
 
 def operations(results, who, row):
-    turns = results["rows"].get(row, {}).get(who, {}).get("turns", [])
-    return sum(t["write_payload_bytes"] for t in turns) / (ROWS[row].kib * 1024)
+    rounds = results["rows"].get(row, {}).get(who, {}).get("rounds", [])
+    return sum(t["write_payload_bytes"] for t in rounds) / (ROWS[row].kib * 1024)
 
 
 def number(v, digits=0):
@@ -65,10 +65,10 @@ def verdict(value, limit, least, ends=None):
 
 
 def target(name, what, limit, value, least=False, short=None):
-    return {"target": name, "what": what, "wanted": f"{'≥' if least else '≤'} {limit:.3g}", "long_turns": verdict(value, limit, least), "short_turns": short}
+    return {"target": name, "what": what, "wanted": f"{'≥' if least else '≤'} {limit:.3g}", "long_rounds": verdict(value, limit, least), "short_rounds": short}
 
 
-def in_long_turns(results, row, server, figure):
+def in_long_rounds(results, row, server, figure):
     if figure in ("mean_us", "p99_us"):
         return pick(results, row, server, "durable_write" if ROWS[row].writes else "read", "latency_us", figure.removesuffix("_us"))
     return pick(results, row, server, figure)
@@ -78,9 +78,9 @@ def aimed(results, who, aim):
     least, short, servers = aim.figure == "iops", None, results["short"].get(aim.row, {})
     if aim.of in servers:
         ours, theirs = servers[who], servers[aim.of]
-        ends = interval(ours["turns"], theirs["turns"], aim.figure) if aim.figure != "p99_us" else None
+        ends = interval(ours["rounds"], theirs["rounds"], aim.figure) if aim.figure != "p99_us" else None
         short = verdict(ratio(ours["all"][aim.figure], theirs["all"][aim.figure]), aim.limit, least, ends)
-    value = ratio(*(in_long_turns(results, aim.row, s, aim.figure) for s in (who, aim.of)))
+    value = ratio(*(in_long_rounds(results, aim.row, s, aim.figure) for s in (who, aim.of)))
     return target(aim.target, f"{ROWS[aim.row].title}: {FIGURES[aim.figure]}, of {aim.of}'s", aim.limit, value, least, short)
 
 
@@ -97,8 +97,8 @@ def disk_targets(results, who):
 def slow_replica_targets(results):
     for name, e in (results.get("slow_replica") or {}).items():
         for figure, what, limit in (("p50", "p50", 1.2), ("p99", "p99", 1.2), ("iops", "rate", 1 / 1.2)):
-            turns = f"half of {len(e['turns']['after'])} turns of {e['seconds']:g} s: {span(e['quartiles'][figure])}"
-            yield target("6", f"{name}: {what} of writes, of before ({turns})", limit, e["ratios"][figure], least=figure == "iops")
+            rounds = f"half of {len(e['rounds']['after'])} rounds of {e['seconds']:g} s: {span(e['quartiles'][figure])}"
+            yield target("6", f"{name}: {what} of writes, of before ({rounds})", limit, e["ratios"][figure], least=figure == "iops")
 
 
 def targets_of(results, who):
@@ -111,7 +111,7 @@ def targets_of(results, who):
 
 def targets(results):
     """{one of qbd's deployments: what docs/guide/performance.md wants of it, as far as it was measured}"""
-    return {who: [t for t in targets_of(results, who) if t["long_turns"] or t["short_turns"]] for who in results["servers"] if who.startswith(QBD)}
+    return {who: [t for t in targets_of(results, who) if t["long_rounds"] or t["short_rounds"]] for who in results["servers"] if who.startswith(QBD)}
 
 
 def verdict_cell(v):
@@ -122,12 +122,12 @@ def verdict_cell(v):
 
 
 def target_text(results):
-    parts = ["*Long turns*: the ratio of medians. *Short turns*: of all their requests, and in brackets where it lies in 19 of 20 samples of them; a p99 has no such interval, "
-             f"nor has anything in less than {TURNS_LEAST} turns. A verdict without one is of a single figure, which the next run may overturn. What was not measured in this run is not listed."]
+    parts = ["*Long rounds*: the ratio of medians. *Short rounds*: of all their requests, and in brackets where it lies in 19 of 20 samples of them; a p99 has no such interval, "
+             f"nor has anything in less than {ROUNDS_LEAST} rounds. A verdict without one is of a single figure, which the next run may overturn. What was not measured in this run is not listed."]
     for who, found in results["targets"].items():
-        lines = [f"| {t['target']} | {t['what']} | {t['wanted']} | {verdict_cell(t['long_turns'])} | {verdict_cell(t['short_turns'])} |" for t in found]
+        lines = [f"| {t['target']} | {t['what']} | {t['wanted']} | {verdict_cell(t['long_rounds'])} | {verdict_cell(t['short_rounds'])} |" for t in found]
         if lines:
-            parts.append("\n".join([f"| {results['servers'][who]} | what | wanted | long turns | short turns |", "|---|---|---:|---|---|", *lines]))
+            parts.append("\n".join([f"| {results['servers'][who]} | what | wanted | long rounds | short rounds |", "|---|---|---:|---|---|", *lines]))
     return "\n\n".join(parts)
 
 
@@ -144,8 +144,8 @@ def short_table(results):
 
 
 def short_text(results):
-    return (f"{results['conditions']['short_turns']} turns of a quarter second for each, by `qbd bench`; a server is stopped but for its own turns, so that all meet the same minutes of the machine. Small writes are measured when write-back has begun. Large requests begin at the volume's start in each turn; of large writes nbdkit's alone are flushed, each. There is no rest between these turns. "
-            "Figures are of all requests together. An interval is what the turns' own spread allows; another hour may give another.\n\n" + short_table(results))
+    return (f"{results['conditions']['short_rounds']} rounds of a quarter second for each, by `qbd bench`; a server is stopped but for its own rounds, so that all meet the same minutes of the machine. Small writes are measured when write-back has begun. Large requests begin at the volume's start in each round; of large writes nbdkit's alone are flushed, each. There is no rest between these rounds. "
+            "Figures are of all requests together. An interval is what the rounds' own spread allows; another hour may give another.\n\n" + short_table(results))
 
 
 def rate_table(results):
@@ -214,7 +214,7 @@ def memory_table(results):
     lines = ["| process | resident, MiB | at most, MiB |", "|---|---:|---:|"]
     last = list(results["rows"])[-1]
     for server in results["servers"]:
-        for name, p in results["rows"][last][server]["turns"][-1]["cost"]["processes"].items():
+        for name, p in results["rows"][last][server]["rounds"][-1]["cost"]["processes"].items():
             lines.append(f"| {server}: {name} | {p['rss_bytes'] / MIB:.0f} | {p['rss_peak_bytes'] / MIB:.0f} |")
     return "\n".join(lines)
 
@@ -223,19 +223,19 @@ def conditions_text(c):
     disk = c["disk"]
     where = f"disk {disk['name']} ({disk['write_cache']} cache, scheduler {disk['scheduler']})" if disk else "no disk of its own"
     return (f"`{c['command']}`\n\n{c['date']}, commit {c['commit'][:12]}{' with changes' if c['changed_since'] else ''}. {c['cpus']} CPUs ({c['cpu']}), {c['memory_bytes'] / 2**30:.0f} GiB, Linux {c['kernel']}, {c['file_system']} "
-            f"on ONE {where}: all replicas, all other servers' files and the load share them. {', '.join(str(v) for v in c['versions'].values() if v)}. Volume {c['size']}, {c['turns']} turns of {c['runtime_s']:g} s each, in turns; medians. Rests as for a drain of {c['drain_mib_s']:g} MiB/s (0: none). "
+            f"on ONE {where}: all replicas, all other servers' files and the load share them. {', '.join(str(v) for v in c['versions'].values() if v)}. Volume {c['size']}, {c['rounds']} rounds of {c['runtime_s']:g} s each, in rounds; medians. Rests as for a drain of {c['drain_mib_s']:g} MiB/s (0: none). "
             f"Not measured: {'; '.join(c['not_measured']) or 'nothing'}.")
 
 
 def text(results):
     parts = [("Conditions", conditions_text(results["conditions"]) + "\n\nClients come over unix sockets, and so does qbd's front end to its replicas; with qbd-tcp and qbd-tls both come over TCP. GlusterFS (with its default options) and Ceph replicate over TCP, and wait for all three copies. Every write that qbd answers is durable on two disks' logs of three, and one that Ceph answers on three OSDs. The others (qemu-nbd with `--cache=none --aio=io_uring`) make 4 KiB writes durable by a flush after each (fio `--fsync=1`; "
-              "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). Large writes of qemu-nbd and GlusterFS are not flushed at all, nbdkit's after every 8. Small writes are measured behind a warm-up, which goes on until write-back has begun. After each turn of writes a server writes back what it put off before the next one's turn, which waits until what was written can have left the disk's cache (`--drain`; `rest_before_s` in results.json). Before a turn with reads a server's files leave the page cache (Ceph's own cache stays), but in the rows of what was read before: there nbdkit and qbd's replicas read from it, and qemu-nbd from its disk as ever."),
-             ("Targets", target_text(results)), *([("In short turns", short_text(results))] if results["short"] else []), ("Rates", rate_table(results)),
+              "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). Large writes of qemu-nbd and GlusterFS are not flushed at all, nbdkit's after every 8. Small writes are measured behind a warm-up, which goes on until write-back has begun. After each round of writes a server writes back what it put off before the next one's round, which waits until what was written can have left the disk's cache (`--drain`; `rest_before_s` in results.json). Before a round with reads a server's files leave the page cache (Ceph's own cache stays), but in the rows of what was read before: there nbdkit and qbd's replicas read from it, and qemu-nbd from its disk as ever."),
+             ("Targets", target_text(results)), *([("In short rounds", short_text(results))] if results["short"] else []), ("Rates", rate_table(results)),
              ("Latency, µs", "*durable write*: as `qbd bench` measures it, from the write's start until its flush is answered (of qbd and Ceph: until the write is). All else is fio's, write and flush apart, but for the reads of the 70/30 row, which is a run of `qbd bench`.\n\n" + latency_table(results)),
              ("What it costs the servers", "All processes of a server together; disk reads, writes and flushes are the whole disk's meanwhile. Bytes to disk: /proc/PID/io over the whole row, write-back afterwards included. nbdkit's threads end with their connections and take their context switches along, and what it writes is counted by pages of the cache and not by bytes: neither is told. *Stolen*: the part of the processors' time that a virtual machine's host kept from it.\n\n" + cost_table(results)),
              ("Each replica", "Per byte and per write of the client's, over the whole row until nothing was left to write back.\n\n" + replica_table(results)),
              ("Memory", "At the end of the last row.\n\n" + memory_table(results))]
-    return "# Comparison\n\nMade by tests/bench/compare; results.json has every turn.\n\n" + "\n\n".join(f"## {title}\n\n{body}" for title, body in parts) + "\n"
+    return "# Comparison\n\nMade by tests/bench/compare; results.json has every round.\n\n" + "\n\n".join(f"## {title}\n\n{body}" for title, body in parts) + "\n"
 
 
 # ---- plots ----

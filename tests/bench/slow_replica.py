@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """What writes notice of ONE slow replica of three: stopped by SIGSTOP, or with a log that takes 50 times as long (qbd-replica --inject wal-slow=50). Aim: p50, p99 and throughput within 1.2 times of before.
 
-Before and after alternate, QBD_TURNS (20) times QBD_SECONDS (1) each behind a warm-up; a stop lasts four times as long, since what waits for the replica grows, in a quarter as many turns. A ratio is the median of the turns' own. QD1 and QD32 of 4 KiB random writes by qbd bench. The stopped replica is let go on and is up to date again before the next turn begins. Prints the figures and
+Before and after alternate, QBD_ROUNDS (20) times QBD_SECONDS (1) each behind a warm-up; a stop lasts four times as long, since what waits for the replica grows, in a quarter as many rounds. A ratio is the median of the rounds' own. QD1 and QD32 of 4 KiB random writes by qbd bench. The stopped replica is let go on and is up to date again before the next round begins. Prints the figures and
 a JSON line. As a test it only fails when requests are lost, or not answered while the replica is stopped: how busy the machine is must not decide it."""
 import json
 import os
@@ -15,7 +15,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 from qbdtest import BIN, fio, main, require, run, say, wait_until  # noqa: E402
 
 SECONDS = float(os.environ.get("QBD_SECONDS", "1"))
-TURNS = int(os.environ.get("QBD_TURNS", "20"))
+ROUNDS = int(os.environ.get("QBD_ROUNDS", "20"))
 SLOWNESS = os.environ.get("QBD_INJECT", "wal-slow=50")
 SLOW = "replica-3"
 
@@ -38,7 +38,7 @@ def bench(uri, depth, seconds):
 
 class Stopped:
     name = "stopped by SIGSTOP"
-    seconds, turns = 4 * SECONDS, max(TURNS // 4, 1)
+    seconds, rounds = 4 * SECONDS, max(ROUNDS // 4, 1)
 
     def __init__(self, c):
         self.c = c
@@ -57,7 +57,7 @@ class SlowLog:
     """The same daemon, started again by hand with --inject, and switched by SIGUSR1."""
 
     name = f"log slowed ({SLOWNESS})"
-    seconds, turns = SECONDS, TURNS
+    seconds, rounds = SECONDS, ROUNDS
 
     def __init__(self, t, c):
         self.c = c
@@ -93,13 +93,13 @@ class SlowLog:
         self.c.restart(SLOW)
 
 
-def median(turns):
-    return {k: statistics.median(x[k] for x in turns) for k in turns[0]}
+def median(rounds):
+    return {k: statistics.median(x[k] for x in rounds) for k in rounds[0]}
 
 
 def measure(c, uri, trouble, depth):
     before, after = [], []
-    for _ in range(trouble.turns):
+    for _ in range(trouble.rounds):
         bench(uri, depth, trouble.seconds)  # write-back is under way then, and no longer that of what the slow one had missed
         before.append(bench(uri, depth, trouble.seconds))
         trouble.begin()
@@ -111,7 +111,7 @@ def measure(c, uri, trouble, depth):
     ratios, quartiles = median(pairs), {k: [sorted(p[k] for p in pairs)[i] for i in (len(pairs) // 4, -1 - len(pairs) // 4)] for k in b}
     say(f"{trouble.name}, QD{depth}: p50 {b['p50']:.0f} -> {a['p50']:.0f} us ({ratios['p50']:.2f}), p99 {b['p99']:.0f} -> {a['p99']:.0f} us ({ratios['p99']:.2f}), "
         f"{b['iops']:.0f} -> {a['iops']:.0f} /s ({ratios['iops']:.2f}), longest {b['max'] / 1000:.1f} -> {a['max'] / 1000:.1f} ms")
-    return {"seconds": trouble.seconds, "before": b, "after": a, "ratios": ratios, "quartiles": quartiles, "turns": {"before": before, "after": after}}
+    return {"seconds": trouble.seconds, "before": b, "after": a, "ratios": ratios, "quartiles": quartiles, "rounds": {"before": before, "after": after}}
 
 
 def fill(uri, t):

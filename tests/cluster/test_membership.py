@@ -38,21 +38,21 @@ def identity(c, name):
 
 
 def front_end_restarts(t, c):
-    slow = "copy_floor = 1048576\ncopy_ceiling = 4194304\n"
+    slow = "resync_floor = 1048576\ncopy_ceiling = 4194304\n"
     c.edit_config("lease_ms", slow + "lease_ms")
     c.kill("replica-2")
     c.qbd("wipe", "replica-2")
     c.restart("replica-2")
     rebuild = begin(t, c, "--lost", "replica-2")
-    wait_until("it copies", lambda: c.replica("replica-2")["state"] == "copying")
+    wait_until("it copies", lambda: c.replica("replica-2")["state"] == "resyncing")
     c.kill("nbdserver-1")
     time.sleep(8)  # the lease is over, and the command has looked for a front end
-    require(rebuild.poll() is None, "the copy is too fast for this test")
+    require(rebuild.poll() is None, "the resync is too fast for this test")
     require(c.status()["holder"] != "qbd-rebuild", "the command holds the volume while it copies")
     c.restart("nbdserver-1")
     wait_until("a client gets in", lambda: nbd_go(socket_path(c.uri), "vol0")[0], 10)
     require(rebuild.poll() is None, "the client got in when the rebuild was over")
-    say("the front end came back while the copy went on")
+    say("the front end came back while the resync went on")
     c.kill("nbdserver-1")  # and for the change nobody is there
     finish(t, rebuild)
     c.edit_config(slow, "")
@@ -110,7 +110,7 @@ def old_file(t, c, names):
     r = with_file(c, old, "recover", "--from", "replica-1")
     require(r.returncode == 0 and "nothing was done" in r.stdout and "old file" in r.stdout, f"the plan: {r.stdout} {r.stderr}")
     before = voters(c)
-    refused(with_file(c, old, "recover", "--from", "replica-1", "--i-accept-data-loss"), "--given-up")
+    refused(with_file(c, old, "recover", "--from", "replica-1", "--i-accept-data-loss"), "--retired")
     require(voters(c) == before, "the voters are as before")
     c.restart("nbdserver-1")
     # A replacement under the same name: other machines need its new identity.

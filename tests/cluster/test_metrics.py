@@ -304,7 +304,7 @@ def wiped_and_rebuilt(t, c, e):
     c.wait_up_to_date()
     page = e.page()
     require(page.get("qbd_volume_redundancy") == 1 and page.get("qbd_volume_replicas_lost") == 0 and page.state("replica-3") == "up_to_date", "rebuilt")
-    require(page.get("qbd_replica_copied_bytes_total", replica="replica-3") >= MIB or page.get("qbd_replica_catchup_entries_total", replica="replica-3") >= 10, "what it got")
+    require(page.get("qbd_replica_resynced_bytes_total", replica="replica-3") >= MIB or page.get("qbd_replica_catchup_entries_total", replica="replica-3") >= 10, "what it got")
 
 
 def rotten(c, e, data):
@@ -312,7 +312,7 @@ def rotten(c, e, data):
     rot(c, "replica-1", data, 5)
     run([QBD, "scrub", "--dir", c.dir, "--now"])
     page = e.page()
-    want = {"bad": 1, "repaired": 1, "unrepaired": 0, "lost": 0, "undecided": 0, "disowned": 0}
+    want = {"bad": 1, "repaired": 1, "unrepaired": 0, "lost": 0, "undecided": 0, "divergent": 0}
     for what, n in want.items():
         got = page.get(f"qbd_replica_scrub_last_{what}_blocks", replica="replica-1")
         require(got == n, f"{what}: {got}, not {n}")

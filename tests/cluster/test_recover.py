@@ -34,9 +34,9 @@ def scenario(t):
     r = c.tool("recover", "--from", "replica-1")
     require("nothing was done" in r.stdout, f"without the word nothing happens: {r.stdout}")
     r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", check=False)
-    require(r.returncode == 1 and "--given-up" in r.stderr, f"disks that the configuration does not name any more are given up one by one: {r.stderr}")
+    require(r.returncode == 1 and "--retired" in r.stderr, f"disks that the configuration does not name any more are given up one by one: {r.stderr}")
     survivor = c.component("replica-1")["status"]
-    lost = [x for v in survivor["groups"][0]["voters"] if v != survivor["identity"] for x in ("--given-up", v)]
+    lost = [x for v in survivor["groups"][0]["voters"] if v != survivor["identity"] for x in ("--retired", v)]
     require(len(lost) == 4, f"it says who votes: {survivor}")
     for _ in range(60):
         r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", *lost, check=False)

@@ -26,8 +26,8 @@ static size_t crcs_at(uint16_t type)
         return sizeof(struct entry_format);
     case MSG_DATA:
         return sizeof(struct wire_data);
-    case MSG_IMAGE_REPLY:
-        return sizeof(struct wire_image_reply);
+    case MSG_BLOCKS_REPLY:
+        return sizeof(struct wire_blocks_reply);
     default:
         return SIZE_MAX;
     }
@@ -125,7 +125,7 @@ static const uint16_t asked_by[] = {
     [MSG_QUERY_ACK] = MSG_QUERY,     [MSG_PROMISE] = MSG_PREPARE,       [MSG_NACK] = MSG_PREPARE,          [MSG_VALUE] = MSG_FETCH,
     [MSG_OPENED] = MSG_OPEN,         [MSG_MISMATCH] = MSG_OPEN,         [MSG_ACCEPTED] = MSG_ACCEPT,       [MSG_BEAT_ACK] = MSG_BEAT,
     [MSG_DATA] = MSG_READ,           [MSG_CATCHUP_ENTRY] = MSG_CATCHUP, [MSG_CATCHUP_END] = MSG_CATCHUP,   [MSG_REGIONS_REPLY] = MSG_REGIONS,
-    [MSG_CHUNKS_REPLY] = MSG_CHUNKS, [MSG_IMAGE_REPLY] = MSG_IMAGE,     [MSG_DIGESTS_REPLY] = MSG_DIGESTS, [MSG_CRCS_REPLY] = MSG_CRCS,
+    [MSG_CHUNKS_REPLY] = MSG_CHUNKS, [MSG_BLOCKS_REPLY] = MSG_BLOCKS,     [MSG_DIGESTS_REPLY] = MSG_DIGESTS, [MSG_CRCS_REPLY] = MSG_CRCS,
 };
 
 void talker_answer(const struct talker *t, struct frame *f)

@@ -75,7 +75,7 @@ struct copy {
     bool ready, closed, dead;
     int err;
     struct log_pos last; /* of the group's log, as it is found */
-    bool needs_copy;
+    bool needs_resync;
 };
 
 static struct sim_disk *disk_of(struct copy *c, const char *name)
@@ -188,7 +188,7 @@ static void on_group(void *user, const struct store_group_state *s)
     if (s->group != good.t.group[0].id)
         return;
     c->last = paxos_log_last(s->log);
-    c->needs_copy = s->needs_copy;
+    c->needs_resync = s->needs_resync;
 }
 
 static void on_ready(void *user, int err, const char *why)
@@ -315,7 +315,7 @@ static void use(struct copy *c)
     if (c->err)
         return;
     MUST(c->forged || c->last.slot >= good.applied); /* the log itself is whole */
-    if (c->last.slot > 0 && !c->needs_copy)
+    if (c->last.slot > 0 && !c->needs_resync)
         store_commit(c->store, good.t.group[0].id, c->last.slot < good.applied ? c->last.slot : good.applied);
     sim_run_for(c->world, NS_PER_MS);
     read_all(c);

@@ -19,7 +19,7 @@
 #include "tests/fuzz/fuzz.h"
 #include "tests/nbd/memory_export.h"
 
-#define QUIET_TURNS 6 /* after so many in which nothing moved, nothing will */
+#define QUIET_ITERATIONS 6 /* after so many in which nothing moved, nothing will */
 
 enum client { STRANGER, KEY_AES, KEY_CHACHA, KEY_TLS_1_2, CLIENTS };
 enum step { STEP_DATA, STEP_PADDED_DATA, STEP_LONG_DATA, STEP_KEY_UPDATE, STEP_SPOILT, STEP_UNSEALED, STEPS };
@@ -86,7 +86,7 @@ static void set_up(void)
 
 static void settle(struct session *s)
 {
-    for (uint64_t quiet = 0, before = 0; quiet < QUIET_TURNS;) {
+    for (uint64_t quiet = 0, before = 0; quiet < QUIET_ITERATIONS;) {
         MUST(uring_reactor_run(reactor) == 0);
         uint64_t now = BIO_number_written(SSL_get_rbio(s->ssl)) + server.requests;
         quiet = now == before ? quiet + 1 : 0;

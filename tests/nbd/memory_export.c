@@ -53,33 +53,33 @@ static void execute_read(struct memory_export *m, struct export_request *r)
 }
 
 /* What is at `at`, and where that ends: at the end of a block, or of a hole. */
-static uint64_t span_at(const struct memory_export *m, uint64_t at, uint64_t end, uint64_t *ret_flags)
+static uint64_t extent_at(const struct memory_export *m, uint64_t at, uint64_t end, uint64_t *ret_flags)
 {
     uint8_t block[BLOCK_SIZE];
     off_t data = lseek(m->fd, (off_t)at, SEEK_DATA);
     uint64_t stop = data < 0 ? end : (uint64_t)data;
-    *ret_flags = SPAN_HOLE | SPAN_ZERO;
+    *ret_flags = STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO;
     if (stop > at)
         return stop < end ? stop : end;
     stop = (at / BLOCK_SIZE + 1) * BLOCK_SIZE;
     stop = stop < end ? stop : end;
     read_bytes(m, at, block, stop - at);
-    *ret_flags = all_zero(block, stop - at) ? SPAN_ZERO : 0;
+    *ret_flags = all_zero(block, stop - at) ? STATUS_EXTENT_ZERO : 0;
     return stop;
 }
 
-static void execute_spans(struct memory_export *m, struct export_request *r)
+static void execute_block_status(struct memory_export *m, struct export_request *r)
 {
-    struct export_span *to = (struct export_span *)(void *)r->data[0]->data;
+    struct export_extent *to = (struct export_extent *)(void *)r->data[0]->data;
     uint64_t at = r->offset, end = r->offset + r->length;
-    for (r->n_spans = 0; at < end;) {
-        uint64_t flags, stop = span_at(m, at, end, &flags);
-        if (r->n_spans > 0 && to[r->n_spans - 1].flags == flags)
-            to[r->n_spans - 1].length += stop - at;
-        else if (r->n_spans == r->most)
+    for (r->n_status_extents = 0; at < end;) {
+        uint64_t flags, stop = extent_at(m, at, end, &flags);
+        if (r->n_status_extents > 0 && to[r->n_status_extents - 1].flags == flags)
+            to[r->n_status_extents - 1].length += stop - at;
+        else if (r->n_status_extents == r->most)
             break;
         else
-            to[r->n_spans++] = (struct export_span){.length = stop - at, .flags = flags};
+            to[r->n_status_extents++] = (struct export_extent){.length = stop - at, .flags = flags};
         at = stop;
     }
 }
@@ -105,8 +105,8 @@ static void complete(struct memory_export *m, struct export_request *r)
             execute_write(m, r);
         else if (r->op == EXPORT_TRIM || r->op == EXPORT_ZERO)
             zero_range(m, r->offset, r->length, !(r->flags & EXPORT_NO_HOLE));
-        else if (r->op == EXPORT_SPANS)
-            execute_spans(m, r);
+        else if (r->op == EXPORT_BLOCK_STATUS)
+            execute_block_status(m, r);
     }
     r->done(r);
 }
@@ -157,8 +157,8 @@ static void check(const struct memory_export *m, const struct export_request *r)
     MUST(r->op == EXPORT_ZERO || !(r->flags & EXPORT_NO_HOLE));
     if (r->op == EXPORT_READ || r->op == EXPORT_WRITE)
         MUST(r->length <= 32u << 20);
-    if (r->op == EXPORT_SPANS) {
-        MUST(r->n_pieces == 1 && r->most > 0 && r->data[0]->cap >= r->most * sizeof(struct export_span));
+    if (r->op == EXPORT_BLOCK_STATUS) {
+        MUST(r->n_pieces == 1 && r->most > 0 && r->data[0]->cap >= r->most * sizeof(struct export_extent));
         return;
     }
     if (r->op != EXPORT_WRITE) {

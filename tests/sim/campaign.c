@@ -28,7 +28,7 @@ struct board {
     uint64_t running[JOBS_MAX]; /* 1 + the run that this one is at; 0: none */
     bool reached;               /* a run has reached all required marks */
     uint64_t n_failed;
-    uint64_t failed[HUNT_FAILED_MAX];
+    uint64_t failed[CAMPAIGN_FAILED_MAX];
     uint64_t hash[];
 };
 
@@ -60,12 +60,12 @@ static uint64_t mix(uint64_t x)
     return x ^ (x >> 33);
 }
 
-uint64_t hunt_seed(const struct hunt *h, uint64_t i)
+uint64_t campaign_seed(const struct campaign *h, uint64_t i)
 {
     return h->fresh ? mix(h->commit + mix(i + 1)) : h->first + i;
 }
 
-void hunt_print_result(uint64_t seed, const struct run_result *r)
+void campaign_print_result(uint64_t seed, const struct run_result *r)
 {
     printf("seed %llu: %s%s hash %016llx, %.3f s simulated, %llu writes, %llu reads, %llu lost, %llu sessions, %llu fenced, %llu restarts, longest wait %.3f s",
            (unsigned long long)seed, r->failed ? "FAILED: " : "ok", r->failed ? r->why : ",", (unsigned long long)r->hash, (double)r->simulated_ns / 1e9,
@@ -141,7 +141,7 @@ static pid_t fork_quietly(FILE **ret_said)
     return pid;
 }
 
-void hunt_isolated(const struct run_options *o, struct run_result *ret)
+void campaign_isolated(const struct run_options *o, struct run_result *ret)
 {
     struct run_result *r = shared(sizeof *r);
     FILE *said;
@@ -167,11 +167,11 @@ void hunt_isolated(const struct run_options *o, struct run_result *ret)
 static void note_failed(struct board *b, uint64_t seed)
 {
     uint64_t n = __atomic_fetch_add(&b->n_failed, 1, __ATOMIC_RELAXED);
-    if (n < HUNT_FAILED_MAX)
+    if (n < CAMPAIGN_FAILED_MAX)
         b->failed[n] = seed;
 }
 
-static bool reached_all_marks(const struct hunt *h)
+static bool reached_all_marks(const struct campaign *h)
 {
     for (unsigned i = 0; i < h->n_reach; i++)
         if (mark_total(h->reach[i]) <= 0)
@@ -179,14 +179,14 @@ static bool reached_all_marks(const struct hunt *h)
     return true;
 }
 
-static bool is_over(const struct hunt *h, const struct board *b)
+static bool is_over(const struct campaign *h, const struct board *b)
 {
     if (__atomic_load_n(&b->next, __ATOMIC_RELAXED) >= h->n || __atomic_load_n(&b->reached, __ATOMIC_RELAXED))
         return true;
-    return !h->keep_going && __atomic_load_n(&b->n_failed, __ATOMIC_RELAXED) >= HUNT_FAILED_MAX;
+    return !h->keep_going && __atomic_load_n(&b->n_failed, __ATOMIC_RELAXED) >= CAMPAIGN_FAILED_MAX;
 }
 
-static void work(const struct hunt *h, struct board *b, struct stats *stats, unsigned job)
+static void work(const struct campaign *h, struct board *b, struct stats *stats, unsigned job)
 {
     unsigned runs = memory_is_ours() ? RUNS_PER_PROCESS : 1;
     for (unsigned k = 0; k < runs && !is_over(h, b); k++) {
@@ -196,14 +196,14 @@ static void work(const struct hunt *h, struct board *b, struct stats *stats, uns
         b->running[job] = i + 1;
         struct run_options o = h->run;
         struct run_result r;
-        o.seed = hunt_seed(h, i);
+        o.seed = campaign_seed(h, i);
         stats_begin();
         run_one(&o, &r);
         stats_add(stats, &r);
         if (h->hashes)
             b->hash[i] = r.hash;
         else if (r.failed || h->verbose)
-            hunt_print_result(o.seed, &r);
+            campaign_print_result(o.seed, &r);
         if (r.failed)
             note_failed(b, o.seed);
         if (h->n_reach > 0 && reached_all_marks(h)) {
@@ -215,7 +215,7 @@ static void work(const struct hunt *h, struct board *b, struct stats *stats, uns
     leave();
 }
 
-static void after_end(const struct hunt *h, struct board *b, unsigned job, int status, FILE *said)
+static void after_end(const struct campaign *h, struct board *b, unsigned job, int status, FILE *said)
 {
     uint64_t i = b->running[job];
     b->running[job] = 0;
@@ -226,8 +226,8 @@ static void after_end(const struct hunt *h, struct board *b, unsigned job, int s
             printf("FAILED between runs: %s\n", r.why);
             note_failed(b, 0);
         } else {
-            hunt_print_result(hunt_seed(h, i - 1), &r);
-            note_failed(b, hunt_seed(h, i - 1));
+            campaign_print_result(campaign_seed(h, i - 1), &r);
+            note_failed(b, campaign_seed(h, i - 1));
         }
     }
     fclose(said);
@@ -240,7 +240,7 @@ static double seconds_since(const struct timespec *from)
     return (double)(now.tv_sec - from->tv_sec) + (double)(now.tv_nsec - from->tv_nsec) / 1e9;
 }
 
-static void progress(const struct hunt *h, const struct board *b, const struct stats *stats, const struct timespec *began)
+static void progress(const struct campaign *h, const struct board *b, const struct stats *stats, const struct timespec *began)
 {
     double s = seconds_since(began);
     uint64_t done = stats_seeds(stats);
@@ -255,7 +255,7 @@ static void wait_a_second(const sigset_t *child)
 }
 
 /* Keeps `jobs` processes at work until there is none left. */
-static void supervise(const struct hunt *h, struct board *b, struct stats *stats, const struct timespec *began)
+static void supervise(const struct campaign *h, struct board *b, struct stats *stats, const struct timespec *began)
 {
     pid_t pid[JOBS_MAX] = {0};
     FILE *said[JOBS_MAX];
@@ -290,7 +290,7 @@ static void supervise(const struct hunt *h, struct board *b, struct stats *stats
     sigprocmask(SIG_UNBLOCK, &child, NULL);
 }
 
-static void print_end(const struct hunt *h, const struct board *b, const struct stats *stats, double seconds)
+static void print_end(const struct campaign *h, const struct board *b, const struct stats *stats, double seconds)
 {
     stats_print_totals(stats, seconds);
     if (b->n_failed == 0) {
@@ -298,12 +298,12 @@ static void print_end(const struct hunt *h, const struct board *b, const struct 
         return;
     }
     printf("%llu FAILED:", (unsigned long long)b->n_failed);
-    for (uint64_t i = 0; i < b->n_failed && i < HUNT_FAILED_MAX; i++)
+    for (uint64_t i = 0; i < b->n_failed && i < CAMPAIGN_FAILED_MAX; i++)
         printf(" %llu", (unsigned long long)b->failed[i]);
-    printf("%s\n", !b->reached && b->next < h->n ? " (and gave up)" : b->n_failed > HUNT_FAILED_MAX ? " ..." : "");
+    printf("%s\n", !b->reached && b->next < h->n ? " (and gave up)" : b->n_failed > CAMPAIGN_FAILED_MAX ? " ..." : "");
 }
 
-uint64_t hunt_run(const struct hunt *h, struct stats *stats)
+uint64_t campaign_run(const struct campaign *h, struct stats *stats)
 {
     assert(h->jobs >= 1 && h->jobs <= JOBS_MAX);
     size_t bytes = sizeof(struct board) + (h->hashes ? h->n * sizeof(uint64_t) : 0);
@@ -312,7 +312,7 @@ uint64_t hunt_run(const struct hunt *h, struct stats *stats)
     clock_gettime(CLOCK_MONOTONIC, &began);
     supervise(h, b, stats, &began);
     for (uint64_t i = 0; h->hashes && i < h->n; i++)
-        printf("%llu %016llx\n", (unsigned long long)hunt_seed(h, i), (unsigned long long)b->hash[i]);
+        printf("%llu %016llx\n", (unsigned long long)campaign_seed(h, i), (unsigned long long)b->hash[i]);
     if (!h->hashes)
         print_end(h, b, stats, seconds_since(&began));
     uint64_t failed = b->n_failed;

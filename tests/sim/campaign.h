@@ -5,9 +5,9 @@
 #include "tests/sim/run.h"
 #include "tests/sim/stats.h"
 
-#define HUNT_REACH_MAX 4u
+#define CAMPAIGN_REACH_MAX 4u
 
-struct hunt {
+struct campaign {
     struct run_options run;
     uint64_t n;     /* runs */
     uint64_t first; /* seeds first, first + 1, ...; ignored when fresh */
@@ -16,19 +16,19 @@ struct hunt {
     unsigned jobs;
     bool verbose;    /* a line for each seed */
     bool hashes;     /* "seed hash" for each, in order, and nothing else */
-    bool keep_going; /* beyond HUNT_FAILED_MAX failing seeds */
+    bool keep_going; /* beyond CAMPAIGN_FAILED_MAX failing seeds */
     /* Names of coverage marks. Stop after the first run that reaches them all, and count one failure if no run does. */
-    const char *reach[HUNT_REACH_MAX];
+    const char *reach[CAMPAIGN_REACH_MAX];
     unsigned n_reach;
 };
 
-#define HUNT_FAILED_MAX 100u
+#define CAMPAIGN_FAILED_MAX 100u
 
-uint64_t hunt_seed(const struct hunt *h, uint64_t i);
+uint64_t campaign_seed(const struct campaign *h, uint64_t i);
 /* Prints failing seeds as they come and totals at the end. Returns how many failed. */
-uint64_t hunt_run(const struct hunt *h, struct stats *stats);
+uint64_t campaign_run(const struct campaign *h, struct stats *stats);
 /* One run in a process of its own: a failed assertion is a finding (result.failed, and why). */
-void hunt_isolated(const struct run_options *o, struct run_result *ret);
-void hunt_print_result(uint64_t seed, const struct run_result *r);
+void campaign_isolated(const struct run_options *o, struct run_result *ret);
+void campaign_print_result(uint64_t seed, const struct run_result *r);
 
 #endif

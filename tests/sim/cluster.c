@@ -354,7 +354,7 @@ static void bury_services(struct frontend *f)
 static bool frontend_free(struct frontend *f)
 {
     bool two = f->first_service != f->service;
-    if (two ? !team_free(&f->team) : !service_free(f->service))
+    if (two ? !pool_free(&f->pool) : !service_free(f->service))
         return false;
     if (two) {
         sim_reactor_free(f->first_reactor);
@@ -402,7 +402,7 @@ void cluster_stop_frontend(struct frontend *f)
     if (f->first_service == f->service) {
         service_stop(f->service);
     } else {
-        team_stop(&f->team);
+        pool_stop(&f->pool);
         sim_wake(f->first_reactor);
     }
     sim_wake(f->reactor);
@@ -482,7 +482,7 @@ static int open_service(struct frontend *f)
     if (!c->sizes.threads)
         f->first_service = f->service;
     else if (!err)
-        team_init(&f->team, (struct service *[]){f->first_service, f->service}, 2);
+        pool_init(&f->pool, (struct service *[]){f->first_service, f->service}, 2);
     if (!err && f->index < SIM_FRONTENDS) /* a tool's session serves nobody */
         err = service_listen(f->first_service, f->nbd_address);
     if (!err)
@@ -563,8 +563,8 @@ static void make_config(struct cluster *c)
     struct cluster_config *cfg = &c->config;
     make_uuid(&cfg->id, 0xc1, c->seed);
     cfg->lease_ms = c->sizes.lease_ms ? c->sizes.lease_ms : draw_lease_ms(c);
-    cfg->copy_ceiling_bytes_per_s = c->sizes.copy_ceiling_bytes_per_s;
-    cfg->copy_floor_bytes_per_s = c->sizes.copy_ceiling_bytes_per_s / 16;
+    cfg->resync_ceiling_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s;
+    cfg->resync_floor_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s / 16;
     cfg->n_replicas = SIM_REPLICAS;
     for (unsigned i = 0; i < SIM_REPLICAS; i++) {
         struct replica_config *r = &cfg->replicas[i];
@@ -722,7 +722,7 @@ static bool takes_part(const struct node *n)
 
 static bool is_complete(const struct node *n)
 {
-    return takes_part(n) && !replica_find_group(n->replica, SIM_GROUP)->acceptor.needs_copy;
+    return takes_part(n) && !replica_find_group(n->replica, SIM_GROUP)->acceptor.needs_resync;
 }
 
 /* The best log that is left is what the next session goes on with (P2): the voters that it proposes have a say then, and they may be more than are left. */
@@ -776,7 +776,7 @@ bool cluster_is_level(struct cluster *c)
             continue;
         struct replica_group *g = replica_find_group(n->replica, SIM_GROUP);
         uint64_t a = store_applied(n->replica->store, SIM_GROUP);
-        if (g->acceptor.needs_copy || a != g->acceptor.commit || paxos_log_last(&g->acceptor.log).slot != a || (level > 0 && a != applied))
+        if (g->acceptor.needs_resync || a != g->acceptor.commit || paxos_log_last(&g->acceptor.log).slot != a || (level > 0 && a != applied))
             return false;
         applied = a;
         level++;
@@ -799,7 +799,7 @@ void cluster_describe(struct cluster *c, char *to, size_t cap)
         n += (size_t)snprintf(to + n, cap - n, "[%s%s floor %llu applied %llu commit %llu last %llu%s catch-up %d] ", nd->host,
                               cluster_votes(&c->members, nd) ? "" : " (no voter)", (unsigned long long)g->acceptor.log.base.slot,
                               (unsigned long long)store_applied(nd->replica->store, SIM_GROUP), (unsigned long long)g->acceptor.commit,
-                              (unsigned long long)paxos_log_last(&g->acceptor.log).slot, g->acceptor.needs_copy ? " needs copy" : "", (int)g->catchup.state);
+                              (unsigned long long)paxos_log_last(&g->acceptor.log).slot, g->acceptor.needs_resync ? " needs resync" : "", (int)g->catchup.state);
     }
 }
 
@@ -808,7 +808,7 @@ struct image {
     bool done;
 };
 
-static void on_image(struct store_read *r)
+static void on_blocks(struct store_read *r)
 {
     container_of(r, struct image, read)->done = true;
 }
@@ -823,7 +823,7 @@ static const char *read_image(struct cluster *c, struct node *n, uint64_t block,
 {
     static char text[160];
     for (unsigned tries = 0; tries < 60; tries++) {
-        *im = (struct image){.read = {.group = SIM_GROUP, .block = block, .nblocks = nblocks, .fn = on_image}};
+        *im = (struct image){.read = {.group = SIM_GROUP, .block = block, .nblocks = nblocks, .fn = on_blocks}};
         store_read(n->replica->store, &im->read);
         if (!sim_run_until(c->world, image_done, im, 60 * NS_PER_S))
             return "a store did not answer a read within a minute";

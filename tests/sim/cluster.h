@@ -28,7 +28,7 @@ struct cluster_sizes {
     uint64_t overlay_bytes, leaf_cache_bytes, checkpoint_idle_ns; /* store_options */
     uint64_t retain_bytes, inflight_bytes;                        /* of front ends */
     uint64_t scrub_bytes_per_s, scrub_interval_ns;                /* 0: replicas do not scrub */
-    uint64_t copy_ceiling_bytes_per_s;                            /* 0: the daemon's own */
+    uint64_t resync_ceiling_bytes_per_s;                            /* 0: the daemon's own */
     uint32_t lease_ms;                                            /* 0: drawn */
     /* front ends and replicas have two reactors, and the volume is the second's; but on a disk that came later */
     bool threads;
@@ -69,7 +69,7 @@ struct frontend {
     struct sim_reactor *first_reactor; /* of the process */
     struct service *service;           /* that has the volume, on `reactor` */
     struct service *first_service;     /* that accepts clients and operators: the same, or on another reactor of the process */
-    struct team team;                  /* of both */
+    struct thread_pool pool;                  /* of both */
     struct volume *volume;             /* the service's */
     struct cluster_config config;      /* as its process read it */
     bool kept_down;                    /* an operator does not want it to run */

@@ -2,7 +2,7 @@
  *
  *   qbd-sim --seed N [--trace] [--log] [--faults]            replays one run
  *   qbd-sim --seed N --shrink                                makes its schedule of faults small
- *   qbd-sim --seeds A..B [--jobs J] [--stats]                hunts; prints each failing seed; exit status 1 when there is one
+ *   qbd-sim --seeds A..B [--jobs J] [--stats]                campaigns; prints each failing seed; exit status 1 when there is one
  *   qbd-sim --commit HASH --fresh N [--jobs J] [--stats]     the same with N seeds that follow from a commit */
 #include <argp.h>
 #include <ctype.h>
@@ -13,7 +13,7 @@
 #include "tests/sim/shrink.h"
 
 struct arguments {
-    struct hunt hunt;
+    struct campaign campaign;
     bool one, many, shrink, stats, has_commit;
     uint8_t skip[SCHEDULE_MAX / 8];
 };
@@ -26,7 +26,7 @@ enum {
     KEY_CLIENTS,
     KEY_BEYOND,
     KEY_STORMS,
-    KEY_THEME,
+    KEY_SCENARIO,
     KEY_THREADS,
     KEY_COMMIT,
     KEY_FRESH,
@@ -64,8 +64,8 @@ static const struct argp_option options[] = {
     {"beyond", KEY_BEYOND, NULL, 0, "Damage more than replication can survive: refusals are demanded, silence is not", 3},
     {"storms", KEY_STORMS, NULL, 0, "No faults but storms of take-overs, as a quarter of all seeds has it", 3},
     {"threads", KEY_THREADS, NULL, 0, "Front ends have two threads, and clients' connections go from one to the other", 3},
-    {"theme", KEY_THEME, "NAME", 0,
-     "Every run has this theme: none, rot, stale, answers, crowd, repair, torn, slow-reads, tails, scrub, copy, members, resize, lost or restore", 3},
+    {"scenario", KEY_SCENARIO, "NAME", 0,
+     "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, tails, scrub, resync, members, resize, lost or restore", 3},
     {0},
 };
 
@@ -73,16 +73,16 @@ static void parse_range(struct arguments *a, const char *arg, struct argp_state 
 {
     char *end;
     uint64_t last = 0;
-    a->hunt.first = strtoull(arg, &end, 0);
+    a->campaign.first = strtoull(arg, &end, 0);
     bool good = end != arg && strncmp(end, "..", 2) == 0;
     if (good) {
         const char *from = end + 2;
         last = strtoull(from, &end, 0);
-        good = end != from && !*end && last >= a->hunt.first;
+        good = end != from && !*end && last >= a->campaign.first;
     }
     if (!good)
         argp_error(state, "--seeds takes A..B");
-    a->hunt.n = last - a->hunt.first + 1;
+    a->campaign.n = last - a->campaign.first + 1;
     a->many = true;
 }
 
@@ -103,8 +103,8 @@ static void parse_commit(struct arguments *a, const char *arg, struct argp_state
         argp_error(state, "--commit takes a commit's hash");
     char digits[17] = "";
     strncpy(digits, arg, 16);
-    a->hunt.commit = strtoull(digits, NULL, 16);
-    a->hunt.fresh = a->many = a->has_commit = true;
+    a->campaign.commit = strtoull(digits, NULL, 16);
+    a->campaign.fresh = a->many = a->has_commit = true;
 }
 
 static void parse_schedule(struct arguments *a, const char *arg, bool only, struct argp_state *state)
@@ -113,14 +113,14 @@ static void parse_schedule(struct arguments *a, const char *arg, bool only, stru
         argp_error(state, "a list of faults is like 3,7-12, up to %u", SCHEDULE_MAX - 1);
     for (uint32_t i = 0; only && i < sizeof a->skip; i++)
         a->skip[i] = (uint8_t)~a->skip[i];
-    a->hunt.run.skip = a->skip;
-    a->hunt.run.n_skip = SCHEDULE_MAX;
+    a->campaign.run.skip = a->skip;
+    a->campaign.run.n_skip = SCHEDULE_MAX;
 }
 
-static void parse_reach(struct hunt *h, const char *name, struct argp_state *state)
+static void parse_reach(struct campaign *h, const char *name, struct argp_state *state)
 {
-    if (h->n_reach == HUNT_REACH_MAX)
-        argp_error(state, "--reach can be given at most %u times", HUNT_REACH_MAX);
+    if (h->n_reach == CAMPAIGN_REACH_MAX)
+        argp_error(state, "--reach can be given at most %u times", CAMPAIGN_REACH_MAX);
     if (mark_total(name) < 0)
         argp_error(state, "there is no coverage mark '%s'; --stats lists all marks", name);
     h->reach[h->n_reach++] = name;
@@ -129,7 +129,7 @@ static void parse_reach(struct hunt *h, const char *name, struct argp_state *sta
 static error_t parse(int key, char *arg, struct argp_state *state)
 {
     struct arguments *a = state->input;
-    struct run_options *run = &a->hunt.run;
+    struct run_options *run = &a->campaign.run;
     switch (key) {
     case 's':
         a->one = true;
@@ -142,10 +142,10 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         parse_commit(a, arg, state);
         return 0;
     case KEY_FRESH:
-        a->hunt.n = parse_number(arg, 1, UINT32_MAX, "--fresh", state);
+        a->campaign.n = parse_number(arg, 1, UINT32_MAX, "--fresh", state);
         return 0;
     case 'j':
-        a->hunt.jobs = (unsigned)parse_number(arg, 1, 64, "--jobs", state);
+        a->campaign.jobs = (unsigned)parse_number(arg, 1, 64, "--jobs", state);
         return 0;
     case KEY_EVENTS:
         run->events = true;
@@ -160,19 +160,19 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         run->say_faults = true;
         return 0;
     case 'v':
-        a->hunt.verbose = true;
+        a->campaign.verbose = true;
         return 0;
     case KEY_STATS:
         a->stats = true;
         return 0;
     case KEY_REACH:
-        parse_reach(&a->hunt, arg, state);
+        parse_reach(&a->campaign, arg, state);
         return 0;
     case KEY_HASH:
-        a->hunt.hashes = true;
+        a->campaign.hashes = true;
         return 0;
     case KEY_KEEP_GOING:
-        a->hunt.keep_going = true;
+        a->campaign.keep_going = true;
         return 0;
     case KEY_SHRINK:
         a->shrink = true;
@@ -196,17 +196,17 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case KEY_THREADS:
         run->threads = true;
         return 0;
-    case KEY_THEME:
-        for (unsigned t = THEME_NONE; t < THEMES; t++)
-            if (strcmp(arg, theme_name(t)) == 0)
-                run->theme = t;
-        if (!run->theme)
-            argp_error(state, "there is no theme %s", arg);
+    case KEY_SCENARIO:
+        for (unsigned t = SCENARIO_NONE; t < SCENARIO_KINDS; t++)
+            if (strcmp(arg, scenario_name(t)) == 0)
+                run->scenario_kind = t;
+        if (!run->scenario_kind)
+            argp_error(state, "there is no scenario %s", arg);
         return 0;
     case ARGP_KEY_END:
         if (a->one == a->many)
             argp_error(state, "one of --seed, --seeds and --commit is needed");
-        if (a->hunt.n_reach > 0 && a->one)
+        if (a->campaign.n_reach > 0 && a->one)
             argp_error(state, "--reach needs a range of seeds; use --seeds N..N for a single seed");
         if (a->shrink && !a->one)
             argp_error(state, "--shrink needs --seed");
@@ -222,8 +222,8 @@ static int run_one(const struct arguments *a)
 {
     struct run_result r;
     stats_begin();
-    run_seed(&a->hunt.run, &r);
-    hunt_print_result(a->hunt.run.seed, &r);
+    run_seed(&a->campaign.run, &r);
+    campaign_print_result(a->campaign.run.seed, &r);
     if (a->stats) {
         struct stats *s = stats_new();
         stats_add(s, &r);
@@ -234,16 +234,16 @@ static int run_one(const struct arguments *a)
 
 int main(int argc, char **argv)
 {
-    static struct arguments a = {.hunt = {.jobs = 1, .n = 2000}};
+    static struct arguments a = {.campaign = {.jobs = 1, .n = 2000}};
     static char buffer[1 << 16]; /* stdio's own would be a run's memory */
     setvbuf(stdout, buffer, _IOFBF, sizeof buffer);
     argp_parse(&argp, argc, argv, 0, NULL, &a);
     if (a.shrink)
-        return !shrink(&a.hunt.run);
+        return !shrink(&a.campaign.run);
     if (a.one)
         return run_one(&a);
     struct stats *stats = stats_new();
-    uint64_t failed = hunt_run(&a.hunt, stats);
+    uint64_t failed = campaign_run(&a.campaign, stats);
     if (a.stats)
         stats_print(stats);
     return failed > 0;

@@ -248,7 +248,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     status_start(&r);
     uint64_t length = o->fault_ns ? o->fault_ns : r.scale.fault_ns;
     ret->fault_ns = length;
-    if (!r.cluster->broken && o->theme == THEME_RESTORE) {
+    if (!r.cluster->broken && o->scenario_kind == SCENARIO_RESTORE) {
         restore_play(&r);
     } else if (!r.cluster->broken) {
         sim_run_until(r.world, is_broken, &r, length);

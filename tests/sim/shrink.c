@@ -53,7 +53,7 @@ static bool fails(struct shrinking *s, const struct run_options *o)
     struct run_result r;
     s->attempts++;
     fprintf(stderr, "\r%u attempts, %u faults left  ", s->attempts, s->n);
-    hunt_isolated(o, &r);
+    campaign_isolated(o, &r);
     return r.failed && alike(s->why, r.why);
 }
 
@@ -143,9 +143,9 @@ static void print_end(struct shrinking *s)
     struct run_options o = s->o;
     struct run_result r;
     o.say_faults = true;
-    hunt_isolated(&o, &r);
+    campaign_isolated(&o, &r);
     printf("\n");
-    hunt_print_result(o.seed, &r);
+    campaign_print_result(o.seed, &r);
     printf("\nqbd-sim --seed %llu", (unsigned long long)s->o.seed);
     if (s->o.beyond)
         printf(" --beyond");
@@ -166,13 +166,13 @@ bool shrink(const struct run_options *o)
     static struct shrinking s;
     struct run_result r;
     s = (struct shrinking){.o = *o};
-    hunt_isolated(o, &r);
+    campaign_isolated(o, &r);
     if (!r.failed) {
         printf("seed %llu passes: there is nothing to shrink\n", (unsigned long long)o->seed);
         return false;
     }
     memcpy(s.why, r.why, sizeof s.why);
-    hunt_print_result(o->seed, &r);
+    campaign_print_result(o->seed, &r);
     /* A run that ended its process did not say how many faults there were: all that there may be, then. */
     uint32_t planned = r.n_planned ? r.n_planned : 4096;
     assert(planned <= SCHEDULE_MAX);

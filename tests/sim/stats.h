@@ -1,4 +1,4 @@
-/* What all runs of a hunt came to: faults by kind, requests, coverage marks. In memory that the processes of a hunt share. */
+/* What all runs of a campaign came to: faults by kind, requests, coverage marks. In memory that the processes of a campaign share. */
 #ifndef QBD_TESTS_SIM_STATS_H
 #define QBD_TESTS_SIM_STATS_H
 

@@ -23,7 +23,7 @@ struct replica_seen {
     struct ballot promised;
     uint64_t durable, commit, applied, last, checkpoint;
     uint32_t n_lost;
-    bool needs_copy;
+    bool needs_resync;
     int catchup;
 };
 
@@ -169,7 +169,7 @@ static void describe_phase_1(const struct trace *t, const struct msg *m, char *t
     case MSG_PROMISE:
         snprintf(to, cap, "lease %.3f s, base %llu, commit %llu, log%s%s", (double)m->u.promise.lease_ns / 1e9, LLU(m->u.promise.base.slot),
                  LLU(m->u.promise.commit.slot), log_text(t, m->u.promise.n_runs, m->u.promise.runs, m->u.promise.n_lost, m->u.promise.lost),
-                 m->u.promise.needs_copy ? ", needs copy"
+                 m->u.promise.needs_resync ? ", needs resync"
                  : m->u.promise.retired  ? ", retired"
                                          : "");
         break;
@@ -191,7 +191,7 @@ static void describe_phase_2(const struct trace *t, const struct msg *m, char *t
         snprintf(to, cap, "at %s", pos_text(t, &m->u.open.at));
         break;
     case MSG_OPENED:
-        snprintf(to, cap, "at slot %llu%s", LLU(m->u.opened.m), m->u.opened.needs_copy ? ", needs copy" : "");
+        snprintf(to, cap, "at slot %llu%s", LLU(m->u.opened.m), m->u.opened.needs_resync ? ", needs resync" : "");
         break;
     case MSG_MISMATCH:
         snprintf(to, cap, "base %llu, commit %llu, log%s", LLU(m->u.mismatch.base.slot), LLU(m->u.mismatch.commit.slot),
@@ -201,14 +201,14 @@ static void describe_phase_2(const struct trace *t, const struct msg *m, char *t
         snprintf(to, cap, "%s, commit %llu", entry_text(t, m->u.accept.entry), LLU(m->u.accept.commit));
         break;
     case MSG_ACCEPTED:
-        snprintf(to, cap, "through slot %llu%s", LLU(m->u.accepted.through), m->u.accepted.needs_copy ? ", needs copy" : "");
+        snprintf(to, cap, "through slot %llu%s", LLU(m->u.accepted.through), m->u.accepted.needs_resync ? ", needs resync" : "");
         break;
     case MSG_BEAT:
         snprintf(to, cap, "commit %s", pos_text(t, &m->u.beat.commit));
         break;
     case MSG_BEAT_ACK:
         snprintf(to, cap, "lease %.3f s, commit %llu, applied %llu, last %llu%s%s", (double)m->u.beat_ack.lease_ns / 1e9, LLU(m->u.beat_ack.commit),
-                 LLU(m->u.beat_ack.applied), LLU(m->u.beat_ack.last), m->u.beat_ack.needs_copy ? ", needs copy" : "", m->u.beat_ack.retired ? ", retired" : "");
+                 LLU(m->u.beat_ack.applied), LLU(m->u.beat_ack.last), m->u.beat_ack.needs_resync ? ", needs resync" : "", m->u.beat_ack.retired ? ", retired" : "");
         break;
     case MSG_FORCE:
         snprintf(to, cap, "for %.3f s", (double)m->u.force.expiry_ns / 1e9);
@@ -218,7 +218,7 @@ static void describe_phase_2(const struct trace *t, const struct msg *m, char *t
     }
 }
 
-static void describe_copy(const struct trace *t, const struct msg *m, char *to, size_t cap)
+static void describe_resync(const struct trace *t, const struct msg *m, char *to, size_t cap)
 {
     static const char *const status[] = {"", ": BEHIND", ": INCOMPLETE", ": BUSY"};
     switch (m->type) {
@@ -236,12 +236,12 @@ static void describe_copy(const struct trace *t, const struct msg *m, char *to, 
         snprintf(to, cap, "region %u at %s, changed %016llx%s", m->u.chunks_reply.region, pos_text(t, &m->u.chunks_reply.at), LLU(m->u.chunks_reply.changed),
                  m->u.chunks_reply.status < ARRAY_LEN(status) ? status[m->u.chunks_reply.status] : "?");
         break;
-    case MSG_IMAGE:
-        snprintf(to, cap, "blocks %llu+%u at %s", LLU(m->u.image.block), m->u.image.nblocks, pos_text(t, &m->u.image.at));
+    case MSG_BLOCKS:
+        snprintf(to, cap, "blocks %llu+%u at %s", LLU(m->u.blocks.block), m->u.blocks.nblocks, pos_text(t, &m->u.blocks.at));
         break;
-    case MSG_IMAGE_REPLY:
-        snprintf(to, cap, "blocks %llu+%u at %s%s", LLU(m->u.image_reply.block), m->u.image_reply.nblocks, pos_text(t, &m->u.image_reply.at),
-                 m->u.image_reply.status < ARRAY_LEN(status) ? status[m->u.image_reply.status] : "?");
+    case MSG_BLOCKS_REPLY:
+        snprintf(to, cap, "blocks %llu+%u at %s%s", LLU(m->u.blocks_reply.block), m->u.blocks_reply.nblocks, pos_text(t, &m->u.blocks_reply.at),
+                 m->u.blocks_reply.status < ARRAY_LEN(status) ? status[m->u.blocks_reply.status] : "?");
         break;
     default:
         break;
@@ -258,13 +258,13 @@ static void describe_rest(const struct trace *t, const struct msg *m, char *to, 
     case MSG_REFUSED:
         snprintf(to, cap, "%.*s", (int)sizeof m->u.refused.reason, m->u.refused.reason);
         break;
-    case MSG_SPANS_REPLY:
-        snprintf(to, cap, "%u spans from block %llu on, as of slot %llu%s", m->u.spans.n, LLU(m->u.spans.block), LLU(m->u.spans.applied),
-                 m->u.spans.status ? ": BEHIND" : "");
+    case MSG_BLOCK_STATUS_REPLY:
+        snprintf(to, cap, "%u extents from block %llu on, as of slot %llu%s", m->u.block_status.n, LLU(m->u.block_status.block), LLU(m->u.block_status.applied),
+                 m->u.block_status.status ? ": BEHIND" : "");
         break;
     case MSG_READ:
     case MSG_CACHE:
-    case MSG_SPANS:
+    case MSG_BLOCK_STATUS:
         snprintf(to, cap, "blocks %llu+%u at slot %llu", LLU(m->u.read.block), m->u.read.nblocks, LLU(m->u.read.watermark));
         break;
     case MSG_DATA:
@@ -285,9 +285,9 @@ static void describe_rest(const struct trace *t, const struct msg *m, char *to, 
     case MSG_REGIONS_REPLY:
     case MSG_CHUNKS:
     case MSG_CHUNKS_REPLY:
-    case MSG_IMAGE:
-    case MSG_IMAGE_REPLY:
-        describe_copy(t, m, to, cap);
+    case MSG_BLOCKS:
+    case MSG_BLOCKS_REPLY:
+        describe_resync(t, m, to, cap);
         break;
     case MSG_CREATED:
         snprintf(to, cap, "error %d", m->u.created.error);
@@ -369,7 +369,7 @@ static void look_at_replica(struct trace *t, unsigned i)
                                .last = paxos_log_last(&a->log).slot,
                                .checkpoint = st.checkpoint,
                                .n_lost = a->n_lost,
-                               .needs_copy = a->needs_copy,
+                               .needs_resync = a->needs_resync,
                                .catchup = (int)g->catchup.state};
     if (!seen->ready)
         say(t, "%s: serves; promised %s, log %llu..%llu, commit %llu, checkpoint %llu", n->host, ballot_text(t, &now.promised), LLU(a->log.base.slot + 1),
@@ -386,8 +386,8 @@ static void look_at_replica(struct trace *t, unsigned i)
         say(t, "%s: checkpoint %llu is in force", n->host, LLU(now.checkpoint));
     if (now.n_lost != seen->n_lost)
         say(t, "%s: %u slots are LOST%s", n->host, now.n_lost, now.n_lost ? "" : " any more");
-    if (now.needs_copy != seen->needs_copy)
-        say(t, "%s: %s", n->host, now.needs_copy ? "needs copy" : "needs no copy any more");
+    if (now.needs_resync != seen->needs_resync)
+        say(t, "%s: %s", n->host, now.needs_resync ? "needs resync" : "needs no resync any more");
     if (now.catchup != seen->catchup && (unsigned)now.catchup < ARRAY_LEN(catchup))
         say(t, "%s: %s", n->host, catchup[now.catchup]);
     *seen = now;

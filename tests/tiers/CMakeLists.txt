@@ -17,7 +17,7 @@ set(rows
   "fuzz/*                      quick    full     -     1"
   "nbd/unix/*                  quick    -        -     1"
   "nbd/*                       full     -        -     1"
-  "sim/hunt                    quick    full     -     60"
+  "sim/campaign                    quick    full     -     60"
   "sim/regression/*            quick    full     -     1"
   "sim/fresh                   nightly  nightly  -     300"
   "sim/*                       full     full     -     20"

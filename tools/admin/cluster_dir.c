@@ -29,7 +29,7 @@ struct cluster_path cluster_path(const struct cluster_dir *d, const char *folder
     return p;
 }
 
-struct cluster_path cluster_given_up_path(const struct cluster_dir *d, const struct uuid *identity)
+struct cluster_path cluster_retired_path(const struct cluster_dir *d, const struct uuid *identity)
 {
     char id[37];
     return cluster_path(d, "", uuid_format(identity, id), ".given-up");

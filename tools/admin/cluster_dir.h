@@ -66,7 +66,7 @@ struct cluster_path {
     char s[PATH_MAX + 128];
 };
 struct cluster_path cluster_path(const struct cluster_dir *d, const char *folder, const char *name, const char *suffix);
-struct cluster_path cluster_given_up_path(const struct cluster_dir *d, const struct uuid *identity);
+struct cluster_path cluster_retired_path(const struct cluster_dir *d, const struct uuid *identity);
 bool cluster_replica_formatted(const struct cluster_dir *d, const char *replica);
 struct local_frontend *cluster_find_frontend(struct cluster_dir *d, const char *name);
 struct process cluster_process(const struct cluster_dir *d, const char *component);

@@ -83,8 +83,8 @@ static struct why advice_for_state(const struct volume_view *v, const struct rep
         {"not a member", "Check that the configuration is current."},
         {"joining", "Wait for it to catch up."},
         {"behind", "Wait for it to catch up."},
-        {"needs copy", "Wait for it to catch up."},
-        {"copying", "Wait for it to catch up."},
+        {"needs resync", "Wait for it to catch up."},
+        {"resyncing", "Wait for it to catch up."},
         {"learner, complete", "Give the qbd rebuild command again to finish the rebuild."},
     };
     if (strcmp(state, "stopped") == 0)

@@ -287,7 +287,7 @@ static int learn(struct rebuild *b, const char *frontend, struct why *why)
 }
 
 /* One look at the learner. True when it is complete. */
-static bool learner_is_complete(struct rebuild *b, struct copy_progress *ret)
+static bool learner_is_complete(struct rebuild *b, struct resync_progress *ret)
 {
     struct replica_view *r = rebuild_view_of(b, &b->joining->identity);
     rebuild_look(b);
@@ -296,41 +296,41 @@ static bool learner_is_complete(struct rebuild *b, struct copy_progress *ret)
         snprintf(ret->state, sizeof ret->state, "%s does not answer", b->joining->name);
         return false;
     }
-    json_t *c = json_object_get(r->group, "copy");
+    json_t *c = json_object_get(r->group, "resync");
     snprintf(ret->state, sizeof ret->state, "%s", json_text_or(r->group, "state", ""));
     ret->done_bytes = json_number_or(c, "done_bytes", 0);
     ret->left_bytes = json_number_or(c, "left_bytes", -1);
     ret->rate = json_number_or(c, "rate_bytes_per_s", 0);
     ret->eta_s = json_number_or(c, "eta_s", -1);
-    ret->latency_us = json_number_or(c, "donor_latency_us", -1);
+    ret->latency_us = json_number_or(c, "source_latency_us", -1);
     snprintf(ret->refused, sizeof ret->refused, "%s", json_text_or(c, "refused", ""));
     return json_is_true(json_object_get(r->group, "complete"));
 }
 
 /* A copy that stands still, said once each time: the bar says nothing of it, and without a terminal there is none. */
-static void note_standstill(struct rebuild *b, const struct copy_progress *p, struct standstill *s)
+static void note_standstill(struct rebuild *b, const struct resync_progress *p, struct standstill *s)
 {
     if (p->done_bytes != s->done_bytes || s->since_ms == 0) {
         *s = (struct standstill){.done_bytes = p->done_bytes, .since_ms = now_ms()};
     } else if (!s->told && now_ms() - s->since_ms > STANDSTILL_MS) {
         s->told = true;
         rebuild_note(
-            b, "%s: nothing was copied to %s for %u s (%s): is its disk full? qbd status and its log say more; this goes on by itself when that is mended",
+            b, "%s: nothing was resynced to %s for %u s (%s): is its disk full? qbd status and its log say more; this goes on by itself when that is mended",
             b->volume->name, b->joining->name, STANDSTILL_MS / 1000, p->refused[0] ? p->refused : p->state);
     }
 }
 
-static int watch_copy(struct rebuild *b, struct why *why)
+static int watch_resync(struct rebuild *b, struct why *why)
 {
     struct standstill still = {0};
     char frontend[CONFIG_ADDRESS_MAX];
-    struct copy_progress p;
+    struct resync_progress p;
     uint64_t told_ms = 0;
     bool troubled = false, waited = false;
     for (;;) {
         struct why now;
         if (rebuild_interrupted())
-            return because(why, "interrupted; %s goes on copying by itself. Give the same command again to finish", b->joining->name);
+            return because(why, "interrupted; %s goes on resyncing by itself. Give the same command again to finish", b->joining->name);
         if (!told_ms || now_ms() - told_ms > 5000) {
             int err = create_learner(b, &now) < 0 ? -1 : find_frontend(b, frontend, &now);
             if (!err && frontend[0])
@@ -404,7 +404,7 @@ static int change_voters(struct rebuild *b, struct why *why)
             return voters_not_confirmed(b, "interrupted", why);
         if (!err && !same && turns_out_incomplete(b)) {
             rebuild_session_end(b, false); /* it may take hours: clients get in meanwhile */
-            if (watch_copy(b, why) < 0)
+            if (watch_resync(b, why) < 0)
                 return -1;
             until = now_ms() + CHANGE_TIMEOUT_MS;
             continue;
@@ -462,7 +462,7 @@ static int rebuild_volume(struct rebuild *b, const struct rebuild_arguments *a, 
         if (create_learner(b, why) < 0)
             return why_append(why, "the voters were not changed. It is safe to give the same command again");
         spread_address(b, b->joining);
-        if (watch_copy(b, why) < 0)
+        if (watch_resync(b, why) < 0)
             return -1;
     }
     if (change_voters(b, why) < 0)

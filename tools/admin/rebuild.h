@@ -44,7 +44,7 @@ struct rebuild {
     bool change_sent;                     /* a daemon may have received a request to change the voters or the size, so a failure has an unknown outcome */
 };
 
-struct copy_progress {
+struct resync_progress {
     char state[96];
     int64_t done_bytes, left_bytes;  /* left: -1 while unknown */
     int64_t rate, eta_s, latency_us; /* bytes per second; -1: unknown */
@@ -55,7 +55,7 @@ void rebuild_take_frontend(struct rebuild_frontends *f, const char *address, con
 /* The configuration, of a local cluster or of a file; the front ends that were said, and those of a local one. 0 or -1. */
 MUST_USE int rebuild_load(struct rebuild *b, const struct which_cluster *which, const struct rebuild_frontends *said, struct why *why);
 /* One line that is written over itself; on a terminal only. */
-void rebuild_show(struct rebuild *b, const struct copy_progress *p);
+void rebuild_show(struct rebuild *b, const struct resync_progress *p);
 /* The voters and the size into the configuration of a local cluster; for others, what its owner has to write. 0 or -1. */
 MUST_USE int rebuild_record(struct rebuild *b, struct why *why);
 /* A line for people; the progress line makes room. */

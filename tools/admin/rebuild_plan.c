@@ -281,7 +281,7 @@ static int find_joining(struct rebuild *b, const char *name, const char *lost, s
     if (!r->status)
         return because(why, "%s does not answer: %s", r->config->name, r->why.text[0] ? r->why.text : replica_view_state(r, b->local));
     if (strcmp(replica_view_state(r, b->local), "failed") == 0)
-        return because(why, "%s has failed and cannot take a copy (its log says why): give it an empty disk first, or name another replica", r->config->name);
+        return because(why, "%s has failed and cannot be resynced (its log says why): give it an empty disk first, or name another replica", r->config->name);
     if (check_history(b, r, why) < 0)
         return -1;
     b->joining = r->config;

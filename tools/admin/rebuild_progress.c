@@ -51,7 +51,7 @@ static void put_time(char *to, size_t cap, int64_t s)
         snprintf(to, cap, "%" PRId64 ":%02" PRId64 " h", s / 3600, s / 60 % 60);
 }
 
-void rebuild_show(struct rebuild *b, const struct copy_progress *p)
+void rebuild_show(struct rebuild *b, const struct resync_progress *p)
 {
     char line[256], done[24], all[24], rate[24], eta[24], latency[32] = "";
     if (b->quiet || !isatty(STDERR_FILENO))

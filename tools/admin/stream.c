@@ -19,17 +19,17 @@
 
 /* ---- sockets ---- */
 
-static volatile sig_atomic_t given_up;
+static volatile sig_atomic_t interrupted;
 
 void stream_give_up(void)
 {
-    given_up = 1;
+    interrupted = 1;
 }
 
 static unsigned left_ms(uint64_t until_ms)
 {
     uint64_t now = now_ms();
-    return now < until_ms && !given_up ? (unsigned)(until_ms - now) : 0;
+    return now < until_ms && !interrupted ? (unsigned)(until_ms - now) : 0;
 }
 
 /* A limit of 0 would be none. */
@@ -117,7 +117,7 @@ static int wait_ready(int fd, short events, uint64_t until_ms, struct why *why)
     if (n < 0 && errno != EINTR)
         return because(why, "cannot wait for the daemon: %s", strerror(errno));
     /* The limit holds even if more data is there, because a peer may send for ever. */
-    return because(why, "%s", given_up ? "interrupted" : events == POLLIN ? "no answer in time" : "the daemon did not take the request in time");
+    return because(why, "%s", interrupted ? "interrupted" : events == POLLIN ? "no answer in time" : "the daemon did not take the request in time");
 }
 
 /* ---- the command's credentials ---- */

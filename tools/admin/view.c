@@ -112,19 +112,19 @@ void size_describe(uint64_t bytes, char *buf, size_t cap)
 
 void replica_view_describe(const struct replica_view *r, const char *state, char *buf, size_t cap)
 {
-    json_t *copy = json_object_get(r->group, "copy");
-    int64_t done = json_number_or(copy, "done_bytes", 0), left = json_number_or(copy, "left_bytes", 0), rate = json_number_or(copy, "rate_bytes_per_s", 0),
-            eta = json_number_or(copy, "eta_s", -1);
-    const char *refused = json_text_or(copy, "refused", "");
+    json_t *resync = json_object_get(r->group, "resync");
+    int64_t done = json_number_or(resync, "done_bytes", 0), left = json_number_or(resync, "left_bytes", 0), rate = json_number_or(resync, "rate_bytes_per_s", 0),
+            eta = json_number_or(resync, "eta_s", -1);
+    const char *refused = json_text_or(resync, "refused", "");
     char left_text[32], rate_text[32];
     int used = snprintf(buf, cap, "%s", state);
-    if (!copy || used < 0 || (size_t)used >= cap)
+    if (!resync || used < 0 || (size_t)used >= cap)
         return;
     if (*refused) {
         snprintf(buf + used, cap - (size_t)used, ": %s", refused);
         return;
     }
-    if (strcmp(state, "copying") != 0 || done + left == 0)
+    if (strcmp(state, "resyncing") != 0 || done + left == 0)
         return;
     size_describe((uint64_t)left, left_text, sizeof left_text);
     size_describe((uint64_t)rate, rate_text, sizeof rate_text);
@@ -209,7 +209,7 @@ static bool is_stranger(const struct volume_view *v, const struct replica_view *
     return v->voters && !lists(v->voters, &r->config->identity);
 }
 
-/* One that needs a copy gets it by itself; one that has retired is no proof of a loss: its successor may be well. */
+/* One that needs a resync gets it by itself; one that has retired is no proof of a loss: its successor may be well. */
 bool replica_view_is_fresh(const struct replica_view *r)
 {
     if (r->status)

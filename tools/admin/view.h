@@ -52,7 +52,7 @@ void replica_view_take(struct replica_view *r, const struct cluster_config *conf
 /* Turns to another group. */
 void replica_view_select(struct replica_view *r, uint64_t group);
 void replica_view_drop(struct replica_view *r);
-/* A word or few: "up to date", "behind", "needs copy", "copying", "stopped", "lost its data", "not formatted", "not a member", "not a member: needs rebuild",
+/* A word or few: "up to date", "behind", "needs resync", "resyncing", "stopped", "lost its data", "not formatted", "not a member", "not a member: needs rebuild",
  * "paused", "unreachable". */
 const char *replica_view_state(const struct replica_view *r, const struct cluster_dir *d);
 void size_describe(uint64_t bytes, char *buf, size_t cap); /* "1.5 GiB" */

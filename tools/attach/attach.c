@@ -211,7 +211,7 @@ static void allow_twice(struct agent *a)
         log_warning("%s: requests are slow, but the kernel does not raise their timeout to %llu s: %s", a->device, (unsigned long long)timeout_s,
                     strerror(-rc));
     else
-        log_info("%s: connections were given up because requests are slow; requests may take %llu s from now on", a->device, (unsigned long long)timeout_s);
+        log_info("%s: connections timed out because requests are slow; requests may take %llu s from now on", a->device, (unsigned long long)timeout_s);
 }
 
 /* On average, since all connections were there: a quarter of what they may take. */

@@ -426,9 +426,9 @@ static int found_replicas(struct bring_up *b, struct why *why)
 }
 
 /* Disks that qbd recover gave up could form a majority of the old voters. */
-static int check_not_given_up(const struct cluster_dir *d, const struct replica_config *r, struct why *why)
+static int check_not_retired(const struct cluster_dir *d, const struct replica_config *r, struct why *why)
 {
-    if (!cluster_replica_formatted(d, r->name) || (access(cluster_given_up_path(d, &r->identity).s, F_OK) < 0 && errno == ENOENT))
+    if (!cluster_replica_formatted(d, r->name) || (access(cluster_retired_path(d, &r->identity).s, F_OK) < 0 && errno == ENOENT))
         return 0;
     because(why, "%s is not started, because qbd recover gave up its disk. To erase the disk and use it again, run ", r->name);
     advise_command(why, d, "local wipe %s", r->name);
@@ -457,7 +457,7 @@ static int start_replicas(struct bring_up *b, struct why *why)
         struct replica_config *r = &d->conf.replicas[i];
         if (!needs_start(d, r->name))
             continue;
-        if (check_not_given_up(d, r, &cause) < 0) {
+        if (check_not_retired(d, r, &cause) < 0) {
             fprintf(stderr, "qbd: %s\n", cause.text);
             continue;
         }
@@ -628,7 +628,7 @@ int local_restart(struct cluster_dir *d, const struct local_args *a, struct why 
     struct process p = cluster_process(d, a->name);
     if (p.state != PROCESS_GONE)
         return because(why, "%s runs (pid %d)", a->name, (int)p.pid);
-    if ((r && (check_not_given_up(d, r, why) < 0 || cluster_check_data(d, why) < 0)) || cluster_dir_prepare(d, why) < 0)
+    if ((r && (check_not_retired(d, r, why) < 0 || cluster_check_data(d, why) < 0)) || cluster_dir_prepare(d, why) < 0)
         return -1;
     outcome_if_interrupted("%s may have been started. It is safe to give the same command again", a->name);
     if (f)

@@ -23,7 +23,7 @@ static json_t *of_group(json_t *array, uint64_t group)
 struct part {
     const struct volume_view *volume;
     const struct replica_view *replica;
-    json_t *group, *copy, *scrub; /* borrowed, or NULL */
+    json_t *group, *resync, *scrub; /* borrowed, or NULL */
     const char *state;
     double behind; /* -1: unknown */
 };
@@ -93,7 +93,7 @@ static void find_parts(struct page *p)
             p->parts[p->n_parts++] = (struct part){.volume = &p->volumes[i],
                                                    .replica = r,
                                                    .group = r->group,
-                                                   .copy = json_object_get(r->group, "copy"),
+                                                   .resync = json_object_get(r->group, "resync"),
                                                    .scrub = of_group(json_object_get(json_object_get(r->status, "scrub"), "groups"), v->group),
                                                    .state = volume_view_state(&p->volumes[i], r),
                                                    .behind = (double)replica_view_behind(r, p->volumes[i].commit)};
@@ -276,8 +276,8 @@ static const struct {
     {"stalled", "stalled"},
     {"disk hangs", "disk_hangs"},
     {"behind", "behind"},
-    {"needs copy", "needs_copy"},
-    {"copying", "copying"},
+    {"needs resync", "needs_resync"},
+    {"resyncing", "resyncing"},
     {"diverged", "diverged"},
     {"learner, complete", "learner_complete"},
     {"failed", "failed"},
@@ -328,11 +328,11 @@ static void put_parts(struct page *p)
     put_parts_told(p, &metrics_of_part, offsetof(struct part, group));
     for (size_t i = 0; i < p->n_parts; i++)
         if (p->parts[i].group)
-            put_part(p, &metric_part_copying, &p->parts[i], p->parts[i].copy != NULL);
+            put_part(p, &metric_part_resyncing, &p->parts[i], p->parts[i].resync != NULL);
     for (size_t i = 0; i < p->n_parts; i++)
-        if (p->parts[i].copy)
-            put_part(p, &metric_part_refused, &p->parts[i], json_object_get(p->parts[i].copy, "refused") != NULL);
-    put_parts_told(p, &metrics_of_copy, offsetof(struct part, copy));
+        if (p->parts[i].resync)
+            put_part(p, &metric_part_refused, &p->parts[i], json_object_get(p->parts[i].resync, "refused") != NULL);
+    put_parts_told(p, &metrics_of_resync, offsetof(struct part, resync));
     put_parts_told(p, &metrics_of_part_scrub, offsetof(struct part, scrub));
 }
 
@@ -439,8 +439,8 @@ void metrics_list(void (*fn)(void *user, const char *name, const char *type, con
     SAY_TOLD(metrics_of_replica);
     SAY(metric_part_state), SAY(metric_part_behind), SAY(metric_part_lease);
     SAY_TOLD(metrics_of_part);
-    SAY(metric_part_copying), SAY(metric_part_refused);
-    SAY_TOLD(metrics_of_copy);
+    SAY(metric_part_resyncing), SAY(metric_part_refused);
+    SAY_TOLD(metrics_of_resync);
     SAY_TOLD(metrics_of_part_scrub);
     SAY(metric_frontend_up), SAY(metric_frontend_info);
     SAY_TOLD(metrics_of_frontend);

@@ -21,9 +21,9 @@ static const struct told replica_rows[] = {
     COUNTER("qbd_replica_reads_total", "counters.reads", PLAIN, "Reads answered for front ends."),
     COUNTER("qbd_replica_refused_total", "counters.refused", PLAIN, "Connections and requests that were refused."),
     COUNTER("qbd_replica_catchup_entries_total", "counters.catchup_entries", PLAIN, "Log entries fetched from other replicas."),
-    COUNTER("qbd_replica_donated_entries_total", "counters.donated_entries", PLAIN, "Log entries sent to other replicas."),
-    COUNTER("qbd_replica_images_served_total", "counters.images_served", PLAIN, "Pieces of volumes sent to other replicas for copies and repairs."),
-    COUNTER("qbd_replica_copied_bytes_total", "counters.bytes_copied", PLAIN, "Bytes of data that copies fetched from other replicas."),
+    COUNTER("qbd_replica_served_entries_total", "counters.served_entries", PLAIN, "Log entries sent to other replicas."),
+    COUNTER("qbd_replica_blocks_served_total", "counters.blocks_served", PLAIN, "Pieces of volumes sent to other replicas for copies and repairs."),
+    COUNTER("qbd_replica_resynced_bytes_total", "counters.bytes_copied", PLAIN, "Bytes of data that copies fetched from other replicas."),
     COUNTER("qbd_replica_unchanged_bytes_total", "counters.bytes_unchanged", PLAIN, "Bytes that copies did not have to fetch, as they had not changed."),
     GAUGE("qbd_replica_repairs_open", "counters.repairs_open", PLAIN, "Repairs of damaged blocks under way."),
     COUNTER("qbd_replica_bad_blocks_total", "store.bad_blocks", PLAIN, "Blocks of 4 KiB found damaged on this disk since the daemon started."),
@@ -57,8 +57,8 @@ static const struct told replica_rows[] = {
     GAUGE("qbd_replica_scrub_last_verified_bytes", "scrub.last.verified_bytes", PLAIN,
           "Read back and verified by the last whole scrub since the daemon started."),
     GAUGE("qbd_replica_scrub_last_bad_blocks", "scrub.last.bad_blocks", PLAIN,
-          "Damaged blocks that the last whole scrub found, those that a majority disowned among them."),
-    GAUGE("qbd_replica_scrub_last_disowned_blocks", "scrub.last.odd_blocks", PLAIN,
+          "Damaged blocks that the last whole scrub found, including those that differ from the majority."),
+    GAUGE("qbd_replica_scrub_last_divergent_blocks", "scrub.last.odd_blocks", PLAIN,
           "Blocks with a good checksum whose content a majority of the replicas did not share, in the last whole scrub."),
     GAUGE("qbd_replica_scrub_last_lost_blocks", "scrub.last.lost_blocks", PLAIN,
           "Blocks that no replica had intact, in the last whole scrub: reads of them fail."),
@@ -79,7 +79,7 @@ static const struct told replica_rows[] = {
 
 static const struct told part_rows[] = {
     GAUGE("qbd_replica_state_seconds", "state_ms", MILLI, "How long it has been in what it says is its state."),
-    GAUGE("qbd_replica_complete", "complete", PLAIN, "1 when it holds all data up to its applied slot; 0 while it needs a copy."),
+    GAUGE("qbd_replica_complete", "complete", PLAIN, "1 when it holds all data up to its applied slot; 0 while it needs a resync."),
     GAUGE("qbd_replica_in_stream", "in_stream", PLAIN, "1 while it takes part in the stream of a front end."),
     GAUGE("qbd_replica_commit_slot", "commit", PLAIN, "Last log slot that it knows to be chosen."),
     GAUGE("qbd_replica_applied_slot", "applied", PLAIN, "Last log slot applied to its data."),
@@ -98,13 +98,13 @@ static const struct told part_rows[] = {
           "Round of the highest ballot that it promised: rises by one or more when the volume changes hands."),
 };
 
-static const struct told copy_rows[] = {
-    GAUGE("qbd_replica_copy_done_bytes", "done_bytes", PLAIN, "Fetched by the copies of this volume since the daemon started; absent: no copy is under way."),
-    GAUGE("qbd_replica_copy_left_bytes", "left_bytes", PLAIN, "At most so much the copy has still to fetch; absent: no copy is under way."),
-    GAUGE("qbd_replica_copy_unchanged_bytes", "unchanged_bytes", PLAIN, "Found unchanged by the copy, and not fetched; absent: no copy is under way."),
-    GAUGE("qbd_replica_copy_rate_bytes_per_second", "rate_bytes_per_s", PLAIN, "How fast the copy goes; absent: no copy is under way."),
-    GAUGE("qbd_replica_copy_donor_latency_seconds", "donor_latency_us", MICRO, "Latency of log writes at the replicas that the copy reads from."),
-    GAUGE("qbd_replica_copy_age_seconds", "since_ms", MILLI, "Time since the copy began; absent: no copy is under way."),
+static const struct told resync_rows[] = {
+    GAUGE("qbd_replica_resync_done_bytes", "done_bytes", PLAIN, "Fetched by the resyncs of this volume since the daemon started; absent: no resync is under way."),
+    GAUGE("qbd_replica_resync_left_bytes", "left_bytes", PLAIN, "At most so much the resync has still to fetch; absent: no resync is under way."),
+    GAUGE("qbd_replica_resync_unchanged_bytes", "unchanged_bytes", PLAIN, "Found unchanged by the resync, and not fetched; absent: no resync is under way."),
+    GAUGE("qbd_replica_resync_rate_bytes_per_second", "rate_bytes_per_s", PLAIN, "How fast the resync goes; absent: no resync is under way."),
+    GAUGE("qbd_replica_resync_source_latency_seconds", "source_latency_us", MICRO, "Latency of log writes at the replicas that the resync reads from."),
+    GAUGE("qbd_replica_resync_age_seconds", "since_ms", MILLI, "Time since the resync began; absent: no resync is under way."),
 };
 
 static const struct told part_scrub_rows[] = {
@@ -166,7 +166,7 @@ static const struct told peer_rows[] = {
 
 const struct metrics_table metrics_of_replica = {replica_rows, ARRAY_LEN(replica_rows)};
 const struct metrics_table metrics_of_part = {part_rows, ARRAY_LEN(part_rows)};
-const struct metrics_table metrics_of_copy = {copy_rows, ARRAY_LEN(copy_rows)};
+const struct metrics_table metrics_of_resync = {resync_rows, ARRAY_LEN(resync_rows)};
 const struct metrics_table metrics_of_part_scrub = {part_scrub_rows, ARRAY_LEN(part_scrub_rows)};
 const struct metrics_table metrics_of_frontend = {frontend_rows, ARRAY_LEN(frontend_rows)};
 const struct metrics_table metrics_of_session = {session_rows, ARRAY_LEN(session_rows)};
@@ -210,8 +210,8 @@ const struct metric_family metric_replica_up = {"qbd_replica_up", "gauge", "1: t
                            metric_part_behind = {"qbd_replica_behind_slots", "gauge", "Chosen slots that it has not made durable."},
                            metric_part_lease = {"qbd_replica_lease_remaining_seconds", "gauge",
                                                 "How long the lease that it granted lasts; 0: it granted none."},
-                           metric_part_copying = {"qbd_replica_copy_active", "gauge", "1 while it needs a copy, or makes one."},
-                           metric_part_refused = {"qbd_replica_copy_refused", "gauge", "1 while its copy cannot go on; qbd status says why."},
+                           metric_part_resyncing = {"qbd_replica_resync_active", "gauge", "1 while it needs a resync, or makes one."},
+                           metric_part_refused = {"qbd_replica_resync_refused", "gauge", "1 while its resync cannot go on; qbd status says why."},
                            metric_frontend_up = {"qbd_frontend_up", "gauge", "1: the daemon answered when this page was made."},
                            metric_frontend_info = {"qbd_frontend_info", "gauge", "Always 1; who it is."},
                            metric_session_state = {"qbd_frontend_volume_state", "gauge",

@@ -18,17 +18,17 @@
 struct recover_arguments {
     struct which_cluster which;
     const char *from, *volume;
-    struct uuid given_up[MEMBERS_MAX];
-    unsigned n_given_up;
+    struct uuid retired[MEMBERS_MAX];
+    unsigned n_retired;
     bool accepted;
 };
 
-enum { OPT_FROM = 256, OPT_VOLUME, OPT_GIVEN_UP, OPT_ACCEPT };
+enum { OPT_FROM = 256, OPT_VOLUME, OPT_RETIRED, OPT_ACCEPT };
 
 static const struct argp_option options[] = {
     {"from", OPT_FROM, "REPLICA", 0, "The survivor whose data becomes the volume", 1},
     {"volume", OPT_VOLUME, "NAME", 0, "The volume (may be left out when there is one)", 1},
-    {"given-up", OPT_GIVEN_UP, "UUID", 0, "The identity of a lost disk that the configuration does not name (any more); again for more", 1},
+    {"retired", OPT_RETIRED, "UUID", 0, "The identity of a lost disk that the configuration does not name (any more); again for more", 1},
     {"i-accept-data-loss", OPT_ACCEPT, NULL, 0, "Do it; without this it only says what would be done", 2},
     {0},
 };
@@ -43,10 +43,10 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case OPT_VOLUME:
         a->volume = arg;
         return 0;
-    case OPT_GIVEN_UP:
-        if (a->n_given_up == MEMBERS_MAX || uuid_parse(arg, &a->given_up[a->n_given_up]) < 0)
-            usage_error(state, "--given-up: the identity of a disk, %d times at most, not \"%s\"", MEMBERS_MAX, arg);
-        a->n_given_up++;
+    case OPT_RETIRED:
+        if (a->n_retired == MEMBERS_MAX || uuid_parse(arg, &a->retired[a->n_retired]) < 0)
+            usage_error(state, "--retired: the identity of a disk, %d times at most, not \"%s\"", MEMBERS_MAX, arg);
+        a->n_retired++;
         return 0;
     case OPT_ACCEPT:
         a->accepted = true;
@@ -134,15 +134,15 @@ static unsigned next_unknown(struct rebuild *b, const struct recover_arguments *
 {
     for (; i < b->members.n_voters; i++) {
         bool known = rebuild_view_of(b, &b->members.voter[i]);
-        for (unsigned k = 0; k < a->n_given_up; k++)
-            known |= uuid_equal(&a->given_up[k], &b->members.voter[i]);
+        for (unsigned k = 0; k < a->n_retired; k++)
+            known |= uuid_equal(&a->retired[k], &b->members.voter[i]);
         if (!known)
             break;
     }
     return i;
 }
 
-static int check_given_up(struct rebuild *b, const struct recover_arguments *a, struct why *why)
+static int check_retired(struct rebuild *b, const struct recover_arguments *a, struct why *why)
 {
     char id[37];
     unsigned i = next_unknown(b, a, 0);
@@ -151,7 +151,7 @@ static int check_given_up(struct rebuild *b, const struct recover_arguments *a, 
     uuid_format(&b->members.voter[i], id);
     return because(
         why,
-        "%s is a voter of %s that %s does not name: with an old file that replica may be well; use the present one. If its disk is lost for ever, say --given-up %s",
+        "%s is a voter of %s that %s does not name: with an old file that replica may be well; use the present one. If its disk is lost for ever, say --retired %s",
         id, b->volume->name, b->conf_path.s, id);
 }
 
@@ -163,7 +163,7 @@ static void say(struct rebuild *b, const char *from)
            (long long)json_number_or(r->group, "last", 0), (long long)json_number_or(r->group, "commit", 0));
     for (unsigned i = 0; i < b->members.n_voters; i++)
         if (!uuid_equal(&b->members.voter[i], &r->config->identity))
-            printf("%s: %s (%s) is given up; its disk must never be started again\n", b->volume->name, rebuild_name_of(b, &b->members.voter[i], id),
+            printf("%s: %s (%s) is retired; its disk must never be started again\n", b->volume->name, rebuild_name_of(b, &b->members.voter[i], id),
                    uuid_format(&b->members.voter[i], id));
     for (uint32_t i = 0; i < b->conf.n_replicas; i++) {
         const struct replica_view *o = &b->view[i];
@@ -173,7 +173,7 @@ static void say(struct rebuild *b, const char *from)
         if (o != r && survives(b, o) && !membership_has_voter(&b->members, &o->config->identity))
             printf("%s: %s has a complete copy as well, and knows no more than %s\n", b->volume->name, o->config->name, from);
         if (o != r && o->group && !survives(b, o) && compare_logs(o, r) > 0)
-            printf("%s: %s has newer writes (its log ends at slot %lld), but no complete copy: they are given up\n", b->volume->name, o->config->name,
+            printf("%s: %s has newer writes (its log ends at slot %lld), but no complete copy: they are discarded\n", b->volume->name, o->config->name,
                    (long long)json_number_or(o->group, "last", 0));
     }
     for (uint32_t i = 0; i < b->volume->n_replicas; i++) {
@@ -185,7 +185,7 @@ static void say(struct rebuild *b, const char *from)
 }
 
 static const char outcome_unknown[] =
-    "the recovery may still take effect, so do not start the disks that were given up. It is safe to give the same command again";
+    "the recovery may still take effect, so do not start the disks that were retired. It is safe to give the same command again";
 
 static bool is_only_voter(const struct rebuild *b, const struct replica_config *r)
 {
@@ -201,7 +201,7 @@ static bool is_unfinished(const struct rebuild *b, const struct replica_config *
 static void advise_accepting(struct rebuild *b, const struct recover_arguments *a)
 {
     struct why advice = {"add --i-accept-data-loss to do it"};
-    char id[37], given_up[MEMBERS_MAX * 50] = "";
+    char id[37], retired[MEMBERS_MAX * 50] = "";
     if (b->local) {
         because(&advice, "to do it, run ");
         for (uint32_t i = 0; i < b->local->n_frontends; i++)
@@ -209,8 +209,8 @@ static void advise_accepting(struct rebuild *b, const struct recover_arguments *
                 advise_command(&advice, b->local, "local kill %s", b->local->frontends[i].name);
         for (unsigned i = 0; i < b->members.n_voters; i++)
             if (!rebuild_view_of(b, &b->members.voter[i]))
-                sprintf(given_up + strlen(given_up), " --given-up %s", uuid_format(&b->members.voter[i], id));
-        advise_command(&advice, b->local, "recover --from %s --volume %s%s --i-accept-data-loss", a->from, b->volume->name, given_up);
+                sprintf(retired + strlen(retired), " --retired %s", uuid_format(&b->members.voter[i], id));
+        advise_command(&advice, b->local, "recover --from %s --volume %s%s --i-accept-data-loss", a->from, b->volume->name, retired);
     }
     printf("%s: nothing was done; %s\n", b->volume->name, advice.text);
 }
@@ -231,10 +231,10 @@ static void advise_more_copies(const struct rebuild *b, const char *survivor)
 
 /* Keeps qbd local from starting the other voters' disks. This comes before the request, whose outcome may stay unknown. `ret_marked` gets a bit for each
  * voter that was not marked before. */
-static int mark_given_up(const struct rebuild *b, const struct replica_config *survivor, unsigned *ret_marked, struct why *why)
+static int mark_retired(const struct rebuild *b, const struct replica_config *survivor, unsigned *ret_marked, struct why *why)
 {
     for (unsigned i = 0; b->local && i < b->members.n_voters; i++) {
-        struct cluster_path mark = cluster_given_up_path(b->local, &b->members.voter[i]);
+        struct cluster_path mark = cluster_retired_path(b->local, &b->members.voter[i]);
         if (uuid_equal(&b->members.voter[i], &survivor->identity) || access(mark.s, F_OK) == 0)
             continue;
         *ret_marked |= 1u << i;
@@ -279,12 +279,12 @@ static int recover(struct rebuild *b, const struct recover_arguments *a, struct 
     say(b, a->from);
     if (!a->accepted) {
         for (unsigned i = next_unknown(b, a, 0); i < b->members.n_voters; i = next_unknown(b, a, i + 1))
-            printf("%s: %s does not name %s: is it an old file? That replica may be well. Only if its disk is lost for ever, add --given-up %s\n",
+            printf("%s: %s does not name %s: is it an old file? That replica may be well. Only if its disk is lost for ever, add --retired %s\n",
                    b->volume->name, b->conf_path.s, uuid_format(&b->members.voter[i], id), id);
         advise_accepting(b, a);
         return 0;
     }
-    if (check_given_up(b, a, why) < 0)
+    if (check_retired(b, a, why) < 0)
         return -1;
     struct msg m = {.type = MSG_RECOVER, .group = b->volume->group, .target = r->identity};
     random_uuid(&m.ballot.proposer);
@@ -292,13 +292,13 @@ static int recover(struct rebuild *b, const struct recover_arguments *a, struct 
     outcome_if_interrupted("%s", outcome_unknown);
     b->change_sent = false;
     unsigned marked = 0;
-    if (mark_given_up(b, r, &marked, &cause) == 0 && rebuild_call_done(r->address, b, &r->identity, &m, RECOVER_TIMEOUT_MS, &cause) == 0)
+    if (mark_retired(b, r, &marked, &cause) == 0 && rebuild_call_done(r->address, b, &r->identity, &m, RECOVER_TIMEOUT_MS, &cause) == 0)
         return finish(b, r, why);
     if (b->change_sent)
         return because(why, "%s has not confirmed the recovery of %s: %s; %s", r->name, b->volume->name, cause.text, outcome_unknown);
     for (unsigned i = 0; i < b->members.n_voters; i++)
         if (marked & 1u << i)
-            unlink(cluster_given_up_path(b->local, &b->members.voter[i]).s);
+            unlink(cluster_retired_path(b->local, &b->members.voter[i]).s);
     return because(why, "%s cannot recover %s: %s; nothing was changed by this command", r->name, b->volume->name, cause.text);
 }
 

@@ -1,7 +1,7 @@
 /* The command qbd trace: where writes spend their time now, and which member makes them slow.
  *
  * Front ends and replicas note the times of one write in 64, the same ones, by slot; their status has sums over them and the newest few. Asked twice,
- * the difference is the interval between. Of a replica that is remote nothing is compared but durations: clocks of two machines are not. So the ways
+ * the difference is the interval between. Of a replica that is remote nothing is compared but durations: clocks of two machines are not. So the transit
  * there and back are told apart in a local cluster alone.
  *
  * What always holds: what a daemon did not tell is shown as "-", never guessed. */
@@ -104,7 +104,7 @@ static double mean(json_t *before, json_t *now, const char *sum, const char *n)
 struct part_report {
     const char *name;
     int64_t acks, decided;
-    double ack_us, part_us[PARTS], ways_us;
+    double ack_us, part_us[PARTS], transit_us;
     double fan_out_us, way_back_us; /* of the newest samples alone */
 };
 
@@ -148,7 +148,7 @@ static json_t *sample_of(json_t *samples, int64_t slot)
 }
 
 /* Of the samples that both ends tell whole. They have one clock. */
-static void report_ways(struct part_report *p, json_t *front_samples, json_t *replica_samples)
+static void report_transit(struct part_report *p, json_t *front_samples, json_t *replica_samples)
 {
     int64_t n = 0, there = 0, back = 0;
     size_t i;
@@ -181,10 +181,10 @@ static void report_part(struct tracing *t, struct part_report *p, uint64_t group
         p->part_us[k] = mean(was, is, part_key[k], "writes");
         own = p->part_us[k] < 0 ? -1 : own + p->part_us[k];
     }
-    p->ways_us = p->ack_us < 0 || p->part_us[PARTS - 1] < 0 ? -1 : p->ack_us > own ? p->ack_us - own : 0;
+    p->transit_us = p->ack_us < 0 || p->part_us[PARTS - 1] < 0 ? -1 : p->ack_us > own ? p->ack_us - own : 0;
     p->fan_out_us = p->way_back_us = -1;
     if (!t->args->which.file && p->acks > 0)
-        report_ways(p, samples, json_object_get(is, "samples"));
+        report_transit(p, samples, json_object_get(is, "samples"));
 }
 
 static void report_volume(struct tracing *t, struct volume_report *v, const char *frontend, json_t *before, json_t *now)
@@ -220,7 +220,7 @@ static char *cell(double us)
 
 static void print_parts(const struct volume_report *v)
 {
-    static const char *const headings[COLUMNS] = {"REPLICA", "ACKS", "DECIDED", "ACK AFTER", "= RECEIVE", "+ WAIT", "+ DISK", "+ ANSWER", "+ WAYS", ""};
+    static const char *const headings[COLUMNS] = {"REPLICA", "ACKS", "DECIDED", "ACK AFTER", "= RECEIVE", "+ WAIT", "+ DISK", "+ ANSWER", "+ TRANSIT", ""};
     char *cells[ARRAY_LEN(v->part) * COLUMNS];
     double slowest = 0;
     for (uint32_t i = 0; i < v->n_parts; i++)
@@ -234,7 +234,7 @@ static void print_parts(const struct volume_report *v)
         c[3] = cell(p->ack_us);
         for (unsigned k = 0; k < PARTS; k++)
             c[4 + k] = cell(p->part_us[k]);
-        c[8] = cell(p->ways_us);
+        c[8] = cell(p->transit_us);
         if (p->acks == 0)
             bad |= asprintf(&c[9], "acknowledged none") < 0;
         else
@@ -247,13 +247,13 @@ static void print_parts(const struct volume_report *v)
         free(cells[i]);
 }
 
-static void print_ways(const struct volume_report *v)
+static void print_transit(const struct volume_report *v)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < v->n_parts; i++) {
         const struct part_report *p = &v->part[i];
         if (p->fan_out_us >= 0)
-            printf("%s %s %.0f + %.0f", n++ ? "," : "ways of the newest, fan-out + acknowledgement:", p->name, p->fan_out_us, p->way_back_us);
+            printf("%s %s %.0f + %.0f", n++ ? "," : "transit of the newest, fan-out + acknowledgement:", p->name, p->fan_out_us, p->way_back_us);
     }
     if (n > 0)
         printf("\n");
@@ -302,7 +302,7 @@ static void print_volume(const struct volume_report *v)
            v->reply_us);
     free(checksum);
     print_parts(v);
-    print_ways(v);
+    print_transit(v);
     print_slowest(v);
 }
 
@@ -331,7 +331,7 @@ static json_t *volume_json(const struct volume_report *v)
         set_real(r, "ack_us", p->ack_us);
         for (unsigned k = 0; k < PARTS; k++)
             set_real(r, part_key[k], p->part_us[k]);
-        set_real(r, "ways_us", p->ways_us);
+        set_real(r, "transit_us", p->transit_us);
         set_real(r, "fan_out_us", p->fan_out_us);
         set_real(r, "way_back_us", p->way_back_us);
         json_array_append_new(replicas, r);
@@ -456,7 +456,7 @@ int command_trace(int argc, char **argv)
         .args_doc = "[VOLUME]",
         .doc =
             "Shows, again and again, where writes spent their time since the look before: in the front end (receive: until a write has its slot, without its checksum; quorum: until a majority of the replicas has it; reply), and "
-            "at each replica: its acknowledgement came after so long, of which it was receiving, waiting for its log, writing its log (disk) and answering; the rest are the ways there and back, which a local cluster tells apart. "
+            "at each replica: its acknowledgement came after so long, of which it was receiving, waiting for its log, writing its log (disk) and answering; the rest are the transit there and back, which a local cluster tells apart. "
             "DECIDED: how often it was this replica's acknowledgement that made the majority. The bar is ACK AFTER. "
             "Only some writes are sampled; what is said of \"the newest\" samples may reach back before the last look.",
         .children = which_cluster_children,

@@ -147,7 +147,7 @@ struct group_page {
     struct membership committed;
     struct membership uncommitted; /* n_voters = 0: none */
     uint64_t retired; /* 1: this replica was a voter, and the committed membership has it no more; where the group went is the directory's business */
-    uint32_t needs_copy;
+    uint32_t needs_resync;
     /* The slots above `applied` as of the checkpoint, by name: what the WAL from tail on does not give of them has lost its value. More runs than fit
      * here: the WAL from redo on names the rest. */
     uint32_t n_tail;
@@ -156,7 +156,7 @@ struct group_page {
     struct divergence_record divergence;
     uint64_t reserved_history[2];
     uint64_t since;         /* lowest applied slot from which a jump of the copy under way started; GROUP_SINCE_NONE: none was made */
-    uint64_t jump;          /* slot that the last jump led to; 0: none ever */
+    uint64_t resync_start;          /* slot that the last jump led to; 0: none ever */
     uint32_t scrub_next;    /* the scrub's pass goes on with this region; 0: none is under way */
     uint32_t scrub_passes;  /* completed */
     uint64_t scrub_done_at; /* when the last one was: seconds since 1970, for people; 0: never */
@@ -175,7 +175,7 @@ static_assert(sizeof(struct bitmap_page) == BLOCK_SIZE, "bitmap_page is one page
 struct region_entry {
     uint64_t group;                                      /* 0: entry free */
     uint32_t region;                                     /* block / REGION_BLOCKS */
-    uint32_t unknown;                                    /* bit l: leaf l may have unknown blocks since a jump (docs/internals/resync.md); it need not exist */
+    uint32_t stale;                                    /* bit l: leaf l may have unknown blocks since a jump (docs/internals/resync.md); it need not exist */
     uint32_t leaf_slab[REGION_LEAVES / LEAVES_PER_SLAB]; /* SLAB_NONE: not there */
     uint32_t present;                                    /* bit l: leaf l exists */
     uint32_t place;                                      /* bit l: which of its two places is in force */
@@ -249,7 +249,7 @@ static_assert(sizeof(struct wal_batch) == 104, "wal_batch has no padding");
 /* What the PREVIOUS batch did to a group: names what is lost when that one is rotten. A batch holds, per group, at most one
  * contiguous range of appends, of one ballot e, and a CUT only before them (otherwise the WAL closes it and begins another).
  * Refilled entries are named by summaries of their own (WAL_SUMMARY_REFILL: only group, first, last and e count). Group
- * creations, NEEDS_COPY and MEMBER entries of the previous batch are repeated whole, as echoes. */
+ * creations, NEEDS_RESYNC and MEMBER entries of the previous batch are repeated whole, as echoes. */
 enum wal_summary_flags { WAL_SUMMARY_REFILL = 1 };
 struct wal_summary {
     uint64_t group;
@@ -274,7 +274,7 @@ enum wal_record_type {
     WAL_COMMIT = 5,  /* wal_slot: slots <= slot are committed */
     /* 6 and 7 are free. */
     WAL_GROUP = 8,      /* wal_group: the group was created here */
-    WAL_NEEDS_COPY = 9, /* wal_needs_copy */
+    WAL_NEEDS_RESYNC = 9, /* wal_needs_resync */
 };
 
 enum wal_record_flags {
@@ -301,7 +301,7 @@ struct wal_slot {
 };
 
 /* Counts only when `slot` is above the applied slot of the checkpoint that replay starts from: an old one never undoes a completed copy. */
-struct wal_needs_copy {
+struct wal_needs_resync {
     uint64_t group;
     uint64_t slot; /* applied + 1 when it was written */
     uint64_t on;   /* 1: the log does not reach what peers' logs hold; 0: it does after all */
@@ -310,7 +310,7 @@ struct wal_needs_copy {
 struct wal_group {
     uint64_t group;
     uint64_t size_blocks;
-    struct membership membership; /* this replica among the learners: it needs a copy from the beginning */
+    struct membership membership; /* this replica among the learners: it needs a resync from the beginning */
 };
 
 #endif

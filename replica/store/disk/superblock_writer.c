@@ -5,23 +5,23 @@
 
 #include "base/util/mark.h"
 
-static void begin(struct keeper *k);
+static void begin(struct superblock_writer *k);
 
-static struct keeper_request *first(const struct keeper *k)
+static struct superblock_writer_request *first(const struct superblock_writer *k)
 {
-    return container_of(k->waiting.next, struct keeper_request, link);
+    return container_of(k->waiting.next, struct superblock_writer_request, link);
 }
 
 static void on_answer(struct reactor_msg *m)
 {
-    struct keeper_request *q = container_of(m, struct keeper_request, msg);
+    struct superblock_writer_request *q = container_of(m, struct superblock_writer_request, msg);
     q->fn(q);
 }
 
 /* The next one begins first: fn may ask again. */
-static void over(struct keeper *k, int err)
+static void over(struct superblock_writer *k, int err)
 {
-    struct keeper_request *q = first(k);
+    struct superblock_writer_request *q = first(k);
     list_remove(&q->link);
     q->err = err;
     q->now = k->now;
@@ -37,26 +37,26 @@ static void over(struct keeper *k, int err)
 
 static void on_written(void *user, int err)
 {
-    struct keeper *k = user;
+    struct superblock_writer *k = user;
     if (!err)
         k->now = k->next;
     over(k, err);
 }
 
-static void write_next(struct keeper *k)
+static void write_next(struct superblock_writer *k)
 {
     superblock_write(k->dev, &k->next, on_written, k);
 }
 
 static void on_flushed(struct io_op *op)
 {
-    over(container_of(op, struct keeper, op), op->result < 0 ? (int)op->result : 0);
+    over(container_of(op, struct superblock_writer, op), op->result < 0 ? (int)op->result : 0);
 }
 
 static void on_copies(struct io_op *op)
 {
-    struct keeper *k = container_of(op, struct keeper, op);
-    struct keeper_request *q = first(k);
+    struct superblock_writer *k = container_of(op, struct superblock_writer, op);
+    struct superblock_writer_request *q = first(k);
     bool wrong = false;
     q->n_damaged = 0;
     for (unsigned i = 0; i < SUPERBLOCK_COPIES; i++) {
@@ -76,21 +76,21 @@ static void on_copies(struct io_op *op)
     write_next(k);
 }
 
-static void begin(struct keeper *k)
+static void begin(struct superblock_writer *k)
 {
-    switch (first(k)->wish) {
-    case KEEPER_FLUSH:
+    switch (first(k)->op) {
+    case SUPERBLOCK_WRITER_FLUSH:
         k->op.fn = on_flushed;
         dev_flush(k->dev, &k->op);
         return;
-    case KEEPER_GROW:
+    case SUPERBLOCK_WRITER_GROW:
         k->next = k->now;
         *superblock_extents(&k->next, first(k)->shard) += 1;
         k->next.generation++;
         superblock_seal(&k->next);
         write_next(k);
         return;
-    case KEEPER_CHECK:
+    case SUPERBLOCK_WRITER_CHECK:
         k->copies = buf_alloc_must(k->dev->reactor->arena, SUPERBLOCK_BYTES);
         k->iov = (struct iovec){k->copies->data, SUPERBLOCK_BYTES};
         k->op.fn = on_copies;
@@ -99,9 +99,9 @@ static void begin(struct keeper *k)
     }
 }
 
-static void take(struct keeper_request *q)
+static void take(struct superblock_writer_request *q)
 {
-    struct keeper *k = q->keeper;
+    struct superblock_writer *k = q->superblock_writer;
     bool idle = list_empty(&k->waiting);
     list_push_back(&k->waiting, &q->link);
     if (idle)
@@ -110,12 +110,12 @@ static void take(struct keeper_request *q)
 
 static void on_request(struct reactor_msg *m)
 {
-    take(container_of(m, struct keeper_request, msg));
+    take(container_of(m, struct superblock_writer_request, msg));
 }
 
-void keeper_ask(struct keeper *k, struct reactor *from, struct keeper_request *q)
+void superblock_writer_submit(struct superblock_writer *k, struct reactor *from, struct superblock_writer_request *q)
 {
-    q->keeper = k;
+    q->superblock_writer = k;
     q->from = from;
     if (from == k->dev->reactor) {
         take(q);
@@ -125,7 +125,7 @@ void keeper_ask(struct keeper *k, struct reactor *from, struct keeper_request *q
     reactor_post(from, k->dev->reactor, &q->msg);
 }
 
-void keeper_init(struct keeper *k, struct dev *dev, const struct superblock *now)
+void superblock_writer_init(struct superblock_writer *k, struct dev *dev, const struct superblock *now)
 {
     memset(k, 0, sizeof *k);
     k->dev = dev;

@@ -6,40 +6,40 @@
 
 #include "replica/store/disk/superblock.h"
 
-struct keeper {
+struct superblock_writer {
     struct dev *dev;
     struct superblock now, next; /* in force; being written */
     struct buf *copies;          /* a check's */
     struct io_op op;
     struct iovec iov;
-    struct list waiting; /* struct keeper_request; the first is under way */
+    struct list waiting; /* struct superblock_writer_request; the first is under way */
 };
 
-enum keeper_wish {
-    KEEPER_FLUSH, /* what was read of the superblock is durable */
-    KEEPER_GROW,  /* the shard has one more extent */
-    KEEPER_CHECK, /* reads all copies back, and writes them anew when one is not as it should be */
+enum superblock_op {
+    SUPERBLOCK_WRITER_FLUSH, /* what was read of the superblock is durable */
+    SUPERBLOCK_WRITER_GROW,  /* the shard has one more extent */
+    SUPERBLOCK_WRITER_CHECK, /* reads all copies back, and writes them anew when one is not as it should be */
 };
 
 /* Embedded in its owner's struct: the keeper's until fn. */
-struct keeper_request {
+struct superblock_writer_request {
     /* set by the caller */
-    enum keeper_wish wish;
+    enum superblock_op op;
     unsigned shard;
-    void (*fn)(struct keeper_request *q); /* in the caller's loop; never from inside keeper_ask() */
+    void (*fn)(struct superblock_writer_request *q); /* in the caller's loop; never from inside superblock_writer_submit() */
     /* results */
     int err;
     unsigned n_damaged;    /* copies */
     struct superblock now; /* in force since */
     /* the keeper's */
-    struct keeper *keeper;
+    struct superblock_writer *superblock_writer;
     struct reactor *from;
     struct reactor_msg msg;
     struct list link;
 };
 
-void keeper_init(struct keeper *k, struct dev *dev, const struct superblock *now);
+void superblock_writer_init(struct superblock_writer *k, struct dev *dev, const struct superblock *now);
 /* From any reactor of the process. */
-void keeper_ask(struct keeper *k, struct reactor *from, struct keeper_request *q);
+void superblock_writer_submit(struct superblock_writer *k, struct reactor *from, struct superblock_writer_request *q);
 
 #endif

@@ -351,7 +351,7 @@ static void reserve_overlay(struct store *s)
             for (unsigned i = 0; o && o->slab && i < LEAF_SLABS; i++)
                 if (o->slab[i] && !(o->ref && o->ref[i]))
                     reserve_slab(s, r, l, i);
-            if (o && (leaf_unknown(r, l) || o->n_refs > 0))
+            if (o && (leaf_stale(r, l) || o->n_refs > 0))
                 slabs_reserve_leaf(s, r, l);
         }
     }
@@ -368,7 +368,7 @@ void slabs_reserve_again(struct store *s)
     }
     s->slabs_reserved = 0;
     reserve_overlay(s);
-    copies_reserve_again(s);
+    resync_reserve_again(s);
     for (unsigned p = 0; p < GROUPS_MAX; p++) {
         struct group *g = s->groups[p];
         for (uint64_t slot = g ? g->applied + 1 : 1; g && slot <= g->last; slot++)
@@ -404,7 +404,7 @@ static uint64_t entry_needs(struct store *s, const struct group *g, const struct
         if (e->kind == ENTRY_WRITE)
             need += r ? slabs_needed(r, block, (uint32_t)(stop - block)) : (stop - 1) / SLAB_BLOCKS - block / SLAB_BLOCKS + 2;
         else
-            need += r && leaf_unknown(r, l);
+            need += r && leaf_stale(r, l);
     }
     return need;
 }
@@ -459,14 +459,14 @@ uint64_t slabs_credit(const struct store *s)
 
 static uint64_t parts_of(const struct store *s, const struct group *g)
 {
-    return io_turn_now(s->reactor) < g->written_until_ns ? WRITTEN_PARTS : 1;
+    return io_iteration_now(s->reactor) < g->written_until_ns ? WRITTEN_PARTS : 1;
 }
 
 void slabs_note_write(struct store *s, struct group *g)
 {
     if (parts_of(s, g) == 1)
         store_schedule_kick(s); /* it is told of more */
-    g->written_until_ns = io_turn_now(s->reactor) + CLIENTS_NS;
+    g->written_until_ns = io_iteration_now(s->reactor) + CLIENTS_NS;
 }
 
 uint64_t slabs_parts(const struct store *s)
@@ -546,7 +546,7 @@ bool slabs_can_grow(const struct store *s)
            (s->sb.n_extents + UINT64_C(1)) * s->slabs_per_extent <= bitmap_slabs(s);
 }
 
-static void on_counted(struct keeper_request *q)
+static void on_counted(struct superblock_writer_request *q)
 {
     struct store *s = container_of(q, struct store, count);
     s->growing = false;
@@ -602,16 +602,16 @@ static void on_created(struct io_op *op)
         store_schedule_kick(s);
         return;
     }
-    s->count.wish = KEEPER_GROW;
+    s->count.op = SUPERBLOCK_WRITER_GROW;
     s->count.shard = s->shard;
     s->count.fn = on_counted;
-    keeper_ask(s->keeper, s->reactor, &s->count);
+    superblock_writer_submit(s->superblock_writer, s->reactor, &s->count);
 }
 
-static bool is_copied_to(const struct store *s)
+static bool is_resync_target(const struct store *s)
 {
     for (unsigned i = 0; i < GROUPS_MAX; i++)
-        if (s->groups[i] && s->groups[i]->n_unknown > 0)
+        if (s->groups[i] && s->groups[i]->n_stale > 0)
             return true;
     return false;
 }
@@ -620,7 +620,7 @@ static bool is_copied_to(const struct store *s)
  * writes want what they take until a checkpoint gives back what they replace, but not more than a quarter of all. */
 static uint64_t lead(const struct store *s)
 {
-    uint64_t least = is_copied_to(s) ? s->slabs_per_extent : (s->slabs_per_extent + 1) / 2, fresh = FRESH_BYTES / SLAB_BYTES;
+    uint64_t least = is_resync_target(s) ? s->slabs_per_extent : (s->slabs_per_extent + 1) / 2, fresh = FRESH_BYTES / SLAB_BYTES;
     if (fresh > s->slabs_total / 4)
         fresh = s->slabs_total / 4;
     return s->fresh_wanted && fresh > least ? fresh : least;
@@ -659,7 +659,7 @@ void slabs_maybe_grow(struct store *s)
     atomic_store_explicit(&s->create_op.done_bytes, 0, memory_order_relaxed);
     slabs_pace_growth(s);
     /* Large writes will write all of it, or a copy beside which nobody writes: zeroes before that would be as much again. */
-    s->create_op.allocate_only = s->large_trend > 0 || (is_copied_to(s) && !store_has_clients(s));
+    s->create_op.allocate_only = s->large_trend > 0 || (is_resync_target(s) && !store_has_clients(s));
     MARK_IF(s->large_trend > 0, "slabs: an extent for large writes gets no zeroes");
     s->create_op.op.fn = on_created;
     dev_create(s->dir, name, s->sb.extent_bytes, &s->create_op);

@@ -176,7 +176,7 @@ static bool leaf_ok(const struct store *s, const struct cached_leaf *c)
 {
     const struct leaf *p = c->page;
     const struct region *r = c->region;
-    uint64_t newest = s->root->checkpoint + (s->cycle.state != CYCLE_IDLE);
+    uint64_t newest = s->root->checkpoint + (s->checkpoint.state != CHECKPOINT_IDLE);
     if (!page_ok(&p->header, META_LEAF, r->entry->group, leaf_number(r, c->number), newest))
         return false;
     if (p->header.crc != r->entry->leaf_crc[c->number]) /* good, but not the newest: the write of that one went elsewhere */
@@ -200,7 +200,7 @@ static void make_rotten(struct store *s, struct cached_leaf *c)
         p->changed_at[i] = r->entry->changed_at; /* no earlier than the truth */
     /* Its bad bits are explicit, hence no verdict of a donor clears them: what stood here is gone. */
     for (unsigned i = 0; i < LEAF_CHUNKS; i++)
-        p->version[i] = r->group->jump;
+        p->version[i] = r->group->resync_start;
     r->unchanged &= ~(UINT64_C(3) << (c->number * LEAF_CHUNKS));
     c->rotten = true;
     for (unsigned i = 0; i < LEAF_SLABS; i++)
@@ -251,7 +251,7 @@ static void on_loaded(struct io_op *op)
         return;
     }
     if (op->result < 0 && c->failures == 2) {
-        witness_ask(s, load_again, c);
+        disk_probe_start(s, load_again, c);
         return;
     }
     if (ok)

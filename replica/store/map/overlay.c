@@ -265,7 +265,7 @@ static void apply_ref(struct store *s, struct oleaf *o, unsigned first, unsigned
  * blocks, is another matter: after this entry its blocks are known to be zero. */
 static bool leaf_is_nowhere(const struct region *r, unsigned l)
 {
-    return !leaf_present(r, l) && !overlay_leaf(r, 0, l) && !overlay_leaf(r, 1, l) && !r->cached[l] && !leaf_unknown(r, l) && !bad_leaf(r, l);
+    return !leaf_present(r, l) && !overlay_leaf(r, 0, l) && !overlay_leaf(r, 1, l) && !r->cached[l] && !leaf_stale(r, l) && !bad_leaf(r, l);
 }
 
 void overlay_apply(struct store *s, struct group *g, const struct entry *e, const struct slot_ref *ref)
@@ -292,7 +292,7 @@ void overlay_apply(struct store *s, struct group *g, const struct entry *e, cons
                 apply_pages(s, o, first, n, e, (uint32_t)(block - e->block));
             else
                 apply_zero(s, o, first, n, e->kind == ENTRY_TRIM);
-            if (e->kind != ENTRY_WRITE && leaf_unknown(r, l))
+            if (e->kind != ENTRY_WRITE && leaf_stale(r, l))
                 slabs_reserve_leaf(s, r, l);
             s->trimmed |= e->kind == ENTRY_TRIM;
             touch_chunks(o, first, n, e->slot);

@@ -18,17 +18,17 @@ static unsigned chunk_index(unsigned l, unsigned c)
     return l * LEAF_CHUNKS + c;
 }
 
-bool chunk_unknown(const struct region *r, unsigned l, unsigned c, const struct leaf *p)
+bool chunk_stale(const struct region *r, unsigned l, unsigned c, const struct leaf *p)
 {
-    if (!leaf_unknown(r, l) || r->unchanged >> chunk_index(l, c) & 1)
+    if (!leaf_stale(r, l) || r->unchanged >> chunk_index(l, c) & 1)
         return false;
-    return !p || p->version[c] != r->group->jump;
+    return !p || p->version[c] != r->group->resync_start;
 }
 
-void unknown_mark(struct store *s, struct region *r, uint32_t leaves)
+void stale_mark(struct store *s, struct region *r, uint32_t leaves)
 {
-    r->group->n_unknown += (unsigned)__builtin_popcount(leaves & ~r->entry->unknown);
-    r->entry->unknown |= leaves;
+    r->group->n_stale += (unsigned)__builtin_popcount(leaves & ~r->entry->stale);
+    r->entry->stale |= leaves;
     region_dirty(s, r);
 }
 
@@ -48,18 +48,18 @@ static bool touches(const struct oleaf *o, unsigned c)
     return false;
 }
 
-void unknown_make_explicit(struct region *r, unsigned l, struct leaf *p, const struct oleaf *o)
+void stale_make_explicit(struct region *r, unsigned l, struct leaf *p, const struct oleaf *o)
 {
     for (unsigned c = 0; c < LEAF_CHUNKS; c++) {
-        if (p->version[c] == r->group->jump)
+        if (p->version[c] == r->group->resync_start)
             continue;
         bool unchanged = r->unchanged >> chunk_index(l, c) & 1;
         if (!unchanged && !touches(o, c))
             continue;
-        p->version[c] = r->group->jump;
+        p->version[c] = r->group->resync_start;
         if (unchanged)
             continue;
-        MARK("unknown: a chunk's bad bits become explicit");
+        MARK("stale: a chunk's bad bits become explicit");
         memset(p->bad + c * CHUNK_BLOCKS / 8, 0xff, CHUNK_BLOCKS / 8);
         memset(p->lost + c * CHUNK_BLOCKS / 8, 0, CHUNK_BLOCKS / 8); /* it may have been overwritten since */
     }
@@ -70,24 +70,24 @@ static bool waits_for_blocks(const struct region *r, unsigned l, unsigned c, con
 {
     const struct bad_leaf *b = bad_leaf(r, l);
     for (unsigned i = c * CHUNK_BLOCKS; i < (c + 1) * CHUNK_BLOCKS; i++)
-        if (bit_get(p->bad, i) && !(b && bit_get(b->given_up, i)))
+        if (bit_get(p->bad, i) && !(b && bit_get(b->unrecoverable, i)))
             return true;
     return false;
 }
 
-void unknown_settle(struct store *s, struct region *r, unsigned l, const struct leaf *p)
+void stale_settle(struct store *s, struct region *r, unsigned l, const struct leaf *p)
 {
-    if (!leaf_unknown(r, l))
+    if (!leaf_stale(r, l))
         return;
     for (unsigned c = 0; c < LEAF_CHUNKS; c++) {
-        if (chunk_unknown(r, l, c, p))
+        if (chunk_stale(r, l, c, p))
             return;
         if (p && waits_for_blocks(r, l, c, p))
             return;
     }
-    MARK("unknown: all of a leaf is known");
-    r->entry->unknown &= ~(UINT32_C(1) << l);
+    MARK("stale: all of a leaf is known");
+    r->entry->stale &= ~(UINT32_C(1) << l);
     r->unchanged &= ~(UINT64_C(3) << chunk_index(l, 0));
-    r->group->n_unknown--;
+    r->group->n_stale--;
     region_dirty(s, r);
 }

@@ -4,7 +4,7 @@
  * What always holds:
  *  - equal contents give equal digests, however they are kept: a hole, a zero bit and a page of zeroes all count as a block of zeroes.
  *  - a chunk's content was the same at every slot from changed_at to the applied one: changed_at may be too high, never too low.
- *  - a chunk with a block that is bad, lost, unknown or disowned is not comparable, nor is anything of a group that needs a copy. */
+ *  - a chunk with a block that is bad, lost, unknown or disowned is not comparable, nor is anything of a group that needs a resync. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -42,7 +42,7 @@ static bool block_crc(const struct store *s, const struct region *r, unsigned l,
     case OVERLAY_NONE:
         break;
     }
-    if (block_unknown(r, l, i, p) || block_disowned(r, l, i) || (p && bit_get(p->lost, i)))
+    if (block_stale(r, l, i, p) || block_divergent(r, l, i) || (p && bit_get(p->lost, i)))
         return false;
     if (p && p->slab[i / SLAB_BLOCKS] != SLAB_NONE && !bit_get(p->zero, i))
         *ret = p->crc[i];
@@ -62,7 +62,7 @@ static bool chunk_crcs(const struct store *s, const struct region *r, unsigned l
 
 static int refusal(const struct store *s, const struct group *g)
 {
-    return !g ? -ENOENT : s->dead ? -EIO : g->needs_copy ? -EAGAIN : 0;
+    return !g ? -ENOENT : s->dead ? -EIO : g->needs_resync ? -EAGAIN : 0;
 }
 
 /* ---- a region's digests ---- */
@@ -95,7 +95,7 @@ static void take_digest(struct digesting *a)
         bool unseen = r && !p && (leaf_present(r, l) || r->cached[l]); /* came to be while others were read */
         if (d->err || unseen || !chunk_crcs(s, r, l, c, p, crc))
             continue;
-        uint64_t at = r ? chunk_changed_at(r, l, c, p) : a->group->jump;
+        uint64_t at = r ? chunk_changed_at(r, l, c, p) : a->group->resync_start;
         if (at > d->applied)
             continue; /* an image told more than was applied here yet */
         d->comparable |= UINT64_C(1) << k;
@@ -161,7 +161,7 @@ static void take_crcs(struct store *s, struct group *g, struct store_crcs *c, co
     c->err = refusal(s, g);
     c->applied = g->applied;
     bool ok = !c->err && chunk_crcs(s, r, l, k, p, c->crc);
-    c->changed_at = r ? chunk_changed_at(r, l, k, p) : g->jump;
+    c->changed_at = r ? chunk_changed_at(r, l, k, p) : g->resync_start;
     if (!c->err && (!ok || c->changed_at > c->applied))
         c->err = -EBADMSG;
     c->fn(c);
@@ -200,20 +200,20 @@ void store_crcs(struct store *s, struct store_crcs *c)
 
 /* ---- what follows ---- */
 
-bool store_disown(struct store *s, uint64_t group, uint64_t block, uint32_t crc)
+bool store_mark_divergent(struct store *s, uint64_t group, uint64_t block, uint32_t crc)
 {
     struct group *g = store_group(s, group);
     const struct opage *page;
     assert(g);
-    struct region *r = s->dead || g->needs_copy ? NULL : region_make(s, g, block / REGION_BLOCKS);
+    struct region *r = s->dead || g->needs_resync ? NULL : region_make(s, g, block / REGION_BLOCKS);
     if (!r || overlay_find(s, r, block, &page) != OVERLAY_NONE)
         return false;
     unsigned l = block % REGION_BLOCKS / LEAF_BLOCKS, i = block % LEAF_BLOCKS;
-    MARK("scrub: block disowned");
-    g->n_disowned += !block_disowned(r, l, i);
+    MARK("scrub: block divergent");
+    g->n_divergent += !block_divergent(r, l, i);
     struct bad_leaf *b = bad_leaf_make(r, l);
-    bit_set(b->disowned, i);
-    b->right_jump = g->jump;
+    bit_set(b->divergent, i);
+    b->right_resync_start = g->resync_start;
     b->right_crc[i] = crc;
     uint64_t bits[LEAF_BLOCKS / 64] = {0};
     bit_set(bits, i);
@@ -221,13 +221,13 @@ bool store_disown(struct store *s, uint64_t group, uint64_t block, uint32_t crc)
     return true;
 }
 
-bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t image_slot)
+bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot)
 {
     struct group *g = store_group(s, group);
     struct region *r = g ? region_find(s, g, block / REGION_BLOCKS) : NULL;
     unsigned l = block % REGION_BLOCKS / LEAF_BLOCKS, i = block % LEAF_BLOCKS;
     const struct bad_leaf *b = r ? bad_leaf(r, l) : NULL;
-    if (s->dead || g->held || g->needs_copy || !b || !bit_get(b->bits, i) || image_slot < b->since || image_slot < g->jump)
+    if (s->dead || g->held || g->needs_resync || !b || !bit_get(b->bits, i) || blocks_slot < b->since || blocks_slot < g->resync_start)
         return false;
     MARK("repair: no replica has the block");
     bad_cleared(s, r, l, i, 1);

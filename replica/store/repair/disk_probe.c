@@ -10,7 +10,7 @@
 
 #define PAGES 3u
 
-struct witness {
+struct disk_probe {
     struct list link;
     struct store *store;
     struct buf *buf;
@@ -22,7 +22,7 @@ struct witness {
     void *user;
 };
 
-static void drop(struct witness *w)
+static void drop(struct disk_probe *w)
 {
     list_remove(&w->link);
     buf_unref(w->buf);
@@ -36,7 +36,7 @@ static uint64_t place_of(const struct store *s, unsigned n)
     return n == 0 ? (s->root->checkpoint & 1) * BLOCK_SIZE : meta_place(page, bit_get(s->root->place, page));
 }
 
-static void ask(struct witness *w)
+static void ask(struct disk_probe *w)
 {
     struct store *s = w->store;
     w->iov = (struct iovec){w->buf->data, BLOCK_SIZE};
@@ -46,7 +46,7 @@ static void ask(struct witness *w)
 
 static void on_read(struct io_op *op)
 {
-    struct witness *w = container_of(op, struct witness, op);
+    struct disk_probe *w = container_of(op, struct disk_probe, op);
     struct store *s = w->store;
     void (*fn)(void *user) = w->fn;
     void *user = w->user;
@@ -65,11 +65,11 @@ static void on_read(struct io_op *op)
     store_fatal(s, err, "the disk can't be read");
 }
 
-void witness_ask(struct store *s, void (*fn)(void *user), void *user)
+void disk_probe_start(struct store *s, void (*fn)(void *user), void *user)
 {
-    struct witness *w = store_calloc(1, sizeof *w);
-    *w = (struct witness){.store = s, .buf = buf_alloc_must(s->reactor->arena, BLOCK_SIZE), .op.fn = on_read, .fn = fn, .user = user};
-    list_push_back(&s->witnesses, &w->link);
+    struct disk_probe *w = store_calloc(1, sizeof *w);
+    *w = (struct disk_probe){.store = s, .buf = buf_alloc_must(s->reactor->arena, BLOCK_SIZE), .op.fn = on_read, .fn = fn, .user = user};
+    list_push_back(&s->disk_probes, &w->link);
     ask(w);
 }
 
@@ -88,7 +88,7 @@ void store_probe_disk(struct store *s)
         return;
     s->probing = true;
     s->probed_ns = now;
-    witness_ask(s, on_probed, s);
+    disk_probe_start(s, on_probed, s);
 }
 
 uint64_t store_disk_wait_ns(const struct store *s)
@@ -99,8 +99,8 @@ uint64_t store_disk_wait_ns(const struct store *s)
     return since == 0 ? 0 : now - since;
 }
 
-void witnesses_free(struct store *s)
+void disk_probes_free(struct store *s)
 {
-    list_for_each_safe(n, &s->witnesses)
-        drop(container_of(n, struct witness, link));
+    list_for_each_safe(n, &s->disk_probes)
+        drop(container_of(n, struct disk_probe, link));
 }

@@ -71,9 +71,9 @@ void bad_cleared(struct store *s, struct region *r, unsigned l, unsigned first, 
     for (unsigned i = first; i < first + n; i++) {
         if (bit_get(b->bits, i)) {
             bit_clear(b->bits, i);
-            bit_clear(b->given_up, i);
-            r->group->n_disowned -= bit_get(b->disowned, i);
-            bit_clear(b->disowned, i);
+            bit_clear(b->unrecoverable, i);
+            r->group->n_divergent -= bit_get(b->divergent, i);
+            bit_clear(b->divergent, i);
             b->n--;
         }
     }
@@ -88,16 +88,16 @@ void bad_cleared(struct store *s, struct region *r, unsigned l, unsigned first, 
 }
 
 /* Nobody can give the block to a copy: from here on it is bad like any other. */
-void bad_given_up(struct store *s, struct region *r, unsigned l, unsigned i)
+void bad_unrecoverable(struct store *s, struct region *r, unsigned l, unsigned i)
 {
     struct bad_leaf *b = bad_leaf_make(r, l);
-    bit_set(b->given_up, i);
+    bit_set(b->unrecoverable, i);
     if (bit_get(b->bits, i))
         return;
     bit_set(b->bits, i);
     b->n++;
-    if (b->since < r->group->jump)
-        b->since = r->group->jump;
+    if (b->since < r->group->resync_start)
+        b->since = r->group->resync_start;
     s->bad_blocks++;
 }
 
@@ -112,16 +112,16 @@ static int try_install(struct store *s, struct repair_wait *w)
     const struct bad_leaf *b = r ? bad_leaf(r, l) : NULL;
     if (!b || !bit_get(b->bits, i))
         return -ESTALE;
-    if (w->image_slot < b->since)
+    if (w->blocks_slot < b->since)
         return -ERANGE; /* ST3: an older block may not come back */
-    bool disowned = bit_get(b->disowned, i);
-    if (disowned && b->right_jump == g->jump && b->right_crc[i] != (w->buf ? w->crc : CRC32C_ZERO_BLOCK)) {
+    bool divergent = bit_get(b->divergent, i);
+    if (divergent && b->right_resync_start == g->resync_start && b->right_crc[i] != (w->buf ? w->crc : CRC32C_ZERO_BLOCK)) {
         MARK("repair: a peer has what the majority has not, either");
         return -EBADMSG;
     }
-    if (g->applied < w->image_slot)
+    if (g->applied < w->blocks_slot)
         return -EAGAIN;
-    uint64_t changed_at = disowned ? w->image_slot : 0; /* the own one says when something else was written here */
+    uint64_t changed_at = divergent ? w->blocks_slot : 0; /* the own one says when something else was written here */
     bad_cleared(s, r, l, i, 1);
     if (w->buf) {
         slabs_reserve_block(s, r, w->block);
@@ -142,12 +142,12 @@ static void finish(struct repair_wait *w, int err)
     free(w);
 }
 
-void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t image_slot, const uint8_t *data, uint32_t crc, void (*done)(void *user, int err),
+void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot, const uint8_t *data, uint32_t crc, void (*done)(void *user, int err),
                   void *user)
 {
     struct group *g = store_group(s, group);
     struct repair_wait *w = store_calloc(1, sizeof *w);
-    *w = (struct repair_wait){.group = g, .block = block, .image_slot = image_slot, .crc = crc, .done = done, .user = user};
+    *w = (struct repair_wait){.group = g, .block = block, .blocks_slot = blocks_slot, .crc = crc, .done = done, .user = user};
     int err = !g ? -ENOENT : s->dead ? -EIO : data && crc32c(data, BLOCK_SIZE) != crc ? -EBADMSG : 0;
     if (!err && data) {
         w->buf = buf_alloc(s->reactor->arena, BLOCK_SIZE);
@@ -159,7 +159,7 @@ void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t imag
     if (!err)
         err = try_install(s, w);
     if (err == -EAGAIN) {
-        MARK("repair: image waits until applied");
+        MARK("repair: block range waits until applied");
         g->n_repairs++;
         list_push_back(&s->repairs, &w->link);
         return;
@@ -175,7 +175,7 @@ void repairs_on_applied(struct store *s, struct group *g)
     list_init(&ready); /* done() may come with the next repair */
     list_for_each_safe(n, &s->repairs) {
         struct repair_wait *w = container_of(n, struct repair_wait, link);
-        if (w->group != g || g->applied < w->image_slot)
+        if (w->group != g || g->applied < w->blocks_slot)
             continue;
         list_remove(n);
         list_push_back(&ready, n);

@@ -9,7 +9,7 @@
  * would apply what was never chosen here.
  *  - until then no entry above the jump is handed over (asserted in store.c), for a log with a gap is none.
  *  - a second checkpoint follows the first, so that a newest root that rots leads back to one that has the jump, too.
- *  - a crash before the first root: the old position and log (cut above the jump, when it was emptied), needs copy. */
+ *  - a crash before the first root: the old position and log (cut above the jump, when it was emptied), needs resync. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -21,33 +21,33 @@
 void store_drain(struct store *s, uint64_t group, void (*fn)(void *user), void *user)
 {
     struct group *g = store_group(s, group);
-    assert(g && g->jumping == JUMP_NONE);
+    assert(g && g->resync_starting == RESYNC_START_NONE);
     g->held = true;
     g->drain_fn = fn;
     g->drain_user = user;
     store_schedule_kick(s);
 }
 
-void store_jump_cancel(struct store *s, uint64_t group)
+void store_resync_start_cancel(struct store *s, uint64_t group)
 {
     struct group *g = store_group(s, group);
-    assert(g && g->jumping == JUMP_NONE);
+    assert(g && g->resync_starting == RESYNC_START_NONE);
     g->held = false;
     g->drain_fn = NULL;
     if (s->dead)
         return;
     repairs_on_applied(s, g);
-    copies_on_applied(s, g);
+    resync_on_applied(s, g);
 }
 
-void jump_poll(struct store *s)
+void resync_start_poll(struct store *s)
 {
-    for (unsigned p = 0; p < GROUPS_MAX && s->cycle.state == CYCLE_IDLE && !s->dead && !s->closing; p++) {
+    for (unsigned p = 0; p < GROUPS_MAX && s->checkpoint.state == CHECKPOINT_IDLE && !s->dead && !s->closing; p++) {
         struct group *g = s->groups[p];
         if (!g || !g->drain_fn)
             continue;
         if (overlay_has_group(s, g)) {
-            s->cycle.again = true;
+            s->checkpoint.again = true;
             continue;
         }
         if (slabs_must_grow(s))
@@ -60,14 +60,14 @@ void jump_poll(struct store *s)
 
 /* ---- the jump ---- */
 
-static uint32_t marks_of(const struct group *g, const struct store_jump *j, const struct store_region *listed, const struct region *r)
+static uint32_t marks_of(const struct group *g, const struct store_resync_start *j, const struct store_region *listed, const struct region *r)
 {
     if (listed && listed->changed_at <= g->applied && !j->anew)
         return 0;
     return (listed ? listed->present : 0) | (r ? r->entry->present : 0);
 }
 
-static int check_listing(const struct store *s, const struct group *g, const struct store_jump *j)
+static int check_listing(const struct store *s, const struct group *g, const struct store_resync_start *j)
 {
     uint64_t more = 0;
     for (uint32_t i = 0; i < j->n; i++) {
@@ -78,16 +78,16 @@ static int check_listing(const struct store *s, const struct group *g, const str
         more += !r && marks_of(g, j, l, NULL) != 0;
     }
     bool fits = more == 0 || regions_fit(s, more);
-    MARK_IF(!fits, "jump: the region table is too small");
+    MARK_IF(!fits, "resync start: the region table is too small");
     return fits ? 0 : -ENOSPC;
 }
 
-int store_jump_check(const struct store *s, uint64_t group, const struct store_jump *j)
+int store_resync_start_check(const struct store *s, uint64_t group, const struct store_resync_start *j)
 {
     const struct group *g = store_group(s, group);
-    if (!g || !g->needs_copy || !g->held || g->jumping != JUMP_NONE || j->to.slot <= g->applied)
+    if (!g || !g->needs_resync || !g->held || g->resync_starting != RESYNC_START_NONE || j->to.slot <= g->applied)
         return -EINVAL;
-    if (s->dead || s->closing || s->cycle.state != CYCLE_IDLE || overlay_has_group(s, g) || slabs_must_grow(s))
+    if (s->dead || s->closing || s->checkpoint.state != CHECKPOINT_IDLE || overlay_has_group(s, g) || slabs_must_grow(s))
         return -EAGAIN;
     struct ballot e;
     if (j->keep_log && !(paxos_log_at(&g->log, j->to.slot, &e) && ballot_equal(&e, &j->to.e)))
@@ -95,7 +95,7 @@ int store_jump_check(const struct store *s, uint64_t group, const struct store_j
     return check_listing(s, g, j);
 }
 
-static bool is_listed(const struct store_jump *j, uint32_t region)
+static bool is_listed(const struct store_resync_start *j, uint32_t region)
 {
     uint32_t low = 0, high = j->n;
     while (low < high) {
@@ -109,7 +109,7 @@ static bool is_listed(const struct store_jump *j, uint32_t region)
 }
 
 /* What the donor changed since the own applied slot, and what it has not. */
-static void mark(struct store *s, struct group *g, const struct store_jump *j)
+static void mark(struct store *s, struct group *g, const struct store_resync_start *j)
 {
     for (uint32_t i = 0; i < j->n; i++) {
         const struct store_region *l = &j->listing[i];
@@ -119,7 +119,7 @@ static void mark(struct store *s, struct group *g, const struct store_jump *j)
             r = region_make(s, g, l->region);
         if (!r)
             continue;
-        unknown_mark(s, r, leaves);
+        stale_mark(s, r, leaves);
         region_touch(s, r, l->changed_at);
     }
     for (uint64_t i = 0; i < s->regions_used; i++) {
@@ -130,17 +130,17 @@ static void mark(struct store *s, struct group *g, const struct store_jump *j)
         for (unsigned l = 0; l < REGION_LEAVES; l++)
             if (bad_leaf(r, l)) {
                 r->bad[l]->since = j->to.slot;                              /* an image from before shows another state */
-                memset(r->bad[l]->given_up, 0, sizeof r->bad[l]->given_up); /* somebody may have it now */
+                memset(r->bad[l]->unrecoverable, 0, sizeof r->bad[l]->unrecoverable); /* somebody may have it now */
             }
         if (is_listed(j, r->entry->region))
             continue;
-        MARK_IF(r->entry->present, "jump: a region that the donor has not");
-        unknown_mark(s, r, marks_of(g, j, NULL, r));
+        MARK_IF(r->entry->present, "resync start: a region that the source has not");
+        stale_mark(s, r, marks_of(g, j, NULL, r));
         region_touch(s, r, j->to.slot);
     }
 }
 
-static void move_log(struct store *s, struct group *g, const struct store_jump *j)
+static void move_log(struct store *s, struct group *g, const struct store_resync_start *j)
 {
     uint64_t c = j->to.slot;
     g->applied = c;
@@ -148,12 +148,12 @@ static void move_log(struct store *s, struct group *g, const struct store_jump *
         memset(&g->history, 0, sizeof g->history);
     log_history_add(&g->history, &j->to);
     if (j->keep_log) {
-        MARK("jump: the log's tail stays");
+        MARK("resync start: the log's tail stays");
         log_raise_floor(g, c);
         if (g->uncommitted.n_voters && g->uncommitted.slot <= c)
             memset(&g->uncommitted, 0, sizeof g->uncommitted);
     } else {
-        MARK("jump: the log is emptied");
+        MARK("resync start: the log is emptied");
         wal_append_cut(s->wal, store_next_token(s), g->id, c + 1);
         log_cut(g, g->log.base.slot + 1);
         memset(&g->uncommitted, 0, sizeof g->uncommitted);
@@ -164,42 +164,42 @@ static void move_log(struct store *s, struct group *g, const struct store_jump *
     g->commit_logged = c;
 }
 
-void store_jump(struct store *s, uint64_t group, const struct store_jump *j, void (*fn)(void *user), void *user)
+void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j, void (*fn)(void *user), void *user)
 {
     struct group *g = store_group(s, group);
-    int err = store_jump_check(s, group, j);
+    int err = store_resync_start_check(s, group, j);
     assert(err == 0);
     mark(s, g, j);
     if (j->anew)
         g->since = 0; /* no donor calls anything unchanged then */
     else if (g->applied < g->since)
         g->since = g->applied;
-    g->jump = g->image_floor = j->to.slot;
+    g->resync_start = g->blocks_floor = j->to.slot;
     move_log(s, g, j);
-    g->jumping = JUMP_FIRST_ROOT;
-    g->jump_fn = fn;
-    g->jump_user = user;
+    g->resync_starting = RESYNC_START_FIRST_ROOT;
+    g->resync_start_fn = fn;
+    g->resync_start_user = user;
     g->drain_fn = NULL;
     store_touch(s);
-    cycle_start(s);
-    copy_cancel_completion(g);
+    checkpoint_start(s);
+    resync_cancel_completion(g);
     repairs_drop(s, g);
-    copies_drop(s, g);
+    resync_drop_all(s, g);
 }
 
-void jump_on_root(struct store *s, struct group *g)
+void resync_start_on_root(struct store *s, struct group *g)
 {
-    if (g->jumping == JUMP_NONE)
+    if (g->resync_starting == RESYNC_START_NONE)
         return;
-    if (g->jumping == JUMP_FIRST_ROOT) {
-        g->jumping = JUMP_SECOND_ROOT;
-        s->cycle.again = true;
+    if (g->resync_starting == RESYNC_START_FIRST_ROOT) {
+        g->resync_starting = RESYNC_START_SECOND_ROOT;
+        s->checkpoint.again = true;
         return;
     }
-    MARK("jump: durable in both roots");
-    g->jumping = JUMP_NONE;
+    MARK("resync start: durable in both roots");
+    g->resync_starting = RESYNC_START_NONE;
     g->held = false;
     repairs_on_applied(s, g); /* of damage found meanwhile */
-    if (g->jump_fn)
-        g->jump_fn(g->jump_user);
+    if (g->resync_start_fn)
+        g->resync_start_fn(g->resync_start_user);
 }

@@ -80,7 +80,7 @@ static void answer(struct asking *a)
     const struct region *r = a->region;
     uint32_t here = leaves_here(r);
     c->applied = r->group->applied;
-    if (r->group->needs_copy)
+    if (r->group->needs_resync)
         c->err = -EAGAIN;
     for (unsigned l = 0; l < REGION_LEAVES; l++) {
         struct cached_leaf *have = a->leaf[l].wanted ? a->leaf[l].wait.leaf : NULL;
@@ -110,7 +110,7 @@ void store_chunks_changed(struct store *s, struct store_chunks *c)
 {
     struct group *g = store_group(s, c->group);
     struct region *r = g ? region_find(s, g, c->region) : NULL;
-    c->err = !g ? -ENOENT : s->dead ? -EIO : g->needs_copy ? -EAGAIN : 0;
+    c->err = !g ? -ENOENT : s->dead ? -EIO : g->needs_resync ? -EAGAIN : 0;
     c->applied = g ? g->applied : 0;
     c->unchanged = 0;
     memset(c->changed_at, 0, sizeof c->changed_at);
@@ -122,7 +122,7 @@ void store_chunks_changed(struct store *s, struct store_chunks *c)
     *a = (struct asking){.store = s, .c = c, .region = r};
     /* A region that nobody touched since needs no leaf to be read for that to be known. */
     bool quiet = r->entry->changed_at <= c->since;
-    MARK_IF(quiet, "donor: verdicts without a leaf");
+    MARK_IF(quiet, "source: deltas without a leaf");
     for (unsigned l = 0; l < REGION_LEAVES && !quiet; l++) {
         if (!leaf_present(r, l) && !r->cached[l])
             continue;

@@ -92,7 +92,7 @@ static void collect(struct store *s, struct store_scrub *c, struct region *r, un
         const struct opage *page;
         enum overlay_state st = overlay_find(s, r, c->leaf_block + i, &page);
         bool lost = st == OVERLAY_LOST || (st == OVERLAY_NONE && bit_get(p->lost, i));
-        if (!lost && (st != OVERLAY_NONE || !(bit_get(p->bad, i) || block_disowned(r, l, i))))
+        if (!lost && (st != OVERLAY_NONE || !(bit_get(p->bad, i) || block_divergent(r, l, i))))
             continue;
         bit_set(c->found, i);
         any = true;
@@ -153,7 +153,7 @@ static void on_leaf_read(struct io_op *op)
     struct leaf_check *k = container_of(op, struct leaf_check, op);
     struct store *s = k->store;
     const struct meta_header *h = (const void *)k->buf->data;
-    uint64_t newest = s->root->checkpoint + (s->cycle.state != CYCLE_IDLE);
+    uint64_t newest = s->root->checkpoint + (s->checkpoint.state != CHECKPOINT_IDLE);
     bool ok = op->result >= 0 && h->crc == k->crc && page_ok(h, META_LEAF, k->region->entry->group, leaf_number(k->region, k->leaf), newest);
     if (!ok && !k->again && is_in_force(k)) {
         k->again = true; /* a transient error is no damage */
@@ -236,14 +236,14 @@ void store_scrub_next(struct store *s, struct store_scrub *c)
     memset(c->found, 0, sizeof c->found);
     memset(c->lost, 0, sizeof c->lost);
     struct region *r = g ? region_find(s, g, c->block / REGION_BLOCKS) : NULL;
-    if (!r || s->dead || g->needs_copy) {
+    if (!r || s->dead || g->needs_resync) {
         step_over(c, !g || !r ? -ENOENT : s->dead ? -EIO : -EAGAIN);
         return;
     }
     uint64_t end = ((uint64_t)r->entry->region + 1) * REGION_BLOCKS;
     while (c->block < end) {
         unsigned l = c->block % REGION_BLOCKS / LEAF_BLOCKS;
-        if (!c->leaf_seen && leaf_present(r, l) && !leaf_unknown(r, l)) {
+        if (!c->leaf_seen && leaf_present(r, l) && !leaf_stale(r, l)) {
             check_leaf(s, c, r, l);
             return;
         }
@@ -279,7 +279,7 @@ static void meta_over(struct store_scrub_meta *m, int err)
     m->fn(m);
 }
 
-static void on_superblock_checked(struct keeper_request *q)
+static void on_superblock_checked(struct superblock_writer_request *q)
 {
     struct store *s = container_of(q, struct store, check);
     struct store_scrub_meta *m = s->superblock_check;
@@ -294,16 +294,16 @@ static void check_superblock(struct store *s, struct store_scrub_meta *m)
 {
     m->read_bytes = SUPERBLOCK_BYTES;
     s->superblock_check = m;
-    s->check.wish = KEEPER_CHECK;
+    s->check.op = SUPERBLOCK_WRITER_CHECK;
     s->check.fn = on_superblock_checked;
-    keeper_ask(s->keeper, s->reactor, &s->check);
+    superblock_writer_submit(s->superblock_writer, s->reactor, &s->check);
 }
 
 static void judge_page(struct store *s, struct meta_check *k)
 {
     const struct meta_header *h = (const void *)k->buf->data;
     uint32_t page = k->m->page - 2;
-    if (s->cycle.state != CYCLE_IDLE || s->root->checkpoint != k->checkpoint || s->dead)
+    if (s->checkpoint.state != CHECKPOINT_IDLE || s->root->checkpoint != k->checkpoint || s->dead)
         return; /* just written anew, or about to be */
     bool root = k->m->page == 1;
     enum meta_kind kind = page < GROUPS_MAX ? META_GROUP : page < s->root->regions_page0 ? META_BITMAP : META_REGIONS;
@@ -349,7 +349,7 @@ void store_scrub_meta_next(struct store *s, struct store_scrub_meta *m)
         meta_over(m, -ENOENT);
         return;
     }
-    bool not_now = m->page == 0 ? s->growing || s->keeper != &s->own_keeper /* the first shard's business */ : s->cycle.state != CYCLE_IDLE;
+    bool not_now = m->page == 0 ? s->growing || s->superblock_writer != &s->own_superblock_writer /* the first shard's business */ : s->checkpoint.state != CHECKPOINT_IDLE;
     if (not_now) {
         m->page++;
         meta_over(m, 0);

@@ -74,8 +74,8 @@ static bool record_is_sane(const struct wal_record *r)
     case WAL_CUT:
     case WAL_COMMIT:
         return n == sizeof(struct wal_slot);
-    case WAL_NEEDS_COPY:
-        return n == sizeof(struct wal_needs_copy);
+    case WAL_NEEDS_RESYNC:
+        return n == sizeof(struct wal_needs_resync);
     case WAL_GROUP:
         return n == sizeof(struct wal_group);
     default:
@@ -171,7 +171,7 @@ bool wal_front_note(struct wal_front *f, const struct wal_record *r)
     uint32_t space = WAL_FRONT_MAX_BYTES - wal_front_bytes(f);
     if (wal_record_is_entry(r))
         return front_note_entry(f, r, space);
-    if (r->type == WAL_GROUP || r->type == WAL_NEEDS_COPY) {
+    if (r->type == WAL_GROUP || r->type == WAL_NEEDS_RESYNC) {
         if (wal_record_bytes(r) > space)
             return false;
         front_echo(f, r);

@@ -70,7 +70,7 @@ struct wal_recovery {
     struct {
         uint64_t seq, incarnation, start_lsn;
         uint32_t crc; /* of batch seq */
-    } vouched;        /* by the root */
+    } confirmed;        /* by the root */
     bool covered;     /* what is being told: the root vouches for its batch */
     uint32_t flush_next;
     bool refers; /* some batch does: the slabs must be flushed, as what is read of them may not be durable */
@@ -82,7 +82,7 @@ struct wal_recovery {
     uint32_t n_sightings, cap_sightings;
     uint64_t proven_seq;
     uint64_t max_incarnation;
-    bool saw_vouched;     /* the header of the last batch that the root vouches for is there, perhaps damaged */
+    bool saw_confirmed;     /* the header of the last batch that the root vouches for is there, perhaps damaged */
     bool saw_header;      /* a page beyond the first of the ring looks like a header for its place, whatever its salt */
     uint64_t blank_bytes; /* length of the run of zeroes that ends at survey_lsn */
     uint64_t blank_lsn;   /* start of the first run of BLANK_RUN_BATCHES; UINT64_MAX: none */
@@ -197,9 +197,9 @@ static enum wal_check window_check(const struct wal_recovery *r, uint64_t lsn, c
 /* ---- telling ---- */
 
 /* Does the root say that the batch was durable? Numbers may have been given out again since, by a later incarnation. */
-static bool root_vouches(const struct wal_recovery *r, uint64_t seq, uint64_t incarnation)
+static bool root_confirms(const struct wal_recovery *r, uint64_t seq, uint64_t incarnation)
 {
-    return seq <= r->vouched.seq && incarnation <= r->vouched.incarnation;
+    return seq <= r->confirmed.seq && incarnation <= r->confirmed.incarnation;
 }
 
 bool wal_replay_is_covered(const struct wal *w)
@@ -270,8 +270,8 @@ static void tell_record(struct wal_recovery *r, const struct wal_record *rec)
     case WAL_COMMIT:
         to->on_commit(to->user, s->group, s->slot);
         break;
-    case WAL_NEEDS_COPY:
-        to->on_needs_copy(to->user, (const void *)wal_record_body(rec));
+    case WAL_NEEDS_RESYNC:
+        to->on_needs_resync(to->user, (const void *)wal_record_body(rec));
         break;
     case WAL_GROUP:
         to->on_group(to->user, (const void *)wal_record_body(rec));
@@ -462,7 +462,7 @@ static bool tell_gap(struct wal_recovery *r, const struct wal_batch *b)
     struct wal *w = r->w;
     r->gap = false;
     /* Its incarnation is that of the batch before it: another one would have begun with it, and a START has no records. */
-    r->covered = root_vouches(r, r->next.seq - 1, r->incarnation);
+    r->covered = root_confirms(r, r->next.seq - 1, r->incarnation);
     if (b->flags & WAL_AFTER_PAD) { /* what rotted was a PAD: nothing lost, nothing to be named */
         MARK("recovery: a PAD was rotten");
         wal_front_clear(w->front);
@@ -483,7 +483,7 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
     struct wal *w = r->w;
     struct wal_cursor c;
     const struct wal_record *rec;
-    r->covered = root_vouches(r, b->seq, b->incarnation);
+    r->covered = root_confirms(r, b->seq, b->incarnation);
     wal_front_clear(w->open_front);
     wal_cursor_init(&c, b);
     while ((rec = wal_cursor_next(&c))) {
@@ -652,22 +652,22 @@ static bool is_followed(const struct wal_recovery *r)
 }
 
 /* One bad sector in the last batch that the root vouches for. The page at r->next must be in the window. */
-static bool last_vouched_is_unreadable(const struct wal_recovery *r)
+static bool last_confirmed_is_unreadable(const struct wal_recovery *r)
 {
     size_t len;
     const uint8_t *page = window_at(r, r->next.lsn, &len);
-    return r->next.seq == r->vouched.seq && salvage_is_filler(page) && (len == BLOCK_SIZE || !salvage_is_filler(page + BLOCK_SIZE));
+    return r->next.seq == r->confirmed.seq && salvage_is_filler(page) && (len == BLOCK_SIZE || !salvage_is_filler(page + BLOCK_SIZE));
 }
 
 /* The log seems to end at r->next. Refuses, and returns true, if no crash can have left it like that. */
-static bool refuse_lost_end(struct wal_recovery *r, bool vouched)
+static bool refuse_lost_end(struct wal_recovery *r, bool confirmed)
 {
-    if (vouched && !r->saw_vouched && !last_vouched_is_unreadable(r)) {
+    if (confirmed && !r->saw_confirmed && !last_confirmed_is_unreadable(r)) {
         MARK("recovery: refused, batches of the checkpoint are missing");
         refuse(r, -EBADMSG,
                "batches %" PRIu64 " to %" PRIu64
                " were durable at the last checkpoint and are missing: the file was zeroed, or replaced by an older or foreign one",
-               r->next.seq, r->vouched.seq);
+               r->next.seq, r->confirmed.seq);
         return true;
     }
     if (r->next.lsn == 0 && r->saw_header) { /* nothing else is written before the first START is durable */
@@ -705,8 +705,8 @@ static void walk(struct wal_recovery *r)
         }
         bool good = ok && (b->flags & WAL_PAD || batch_payload_is_good(b));
         uint64_t incarnation = ok ? b->incarnation : r->linked ? r->incarnation : 0;
-        bool vouched = r->next.seq <= r->proven_seq || root_vouches(r, r->next.seq, incarnation);
-        bool refers = good && !(b->flags & WAL_PAD) && !vouched && batch_refers(b);
+        bool confirmed = r->next.seq <= r->proven_seq || root_confirms(r, r->next.seq, incarnation);
+        bool refers = good && !(b->flags & WAL_PAD) && !confirmed && batch_refers(b);
         if ((!good || refers) && !r->surveyed) {
             survey_begin(r);
             return;
@@ -717,10 +717,10 @@ static void walk(struct wal_recovery *r)
         }
         good = good && (!refers || r->refs.good);
         bool in_checkpoint = !ok && r->next.seq > r->proven_seq && !is_followed(r);
-        if (!good && (!vouched || in_checkpoint)) { /* a torn tail */
-            if (refuse_lost_end(r, root_vouches(r, r->next.seq, incarnation)))
+        if (!good && (!confirmed || in_checkpoint)) { /* a torn tail */
+            if (refuse_lost_end(r, root_confirms(r, r->next.seq, incarnation)))
                 return;
-            MARK_IF(vouched, "recovery: the log ends before what the root vouches for");
+            MARK_IF(confirmed, "recovery: the log ends before what the root confirms");
             MARK("recovery: torn tail cut");
             MARK_IF(r->gap, "recovery: torn tail behind an unreadable batch");
             MARK_IF(ok, "recovery: torn batch with whole descriptors");
@@ -780,7 +780,7 @@ static void survey_end(struct wal_recovery *r)
             higher_start = s[i + 1].start_lsn;
         }
         s[i].stale = (higher > s[i].incarnation && higher_start <= s[i].lsn) || (r->linked && s[i].incarnation < r->incarnation) ||
-                     (r->vouched.incarnation > s[i].incarnation && r->vouched.start_lsn <= s[i].lsn);
+                     (r->confirmed.incarnation > s[i].incarnation && r->confirmed.start_lsn <= s[i].lsn);
         if (!s[i].stale && s[i].durable_seq > r->proven_seq)
             r->proven_seq = s[i].durable_seq;
         MARK_IF(s[i].stale, "recovery: batch of a cut incarnation");
@@ -795,8 +795,8 @@ static void survey_end(struct wal_recovery *r)
 static void survey_page(struct wal_recovery *r, const uint8_t *page)
 {
     const struct wal_batch *b = (const void *)page;
-    if (b->crc == r->vouched.crc && (b->magic == WAL_MAGIC || (b->lsn == r->survey_lsn && b->seq == r->vouched.seq)))
-        r->saw_vouched = true;
+    if (b->crc == r->confirmed.crc && (b->magic == WAL_MAGIC || (b->lsn == r->survey_lsn && b->seq == r->confirmed.seq)))
+        r->saw_confirmed = true;
     r->saw_header |= r->survey_lsn > 0 && b->magic == WAL_MAGIC && b->lsn % r->w->wal_bytes == r->survey_lsn;
     bool written_before = r->survey_lsn >= r->w->wal_bytes; /* format fills the ring with zeroes */
     bool blank = written_before && page[0] == 0 && memcmp(page, page + 1, BLOCK_SIZE - 1) == 0;
@@ -850,11 +850,11 @@ void wal_recover(struct wal *w, const struct root *root, const struct wal_replay
     w->state = WAL_RECOVERING;
     w->recovery = r;
     w->redo_lsn = r->root_redo_lsn = root->redo_lsn;
-    r->vouched.seq = root->durable_seq;
-    r->vouched.crc = root->durable_crc;
+    r->confirmed.seq = root->durable_seq;
+    r->confirmed.crc = root->durable_crc;
     r->blank_lsn = UINT64_MAX;
-    r->vouched.incarnation = root->incarnation;
-    r->vouched.start_lsn = root->start_lsn;
+    r->confirmed.incarnation = root->incarnation;
+    r->confirmed.start_lsn = root->start_lsn;
     r->max_incarnation = root->incarnation;
     w->tail = (struct wal_position){.lsn = root->tail_lsn, .seq = root->tail_seq, .prev_lsn = root->tail_prev_lsn, .prev_crc = root->tail_prev_crc};
     assert(w->tail.lsn % BLOCK_SIZE == 0 && w->tail.seq > 0);

@@ -16,7 +16,7 @@
 #include "base/util/mark.h"
 #include "replica/store/wal/wal_internal.h"
 
-static void wal_turn(struct turn_hook *h);
+static void wal_iteration(struct iteration_hook *h);
 
 struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16], const struct wal_callbacks *cb)
 {
@@ -44,7 +44,7 @@ struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16], 
     list_init(&w->spare);
     list_init(&w->reads);
     w->small_in_flight = WAL_IN_FLIGHT_MAX;
-    w->hook.fn = wal_turn;
+    w->hook.fn = wal_iteration;
     reactor_add_hook(r, &w->hook);
     return w;
 }
@@ -114,7 +114,7 @@ void wal_free(struct wal *w)
 {
     if (!w)
         return;
-    for (struct turn_hook **p = &w->reactor->hooks; *p; p = &(*p)->next)
+    for (struct iteration_hook **p = &w->reactor->hooks; *p; p = &(*p)->next)
         if (*p == &w->hook) {
             *p = w->hook.next;
             break;
@@ -295,7 +295,7 @@ void wal_kick(struct wal *w)
     }
 }
 
-static void wal_turn(struct turn_hook *h)
+static void wal_iteration(struct iteration_hook *h)
 {
     wal_kick(container_of(h, struct wal, hook));
 }
@@ -335,7 +335,7 @@ static void write_done(struct io_op *op)
     count_durable(w);
 }
 
-struct wal_write *wal_hold(struct wal *w)
+struct wal_write *wal_barrier(struct wal *w)
 {
     assert(w->open || w->state == WAL_DEAD);
     if (w->open)
@@ -448,7 +448,7 @@ static void open_take_token(struct wal *w, uint64_t token)
     w->open->has_token = true;
 }
 
-void wal_vouch(struct wal *w, uint64_t token)
+void wal_confirm(struct wal *w, uint64_t token)
 {
     if (w->state == WAL_DEAD)
         return;
@@ -550,9 +550,9 @@ void wal_append_commit(struct wal *w, uint64_t token, uint64_t group, uint64_t s
     append_slot(w, token, WAL_COMMIT, group, slot);
 }
 
-void wal_append_needs_copy(struct wal *w, uint64_t token, uint64_t group, uint64_t slot, bool on)
+void wal_append_needs_resync(struct wal *w, uint64_t token, uint64_t group, uint64_t slot, bool on)
 {
-    append_small(w, token, WAL_NEEDS_COPY, &(struct wal_needs_copy){group, slot, on}, sizeof(struct wal_needs_copy));
+    append_small(w, token, WAL_NEEDS_RESYNC, &(struct wal_needs_resync){group, slot, on}, sizeof(struct wal_needs_resync));
 }
 
 void wal_append_group(struct wal *w, uint64_t token, const struct wal_group *g)

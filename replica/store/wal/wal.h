@@ -7,7 +7,7 @@
  *  - bytes [tail_lsn, head_lsn) of the ring are never overwritten; [redo_lsn, head_lsn) is what recovery needs.
  *  - a batch never wraps; per group it holds one contiguous append range of one ballot, and a CUT only before it.
  *  - payload is written from the entries' own buffers: no copy.
- *  - a batch that is held (wal_hold) counts as durable only when it was released as well.
+ *  - a batch that is held (wal_barrier) counts as durable only when it was released as well.
  */
 #ifndef QBD_REPLICA_STORE_WAL_WAL_H
 #define QBD_REPLICA_STORE_WAL_WAL_H
@@ -45,7 +45,7 @@ struct wal_replay {
      * A slot that is held already under the same e (after that cut) keeps what it holds: the rotten record was a refill or a copy. */
     void (*on_lost)(void *user, uint64_t group, uint64_t cut, uint64_t first, uint64_t last, const struct ballot *e);
     void (*on_commit)(void *user, uint64_t group, uint64_t slot);
-    void (*on_needs_copy)(void *user, const struct wal_needs_copy *n);
+    void (*on_needs_resync)(void *user, const struct wal_needs_resync *n);
     /* Where a slab stands. False: there is none of that number. */
     bool (*slab_place)(void *user, uint32_t slab, struct dev **ret_dev, uint64_t *ret_off);
     /* The i-th of the devices that slabs are on; NULL: no more. */
@@ -89,15 +89,15 @@ void wal_append_entry(struct wal *w, uint64_t token, struct entry *e, bool refil
 void wal_append_ref(struct wal *w, uint64_t token, struct entry *e, const uint32_t *slab, bool refill, bool compact);
 /* The batch of the record that was appended last counts as durable only after wal_release(), once for each hold. */
 struct wal_write;
-MUST_USE struct wal_write *wal_hold(struct wal *w);
+MUST_USE struct wal_write *wal_barrier(struct wal *w);
 void wal_release(struct wal *w, struct wal_write *b);
 void wal_append_promise(struct wal *w, uint64_t token, uint64_t group, const struct ballot *b, uint64_t max_lease_ns);
 void wal_append_cut(struct wal *w, uint64_t token, uint64_t group, uint64_t slot);
 void wal_append_commit(struct wal *w, uint64_t token, uint64_t group, uint64_t slot);
-void wal_append_needs_copy(struct wal *w, uint64_t token, uint64_t group, uint64_t slot, bool on);
+void wal_append_needs_resync(struct wal *w, uint64_t token, uint64_t group, uint64_t slot, bool on);
 void wal_append_group(struct wal *w, uint64_t token, const struct wal_group *g);
 /* No record: a batch is closed after this call, whose header vouches for all that is durable by now. */
-void wal_vouch(struct wal *w, uint64_t token);
+void wal_confirm(struct wal *w, uint64_t token);
 
 /* Bytes that can still be appended before the tail must move (records in the open batch are counted). An entry takes at most its payload and
  * WAL_ENTRY_OVERHEAD. What wal_room leaves out (wal_reserve: max(4 MiB, 1/16 of the ring), at most 1/4) is for refills, copies and all other records:

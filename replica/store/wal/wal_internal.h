@@ -179,7 +179,7 @@ struct wal {
     struct reactor *reactor;
     struct dev *dev;
     struct wal_callbacks cb;
-    struct turn_hook hook;
+    struct iteration_hook hook;
     enum wal_state state;
     uint8_t salt[16];
     uint64_t wal_bytes;

@@ -40,14 +40,14 @@ static uint64_t live_max(const struct store *s)
 }
 
 /* So much of the log is one cycle's. It is written back while as much again comes, and both must fit beside what is kept with room to spare. */
-static uint64_t cycle_bytes(const struct store *s)
+static uint64_t checkpoint_bytes(const struct store *s)
 {
     return s->wal_dev->size_bytes / 8;
 }
 
 bool store_dirty(const struct store *s)
 {
-    return s->mutations != s->cycle.mutations || !overlay_is_empty(s, s->gen);
+    return s->mutations != s->checkpoint.mutations || !overlay_is_empty(s, s->gen);
 }
 
 /* ---- what waits for its commit ---- */
@@ -106,33 +106,33 @@ bool tails_are_long(const struct store *s)
 static bool is_full_of_gaps(const struct store *s)
 {
     uint64_t ring = s->wal_dev->size_bytes, used = wal_head_lsn(s->wal) - s->root->redo_lsn;
-    if (wal_room(s->wal) >= ring / 8 || used <= ring / 4 || (s->cycle.futile && !store_dirty(s)))
+    if (wal_room(s->wal) >= ring / 8 || used <= ring / 4 || (s->checkpoint.futile && !store_dirty(s)))
         return false;
     return used - ring / 4 > bytes_before(s, UINT64_MAX) && first_unwritten(s) == UINT64_MAX;
 }
 
 /* Is it time? Each reason asks for something new since the last cycle, too: what one cycle could not help, the next
  * won't. */
-bool cycle_wanted(const struct store *s, bool groups)
+bool checkpoint_wanted(const struct store *s, bool groups)
 {
-    const struct cycle *c = &s->cycle;
-    if (!s->ready || s->dead || c->state != CYCLE_IDLE)
+    const struct checkpoint *c = &s->checkpoint;
+    if (!s->ready || s->dead || c->state != CHECKPOINT_IDLE)
         return false;
     uint64_t head = wal_head_lsn(s->wal);
     uint64_t live = head - s->root->redo_lsn;
-    if (live > cycle_bytes(s) && head - c->started_head > (live > live_max(s) ? cycle_bytes(s) / 4 : cycle_bytes(s))) {
+    if (live > checkpoint_bytes(s) && head - c->started_head > (live > live_max(s) ? checkpoint_bytes(s) / 4 : checkpoint_bytes(s))) {
         MARK("checkpoint: wanted by the WAL");
         return true;
     }
-    if (s->clean_bytes[s->gen] > s->options.overlay_bytes / COPY_CLEAN_CYCLE) {
-        MARK("checkpoint: wanted by a copy");
+    if (s->clean_bytes[s->gen] > s->options.overlay_bytes / RESYNC_CLEAN_CHECKPOINT) {
+        MARK("checkpoint: wanted by a resync");
         return true;
     }
     if (s->overlay_bytes[s->gen] > s->options.overlay_bytes / 2) {
         MARK("checkpoint: wanted by the overlay");
         return true;
     }
-    if (large_wants_cycle(s)) {
+    if (large_wants_checkpoint(s)) {
         MARK("checkpoint: wanted by large writes");
         return true;
     }
@@ -222,7 +222,7 @@ static uint64_t copies_max(const struct store *s)
  * first, so that the redo position goes on. */
 static void copy_forward(struct store *s)
 {
-    uint64_t cut = s->cycle.cut.lsn;
+    uint64_t cut = s->checkpoint.cut.lsn;
     if (cut < live_max(s))
         return;
     uint64_t limit = cut - live_max(s), unwritten = first_unwritten(s); /* nothing is gained by copying what stands behind that */
@@ -249,11 +249,11 @@ static struct wal_position batch_of(struct store *s, uint64_t lsn)
 
 /* ST2, ST1: from here on recovery needs the WAL. An entry that waits for its commit may stand before the position in force: it was copied forward, its
  * copy has rotted since, and recovery, which begins at the tail, has found it in its old place. That place must stay until it is copied again or
- * applied (hold_lsn); the redo position does not go back for it. */
+ * applied (barrier_lsn); the redo position does not go back for it. */
 static struct wal_position redo_position(struct store *s)
 {
-    uint64_t low = s->cycle.cut.lsn;
-    s->cycle.hold_lsn = UINT64_MAX;
+    uint64_t low = s->checkpoint.cut.lsn;
+    s->checkpoint.barrier_lsn = UINT64_MAX;
     for (unsigned p = 0; p < GROUPS_MAX; p++) {
         struct group *g = s->groups[p];
         for (uint64_t slot = g ? g->applied + 1 : 1; g && slot <= g->last; slot++) {
@@ -262,13 +262,13 @@ static struct wal_position redo_position(struct store *s)
                 continue;
             if (i->place.desc_lsn >= s->root->redo_lsn)
                 low = i->place.desc_lsn < low ? i->place.desc_lsn : low;
-            else if (i->place.desc_lsn < s->cycle.hold_lsn)
-                s->cycle.hold_lsn = i->place.desc_lsn;
+            else if (i->place.desc_lsn < s->checkpoint.barrier_lsn)
+                s->checkpoint.barrier_lsn = i->place.desc_lsn;
         }
     }
-    MARK_IF(s->cycle.hold_lsn < low, "checkpoint: an entry before the redo position holds the tail");
-    MARK_IF(low < s->cycle.cut.lsn, "checkpoint: redo before the cut");
-    return low == s->cycle.cut.lsn ? s->cycle.cut : batch_of(s, low);
+    MARK_IF(s->checkpoint.barrier_lsn < low, "checkpoint: an entry before the redo position holds the tail");
+    MARK_IF(low < s->checkpoint.cut.lsn, "checkpoint: redo before the cut");
+    return low == s->checkpoint.cut.lsn ? s->checkpoint.cut : batch_of(s, low);
 }
 
 static void name_tail(struct group *g, struct group_page *p)
@@ -284,7 +284,7 @@ static void name_tail(struct group *g, struct group_page *p)
     }
 }
 
-static void take_image(struct group *g)
+static void take_blocks(struct group *g)
 {
     struct group_page *p = g->image;
     memset(p, 0, sizeof *p);
@@ -304,31 +304,31 @@ static void take_image(struct group *g)
     p->retired = g->retired;
     p->history = g->history;
     p->divergence = g->divergence;
-    p->needs_copy = g->needs_copy;
+    p->needs_resync = g->needs_resync;
     p->since = g->since;
-    p->jump = g->jump;
-    p->scrub_next = g->n_disowned > 0 ? 0 : g->scrub.next;
+    p->resync_start = g->resync_start;
+    p->scrub_next = g->n_divergent > 0 ? 0 : g->scrub.next;
     p->scrub_passes = g->scrub.passes;
     p->scrub_done_at = g->scrub.done_at;
-    if (g->completing == COMPLETE_WANTED && g->jumping == JUMP_NONE) {
-        assert(g->needs_copy && g->n_unknown == 0);
-        g->completing = COMPLETE_IN_IMAGE;
-        p->needs_copy = 0;
+    if (g->completing == COMPLETE_WANTED && g->resync_starting == RESYNC_START_NONE) {
+        assert(g->needs_resync && g->n_stale == 0);
+        g->completing = COMPLETE_IN_BLOCKS;
+        p->needs_resync = 0;
         p->since = GROUP_SINCE_NONE;
     }
     name_tail(g, p);
 }
 
-void cycle_start(struct store *s)
+void checkpoint_start(struct store *s)
 {
-    struct cycle *c = &s->cycle;
-    assert(c->state == CYCLE_IDLE && s->ready && overlay_is_empty(s, s->gen ^ 1u));
+    struct checkpoint *c = &s->checkpoint;
+    assert(c->state == CHECKPOINT_IDLE && s->ready && overlay_is_empty(s, s->gen ^ 1u));
     c->again = false;
-    c->state = CYCLE_COMMIT;
+    c->state = CHECKPOINT_COMMIT;
     c->mutations = s->mutations;
     c->refs_applied = s->refs_applied;
     for (unsigned p = 0; p < GROUPS_MAX; p++)
-        if (s->groups[p] && store_committed(s->groups[p]) > 0 && s->groups[p]->jumping == JUMP_NONE)
+        if (s->groups[p] && store_committed(s->groups[p]) > 0 && s->groups[p]->resync_starting == RESYNC_START_NONE)
             wal_append_commit(s->wal, store_next_token(s), s->groups[p]->id, store_committed(s->groups[p]));
     c->cut = wal_cut_position(s->wal);
     tails_count(s);
@@ -337,11 +337,11 @@ void cycle_start(struct store *s)
     c->redo = redo_position(s);
     c->futile = c->redo.lsn <= s->root->redo_lsn && c->started_head == c->cut.lsn;
     c->token = s->token;
-    c->vouch = s->unvouched;
-    s->unvouched = false;
+    c->confirm = s->unconfirmed;
+    s->unconfirmed = false;
     for (unsigned p = 0; p < GROUPS_MAX; p++)
         if (s->groups[p])
-            take_image(s->groups[p]);
+            take_blocks(s->groups[p]);
     if (!c->root)
         c->root = aligned_alloc(BLOCK_SIZE, sizeof *c->root);
     if (!c->root)
@@ -353,8 +353,8 @@ void cycle_start(struct store *s)
     s->trimmed = false;
     large_release_dropped(s, s->gen ^ 1u);
     write_back_begin(s);
-    write_pace_begin(s, cycle_bytes(s));
-    cycle_advance(s);
+    write_pace_begin(s, checkpoint_bytes(s));
+    checkpoint_advance(s);
 }
 
 /* ---- flush, meta, root ---- */
@@ -363,10 +363,10 @@ static void step_done(struct io_op *op, const char *what)
 {
     struct write_op *w = container_of(op, struct write_op, op);
     struct store *s = w->store;
-    cycle_op_over(w);
+    checkpoint_op_over(w);
     if (op->result < 0)
         store_fatal(s, (int)op->result, what);
-    cycle_advance(s);
+    checkpoint_advance(s);
 }
 
 static void on_flushed(struct io_op *op)
@@ -379,39 +379,39 @@ static void on_meta(struct io_op *op)
     step_done(op, "the checkpoint can't be written");
 }
 
-struct write_op *cycle_op(struct store *s, unsigned depth, void (*fn)(struct io_op *op))
+struct write_op *checkpoint_op(struct store *s, unsigned depth, void (*fn)(struct io_op *op))
 {
     for (unsigned i = 0; i < depth; i++) {
-        struct write_op *w = &s->cycle.op[i];
+        struct write_op *w = &s->checkpoint.op[i];
         if (w->busy)
             continue;
         w->busy = true;
         w->store = s;
         w->op.fn = fn;
         w->buf = NULL;
-        s->cycle.in_flight++;
+        s->checkpoint.in_flight++;
         return w;
     }
     return NULL;
 }
 
-void cycle_op_over(struct write_op *w)
+void checkpoint_op_over(struct write_op *w)
 {
     w->busy = false;
     buf_unref(w->buf);
     w->buf = NULL;
-    w->store->cycle.in_flight--;
+    w->store->checkpoint.in_flight--;
 }
 
 /* Each of these: true when the state is over. */
 static bool flush_extents(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     for (; c->next_extent < s->sb.n_extents; c->next_extent++) {
         struct extent *x = &s->extents[c->next_extent];
         if (!x->dirty)
             continue;
-        struct write_op *w = cycle_op(s, META_IN_FLIGHT, on_flushed);
+        struct write_op *w = checkpoint_op(s, META_IN_FLIGHT, on_flushed);
         if (!w)
             return false;
         x->dirty = false;
@@ -426,7 +426,7 @@ static uint64_t floor_after(struct store *s, struct group *g)
     uint64_t applied = g->image->applied.slot, floor = g->log.base.slot;
     for (uint64_t slot = floor + 1; slot <= applied; slot++) {
         const struct slot_info *i = log_slot(g, slot);
-        if (i->state != SLOT_VALUE || i->place.desc_lsn < s->cycle.tail.lsn || (i->ref && i->ref->gone))
+        if (i->state != SLOT_VALUE || i->place.desc_lsn < s->checkpoint.tail.lsn || (i->ref && i->ref->gone))
             floor = slot;
     }
     /* Values in slabs are kept as long as values in the WAL are: so many bytes of them. */
@@ -452,7 +452,7 @@ static uint64_t floor_after(struct store *s, struct group *g)
 
 static void fix_positions(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     /* The log for peers gives way when what is needed itself takes more than a quarter of the ring: appends come first. */
     uint64_t ring = s->wal_dev->size_bytes, live = wal_head_lsn(s->wal) - c->redo.lsn, keep = store_wal_keep(s);
     uint64_t spare = live < ring / 4 * 3 ? ring / 4 * 3 - live : 0;
@@ -461,7 +461,7 @@ static void fix_positions(struct store *s)
         keep = spare;
     }
     uint64_t tail = c->redo.lsn > keep ? c->redo.lsn - keep : 0;
-    uint64_t hold = c->hold_lsn == UINT64_MAX ? UINT64_MAX : batch_of(s, c->hold_lsn).lsn;
+    uint64_t hold = c->barrier_lsn == UINT64_MAX ? UINT64_MAX : batch_of(s, c->barrier_lsn).lsn;
     if (hold < tail)
         tail = hold;
     c->tail = wal_position_at(s->wal, tail > s->root->tail_lsn ? tail : s->root->tail_lsn);
@@ -501,7 +501,7 @@ static void fix_positions(struct store *s)
 
 static void fill_page(struct store *s, uint32_t page, void *to)
 {
-    uint64_t checkpoint = s->cycle.root->checkpoint;
+    uint64_t checkpoint = s->checkpoint.root->checkpoint;
     const struct root *r = s->root;
     if (page < GROUPS_MAX) {
         if (s->groups[page])
@@ -525,12 +525,12 @@ static void fill_page(struct store *s, uint32_t page, void *to)
 
 static bool write_meta(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     for (; c->next_page < s->n_meta_pages; c->next_page++) {
         uint32_t page = c->next_page;
         if (!bit_get(s->meta_dirty, page))
             continue;
-        struct write_op *w = cycle_op(s, META_IN_FLIGHT, on_meta);
+        struct write_op *w = checkpoint_op(s, META_IN_FLIGHT, on_meta);
         if (!w)
             return false;
         bit_clear(s->meta_dirty, page);
@@ -547,13 +547,13 @@ static bool write_meta(struct store *s)
 
 static void flush_meta(struct store *s)
 {
-    dev_flush(s->meta, &cycle_op(s, META_IN_FLIGHT, on_meta)->op);
+    dev_flush(s->meta, &checkpoint_op(s, META_IN_FLIGHT, on_meta)->op);
 }
 
 static void write_root(struct store *s)
 {
-    struct root *r = s->cycle.root;
-    struct write_op *w = cycle_op(s, META_IN_FLIGHT, on_meta);
+    struct root *r = s->checkpoint.root;
+    struct write_op *w = checkpoint_op(s, META_IN_FLIGHT, on_meta);
     r->meta_crc = crc32c(s->meta_crc, s->n_meta_pages * sizeof s->meta_crc[0]);
     root_seal(r);
     w->iov[0] = (struct iovec){r, sizeof *r};
@@ -578,12 +578,12 @@ static void unpin_copied(struct group *g)
 
 static void finish(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     *s->root = *c->root;
     slabs_promote(s);
     s->clean_bytes[s->gen ^ 1u] = 0;
     wal_trim(s->wal, &c->tail, c->redo.lsn);
-    c->state = CYCLE_IDLE;
+    c->state = CHECKPOINT_IDLE;
     write_pace_end(s);
     s->checkpoints_done++;
     if (s->told_full)
@@ -608,59 +608,59 @@ static void finish(struct store *s)
         if (!g)
             continue;
         g->clean_blocks[s->gen ^ 1u] = 0;
-        jump_on_root(s, g);
-        copy_on_root(s, g);
+        resync_start_on_root(s, g);
+        resync_on_root(s, g);
     }
     store_schedule_kick(s); /* credits, room, the next one */
 }
 
 static bool step(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     switch (c->state) {
-    case CYCLE_IDLE:
+    case CHECKPOINT_IDLE:
         return false;
-    case CYCLE_COMMIT:
+    case CHECKPOINT_COMMIT:
         if (s->durable_token < c->token || s->reads_in_flight[c->read_epoch & 1] > 0)
             return false;
-        c->state = c->vouch ? CYCLE_VOUCH : CYCLE_LOAD;
-        if (c->vouch)
-            wal_vouch(s->wal, c->token = store_next_token(s));
+        c->state = c->confirm ? CHECKPOINT_CONFIRM : CHECKPOINT_LOAD;
+        if (c->confirm)
+            wal_confirm(s->wal, c->token = store_next_token(s));
         return true;
-    case CYCLE_VOUCH: /* what is written over next must not look torn when one page rots (docs/internals/large-writes.md section 2) */
+    case CHECKPOINT_CONFIRM: /* what is written over next must not look torn when one page rots (docs/internals/large-writes.md section 2) */
         if (s->durable_token < c->token)
             return false;
-        c->state = CYCLE_LOAD;
+        c->state = CHECKPOINT_LOAD;
         return true;
-    case CYCLE_LOAD:
-    case CYCLE_WRITE:
-    case CYCLE_RELOCATE:
-    case CYCLE_LEAVES: {
-        enum cycle_state before = c->state;
+    case CHECKPOINT_LOAD:
+    case CHECKPOINT_WRITE:
+    case CHECKPOINT_RELOCATE:
+    case CHECKPOINT_LEAVES: {
+        enum checkpoint_state before = c->state;
         write_back_advance(s);
         c->next_extent = 0;
         return c->state != before;
     }
-    case CYCLE_FLUSH:
+    case CHECKPOINT_FLUSH:
         if (!flush_extents(s))
             return false;
         fix_positions(s);
         c->next_page = 0;
-        c->state = CYCLE_META;
+        c->state = CHECKPOINT_META;
         return true;
-    case CYCLE_META:
+    case CHECKPOINT_META:
         if (!write_meta(s))
             return false;
-        c->state = CYCLE_META_FLUSH;
+        c->state = CHECKPOINT_META_FLUSH;
         flush_meta(s);
         return false;
-    case CYCLE_META_FLUSH:
+    case CHECKPOINT_META_FLUSH:
         if (c->in_flight > 0)
             return false;
-        c->state = CYCLE_ROOT;
+        c->state = CHECKPOINT_ROOT;
         write_root(s);
         return false;
-    case CYCLE_ROOT:
+    case CHECKPOINT_ROOT:
         if (c->in_flight > 0)
             return false;
         finish(s);
@@ -669,12 +669,12 @@ static bool step(struct store *s)
     return false;
 }
 
-void cycle_advance(struct store *s)
+void checkpoint_advance(struct store *s)
 {
-    if (s->cycle.advancing)
+    if (s->checkpoint.advancing)
         return;
-    s->cycle.advancing = true;
+    s->checkpoint.advancing = true;
     while (!s->dead && step(s))
         ;
-    s->cycle.advancing = false;
+    s->checkpoint.advancing = false;
 }

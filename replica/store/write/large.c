@@ -155,7 +155,7 @@ static void write_again(struct store *s, struct large_write *w)
     s->hold_until = store_next_token(s);
     s->hold_ends = false;
     if (w->cut) {
-        wal_vouch(s->wal, s->hold_until);
+        wal_confirm(s->wal, s->hold_until);
     } else {
         struct slot_info *i = log_slot(g, w->e->slot);
         assert(i->entry == w->e && i->ref && i->ref->owned);
@@ -186,7 +186,7 @@ uint64_t large_on_durable(struct store *s, uint64_t token)
     if (!s->hold_ends) { /* one page may rot */
         s->hold_ends = true;
         s->hold_until = store_next_token(s);
-        wal_vouch(s->wal, s->hold_until);
+        wal_confirm(s->wal, s->hold_until);
         return token < s->hold_from ? token : s->hold_from - 1;
     }
     s->hold_from = s->hold_until = 0;
@@ -264,7 +264,7 @@ static void add_piece(struct store *s, struct large_write *w, uint32_t first, ui
 
 static void begin(struct store *s, struct group *g, struct entry *e, const struct slot_ref *ref, uint64_t token)
 {
-    struct wal_write *batch = wal_hold(s->wal);
+    struct wal_write *batch = wal_barrier(s->wal);
     if (!batch)
         return; /* the WAL is dead */
     struct large_write *w = store_calloc(1, sizeof *w);
@@ -320,9 +320,9 @@ bool large_append(struct store *s, struct group *g, struct entry *e, uint64_t to
             slab_is_more(s, ref.slab[k]);
     kept_add(s, g, e->slot, i->ref);
     wal_append_ref(s->wal, token, e, ref.slab, false, false);
-    s->unvouched = true;
+    s->unconfirmed = true;
     begin(s, g, e, &ref, token);
-    if (large_wants_cycle(s))
+    if (large_wants_checkpoint(s))
         store_schedule_kick(s);
     return true;
 }
@@ -343,7 +343,7 @@ void large_note_waiting(struct store *s)
         struct group *g = s->groups[p];
         for (uint64_t slot = g ? g->applied + 1 : 1; g && slot <= g->last; slot++) {
             const struct slot_info *i = log_slot(g, slot);
-            bool waits = i->ref && i->place.desc_lsn > 0 && i->place.desc_lsn < s->cycle.cut.lsn;
+            bool waits = i->ref && i->place.desc_lsn > 0 && i->place.desc_lsn < s->checkpoint.cut.lsn;
             for (uint32_t k = 0; waits && k < i->ref->n; k++)
                 slab_is_more(s, i->ref->slab[k]);
         }
@@ -351,9 +351,9 @@ void large_note_waiting(struct store *s)
 }
 
 /* Written, and mapped by no leaf yet: so many are worth a checkpoint. When others need what they replace, few are. */
-bool large_wants_cycle(const struct store *s)
+bool large_wants_checkpoint(const struct store *s)
 {
-    if ((s->refs_applied != s->cycle.refs_applied || s->n_dropped[s->gen] > 0) && slabs_are_low(s))
+    if ((s->refs_applied != s->checkpoint.refs_applied || s->n_dropped[s->gen] > 0) && slabs_are_low(s))
         return true;
     uint64_t most = (UINT64_C(1) << 30) / SLAB_BYTES;
     if (most > s->slabs_total / 8)
@@ -361,7 +361,7 @@ bool large_wants_cycle(const struct store *s)
     uint64_t spare = (slabs_to_spare(s) + s->n_loose + s->n_pending) / 4; /* while it is made there is to be room for more */
     if (most > spare)
         most = spare;
-    return s->n_loose > s->cycle.loose_left + most; /* what waits for its commit no cycle helps */
+    return s->n_loose > s->checkpoint.loose_left + most; /* what waits for its commit no cycle helps */
 }
 
 void large_free(struct store *s)

@@ -111,14 +111,14 @@ static void on_piece(struct io_op *op)
         return;
     }
     if (io_is_medium_error(v->err) && v->failures == 2) {
-        witness_ask(s, read_again, v);
+        disk_probe_start(s, read_again, v);
         return;
     }
     list_remove(&v->link);
     s->n_value_slabs -= v->ref.n;
     value_over(v, value_error(v));
-    if (s->cycle.state != CYCLE_IDLE)
-        cycle_advance(s);
+    if (s->checkpoint.state != CHECKPOINT_IDLE)
+        checkpoint_advance(s);
     if (s->closing)
         store_schedule_kick(s);
 }

@@ -29,14 +29,14 @@ static uint64_t nearly(uint64_t bytes)
 
 static void on_tick(struct timer *t)
 {
-    struct cycle *c = container_of(t, struct cycle, pace.timer);
-    struct store *s = container_of(c, struct store, cycle);
-    cycle_advance(s);
+    struct checkpoint *c = container_of(t, struct checkpoint, pace.timer);
+    struct store *s = container_of(c, struct store, checkpoint);
+    checkpoint_advance(s);
 }
 
 void write_pace_begin(struct store *s, uint64_t wal_budget)
 {
-    struct write_pace *p = &s->cycle.pace;
+    struct write_pace *p = &s->checkpoint.pace;
     unsigned frozen = s->gen ^ 1u;
     uint64_t room = wal_room(s->wal) / 2;
     p->timer.fn = on_tick;
@@ -45,7 +45,7 @@ void write_pace_begin(struct store *s, uint64_t wal_budget)
     list_for_each(l, &s->overlay_regions[frozen])
         p->total += (uint64_t)container_of(l, struct region, overlay_link[frozen])->n_overlay[frozen] * BLOCK_SIZE;
     p->began_ns = io_now(s->reactor);
-    p->wal_lsn = s->cycle.started_head;
+    p->wal_lsn = s->checkpoint.started_head;
     p->wal_budget = nearly(wal_budget < room ? wal_budget : room);
     p->fresh_taken = s->fresh_taken;
     p->fresh_budget = slabs_to_spare(s) / 8;
@@ -53,7 +53,7 @@ void write_pace_begin(struct store *s, uint64_t wal_budget)
 
 void write_pace_end(struct store *s)
 {
-    timer_cancel(s->reactor, &s->cycle.pace.timer);
+    timer_cancel(s->reactor, &s->checkpoint.pace.timer);
 }
 
 static bool is_short_of_room(const struct store *s)
@@ -72,10 +72,10 @@ static bool is_short_of_room(const struct store *s)
 }
 
 /* Peers keep their logs for a jump only so long. */
-static bool is_jumping(const struct store *s)
+static bool is_resync_starting(const struct store *s)
 {
     for (unsigned i = 0; i < s->groups_end; i++)
-        if (s->groups[i] && (s->groups[i]->drain_fn || s->groups[i]->jumping != JUMP_NONE))
+        if (s->groups[i] && (s->groups[i]->drain_fn || s->groups[i]->resync_starting != RESYNC_START_NONE))
             return true;
     return false;
 }
@@ -84,13 +84,13 @@ static bool is_jumping(const struct store *s)
  * cycle, which has little to write but leaves. */
 static bool is_short_of_fresh(const struct store *s)
 {
-    const struct write_pace *p = &s->cycle.pace;
+    const struct write_pace *p = &s->checkpoint.pace;
     return s->fresh_taken - p->fresh_taken > p->fresh_budget;
 }
 
 bool write_pace_is_gentle(const struct store *s)
 {
-    return store_has_clients(s) && !s->closing && !is_jumping(s) && !is_short_of_room(s) && !is_short_of_fresh(s);
+    return store_has_clients(s) && !s->closing && !is_resync_starting(s) && !is_short_of_room(s) && !is_short_of_fresh(s);
 }
 
 static uint64_t larger(uint64_t a, uint64_t b)
@@ -99,10 +99,10 @@ static uint64_t larger(uint64_t a, uint64_t b)
 }
 
 /* A copy waits for room, and at its end for a checkpoint, whoever began the cycle that is in the way. */
-static bool is_copying(const struct store *s)
+static bool is_resyncing(const struct store *s)
 {
     for (unsigned i = 0; i < s->groups_end; i++)
-        if (s->groups[i] && s->groups[i]->needs_copy)
+        if (s->groups[i] && s->groups[i]->needs_resync)
             return true;
     return false;
 }
@@ -110,7 +110,7 @@ static bool is_copying(const struct store *s)
 /* So much is to have been written by now, for the room that appends have taken ... */
 static uint64_t due_by_room(const struct store *s)
 {
-    const struct write_pace *p = &s->cycle.pace;
+    const struct write_pace *p = &s->checkpoint.pace;
     uint64_t overlay = s->overlay_bytes[s->gen], copied = s->clean_bytes[s->gen];
     return larger(part(p->total, wal_head_lsn(s->wal) - p->wal_lsn, p->wal_budget),
                   part(p->total, overlay > copied ? overlay - copied : 0, nearly(s->options.overlay_bytes / 2)));
@@ -119,15 +119,15 @@ static uint64_t due_by_room(const struct store *s)
 /* ... or for the time that has passed. */
 static uint64_t due(const struct store *s)
 {
-    const struct write_pace *p = &s->cycle.pace;
-    uint64_t now = io_turn_now(s->reactor), ns = now > p->began_ns ? now - p->began_ns : 0;
-    uint64_t rate = LEAST_BYTES_PER_S + (s->clean_bytes[s->gen ^ 1u] > 0 ? 2 * s->copy_bytes_per_s : 0);
+    const struct write_pace *p = &s->checkpoint.pace;
+    uint64_t now = io_iteration_now(s->reactor), ns = now > p->began_ns ? now - p->began_ns : 0;
+    uint64_t rate = LEAST_BYTES_PER_S + (s->clean_bytes[s->gen ^ 1u] > 0 ? 2 * s->resync_bytes_per_s : 0);
     return larger(due_by_room(s), larger(part(p->total, ns, SPREAD_NS), ns / NS_PER_MS * (rate / 1000)));
 }
 
 bool write_pace_allows(struct store *s)
 {
-    struct write_pace *p = &s->cycle.pace;
+    struct write_pace *p = &s->checkpoint.pace;
     if (!write_pace_is_gentle(s) || p->done < due(s))
         return true;
     if (!p->timer.heap_index)
@@ -137,7 +137,7 @@ bool write_pace_allows(struct store *s)
 
 void write_pace_took(struct store *s, uint64_t bytes)
 {
-    s->cycle.pace.done += bytes;
+    s->checkpoint.pace.done += bytes;
 }
 
 unsigned write_pace_depth(const struct store *s)
@@ -145,7 +145,7 @@ unsigned write_pace_depth(const struct store *s)
     unsigned most = s->options.write_back_depth, n = 1;
     if (!write_pace_is_gentle(s))
         return most;
-    uint64_t want = is_copying(s) ? due(s) : due_by_room(s), done = s->cycle.pace.done;
+    uint64_t want = is_resyncing(s) ? due(s) : due_by_room(s), done = s->checkpoint.pace.done;
     for (uint64_t lag = want > done ? want - done : 0; lag >= LAG_BYTES && n < most; lag /= 2)
         n *= 2;
     return n < most ? n : most;

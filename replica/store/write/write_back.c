@@ -32,7 +32,7 @@ static int by_address(const void *a, const void *b)
 
 void write_back_begin(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     uint32_t n = 0;
     list_for_each(l, &s->overlay_regions[frozen(s)])
         n++;
@@ -50,7 +50,7 @@ void write_back_begin(struct store *s)
 
 void write_back_free(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     for (unsigned i = 0; i < WRITE_BACK_DEPTH_MAX; i++)
         buf_unref(c->op[i].buf);
     buf_unref(c->relocation.buf);
@@ -64,8 +64,8 @@ void write_back_free(struct store *s)
 static void on_leaf(struct leaf_wait *w)
 {
     struct store *s = w->leaf->store;
-    s->cycle.loads--;
-    cycle_advance(s);
+    s->checkpoint.loads--;
+    checkpoint_advance(s);
 }
 
 /* Zeroes at most. */
@@ -79,7 +79,7 @@ static bool is_nothing(const struct oleaf *o)
 
 static void collect(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     bool gentle = write_pace_is_gentle(s);
     uint32_t blocks = 0, most_leaves = gentle ? GENTLE_BATCH_LEAVES : BATCH_LEAVES, most_blocks = gentle ? GENTLE_BATCH_BLOCKS : BATCH_BLOCKS;
     c->n_leaves = c->next_load = 0;
@@ -89,7 +89,7 @@ static void collect(struct store *s)
             const struct oleaf *o = overlay_leaf(r, frozen(s), c->leaf);
             if (!o)
                 continue;
-            if (is_nothing(o) && !leaf_present(r, c->leaf) && !leaf_unknown(r, c->leaf)) { /* came and went within the overlay */
+            if (is_nothing(o) && !leaf_present(r, c->leaf) && !leaf_stale(r, c->leaf)) { /* came and went within the overlay */
                 MARK("write-back: leaf came and went in the overlay");
                 overlay_drop_leaf(s, r, frozen(s), c->leaf);
                 continue;
@@ -105,7 +105,7 @@ static void collect(struct store *s)
 /* True when all are there. */
 static bool load(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     uint32_t most = write_pace_is_gentle(s) ? GENTLE_LOADS : LOADS_IN_FLIGHT;
     while (c->next_load < c->n_leaves && c->loads < most) {
         struct batch_leaf *b = &c->leaves[c->next_load++];
@@ -122,7 +122,7 @@ static bool load(struct store *s)
 
 static void add_block(struct store *s, uint32_t leaf, uint32_t slab_in_leaf, bool fresh, uint64_t place, const struct opage *page)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     if (c->n_blocks == c->cap_blocks) {
         c->cap_blocks = c->cap_blocks ? 2 * c->cap_blocks : 1024;
         c->blocks = store_realloc(c->blocks, c->cap_blocks * sizeof *c->blocks);
@@ -171,7 +171,7 @@ static void map_ref(struct store *s, struct region *r, unsigned l, struct leaf *
 /* One slab's 16 blocks: the leaf as it will be, and what must be written for that. */
 static bool prepare_slab(struct store *s, uint32_t index, struct leaf *p, const struct oleaf *o, unsigned i)
 {
-    struct batch_leaf *b = &s->cycle.leaves[index];
+    struct batch_leaf *b = &s->checkpoint.leaves[index];
     const struct oslab *os = o->slab ? o->slab[i] : NULL;
     uint16_t pages = os ? os->mask : 0, zeros = slab_bits((const uint8_t *)o->zero, i), trims = slab_bits((const uint8_t *)o->trim, i),
              losts = slab_bits((const uint8_t *)o->lost, i);
@@ -205,23 +205,23 @@ static bool prepare_slab(struct store *s, uint32_t index, struct leaf *p, const 
 
 static bool prepare_leaf(struct store *s, uint32_t index)
 {
-    struct batch_leaf *b = &s->cycle.leaves[index];
+    struct batch_leaf *b = &s->checkpoint.leaves[index];
     struct region *r = b->region;
     const struct oleaf *o = overlay_leaf(r, frozen(s), b->number);
     struct leaf *p = b->wait.leaf->page;
     for (unsigned c = 0; b->create && c < LEAF_CHUNKS; c++) {
         /* What came and went here in the overlay before left its slot in the region alone. What a jump made unknown is told
          * by the images that are to come. */
-        if (!chunk_unknown(r, b->number, c, p))
+        if (!chunk_stale(r, b->number, c, p))
             p->changed_at[c] = r->entry->changed_at;
     }
-    if (leaf_unknown(r, b->number))
-        unknown_make_explicit(r, b->number, p, o);
+    if (leaf_stale(r, b->number))
+        stale_make_explicit(r, b->number, p, o);
     for (unsigned i = 0; i < LEAF_SLABS; i++)
         if (!prepare_slab(s, index, p, o, i))
             return false;
-    if (leaf_unknown(r, b->number))
-        unknown_settle(s, r, b->number, p);
+    if (leaf_stale(r, b->number))
+        stale_settle(s, r, b->number, p);
     for (unsigned c = 0; c < LEAF_CHUNKS; c++)
         if (p->changed_at[c] < o->changed_at[c])
             p->changed_at[c] = o->changed_at[c];
@@ -251,7 +251,7 @@ static int by_place(const void *a, const void *b)
 
 static bool prepare(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     c->n_blocks = c->next_block = 0;
     for (uint32_t i = 0; i < c->n_leaves; i++)
         if (!prepare_leaf(s, i))
@@ -266,8 +266,8 @@ static bool prepare(struct store *s)
 static void note_failed(struct store *s, const struct write_op *w)
 {
     for (uint32_t i = w->first; i < w->first + w->n; i++) {
-        const struct batch_block *b = &s->cycle.blocks[i];
-        s->cycle.leaves[b->leaf].failed_slabs |= UINT32_C(1) << b->slab;
+        const struct batch_block *b = &s->checkpoint.blocks[i];
+        s->checkpoint.leaves[b->leaf].failed_slabs |= UINT32_C(1) << b->slab;
     }
 }
 
@@ -275,13 +275,13 @@ static void on_written(struct io_op *op)
 {
     struct write_op *w = container_of(op, struct write_op, op);
     struct store *s = w->store;
-    cycle_op_over(w);
+    checkpoint_op_over(w);
     MARK_IF(op->result < 0, "write-back: a block can't be written");
     if (op->result < 0)
         note_failed(s, w);
     else
         s->write_back_bytes += (uint64_t)w->n * BLOCK_SIZE;
-    cycle_advance(s);
+    checkpoint_advance(s);
 }
 
 static void add_iov(struct write_op *w, unsigned *n_iov, const uint8_t *data)
@@ -328,7 +328,7 @@ static bool is_read(const struct store *s, const struct batch_block *b)
 static void write_run(struct store *s, struct write_op *w)
 {
     static const uint8_t zeroes[BLOCK_SIZE] __attribute__((aligned(BLOCK_SIZE)));
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     const struct batch_block *first = &c->blocks[c->next_block];
     uint64_t end = first->place, slab = end / SLAB_BLOCKS, most = write_pace_is_gentle(s) ? GENTLE_MERGE_BLOCKS : WRITE_BACK_MERGE_BLOCKS;
     unsigned n_iov = 0;
@@ -351,11 +351,11 @@ static void write_run(struct store *s, struct write_op *w)
 
 static bool write_blocks(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     while (c->next_block < c->n_blocks && c->in_flight < write_pace_depth(s) && write_pace_allows(s)) {
         if (is_read(s, &c->blocks[c->next_block]))
             return false; /* its end goes on here */
-        struct write_op *w = cycle_op(s, s->options.write_back_depth, on_written);
+        struct write_op *w = checkpoint_op(s, s->options.write_back_depth, on_written);
         if (!w)
             return false;
         write_run(s, w);
@@ -373,7 +373,7 @@ static void relocate_write(struct store *s);
 static void seal_leaf(struct store *s, const struct cached_leaf *c, uint64_t own_place)
 {
     c->page->header.reserved[0] = own_place;
-    page_seal(&c->page->header, META_LEAF, s->cycle.root->checkpoint, c->region->entry->group, leaf_number(c->region, c->number));
+    page_seal(&c->page->header, META_LEAF, s->checkpoint.root->checkpoint, c->region->entry->group, leaf_number(c->region, c->number));
 }
 
 /* Each to the one of its two places that the region names: in the new slab nothing is in force yet. */
@@ -391,7 +391,7 @@ static void put_leaves(struct store *s, struct relocation *m)
 
 static void leaves_relocated(struct store *s, struct relocation *m)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     struct region *r = c->leaves[m->leaf].region;
     unsigned k = c->leaves[m->leaf].number / LEAVES_PER_SLAB;
     MARK("write-back: slab of leaves relocated");
@@ -414,7 +414,7 @@ static void leaves_relocated(struct store *s, struct relocation *m)
 
 static void data_relocated(struct store *s, struct relocation *m)
 {
-    struct batch_leaf *b = &s->cycle.leaves[m->leaf];
+    struct batch_leaf *b = &s->checkpoint.leaves[m->leaf];
     MARK("write-back: slab relocated");
     kept_forget(s, b->wait.leaf->page->slab[m->slab]);
     b->wait.leaf->page->slab[m->slab] = m->target; /* the old one stays in use, with nobody in it */
@@ -424,8 +424,8 @@ static void data_relocated(struct store *s, struct relocation *m)
 static void on_relocated(struct io_op *op)
 {
     struct relocation *m = container_of(op, struct relocation, op);
-    struct cycle *c = container_of(m, struct cycle, relocation);
-    struct store *s = container_of(c, struct store, cycle);
+    struct checkpoint *c = container_of(m, struct checkpoint, relocation);
+    struct store *s = container_of(c, struct store, checkpoint);
     if (op->result < 0) {
         if (++m->tries == RELOCATE_TRIES) {
             store_fatal(s, (int)op->result, "the extents can't be written");
@@ -439,12 +439,12 @@ static void on_relocated(struct io_op *op)
     buf_unref(m->buf);
     m->buf = NULL;
     m->busy = false;
-    cycle_advance(s);
+    checkpoint_advance(s);
 }
 
 static void relocate_write(struct store *s)
 {
-    struct relocation *m = &s->cycle.relocation;
+    struct relocation *m = &s->checkpoint.relocation;
     m->target = slab_alloc(s);
     if (m->target == SLAB_NONE) {
         store_fatal(s, -ENOSPC, "a slab can't be written, and no other is free");
@@ -460,7 +460,7 @@ static void relocate_write(struct store *s)
 
 static void relocate_bad(struct store *s, struct relocation *m)
 {
-    struct batch_leaf *b = &s->cycle.leaves[m->leaf];
+    struct batch_leaf *b = &s->checkpoint.leaves[m->leaf];
     uint64_t bits[LEAF_BLOCKS / 64] = {0};
     MARK("write-back: old block damaged at relocation");
     unsigned i = m->slab * SLAB_BLOCKS + m->block;
@@ -478,11 +478,11 @@ static void read_again(void *store)
 static void on_old_block(struct io_op *op)
 {
     struct relocation *m = container_of(op, struct relocation, op);
-    struct cycle *c = container_of(m, struct cycle, relocation);
-    struct store *s = container_of(c, struct store, cycle);
+    struct checkpoint *c = container_of(m, struct checkpoint, relocation);
+    struct store *s = container_of(c, struct store, checkpoint);
     if (op->result < 0 && !m->witnessed) {
         m->witnessed = true;
-        witness_ask(s, read_again, s);
+        disk_probe_start(s, read_again, s);
         return;
     }
     const struct leaf *p = c->leaves[m->leaf].wait.leaf->page;
@@ -497,8 +497,8 @@ static void on_old_block(struct io_op *op)
 /* Puts the slab's blocks together, from the overlay and from where they were. */
 static void relocate_next(struct store *s)
 {
-    struct relocation *m = &s->cycle.relocation;
-    const struct batch_leaf *b = &s->cycle.leaves[m->leaf];
+    struct relocation *m = &s->checkpoint.relocation;
+    const struct batch_leaf *b = &s->checkpoint.leaves[m->leaf];
     const struct leaf *p = b->wait.leaf->page;
     const struct oleaf *o = overlay_leaf(b->region, frozen(s), b->number);
     const struct oslab *os = o->slab ? o->slab[m->slab] : NULL;
@@ -521,7 +521,7 @@ static void relocate_next(struct store *s)
 /* True when no slab of the batch failed (any more). */
 static bool relocate(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     struct relocation *m = &c->relocation;
     if (m->busy)
         return false;
@@ -540,7 +540,7 @@ static bool relocate(struct store *s)
 static void on_neighbour(struct leaf_wait *w)
 {
     struct store *s = w->leaf->store;
-    if (--s->cycle.relocation.loads == 0)
+    if (--s->checkpoint.relocation.loads == 0)
         relocate_write(s);
 }
 
@@ -549,7 +549,7 @@ static void on_neighbour(struct leaf_wait *w)
  * its blocks are bad. */
 static bool relocate_leaves(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     struct relocation *m = &c->relocation;
     if (m->busy)
         return false;
@@ -579,12 +579,12 @@ static void on_leaf_written(struct io_op *op)
 {
     struct write_op *w = container_of(op, struct write_op, op);
     struct store *s = w->store;
-    struct batch_leaf *b = &s->cycle.leaves[w->first];
-    cycle_op_over(w);
+    struct batch_leaf *b = &s->checkpoint.leaves[w->first];
+    checkpoint_op_over(w);
     if (op->result < 0) {
         MARK("write-back: a leaf can't be written");
         b->failed = true;
-        cycle_advance(s);
+        checkpoint_advance(s);
         return;
     }
     b->region->entry->place ^= UINT32_C(1) << b->number;
@@ -592,19 +592,19 @@ static void on_leaf_written(struct io_op *op)
     b->wait.leaf->rotten = false;
     region_dirty(s, b->region);
     leaf_unpin(s, b->wait.leaf);
-    cycle_advance(s);
+    checkpoint_advance(s);
 }
 
 static bool write_leaves(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     while (c->next_leaf < c->n_leaves) {
         const struct region *to = c->leaves[c->next_leaf].region;
         uint32_t slab = to->entry->leaf_slab[c->leaves[c->next_leaf].number / LEAVES_PER_SLAB];
         kept_forget(s, slab); /* recovery found an entry that was there once */
         if (c->in_flight >= write_pace_depth(s) || !write_pace_allows(s) || (!list_empty(&s->value_reads) && large_is_read(s, slab)))
             return false;
-        struct write_op *w = cycle_op(s, s->options.write_back_depth, on_leaf_written);
+        struct write_op *w = checkpoint_op(s, s->options.write_back_depth, on_leaf_written);
         if (!w)
             return false;
         write_pace_took(s, BLOCK_SIZE);
@@ -624,37 +624,37 @@ static bool write_leaves(struct store *s)
 /* One state on, or none: the caller looks whether it changed. */
 void write_back_advance(struct store *s)
 {
-    struct cycle *c = &s->cycle;
+    struct checkpoint *c = &s->checkpoint;
     switch (c->state) {
-    case CYCLE_LOAD:
+    case CHECKPOINT_LOAD:
         if (c->n_leaves == 0)
             collect(s);
         if (c->n_leaves == 0) {
             assert(overlay_is_empty(s, frozen(s)));
-            c->state = CYCLE_FLUSH;
+            c->state = CHECKPOINT_FLUSH;
         } else if (load(s) && prepare(s)) {
-            c->state = CYCLE_WRITE;
+            c->state = CHECKPOINT_WRITE;
         }
         break;
-    case CYCLE_WRITE:
+    case CHECKPOINT_WRITE:
         if (write_blocks(s))
-            c->state = CYCLE_RELOCATE;
+            c->state = CHECKPOINT_RELOCATE;
         break;
-    case CYCLE_RELOCATE:
+    case CHECKPOINT_RELOCATE:
         if (!relocate(s))
             break;
         for (uint32_t i = 0; i < c->n_leaves; i++)
             overlay_drop_leaf(s, c->leaves[i].region, frozen(s), c->leaves[i].number);
         c->next_leaf = 0;
-        c->state = CYCLE_LEAVES;
+        c->state = CHECKPOINT_LEAVES;
         if (s->told_full)
             store_schedule_kick(s); /* there may be room again */
         break;
-    case CYCLE_LEAVES:
+    case CHECKPOINT_LEAVES:
         if (!write_leaves(s) || !relocate_leaves(s))
             break;
         c->n_leaves = 0;
-        c->state = CYCLE_LOAD;
+        c->state = CHECKPOINT_LOAD;
         break;
     default:
         assert(!"not a state of write-back");

@@ -16,9 +16,9 @@ static uint64_t lost[LOST_MAX];
 static struct membership memberships[2];
 static uint32_t crcs[ENTRY_MAX_BLOCKS];
 static uint64_t zero_map[WIRE_ZERO_WORDS], no_zero_map[WIRE_ZERO_WORDS], bad_map[WIRE_ZERO_WORDS], lost_map[WIRE_ZERO_WORDS];
-static uint32_t image_crcs[ENTRY_MAX_BLOCKS];
+static uint32_t blocks_crcs[ENTRY_MAX_BLOCKS];
 static struct listed_region regions[REGIONS_PER_MESSAGE];
-static struct span spans[SPANS_PER_MESSAGE];
+static struct status_extent block_status[STATUS_EXTENTS_PER_MESSAGE];
 static uint64_t changed_at[REGION_CHUNKS];
 static char json[WIRE_BODY_MAX];
 
@@ -164,7 +164,7 @@ static void promise(uint32_t n_runs, uint32_t n_lost, uint32_t n_memberships)
     m->u.promise.n_runs = n_runs;
     m->u.promise.n_lost = n_lost;
     m->u.promise.n_memberships = n_memberships;
-    m->u.promise.needs_copy = 1;
+    m->u.promise.needs_resync = 1;
     m->u.promise.retired = 1;
     m->u.promise.runs = runs;
     m->u.promise.lost = lost;
@@ -198,7 +198,7 @@ static void make_consensus_samples(void)
     m = sample(MSG_OPENED);
     m->u.opened.m = next_random();
     m->u.opened.credits = some_credits();
-    m->u.opened.needs_copy = 1;
+    m->u.opened.needs_resync = 1;
     m = sample(MSG_MISMATCH);
     m->u.mismatch.base = some_pos();
     m->u.mismatch.base.slot = 1000;
@@ -210,7 +210,7 @@ static void make_consensus_samples(void)
     m = sample(MSG_ACCEPTED);
     m->u.accepted.through = next_random();
     m->u.accepted.credits = some_credits();
-    m->u.accepted.needs_copy = 1;
+    m->u.accepted.needs_resync = 1;
     m = sample(MSG_BEAT);
     m->u.beat.t_ns = next_random();
     m->u.beat.lease_ns = next_random();
@@ -222,7 +222,7 @@ static void make_consensus_samples(void)
     m->u.beat_ack.applied = next_random();
     m->u.beat_ack.last = next_random();
     m->u.beat_ack.credits = some_credits();
-    m->u.beat_ack.needs_copy = 1;
+    m->u.beat_ack.needs_resync = 1;
     m->u.beat_ack.retired = 1;
     static const struct report report = {.t_ns = 1,
                                          .waiting_ns = 2,
@@ -294,21 +294,21 @@ static void make_read_samples(void)
     m->u.read.watermark = next_random();
     m = sample(MSG_CACHE);
     m->u.read.nblocks = 1;
-    m = sample(MSG_SPANS);
+    m = sample(MSG_BLOCK_STATUS);
     m->u.read.block = next_random() >> 20;
     m->u.read.nblocks = UINT32_MAX;
-    m->u.read.most = SPANS_PER_MESSAGE;
+    m->u.read.most = STATUS_EXTENTS_PER_MESSAGE;
     m->u.read.watermark = next_random();
-    m = sample(MSG_SPANS_REPLY);
-    m->u.spans.n = SPANS_PER_MESSAGE;
-    m->u.spans.block = next_random() >> 20;
-    m->u.spans.applied = next_random();
-    m->u.spans.span = spans;
-    for (unsigned i = 0; i < SPANS_PER_MESSAGE; i++)
-        spans[i] = (struct span){.nblocks = 1 + (uint32_t)(next_random() >> 33), .flags = (uint32_t[]){0, SPAN_ZERO, SPAN_ZERO | SPAN_HOLE}[i % 3]};
-    m = sample(MSG_SPANS_REPLY);
-    m->u.spans.status = DATA_BEHIND;
-    m->u.spans.block = 7;
+    m = sample(MSG_BLOCK_STATUS_REPLY);
+    m->u.block_status.n = STATUS_EXTENTS_PER_MESSAGE;
+    m->u.block_status.block = next_random() >> 20;
+    m->u.block_status.applied = next_random();
+    m->u.block_status.extent = block_status;
+    for (unsigned i = 0; i < STATUS_EXTENTS_PER_MESSAGE; i++)
+        block_status[i] = (struct status_extent){.nblocks = 1 + (uint32_t)(next_random() >> 33), .flags = (uint32_t[]){0, STATUS_EXTENT_ZERO, STATUS_EXTENT_ZERO | STATUS_EXTENT_HOLE}[i % 3]};
+    m = sample(MSG_BLOCK_STATUS_REPLY);
+    m->u.block_status.status = DATA_BEHIND;
+    m->u.block_status.block = 7;
     fill(crcs, sizeof crcs);
     zero_map[0] = 5; /* blocks 0, 2 and 199 */
     zero_map[3] = UINT64_C(1) << 7;
@@ -329,21 +329,21 @@ static void make_read_samples(void)
     m->u.status_reply.len = WIRE_BODY_MAX;
 }
 
-static void image_reply(uint32_t nblocks, const uint64_t *zero, const uint64_t *bad, const uint64_t *lost_blocks, uint32_t blocks_of_payload)
+static void blocks_reply(uint32_t nblocks, const uint64_t *zero, const uint64_t *bad, const uint64_t *lost_blocks, uint32_t blocks_of_payload)
 {
-    struct msg *m = sample(MSG_IMAGE_REPLY);
+    struct msg *m = sample(MSG_BLOCKS_REPLY);
     struct sample *s = &samples[n_samples - 1];
-    m->u.image_reply.nblocks = nblocks;
-    m->u.image_reply.block = next_random() >> 20;
-    m->u.image_reply.at = some_pos();
-    m->u.image_reply.changed_at = next_random();
-    m->u.image_reply.wal_ns = next_random();
-    m->u.image_reply.wal_quiet_ns = next_random();
-    m->u.image_reply.crc = image_crcs;
-    m->u.image_reply.zero = zero;
-    m->u.image_reply.bad = bad;
-    m->u.image_reply.lost = lost_blocks;
-    m->u.image_reply.payload_len = s->payload_len = blocks_of_payload * BLOCK_SIZE;
+    m->u.blocks_reply.nblocks = nblocks;
+    m->u.blocks_reply.block = next_random() >> 20;
+    m->u.blocks_reply.at = some_pos();
+    m->u.blocks_reply.changed_at = next_random();
+    m->u.blocks_reply.wal_ns = next_random();
+    m->u.blocks_reply.wal_quiet_ns = next_random();
+    m->u.blocks_reply.crc = blocks_crcs;
+    m->u.blocks_reply.zero = zero;
+    m->u.blocks_reply.bad = bad;
+    m->u.blocks_reply.lost = lost_blocks;
+    m->u.blocks_reply.payload_len = s->payload_len = blocks_of_payload * BLOCK_SIZE;
     if (blocks_of_payload) {
         s->payload = buf_alloc(arena, s->payload_len);
         fill(s->payload->data, s->payload_len);
@@ -360,7 +360,7 @@ static void regions_reply(uint32_t n)
     m->u.regions_reply.region = regions;
 }
 
-static void make_copy_samples(void)
+static void make_resync_samples(void)
 {
     struct msg *m = sample(MSG_REGIONS);
     m->u.regions.at = some_pos();
@@ -369,7 +369,7 @@ static void make_copy_samples(void)
     regions_reply(2);
     regions_reply(REGIONS_PER_MESSAGE);
     m = sample(MSG_REGIONS_REPLY);
-    m->u.regions_reply.status = DONOR_INCOMPLETE;
+    m->u.regions_reply.status = SOURCE_INCOMPLETE;
     m = sample(MSG_CHUNKS);
     m->u.chunks.at = some_pos();
     m->u.chunks.since = next_random();
@@ -381,26 +381,26 @@ static void make_copy_samples(void)
     m->u.chunks_reply.changed = next_random();
     m->u.chunks_reply.changed_at = changed_at;
     m = sample(MSG_CHUNKS_REPLY);
-    m->u.chunks_reply.status = DONOR_BEHIND;
+    m->u.chunks_reply.status = SOURCE_BEHIND;
     m->u.chunks_reply.region = 7;
-    m = sample(MSG_IMAGE);
-    m->u.image.at = some_pos();
-    m->u.image.block = next_random() >> 20;
-    m->u.image.nblocks = ENTRY_MAX_BLOCKS;
-    fill(image_crcs, sizeof image_crcs);
-    image_reply(1, no_zero_map, no_zero_map, no_zero_map, 1); /* before those with maps: the same checksums */
+    m = sample(MSG_BLOCKS);
+    m->u.blocks.at = some_pos();
+    m->u.blocks.block = next_random() >> 20;
+    m->u.blocks.nblocks = ENTRY_MAX_BLOCKS;
+    fill(blocks_crcs, sizeof blocks_crcs);
+    blocks_reply(1, no_zero_map, no_zero_map, no_zero_map, 1); /* before those with maps: the same checksums */
     bad_map[0] = 2;
     bad_map[2] = UINT64_C(1) << 63;
     lost_map[1] = 1;
-    image_crcs[0] = image_crcs[2] = image_crcs[199] = CRC32C_ZERO_BLOCK;
-    image_crcs[1] = image_crcs[64] = image_crcs[191] = 0;
-    image_reply(200, zero_map, bad_map, lost_map, 194);
+    blocks_crcs[0] = blocks_crcs[2] = blocks_crcs[199] = CRC32C_ZERO_BLOCK;
+    blocks_crcs[1] = blocks_crcs[64] = blocks_crcs[191] = 0;
+    blocks_reply(200, zero_map, bad_map, lost_map, 194);
     static uint64_t first_only[WIRE_ZERO_WORDS] = {1};
-    image_reply(1, first_only, no_zero_map, no_zero_map, 0);
-    m = sample(MSG_IMAGE_REPLY);
-    m->u.image_reply.status = DONOR_BUSY;
-    m->u.image_reply.nblocks = 12;
-    m->u.image_reply.block = 77;
+    blocks_reply(1, first_only, no_zero_map, no_zero_map, 0);
+    m = sample(MSG_BLOCKS_REPLY);
+    m->u.blocks_reply.status = SOURCE_BUSY;
+    m->u.blocks_reply.nblocks = 12;
+    m->u.blocks_reply.block = 77;
 }
 
 static struct chunk_digest chunk_digests[REGION_CHUNKS];
@@ -421,7 +421,7 @@ static void make_scrub_samples(void)
     m->u.digests_reply.chunk = chunk_digests;
     m = sample(MSG_DIGESTS_REPLY);
     m->u.digests_reply.region = 7;
-    m->u.digests_reply.status = DONOR_INCOMPLETE;
+    m->u.digests_reply.status = SOURCE_INCOMPLETE;
     m = sample(MSG_CRCS);
     m->u.crcs.block = 77 * ENTRY_MAX_BLOCKS;
     fill(chunk_crcs, sizeof chunk_crcs);
@@ -434,7 +434,7 @@ static void make_scrub_samples(void)
         m->u.crcs_reply.crc = chunk_crcs;
     }
     m = sample(MSG_CRCS_REPLY);
-    m->u.crcs_reply.status = DONOR_BUSY;
+    m->u.crcs_reply.status = SOURCE_BUSY;
     m->u.crcs_reply.block = 79 * ENTRY_MAX_BLOCKS;
     static const struct log_history history = {.n = 2, .run = {{.e.round = 1, .first = 1, .last = 9}, {.e.round = 4, .first = 20, .last = 20}}};
     m = sample(MSG_HISTORY);
@@ -466,7 +466,7 @@ int samples_setup(void **state)
     make_consensus_samples();
     make_entry_samples();
     make_read_samples();
-    make_copy_samples();
+    make_resync_samples();
     make_scrub_samples();
     record_samples();
     return 0;

@@ -18,7 +18,7 @@
 struct sample {
     struct msg m;
     uint32_t payload_len;
-    struct buf *payload; /* DATA's, IMAGE_REPLY's */
+    struct buf *payload; /* DATA's, BLOCKS_REPLY's */
 };
 
 /* Made anew by samples_setup, with other bytes each time. */

@@ -237,7 +237,7 @@ struct log_text {
     uint64_t lost[8];
     uint32_t n_memberships;
     struct membership membership[2];
-    uint32_t needs_copy;
+    uint32_t needs_resync;
     uint64_t lease_ns;
 };
 
@@ -265,7 +265,7 @@ static void promise(struct rig *r, uint32_t i, const struct log_text *t)
     m.u.promise.lost = t->lost;
     m.u.promise.n_memberships = t->n_memberships ? t->n_memberships : 1;
     m.u.promise.memberships = t->n_memberships ? t->membership : first;
-    m.u.promise.needs_copy = t->needs_copy;
+    m.u.promise.needs_resync = t->needs_resync;
     m.u.promise.last = t->n_runs ? pos(t->run[t->n_runs - 1].last, t->run[t->n_runs - 1].e) : t->base;
     say(r, i, m);
 }
@@ -282,12 +282,12 @@ static void mismatch(struct rig *r, uint32_t i, const struct log_text *t)
     say(r, i, m);
 }
 
-static void opened_as(struct rig *r, uint32_t i, uint64_t slot, bool needs_copy)
+static void opened_as(struct rig *r, uint32_t i, uint64_t slot, bool needs_resync)
 {
     struct msg m = answer(r, MSG_OPENED);
     m.u.opened.m = slot;
     m.u.opened.credits = (struct credits){.slabs = 1000, .slot_limit = 1000000};
-    m.u.opened.needs_copy = needs_copy;
+    m.u.opened.needs_resync = needs_resync;
     say(r, i, m);
 }
 
@@ -304,13 +304,13 @@ static void accepted_with(struct rig *r, uint32_t i, uint64_t through, struct cr
     say(r, i, m);
 }
 
-/* By one that needs a copy. */
+/* By one that needs a resync. */
 static void received(struct rig *r, uint32_t i, uint64_t through)
 {
     struct msg m = answer(r, MSG_ACCEPTED);
     m.u.accepted.through = through;
     m.u.accepted.credits = (struct credits){.slabs = 1000, .slot_limit = 1000000};
-    m.u.accepted.needs_copy = 1;
+    m.u.accepted.needs_resync = 1;
     say(r, i, m);
 }
 
@@ -319,14 +319,14 @@ static void accepted(struct rig *r, uint32_t i, uint64_t through)
     accepted_with(r, i, through, (struct credits){.slabs = 1000, .slot_limit = 1000000});
 }
 
-static void beat_ack_as(struct rig *r, uint32_t i, uint64_t t, uint64_t lease, uint64_t commit, bool needs_copy)
+static void beat_ack_as(struct rig *r, uint32_t i, uint64_t t, uint64_t lease, uint64_t commit, bool needs_resync)
 {
     struct msg m = answer(r, MSG_BEAT_ACK);
     m.u.beat_ack.t_ns = t;
     m.u.beat_ack.lease_ns = lease;
     m.u.beat_ack.commit = commit;
     m.u.beat_ack.credits = (struct credits){.slabs = 1000, .slot_limit = 1000000};
-    m.u.beat_ack.needs_copy = needs_copy;
+    m.u.beat_ack.needs_resync = needs_resync;
     say(r, i, m);
 }
 

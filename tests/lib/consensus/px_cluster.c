@@ -35,7 +35,7 @@ static bool converged(const struct px_cluster *c, const struct px_front *f)
         return false;
     for (unsigned n = 0; n < c->n_nodes; n++)
         if (c->node[n].up && membership_has_voter(&f->p->committed, &c->node[n].identity) &&
-            (c->node[n].needs_copy || c->node[n].a.told != f->p->chosen || f->link_of[n] == PROPOSER_NOBODY ||
+            (c->node[n].needs_resync || c->node[n].a.told != f->p->chosen || f->link_of[n] == PROPOSER_NOBODY ||
              f->p->replica[f->link_of[n]].stream != STREAM_OPEN))
             return false;
     return true;

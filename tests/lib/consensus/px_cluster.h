@@ -7,7 +7,7 @@
  *
  * What is checked all the time (a violation prints seed and step, and aborts): the invariants of both cores; one chosen entry per slot, the same for
  * all; ballots of the chosen log never fall; what is reported as chosen is durable at a majority, and was acknowledged to the front end by a majority
- * (of both memberships while two are in force) of replicas that said with it that they were complete (Invariant V); a replica that needs a copy says
+ * (of both memberships while two are in force) of replicas that said with it that they were complete (Invariant V); a replica that needs a resync says
  * so in every answer; promises and leases that were told survive a crash; no write is chosen twice, none is chosen after a write that was submitted
  * only when it was already acknowledged; a lease that allows a read knows of every acknowledged write. */
 #ifndef QBD_TESTS_LIB_CONSENSUS_PX_CLUSTER_H
@@ -47,7 +47,7 @@ struct px_conn {
 };
 
 /* What a node's disk remembers besides the acceptor's own records, in order with them. */
-enum { PX_NEEDS_COPY = 100, PX_JUMP, PX_COMPLETE };
+enum { PX_NEEDS_RESYNC = 100, PX_RESYNC_START, PX_COMPLETE };
 
 struct px_record {
     int type; /* enum acceptor_effect_type, or one of these */
@@ -76,15 +76,15 @@ struct px_node {
     struct membership first;
     struct list held;
     struct entry *value[PX_SLOTS_MAX]; /* what stands at a slot, durable or not; NULL: nothing or LOST */
-    struct ballot vouched;
+    struct ballot confirmed;
     uint64_t lease_told_ns;
     bool wants_catchup;
     struct log_pos target;
-    bool needs_copy; /* the last word of its disk, durable or not; a complete one is so only durably */
-    bool first_needs_copy;
+    bool needs_resync; /* the last word of its disk, durable or not; a complete one is so only durably */
+    bool first_needs_resync;
     uint8_t lives;   /* disks that it has had */
-    uint64_t jumped; /* slot of the last jump since it needs a copy; 0: none */
-    struct log_pos jumped_to;
+    uint64_t resync_started; /* slot of the last jump since it needs a resync; 0: none */
+    struct log_pos resync_started_at;
     uint64_t known_from; /* values of slots at or below it may be gone for good: a jump passed over them */
 };
 
@@ -92,7 +92,7 @@ struct px_catchup {
     struct list link;
     unsigned node, peer;
     uint32_t epoch;
-    bool answered, vouches; /* vouches: `through` is committed at the peer, no values come */
+    bool answered, confirms; /* vouches: `through` is committed at the peer, no values come */
     struct log_pos from, through;
     uint32_t n;
     struct entry *entry[8];
@@ -156,7 +156,7 @@ struct px_cluster {
     bool fifo_release; /* held answers leave in order even when a later one could go */
     struct acceptor_effect effect[64];
     struct acceptor_effects fx;
-    uint64_t n_jumps, n_jumps_kept, n_completed, n_wiped, n_wanted;
+    uint64_t n_resync_starts, n_resync_starts_kept, n_completed, n_wiped, n_wanted;
     uint64_t n_chosen_events, n_reads_ok, n_fenced, n_unplaced, n_refills, n_cuts, n_mismatch, n_changes;
     bool trace;
 };
@@ -217,11 +217,11 @@ void px_catchup_deliver(struct px_cluster *c, struct px_catchup *u, bool keep);
 void px_catch_up(struct px_cluster *c, unsigned n, unsigned peer);
 
 /* ---- copying (docs/internals/resync.md): the blocks themselves are left out, what may be said about them is not ---- */
-void px_need_copy(struct px_cluster *c, unsigned n); /* the peers' logs do not reach; noted on disk */
+void px_need_resync(struct px_cluster *c, unsigned n); /* the peers' logs do not reach; noted on disk */
 /* No log that can be asked reaches back, and there is somebody to copy from. */
 bool px_is_too_old(const struct px_cluster *c, unsigned n);
 /* It takes the peer's applied position over. False: it can't. */
-bool px_jump(struct px_cluster *c, unsigned n, unsigned peer);
+bool px_resync_start(struct px_cluster *c, unsigned n, unsigned peer);
 /* The last block is here; says so when that is durable. False: it can't be. */
 bool px_complete(struct px_cluster *c, unsigned n);
 /* As far towards complete as it can come now, everything durable at once. */

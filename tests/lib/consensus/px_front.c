@@ -34,8 +34,8 @@ static void note_sound(struct px_front *f, unsigned n, const struct msg *m)
     if (!ballot_equal(&f->sound_ballot, &f->p->ballot))
         memset(f->sound, 0, sizeof f->sound);
     f->sound_ballot = f->p->ballot;
-    if ((m->type == MSG_OPENED && m->u.opened.needs_copy) || (m->type == MSG_ACCEPTED && m->u.accepted.needs_copy) ||
-        (m->type == MSG_BEAT_ACK && m->u.beat_ack.needs_copy))
+    if ((m->type == MSG_OPENED && m->u.opened.needs_resync) || (m->type == MSG_ACCEPTED && m->u.accepted.needs_resync) ||
+        (m->type == MSG_BEAT_ACK && m->u.beat_ack.needs_resync))
         f->sound[n] = 0;
     else if (m->type == MSG_ACCEPTED && m->u.accepted.through > f->sound[n])
         f->sound[n] = m->u.accepted.through;

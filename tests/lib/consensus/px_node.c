@@ -37,7 +37,7 @@ bool px_node_holds(const struct px_cluster *c, unsigned n, uint64_t slot, const 
             return false;
         if (r->type == ACCEPTOR_APPEND && r->slot == slot)
             return ballot_equal(&r->entry->e, e);
-        if (r->type == PX_JUMP && (!r->keep || slot <= r->to.slot))
+        if (r->type == PX_RESYNC_START && (!r->keep || slot <= r->to.slot))
             return slot <= r->to.slot; /* all of that is chosen */
     }
     return false;
@@ -85,8 +85,8 @@ static void deliver(struct px_cluster *c, struct px_node *d, struct px_msg *x)
 {
     struct px_conn *k = px_find_conn(c, x->conn);
     if (x->m.type == MSG_PROMISE || x->m.type == MSG_OPENED || x->m.type == MSG_ACCEPTED || x->m.type == MSG_BEAT_ACK) {
-        if (ballot_compare(&x->m.ballot, &d->vouched) > 0)
-            d->vouched = x->m.ballot;
+        if (ballot_compare(&x->m.ballot, &d->confirmed) > 0)
+            d->confirmed = x->m.ballot;
         uint64_t lease = x->m.type == MSG_PROMISE ? x->m.u.promise.lease_ns : x->m.type == MSG_BEAT_ACK ? x->m.u.beat_ack.lease_ns : 0;
         if (lease > d->lease_told_ns)
             d->lease_told_ns = lease;
@@ -116,12 +116,12 @@ static void release(struct px_cluster *c, struct px_node *d)
 static void check_candour(const struct px_cluster *c, unsigned n, const struct msg *m)
 {
     const struct px_node *d = &c->node[n];
-    uint32_t said = m->type == MSG_PROMISE    ? m->u.promise.needs_copy
-                    : m->type == MSG_OPENED   ? m->u.opened.needs_copy
-                    : m->type == MSG_ACCEPTED ? m->u.accepted.needs_copy
-                    : m->type == MSG_BEAT_ACK ? m->u.beat_ack.needs_copy
-                                              : d->needs_copy;
-    CHECK(c, said == d->needs_copy, "node %u says in message %u that it is %s", n, m->type, said ? "not complete" : "complete");
+    uint32_t said = m->type == MSG_PROMISE    ? m->u.promise.needs_resync
+                    : m->type == MSG_OPENED   ? m->u.opened.needs_resync
+                    : m->type == MSG_ACCEPTED ? m->u.accepted.needs_resync
+                    : m->type == MSG_BEAT_ACK ? m->u.beat_ack.needs_resync
+                                              : d->needs_resync;
+    CHECK(c, said == d->needs_resync, "node %u says in message %u that it is %s", n, m->type, said ? "not complete" : "complete");
 }
 
 void px_run_effects(struct px_cluster *c, unsigned n)
@@ -187,12 +187,12 @@ void px_durable(struct px_cluster *c, unsigned n, uint32_t records)
         return;
     bool complete = false;
     for (uint32_t i = d->n_durable; i < d->n_durable + records; i++)
-        complete = d->record[i].type == PX_COMPLETE ? true : d->record[i].type == PX_NEEDS_COPY ? false : complete;
+        complete = d->record[i].type == PX_COMPLETE ? true : d->record[i].type == PX_NEEDS_RESYNC ? false : complete;
     d->n_durable += records;
     struct acceptor_event ev = {.type = ACCEPTOR_DURABLE, .durable_seq = d->record[d->n_durable - 1].seq};
     px_node_step(c, n, &ev);
-    if (complete && d->needs_copy) {
-        d->needs_copy = false;
+    if (complete && d->needs_resync) {
+        d->needs_resync = false;
         c->n_completed++;
         TRACE(c, "node %u is complete", n);
         px_node_step(c, n, &(struct acceptor_event){.type = ACCEPTOR_COMPLETE});
@@ -252,14 +252,14 @@ struct replay {
     bool is_lost[PX_SLOTS_MAX];
 };
 
-static void replay_jump(struct replay *x, struct px_node *d, const struct px_record *r)
+static void replay_resync_start(struct replay *x, struct px_node *d, const struct px_record *r)
 {
     for (uint64_t k = 1; k <= x->last; k++)
         if (!r->keep || k <= r->to.slot)
             x->entry[k] = NULL;
     x->last = r->keep ? x->last : r->to.slot;
-    d->jumped = r->to.slot;
-    d->jumped_to = r->to;
+    d->resync_started = r->to.slot;
+    d->resync_started_at = r->to;
     if (r->to.slot > x->base.slot)
         x->base = r->to;
     if (r->membership.slot > x->known.slot)
@@ -280,15 +280,15 @@ static void replay_record(struct replay *x, struct px_cluster *c, unsigned n, co
             x->entry[k] = NULL;
         x->last = r->slot <= x->last ? r->slot - 1 : x->last;
         break;
-    case PX_NEEDS_COPY:
-        x->s.needs_copy = true;
-        d->jumped = 0;
+    case PX_NEEDS_RESYNC:
+        x->s.needs_resync = true;
+        d->resync_started = 0;
         break;
     case PX_COMPLETE:
-        x->s.needs_copy = false;
+        x->s.needs_resync = false;
         break;
-    case PX_JUMP:
-        replay_jump(x, d, r);
+    case PX_RESYNC_START:
+        replay_resync_start(x, d, r);
         break;
     case ACCEPTOR_APPEND:
         CHECK(c, r->slot == x->last + 1, "node %u: gap at %" PRIu64, n, r->slot);
@@ -351,23 +351,23 @@ void px_restart(struct px_cluster *c, unsigned n, uint64_t commit)
                                   .log = &x.log,
                                   .lost = x.lost,
                                   .restarted = d->epoch > 0,
-                                  .needs_copy = d->first_needs_copy};
+                                  .needs_resync = d->first_needs_resync};
     px_forget_values(d);
     x.known = d->first;
     x.base = d->floor;
-    d->jumped = 0;
+    d->resync_started = 0;
     for (uint32_t i = 0; i < d->n_records; i++)
         replay_record(&x, c, n, &d->record[i]);
     replay_log(&x, c, d, commit < d->commit_limit ? commit : d->commit_limit);
     d->up = true;
-    d->needs_copy = x.s.needs_copy;
+    d->needs_resync = x.s.needs_resync;
     d->known_from = x.base.slot;
     for (uint32_t i = 0; i < d->n_records; i++)
         d->record[i].seq = 0;
     TRACE(c, "restart node %u: last %" PRIu64 " commit %" PRIu64 " lost %u", n, x.last, x.s.commit, x.s.n_lost);
     acceptor_init(&d->a, &x.s, px_clock_of(c, d->skew_ppm));
     d->a.credits = (struct credits){.slabs = 1u << 20, .slot_limit = UINT64_MAX};
-    CHECK(c, ballot_compare(&d->a.promised, &d->vouched) >= 0, "node %u forgot a promise that it told", n);
+    CHECK(c, ballot_compare(&d->a.promised, &d->confirmed) >= 0, "node %u forgot a promise that it told", n);
     CHECK(c, d->a.max_lease_ns >= d->lease_told_ns, "node %u forgot a lease that it told", n);
 }
 
@@ -395,7 +395,7 @@ void px_trim(struct px_cluster *c, unsigned n, uint64_t slot)
     if (!paxos_log_at(&d->a.log, slot, &pos.e))
         return;
     for (uint32_t i = d->n_durable; i < d->n_records; i++)
-        if (d->record[i].type == PX_JUMP)
+        if (d->record[i].type == PX_RESYNC_START)
             return; /* that checkpoint comes first */
     d->floor = pos;
     struct acceptor_event ev = {.type = ACCEPTOR_TRIM, .trim = slot};

@@ -21,7 +21,7 @@ bool px_may_wipe(const struct px_cluster *c, unsigned n)
     for (unsigned k = 0; k < c->n_nodes; k++) {
         const struct px_node *d = &c->node[k];
         bool votes = membership_has_voter(m, &d->identity);
-        if (d->a.has_uncommitted || (k != n && votes && (d->needs_copy || d->floor.slot < m->slot)))
+        if (d->a.has_uncommitted || (k != n && votes && (d->needs_resync || d->floor.slot < m->slot)))
             return false;
     }
     return true;
@@ -50,53 +50,53 @@ void px_wipe(struct px_cluster *c, unsigned n)
         px_front_step(c, f, (struct proposer_event){.type = PROPOSER_REMOVE_LINK, .link = link});
     }
     d->floor = (struct log_pos){0};
-    d->vouched = (struct ballot){0};
+    d->confirmed = (struct ballot){0};
     d->lease_told_ns = 0;
     d->first = now;
-    d->first_needs_copy = true;
+    d->first_needs_resync = true;
     c->n_wiped++;
     px_restart(c, n, 0);
 }
 
 /* ---- copying ---- */
 
-void px_need_copy(struct px_cluster *c, unsigned n)
+void px_need_resync(struct px_cluster *c, unsigned n)
 {
     struct px_node *d = &c->node[n];
-    assert(d->up && !d->needs_copy);
-    TRACE(c, "node %u needs a copy", n);
-    px_record_new(d, PX_NEEDS_COPY, d->a.seq);
-    d->needs_copy = true;
-    d->jumped = 0;
-    acceptor_set_needs_copy(&d->a, true);
+    assert(d->up && !d->needs_resync);
+    TRACE(c, "node %u needs a resync", n);
+    px_record_new(d, PX_NEEDS_RESYNC, d->a.seq);
+    d->needs_resync = true;
+    d->resync_started = 0;
+    acceptor_set_needs_resync(&d->a, true);
 }
 
-static bool is_donor(const struct px_cluster *c, unsigned n, unsigned peer)
+static bool is_source(const struct px_cluster *c, unsigned n, unsigned peer)
 {
-    return peer != n && c->node[peer].up && !c->node[peer].needs_copy;
+    return peer != n && c->node[peer].up && !c->node[peer].needs_resync;
 }
 
 bool px_is_too_old(const struct px_cluster *c, unsigned n)
 {
     const struct px_node *d = &c->node[n];
-    unsigned donors = 0;
+    unsigned sources = 0;
     for (unsigned k = 0; k < c->n_nodes; k++) {
-        if (!is_donor(c, n, k) || c->node[k].a.told <= d->a.commit)
+        if (!is_source(c, n, k) || c->node[k].a.told <= d->a.commit)
             continue; /* whoever is no further says nothing: two that are behind must not wait for each other */
         const struct log_pos *base = &c->node[k].a.log.base;
         bool lost = d->a.n_lost > 0 && d->a.lost[0] <= base->slot;
         if (d->a.commit >= base->slot || (paxos_log_holds(&d->a.log, base) && !lost))
             return false;
-        donors++;
+        sources++;
     }
-    return donors > 0;
+    return sources > 0;
 }
 
-bool px_jump(struct px_cluster *c, unsigned n, unsigned peer)
+bool px_resync_start(struct px_cluster *c, unsigned n, unsigned peer)
 {
     struct px_node *d = &c->node[n];
     const struct acceptor *p = &c->node[peer].a;
-    if (!d->up || !d->needs_copy || !is_donor(c, n, peer) || p->told <= d->a.told)
+    if (!d->up || !d->needs_resync || !is_source(c, n, peer) || p->told <= d->a.told)
         return false;
     struct log_pos to = {.slot = p->told};
     bool held = paxos_log_at(&p->log, to.slot, &to.e);
@@ -105,15 +105,15 @@ bool px_jump(struct px_cluster *c, unsigned n, unsigned peer)
     bool keep = paxos_log_holds(&d->a.log, &to);
     TRACE(c, "node %u jumps to %" PRIu64 " of node %u%s", n, to.slot, peer, keep ? ", keeping its tail" : "");
     uint64_t commit_before = d->a.told;
-    d->jumped = d->known_from = to.slot;
-    d->jumped_to = to;
-    c->n_jumps++;
-    c->n_jumps_kept += keep && paxos_log_last(&d->a.log).slot > to.slot;
-    px_node_step(c, n, &(struct acceptor_event){.type = ACCEPTOR_JUMP, .to = to, .membership = &p->committed});
+    d->resync_started = d->known_from = to.slot;
+    d->resync_started_at = to;
+    c->n_resync_starts++;
+    c->n_resync_starts_kept += keep && paxos_log_last(&d->a.log).slot > to.slot;
+    px_node_step(c, n, &(struct acceptor_event){.type = ACCEPTOR_RESYNC_START, .to = to, .membership = &p->committed});
     CHECK(c, d->a.commit == to.slot && d->a.log.base.slot == to.slot, "node %u did not jump", n);
     if (!keep)
         px_forget_values(d);
-    struct px_record *r = px_record_new(d, PX_JUMP, d->a.seq);
+    struct px_record *r = px_record_new(d, PX_RESYNC_START, d->a.seq);
     r->keep = keep;
     r->commit_before = commit_before;
     r->to = to;
@@ -124,19 +124,19 @@ bool px_jump(struct px_cluster *c, unsigned n, unsigned peer)
 bool px_complete(struct px_cluster *c, unsigned n)
 {
     struct px_node *d = &c->node[n];
-    if (!d->up || !d->needs_copy || d->a.told < d->jumped)
+    if (!d->up || !d->needs_resync || d->a.told < d->resync_started)
         return false;
     for (uint32_t i = d->n_durable; i < d->n_records; i++)
-        if (d->record[i].type >= PX_NEEDS_COPY)
+        if (d->record[i].type >= PX_NEEDS_RESYNC)
             return false; /* never the jump's own checkpoint */
     /* A request names the jump's place: a donor that holds it learns that it is committed, for nobody else may be there to
      * say so. */
-    for (unsigned k = 0; k < c->n_nodes && d->jumped; k++)
-        if (is_donor(c, n, k) && c->node[k].a.told < d->jumped)
-            px_node_step(c, k, &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = d->jumped_to});
+    for (unsigned k = 0; k < c->n_nodes && d->resync_started; k++)
+        if (is_source(c, n, k) && c->node[k].a.told < d->resync_started)
+            px_node_step(c, k, &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = d->resync_started_at});
     /* Without a jump: logs sufficed after all, and it is as far as somebody who is complete. */
     for (unsigned k = 0; k < c->n_nodes; k++)
-        if (is_donor(c, n, k) && (d->jumped ? c->node[k].a.told >= d->jumped : c->node[k].a.told <= d->a.told)) {
+        if (is_source(c, n, k) && (d->resync_started ? c->node[k].a.told >= d->resync_started : c->node[k].a.told <= d->a.told)) {
             px_record_new(d, PX_COMPLETE, d->a.seq);
             return true;
         }
@@ -148,17 +148,17 @@ void px_mend(struct px_cluster *c, unsigned n)
     struct px_node *d = &c->node[n];
     if (!d->up)
         return;
-    if (!d->needs_copy && px_is_too_old(c, n))
-        px_need_copy(c, n);
-    if (!d->needs_copy)
+    if (!d->needs_resync && px_is_too_old(c, n))
+        px_need_resync(c, n);
+    if (!d->needs_resync)
         return;
-    if (d->jumped == 0 || px_is_too_old(c, n)) {
+    if (d->resync_started == 0 || px_is_too_old(c, n)) {
         unsigned best = n;
         for (unsigned k = 0; k < c->n_nodes; k++)
-            if (is_donor(c, n, k) && (best == n || c->node[k].a.told > c->node[best].a.told))
+            if (is_source(c, n, k) && (best == n || c->node[k].a.told > c->node[best].a.told))
                 best = k;
         if (best != n)
-            px_jump(c, n, best);
+            px_resync_start(c, n, best);
     }
     px_durable(c, n, UINT32_MAX);
     px_complete(c, n);
@@ -194,11 +194,11 @@ void px_catchup_answer(struct px_cluster *c, struct px_catchup *u, uint32_t max)
     struct px_node *d = &c->node[u->peer];
     struct ballot e;
     u->answered = true;
-    if (!d->up || d->needs_copy)
+    if (!d->up || d->needs_resync)
         return;
     if (u->from.slot < d->a.log.base.slot) { /* too old: it may still know the beginning of this log */
         u->through = d->a.log.base;
-        u->vouches = true;
+        u->confirms = true;
         return;
     }
     if (u->from.slot > d->a.told || !paxos_log_at(&d->a.log, u->from.slot, &e) || !ballot_equal(&e, &u->from.e))
@@ -209,7 +209,7 @@ void px_catchup_answer(struct px_cluster *c, struct px_catchup *u, uint32_t max)
         assert(held);
         (void)held;
         u->through.slot = d->a.told;
-        u->vouches = true;
+        u->confirms = true;
         return;
     }
     for (uint64_t s = u->from.slot + 1; s <= d->a.told && u->n < max && u->n < 8 && d->value[s]; s++) {
@@ -221,7 +221,7 @@ void px_catchup_answer(struct px_cluster *c, struct px_catchup *u, uint32_t max)
 void px_catchup_deliver(struct px_cluster *c, struct px_catchup *u, bool keep)
 {
     struct px_node *d = &c->node[u->node];
-    if (d->up && d->epoch == u->epoch && (u->n > 0 || u->vouches) && acceptor_has_room(&d->a)) {
+    if (d->up && d->epoch == u->epoch && (u->n > 0 || u->confirms) && acceptor_has_room(&d->a)) {
         TRACE(c, "catch-up node %u from %u: %" PRIu64 "..%" PRIu64, u->node, u->peer, u->from.slot + 1, u->through.slot);
         struct acceptor_event ev = {.type = ACCEPTOR_CAUGHT_UP, .from = u->from, .through = u->through, .entries = u->entry, .n_entries = u->n};
         px_node_step(c, u->node, &ev);
@@ -238,10 +238,10 @@ void px_catch_up(struct px_cluster *c, unsigned n, unsigned peer)
             return;
         struct px_catchup *u = container_of(c->catchups.prev, struct px_catchup, link);
         px_catchup_answer(c, u, 8);
-        bool vouched = u->vouches;
+        bool confirmed = u->confirms;
         px_catchup_deliver(c, u, false);
         px_durable(c, n, UINT32_MAX);
-        if (c->node[n].a.commit == before && vouched) { /* now with values */
+        if (c->node[n].a.commit == before && confirmed) { /* now with values */
             if (!px_catchup_ask(c, n, peer))
                 return;
             u = container_of(c->catchups.prev, struct px_catchup, link);

@@ -243,10 +243,10 @@ static void on_catchup(struct timer *t)
 
 static void answer_status(struct fake_replica *f, struct fake_session *s, const struct msg *read, enum data_status status)
 {
-    if (read->type == MSG_SPANS) {
-        struct msg behind = {.type = MSG_SPANS_REPLY, .cookie = read->cookie, .group = read->group};
-        behind.u.spans.status = DATA_BEHIND;
-        behind.u.spans.block = read->u.read.block;
+    if (read->type == MSG_BLOCK_STATUS) {
+        struct msg behind = {.type = MSG_BLOCK_STATUS_REPLY, .cookie = read->cookie, .group = read->group};
+        behind.u.block_status.status = DATA_BEHIND;
+        behind.u.block_status.block = read->u.read.block;
         wire_peer_send(&s->peer, &behind);
         return;
     }
@@ -258,30 +258,30 @@ static void answer_status(struct fake_replica *f, struct fake_session *s, const 
 }
 
 /* Never more than three at a time, so that clients have to ask on. */
-static void answer_spans(struct fake_replica *f, struct fake_session *s, const struct msg *read)
+static void answer_block_status(struct fake_replica *f, struct fake_session *s, const struct msg *read)
 {
-    struct span span[3];
-    struct msg m = {.type = MSG_SPANS_REPLY, .cookie = read->cookie, .group = read->group};
-    m.u.spans.block = read->u.read.block;
-    m.u.spans.applied = f->applied;
-    m.u.spans.span = span;
+    struct status_extent extent[3];
+    struct msg m = {.type = MSG_BLOCK_STATUS_REPLY, .cookie = read->cookie, .group = read->group};
+    m.u.block_status.block = read->u.read.block;
+    m.u.block_status.applied = f->applied;
+    m.u.block_status.extent = extent;
     for (uint32_t i = 0; i < read->u.read.nblocks; i++) {
-        uint32_t flags = f->zero[read->u.read.block + i] ? SPAN_ZERO : 0;
-        if (m.u.spans.n == 0 || span[m.u.spans.n - 1].flags != flags) {
-            if (m.u.spans.n == ARRAY_LEN(span) || m.u.spans.n == read->u.read.most)
+        uint32_t flags = f->zero[read->u.read.block + i] ? STATUS_EXTENT_ZERO : 0;
+        if (m.u.block_status.n == 0 || extent[m.u.block_status.n - 1].flags != flags) {
+            if (m.u.block_status.n == ARRAY_LEN(extent) || m.u.block_status.n == read->u.read.most)
                 break;
-            span[m.u.spans.n++] = (struct span){.flags = flags};
+            extent[m.u.block_status.n++] = (struct status_extent){.flags = flags};
         }
-        span[m.u.spans.n - 1].nblocks++;
+        extent[m.u.block_status.n - 1].nblocks++;
     }
     wire_peer_send(&s->peer, &m);
-    f->n_spans++;
+    f->n_status_extents++;
 }
 
 static void answer_read(struct fake_replica *f, struct fake_session *s, const struct msg *read)
 {
-    if (read->type == MSG_SPANS) {
-        answer_spans(f, s, read);
+    if (read->type == MSG_BLOCK_STATUS) {
+        answer_block_status(f, s, read);
         return;
     }
     uint64_t block = read->u.read.block;
@@ -417,7 +417,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     switch (m->type) {
     case MSG_READ:
     case MSG_CACHE:
-    case MSG_SPANS:
+    case MSG_BLOCK_STATUS:
         on_read(f, s, m);
         break;
     case MSG_FETCH:

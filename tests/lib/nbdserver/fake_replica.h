@@ -43,7 +43,7 @@ struct fake_replica {
     bool absent;                                 /* says that it has no such group */
     bool mute_reads;                             /* takes READs and never answers */
     uint32_t behind;                             /* so many READs are answered BEHIND */
-    uint64_t n_reads, n_data, n_spans, n_cached; /* n_cached: blocks */
+    uint64_t n_reads, n_data, n_status_extents, n_cached; /* n_cached: blocks */
 };
 
 /* host is "replica-N"; it listens on "replica-N:7000". peers: all fakes, itself included. */

@@ -51,7 +51,7 @@ void harness_open(struct harness *h, uint64_t seed, uint32_t chunk, uint64_t are
     struct sim_config *cfg = sim_config(h->w);
     cfg->chunk_max = chunk;
     cfg->pipe_bytes = 1u << 20;
-    cfg->turn_ns = (struct sim_range){1000, 5000};
+    cfg->iteration_ns = (struct sim_range){1000, 5000};
     cfg->latency_ns = (struct sim_range){1000, 50000};
     h->server_host = sim_reactor_new(h->w, "server", arena_bytes ? arena_bytes : UINT64_C(1) << 30);
     h->client_host = sim_reactor_new(h->w, "client", UINT64_C(1) << 30);
@@ -454,10 +454,10 @@ static void take_status_chunk(struct client *c, struct reply_seen *s, uint32_t l
     s->context = be32toh(field[0]);
     count = c->extended ? be32toh(field[1]) : (len - head) / each;
     for (uint32_t at = head; at < len; at += each, s->n_extents++) {
-        struct export_span e;
+        struct export_extent e;
         memcpy(field, p + at, 8);
         memcpy(&e, p + at, each);
-        e = c->extended ? (struct export_span){be64toh(e.length), be64toh(e.flags)} : (struct export_span){be32toh(field[0]), be32toh(field[1])};
+        e = c->extended ? (struct export_extent){be64toh(e.length), be64toh(e.flags)} : (struct export_extent){be32toh(field[0]), be32toh(field[1])};
         assert_true(e.length > 0 && e.flags <= (NBD_STATE_HOLE | NBD_STATE_ZERO));
         assert_true(e.flags != status_before); /* "SHOULD use different status values between consecutive descriptors" */
         status_before = e.flags;

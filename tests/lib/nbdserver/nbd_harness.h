@@ -105,7 +105,7 @@ struct reply_seen {
     unsigned n_data, n_holes;
     uint32_t context; /* BLOCK_STATUS */
     unsigned n_extents;
-    struct export_span extent[SEEN_EXTENTS];
+    struct export_extent extent[SEEN_EXTENTS];
     char text[256];
 };
 struct reply_seen take_reply(struct client *c, bool structured, uint16_t type, uint16_t flags, uint64_t offset, uint64_t length, uint8_t *data);

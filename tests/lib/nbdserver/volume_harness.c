@@ -118,7 +118,7 @@ void rig_free(struct rig *rig)
         assert_true(q->done);
         rig->requests = q->next;
         free(q->data);
-        free(q->span);
+        free(q->extent);
         free(q);
     }
     sim_world_free(rig->world);
@@ -183,10 +183,10 @@ static void on_done(struct export_request *r)
     q->frontend->rig->open--;
     if (r->op == EXPORT_READ && !r->error)
         take_read(q);
-    if (r->op == EXPORT_SPANS && !r->error) {
-        q->span = malloc(r->n_spans * sizeof *q->span);
-        assert_non_null(q->span);
-        memcpy(q->span, r->data[0]->data, r->n_spans * sizeof *q->span);
+    if (r->op == EXPORT_BLOCK_STATUS && !r->error) {
+        q->extent = malloc(r->n_status_extents * sizeof *q->extent);
+        assert_non_null(q->extent);
+        memcpy(q->extent, r->data[0]->data, r->n_status_extents * sizeof *q->extent);
     }
     for (uint32_t i = 0; i < r->n_pieces; i++) {
         if (r->op == EXPORT_WRITE && r->data[i]->refs == 1)
@@ -221,12 +221,12 @@ static struct request *hand_over(struct request *q)
     return q;
 }
 
-struct request *ask_spans(struct rig_frontend *f, uint64_t offset, uint64_t length, uint32_t most)
+struct request *ask_block_status(struct rig_frontend *f, uint64_t offset, uint64_t length, uint32_t most)
 {
-    struct request *q = request_new(f, EXPORT_SPANS, offset, length, 0);
+    struct request *q = request_new(f, EXPORT_BLOCK_STATUS, offset, length, 0);
     q->r.most = most;
     q->r.n_pieces = 1;
-    q->r.data[0] = buf_alloc_must(f->reactor->arena, most * sizeof(struct export_span));
+    q->r.data[0] = buf_alloc_must(f->reactor->arena, most * sizeof(struct export_extent));
     return hand_over(q);
 }
 

@@ -35,7 +35,7 @@ struct request {
     uint64_t submitted_ns, answered_ns;
     uint8_t *data; /* READ: the bytes */
     bool all_zero_pieces;
-    struct export_span *span; /* SPANS: r.n_spans of them */
+    struct export_extent *extent; /* BLOCK_STATUS: r.n_status_extents of them */
     struct request *next;
 };
 
@@ -64,7 +64,7 @@ struct rig *rig_attached(uint64_t seed);
 
 /* data: the bytes of a WRITE (copied), NULL: length times value. */
 struct request *submit(struct rig_frontend *f, enum export_op op, uint64_t offset, uint32_t length, const uint8_t *data, uint8_t value, uint32_t flags);
-struct request *ask_spans(struct rig_frontend *f, uint64_t offset, uint64_t length, uint32_t most);
+struct request *ask_block_status(struct rig_frontend *f, uint64_t offset, uint64_t length, uint32_t most);
 /* Runs until it is answered; fails the test after 60 s. Returns its error. */
 int await(struct rig *rig, struct request *q);
 void await_all(struct rig *rig);

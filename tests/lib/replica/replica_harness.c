@@ -116,7 +116,7 @@ struct rr *rr_new(uint64_t seed)
         snprintf(c->name, sizeof c->name, "replica-%u", i + 1);
         snprintf(c->address, sizeof c->address, "r%u:7000", i + 1);
         memset(c->identity.b, 0xd1 + (int)i, 16);
-        rr->donor_identity[i] = c->identity;
+        rr->source_identity[i] = c->identity;
     }
     rr->options = (struct store_options){.overlay_bytes = 8u << 20, .leaf_cache_bytes = 64u << 10, .checkpoint_idle_ns = 5 * NS_PER_S, .write_back_depth = 4};
     rr->wal_bytes = 8u << 20;
@@ -252,8 +252,8 @@ void rr_free(struct rr *rr)
     for (struct rr_probe *p = rr->probes; p; p = p->next_probe)
         wire_peer_close(&p->peer);
     for (unsigned i = 0; i < RR_REPLICAS; i++)
-        if (rr->donor[i])
-            listener_close(rr->donor[i]);
+        if (rr->source[i])
+            listener_close(rr->source[i]);
     sim_run_for(rr->world, NS_PER_MS);
     if (rr->sim && !rr->fatal)
         rr_stop(rr);
@@ -295,18 +295,18 @@ static void keep(struct rr_probe *p, const struct msg *m, struct buf *payload)
         g->json = strndup(m->u.status_reply.json, m->u.status_reply.len);
         assert_non_null(g->json);
     }
-    for (uint32_t i = 0; m->type == MSG_SPANS_REPLY && i < m->u.spans.n && i < ARRAY_LEN(g->span); i++)
-        g->span[i] = m->u.spans.span[i];
+    for (uint32_t i = 0; m->type == MSG_BLOCK_STATUS_REPLY && i < m->u.block_status.n && i < ARRAY_LEN(g->extent); i++)
+        g->extent[i] = m->u.block_status.extent[i];
     if (m->type == MSG_DATA && m->u.data.status == DATA_OK) {
         memcpy(g->crc, m->u.data.crc, m->u.data.nblocks * sizeof g->crc[0]);
         memcpy(g->zero, m->u.data.zero, sizeof g->zero);
         g->data_len = m->u.data.payload_len;
-    } else if (m->type == MSG_IMAGE_REPLY && m->u.image_reply.status == DONOR_OK) {
-        memcpy(g->crc, m->u.image_reply.crc, m->u.image_reply.nblocks * sizeof g->crc[0]);
-        memcpy(g->zero, m->u.image_reply.zero, sizeof g->zero);
-        memcpy(g->bad, m->u.image_reply.bad, sizeof g->bad);
-        memcpy(g->lost, m->u.image_reply.lost, sizeof g->lost);
-        g->data_len = m->u.image_reply.payload_len;
+    } else if (m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.status == SOURCE_OK) {
+        memcpy(g->crc, m->u.blocks_reply.crc, m->u.blocks_reply.nblocks * sizeof g->crc[0]);
+        memcpy(g->zero, m->u.blocks_reply.zero, sizeof g->zero);
+        memcpy(g->bad, m->u.blocks_reply.bad, sizeof g->bad);
+        memcpy(g->lost, m->u.blocks_reply.lost, sizeof g->lost);
+        g->data_len = m->u.blocks_reply.payload_len;
     } else {
         return;
     }
@@ -524,7 +524,7 @@ void rr_applied(struct rr *rr, uint64_t slot)
 
 /* ---- as other replicas ---- */
 
-static void donor_serve(struct rr_probe *p, const struct msg *m)
+static void source_serve(struct rr_probe *p, const struct msg *m)
 {
     struct rr *rr = p->rr;
     if (m->type != MSG_HELLO) {
@@ -537,8 +537,8 @@ static void donor_serve(struct rr_probe *p, const struct msg *m)
                         .u.hello = {.version = WIRE_VERSION,
                                     .role = ROLE_REPLICA,
                                     .cluster = rr->config.id,
-                                    .identity = rr->donor_identity[p->index],
-                                    .features = rr->donor_features[p->index]}};
+                                    .identity = rr->source_identity[p->index],
+                                    .features = rr->source_features[p->index]}};
     strcpy(hello.u.hello.name, rr->config.replicas[p->index].name);
     wire_peer_send(&p->peer, &hello);
 }
@@ -548,20 +548,20 @@ static void on_accept(struct listener *l, struct conn *c)
     struct rr *rr = l->user;
     struct rr_probe *p = probe_new(rr);
     for (unsigned i = 0; i < RR_REPLICAS; i++)
-        if (rr->donor[i] == l)
+        if (rr->source[i] == l)
             p->index = i;
-    p->serve = donor_serve;
+    p->serve = source_serve;
     p->open = true;
-    rr->last_donor = p;
-    rr->n_donor_connects++;
+    rr->last_source = p;
+    rr->n_source_connects++;
     wire_peer_accept(&p->peer, c, &probe_handler, p);
 }
 
-void rr_donor(struct rr *rr, unsigned i, void (*serve)(struct rr_probe *p, const struct msg *m))
+void rr_source(struct rr *rr, unsigned i, void (*serve)(struct rr_probe *p, const struct msg *m))
 {
     rr->serve[i] = serve;
-    if (!rr->donor[i])
-        assert_int_equal(io_listen(sim_reactor_io(rr->others), rr->config.replicas[i].address, on_accept, rr, &rr->donor[i]), 0);
+    if (!rr->source[i])
+        assert_int_equal(io_listen(sim_reactor_io(rr->others), rr->config.replicas[i].address, on_accept, rr, &rr->source[i]), 0);
 }
 
 static void rot(struct sim_disk *disk, uint8_t fill)

@@ -27,9 +27,9 @@ struct rr_got {
     struct msg m;
     struct entry *entry; /* VALUE, CATCHUP_ENTRY */
     char *json;          /* STATUS_REPLY, with a NUL */
-    uint8_t *data;       /* DATA, IMAGE_REPLY: the payload */
+    uint8_t *data;       /* DATA, BLOCKS_REPLY: the payload */
     uint32_t data_len, crc[ENTRY_MAX_BLOCKS];
-    struct span span[8]; /* SPANS_REPLY: the first ones */
+    struct status_extent extent[8]; /* BLOCK_STATUS_REPLY: the first ones */
     uint64_t zero[ENTRY_MAX_BLOCKS / 64], bad[ENTRY_MAX_BLOCKS / 64], lost[ENTRY_MAX_BLOCKS / 64];
 };
 
@@ -68,12 +68,12 @@ struct rr {
     int ready_err, fatal;
     char why[256], fatal_what[128];
     struct rr_probe *probes;
-    struct listener *donor[RR_REPLICAS];
+    struct listener *source[RR_REPLICAS];
     void (*serve[RR_REPLICAS])(struct rr_probe *p, const struct msg *m); /* of fake replicas; NULL: the greeting only */
-    struct uuid donor_identity[RR_REPLICAS];
-    uint64_t donor_features[RR_REPLICAS];
-    struct rr_probe *last_donor;
-    unsigned n_donor_connects;
+    struct uuid source_identity[RR_REPLICAS];
+    uint64_t source_features[RR_REPLICAS];
+    struct rr_probe *last_source;
+    unsigned n_source_connects;
 };
 
 struct rr *rr_new(uint64_t seed);
@@ -110,7 +110,7 @@ void rr_beat(struct rr_probe *p, uint64_t round, uint64_t commit);
 /* Runs until the replica has applied it. */
 void rr_applied(struct rr *rr, uint64_t slot);
 /* A fake replica listens under that index of the configuration (1, 2). */
-void rr_donor(struct rr *rr, unsigned i, void (*serve)(struct rr_probe *p, const struct msg *m));
+void rr_source(struct rr *rr, unsigned i, void (*serve)(struct rr_probe *p, const struct msg *m));
 
 /* On disk, the two blocks that are all `fill` rot. */
 void rr_rot(struct rr *rr, uint8_t fill);

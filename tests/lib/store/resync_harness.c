@@ -15,29 +15,29 @@ static void begin(struct store_test *t, uint64_t seed, uint64_t size_blocks)
     t_settle(t);
 }
 
-void x_begin(struct copy_test *x, uint64_t seed, uint64_t size_blocks)
+void x_begin(struct resync_test *x, uint64_t seed, uint64_t size_blocks)
 {
     memset(x, 0, sizeof *x);
     x->size_blocks = size_blocks;
     begin(&x->d, seed, size_blocks);
     begin(&x->t, seed + 1, size_blocks);
     x->t.may_be_bad = true;
-    for (unsigned i = 0; i <= COPY_FLIGHTS; i++)
+    for (unsigned i = 0; i <= RESYNC_FLIGHTS; i++)
         x->flight[i].x = x;
 }
 
-void x_free(struct copy_test *x)
+void x_free(struct resync_test *x)
 {
     t_free(&x->d);
     t_free(&x->t);
 }
 
-static bool gone(const struct copy_test *x)
+static bool gone(const struct resync_test *x)
 {
     return x->t.crashed || x->t.fatal;
 }
 
-static void run_target(struct copy_test *x, bool (*until)(void *user), void *user)
+static void run_target(struct resync_test *x, bool (*until)(void *user), void *user)
 {
     if (gone(x) || until(user))
         return;
@@ -47,13 +47,13 @@ static void run_target(struct copy_test *x, bool (*until)(void *user), void *use
 
 /* ---- entries ---- */
 
-void x_donor(struct copy_test *x, enum entry_kind kind, uint64_t block, uint32_t nblocks)
+void x_source(struct resync_test *x, enum entry_kind kind, uint64_t block, uint32_t nblocks)
 {
     t_append(&x->d, 0, kind, block, nblocks);
     t_commit_all(&x->d);
 }
 
-void x_feed(struct copy_test *x)
+void x_feed(struct resync_test *x)
 {
     const struct t_group *from = &x->d.group[0];
     struct t_group *to = &x->t.group[0];
@@ -65,9 +65,9 @@ void x_feed(struct copy_test *x)
         to->e = from->e;
 }
 
-void x_both(struct copy_test *x, enum entry_kind kind, uint64_t block, uint32_t nblocks)
+void x_both(struct resync_test *x, enum entry_kind kind, uint64_t block, uint32_t nblocks)
 {
-    x_donor(x, kind, block, nblocks);
+    x_source(x, kind, block, nblocks);
     x_feed(x);
     t_commit_all(&x->t);
 }
@@ -77,38 +77,38 @@ void x_both(struct copy_test *x, enum entry_kind kind, uint64_t block, uint32_t 
 static void on_marked(void *user, int err)
 {
     assert_int_equal(err, 0);
-    ((struct copy_test *)user)->marked = true;
+    ((struct resync_test *)user)->marked = true;
 }
 
 static bool is_marked(void *user)
 {
-    struct copy_test *x = user;
+    struct resync_test *x = user;
     return x->marked || gone(x);
 }
 
-void x_needs_copy(struct copy_test *x)
+void x_needs_resync(struct resync_test *x)
 {
     if (gone(x))
         return;
     x->marked = false;
-    store_needs_copy(x->t.store, 1, true, on_marked, x);
+    store_needs_resync(x->t.store, 1, true, on_marked, x);
     run_target(x, is_marked, x);
 }
 
 static void on_drained(void *user)
 {
-    struct copy_test *x = user;
+    struct resync_test *x = user;
     assert_false(overlay_has_group(x->t.store, store_group(x->t.store, 1)));
     x->drained = true;
 }
 
 static bool is_drained(void *user)
 {
-    struct copy_test *x = user;
+    struct resync_test *x = user;
     return x->drained || gone(x);
 }
 
-void x_drain(struct copy_test *x)
+void x_drain(struct resync_test *x)
 {
     if (gone(x))
         return;
@@ -117,7 +117,7 @@ void x_drain(struct copy_test *x)
     run_target(x, is_drained, x);
 }
 
-void x_list(struct copy_test *x)
+void x_list(struct resync_test *x)
 {
     uint32_t from = 0, n;
     x->n_listed = 0;
@@ -129,72 +129,72 @@ void x_list(struct copy_test *x)
     } while (n == 2);
 }
 
-static void on_jumped(void *user)
+static void on_resync_started(void *user)
 {
-    struct copy_test *x = user;
-    x->jumped = true;
-    t_jump_is_durable(&x->t, 0);
+    struct resync_test *x = user;
+    x->resync_started = true;
+    t_resync_start_is_durable(&x->t, 0);
 }
 
-static void jump_now(void *user)
+static void resync_start_now(void *user)
 {
-    struct copy_test *x = user;
+    struct resync_test *x = user;
     struct t_group *t = &x->t.group[0];
     const struct t_group *d = &x->d.group[0];
     uint64_t to = store_applied(x->d.store, 1), from = store_applied(x->t.store, 1);
-    struct store_jump j = {.keep_log = x->keep, .anew = x->anew, .listing = x->listing, .n = x->n_listed};
+    struct store_resync_start j = {.keep_log = x->keep, .anew = x->anew, .listing = x->listing, .n = x->n_listed};
     bool known = paxos_log_at(&store_group(x->d.store, 1)->log, to, &j.to.e);
     assert_true(known);
     j.to.slot = to;
     j.membership = store_group(x->d.store, 1)->committed;
-    x->jump_check = store_jump_check(x->t.store, 1, &j);
-    if (x->jump_check)
+    x->resync_start_check = store_resync_start_check(x->t.store, 1, &j);
+    if (x->resync_start_check)
         return;
     struct t_spec missed[256];
     uint32_t n = x->keep ? 0 : (uint32_t)(to - from);
     assert_true(n <= ARRAY_LEN(missed));
     for (uint32_t i = 0; i < n; i++)
         missed[i] = d->spec[d->log[from + 1 + i]];
-    t_note_jump(&x->t, 0, to, missed, n);
+    t_note_resync_start(&x->t, 0, to, missed, n);
     t->e = d->e;
     x->asked = 0;
-    store_jump(x->t.store, 1, &j, on_jumped, x);
+    store_resync_start(x->t.store, 1, &j, on_resync_started, x);
     assert_int_equal(store_applied(x->t.store, 1), to);
 }
 
-void x_jump_begin(struct copy_test *x, bool keep)
+void x_resync_start_begin(struct resync_test *x, bool keep)
 {
     x->keep = keep;
-    x->jumped = false;
-    x->jump_check = -EINVAL;
+    x->resync_started = false;
+    x->resync_start_check = -EINVAL;
     if (!gone(x))
-        store_drain(x->t.store, 1, jump_now, x);
+        store_drain(x->t.store, 1, resync_start_now, x);
 }
 
-static bool has_jumped(void *user)
+static bool has_resync_started(void *user)
 {
-    struct copy_test *x = user;
-    return x->jumped || gone(x);
+    struct resync_test *x = user;
+    return x->resync_started || gone(x);
 }
 
-void x_jump_wait(struct copy_test *x)
+void x_resync_start_wait(struct resync_test *x)
 {
-    run_target(x, has_jumped, x);
+    run_target(x, has_resync_started, x);
 }
 
-void x_jump(struct copy_test *x, bool keep)
+void x_resync_start(struct resync_test *x, bool keep)
 {
     x_drain(x);
     x_list(x);
-    x_jump_begin(x, keep);
-    x_jump_wait(x);
+    x_resync_start_begin(x, keep);
+    x_resync_start_wait(x);
 }
 
 /* ---- images ---- */
 
-static void on_copied(struct store_copy *c)
+static void on_copied(struct store_resync *c)
 {
-    struct copy_flight *f = container_of(c, struct copy_flight, c);
+    struct resync_flight *f = container_of(c, struct resync_flight, c);
     f->done = true;
     f->begun = f->handed_over = false;
     if (c->err == -ECANCELED)
@@ -208,29 +208,29 @@ static void on_copied(struct store_copy *c)
         f->x->left += bit_get(c->left, i);
 }
 
-bool x_request(struct copy_test *x, unsigned flight, uint64_t block, uint32_t n)
+bool x_request(struct resync_test *x, unsigned flight, uint64_t block, uint32_t n)
 {
-    struct copy_flight *f = &x->flight[flight];
+    struct resync_flight *f = &x->flight[flight];
     assert_false(f->begun);
     if (gone(x))
         return false;
     buf_unref(f->c.buf);
-    f->c = (struct store_copy){.group = 1, .block = block, .nblocks = n, .fn = on_copied};
+    f->c = (struct store_resync){.group = 1, .block = block, .nblocks = n, .fn = on_copied};
     f->done = false;
-    f->begun = store_copy_begin(x->t.store, &f->c);
+    f->begun = store_resync_begin(x->t.store, &f->c);
     return f->begun;
 }
 
-void x_image(struct copy_test *x, unsigned flight)
+void x_blocks(struct resync_test *x, unsigned flight)
 {
-    struct copy_flight *f = &x->flight[flight];
-    struct store_copy *c = &f->c;
+    struct resync_flight *f = &x->flight[flight];
+    struct store_resync *c = &f->c;
     struct store_read r;
     if (!f->begun)
         return;
     t_read_now(&x->d, 0, c->block, c->nblocks, &r);
     assert_true(r.err == 0 || r.err == -EBADMSG);
-    c->image_slot = r.applied;
+    c->blocks_slot = r.applied;
     c->changed_at = r.changed_at;
     memcpy(c->crc, r.crc, sizeof c->crc);
     memcpy(c->zero, r.zero, sizeof c->zero);
@@ -249,22 +249,22 @@ void x_image(struct copy_test *x, unsigned flight)
     buf_unref(r.buf);
 }
 
-void x_install(struct copy_test *x, unsigned flight)
+void x_install(struct resync_test *x, unsigned flight)
 {
-    struct copy_flight *f = &x->flight[flight];
+    struct resync_flight *f = &x->flight[flight];
     if (gone(x) || !f->begun)
         return;
     f->handed_over = true;
-    store_copy_install(x->t.store, &f->c);
+    store_resync_install(x->t.store, &f->c);
 }
 
 static bool is_done(void *user)
 {
-    struct copy_flight *f = user;
+    struct resync_flight *f = user;
     return f->done || gone(f->x);
 }
 
-void x_wait(struct copy_test *x, unsigned flight)
+void x_wait(struct resync_test *x, unsigned flight)
 {
     if (x->flight[flight].begun)
         run_target(x, is_done, &x->flight[flight]);
@@ -272,32 +272,32 @@ void x_wait(struct copy_test *x, unsigned flight)
 
 /* ---- what is unknown, verdicts ---- */
 
-struct unknown_wait {
-    struct copy_test *x;
-    struct store_unknown u;
+struct stale_wait {
+    struct resync_test *x;
+    struct store_stale u;
     bool done;
 };
 
-static void on_unknown(struct store_unknown *u)
+static void on_stale(struct store_stale *u)
 {
-    container_of(u, struct unknown_wait, u)->done = true;
+    container_of(u, struct stale_wait, u)->done = true;
 }
 
-static bool unknown_done(void *user)
+static bool stale_done(void *user)
 {
-    struct unknown_wait *w = user;
+    struct stale_wait *w = user;
     return w->done || gone(w->x);
 }
 
-int x_unknown(struct copy_test *x, uint64_t block, struct store_unknown *ret)
+int x_stale(struct resync_test *x, uint64_t block, struct store_stale *ret)
 {
     /* Not on the stack: after a crash nobody takes it back. */
-    static struct unknown_wait w;
-    w = (struct unknown_wait){.x = x, .u = {.group = 1, .from = block, .fn = on_unknown}};
+    static struct stale_wait w;
+    w = (struct stale_wait){.x = x, .u = {.group = 1, .from = block, .fn = on_stale}};
     if (gone(x))
         return -EIO;
-    store_unknown_next(x->t.store, &w.u);
-    run_target(x, unknown_done, &w);
+    store_stale_next(x->t.store, &w.u);
+    run_target(x, stale_done, &w);
     *ret = w.u;
     return gone(x) ? -EIO : w.u.err;
 }
@@ -326,54 +326,54 @@ void x_chunks_of(struct store_test *t, uint32_t region, uint64_t since, struct s
     *ret = w.c;
 }
 
-void x_chunks(struct copy_test *x, uint32_t region, uint64_t since, struct store_chunks *ret)
+void x_chunks(struct resync_test *x, uint32_t region, uint64_t since, struct store_chunks *ret)
 {
     x_chunks_of(&x->d, region, since, ret);
 }
 
-struct verdict_wait {
-    struct copy_test *x;
+struct delta_wait {
+    struct resync_test *x;
     uint64_t accepted;
     bool done;
 };
 
-static void on_verdict(void *user, uint64_t accepted)
+static void on_delta(void *user, uint64_t accepted)
 {
-    struct verdict_wait *w = user;
+    struct delta_wait *w = user;
     w->accepted = accepted;
     w->done = true;
 }
 
-static bool verdict_done(void *user)
+static bool delta_done(void *user)
 {
-    struct verdict_wait *w = user;
+    struct delta_wait *w = user;
     return w->done || gone(w->x);
 }
 
-uint64_t x_verdict(struct copy_test *x, uint32_t region)
+uint64_t x_delta(struct resync_test *x, uint32_t region)
 {
-    static struct verdict_wait w;
+    static struct delta_wait w;
     struct store_chunks c;
     if (gone(x))
         return 0;
-    w = (struct verdict_wait){.x = x};
+    w = (struct delta_wait){.x = x};
     uint64_t since = x_state(x).since;
     x_chunks(x, region, since, &c);
     assert_int_equal(c.err, 0);
-    store_chunks_unchanged(x->t.store, 1, region, c.unchanged, since, c.applied, on_verdict, &w);
-    run_target(x, verdict_done, &w);
+    store_chunks_unchanged(x->t.store, 1, region, c.unchanged, since, c.applied, on_delta, &w);
+    run_target(x, delta_done, &w);
     x->accepted += (uint64_t)__builtin_popcountll(w.accepted);
     return w.accepted;
 }
 
 /* ---- the copier ---- */
 
-void x_copy(struct copy_test *x, unsigned n)
+void x_resync(struct resync_test *x, unsigned n)
 {
-    for (unsigned tries = 0; n > 0 && !gone(x) && x_state(x).unknown_leaves > 0; tries++) {
-        struct store_unknown u;
+    for (unsigned tries = 0; n > 0 && !gone(x) && x_state(x).stale_leaves > 0; tries++) {
+        struct store_stale u;
         assert_true(tries < 2000);
-        int err = x_unknown(x, x->at, &u);
+        int err = x_stale(x, x->at, &u);
         if (err == -ENOENT) {
             if (x->at == 0)
                 t_checkpoint(&x->t); /* all of it is in the overlay */
@@ -385,7 +385,7 @@ void x_copy(struct copy_test *x, unsigned n)
         uint32_t region = (uint32_t)(u.block / REGION_BLOCKS);
         if (u.whole && !(x->asked >> region & 1)) {
             x->asked |= UINT32_C(1) << region;
-            x_verdict(x, region);
+            x_delta(x, region);
             continue;
         }
         unsigned first = 0, last = u.nblocks;
@@ -393,16 +393,16 @@ void x_copy(struct copy_test *x, unsigned n)
             first++;
         while (!bit_get(u.want, last - 1))
             last--;
-        if (!x_request(x, COPY_FLIGHTS, u.block + first, last - first)) {
+        if (!x_request(x, RESYNC_FLIGHTS, u.block + first, last - first)) {
             t_checkpoint(&x->t);
-            if (!x_request(x, COPY_FLIGHTS, u.block + first, last - first))
+            if (!x_request(x, RESYNC_FLIGHTS, u.block + first, last - first))
                 return; /* others are under way */
         }
-        x_image(x, COPY_FLIGHTS);
-        x_install(x, COPY_FLIGHTS);
+        x_blocks(x, RESYNC_FLIGHTS);
+        x_install(x, RESYNC_FLIGHTS);
         x_feed(x); /* an image may be ahead */
         t_commit_all(&x->t);
-        x_wait(x, COPY_FLIGHTS);
+        x_wait(x, RESYNC_FLIGHTS);
         x->at = u.block + u.nblocks;
         n--;
     }
@@ -410,38 +410,38 @@ void x_copy(struct copy_test *x, unsigned n)
 
 static void on_complete(void *user, int err)
 {
-    struct copy_test *x = user;
+    struct resync_test *x = user;
     x->complete = true;
     x->complete_err = err;
 }
 
 static bool is_complete(void *user)
 {
-    struct copy_test *x = user;
+    struct resync_test *x = user;
     return x->complete || gone(x);
 }
 
-void x_complete(struct copy_test *x)
+void x_complete(struct resync_test *x)
 {
     if (gone(x))
         return;
     x->complete = false;
-    store_copy_complete(x->t.store, 1, on_complete, x);
-    assert_true(x_state(x).needs_copy); /* not before the root */
+    store_resync_complete(x->t.store, 1, on_complete, x);
+    assert_true(x_state(x).needs_resync); /* not before the root */
     run_target(x, is_complete, x);
 }
 
-struct store_copy_state x_state(struct copy_test *x)
+struct store_resync_state x_state(struct resync_test *x)
 {
-    struct store_copy_state st = {0};
+    struct store_resync_state st = {0};
     if (!gone(x))
-        store_copy_state(x->t.store, 1, &st);
+        store_resync_state(x->t.store, 1, &st);
     return st;
 }
 
 /* ---- checks ---- */
 
-void x_check(struct copy_test *x)
+void x_check(struct resync_test *x)
 {
     if (gone(x))
         return;
@@ -450,17 +450,17 @@ void x_check(struct copy_test *x)
         assert_int_equal(x->t.bad_reported, 0);
 }
 
-void x_check_complete(struct copy_test *x)
+void x_check_complete(struct resync_test *x)
 {
     if (gone(x))
         return;
-    assert_int_equal(x_state(x).unknown_leaves, 0);
+    assert_int_equal(x_state(x).stale_leaves, 0);
     x->t.may_be_bad = false;
     t_check_image(&x->t, 0);
     x->t.may_be_bad = true;
 }
 
-uint32_t x_bad(struct copy_test *x, uint64_t block, uint32_t n)
+uint32_t x_bad(struct resync_test *x, uint64_t block, uint32_t n)
 {
     struct store_read r;
     uint32_t bad = 0;
@@ -474,19 +474,19 @@ uint32_t x_bad(struct copy_test *x, uint64_t block, uint32_t n)
 
 /* ---- lives ---- */
 
-static void reset_flights(struct copy_test *x)
+static void reset_flights(struct resync_test *x)
 {
-    for (unsigned i = 0; i <= COPY_FLIGHTS; i++)
+    for (unsigned i = 0; i <= RESYNC_FLIGHTS; i++)
         x->flight[i].begun = x->flight[i].handed_over = x->flight[i].done = false;
 }
 
-void x_crash(struct copy_test *x, enum sim_crash how)
+void x_crash(struct resync_test *x, enum sim_crash how)
 {
     t_crash(&x->t, how);
     reset_flights(x);
 }
 
-void x_restart(struct copy_test *x)
+void x_restart(struct resync_test *x)
 {
     x->asked = 0;
     x->at = 0;
@@ -495,7 +495,7 @@ void x_restart(struct copy_test *x)
 }
 
 /* Both know it, on disk. */
-void x_common_past(struct copy_test *x)
+void x_common_past(struct resync_test *x)
 {
     x_both(x, ENTRY_WRITE, 0, 60);
     x_both(x, ENTRY_WRITE, 490, 64);  /* over the edge of a leaf */
@@ -508,56 +508,56 @@ void x_common_past(struct copy_test *x)
 }
 
 /* What the target misses. */
-void x_missed(struct copy_test *x)
+void x_missed(struct resync_test *x)
 {
-    x_donor(x, ENTRY_WRITE, 20, 30);
-    x_donor(x, ENTRY_TRIM, 500, 20);
-    x_donor(x, ENTRY_WRITE, 1110, 5);
-    x_donor(x, ENTRY_WRITE, 3000, 40); /* a leaf that the target has not */
+    x_source(x, ENTRY_WRITE, 20, 30);
+    x_source(x, ENTRY_TRIM, 500, 20);
+    x_source(x, ENTRY_WRITE, 1110, 5);
+    x_source(x, ENTRY_WRITE, 3000, 40); /* a leaf that the target has not */
     t_checkpoint(&x->d);
-    x_donor(x, ENTRY_WRITE, 2 * R + 610, 3);
-    x_donor(x, ENTRY_WRITE, 2 * R + 2990, 10); /* the end of the volume */
+    x_source(x, ENTRY_WRITE, 2 * R + 610, 3);
+    x_source(x, ENTRY_WRITE, 2 * R + 2990, 10); /* the end of the volume */
 }
 
 /* Where a copy ends, from wherever a crash left it. */
-void x_finish(struct copy_test *x)
+void x_finish(struct resync_test *x)
 {
-    struct store_copy_state st = x_state(x);
+    struct store_resync_state st = x_state(x);
     bool behind = x->t.group[0].committed < x->d.group[0].committed;
-    if (!st.needs_copy && !behind && st.jump > 0 && !x->t.crashed) { /* it was complete */
+    if (!st.needs_resync && !behind && st.resync_start > 0 && !x->t.crashed) { /* it was complete */
         x_check_complete(x);
         return;
     }
-    if (!st.needs_copy)
-        x_needs_copy(x);
-    if (!st.copying || behind)
-        x_jump(x, false);
+    if (!st.needs_resync)
+        x_needs_resync(x);
+    if (!st.resyncing || behind)
+        x_resync_start(x, false);
     x_check(x);
-    x_copy(x, 1000);
+    x_resync(x, 1000);
     x_check(x);
     x_complete(x);
     assert_int_equal(x->complete_err, 0);
     x_check_complete(x);
 }
 
-/* After completion: all is there after restarts, the old NEEDS_COPY record in the WAL notwithstanding. */
-void x_afterwards(struct copy_test *x)
+/* After completion: all is there after restarts, the old NEEDS_RESYNC record in the WAL notwithstanding. */
+void x_afterwards(struct resync_test *x)
 {
     x_both(x, ENTRY_WRITE, 5, 3);
     x_crash(x, SIM_POWER);
     x_restart(x);
-    assert_false(x->t.group[0].found_needs_copy);
+    assert_false(x->t.group[0].found_needs_resync);
     x_check_complete(x);
     x_both(x, ENTRY_TRIM, 0, 64);
     t_stop(&x->t);
     t_audit_clean(&x->t);
     x_restart(x);
-    assert_false(x->t.group[0].found_needs_copy);
+    assert_false(x->t.group[0].found_needs_resync);
     x_check_complete(x);
     t_stop(&x->t);
 }
 
-void x_rot_data(struct copy_test *x, uint64_t block)
+void x_rot_data(struct resync_test *x, uint64_t block)
 {
     uint64_t off;
     struct sim_disk *d = t_find_data(&x->t, 0, block, &off);
@@ -565,11 +565,11 @@ void x_rot_data(struct copy_test *x, uint64_t block)
     sim_disk_flip(d, off + 77, 3);
 }
 
-void x_begin_jumped(struct copy_test *x, uint64_t seed, uint64_t size_blocks)
+void x_begin_resync_started(struct resync_test *x, uint64_t seed, uint64_t size_blocks)
 {
     x_begin(x, seed, size_blocks);
     x_common_past(x);
     x_missed(x);
-    x_needs_copy(x);
-    x_jump(x, false);
+    x_needs_resync(x);
+    x_resync_start(x, false);
 }

@@ -73,7 +73,7 @@ static void audit_leaf(struct store_test *t, const struct region_entry *e, unsig
                 p.header.checkpoint <= a->root.checkpoint);
     a->leaves++;
     assert_true(e->changed_at >= p.changed_at[0] && e->changed_at >= p.changed_at[1]);
-    bool unknown = e->unknown >> l & 1;
+    bool stale = e->stale >> l & 1;
     for (unsigned i = 0; i < LEAF_SLABS; i++) {
         assert_int_equal(p.slab[i] != SLAB_NONE, e->mapped[(l * LEAF_SLABS + i) / 8] >> ((l * LEAF_SLABS + i) % 8) & 1);
         if (p.slab[i] != SLAB_NONE) {
@@ -86,7 +86,7 @@ static void audit_leaf(struct store_test *t, const struct region_entry *e, unsig
             a->bad_blocks += bad;
             if (p.slab[i] == SLAB_NONE)
                 assert_true(zero || bad || lost);
-            if (zero || bad || lost || unknown)
+            if (zero || bad || lost || stale)
                 continue;
             d = t_extent(t, p.slab[i], &off);
             sim_disk_peek(d, off + k * BLOCK_SIZE, block, sizeof block);

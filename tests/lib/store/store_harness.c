@@ -70,19 +70,19 @@ static void model_do(struct t_group *g, const struct t_op *o)
         g->last = o->slot - 1;
     else if (o->type == T_PROMISE)
         g->promised = o->round;
-    else if (o->type == T_JUMP)
+    else if (o->type == T_RESYNC_START)
         for (uint32_t i = 0; i < o->n; i++)
             log_set(g, o->slot - o->n + 1 + i, o->spec + i);
 }
 
 static void image_to(struct t_group *g, uint64_t slot)
 {
-    if (slot < g->image_slot) {
+    if (slot < g->blocks_slot) {
         memset(g->image, 0, g->size_blocks * sizeof *g->image);
-        g->image_slot = 0;
+        g->blocks_slot = 0;
     }
-    while (g->image_slot < slot) {
-        const struct t_spec *s = &g->spec[g->log[++g->image_slot]];
+    while (g->blocks_slot < slot) {
+        const struct t_spec *s = &g->spec[g->log[++g->blocks_slot]];
         for (uint32_t i = 0; i < s->nblocks; i++)
             g->image[s->block + i] = s->kind == ENTRY_WRITE ? s->id * 1024 + i + 1 : 0;
     }
@@ -148,7 +148,7 @@ static void on_group(void *user, const struct store_group_state *s)
     struct ballot promised = ballot(s->promised.round);
     assert_true(ballot_equal(&promised, &s->promised));
     g->found_commit = s->commit;
-    g->found_needs_copy = s->needs_copy;
+    g->found_needs_resync = s->needs_resync;
     g->found_committed = s->committed;
     g->found_uncommitted = s->uncommitted;
     g->n_lost = s->n_lost;
@@ -355,7 +355,7 @@ static bool matches(struct store_test *t, struct t_group *g, uint32_t n)
 {
     g->last = g->promised = 0;
     for (uint32_t i = 0; i < n; i++) {
-        if (g->op[i].type == T_JUMP && g->op[i].slot > g->found_commit)
+        if (g->op[i].type == T_RESYNC_START && g->op[i].slot > g->found_commit)
             return false;
         model_do(g, &g->op[i]);
     }
@@ -386,7 +386,7 @@ static void check_group(struct store_test *t, struct t_group *g)
                  "operations allow",
                  (int)g->id, (int)g->found_log.base.slot, (int)paxos_log_last(&g->found_log).slot, (int)g->found_promised, (int)durable, (int)g->n_ops);
     for (uint32_t i = g->n_ops; i-- > n;)
-        if (g->op[i].type == T_JUMP)
+        if (g->op[i].type == T_RESYNC_START)
             g->committed = g->op[i].round; /* as if nothing had been */
     g->n_ops = n;
     g->seq = n ? g->op[n - 1].seq : 0;
@@ -508,7 +508,7 @@ void t_settle(struct store_test *t)
 static bool is_idle(void *user)
 {
     struct store_test *t = user;
-    return t->crashed || t->fatal || (t->store->cycle.state == CYCLE_IDLE && !t->store->cycle.again);
+    return t->crashed || t->fatal || (t->store->checkpoint.state == CHECKPOINT_IDLE && !t->store->checkpoint.again);
 }
 
 void t_checkpoint(struct store_test *t)
@@ -600,7 +600,7 @@ void t_append_spec(struct store_test *t, unsigned gi, const struct t_spec *s)
     entry_unref(e);
 }
 
-void t_note_jump(struct store_test *t, unsigned gi, uint64_t slot, const struct t_spec *missed, uint32_t n)
+void t_note_resync_start(struct store_test *t, unsigned gi, uint64_t slot, const struct t_spec *missed, uint32_t n)
 {
     struct t_group *g = &t->group[gi];
     if (n > 0 && g->last > slot) { /* the log is emptied: a crash may leave only the cut of it */
@@ -611,20 +611,20 @@ void t_note_jump(struct store_test *t, unsigned gi, uint64_t slot, const struct 
     uint32_t first = g->n_specs;
     for (uint32_t i = 0; i < n; i++)
         add_spec(g, &missed[i]);
-    struct t_op *o = add_op(g, T_JUMP);
+    struct t_op *o = add_op(g, T_RESYNC_START);
     o->slot = slot;
     o->round = g->committed;
     o->spec = first;
     o->n = n;
     model_do(g, o);
     memset(g->image, 0, g->size_blocks * sizeof *g->image);
-    g->image_slot = 0;
+    g->blocks_slot = 0;
     g->committed = g->floor = slot;
     if (n > 0 || g->durable_last < slot)
         g->durable_last = slot;
 }
 
-void t_jump_is_durable(struct store_test *t, unsigned gi)
+void t_resync_start_is_durable(struct store_test *t, unsigned gi)
 {
     t->group[gi].durable_seq = t->group[gi].seq;
 }
@@ -778,7 +778,7 @@ void t_check_image(struct store_test *t, unsigned gi)
         t_read_now(t, gi, block, n, &r);
         if (r.err && !(r.err == -EBADMSG && t->may_be_bad))
             fail_msg("reading group %d at %d: %d", (int)g->id, (int)block, r.err);
-        assert_int_equal(r.applied, g->image_slot);
+        assert_int_equal(r.applied, g->blocks_slot);
         for (uint32_t i = 0; i < n; i++) {
             uint64_t c = g->image[block + i];
             if ((c == 0 && bit_get(r.zero, i)) || bit_get(r.bad, i))

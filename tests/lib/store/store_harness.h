@@ -26,7 +26,7 @@ struct t_spec { /* an entry's content, by (slot, e) */
     uint8_t kind;
 };
 
-enum t_op_type { T_APPEND, T_CUT, T_PROMISE, T_REFILL, T_CREATE, T_JUMP };
+enum t_op_type { T_APPEND, T_CUT, T_PROMISE, T_REFILL, T_CREATE, T_RESYNC_START };
 
 struct t_op {
     enum t_op_type type;
@@ -45,13 +45,13 @@ struct t_group {
     uint64_t last, cap_log;
     uint64_t e, promised, committed, durable_last;
     uint64_t floor, saved_applied; /* of the last finished checkpoint */
-    uint64_t *image;               /* content of each block at image_slot; 0: zero */
-    uint64_t image_slot;
+    uint64_t *image;               /* content of each block at blocks_slot; 0: zero */
+    uint64_t blocks_slot;
     /* recovery's word */
     bool found;
     struct paxos_log found_log;
     uint64_t found_promised, found_commit, n_lost, *lost;
-    bool found_needs_copy;
+    bool found_needs_resync;
     struct membership found_committed, found_uncommitted;
     struct credits credits;
 };
@@ -111,8 +111,8 @@ void t_append_spec(struct store_test *t, unsigned g, const struct t_spec *s);
 void t_cut(struct store_test *t, unsigned g, uint64_t slot);
 /* The model's part of a jump to `slot`, whose last n entries (0: the own log has them) are `missed`; then, that it is
  * durable. */
-void t_note_jump(struct store_test *t, unsigned g, uint64_t slot, const struct t_spec *missed, uint32_t n);
-void t_jump_is_durable(struct store_test *t, unsigned g);
+void t_note_resync_start(struct store_test *t, unsigned g, uint64_t slot, const struct t_spec *missed, uint32_t n);
+void t_resync_start_is_durable(struct store_test *t, unsigned g);
 void t_promise(struct store_test *t, unsigned g, uint64_t round);
 void t_refill(struct store_test *t, unsigned g, uint64_t slot);
 void t_commit(struct store_test *t, unsigned g, uint64_t slot); /* at most what is durable */

@@ -134,7 +134,7 @@ void t_slot(struct wal_test *t, enum wal_record_type type, uint64_t group, uint6
     else if (type == WAL_COMMIT)
         wal_append_commit(t->wal, t->n, group, slot);
     else
-        wal_append_needs_copy(t->wal, t->n, group, slot / 2, slot & 1);
+        wal_append_needs_resync(t->wal, t->n, group, slot / 2, slot & 1);
 }
 
 void t_cut(struct wal_test *t, uint64_t group, uint64_t slot)
@@ -172,10 +172,10 @@ void t_random(struct wal_test *t, uint32_t max_blocks)
         t_slot(t, WAL_COMMIT, g, t->committed[g]);
         break;
     case 4:
-        t_slot(t, WAL_NEEDS_COPY, g, t->last[g] + 1);
+        t_slot(t, WAL_NEEDS_RESYNC, g, t->last[g] + 1);
         break;
     case 5:
-        t_slot(t, WAL_NEEDS_COPY, g, sim_rand(t->world) % 1000);
+        t_slot(t, WAL_NEEDS_RESYNC, g, sim_rand(t->world) % 1000);
         break;
     case 6:
         t_entry_kind(t, g, ENTRY_TRIM, 1 + (uint32_t)(sim_rand(t->world) % 100), false, ++t->last[g], t->e[g]);
@@ -292,9 +292,9 @@ static void got_commit(void *user, uint64_t group, uint64_t slot)
     got(user, WAL_COMMIT, group, slot);
 }
 
-static void got_needs_copy(void *user, const struct wal_needs_copy *n)
+static void got_needs_resync(void *user, const struct wal_needs_resync *n)
 {
-    got(user, WAL_NEEDS_COPY, n->group, 2 * n->slot + n->on);
+    got(user, WAL_NEEDS_RESYNC, n->group, 2 * n->slot + n->on);
 }
 
 static void got_done(void *user, int err, const char *why)
@@ -365,7 +365,7 @@ int t_start_crashing(struct wal_test *t, uint64_t nth, enum sim_crash how)
         .on_entry = got_entry,
         .on_lost = got_lost,
         .on_commit = got_commit,
-        .on_needs_copy = got_needs_copy,
+        .on_needs_resync = got_needs_resync,
         .on_done = got_done,
     };
     assert_null(t->sim);
@@ -472,7 +472,7 @@ void t_settle(struct wal_test *t)
     assert_true(sim_run_until(t->world, is_settled, t, UINT64_C(100) * NS_PER_S));
 }
 
-void t_turn(struct wal_test *t)
+void t_iteration(struct wal_test *t)
 {
     sim_run_for(t->world, 2);
 }
@@ -660,8 +660,8 @@ void model_apply(struct model *m, const struct rec *r)
     case WAL_COMMIT:
         g->commit = r->slot > g->commit ? r->slot : g->commit;
         break;
-    case WAL_NEEDS_COPY:
-        g->needs_copy = r->slot;
+    case WAL_NEEDS_RESYNC:
+        g->needs_resync = r->slot;
         break;
     case WAL_GROUP:
         g->created = true;
@@ -681,7 +681,7 @@ uint32_t model_check(const struct model *a, const struct model *b)
         assert_int_equal(x->promised, y->promised);
         assert_int_equal(x->lease, y->lease);
         assert_int_equal(x->commit, y->commit);
-        assert_int_equal(x->needs_copy, y->needs_copy);
+        assert_int_equal(x->needs_resync, y->needs_resync);
         assert_int_equal(x->created, y->created);
         assert_int_equal(x->size, y->size);
         for (uint64_t s = 1; s <= x->last; s++) {

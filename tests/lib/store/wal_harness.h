@@ -76,7 +76,7 @@ void t_check(struct wal_test *t);
 void t_start_ok(struct wal_test *t); /* t_start, t_check */
 void t_crash(struct wal_test *t, enum sim_crash how);
 void t_settle(struct wal_test *t); /* until all that was appended is durable */
-void t_turn(struct wal_test *t);   /* one turn, no time for completions */
+void t_iteration(struct wal_test *t);   /* one turn, no time for completions */
 
 void t_entry_kind(struct wal_test *t, uint64_t group, enum entry_kind kind, uint32_t blocks, bool refill, uint64_t slot, uint64_t e);
 void t_entry(struct wal_test *t, uint64_t group, uint32_t blocks); /* the next WRITE of a group */
@@ -119,7 +119,7 @@ struct model_group {
     uint64_t base; /* slot before the first one told */
     uint64_t last;
     struct model_slot slot[T_SLOTS];
-    uint64_t promised, lease, commit, needs_copy, size;
+    uint64_t promised, lease, commit, needs_resync, size;
     bool created;
 };
 struct model {

@@ -85,7 +85,7 @@ void fly_free(struct flight *x)
     t_free(&x->t);
 }
 
-void copy_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes)
+void resync_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes)
 {
     memcpy(to + lsn % RING, from + lsn % RING, bytes);
 }

@@ -46,7 +46,7 @@ struct flight {
 void fly(struct flight *x, uint64_t seed);
 void fly_free(struct flight *x);
 /* What lies at [lsn, lsn + bytes) of the log, from one image to another. */
-void copy_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes);
+void resync_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes);
 
 /* ---- rot ---- */
 

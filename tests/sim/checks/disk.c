@@ -99,7 +99,7 @@ static bool bit_of(const uint8_t *map, uint32_t i)
 /* What a jump made unknown is nothing to be judged; once it was copied, it is as good as anything. */
 static bool is_unknown(const struct group_page *g, const struct region_entry *e, const struct leaf *l, uint32_t i)
 {
-    return e->unknown >> (l->header.number % REGION_LEAVES) & 1 && l->version[i / CHUNK_BLOCKS] != g->jump;
+    return e->stale >> (l->header.number % REGION_LEAVES) & 1 && l->version[i / CHUNK_BLOCKS] != g->resync_start;
 }
 
 /* Another block of each slab at each checkpoint, of every fourth slab: what the root refers to is durable, or a newer
@@ -112,7 +112,7 @@ static void slab_is_durable(struct ck_view *v, const struct root *r, const struc
         return;
     uint64_t applied = g->applied.slot;
     const struct ck_block *b = &v->ck->block[block];
-    if (v->ck->blocks_unknown || (b->n > 0 && b->version[b->n - 1].slot > applied))
+    if (v->ck->blocks_stale || (b->n > 0 && b->version[b->n - 1].slot > applied))
         return;
     const uint8_t *data = ck_extent_page(v, l->slab[s], page, true);
     if (!data || crc32c(data, BLOCK_SIZE) != l->crc[i])
@@ -171,7 +171,7 @@ static const char *overwrites(const struct ck_view *v, uint32_t slab, uint32_t p
     if (leaf)
         return "data, by a leaf,";
     uint64_t block = o->block + page;
-    if (block >= v->ck->n_blocks || v->ck->blocks_unknown || v->ck->block[block].trimmed)
+    if (block >= v->ck->n_blocks || v->ck->blocks_stale || v->ck->block[block].trimmed)
         return NULL;
     const struct ck_block *b = &v->ck->block[block];
     for (uint32_t i = b->n; i-- > 0;)
@@ -209,7 +209,7 @@ static bool spoils_reference(const struct ck_view *v, uint32_t slab, uint32_t pa
     if (!r || r->slot == 0 || r->slot <= v->root_applied || ck_view_hash(v, r->slot) != r->hash)
         return false;
     uint64_t block = r->block + page;
-    if (block >= v->ck->n_blocks || v->ck->blocks_unknown || v->ck->block[block].trimmed)
+    if (block >= v->ck->n_blocks || v->ck->blocks_stale || v->ck->block[block].trimmed)
         return false;
     const struct ck_block *b = &v->ck->block[block];
     for (uint32_t i = b->n; i-- > 0;)
@@ -225,7 +225,7 @@ static bool is_fresh(const struct ck_view *v, uint32_t slab)
 }
 
 /* A value that the disk would not give, time after time, is lost to this replica, and its slabs are anybody's. */
-static bool is_given_up(const struct ck_view *v, uint64_t slot)
+static bool is_unrecoverable(const struct ck_view *v, uint64_t slot)
 {
     const struct replica_group *g = v->node->io_failed && v->node->replica ? replica_find_group(v->node->replica, SIM_GROUP) : NULL;
     for (uint32_t i = 0; g && i < g->acceptor.n_lost; i++)
@@ -256,7 +256,7 @@ void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off
         }
         if (!v->damaged && spoils_reference(v, slab, page, crc)) {
             ck_look_at_root(v);
-            if (spoils_reference(v, slab, page, crc) && !is_given_up(v, v->reference[slab].slot))
+            if (spoils_reference(v, slab, page, crc) && !is_unrecoverable(v, v->reference[slab].slot))
                 VIEW_FAIL(v, "writes to page %u of slab %u over what its log refers to for slot %llu", page, slab, LLU(v->reference[slab].slot));
         }
         ck->stats.extent_blocks++;
@@ -336,7 +336,7 @@ static void audit_block(struct audit *a, const struct region_entry *e, const str
     uint64_t block = l->header.number * LEAF_BLOCKS + i;
     if (block >= ck->n_blocks || bit_of(l->lost, i) || bit_of(l->bad, i) || is_unknown(a->group, e, l, i))
         return;
-    if (!ck->blocks_unknown && !a->v->damaged)
+    if (!ck->blocks_stale && !a->v->damaged)
         audit_changed(a, e, l, i);
     uint32_t slab = l->slab[i / SLAB_BLOCKS];
     bool zero = slab == SLAB_NONE || bit_of(l->zero, i);
@@ -376,8 +376,8 @@ static void audit_leaf(struct audit *a, const struct region_entry *e, uint32_t l
             return;
     }
     for (uint32_t c = 0; c < LEAF_CHUNKS; c++)
-        if (leaf->version[c] > a->group->jump) {
-            VIEW_FAIL(a->v, "audit: leaf %u speaks of a jump to %llu, and the last one was to %llu", number, LLU(leaf->version[c]), LLU(a->group->jump));
+        if (leaf->version[c] > a->group->resync_start) {
+            VIEW_FAIL(a->v, "audit: leaf %u speaks of a jump to %llu, and the last one was to %llu", number, LLU(leaf->version[c]), LLU(a->group->resync_start));
             return;
         }
     for (uint32_t i = 0; i < LEAF_BLOCKS && !a->v->ck->cluster->broken; i++)
@@ -386,8 +386,8 @@ static void audit_leaf(struct audit *a, const struct region_entry *e, uint32_t l
 
 static void audit_region(struct audit *a, const struct region_entry *e)
 {
-    if (e->unknown && (!a->group->needs_copy || a->group->since == GROUP_SINCE_NONE))
-        VIEW_FAIL(a->v, "audit: region %u has unknown leaves (%08x), and the checkpoint says that it is complete", e->region, e->unknown);
+    if (e->stale && (!a->group->needs_resync || a->group->since == GROUP_SINCE_NONE))
+        VIEW_FAIL(a->v, "audit: region %u has unknown leaves (%08x), and the checkpoint says that it is complete", e->region, e->stale);
     for (uint32_t i = 0; i < REGION_LEAVES / LEAVES_PER_SLAB; i++)
         if (e->leaf_slab[i] != SLAB_NONE && !take_slab(a, e->leaf_slab[i], "leaves"))
             return;
@@ -429,10 +429,10 @@ void ck_audit_view(struct ck_view *v)
     }
     a.applied = g->applied.slot;
     a.group = g;
-    bool copying = g->since != GROUP_SINCE_NONE;
-    if (g->jump > g->applied.slot || (copying && (!g->needs_copy || !g->jump || g->since >= g->jump)))
-        VIEW_FAIL(v, "audit: jumped to %llu since %llu, at slot %llu%s: impossible", LLU(g->jump), LLU(g->since), LLU(g->applied.slot),
-                  g->needs_copy ? "" : ", complete");
+    bool resyncing = g->since != GROUP_SINCE_NONE;
+    if (g->resync_start > g->applied.slot || (resyncing && (!g->needs_resync || !g->resync_start || g->since >= g->resync_start)))
+        VIEW_FAIL(v, "audit: jumped to %llu since %llu, at slot %llu%s: impossible", LLU(g->resync_start), LLU(g->since), LLU(g->applied.slot),
+                  g->needs_resync ? "" : ", complete");
     char name[32];
     uint32_t extents = 0;
     do {

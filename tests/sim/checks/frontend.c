@@ -59,7 +59,7 @@ static void within_credits(struct checks *ck, const char *host, const struct bal
         uint64_t need = slabs_of(&e->f);
         for (uint64_t s = (r->acked > p->floor ? r->acked : p->floor) + 1; need > 0 && s < e->f.slot; s++)
             need += slabs_sent(ck, b, s);
-        bool fits = r->stream == STREAM_OPEN && !r->needs_copy && r->credits.slabs >= need && r->credits.slot_limit >= e->f.slot;
+        bool fits = r->stream == STREAM_OPEN && !r->needs_resync && r->credits.slabs >= need && r->credits.slot_limit >= e->f.slot;
         for (unsigned k = 0; k < ck->n_views && fits; k++)
             have |= (uint32_t)uuid_equal(&ck->view[k]->identity, &p->params.identity[i]) << k;
     }
@@ -136,7 +136,7 @@ void ck_from_frontend(struct checks *ck, const char *host, uint32_t conn, const 
     }
     case MSG_READ:
     case MSG_CACHE:
-    case MSG_SPANS:
+    case MSG_BLOCK_STATUS:
         on_read(ck, host, conn, h, body);
         break;
     case MSG_FORCE: { /* whoever forces vouches that the holder is gone; it may think otherwise for as long as its

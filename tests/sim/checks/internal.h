@@ -114,7 +114,7 @@ struct ck_view {
     struct ck_view_slot *slot;
     uint64_t cap_slots;
     uint64_t agreed; /* slots <= agreed were found equal to what is chosen */
-    uint64_t jump;   /* of the newest durable root: its log begins there, what is below was copied */
+    uint64_t resync_start;   /* of the newest durable root: its log begins there, what is below was copied */
     /* whether it is complete: as of the newest durable root, or of a later record */
     bool root_incomplete, record_incomplete, told; /* told: the record counts for what it says by now */
     uint64_t root_applied, record_slot;
@@ -187,7 +187,7 @@ struct checks {
     uint64_t forced_until_ns;
     struct ck_block *block;
     uint64_t n_blocks;
-    bool blocks_unknown; /* a chosen value could not be seen: what the blocks are is not known any more */
+    bool blocks_stale; /* a chosen value could not be seen: what the blocks are is not known any more */
     struct {
         uint32_t crc, slot;
     } * by_crc; /* the lowest slot at which a block with this checksum was proposed */
@@ -246,9 +246,9 @@ void ck_session_proposed(struct checks *ck, const char *host, const struct ck_ba
 /* What is durable says that it is not complete (docs/internals/resync.md "State"). */
 bool ck_is_incomplete(struct ck_view *v);
 /* It says of itself whether it is. */
-void ck_says_complete(struct ck_view *v, uint32_t needs_copy, const char *what);
+void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what);
 /* What it gives to others that copy or repair. */
-void ck_donates(struct ck_view *v, const struct wire_header *h, const uint8_t *body);
+void ck_serves(struct ck_view *v, const struct wire_header *h, const uint8_t *body);
 
 /* ---- tests/sim/checks/wal.c ---- */
 void ck_view_init(struct ck_view *v, struct checks *ck, unsigned index, const struct node *n);

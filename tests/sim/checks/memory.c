@@ -23,13 +23,13 @@ static void sample_scrub(struct checks *ck, const struct node *n)
     const struct scrub *sc = n->replica->scrub;
     const struct scrub_report *report[] = {&sc->now, &sc->last};
     for (unsigned i = 0; i < ARRAY_LEN(report) && !ck->cluster->beyond; i++)
-        if (report[i]->disowned_blocks + report[i]->odd_peer_blocks + report[i]->undecided.blocks > 0)
+        if (report[i]->divergent_blocks + report[i]->odd_peer_blocks + report[i]->undecided.blocks > 0)
             CK_FAIL(ck, "scrub: %s takes an intact block for one that replicas hold differently (%llu own, %llu others', %llu undecided)", n->host,
-                    LLU(report[i]->disowned_blocks), LLU(report[i]->odd_peer_blocks), LLU(report[i]->undecided.blocks));
+                    LLU(report[i]->divergent_blocks), LLU(report[i]->odd_peer_blocks), LLU(report[i]->undecided.blocks));
     /* A replica to whose disks nothing happened finds nothing; but what its donors could not give to a copy. */
     const struct group *g = store_group(n->replica->store, SIM_GROUP);
     uint64_t bad = sc->now.bad_blocks + sc->last.bad_blocks, pages = sc->now.rewritten_pages + sc->last.rewritten_pages;
-    if (!ck_view_of(ck, n->index)->damaged && !n->io_failed && (pages > 0 || (bad > 0 && g && g->jump == 0)))
+    if (!ck_view_of(ck, n->index)->damaged && !n->io_failed && (pages > 0 || (bad > 0 && g && g->resync_start == 0)))
         CK_FAIL(ck, "scrub: %s finds %llu bad blocks and %llu bad pages on disks that are intact", n->host, LLU(bad), LLU(pages));
 }
 
@@ -172,7 +172,7 @@ static void sample_lease(struct checks *ck, const struct frontend *f)
         return;
     uint32_t backed = 0; /* disks */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
-        if (p->replica[i].needs_copy)
+        if (p->replica[i].needs_resync)
             continue; /* as it has heard, so that what it grants does not count */
         uint64_t believed = true_ns(f->reactor, p->replica[i].lease_until_ns);
         for (unsigned k = 0; k < ck->n_views && believed > 0; k++) {

@@ -133,8 +133,8 @@ static void on_promise(struct ck_view *v, const struct wire_header *h, const uin
     const struct wire_promise *p = (const void *)body;
     if (h->body_len < sizeof *p || !bound(v, &b, "PROMISE"))
         return;
-    ck_says_complete(v, p->needs_copy, "PROMISE");
-    if (!p->needs_copy)
+    ck_says_complete(v, p->needs_resync, "PROMISE");
+    if (!p->needs_resync)
         ck_ballot(ck, &b)->promised |= 1u << v->index;
     lease_is_durable(v, p->lease_ns, "PROMISE");
     ck_committed_is_chosen(v, p->commit.slot, "PROMISE");
@@ -181,7 +181,7 @@ static void on_nack(struct ck_view *v, uint32_t conn, const struct wire_header *
     v->stream_conn = 0;
     promised = n->promised;
     const struct replica_group *g = acceptor_of(v);
-    if (!g || !ballot_equal(&promised, &b) || v->catchups != v->catchups_at_open || g->acceptor.needs_copy || ck_ballot(v->ck, &b)->released)
+    if (!g || !ballot_equal(&promised, &b) || v->catchups != v->catchups_at_open || g->acceptor.needs_resync || ck_ballot(v->ck, &b)->released)
         return;
     struct log_pos last = paxos_log_last(&g->acceptor.log);
     if (ballot_compare(&last.e, &b) > 0)
@@ -202,7 +202,7 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
     if (h->body_len < sizeof(struct wire_opened) || !bound(v, &b, "OPENED") || o->conn != conn || !ballot_equal(&o->b, &b))
         return;
     o->answered = true;
-    ck_says_complete(v, ((const struct wire_opened *)body)->needs_copy, "OPENED");
+    ck_says_complete(v, ((const struct wire_opened *)body)->needs_resync, "OPENED");
     v->opened = o->at;
     v->opened_ballot = b;
     const struct replica_group *g = acceptor_of(v);
@@ -253,7 +253,7 @@ static void on_accepted(struct ck_view *v, const struct wire_header *h, const ui
     if (h->body_len < sizeof *a || !bound(v, &b, "ACCEPTED"))
         return;
     ck->stats.acknowledged++;
-    ck_says_complete(v, a->needs_copy, "ACCEPTED");
+    ck_says_complete(v, a->needs_resync, "ACCEPTED");
     if (a->through > v->last)
         ck_look_at_root(v); /* after a jump, which must be durable by now */
     if (a->through > v->last && !v->damaged) {
@@ -270,7 +270,7 @@ static void on_accepted(struct ck_view *v, const struct wire_header *h, const ui
     v->ack = b;
     matches_proposer(v, &b, a->through);
     /* Of a replica that is not complete nothing counts (docs/internals/resync.md "Counting"). */
-    if (a->needs_copy == 0 && a->through > v->ack_through) {
+    if (a->needs_resync == 0 && a->through > v->ack_through) {
         v->ack_through = a->through;
         uint64_t *acked = &ck_ballot(ck, &b)->acked[v->index];
         if (a->through > *acked)
@@ -285,21 +285,21 @@ static void on_beat_ack(struct ck_view *v, const struct wire_header *h, const ui
     const struct wire_beat_ack *a = (const void *)body;
     if (h->body_len < sizeof *a || !bound(v, &b, "BEAT_ACK"))
         return;
-    ck_says_complete(v, a->needs_copy, "BEAT_ACK");
+    ck_says_complete(v, a->needs_resync, "BEAT_ACK");
     lease_is_durable(v, a->lease_ns, "BEAT_ACK");
     ck_committed_is_chosen(v, a->commit, "BEAT_ACK");
 }
 
 /* P8 holds for it, too. Whether it is true is the history's business. */
-static void on_spans(struct ck_view *v, uint32_t conn, const struct wire_header *h, const uint8_t *body)
+static void on_block_status(struct ck_view *v, uint32_t conn, const struct wire_header *h, const uint8_t *body)
 {
-    const struct wire_spans_reply *s = (const void *)body;
+    const struct wire_block_status_reply *s = (const void *)body;
     const struct ck_asked *asked = ck_asked_of(v->ck, conn, h->cookie);
     if (h->body_len < sizeof *s || s->status != DATA_OK)
         return;
-    ck_committed_is_chosen(v, s->applied, "SPANS_REPLY");
+    ck_committed_is_chosen(v, s->applied, "BLOCK_STATUS_REPLY");
     if (asked->conn == conn && asked->cookie == h->cookie && s->applied < asked->watermark)
-        VIEW_FAIL(v, "reads: it tells of spans as of slot %llu, and was asked for %llu", LLU(s->applied), LLU(asked->watermark));
+        VIEW_FAIL(v, "reads: it tells the block status as of slot %llu, and was asked for %llu", LLU(s->applied), LLU(asked->watermark));
 }
 
 /* The image is the one of the slot that it names, with the front ends' checksums. */
@@ -307,7 +307,7 @@ static void on_data(struct ck_view *v, uint32_t conn, const struct wire_header *
 {
     struct checks *ck = v->ck;
     const struct wire_data *d = (const void *)body;
-    bool copied = v->jump > 0 && any_damaged(ck); /* what all donors had lost is bad here, too */
+    bool copied = v->resync_start > 0 && any_damaged(ck); /* what all donors had lost is bad here, too */
     if (h->body_len >= sizeof *d && d->status == DATA_BAD && !v->damaged && !v->node->io_failed && !copied)
         VIEW_FAIL(v, "false damage: it says that blocks %llu+%u are damaged, and nothing ever happened to its disks", LLU(d->block), d->nblocks);
     if (h->body_len < sizeof *d || d->status != DATA_OK || d->nblocks > ENTRY_MAX_BLOCKS || h->body_len < sizeof *d + d->nblocks * 4)
@@ -403,8 +403,8 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
     case MSG_DATA:
         on_data(v, conn, h, body);
         break;
-    case MSG_SPANS_REPLY:
-        on_spans(v, conn, h, body);
+    case MSG_BLOCK_STATUS_REPLY:
+        on_block_status(v, conn, h, body);
         break;
     case MSG_VALUE:
         on_handed_out(v, h, body, false);
@@ -417,7 +417,7 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
             VIEW_FAIL(v, "durability: it says %s, and the group is not durable there", "CREATED");
         break;
     default:
-        ck_donates(v, h, body);
+        ck_serves(v, h, body);
         break;
     }
 }

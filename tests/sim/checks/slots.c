@@ -293,7 +293,7 @@ void ck_choose(struct checks *ck, uint64_t slot, uint64_t hash, uint32_t ballot)
     while (n && n->hash != hash)
         n = n->next;
     if (!n && hash == CK_UNSEEN) {
-        ck->blocks_unknown = true;
+        ck->blocks_stale = true;
         return;
     }
     if (!n) {
@@ -313,7 +313,7 @@ void ck_choose(struct checks *ck, uint64_t slot, uint64_t hash, uint32_t ballot)
 
 enum ck_known ck_block_at(const struct checks *ck, uint64_t block, uint64_t slot, uint32_t *ret_crc)
 {
-    if (block >= ck->n_blocks || ck->blocks_unknown)
+    if (block >= ck->n_blocks || ck->blocks_stale)
         return CK_UNKNOWN;
     const struct ck_block *b = &ck->block[block];
     *ret_crc = CRC32C_ZERO_BLOCK;

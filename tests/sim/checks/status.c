@@ -26,7 +26,7 @@ struct status_check {
         uint64_t since_ns, last_ns;
     } failing[SIM_FRONTENDS];
     uint64_t written_ns; /* when the newest write that succeeded was sent */
-    /* the theme */
+    /* the scenario */
     struct fault_rng g;
     enum lasting_fault fault;
     bool idle;         /* no client sends a request before the trial */
@@ -148,7 +148,7 @@ static void look(void *user)
         cluster_fail(c, "status: no front end has served for more than 10 s, and the status says: %s", s->health.summary);
 }
 
-/* ---- the theme: one lasting fault ---- */
+/* ---- the scenario: one lasting fault ---- */
 
 static struct node *victim(const struct status_check *s, unsigned i)
 {
@@ -251,7 +251,7 @@ static void begin_trial(struct fault_action *a)
     fault_later(f, TRIAL_NS, end_trial, 0, 0, was_full);
 }
 
-void status_draw_theme(struct faults *f, struct fault_rng *g)
+void status_draw_scenario(struct faults *f, struct fault_rng *g)
 {
     struct status_check *s = check_of(f->run);
     struct scale *z = &f->run->scale;
@@ -281,7 +281,7 @@ void status_start(struct trial *r)
     struct status_check *s = check_of(r);
     s->served_ns = sim_now(r->world);
     sim_at(r->world, sim_now(r->world) + LOOK_NS, look, s);
-    if (r->faults->theme != THEME_STATUS)
+    if (r->faults->scenario_kind != SCENARIO_STATUS)
         return;
     if (s->idle)
         r->workload->left = 0;
@@ -292,7 +292,7 @@ void status_start(struct trial *r)
 void status_finish(struct trial *r)
 {
     struct status_check *s = check_of(r);
-    if (r->faults->theme != THEME_STATUS)
+    if (r->faults->scenario_kind != SCENARIO_STATUS)
         return;
     for (uint64_t ns = 0; ns < RECOVERY_NS && !r->cluster->broken && ask(s)->level != HEALTH_OK; ns += NS_PER_S)
         sim_run_for(r->world, NS_PER_S);

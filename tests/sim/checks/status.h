@@ -1,15 +1,15 @@
 /* The status checker: `qbd status` must agree with what the clients experience (tools/admin/health.h).
  *
  * In every run: if requests have waited or failed for more than 10 s, the status says so.
- * In runs of the theme `status`, one lasting fault is injected as well. The status must name it. If the status then says that a
+ * In runs of the scenario `status`, one lasting fault is injected as well. The status must name it. If the status then says that a
  * replica may fail, a replica is killed, and the volume must go on serving. After the fault, the status must return to "ok". */
 #ifndef QBD_TESTS_SIM_CHECKS_STATUS_H
 #define QBD_TESTS_SIM_CHECKS_STATUS_H
 
 #include "tests/sim/faults/internal.h"
 
-/* Draws the sizes and the length of a run of the theme `status`. */
-void status_draw_theme(struct faults *f, struct fault_rng *g);
+/* Draws the sizes and the length of a run of the scenario `status`. */
+void status_draw_scenario(struct faults *f, struct fault_rng *g);
 void status_start(struct trial *r);
 /* The faults are over and the replicas are level. */
 void status_finish(struct trial *r);

@@ -71,7 +71,7 @@ static const struct wal_batch *whole_batch(const struct ck_view *v, uint64_t off
 
 /* store.md §2 "Recovery" (3): a batch that a later one vouches for was durable; rot of it is no torn tail. Said of a
  * START that stands where such a batch was. */
-static void vouched_for(struct ck_view *v, const struct wal_batch *start)
+static void confirmed(struct ck_view *v, const struct wal_batch *start)
 {
     uint64_t lsn = start->lsn, seq = start->seq;
     if (lsn >= v->lsn || start->incarnation != v->incarnation + 1)
@@ -106,7 +106,7 @@ static bool resync(struct ck_view *v)
     }
     if (!found || (best <= v->incarnation && !v->want_start) || best < v->incarnation)
         return false;
-    vouched_for(v, found);
+    confirmed(v, found);
     v->ck->stats.resyncs++;
     while (v->last > 0 && v->slot[v->last].lsn >= best_lsn)
         v->last--;
@@ -248,7 +248,7 @@ bool ck_view_agree(struct ck_view *v, uint64_t through, const char *what)
     return true;
 }
 
-/* A learner needs a copy from the beginning. */
+/* A learner needs a resync from the beginning. */
 static void take_creation(struct ck_view *v, const struct wal_batch *b, const struct wal_group *g)
 {
     if (!v->created)
@@ -258,7 +258,7 @@ static void take_creation(struct ck_view *v, const struct wal_batch *b, const st
         v->root_incomplete |= uuid_equal(&g->membership.learner[i], &v->identity);
 }
 
-static void take_needs_copy(struct ck_view *v, const struct wal_needs_copy *n)
+static void take_needs_resync(struct ck_view *v, const struct wal_needs_resync *n)
 {
     v->record_slot = n->slot;
     v->record_incomplete = n->on;
@@ -302,9 +302,9 @@ static void take_record(struct ck_view *v, const struct wal_batch *b, const stru
         if (((const struct wal_group *)body)->group == SIM_GROUP)
             take_creation(v, b, body);
         break;
-    case WAL_NEEDS_COPY:
-        if (((const struct wal_needs_copy *)body)->group == SIM_GROUP && !(r->flags & WAL_ECHO))
-            take_needs_copy(v, body);
+    case WAL_NEEDS_RESYNC:
+        if (((const struct wal_needs_resync *)body)->group == SIM_GROUP && !(r->flags & WAL_ECHO))
+            take_needs_resync(v, body);
         break;
     default:
         break;
@@ -343,7 +343,7 @@ static const struct wal_record *after(const struct wal_record *r)
 }
 
 /* A later batch says that this one was durable; or did, and a restart that believed it has put its START there. */
-static bool is_vouched_for(const struct ck_view *v, const struct wal_batch *b)
+static bool is_confirmed(const struct ck_view *v, const struct wal_batch *b)
 {
     uint64_t seq = b->seq, lsn = b->lsn, incarnation = b->incarnation;
     for (uint64_t off = 0; off < v->wal_bytes; off += BLOCK_SIZE) {
@@ -367,7 +367,7 @@ static bool payload_is_durable(const struct ck_view *v, const struct wal_batch *
         bool refers = r->type == WAL_WRITE_REF;
         if ((r->type != WAL_ENTRY && !refers) || !ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e) || e.f.kind != ENTRY_WRITE)
             continue;
-        if (refers && !(r->flags & WAL_REFILL) && !slabs_are_durable(v, &e) && !(v->node->io_failed && is_vouched_for(v, b)))
+        if (refers && !(r->flags & WAL_REFILL) && !slabs_are_durable(v, &e) && !(v->node->io_failed && is_confirmed(v, b)))
             return false;
         uint32_t head = ref_head(e.f.block), slabs = refers ? slabs_of(&e) : 0;
         for (uint32_t i = 0; i < e.f.nblocks; i++) {
@@ -413,32 +413,32 @@ static bool was_chosen(const struct checks *ck, const struct log_pos *at)
 }
 
 /* The root holds a jump (docs/internals/resync.md): its position is one that was chosen, and what the log was below it counts no more. */
-static void take_jump(struct ck_view *v, const struct group_page *g)
+static void take_resync_start(struct ck_view *v, const struct group_page *g)
 {
     struct checks *ck = v->ck;
-    if (g->jump == v->jump)
+    if (g->resync_start == v->resync_start)
         return;
-    if (g->jump < v->jump || g->jump > ck->chosen_through || g->applied.slot < g->jump) {
-        VIEW_FAIL(v, "jumps to slot %llu, after a jump to %llu, and %llu are chosen", LLU(g->jump), LLU(v->jump), LLU(ck->chosen_through));
-        return;
-    }
-    MARK_IF(g->applied.slot == g->jump && !ballot_equal(&g->applied.e, &ck->ballot[ck->slot[g->jump].chosen_ballot]->b),
-            "checker: a jump to an entry that a later ballot chose");
-    if (g->applied.slot == g->jump && !was_chosen(ck, &g->applied)) {
-        VIEW_FAIL(v, "jumps to slot %llu of ballot %llu, which is not the one that was chosen", LLU(g->jump), LLU(g->applied.e.round));
+    if (g->resync_start < v->resync_start || g->resync_start > ck->chosen_through || g->applied.slot < g->resync_start) {
+        VIEW_FAIL(v, "jumps to slot %llu, after a jump to %llu, and %llu are chosen", LLU(g->resync_start), LLU(v->resync_start), LLU(ck->chosen_through));
         return;
     }
-    ck->stats.jumps++;
-    v->jump = g->jump;
-    slot_reserve(v, g->jump);
-    for (uint64_t s = v->agreed + 1; s <= g->jump; s++)
+    MARK_IF(g->applied.slot == g->resync_start && !ballot_equal(&g->applied.e, &ck->ballot[ck->slot[g->resync_start].chosen_ballot]->b),
+            "checker: a resync start to an entry that a later ballot chose");
+    if (g->applied.slot == g->resync_start && !was_chosen(ck, &g->applied)) {
+        VIEW_FAIL(v, "jumps to slot %llu of ballot %llu, which is not the one that was chosen", LLU(g->resync_start), LLU(g->applied.e.round));
+        return;
+    }
+    ck->stats.resync_starts++;
+    v->resync_start = g->resync_start;
+    slot_reserve(v, g->resync_start);
+    for (uint64_t s = v->agreed + 1; s <= g->resync_start; s++)
         v->slot[s] = (struct ck_view_slot){.hash = ck->slot[s].chosen};
-    if (v->last < g->jump)
-        v->last = g->jump;
-    if (v->commit < g->jump)
-        v->commit = g->jump;
-    if (v->agreed < g->jump)
-        v->agreed = g->jump;
+    if (v->last < g->resync_start)
+        v->last = g->resync_start;
+    if (v->commit < g->resync_start)
+        v->commit = g->resync_start;
+    if (v->agreed < g->resync_start)
+        v->agreed = g->resync_start;
 }
 
 /* What the root lets go is kept elsewhere: a restart would find all that this replica has ever said. */
@@ -451,14 +451,14 @@ static void root_check(struct ck_view *v, const struct root *r)
     ck_owners_load(v, r, g);
     /* a write of it went elsewhere, and an older page stands there: no restart would take this checkpoint either */
     if (v->damaged && !ck_is_whole(v->meta, r, true)) {
-        MARK_IF(g && g->jump > v->jump, "checker: a jump in a checkpoint with damaged pages");
-        if (g && g->jump > v->jump)
-            take_jump(v, g); /* but the replica that runs has jumped */
+        MARK_IF(g && g->resync_start > v->resync_start, "checker: a resync start in a checkpoint with damaged pages");
+        if (g && g->resync_start > v->resync_start)
+            take_resync_start(v, g); /* but the replica that runs has jumped */
         return;
     }
     if (g) {
-        take_jump(v, g);
-        v->root_incomplete = g->needs_copy;
+        take_resync_start(v, g);
+        v->root_incomplete = g->needs_resync;
         v->root_applied = g->applied.slot;
     }
     if (!v->created || v->damaged || v->ck->cluster->broken)

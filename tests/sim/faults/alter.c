@@ -43,7 +43,7 @@ static bool alter_block(struct altered *a, struct region *r, struct cached_leaf 
     uint64_t at = slab % per * (uint64_t)SLAB_BYTES + i % SLAB_BLOCKS * (uint64_t)BLOCK_SIZE;
     snprintf(name, sizeof name, "extents/%05u", slab / per);
     struct sim_disk *d = sim_dir_find(a->node->dir, name);
-    if (!d || s->cycle.state != CYCLE_IDLE)
+    if (!d || s->checkpoint.state != CHECKPOINT_IDLE)
         return false;
     sim_disk_peek(d, at, data, sizeof data);
     if (crc32c(data, sizeof data) != c->page->crc[i])
@@ -59,7 +59,7 @@ static bool alter_any(struct altered *a)
 {
     struct store *s = store_of(a->node);
     struct group *g = store_group(s, SIM_GROUP);
-    struct region *r = g && !g->needs_copy ? region_find(s, g, 0) : NULL;
+    struct region *r = g && !g->needs_resync ? region_find(s, g, 0) : NULL;
     for (unsigned l = 0; r && l < REGION_LEAVES; l++) {
         struct cached_leaf *c = r->cached[l];
         for (unsigned i = 0; c && !c->loading && !c->rotten && i < LEAF_BLOCKS; i++)
@@ -80,7 +80,7 @@ static bool is_over(void *user)
 {
     struct altered *a = user;
     const struct scrub *sc = a->node->ready ? a->node->replica->scrub : NULL;
-    if (a->run->cluster->broken || !sc || sc->now.disowned_blocks + sc->last.disowned_blocks > 0)
+    if (a->run->cluster->broken || !sc || sc->now.divergent_blocks + sc->last.divergent_blocks > 0)
         return true;
     struct store *s = store_of(a->node);
     struct region *r = region_find(s, store_group(s, SIM_GROUP), a->block / REGION_BLOCKS);

@@ -24,7 +24,7 @@ static bool holds_all(struct checks *ck, const struct node *n, uint64_t *commit)
 {
     const struct cluster *c = n->cluster;
     struct replica_group *g = n->ready ? replica_find_group(n->replica, SIM_GROUP) : NULL;
-    if (!g || g->acceptor.needs_copy || g->acceptor.n_lost > 0)
+    if (!g || g->acceptor.needs_resync || g->acceptor.n_lost > 0)
         return false;
     *commit = *commit > g->acceptor.commit ? *commit : g->acceptor.commit;
     if (c->said_done == c->members.slot)
@@ -79,7 +79,7 @@ bool atlas_may_lose(const struct atlas *a, const struct node *n)
             if (other == n)
                 continue;
             struct replica_group *g = other->ready ? replica_find_group(other->replica, SIM_GROUP) : NULL;
-            if (!g || g->acceptor.needs_copy || g->acceptor.n_lost > 0)
+            if (!g || g->acceptor.needs_resync || g->acceptor.n_lost > 0)
                 return false;
             if (pass == 1 && (g->acceptor.commit < floor || g->acceptor.commit + 32 < commit))
                 return false;

@@ -436,7 +436,7 @@ static void draw_weights(struct faults *f)
     struct fault_rng g = fault_stream(f, UINT64_MAX);
     uint64_t on_of_ten = fault_draw(&g, 1, 8);
     bool storm = fault_chance(&g, 4) || f->run->options->storms; /* and nothing else */
-    for (unsigned k = 0; k < FAULT_ROT_STORM; k++) {             /* from there on they are of themes */
+    for (unsigned k = 0; k < FAULT_ROT_STORM; k++) {             /* from there on they are of scenarios */
         uint64_t on = fault_draw(&g, 0, 9), extreme = fault_draw(&g, 0, 9);
         uint64_t weight = extreme == 0 ? fault_draw(&g, 20, 100) : fault_draw(&g, 1, 10);
         f->weight[k] = on < on_of_ten && is_drawn(k) ? (uint32_t)weight : 0;
@@ -474,7 +474,7 @@ void faults_draw(struct trial *r)
     list_init(&f->actions);
     draw_timing(r);
     draw_weights(f);
-    faults_draw_theme(f);
+    faults_draw_scenario(f);
     members_draw(f);
     resizes_draw(f);
     faults_storage_draw(f);

@@ -48,7 +48,7 @@ enum fault {
     /* what follows from them */
     FAULT_RESTART_AFTER_ERROR, /* a daemon ended by itself because of an error, and came back */
     FAULT_REFUSED_START,       /* a replica found its disk rotten beyond use, and said so */
-    /* those of themes: whole sequences, each tried time after time in runs that are given to it (tests/sim/faults/scenario.c) */
+    /* those of scenarios: whole sequences, each tried time after time in runs that are given to it (tests/sim/faults/scenario.c) */
     FAULT_ROT_STORM,    /* the newest of a WAL rots while everybody is down, and the rest comes back without a witness */
     FAULT_STALE_STREAM, /* a catch-up that began before a stream, and ends when that stream's front end is replaced */
     FAULT_LATE_ANSWERS, /* a replica's answers arrive when their front end has another ballot */
@@ -64,35 +64,35 @@ enum fault {
     FAULT_OLDER_META,
     FAULT_FOREIGN_WAL,
     FAULT_FOREIGN_META,
-    /* the theme `restore` alone (restore.c) */
+    /* the scenario `restore` alone (restore.c) */
     FAULT_RESTORED_DISK,
     FAULT_LASTING, /* a link or a disk is broken for longer than the status may hide it (tests/sim/checks/status.h) */
     FAULT_KINDS
 };
 
-/* Some runs have a theme: nothing happens in them but what is told here, and timing and requests help it. */
-enum theme {
-    THEME_DRAWN, /* in options: as the seed says */
-    THEME_NONE,
-    THEME_ROT,
-    THEME_STALE,
-    THEME_ANSWERS,
-    THEME_CROWD, /* storms of take-overs while all clients write the same few blocks */
-    THEME_REPAIR,
-    THEME_TORN,
-    THEME_SLOW_READS, /* a disk reads more slowly than it writes */
-    THEME_TAILS,
-    THEME_SCRUB,   /* only when asked for: an eighth of all small runs scrub anyway */
-    THEME_COPY,    /* logs that reach back hardly at all: who was away must copy, again and again. Never drawn: nearly all seeds copy now and then */
-    THEME_MEMBERS, /* voters are replaced, added and removed, and disks are lost for good. A share of the ordinary runs does so, too */
-    THEME_RESIZE,  /* the volume's size changes all the time, with the faults of `members`. A share of the ordinary runs does so, too */
-    THEME_LOST,    /* a replica loses durable state, between frequent checkpoints. One does so in a share of the ordinary runs, too */
-    THEME_RESTORE, /* a restored disk votes, so that committed logs contradict each other. Never drawn: the usual checkers cannot hold */
-    THEME_STATUS,  /* one lasting fault, which the status must show. A share of the ordinary runs has this theme */
-    THEMES
+/* Some runs have a scenario: nothing happens in them but what is told here, and timing and requests help it. */
+enum scenario_kind {
+    SCENARIO_DRAWN, /* in options: as the seed says */
+    SCENARIO_NONE,
+    SCENARIO_ROT,
+    SCENARIO_STALE,
+    SCENARIO_ANSWERS,
+    SCENARIO_CROWD, /* storms of take-overs while all clients write the same few blocks */
+    SCENARIO_REPAIR,
+    SCENARIO_TORN,
+    SCENARIO_SLOW_READS, /* a disk reads more slowly than it writes */
+    SCENARIO_TAILS,
+    SCENARIO_SCRUB,   /* only when asked for: an eighth of all small runs scrub anyway */
+    SCENARIO_RESYNC,    /* logs that reach back hardly at all: who was away must copy, again and again. Never drawn: nearly all seeds copy now and then */
+    SCENARIO_MEMBERS, /* voters are replaced, added and removed, and disks are lost for good. A share of the ordinary runs does so, too */
+    SCENARIO_RESIZE,  /* the volume's size changes all the time, with the faults of `members`. A share of the ordinary runs does so, too */
+    SCENARIO_LOST,    /* a replica loses durable state, between frequent checkpoints. One does so in a share of the ordinary runs, too */
+    SCENARIO_RESTORE, /* a restored disk votes, so that committed logs contradict each other. Never drawn: the usual checkers cannot hold */
+    SCENARIO_STATUS,  /* one lasting fault, which the status must show. A share of the ordinary runs has this scenario */
+    SCENARIO_KINDS
 };
 
 const char *fault_name(unsigned kind);
-const char *theme_name(unsigned theme);
+const char *scenario_name(unsigned scenario_kind);
 
 #endif

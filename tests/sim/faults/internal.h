@@ -57,7 +57,7 @@ struct faults {
     bool storm_rots;          /* ... and WALs rot in it */
     uint64_t rival_until_ns;
     uint64_t storm_writes[SIM_NODES]; /* of the WAL when somebody began to wait for the next one */
-    enum theme theme;
+    enum scenario_kind scenario_kind;
     struct scene scene;
     bool loses_storage;
     struct fault_rng storage_rng;
@@ -94,12 +94,12 @@ bool faults_storm(struct faults *f, struct fault_rng *g);
 /* A front end that prepares or starts a session, or NULL. */
 struct frontend *faults_find_rival(struct faults *f);
 
-/* tests/sim/faults/storage.c. The draw comes after the theme's, and may make the run longer. */
+/* tests/sim/faults/storage.c. The draw comes after the scenario's, and may make the run longer. */
 void faults_storage_draw(struct faults *f);
 void faults_storage_start(struct faults *f);
 
 /* tests/sim/faults/scenario.c: after the weights, which it may replace */
-void faults_draw_theme(struct faults *f);
+void faults_draw_scenario(struct faults *f);
 
 /* tests/sim/faults/lost.c: decides whether a replica loses durable state in this run, and schedules it. */
 void faults_lost_start(struct faults *f);

@@ -8,7 +8,7 @@
 #include "tests/sim/checks/internal.h"
 #include "tests/sim/world/disk.h"
 
-#define VOUCHED_MAX 1024u
+#define CONFIRMED_MAX 1024u
 
 struct faults_lost {
     struct fault_rng g;
@@ -34,9 +34,9 @@ static const struct wal_batch *header_at(const struct sim_disk *wal, uint64_t of
 static bool zero_run(struct sim_disk *wal, const struct root *root, struct fault_rng *g)
 {
     static const uint8_t zeroes[BLOCK_SIZE];
-    uint64_t size = sim_disk_size(wal), start[VOUCHED_MAX];
+    uint64_t size = sim_disk_size(wal), start[CONFIRMED_MAX];
     unsigned n = 0;
-    for (uint64_t lsn = root->tail_lsn; lsn < root->redo_lsn && n < VOUCHED_MAX;) {
+    for (uint64_t lsn = root->tail_lsn; lsn < root->redo_lsn && n < CONFIRMED_MAX;) {
         const struct wal_batch *b = header_at(wal, lsn % size);
         if (!b || b->lsn != lsn || b->incarnation > root->incarnation)
             break;
@@ -85,20 +85,20 @@ static bool lose(struct faults_lost *l, struct node *n)
     const struct root *root = ck_root(meta, true);
     if (!root || sim_media_spoiled(meta, 0, 2 * BLOCK_SIZE)) /* recovery might use the other root */
         return false;
-    bool vouches = root->tail_seq < root->durable_seq, has_other = !other->absent && !other->formatting;
+    bool confirms = root->tail_seq < root->durable_seq, has_other = !other->absent && !other->formatting;
     switch (l->kind) {
     case FAULT_BLANK_WAL:
-        if (vouches)
+        if (confirms)
             sim_disk_wipe(file);
-        return vouches;
+        return confirms;
     case FAULT_ZEROED_RUN:
         return zero_run(file, root, &l->g);
     case FAULT_OLDER_WAL:
-        return vouches && ends_before_checkpoint(l->older, root) && replace(file, l->older);
+        return confirms && ends_before_checkpoint(l->older, root) && replace(file, l->older);
     case FAULT_OLDER_META:
         return wal_is_newer(n, l->older) && replace(file, l->older);
     case FAULT_FOREIGN_WAL:
-        return vouches && has_other && replace(file, file_of(other, l->kind));
+        return confirms && has_other && replace(file, file_of(other, l->kind));
     case FAULT_FOREIGN_META:
         return has_other && replace(file, file_of(other, l->kind));
     default:
@@ -150,8 +150,8 @@ static void try_loss(struct fault_action *a)
     struct faults *f = a->faults;
     struct faults_lost *l = f->lost;
     struct node *n = faults_victim(f, &l->g);
-    bool needs_copy = l->kind == FAULT_OLDER_WAL || l->kind == FAULT_OLDER_META;
-    if (n && needs_copy && (!l->older || l->older_node != n->index || l->older_disks != n->disks))
+    bool needs_resync = l->kind == FAULT_OLDER_WAL || l->kind == FAULT_OLDER_META;
+    if (n && needs_resync && (!l->older || l->older_node != n->index || l->older_disks != n->disks))
         keep_copy(f, n);
     else if (n && crash_and_lose(f, n))
         return;
@@ -162,8 +162,8 @@ void faults_lost_start(struct faults *f)
 {
     const struct run_options *o = f->run->options;
     struct fault_rng g = fault_stream(f, UINT64_MAX - 47);
-    bool ordinary = !o->storms && o->theme == THEME_DRAWN && f->theme == THEME_NONE;
-    if (o->beyond || (f->theme != THEME_LOST && !(ordinary && fault_chance(&g, 16))))
+    bool ordinary = !o->storms && o->scenario_kind == SCENARIO_DRAWN && f->scenario_kind == SCENARIO_NONE;
+    if (o->beyond || (f->scenario_kind != SCENARIO_LOST && !(ordinary && fault_chance(&g, 16))))
         return;
     f->lost = calloc(1, sizeof *f->lost);
     assert(f->lost);

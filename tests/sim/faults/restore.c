@@ -29,7 +29,7 @@
 
 struct restore {
     struct trial *run;
-    struct node *keeper;   /* holds the writes that the others lose */
+    struct node *superblock_writer;   /* holds the writes that the others lose */
     struct node *restored; /* acknowledged those writes and forgets them */
     struct node *absent;   /* never saw them */
     struct sim_dir *image[2];
@@ -141,7 +141,7 @@ static bool has_same_data(const struct store_digest *a, const struct store_diges
 
 static bool is_complete(const struct node *n)
 {
-    return replica_find_group(n->replica, SIM_GROUP)->copy.phase == COPY_NONE;
+    return replica_find_group(n->replica, SIM_GROUP)->resync.phase == RESYNC_NONE;
 }
 
 static bool commit_first_log(struct restore *s)
@@ -150,7 +150,7 @@ static bool commit_first_log(struct restore *s)
     if (!AWAIT(r, applied(s->restored) > 0 && applied(s->absent) > 0, "the volume does not start"))
         return false;
     sim_run_for(r->world, draw(r, 0, 300) * NS_PER_MS);
-    if (!AWAIT(r, is_complete(s->keeper) && is_complete(s->restored), "a copy does not end"))
+    if (!AWAIT(r, is_complete(s->superblock_writer) && is_complete(s->restored), "a resync does not end"))
         return false;
     copy_dir(r->world, s->image[0], s->restored->dir);
     copy_dir(r->world, s->image[1], s->restored->idle_dir);
@@ -158,9 +158,9 @@ static bool commit_first_log(struct restore *s)
     s->common_last = in_image > at_absent ? in_image : at_absent;
     cluster_crash_node(s->absent, SIM_KILL);
     sim_run_for(r->world, draw(r, 1, 1000) * NS_PER_MS);
-    if (applied(s->keeper) <= s->common_last)
+    if (applied(s->superblock_writer) <= s->common_last)
         restart_frontends(r->cluster); /* The clients are idle, but a session start is an entry too. */
-    return AWAIT(r, applied(s->keeper) > s->common_last, "two replicas commit nothing") && make_durable(r, s->keeper);
+    return AWAIT(r, applied(s->superblock_writer) > s->common_last, "two replicas commit nothing") && make_durable(r, s->superblock_writer);
 }
 
 static bool has_committed_newest_session(const struct node *n)
@@ -174,15 +174,15 @@ static bool has_committed_newest_session(const struct node *n)
 static bool commit_second_log(struct restore *s)
 {
     struct trial *r = s->run;
-    set_isolated(r->cluster, s->keeper, true);
+    set_isolated(r->cluster, s->superblock_writer, true);
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) /* Late messages of the first session would legally change the keeper's data. */
-        sim_reset(r->world, s->keeper->host, r->cluster->frontend[i].host);
-    sim_reset(r->world, s->keeper->host, s->restored->host);
+        sim_reset(r->world, s->superblock_writer->host, r->cluster->frontend[i].host);
+    sim_reset(r->world, s->superblock_writer->host, s->restored->host);
     cluster_crash_node(s->restored, SIM_POWER);
     copy_dir(r->world, s->restored->dir, s->image[0]);
     copy_dir(r->world, s->restored->idle_dir, s->image[1]);
     fault_count(r->faults, FAULT_RESTORED_DISK);
-    fault_tell(r, "%s is restored from an image, and %s is cut off", s->restored->host, s->keeper->host);
+    fault_tell(r, "%s is restored from an image, and %s is cut off", s->restored->host, s->superblock_writer->host);
     restart_frontends(r->cluster);
     cluster_start_node(s->restored);
     cluster_start_node(s->absent);
@@ -199,7 +199,7 @@ static bool commit_second_log(struct restore *s)
 
 static bool all_report(const struct restore *s)
 {
-    return reports(s->keeper, "diverged") && reports(s->restored, "up to date") && reports(s->absent, "up to date");
+    return reports(s->superblock_writer, "diverged") && reports(s->restored, "up to date") && reports(s->absent, "up to date");
 }
 
 static void judge_return(struct restore *s)
@@ -208,12 +208,12 @@ static void judge_return(struct restore *s)
     struct trial *r = s->run;
     struct cluster *c = r->cluster;
     if (sim_chance(r->world, 2)) {
-        cluster_crash_node(s->keeper, SIM_KILL);
-        cluster_start_node(s->keeper);
+        cluster_crash_node(s->superblock_writer, SIM_KILL);
+        cluster_start_node(s->superblock_writer);
     }
-    if (!AWAIT(r, s->keeper->ready, "a replica does not start") || !take_digest(r, s->keeper, &before))
+    if (!AWAIT(r, s->superblock_writer->ready, "a replica does not start") || !take_digest(r, s->superblock_writer, &before))
         return;
-    set_isolated(c, s->keeper, false);
+    set_isolated(c, s->superblock_writer, false);
     if (sim_chance(r->world, 2))
         restart_frontends(c); /* The next session may hear promises from both sides. */
     if (!AWAIT(r, all_report(s), "committed logs contradict each other, and the status does not say so"))
@@ -223,10 +223,10 @@ static void judge_return(struct restore *s)
     restart_frontends(c);
     if (!AWAIT(r, applied(s->restored) > reached && all_report(s), "the majority does not go on with its own log"))
         return;
-    set_isolated(c, s->keeper, true);
-    cluster_crash_node(s->keeper, SIM_POWER);
-    cluster_start_node(s->keeper);
-    if (!AWAIT(r, reports(s->keeper, "diverged"), "a restart forgets the contradiction") || !take_digest(r, s->keeper, &after))
+    set_isolated(c, s->superblock_writer, true);
+    cluster_crash_node(s->superblock_writer, SIM_POWER);
+    cluster_start_node(s->superblock_writer);
+    if (!AWAIT(r, reports(s->superblock_writer, "diverged"), "a restart forgets the contradiction") || !take_digest(r, s->superblock_writer, &after))
         return;
     if (!has_same_data(&before, &after))
         fail_with_positions(c, "the data of the outvoted replica was changed");
@@ -237,7 +237,7 @@ void restore_play(struct trial *r)
     struct cluster *c = r->cluster;
     uint64_t first = draw(r, 0, SIM_REPLICAS - 1);
     struct restore s = {.run = r,
-                        .keeper = &c->node[first],
+                        .superblock_writer = &c->node[first],
                         .restored = &c->node[(first + 1) % SIM_REPLICAS],
                         .absent = &c->node[(first + 2) % SIM_REPLICAS],
                         .image = {sim_dir_new(r->world, "image", UINT64_MAX), sim_dir_new(r->world, "idle-image", UINT64_MAX)}};

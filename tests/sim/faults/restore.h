@@ -1,4 +1,4 @@
-/* The theme `restore`: a replica's disk goes back in time and votes, so that two committed logs contradict each other. */
+/* The scenario `restore`: a replica's disk goes back in time and votes, so that two committed logs contradict each other. */
 #ifndef QBD_TESTS_SIM_FAULTS_RESTORE_H
 #define QBD_TESTS_SIM_FAULTS_RESTORE_H
 

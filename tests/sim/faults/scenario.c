@@ -1,33 +1,33 @@
 /* Themes: a quarter of the small runs are given to one kind of trouble that needs many things at once, more than
- * independent faults and the usual requests bring together. A theme replaces the weights of faults, and sets what of
+ * independent faults and the usual requests bring together. A scenario replaces the weights of faults, and sets what of
  * timing, sizes and requests it needs.
  *
- * It is drawn from a stream of its own: runs without a theme are what they would be without this file. */
+ * It is drawn from a stream of its own: runs without a scenario are what they would be without this file. */
 #include "tests/sim/checks/status.h"
 
-static const char *const names[THEMES] = {
-    [THEME_NONE] = "none",     [THEME_ROT] = "rot",       [THEME_STALE] = "stale",     [THEME_ANSWERS] = "answers",
-    [THEME_CROWD] = "crowd",   [THEME_REPAIR] = "repair", [THEME_TORN] = "torn",       [THEME_SLOW_READS] = "slow-reads",
-    [THEME_TAILS] = "tails",   [THEME_SCRUB] = "scrub",   [THEME_COPY] = "copy",       [THEME_MEMBERS] = "members",
-    [THEME_RESIZE] = "resize", [THEME_LOST] = "lost",     [THEME_RESTORE] = "restore", [THEME_STATUS] = "status",
+static const char *const names[SCENARIO_KINDS] = {
+    [SCENARIO_NONE] = "none",     [SCENARIO_ROT] = "rot",       [SCENARIO_STALE] = "stale",     [SCENARIO_ANSWERS] = "answers",
+    [SCENARIO_CROWD] = "crowd",   [SCENARIO_REPAIR] = "repair", [SCENARIO_TORN] = "torn",       [SCENARIO_SLOW_READS] = "slow-reads",
+    [SCENARIO_TAILS] = "tails",   [SCENARIO_SCRUB] = "scrub",   [SCENARIO_RESYNC] = "resync",       [SCENARIO_MEMBERS] = "members",
+    [SCENARIO_RESIZE] = "resize", [SCENARIO_LOST] = "lost",     [SCENARIO_RESTORE] = "restore", [SCENARIO_STATUS] = "status",
 };
 
-const char *theme_name(unsigned theme)
+const char *scenario_name(unsigned scenario_kind)
 {
-    return theme < THEMES && names[theme] ? names[theme] : "?";
+    return scenario_kind < SCENARIO_KINDS && names[scenario_kind] ? names[scenario_kind] : "?";
 }
 
-static enum theme choose(const struct trial *r, struct fault_rng *g)
+static enum scenario_kind choose(const struct trial *r, struct fault_rng *g)
 {
     bool any = fault_chance(g, 4);
-    enum theme drawn = (enum theme)fault_draw(g, THEME_NONE + 1, THEME_SCRUB - 1);
-    if (r->options->theme != THEME_DRAWN)
-        return r->options->theme;
+    enum scenario_kind drawn = (enum scenario_kind)fault_draw(g, SCENARIO_NONE + 1, SCENARIO_SCRUB - 1);
+    if (r->options->scenario_kind != SCENARIO_DRAWN)
+        return r->options->scenario_kind;
     bool plain = r->options->storms || r->options->beyond || r->scale.large || r->scale.scattered;
     struct fault_rng own = fault_stream(r->faults, UINT64_MAX - 40);
     if (!plain && !any && fault_chance(&own, 16))
-        return THEME_STATUS;
-    return any && !plain ? drawn : THEME_NONE;
+        return SCENARIO_STATUS;
+    return any && !plain ? drawn : SCENARIO_NONE;
 }
 
 static void only(struct faults *f, enum fault kind, uint64_t gap_ns)
@@ -65,7 +65,7 @@ static void draw_scrub(struct faults *f)
     struct fault_rng g = fault_stream(f, UINT64_MAX - 3);
     struct cluster_sizes *z = &f->run->scale.sizes;
     bool scrubs = fault_chance(&g, 8);
-    if (f->run->scale.large || !(scrubs || f->run->options->theme == THEME_SCRUB))
+    if (f->run->scale.large || !(scrubs || f->run->options->scenario_kind == SCENARIO_SCRUB))
         return;
     z->scrub_bytes_per_s = SIM_MIB << fault_draw(&g, 0, 6);
     z->scrub_interval_ns = fault_draw(&g, 1, 500) * NS_PER_MS;
@@ -81,7 +81,7 @@ static void rot_everywhere(struct faults *f)
         f->total += f->weight[kinds[i]] = i < 2 ? 3 : 1;
 }
 
-static void draw_copy(struct faults *f, struct fault_rng *g)
+static void draw_resync(struct faults *f, struct fault_rng *g)
 {
     static const enum fault kinds[] = {
         FAULT_KILL,          FAULT_POWER,         FAULT_ALL_POWER, FAULT_CRASH_AT_IO, FAULT_CRASH_IN_RECOVERY, FAULT_CRASH_IN_CHECKPOINT, FAULT_PAUSE_REPLICA,
@@ -106,7 +106,7 @@ static void draw_copy(struct faults *f, struct fault_rng *g)
     s->sizes.inflight_bytes = s->sizes.wal_bytes >> fault_draw(g, 3, 4);
     s->sizes.retain_bytes = 16 * SIM_KIB << fault_draw(g, 0, 3);
     s->sizes.overlay_bytes = 256 * SIM_KIB << fault_draw(g, 0, 6);
-    s->sizes.copy_ceiling_bytes_per_s = 2 * SIM_MIB << fault_draw(g, 0, 6); /* so that a copy takes longer than the next fault does */
+    s->sizes.resync_ceiling_bytes_per_s = 2 * SIM_MIB << fault_draw(g, 0, 6); /* so that a copy takes longer than the next fault does */
     s->request_max_bytes = (uint32_t)(s->sizes.wal_bytes / 32);
     s->requests = (uint32_t)fault_draw(g, 800, 3000);
     s->fault_ns = fault_draw(g, 1500, 6000) * NS_PER_MS;
@@ -133,84 +133,84 @@ static void draw_members(struct faults *f, struct fault_rng *g)
         s->sizes.wal_bytes = SIM_MIB;
         s->sizes.inflight_bytes = s->sizes.wal_bytes >> fault_draw(g, 3, 4);
         s->sizes.retain_bytes = 16 * SIM_KIB << fault_draw(g, 0, 3);
-        s->sizes.copy_ceiling_bytes_per_s = SIM_MIB << fault_draw(g, 0, 6);
+        s->sizes.resync_ceiling_bytes_per_s = SIM_MIB << fault_draw(g, 0, 6);
         s->request_max_bytes = (uint32_t)(s->sizes.wal_bytes / 32);
     }
     s->requests = (uint32_t)fault_draw(g, 300, 1500);
     s->fault_ns = fault_draw(g, 3000, 12000) * NS_PER_MS;
 }
 
-void faults_draw_theme(struct faults *f)
+void faults_draw_scenario(struct faults *f)
 {
     draw_scrub(f);
     struct fault_rng g = fault_stream(f, UINT64_MAX - 2);
     struct scale *s = &f->run->scale;
-    f->theme = choose(f->run, &g);
-    if (f->theme == THEME_NONE)
+    f->scenario_kind = choose(f->run, &g);
+    if (f->scenario_kind == SCENARIO_NONE)
         return;
     s->scattered = false;
     s->sizes.volume_bytes = s->sizes.volume_bytes < 2 * SIM_MIB ? s->sizes.volume_bytes : 2 * SIM_MIB;
     s->sizes.lease_ms = (uint32_t)fault_draw(&g, 20, 80);
     s->requests = (uint32_t)fault_draw(&g, 300, 1000);
     s->fault_ns = fault_draw(&g, 700, 2500) * NS_PER_MS;
-    switch (f->theme) {
-    case THEME_ROT:
+    switch (f->scenario_kind) {
+    case SCENARIO_ROT:
         only(f, FAULT_ROT_STORM, 200 * NS_PER_MS);
         break;
-    case THEME_STALE:
+    case SCENARIO_STALE:
         only(f, FAULT_STALE_STREAM, 100 * NS_PER_MS);
         s->sizes.retain_bytes = 16 * SIM_KIB << fault_draw(&g, 0, 2);
         break;
-    case THEME_ANSWERS:
+    case SCENARIO_ANSWERS:
         only(f, FAULT_LATE_ANSWERS, 100 * NS_PER_MS);
         crowd(f, &g);
         s->requests *= 3; /* several under way whenever a front end is cut off */
         break;
-    case THEME_CROWD:
+    case SCENARIO_CROWD:
         only(f, FAULT_STORM, 100 * NS_PER_MS);
         crowd(f, &g);
         break;
-    case THEME_REPAIR:
+    case SCENARIO_REPAIR:
         only(f, FAULT_REPAIR_STORM, 100 * NS_PER_MS);
         small_overlay(f, &g);
         s->crowded = (uint32_t)fault_draw(&g, 3, 24); /* a block is written now and then, and rots in between */
         break;
-    case THEME_TORN:
+    case SCENARIO_TORN:
         only(f, FAULT_TORN_LOG, 50 * NS_PER_MS);
         break;
-    case THEME_TAILS:
+    case SCENARIO_TAILS:
         only(f, FAULT_TAILS, 100 * NS_PER_MS);
         break;
-    case THEME_SLOW_READS:
+    case SCENARIO_SLOW_READS:
         small_overlay(f, &g);
         crowd(f, &g);
         draw_slow_reads(f, &g);
         break;
-    case THEME_SCRUB:
+    case SCENARIO_SCRUB:
         rot_everywhere(f);
         small_overlay(f, &g);
         break;
-    case THEME_STATUS:
-        status_draw_theme(f, &g);
+    case SCENARIO_STATUS:
+        status_draw_scenario(f, &g);
         break;
-    case THEME_COPY:
-        draw_copy(f, &g);
+    case SCENARIO_RESYNC:
+        draw_resync(f, &g);
         break;
-    case THEME_MEMBERS:
-    case THEME_RESIZE:
+    case SCENARIO_MEMBERS:
+    case SCENARIO_RESIZE:
         draw_members(f, &g);
         break;
-    case THEME_LOST:
+    case SCENARIO_LOST:
         only(f, FAULT_FRONTEND_KILL, 500 * NS_PER_MS);
         small_overlay(f, &g);
         break;
-    case THEME_RESTORE:
-        draw_copy(f, &g); /* for its short logs */
+    case SCENARIO_RESTORE:
+        draw_resync(f, &g); /* for its short logs */
         memset(f->weight, 0, sizeof f->weight);
         f->total = 0;
         s->sizes.scrub_interval_ns *= 20; /* These runs last long. */
         break;
     default:
-        assert(!"a theme of no known name");
+        assert(!"a scenario of no known name");
     }
 }

@@ -1,4 +1,4 @@
-/* Scenes: sequences of events that independent faults hardly ever bring about. A fault of a theme begins one, which
+/* Scenes: sequences of events that independent faults hardly ever bring about. A fault of a scenario begins one, which
  * goes through its steps, some of them as soon as the cluster is in a state that is waited for.
  *
  *  - rot: one replica gets its entries late, then everybody dies. The newest of another's WAL rot, and these two come
@@ -340,7 +340,7 @@ static void on_read(struct store_read *r)
     free(r);
 }
 
-/* As a scrub would: front ends read mostly elsewhere. Nobody dies in this theme, so each read is answered. */
+/* As a scrub would: front ends read mostly elsewhere. Nobody dies in this scenario, so each read is answered. */
 static void read_crowded(struct faults *f, struct node *n)
 {
     const struct cell_area *area = &f->run->workload->cells.area[0];

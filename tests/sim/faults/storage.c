@@ -51,7 +51,7 @@ void faults_storage_draw(struct faults *f)
 {
     const struct run_options *o = f->run->options;
     f->storage_rng = fault_stream(f, STREAM);
-    f->loses_storage = !o->storms && f->theme == THEME_NONE && o->theme == THEME_DRAWN && fault_chance(&f->storage_rng, 12);
+    f->loses_storage = !o->storms && f->scenario_kind == SCENARIO_NONE && o->scenario_kind == SCENARIO_DRAWN && fault_chance(&f->storage_rng, 12);
     if (f->loses_storage && f->run->scale.fault_ns < RUN_NS)
         f->run->scale.fault_ns = RUN_NS;
 }

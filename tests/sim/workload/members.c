@@ -547,7 +547,7 @@ static void run_tool(struct fault_action *a)
                                       .live = m->live};
     struct node *slow = m->target && !m->over && fault_chance(&m->g, 2) ? find_voter(m) : NULL;
     if (slow && !slow->formatting) { /* a donor that hears of more commits than it has applied */
-        MARK("operator: a donor's disk is slow");
+        MARK("operator: a source's disk is slow");
         faults_slow_disk(m->run->faults, slow, fault_draw(&m->g, 20, 100), 2 * NS_PER_S);
     }
     m->tool = rebuild_tool_start(m->run, &m->a, on_ended, m);
@@ -709,16 +709,16 @@ void members_draw(struct faults *f)
     struct trial *r = f->run;
     struct fault_rng g = fault_stream(f, UINT64_MAX - 4);
     const struct run_options *o = r->options;
-    bool themed = f->theme == THEME_MEMBERS || (f->theme == THEME_RESIZE && fault_chance(&g, 2));
-    bool plain = o->storms || o->beyond || r->scale.large || r->scale.scattered || f->theme != THEME_NONE || o->theme != THEME_DRAWN;
-    if (!themed && (plain || !fault_chance(&g, 16)))
+    bool in_scenario = f->scenario_kind == SCENARIO_MEMBERS || (f->scenario_kind == SCENARIO_RESIZE && fault_chance(&g, 2));
+    bool plain = o->storms || o->beyond || r->scale.large || r->scale.scattered || f->scenario_kind != SCENARIO_NONE || o->scenario_kind != SCENARIO_DRAWN;
+    if (!in_scenario && (plain || !fault_chance(&g, 16)))
         return;
     struct members *m = calloc(1, sizeof *m);
     assert(m);
     r->members = m;
     m->run = r;
     m->g = g;
-    m->jobs = (unsigned)(themed ? fault_draw(&m->g, 1, 5) : fault_draw(&m->g, 1, 2));
+    m->jobs = (unsigned)(in_scenario ? fault_draw(&m->g, 1, 5) : fault_draw(&m->g, 1, 2));
     m->forgets = fault_chance(&m->g, 4);
     r->scale.sizes.spares = true;
     f->total -= f->weight[FAULT_DISK_LOST];

@@ -8,7 +8,7 @@
 
 #include "tests/sim/faults/internal.h"
 
-/* Whether this run changes its voters; with a theme of its own, or beside what it draws otherwise. */
+/* Whether this run changes its voters; with a scenario of its own, or beside what it draws otherwise. */
 void members_draw(struct faults *f);
 void members_start(struct trial *r);
 /* No further change begins, and the one under way is disturbed no more. */

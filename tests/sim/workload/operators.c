@@ -11,7 +11,7 @@
 
 #define TOOL_NS (2 * NS_PER_S) /* a tool's life */
 
-enum { OP_STOP, OP_FORCE, OP_STATUS, OP_CLIENT_CRASH, OP_CLIENT_CUT, OP_CLIENT_RESET, OP_STRANGER, OP_KINDS };
+enum { OP_STOP, OP_FORCE, OP_STATUS, OP_CLIENT_CRASH, OP_CLIENT_CUT, OP_CLIENT_RESET, OP_PENDING_CONN, OP_KINDS };
 static_assert(OP_KINDS <= ARRAY_LEN(((struct operators *)0)->weight), "each has a weight");
 
 static void again(struct workload *w);
@@ -323,7 +323,7 @@ static void stranger_comes(struct workload *w)
     char name[24];
     struct conn *c;
     assert(s);
-    MARK("operator: a stranger calls");
+    MARK("operator: a pending connection calls");
     s->workload = w;
     s->how = draw(r, 0, 9);
     snprintf(name, sizeof name, "stranger%u", ++w->operators.serial);

@@ -309,10 +309,10 @@ int rebuild_record(struct rebuild *b, struct why *why)
     return 0;
 }
 
-void rebuild_show(struct rebuild *b, const struct copy_progress *p)
+void rebuild_show(struct rebuild *b, const struct resync_progress *p)
 {
     (void)b;
-    snprintf(running->said, sizeof running->said, "copying: %s, %lld bytes left", p->state, (long long)p->left_bytes);
+    snprintf(running->said, sizeof running->said, "resyncing: %s, %lld bytes left", p->state, (long long)p->left_bytes);
 }
 
 void rebuild_note(const struct rebuild *b, const char *fmt, ...)

@@ -139,8 +139,8 @@ void resizes_draw(struct faults *f)
     struct trial *r = f->run;
     struct fault_rng g = fault_stream(f, UINT64_MAX - 5);
     const struct run_options *o = r->options;
-    bool themed = f->theme == THEME_RESIZE;
-    if (!themed && (o->storms || f->theme != THEME_NONE || o->theme != THEME_DRAWN || !fault_chance(&g, 16)))
+    bool in_scenario = f->scenario_kind == SCENARIO_RESIZE;
+    if (!in_scenario && (o->storms || f->scenario_kind != SCENARIO_NONE || o->scenario_kind != SCENARIO_DRAWN || !fault_chance(&g, 16)))
         return;
     struct resizes *z = calloc(1, sizeof *z);
     assert(z);

@@ -386,7 +386,7 @@ void workload_start(struct trial *r)
     }
     for (uint32_t i = 0; i < w->n_lanes; i++)
         sim_at(r->world, sim_now(r->world) + draw(r, 1, WATCH_NS), lane_watch, &w->lane[i]);
-    if (r->faults->theme != THEME_STATUS) /* there, nothing else may keep requests waiting */
+    if (r->faults->scenario_kind != SCENARIO_STATUS) /* there, nothing else may keep requests waiting */
         operators_start(w);
 }
 

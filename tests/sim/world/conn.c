@@ -1,6 +1,6 @@
 /* A process's end of a connection: base/io/io.h's conn.
  *
- * What always holds: callbacks of a conn come from sock_turn() and from a listener's turn only; on_closed() is the
+ * What always holds: callbacks of a conn come from sock_iteration() and from a listener's turn only; on_closed() is the
  * last; bytes are presented in order, each once consumed never again. */
 #include "tests/sim/world/net.h"
 
@@ -271,7 +271,7 @@ static void sock_tell_closed(struct sim_sock *s, int err)
     sock_free(s);
 }
 
-static void sock_turn(struct sim_ready *ready)
+static void sock_iteration(struct sim_ready *ready)
 {
     struct sim_sock *s = container_of(ready, struct sim_sock, ready);
     struct sim_reactor *r = s->reactor;
@@ -355,7 +355,7 @@ void sim_net_move(struct conn *c, struct reactor *to, void (*fn)(struct conn *c)
         buf_unref(o->buf);
         free(o);
     }
-    sim_mail_post(&s->reactor->r, to, &s->move);
+    sim_msg_queue_post(&s->reactor->r, to, &s->move);
 }
 
 /* ---- beginning and end ---- */
@@ -369,7 +369,7 @@ struct sim_sock *sim_sock_new(struct sim_reactor *r, struct sim_wire *w, unsigne
     s->wire = w;
     s->side = side;
     s->id = ++r->world->net->n_socks;
-    s->ready.fn = sock_turn;
+    s->ready.fn = sock_iteration;
     list_init(&s->ready.node);
     list_init(&s->kick_node);
     list_init(&s->backlog_node);

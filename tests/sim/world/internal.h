@@ -75,8 +75,8 @@ struct sim_reactor {
     struct list conns, listeners;      /* tests/sim/world/net.c's */
     struct sim_reactor *first;         /* of the process: itself for most */
     unsigned n_siblings;               /* the first's: how many others there are */
-    struct list mail;                  /* sim_mail on its way to this one */
-    uint64_t mail_at_ns[REACTORS_MAX]; /* when the last message from each sibling comes */
+    struct list msg_queue;                  /* sim_msg_queue on its way to this one */
+    uint64_t msg_at_ns[REACTORS_MAX]; /* when the last message from each sibling comes */
     struct list kick;                  /* connections with something to send at the end of the turn */
 };
 
@@ -99,8 +99,8 @@ void sim_reactor_arm(struct sim_reactor *r);
 void sim_ready_add(struct sim_reactor *r, struct sim_ready *s);
 
 /* tests/sim/world/msg_queue.c: messages between the reactors of a process */
-void sim_mail_post(struct reactor *from, struct reactor *to, struct reactor_msg *m);
-void sim_mail_reap(struct sim_reactor *r);
+void sim_msg_queue_post(struct reactor *from, struct reactor *to, struct reactor_msg *m);
+void sim_msg_queue_reap(struct sim_reactor *r);
 
 /* tests/sim/world/dev.c, tests/sim/world/net.c: their part of the vtable, and of a process's end */
 void sim_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op);

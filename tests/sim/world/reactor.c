@@ -135,7 +135,7 @@ static void turn(struct sim_event *e)
     sim_note(r->world, r, 3, 0, "turn");
     r->in_turn = true;
     r->wake = false;
-    r->r.turn_ns = reactor_now(&r->r);
+    r->r.iteration_ns = reactor_now(&r->r);
     /* What becomes ready from here on is the next turn's. */
     assert(list_empty(&r->batch));
     if (!list_empty(&r->ready) && !r->startled) {
@@ -149,7 +149,7 @@ static void turn(struct sim_event *e)
     }
     if (!r->gone)
         fire_timers(r);
-    for (struct turn_hook *h = r->r.hooks; !r->gone && h; h = h->next)
+    for (struct iteration_hook *h = r->r.hooks; !r->gone && h; h = h->next)
         h->fn(h);
     if (!r->gone)
         sim_net_kick(r);
@@ -158,7 +158,7 @@ static void turn(struct sim_event *e)
         reap(r);
         return;
     }
-    r->busy_until_ns = r->world->now_ns + sim_draw(r->world, r->world->config.turn_ns);
+    r->busy_until_ns = r->world->now_ns + sim_draw(r->world, r->world->config.iteration_ns);
     sim_reactor_arm(r);
 }
 
@@ -238,7 +238,7 @@ static void reap(struct sim_reactor *r)
         r->on_crash(r->crash_user);
     sim_net_reap(r);
     sim_dev_reap(r);
-    sim_mail_reap(r);
+    sim_msg_queue_reap(r);
     list_init(&r->ready);
     list_init(&r->batch);
     timer_heap_free(&r->timers);
@@ -333,7 +333,7 @@ static const struct io_vtable sim_vtable = {
     .conn_close = sim_net_close,
     .conn_finish = sim_net_finish,
     .conn_move = sim_net_move,
-    .post = sim_mail_post,
+    .post = sim_msg_queue_post,
 };
 
 struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host, uint64_t arena_limit_bytes)
@@ -360,7 +360,7 @@ struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host, uint6
     list_init(&r->conns);
     list_init(&r->listeners);
     list_init(&r->kick);
-    list_init(&r->mail);
+    list_init(&r->msg_queue);
     r->first = r;
     list_push_back(&w->reactors, &r->node);
     sim_note(w, r, 5, 0, "started");

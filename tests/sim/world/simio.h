@@ -11,7 +11,7 @@
  *   - dev, conn, timer: of a process, as io.h has them; they vanish with it, without callbacks.
  *
  * Time passes between turns only. A turn of a reactor is as io.h promises: completions and arrivals (in the order in
- * which they happened), due timers, hooks, sends. Then it is busy for a drawn while (turn_ns), so that what happens
+ * which they happened), due timers, hooks, sends. Then it is busy for a drawn while (iteration_ns), so that what happens
  * meanwhile is handled together in its next turn. Devices and network go on while a process is busy or paused.
  *
  * Tests may call logic directly between two runs, as if from a callback; sim_run_*() gives every reactor a turn first,
@@ -34,7 +34,7 @@ struct sim_range {
 /* ---- the world ---- */
 
 struct sim_config {
-    struct sim_range turn_ns; /* how long a reactor is busy after a turn */
+    struct sim_range iteration_ns; /* how long a reactor is busy after a turn */
     struct sim_range read_ns; /* latencies of new disks; each disk has its own copy */
     struct sim_range write_ns;
     struct sim_range durable_ns; /* on top of write_ns for IO_DURABLE */

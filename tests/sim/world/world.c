@@ -259,7 +259,7 @@ struct sim_world *sim_world_new(uint64_t seed)
     list_init(&w->disks);
     list_init(&w->dirs);
     w->config = (struct sim_config){
-        .turn_ns = {500, 5000},
+        .iteration_ns = {500, 5000},
         .read_ns = {60000, 200000},
         .write_ns = {15000, 150000},
         .durable_ns = {50000, 150000},

@@ -63,11 +63,11 @@ static void timers_fire_in_order_and_never_early(void **state)
     assert_memory_equal(fired, expected, sizeof expected);
 }
 
-static unsigned n_turns;
+static unsigned n_iterations;
 
-static void count_turn(struct turn_hook *h)
+static void count_iteration(struct iteration_hook *h)
 {
-    n_turns++;
+    n_iterations++;
 }
 
 static void on_wake(struct timer *t)
@@ -85,36 +85,36 @@ static void a_timer_before_the_one_that_was_slept_for(void **state)
 {
     static const int nudge[] = {SIGALRM};
     struct timer late = {.fn = on_watchdog}, soon = {.fn = on_wake};
-    struct turn_hook counter = {.fn = count_turn};
-    n_turns = 0;
+    struct iteration_hook counter = {.fn = count_iteration};
+    n_iterations = 0;
     assert_int_equal(uring_on_signals(reactor, nudge, 1, on_nudge, &soon), 0);
     reactor_add_hook(reactor, &counter);
     timer_set(reactor, &late, io_now(reactor) + 60 * NS_PER_S);
     ualarm(20000, 0);
     assert_int_equal(uring_reactor_run(reactor), 0);
-    assert_in_range(n_turns, 2, 10);
+    assert_in_range(n_iterations, 2, 10);
     timer_cancel(reactor, &late);
     reactor->hooks = NULL;
 }
 
 static char hook_order[8];
 
-static void hook_a(struct turn_hook *h)
+static void hook_a(struct iteration_hook *h)
 {
     strncat(hook_order, "a", sizeof hook_order - strlen(hook_order) - 1);
 }
 
-static void hook_b(struct turn_hook *h)
+static void hook_b(struct iteration_hook *h)
 {
     strncat(hook_order, "b", sizeof hook_order - strlen(hook_order) - 1);
     reactor->stopping = true;
 }
 
-static void hooks_run_in_each_turn_in_their_order(void **state)
+static void hooks_run_in_each_iteration_in_their_order(void **state)
 {
-    static struct turn_hook a, b;
-    a = (struct turn_hook){.fn = hook_a};
-    b = (struct turn_hook){.fn = hook_b};
+    static struct iteration_hook a, b;
+    a = (struct iteration_hook){.fn = hook_a};
+    b = (struct iteration_hook){.fn = hook_b};
     reactor_add_hook(reactor, &a);
     reactor_add_hook(reactor, &b);
     hook_order[0] = 0;
@@ -698,7 +698,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(timers_fire_in_order_and_never_early),
         TEST(a_timer_before_the_one_that_was_slept_for),
-        TEST(hooks_run_in_each_turn_in_their_order),
+        TEST(hooks_run_in_each_iteration_in_their_order),
         TEST(chance_and_clocks),
         TEST(signals_come_through_the_loop),
         TEST(devices_are_made_and_hold_what_is_written),

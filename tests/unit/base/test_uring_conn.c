@@ -418,7 +418,7 @@ static void a_reactor_may_be_freed_with_open_connections(void **state)
 
 static unsigned keys_used;
 
-static void wear_out(struct turn_hook *h)
+static void wear_out(struct iteration_hook *h)
 {
     struct tls_stream *t = open_ends == 2 ? uconn_of(client.conn)->tls : NULL;
     if (t && t->records_left > 3) {
@@ -429,7 +429,7 @@ static void wear_out(struct turn_hook *h)
 
 static void keys_are_changed_on_the_way(void **state)
 {
-    static struct turn_hook hook = {.fn = wear_out};
+    static struct iteration_hook hook = {.fn = wear_out};
     reactor_add_hook(reactor, &hook);
     client.to_send = server.to_receive = server.to_send = client.to_receive = 16 << 20;
     client.when_received = server.when_received = finish_when_both_are_done;

@@ -34,7 +34,7 @@ static void on_accept(struct listener *l, struct conn *c)
 }
 
 /* After how many seconds the peer of this socket is given up; 0: never, or it is no TCP connection. */
-static int given_up_after_s(int fd)
+static int timed_out_after_s(int fd)
 {
     int kept = 0, listening = 0, idle = 0, interval = 0, tries = 0;
     socklen_t len = sizeof kept;
@@ -56,7 +56,7 @@ static void silent_peers_are_asked_at_both_ends(void **state)
     run();
     unsigned ends = 0;
     for (int fd = 3; fd < 100; fd++) {
-        int s = given_up_after_s(fd);
+        int s = timed_out_after_s(fd);
         assert_true(s == 0 || (s >= 120 && s <= 600)); /* a network that is away for a minute loses nobody */
         ends += s > 0;
     }

@@ -25,31 +25,31 @@
 
 #define MEMBERS 3u
 
-static struct uring_team *team;
+static struct uring_pool *pool;
 
 static struct reactor *member(unsigned i)
 {
-    return uring_team_reactor(team, i);
+    return uring_pool_reactor(pool, i);
 }
 
-static int setup_team(void **state)
+static int setup_pool(void **state)
 {
     struct uring_options opt = {.arena_limit_bytes = 256 << 20, .spin_us = spin_us};
     const char *why = "";
-    int err = uring_team_new(MEMBERS, &opt, &team, &why);
+    int err = uring_pool_new(MEMBERS, &opt, &pool, &why);
     if (err < 0)
         fprintf(stderr, "%s\n", why);
     return err;
 }
 
-static int teardown_team(void **state)
+static int teardown_pool(void **state)
 {
-    uring_team_free(team);
-    team = NULL;
+    uring_pool_free(pool);
+    pool = NULL;
     return 0;
 }
 
-static void run_team(void);
+static void run_pool(void);
 
 /* ---- messages ---- */
 
@@ -102,8 +102,8 @@ static void messages_arrive_once_and_in_order(void **state)
 {
     memset(next_number, 0, sizeof next_number);
     done_pairs = 0;
-    assert_int_equal(uring_team_each(team, post_all, NULL), 0);
-    run_team();
+    assert_int_equal(uring_pool_each(pool, post_all, NULL), 0);
+    run_pool();
     for (unsigned from = 0; from < MEMBERS; from++)
         for (unsigned to = 0; to < MEMBERS; to++)
             assert_int_equal(next_number[from][to], from == to ? 0 : MESSAGES);
@@ -132,7 +132,7 @@ static void sleepers_are_woken(void **state)
     ball.msg.fn = on_ball;
     ball.at = ball.throws = 0;
     on_ball(&ball.msg);
-    run_team();
+    run_pool();
     assert_int_equal(ball.throws, 3001);
 }
 
@@ -145,7 +145,7 @@ static void on_last_word(struct reactor_msg *m)
     heard++;
 }
 
-static void on_last_turn(struct timer *t)
+static void on_last_iteration(struct timer *t)
 {
     for (unsigned i = 0; i < ARRAY_LEN(last_words); i++) {
         last_words[i].fn = on_last_word;
@@ -156,11 +156,11 @@ static void on_last_turn(struct timer *t)
 
 static void the_first_may_stop_with_a_queue_that_is_full(void **state)
 {
-    struct timer last = {.fn = on_last_turn};
+    struct timer last = {.fn = on_last_iteration};
     heard = 0;
     timer_set(member(0), &last, io_now(member(0)) + 50 * NS_PER_MS);
     alarm(30); /* no loop runs any more that could tell that this one does not end */
-    run_team();
+    run_pool();
     alarm(0);
     assert_int_equal(heard, ARRAY_LEN(last_words));
 }
@@ -174,7 +174,7 @@ static int refuse_second(void *user, unsigned i)
 static void what_fails_on_one_is_told(void **state)
 {
     unsigned calls = 0;
-    assert_int_equal(uring_team_each(team, refuse_second, &calls), -EPERM);
+    assert_int_equal(uring_pool_each(pool, refuse_second, &calls), -EPERM);
     assert_int_equal(calls, 2);
 }
 
@@ -329,12 +329,12 @@ static void on_long(struct timer *t)
     CHECK(!"nothing happened for 60 s");
 }
 
-static void run_team(void)
+static void run_pool(void)
 {
     struct timer watchdog = {.fn = on_long};
     timer_set(member(0), &watchdog, io_now(member(0)) + 60 * NS_PER_S);
     member(0)->stopping = false;
-    assert_int_equal(uring_team_run(team), 0);
+    assert_int_equal(uring_pool_run(pool), 0);
     timer_cancel(member(0), &watchdog);
 }
 
@@ -360,7 +360,7 @@ static void end_stream(void)
 {
     listener_close(the_listener);
     member(0)->stopping = true;
-    assert_int_equal(uring_team_run(team), 0);
+    assert_int_equal(uring_pool_run(pool), 0);
     uint64_t used = 0;
     for (unsigned i = 0; i < MEMBERS; i++)
         used += arena_used_bytes(member(i)->arena);
@@ -372,7 +372,7 @@ static void streams_survive_moves(void **state)
     unsigned moves = 0;
     for (unsigned round = 0; round < 12; round++) {
         begin_stream(round % 3 ? 200000 : 6 << 20, 1 + 30 * (round % 4), 0);
-        run_team();
+        run_pool();
         assert_true(client_end.closed && server_end.closed);
         assert_int_equal(client_end.received, client_end.to_receive);
         assert_int_equal(server_end.received, server_end.to_receive);
@@ -403,7 +403,7 @@ static void connections_may_break_on_their_way(void **state)
     for (unsigned round = 0; round < 60; round++) {
         begin_stream(4 << 20, 1000, 1 + round * 5000);
         client_end.moves_max = round % 2 ? 0 : 1000;
-        run_team();
+        run_pool();
         assert_true(client_end.closed && server_end.closed);
         assert_true(server_end.received <= client_end.queued);
         end_stream();
@@ -416,12 +416,12 @@ static void on_enough(struct timer *t)
     member(0)->stopping = true;
 }
 
-static void a_team_may_end_with_connections_under_way(void **state)
+static void a_pool_may_end_with_connections_under_way(void **state)
 {
     struct timer enough = {.fn = on_enough};
     begin_stream(UINT64_C(1) << 40, 1000000, 0);
     timer_set(member(0), &enough, io_now(member(0)) + 20 * NS_PER_MS);
-    run_team();
+    run_pool();
     timer_cancel(member(0), &enough);
     assert_int_equal(open_ends, 2);
 }
@@ -429,16 +429,16 @@ static void a_team_may_end_with_connections_under_way(void **state)
 static int setup_spinning(void **state)
 {
     spin_us = 30;
-    return setup_team(state);
+    return setup_pool(state);
 }
 
 static int teardown_variant(void **state)
 {
     spin_us = 0;
-    return teardown_team(state);
+    return teardown_pool(state);
 }
 
-#define TEST(f) cmocka_unit_test_setup_teardown(f, setup_team, teardown_team)
+#define TEST(f) cmocka_unit_test_setup_teardown(f, setup_pool, teardown_pool)
 #define SPINNING(f) cmocka_unit_test_setup_teardown(f, setup_spinning, teardown_variant)
 
 int main(void)
@@ -451,7 +451,7 @@ int main(void)
         TEST(streams_survive_moves),
         TEST(sealed_streams_survive_moves),
         TEST(connections_may_break_on_their_way),
-        TEST(a_team_may_end_with_connections_under_way),
+        TEST(a_pool_may_end_with_connections_under_way),
         SPINNING(messages_arrive_once_and_in_order),
         SPINNING(streams_survive_moves),
     };

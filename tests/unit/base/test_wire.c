@@ -50,10 +50,10 @@ static void assert_same(const struct msg *a, const struct msg *b)
         assert_memory_equal(a->u.report, b->u.report, report_bytes(a->u.report));
         x.u.report = y.u.report = NULL;
         break;
-    case MSG_SPANS_REPLY:
-        if (a->u.spans.n > 0)
-            assert_memory_equal(a->u.spans.span, b->u.spans.span, a->u.spans.n * sizeof(struct span));
-        x.u.spans.span = y.u.spans.span = NULL;
+    case MSG_BLOCK_STATUS_REPLY:
+        if (a->u.block_status.n > 0)
+            assert_memory_equal(a->u.block_status.extent, b->u.block_status.extent, a->u.block_status.n * sizeof(struct status_extent));
+        x.u.block_status.extent = y.u.block_status.extent = NULL;
         break;
     case MSG_REGIONS_REPLY:
         if (a->u.regions_reply.n > 0)
@@ -61,36 +61,36 @@ static void assert_same(const struct msg *a, const struct msg *b)
         x.u.regions_reply.region = y.u.regions_reply.region = NULL;
         break;
     case MSG_CHUNKS_REPLY:
-        if (a->u.chunks_reply.status == DONOR_OK)
+        if (a->u.chunks_reply.status == SOURCE_OK)
             assert_memory_equal(a->u.chunks_reply.changed_at, b->u.chunks_reply.changed_at, REGION_CHUNKS * sizeof(uint64_t));
         else
             assert_null(b->u.chunks_reply.changed_at);
         x.u.chunks_reply.changed_at = y.u.chunks_reply.changed_at = NULL;
         break;
-    case MSG_IMAGE_REPLY:
-        if (a->u.image_reply.status == DONOR_OK) {
-            assert_memory_equal(a->u.image_reply.crc, b->u.image_reply.crc, a->u.image_reply.nblocks * sizeof(uint32_t));
-            assert_memory_equal(a->u.image_reply.zero, b->u.image_reply.zero, WIRE_ZERO_WORDS * sizeof(uint64_t));
-            assert_memory_equal(a->u.image_reply.bad, b->u.image_reply.bad, WIRE_ZERO_WORDS * sizeof(uint64_t));
-            assert_memory_equal(a->u.image_reply.lost, b->u.image_reply.lost, WIRE_ZERO_WORDS * sizeof(uint64_t));
+    case MSG_BLOCKS_REPLY:
+        if (a->u.blocks_reply.status == SOURCE_OK) {
+            assert_memory_equal(a->u.blocks_reply.crc, b->u.blocks_reply.crc, a->u.blocks_reply.nblocks * sizeof(uint32_t));
+            assert_memory_equal(a->u.blocks_reply.zero, b->u.blocks_reply.zero, WIRE_ZERO_WORDS * sizeof(uint64_t));
+            assert_memory_equal(a->u.blocks_reply.bad, b->u.blocks_reply.bad, WIRE_ZERO_WORDS * sizeof(uint64_t));
+            assert_memory_equal(a->u.blocks_reply.lost, b->u.blocks_reply.lost, WIRE_ZERO_WORDS * sizeof(uint64_t));
         } else {
-            assert_null(b->u.image_reply.crc);
-            assert_null(b->u.image_reply.zero);
+            assert_null(b->u.blocks_reply.crc);
+            assert_null(b->u.blocks_reply.zero);
         }
-        x.u.image_reply.crc = y.u.image_reply.crc = NULL;
-        x.u.image_reply.zero = y.u.image_reply.zero = NULL;
-        x.u.image_reply.bad = y.u.image_reply.bad = NULL;
-        x.u.image_reply.lost = y.u.image_reply.lost = NULL;
+        x.u.blocks_reply.crc = y.u.blocks_reply.crc = NULL;
+        x.u.blocks_reply.zero = y.u.blocks_reply.zero = NULL;
+        x.u.blocks_reply.bad = y.u.blocks_reply.bad = NULL;
+        x.u.blocks_reply.lost = y.u.blocks_reply.lost = NULL;
         break;
     case MSG_DIGESTS_REPLY:
-        if (a->u.digests_reply.status == DONOR_OK)
+        if (a->u.digests_reply.status == SOURCE_OK)
             assert_memory_equal(a->u.digests_reply.chunk, b->u.digests_reply.chunk, REGION_CHUNKS * sizeof(struct chunk_digest));
         else
             assert_null(b->u.digests_reply.chunk);
         x.u.digests_reply.chunk = y.u.digests_reply.chunk = NULL;
         break;
     case MSG_CRCS_REPLY:
-        if (a->u.crcs_reply.status == DONOR_OK)
+        if (a->u.crcs_reply.status == SOURCE_OK)
             assert_memory_equal(a->u.crcs_reply.crc, b->u.crcs_reply.crc, a->u.crcs_reply.nblocks * sizeof(uint32_t));
         else
             assert_null(b->u.crcs_reply.crc);

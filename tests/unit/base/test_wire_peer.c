@@ -103,7 +103,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         assert_int_equal(entry_verify(e), -1);
         assert_int_equal((uintptr_t)entry_block_data(e, 0) % BLOCK_SIZE, 0);
     }
-    if ((m->type == MSG_DATA || m->type == MSG_IMAGE_REPLY) && s->payload_len)
+    if ((m->type == MSG_DATA || m->type == MSG_BLOCKS_REPLY) && s->payload_len)
         assert_memory_equal(payload->data, s->payload->data, s->payload_len);
     else
         assert_null(payload);

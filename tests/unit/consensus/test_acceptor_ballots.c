@@ -213,23 +213,23 @@ static void test_commit_from_disk_stays_below_what_is_lost(void **state)
 }
 
 /* Invariant V: it leaves the stream, may come back to it, and says in all that it says that it does not count. */
-static void test_a_replica_that_needs_a_copy_says_so(void **state)
+static void test_a_replica_that_needs_a_resync_says_so(void **state)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
-    acceptor_set_needs_copy(&r->a, true);
+    acceptor_set_needs_resync(&r->a, true);
     accept_on(r, 1, A(1), entry(r, 1, A(1)), 0);
     assert_null(find(r, ACCEPTOR_APPEND));
     open_on(r, 1, A(1), pos(0, A(0)));
-    assert_int_equal(sent(r, MSG_OPENED)->msg.u.opened.needs_copy, 1);
+    assert_int_equal(sent(r, MSG_OPENED)->msg.u.opened.needs_resync, 1);
     accept_on(r, 1, A(1), entry(r, 1, A(1)), 0);
     all_durable(r);
     assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.through, 1);
-    assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.needs_copy, 1);
+    assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.needs_resync, 1);
     beat(r, A(1), LEASE, pos(1, A(1)));
-    assert_int_equal(sent(r, MSG_BEAT_ACK)->msg.u.beat_ack.needs_copy, 1);
+    assert_int_equal(sent(r, MSG_BEAT_ACK)->msg.u.beat_ack.needs_resync, 1);
     prepare(r, A(2), 0); /* its old log still answers */
-    assert_int_equal(sent(r, MSG_PROMISE)->msg.u.promise.needs_copy, 1);
+    assert_int_equal(sent(r, MSG_PROMISE)->msg.u.promise.needs_resync, 1);
     assert_int_equal(sent(r, MSG_PROMISE)->msg.u.promise.n_runs, 1);
     assert_int_equal(read_at(r, A(2), 0), ACCEPTOR_READ_NACK);
 }
@@ -382,7 +382,7 @@ int main(void)
         T(test_open_cuts_nothing),
         T(test_open_needs_no_lost_slot_below),
         T(test_commit_from_disk_stays_below_what_is_lost),
-        T(test_a_replica_that_needs_a_copy_says_so),
+        T(test_a_replica_that_needs_a_resync_says_so),
         T(test_lease_keeps_others_out_until_it_ends),
         T(test_beats_prolong_a_lease),
         T(test_largest_lease_is_durable_before_it_is_told),

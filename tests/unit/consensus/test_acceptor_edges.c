@@ -303,17 +303,17 @@ static void a_restart_knows_what_its_checkpoint_knew(void **state)
     assert_int_equal(r->a.commit, 7);
 }
 
-static void a_copy_that_is_complete_votes_again(void **state)
+static void a_resync_that_is_complete_votes_again(void **state)
 {
     struct rig *r = *state;
-    acceptor_set_needs_copy(&r->a, true);
+    acceptor_set_needs_resync(&r->a, true);
     stream(r, A(1), pos(0, A(0)));
     fill(r, A(1), 1, 2, A(1));
     assert_int_equal(r->a.acked, 2);
-    acceptor_set_needs_copy(&r->a, false);
+    acceptor_set_needs_resync(&r->a, false);
     beat(r, A(1), 0, pos(0, A(0))); /* said with whatever comes next */
     assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.through, 2);
-    assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.needs_copy, 0);
+    assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.needs_resync, 0);
 }
 
 /* ---- logs from outside ---- */
@@ -377,7 +377,7 @@ int main(void)
         T(a_cut_above_a_membership_keeps_it),
         T(a_read_may_be_what_commits_a_membership),
         T(a_restart_knows_what_its_checkpoint_knew),
-        T(a_copy_that_is_complete_votes_again),
+        T(a_resync_that_is_complete_votes_again),
         T(malformed_logs_are_told_from_logs),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

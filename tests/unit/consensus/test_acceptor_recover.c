@@ -133,9 +133,9 @@ static void test_who_has_nothing_to_say_is_not_recovered(void **state)
     struct rig *r = *state;
     survivor(r, (struct acceptor_state){0});
     assert_null(acceptor_may_recover(&r->a, r->now));
-    acceptor_set_needs_copy(&r->a, true);
+    acceptor_set_needs_resync(&r->a, true);
     assert_true(refused_for(r, "complete copy"));
-    acceptor_set_needs_copy(&r->a, false);
+    acceptor_set_needs_resync(&r->a, false);
     assert_null(acceptor_may_recover(&r->a, r->now));
     survivor(r, (struct acceptor_state){.committed = {.n_voters = 2, .voter = {two, three}}, .retired = true});
     assert_true(refused_for(r, "voted out"));

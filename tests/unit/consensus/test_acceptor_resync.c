@@ -37,7 +37,7 @@ static void test_catchup_replaces_from_the_first_other_entry(void **state)
 }
 
 /* A peer's log begins above the own commit, but the own log holds its floor: the logs meet there after all. */
-static void test_the_floor_of_a_peers_log_vouches_for_the_own_one(void **state)
+static void test_the_floor_of_a_peers_log_confirms_for_the_own_one(void **state)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -104,23 +104,23 @@ static void test_a_piece_behind_an_uncommitted_slot_is_ignored(void **state)
 
 /* ---- the jump (docs/internals/resync.md section 3) ---- */
 
-static void jump(struct rig *r, struct log_pos to, const struct membership *m)
+static void resync_start(struct rig *r, struct log_pos to, const struct membership *m)
 {
     struct membership same = r->a.committed;
-    step(r, (struct acceptor_event){.type = ACCEPTOR_JUMP, .to = to, .membership = m ? m : &same});
+    step(r, (struct acceptor_event){.type = ACCEPTOR_RESYNC_START, .to = to, .membership = m ? m : &same});
 }
 
 /* It was in the majority that chose slots 4 and 5; the value of slot 2 rotted, and the peers' logs begin above it. */
-static void test_a_jump_keeps_the_tail_above_what_the_log_holds(void **state)
+static void test_a_resync_start_keeps_the_tail_above_what_the_log_holds(void **state)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
     fill(r, A(1), 1, 5, A(1));
     struct paxos_log log = r->a.log;
     begin(r,
-          &(struct acceptor_state){.promised = A(1), .log = &log, .n_lost = 2, .lost = (uint64_t[]){2, 5}, .commit = 1, .restarted = true, .needs_copy = true});
+          &(struct acceptor_state){.promised = A(1), .log = &log, .n_lost = 2, .lost = (uint64_t[]){2, 5}, .commit = 1, .restarted = true, .needs_resync = true});
     r->a.identity = r->identity;
-    jump(r, pos(3, A(1)), NULL);
+    resync_start(r, pos(3, A(1)), NULL);
     assert_null(find(r, ACCEPTOR_CUT));
     assert_null(find(r, ACCEPTOR_COMMIT));
     assert_true(holds(r, 5, A(1)));
@@ -129,7 +129,7 @@ static void test_a_jump_keeps_the_tail_above_what_the_log_holds(void **state)
     assert_int_equal(r->a.told, 3);
     assert_int_equal(r->a.n_lost, 1); /* what is LOST above stays so */
     assert_int_equal(r->a.durable, 4);
-    assert_true(r->a.needs_copy);
+    assert_true(r->a.needs_resync);
     assert_int_equal(r->a.stream, ACCEPTOR_NO_LINK);
     prepare(r, A(2), 0);
     const struct msg *p = &sent(r, MSG_PROMISE)->msg;
@@ -137,14 +137,14 @@ static void test_a_jump_keeps_the_tail_above_what_the_log_holds(void **state)
     assert_int_equal(p->u.promise.commit.slot, 3);
 }
 
-static void test_a_jump_to_what_the_log_does_not_hold_empties_it(void **state)
+static void test_a_resync_start_to_what_the_log_does_not_hold_empties_it(void **state)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
     fill(r, A(1), 1, 5, A(1));
     accept_on(r, 1, A(1), entry(r, 6, A(1)), 0); /* not durable yet */
-    acceptor_set_needs_copy(&r->a, true);
-    jump(r, pos(4, B(2)), NULL); /* the own log parted from what was chosen */
+    acceptor_set_needs_resync(&r->a, true);
+    resync_start(r, pos(4, B(2)), NULL); /* the own log parted from what was chosen */
     assert_int_equal(find(r, ACCEPTOR_CUT)->slot, 5);
     assert_null(find(r, ACCEPTOR_COMMIT));
     assert_int_equal(paxos_log_last(&r->a.log).slot, 4);
@@ -158,23 +158,23 @@ static void test_a_jump_to_what_the_log_does_not_hold_empties_it(void **state)
     accept_on(r, 2, B(3), entry(r, 5, B(3)), 4);
     all_durable(r);
     assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.through, 5);
-    assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.needs_copy, 1);
+    assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.needs_resync, 1);
     /* Far above its end: the same. */
-    acceptor_set_needs_copy(&r->a, true);
-    jump(r, pos(100, B(3)), NULL);
+    acceptor_set_needs_resync(&r->a, true);
+    resync_start(r, pos(100, B(3)), NULL);
     assert_int_equal(find(r, ACCEPTOR_CUT)->slot, 101);
     assert_int_equal(paxos_log_last(&r->a.log).slot, 100);
 }
 
 /* The entries that the stream had matched may be gone after a jump, so the proposer must open the stream again. */
-static void test_a_jump_closes_the_stream(void **state)
+static void test_a_resync_start_closes_the_stream(void **state)
 {
     struct rig *r = *state;
-    acceptor_set_needs_copy(&r->a, true); /* This also closes a stream, so it must come first. */
+    acceptor_set_needs_resync(&r->a, true); /* This also closes a stream, so it must come first. */
     stream(r, A(1), pos(0, A(0)));
     fill(r, A(1), 1, 5, A(1));
     assert_int_equal(r->a.stream, 1);
-    jump(r, pos(4, B(2)), NULL);
+    resync_start(r, pos(4, B(2)), NULL);
     assert_int_equal(r->a.stream, ACCEPTOR_NO_LINK);
     assert_false(r->a.match_valid);
     accept_on(r, 1, A(1), entry(r, 5, A(1)), 0);
@@ -183,14 +183,14 @@ static void test_a_jump_closes_the_stream(void **state)
     assert_null(find(r, ACCEPTOR_APPEND));
 }
 
-static void test_a_jump_within_what_is_not_durable_yet(void **state)
+static void test_a_resync_start_within_what_is_not_durable_yet(void **state)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
     for (uint64_t s = 1; s <= 6; s++)
         accept_on(r, 1, A(1), entry(r, s, A(1)), 0);
-    acceptor_set_needs_copy(&r->a, true);
-    jump(r, pos(3, A(1)), NULL);
+    acceptor_set_needs_resync(&r->a, true);
+    resync_start(r, pos(3, A(1)), NULL);
     assert_int_equal(r->a.durable, 3); /* that is in the jump's checkpoint */
     durable(r, 5 + 1);                 /* the promise and slots 1 to 5 */
     assert_int_equal(r->a.durable, 5);
@@ -198,32 +198,32 @@ static void test_a_jump_within_what_is_not_durable_yet(void **state)
     assert_int_equal(r->a.durable, 6);
 }
 
-static void test_a_jump_is_upwards_and_for_those_that_need_it(void **state)
+static void test_a_resync_start_is_upwards_and_for_those_that_need_it(void **state)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
     fill(r, A(1), 1, 5, A(1));
     beat(r, A(1), 0, pos(4, A(1)));
-    jump(r, pos(5, A(1)), NULL);
+    resync_start(r, pos(5, A(1)), NULL);
     assert_int_equal(r->a.log.base.slot, 0); /* it needs none */
-    acceptor_set_needs_copy(&r->a, true);
-    jump(r, pos(4, A(1)), NULL);
+    acceptor_set_needs_resync(&r->a, true);
+    resync_start(r, pos(4, A(1)), NULL);
     assert_int_equal(r->a.log.base.slot, 0); /* not above its own position */
     assert_int_equal(r->fx.n, 0);
 }
 
 /* Complete is said at once where a stream is open: the proposer counts by an Accepted alone. */
-static void test_a_copy_that_is_complete_says_so(void **state)
+static void test_a_resync_that_is_complete_says_so(void **state)
 {
     struct rig *r = *state;
-    acceptor_set_needs_copy(&r->a, true);
-    jump(r, pos(9, A(1)), NULL);
+    acceptor_set_needs_resync(&r->a, true);
+    resync_start(r, pos(9, A(1)), NULL);
     all_durable(r);
     stream(r, A(2), pos(9, A(1)));
     fill(r, A(2), 10, 11, A(2));
     step(r, (struct acceptor_event){.type = ACCEPTOR_COMPLETE});
     assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.through, 11);
-    assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.needs_copy, 0);
+    assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.needs_resync, 0);
     assert_int_equal(r->fx.n, 1);
     step(r, (struct acceptor_event){.type = ACCEPTOR_COMPLETE});
     assert_int_equal(r->fx.n, 0); /* once */
@@ -231,7 +231,7 @@ static void test_a_copy_that_is_complete_says_so(void **state)
 }
 
 /* The jump brings the membership that was committed at its place. */
-static void test_a_jump_brings_the_membership(void **state)
+static void test_a_resync_start_brings_the_membership(void **state)
 {
     struct rig *r = *state;
     struct uuid others[3] = {{{1}}, {{2}}, {{3}}};
@@ -247,31 +247,31 @@ static void test_a_jump_brings_the_membership(void **state)
     struct membership uncommitted = with;
     uncommitted.slot = 3;
     struct paxos_log log = {.n = 1, .run = {{A(1), 1, 4}}};
-    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .committed = with, .uncommitted = &uncommitted, .needs_copy = true});
+    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .committed = with, .uncommitted = &uncommitted, .needs_resync = true});
     assert_true(acceptor_is_voter(&r->a));
-    jump(r, pos(9, B(2)), &without);
+    resync_start(r, pos(9, B(2)), &without);
     assert_non_null(find(r, ACCEPTOR_MEMBERSHIP));
     assert_int_equal(r->a.committed.slot, 7);
     assert_false(r->a.has_uncommitted);
     assert_true(r->a.retired);
     /* Its own uncommitted one at or below the place, in a log that holds the place, is committed. */
-    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .committed = with, .uncommitted = &uncommitted, .needs_copy = true});
-    jump(r, pos(4, A(1)), &with);
+    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .committed = with, .uncommitted = &uncommitted, .needs_resync = true});
+    resync_start(r, pos(4, A(1)), &with);
     assert_int_equal(r->a.committed.slot, 3);
     assert_false(r->a.has_uncommitted);
     (void)empty;
 }
 
 /* One that stands above the place is not known to be chosen by the jump; it may be, by this replica's vote. */
-static void test_a_jump_below_an_uncommitted_membership_keeps_it(void **state)
+static void test_a_resync_start_below_an_uncommitted_membership_keeps_it(void **state)
 {
     struct rig *r = *state;
     struct membership committed = {.n_voters = 3, .voter = {r->identity, {{2}}, {{3}}}}, next = committed;
     next.slot = 5;
     next.voter[2] = (struct uuid){{4}};
     struct paxos_log log = {.n = 1, .run = {{A(1), 1, 6}}};
-    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .committed = committed, .uncommitted = &next, .needs_copy = true});
-    jump(r, pos(3, A(1)), &committed);
+    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .committed = committed, .uncommitted = &next, .needs_resync = true});
+    resync_start(r, pos(3, A(1)), &committed);
     assert_int_equal(r->a.commit, 3);
     assert_int_equal(r->a.committed.slot, 0);
     assert_true(r->a.has_uncommitted);
@@ -321,7 +321,7 @@ static void test_a_replica_that_was_voted_out_says_so(void **state)
     begin(r, &(struct acceptor_state){.committed = with, .retired = true, .restarted = true});
     assert_false(r->a.retired);
     /* A learner was never a voter. */
-    begin(r, &(struct acceptor_state){.committed = out, .needs_copy = true});
+    begin(r, &(struct acceptor_state){.committed = out, .needs_resync = true});
     assert_false(r->a.retired || acceptor_is_voter(&r->a));
 }
 
@@ -332,18 +332,18 @@ int main(void)
     const struct CMUnitTest tests[] = {
         T(test_catchup_keeps_a_matching_tail),
         T(test_catchup_replaces_from_the_first_other_entry),
-        T(test_the_floor_of_a_peers_log_vouches_for_the_own_one),
+        T(test_the_floor_of_a_peers_log_confirms_for_the_own_one),
         T(test_catchup_that_cuts_what_was_matched_ends_the_stream),
         T(test_stale_and_foreign_pieces_change_nothing),
         T(test_a_piece_behind_an_uncommitted_slot_is_ignored),
-        T(test_a_jump_keeps_the_tail_above_what_the_log_holds),
-        T(test_a_jump_to_what_the_log_does_not_hold_empties_it),
-        T(test_a_jump_closes_the_stream),
-        T(test_a_jump_within_what_is_not_durable_yet),
-        T(test_a_jump_is_upwards_and_for_those_that_need_it),
-        T(test_a_copy_that_is_complete_says_so),
-        T(test_a_jump_brings_the_membership),
-        T(test_a_jump_below_an_uncommitted_membership_keeps_it),
+        T(test_a_resync_start_keeps_the_tail_above_what_the_log_holds),
+        T(test_a_resync_start_to_what_the_log_does_not_hold_empties_it),
+        T(test_a_resync_start_closes_the_stream),
+        T(test_a_resync_start_within_what_is_not_durable_yet),
+        T(test_a_resync_start_is_upwards_and_for_those_that_need_it),
+        T(test_a_resync_that_is_complete_says_so),
+        T(test_a_resync_start_brings_the_membership),
+        T(test_a_resync_start_below_an_uncommitted_membership_keeps_it),
         T(test_a_replica_that_was_voted_out_says_so),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

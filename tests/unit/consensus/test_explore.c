@@ -111,23 +111,23 @@ static void step_fault(struct px_cluster *c, const struct plan *p)
 }
 
 /* Those that fell behind, and how they come back: in steps that anything may come between. */
-static void step_copy(struct px_cluster *c)
+static void step_resync(struct px_cluster *c)
 {
     unsigned n = (unsigned)px_random(c, c->n_nodes), peer = (unsigned)px_random(c, c->n_nodes);
-    for (unsigned k = 0; k < c->n_nodes && !c->node[n].needs_copy && px_random(c, 4); k++)
+    for (unsigned k = 0; k < c->n_nodes && !c->node[n].needs_resync && px_random(c, 4); k++)
         n = (n + 1) % c->n_nodes; /* mostly one that has something to do */
     struct px_node *d = &c->node[n];
     if (!d->up)
         return;
     unsigned complete = 0;
     for (unsigned k = 0; k < c->n_nodes; k++)
-        complete += !c->node[k].needs_copy;
+        complete += !c->node[k].needs_resync;
     /* Now and then one that need not: nothing may rest on its judgement. */
-    if (!d->needs_copy && (px_is_too_old(c, n) || (complete == c->n_nodes && px_random(c, 12) == 0)))
-        px_need_copy(c, n);
-    else if (d->needs_copy && (d->jumped == 0 || px_is_too_old(c, n) || px_random(c, 8) == 0))
-        px_jump(c, n, peer);
-    else if (d->needs_copy)
+    if (!d->needs_resync && (px_is_too_old(c, n) || (complete == c->n_nodes && px_random(c, 12) == 0)))
+        px_need_resync(c, n);
+    else if (d->needs_resync && (d->resync_started == 0 || px_is_too_old(c, n) || px_random(c, 8) == 0))
+        px_resync_start(c, n, peer);
+    else if (d->needs_resync)
         px_complete(c, n);
 }
 
@@ -174,7 +174,7 @@ static void step_change(struct px_cluster *c, unsigned f)
         px_learn(c, f, n);
         return;
     }
-    if (px_random(c, 4) && (!c->node[n].needs_copy || px_random(c, 8) == 0))
+    if (px_random(c, 4) && (!c->node[n].needs_resync || px_random(c, 8) == 0))
         mask |= 1u << n;
     if (px_random(c, 3))
         mask &= ~(1u << out);
@@ -209,7 +209,7 @@ static void step(struct px_cluster *c, const struct plan *p)
     } else if (dice < 80) {
         if (p->copy && dice < (p->change ? 78 : 76)) {
             if (px_random(c, 2))
-                step_copy(c);
+                step_resync(c);
             else
                 step_trim(c, p);
             return;
@@ -239,7 +239,7 @@ static void fail(const struct px_cluster *c, const char *what)
         fprintf(stderr,
                 "  node %u: promised %" PRIu64 " commit %" PRIu64 " told %" PRIu64 " durable %" PRIu64 " lost %u stream %d match %d/%" PRIu64 "%s: %s\n", n,
                 a->promised.round, a->commit, a->told, a->durable, a->n_lost, (int)a->stream, a->match_valid, a->match,
-                c->node[n].needs_copy ? " needs copy" : "", px_log_text(c, n, buf, sizeof buf));
+                c->node[n].needs_resync ? " needs resync" : "", px_log_text(c, n, buf, sizeof buf));
     }
     for (unsigned f = 0; f < c->n_fronts; f++) {
         const struct proposer *p = c->front[f].p;
@@ -298,7 +298,7 @@ static void rest(struct px_cluster *c, const struct plan *p)
 }
 
 struct totals {
-    uint64_t steps, chosen, acked, reads, fenced, unplaced, refills, cuts, mismatch, changes, jumps, kept, completed, wiped, wanted;
+    uint64_t steps, chosen, acked, reads, fenced, unplaced, refills, cuts, mismatch, changes, resync_starts, kept, completed, wiped, wanted;
 };
 
 static void run(uint64_t seed, bool trace, struct totals *t)
@@ -336,7 +336,7 @@ static void run(uint64_t seed, bool trace, struct totals *t)
         px_front_start(c, f);
     }
     for (unsigned n = 3; n < c->n_nodes && p.change; n++) {
-        px_need_copy(c, n); /* learners to be */
+        px_need_resync(c, n); /* learners to be */
         px_durable(c, n, UINT32_MAX);
     }
     for (unsigned i = 0; i < p.steps; i++)
@@ -357,8 +357,8 @@ static void run(uint64_t seed, bool trace, struct totals *t)
     t->changes += c->n_changes;
     t->wiped += c->n_wiped;
     t->wanted += c->n_wanted;
-    t->jumps += c->n_jumps;
-    t->kept += c->n_jumps_kept;
+    t->resync_starts += c->n_resync_starts;
+    t->kept += c->n_resync_starts_kept;
     t->completed += c->n_completed;
     px_free(c);
 }
@@ -373,10 +373,10 @@ int main(int argc, char **argv)
     printf("%" PRIu64 " seeds, %" PRIu64 " steps: %" PRIu64 " slots chosen, %" PRIu64 " writes acknowledged, %" PRIu64 " reads, %" PRIu64 " fenced, %" PRIu64
            " unplaced, %" PRIu64 " cuts, %" PRIu64 " refills, %" PRIu64 " mismatches, %" PRIu64 " membership changes, %" PRIu64 " jumps (%" PRIu64
            " kept a tail), %" PRIu64 " copied, %" PRIu64 " disks lost, %" PRIu64 " links asked for\n",
-           n, t.steps, t.chosen, t.acked, t.reads, t.fenced, t.unplaced, t.cuts, t.refills, t.mismatch, t.changes, t.jumps, t.kept, t.completed, t.wiped,
+           n, t.steps, t.chosen, t.acked, t.reads, t.fenced, t.unplaced, t.cuts, t.refills, t.mismatch, t.changes, t.resync_starts, t.kept, t.completed, t.wiped,
            t.wanted);
     /* An explorer that reaches nothing proves nothing. */
-    bool reached = n < 100 || (t.acked > n && t.reads && t.fenced && t.unplaced && t.cuts && t.refills && t.mismatch && t.changes && t.jumps && t.kept &&
+    bool reached = n < 100 || (t.acked > n && t.reads && t.fenced && t.unplaced && t.cuts && t.refills && t.mismatch && t.changes && t.resync_starts && t.kept &&
                                t.completed && t.wiped && t.wanted);
     if (!reached)
         fprintf(stderr, "the explorer did not reach what it is for\n");

@@ -349,7 +349,7 @@ static struct px_cluster *replacing(void **state, uint32_t *w)
     struct px_cluster *c = px_new_group(1, 4, 3, 2);
     c->lease_ns = 0;
     *state = c;
-    px_need_copy(c, 3);
+    px_need_resync(c, 3);
     px_durable(c, 3, UINT32_MAX);
     px_front_start_knowing(c, 0, ALL);
     connect_to(c, 0, ALL);
@@ -366,7 +366,7 @@ static struct px_cluster *replacing(void **state, uint32_t *w)
     struct membership m = px_voters(c, 14);
     assert_int_equal(px_change_to(c, 0, &m), -ENOLINK);
     px_settle(c, 0, 15);
-    assert_true(px_jump(c, 3, 0));
+    assert_true(px_resync_start(c, 3, 0));
     px_durable(c, 3, UINT32_MAX);
     for (int i = 0; i < 3; i++) {
         c->now_ns += PX_BEAT_NS;
@@ -498,7 +498,7 @@ static void test_18_a_wiped_disk_is_somebody_else(void **state)
     until_serving(c, 1, ALL);
     assert_int_equal(px_change_to(c, 1, &m), -ENODATA);
     px_learn(c, 1, 1);
-    for (int i = 0; i < 50 && c->node[1].needs_copy; i++) {
+    for (int i = 0; i < 50 && c->node[1].needs_resync; i++) {
         px_mend(c, 1);
         c->now_ns += PX_BEAT_NS;
         px_tick(c, 1);
@@ -506,7 +506,7 @@ static void test_18_a_wiped_disk_is_somebody_else(void **state)
         if (c->node[1].wants_catchup)
             px_catch_up(c, 1, 0);
     }
-    assert_false(c->node[1].needs_copy);
+    assert_false(c->node[1].needs_resync);
     for (int i = 0; i < 20 && c->front[1].p->committed.slot == 0; i++) {
         px_settle(c, 1, ALL);
         (void)px_change_to(c, 1, &m);
@@ -529,7 +529,7 @@ static void test_three_to_five_and_back(void **state)
     c->lease_ns = 0;
     *state = c;
     for (unsigned n = 3; n < 5; n++) {
-        px_need_copy(c, n);
+        px_need_resync(c, n);
         px_durable(c, n, UINT32_MAX);
     }
     px_front_start_knowing(c, 0, ALL);
@@ -567,7 +567,7 @@ static void test_three_to_five_and_back(void **state)
 }
 
 /* 7. Node 1 lost what its peers' logs do not reach any more. It answers, but no majority is made of it. */
-static void test_7_needs_copy_is_no_voter(void **state)
+static void test_7_needs_resync_is_no_voter(void **state)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, NODE(0) | NODE(2));
@@ -576,7 +576,7 @@ static void test_7_needs_copy_is_no_voter(void **state)
     acked(c, w);
     px_front_kill(c, 0);
     px_crash(c, 0, 0);
-    px_need_copy(c, 1);
+    px_need_resync(c, 1);
     px_front_start(c, 1);
     connect_to(c, 1, NODE(1) | NODE(2));
     for (int i = 0; i < 20; i++) {
@@ -588,16 +588,16 @@ static void test_7_needs_copy_is_no_voter(void **state)
     px_restart(c, 0, 0);
     px_connect(c, 1, 0);
     until_serving(c, 1, ALL);
-    assert_true(c->front[1].p->replica[1].needs_copy);
+    assert_true(c->front[1].p->replica[1].needs_resync);
     assert_true(px_converge(c, 1, 100)); /* by a jump, copying and its word that it is complete */
-    assert_false(c->front[1].p->replica[1].needs_copy);
+    assert_false(c->front[1].p->replica[1].needs_resync);
     assert_true(node_has(c, 2, w));
 }
 
 /* Emptying the log at a jump although it holds the place. Writes a, b stand on 0 and 1 (2 is slow); slot 2 rots at 1, and
  * 0's log begins above it by then: 1 jumps to what 0 has applied, which is below b. Then 0's machine is away, with no disk
  * lost: b is on 1 and must be found there. */
-static void test_a_jump_forgets_nothing_that_its_vote_chose(void **state)
+static void test_a_resync_start_forgets_nothing_that_its_vote_chose(void **state)
 {
     struct px_cluster *c = begin(state, 2);
     attach(c, 0, ALL);
@@ -618,14 +618,14 @@ static void test_a_jump_forgets_nothing_that_its_vote_chose(void **state)
     px_restart(c, 1, 0);
     px_disconnect(c, 0, 1);
     assert_true(px_is_too_old(c, 1));
-    px_need_copy(c, 1);
+    px_need_resync(c, 1);
     uint64_t at = c->node[2].a.told;
     assert_true(at < c->op[b].slot);
-    assert_true(px_jump(c, 1, 2));
+    assert_true(px_resync_start(c, 1, 2));
     px_durable(c, 1, UINT32_MAX);
     assert_true(px_complete(c, 1));
     px_durable(c, 1, UINT32_MAX);
-    assert_false(c->node[1].needs_copy);
+    assert_false(c->node[1].needs_resync);
     px_front_kill(c, 0);
     px_crash(c, 0, 0);
     attach(c, 1, NODE(1) | NODE(2));
@@ -636,7 +636,7 @@ static void test_a_jump_forgets_nothing_that_its_vote_chose(void **state)
 }
 
 /* A crash before the jump's checkpoint is durable: the old position, and still no vote. */
-static void test_a_jump_that_was_not_durable_has_not_been(void **state)
+static void test_a_resync_start_that_was_not_durable_has_not_been(void **state)
 {
     struct px_cluster *c = begin(state, 1);
     attach(c, 0, NODE(0) | NODE(1));
@@ -649,16 +649,16 @@ static void test_a_jump_that_was_not_durable_has_not_been(void **state)
     for (unsigned n = 0; n < 2; n++)
         px_trim(c, n, c->node[n].a.told);
     assert_true(px_is_too_old(c, 2));
-    px_need_copy(c, 2);
+    px_need_resync(c, 2);
     px_durable(c, 2, UINT32_MAX);
-    assert_true(px_jump(c, 2, 0));
+    assert_true(px_resync_start(c, 2, 0));
     assert_false(px_complete(c, 2)); /* not before that is durable */
     px_crash(c, 2, 1);               /* the CUT has landed, the root has not */
     px_restart(c, 2, 0);
     assert_int_equal(paxos_log_last(&c->node[2].a.log).slot, 0);
-    assert_true(c->node[2].a.needs_copy);
+    assert_true(c->node[2].a.needs_resync);
     all_equal(c, 0);
-    assert_false(c->node[2].a.needs_copy);
+    assert_false(c->node[2].a.needs_resync);
 }
 
 /* 8. A checkpoint (trim) and a restart later, the promise still stands against the old stream's bytes. */
@@ -968,9 +968,9 @@ int main(void)
         T(test_a_replaced_voter_that_returns_is_retired),
         T(test_18_a_wiped_disk_is_somebody_else),
         T(test_three_to_five_and_back),
-        T(test_7_needs_copy_is_no_voter),
-        T(test_a_jump_forgets_nothing_that_its_vote_chose),
-        T(test_a_jump_that_was_not_durable_has_not_been),
+        T(test_7_needs_resync_is_no_voter),
+        T(test_a_resync_start_forgets_nothing_that_its_vote_chose),
+        T(test_a_resync_start_that_was_not_durable_has_not_been),
         T(test_8_promise_outlives_checkpoint_and_restart),
         T(test_9_no_accept_behind_the_promise),
         T(test_10_ballots_are_never_reused),

@@ -44,13 +44,13 @@ static void test_best_log_by_ballot_then_length(void **state)
     assert_int_equal(r->p.state, PROPOSER_SERVING);
 }
 
-/* Wrong rule 7: whoever needs a copy promises, but its log is neither chosen nor counted. */
-static void test_needs_copy_is_no_vote(void **state)
+/* Wrong rule 7: whoever needs a resync promises, but its log is neither chosen nor counted. */
+static void test_needs_resync_is_no_vote(void **state)
 {
     struct rig *r = *state;
     preparing(r);
     promise(r, 0, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 3}}});
-    promise(r, 1, &(struct log_text){.n_runs = 1, .run = {{other(5), 1, 3}}, .needs_copy = 1});
+    promise(r, 1, &(struct log_text){.n_runs = 1, .run = {{other(5), 1, 3}}, .needs_resync = 1});
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
     promise(r, 2, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 2}}});
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
@@ -301,13 +301,13 @@ static void test_a_tail_longer_than_the_ring(void **state)
     assert_int_equal(sent(r, 2, MSG_BEAT)->msg.u.beat.commit.slot, 101);
 }
 
-/* What nobody can donate would have to pass through here (test_what_nobody_can_donate_passes_through_the_ring), and does not
+/* What nobody can donate would have to pass through here (test_what_nobody_can_serve_passes_through_the_ring), and does not
  * fit. The group goes on with what does: its committed slots are for catch-up to bring, as soon as anybody can. */
-static void test_what_nobody_can_donate_does_not_fit(void **state)
+static void test_what_nobody_can_serve_does_not_fit(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    promise(r, 2, &(struct log_text){.base = pos(40, other(1)), .commit = pos(40, other(1)), .needs_copy = 1});
+    promise(r, 2, &(struct log_text){.base = pos(40, other(1)), .commit = pos(40, other(1)), .needs_resync = 1});
     promise(r, 0, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 41}}, .n_lost = 1, .lost = {1}});
     promise(r, 1, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 1}}});
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
@@ -404,7 +404,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         T(test_best_log_by_ballot_then_length),
-        T(test_needs_copy_is_no_vote),
+        T(test_needs_resync_is_no_vote),
         T(test_answers_that_cannot_be),
         T(test_uncommitted_membership_needs_both),
         T(test_conflicting_memberships_are_not_believed),
@@ -416,7 +416,7 @@ int main(void)
         T(test_lost_at_two_is_never_shortened),
         T(test_a_holder_that_cannot_give_it_is_not_the_last),
         T(test_a_tail_longer_than_the_ring),
-        T(test_what_nobody_can_donate_does_not_fit),
+        T(test_what_nobody_can_serve_does_not_fit),
         T(test_not_found_before_it_was_asked_for),
         T(test_a_log_of_as_many_sessions_as_there_are_runs),
     };

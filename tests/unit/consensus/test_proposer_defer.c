@@ -45,7 +45,7 @@ static void a_learner_gets_them_together(void **state)
     assert_int_equal(proposer_due_ns(&r->p), 0);
 }
 
-static void a_voter_that_needs_a_copy_waits_until_it_is_complete(void **state)
+static void a_voter_that_needs_a_resync_waits_until_it_is_complete(void **state)
 {
     struct rig *r = *state;
     received(r, 2, 1);
@@ -88,7 +88,7 @@ static void a_learner_that_was_voted_out_is_dismissed(void **state)
 {
     struct rig *r = *state;
     struct msg m = answer(r, MSG_BEAT_ACK);
-    m.u.beat_ack.retired = m.u.beat_ack.needs_copy = 1;
+    m.u.beat_ack.retired = m.u.beat_ack.needs_resync = 1;
     say(r, LEARNER, m);
     assert_int_equal(r->p.replica[LEARNER].stream, STREAM_OPEN);
     step(r, (struct proposer_event){.type = PROPOSER_ADD_LINK, .link = LEARNER, .identity = node_id(LEARNER)});
@@ -113,7 +113,7 @@ int main(void)
 #define T(f) cmocka_unit_test_setup_teardown(f, setup_with_learner, teardown)
     const struct CMUnitTest tests[] = {
         T(a_learner_gets_them_together),
-        T(a_voter_that_needs_a_copy_waits_until_it_is_complete),
+        T(a_voter_that_needs_a_resync_waits_until_it_is_complete),
         T(much_does_not_wait),
         T(who_leaves_leaves_nothing_unsent),
         T(a_learner_that_was_voted_out_is_dismissed),

@@ -583,7 +583,7 @@ static void a_commit_that_no_voter_holds_ends_the_attempt(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    struct log_text away = {.n_runs = 1, .run = {{other(1), 1, 9}}, .commit = pos(9, other(1)), .needs_copy = 1};
+    struct log_text away = {.n_runs = 1, .run = {{other(1), 1, 9}}, .commit = pos(9, other(1)), .needs_resync = 1};
     struct log_text t = {.n_runs = 1, .run = {{other(1), 1, 3}}, .commit = pos(3, other(1))};
     promise(r, 2, &away);
     promise(r, 0, &t);

@@ -2,7 +2,7 @@
  * a copy, links that come and go, learners, changes of the voters. */
 #include "tests/lib/consensus/proposer_rig.h"
 
-/* ---- a replica that needs a copy (docs/internals/resync.md "Counting") ---- */
+/* ---- a replica that needs a resync (docs/internals/resync.md "Counting") ---- */
 
 /* It is sent everything, and nothing is chosen with it, whatever it acknowledges. */
 static void test_an_incomplete_replica_is_sent_everything_and_counts_for_nothing(void **state)
@@ -10,7 +10,7 @@ static void test_an_incomplete_replica_is_sent_everything_and_counts_for_nothing
     struct rig *r = *state;
     preparing(r);
     promise(r, 0, &(struct log_text){.lease_ns = LEASE});
-    promise(r, 1, &(struct log_text){.lease_ns = LEASE, .needs_copy = 1});
+    promise(r, 1, &(struct log_text){.lease_ns = LEASE, .needs_resync = 1});
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
     promise(r, 2, &(struct log_text){.lease_ns = LEASE});
     session_entry(r);
@@ -36,9 +36,9 @@ static void test_an_incomplete_replica_is_sent_everything_and_counts_for_nothing
     assert_int_equal(r->p.floor, e->slot); /* what it has received need not be kept for it */
 }
 
-/* The tempting variant: `acked` from before. Node 1 acknowledged slot 2 and then found that it needs a copy (its disk
+/* The tempting variant: `acked` from before. Node 1 acknowledged slot 2 and then found that it needs a resync (its disk
  * lost what the peers' logs do not reach): with node 0's late acknowledgement slot 2 would stand on one disk. */
-static void test_what_was_acknowledged_before_needing_a_copy_does_not_count(void **state)
+static void test_what_was_acknowledged_before_needing_a_resync_does_not_count(void **state)
 {
     struct rig *r = *state;
     for (int how = 0; how < 3; how++) {
@@ -64,7 +64,7 @@ static void test_what_was_acknowledged_before_needing_a_copy_does_not_count(void
         beat_ack(r, 1, r->now, LEASE, 1);
         tick(r, BEAT);
         assert_int_equal(r->p.chosen, 1);
-        assert_true(r->p.replica[1].needs_copy);
+        assert_true(r->p.replica[1].needs_resync);
         accepted(r, 1, e->slot); /* this does */
         assert_int_equal(r->p.chosen, e->slot);
         step(r, (struct proposer_event){.type = PROPOSER_DETACH});
@@ -105,7 +105,7 @@ static void test_an_incomplete_replica_is_no_holder_for_a_membership(void **stat
     preparing(r);
     promise(r, 0, &(struct log_text){.lease_ns = LEASE});
     promise(r, 1, &(struct log_text){.lease_ns = LEASE});
-    promise(r, 3, &(struct log_text){.needs_copy = 1});
+    promise(r, 3, &(struct log_text){.needs_resync = 1});
     session_entry(r);
     for (unsigned i = 0; i < 4; i++)
         opened_as(r, i, 0, i == 3);
@@ -465,11 +465,11 @@ static void test_those_that_stay_must_hold_everything(void **state)
 
 /* Only an incomplete replica knows that slot 2 is committed, and it donates nothing. 0 has it and lost slot 1, 1 has slot 1:
  * neither can catch up from the other, so both pass through here. */
-static void test_what_nobody_can_donate_passes_through_the_ring(void **state)
+static void test_what_nobody_can_serve_passes_through_the_ring(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    promise(r, 2, &(struct log_text){.base = pos(2, other(1)), .commit = pos(2, other(1)), .needs_copy = 1});
+    promise(r, 2, &(struct log_text){.base = pos(2, other(1)), .commit = pos(2, other(1)), .needs_resync = 1});
     promise(r, 0, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 2}}, .n_lost = 1, .lost = {1}});
     promise(r, 1, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 1}}});
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
@@ -644,7 +644,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         T(test_an_incomplete_replica_is_sent_everything_and_counts_for_nothing),
-        T(test_what_was_acknowledged_before_needing_a_copy_does_not_count),
+        T(test_what_was_acknowledged_before_needing_a_resync_does_not_count),
         T(test_the_lease_of_an_incomplete_replica_does_not_count),
         T(test_an_incomplete_replica_gives_no_credit),
         T(test_an_incomplete_replica_is_no_holder_for_a_membership),
@@ -659,7 +659,7 @@ int main(void)
         T(test_a_replacement),
         T(test_no_change_by_one_that_does_not_serve),
         T(test_those_that_stay_must_hold_everything),
-        T(test_what_nobody_can_donate_passes_through_the_ring),
+        T(test_what_nobody_can_serve_passes_through_the_ring),
         T(test_growing_and_shrinking),
         T(test_proposing_a_membership),
         T(test_entries_lie_within_the_smaller_size),

@@ -50,7 +50,7 @@ static void test_mismatch_finds_the_place(void **state)
     assert_int_equal(r->p.floor, 6);
 }
 
-/* A replica that needs a copy refuses the place where its log does match. It is asked again, but not for ever at once.
+/* A replica that needs a resync refuses the place where its log does match. It is asked again, but not for ever at once.
  */
 static void test_refused_at_the_matching_place(void **state)
 {

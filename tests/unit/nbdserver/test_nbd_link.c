@@ -334,15 +334,15 @@ static void extents_are_cut_to_what_was_asked(void **state)
 {
     const uint32_t said[] = {htobe32(1), htobe32(4096), htobe32(0xff), htobe32(1 << 20), 0, htobe32(4096), 0};
     for (uint32_t most = 1; most <= 3; most++) {
-        struct export_span spans[3] = {0}, want[3] = {{4096, SPAN_HOLE | SPAN_ZERO}, {most > 1 ? 100 : 0, 0}};
-        struct buf room = {.data = (uint8_t *)spans, .cap = sizeof spans, .refs = 2};
+        struct export_extent block_status[3] = {0}, want[3] = {{4096, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO}, {most > 1 ? 100 : 0, 0}};
+        struct buf room = {.data = (uint8_t *)block_status, .cap = sizeof block_status, .refs = 2};
         struct stage *s = stage_new();
         accept_go(s);
-        s->r = (struct export_request){.op = EXPORT_SPANS, .length = 4196, .most = most, .n_pieces = 1, .data = {&room}, .done = on_done};
+        s->r = (struct export_request){.op = EXPORT_BLOCK_STATUS, .length = 4196, .most = most, .n_pieces = 1, .data = {&room}, .done = on_done};
         nbd_link_send(&s->link, &s->r);
         chunk(s, NBD_REPLY_TYPE_BLOCK_STATUS, true, said, sizeof said, 0);
-        assert_true(s->done && s->r.error == 0 && s->r.n_spans == (most > 1 ? 2 : 1));
-        assert_memory_equal(spans, want, sizeof want);
+        assert_true(s->done && s->r.error == 0 && s->r.n_status_extents == (most > 1 ? 2 : 1));
+        assert_memory_equal(block_status, want, sizeof want);
         stage_free(s);
     }
 }

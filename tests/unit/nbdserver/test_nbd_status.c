@@ -212,7 +212,7 @@ static struct reply_seen ask(uint16_t flags, uint64_t offset, uint32_t length)
     return s;
 }
 
-static void expect_extents(const struct reply_seen *s, const struct export_span *want, unsigned n)
+static void expect_extents(const struct reply_seen *s, const struct export_extent *want, unsigned n)
 {
     assert_int_equal(s->error, 0);
     assert_int_equal(s->n_extents, n);
@@ -224,7 +224,7 @@ static void expect_extents(const struct reply_seen *s, const struct export_span 
 
 static void test_18_extents(void **state)
 {
-    static const struct export_span whole[] = {{MIB, 3}, {8192, 0}, {4096, 2}, {DISK_BYTES - MIB - 12288, 3}}, part[] = {{10, 3}, {5000, 0}};
+    static const struct export_extent whole[] = {{MIB, 3}, {8192, 0}, {4096, 2}, {DISK_BYTES - MIB - 12288, 3}}, part[] = {{10, 3}, {5000, 0}};
     enter("disk");
     do_write(&c, true, MIB, pattern, 8192);
     send_request(&c, NBD_CMD_WRITE_ZEROES, NBD_CMD_FLAG_NO_HOLE, 1, MIB + 8192, 4096);
@@ -234,7 +234,7 @@ static void test_18_extents(void **state)
     s = ask(NBD_CMD_FLAG_REQ_ONE, 0, DISK_BYTES);
     expect_extents(&s, whole, 1);
     s = ask(NBD_CMD_FLAG_REQ_ONE | NBD_CMD_FLAG_FUA, 0, 7);
-    expect_extents(&s, &(struct export_span){7, 3}, 1);
+    expect_extents(&s, &(struct export_extent){7, 3}, 1);
     s = ask(0, MIB - 10, 5010);
     expect_extents(&s, part, 2);
     expect_alive(&c, true);
@@ -245,7 +245,7 @@ static void test_18_32_bit_lengths(void **state)
 {
     enter("big");
     struct reply_seen s = ask(0, 4096, UINT32_MAX);
-    expect_extents(&s, &(struct export_span){UINT32_MAX, 3}, 1);
+    expect_extents(&s, &(struct export_extent){UINT32_MAX, 3}, 1);
     client_close(&c);
 }
 
@@ -255,7 +255,7 @@ static void test_18_many_extents(void **state)
     for (uint64_t i = 0; i < 3000; i++)
         h.big.bytes[i * 8192] = 1;
     struct reply_seen s = ask(0, 0, 3000 * 8192);
-    assert_int_equal(s.n_extents, SPANS_PER_MESSAGE); /* as many as go into one answer */
+    assert_int_equal(s.n_extents, STATUS_EXTENTS_PER_MESSAGE); /* as many as go into one answer */
     expect_alive(&c, true);
     client_close(&c);
 }
@@ -280,7 +280,7 @@ static void test_19_read_only(void **state)
 {
     enter("ro-\xc3\xa9");
     struct reply_seen s = ask(0, 0, 4096);
-    expect_extents(&s, &(struct export_span){4096, 3}, 1);
+    expect_extents(&s, &(struct export_extent){4096, 3}, 1);
     client_close(&c);
 }
 

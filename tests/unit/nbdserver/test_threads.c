@@ -17,7 +17,7 @@ struct front {
     struct harness h; /* for clients: world and hosts only */
     struct sim_reactor *sim[THREADS];
     struct service service[THREADS];
-    struct team team;
+    struct thread_pool pool;
     unsigned stopped;
 };
 
@@ -61,8 +61,8 @@ static void begin_with(struct front *f, uint64_t seed, uint32_t n_volumes)
         services[i]->nbd.attach_wait_ns = 100 * NS_PER_MS;
     }
     for (uint32_t i = 0; i < n_volumes; i++)
-        assert_int_equal(service_add_volume(services[team_index(i, THREADS)], f->rig->config.volumes[i].name), 0);
-    team_init(&f->team, services, THREADS);
+        assert_int_equal(service_add_volume(services[pool_index(i, THREADS)], f->rig->config.volumes[i].name), 0);
+    pool_init(&f->pool, services, THREADS);
     assert_int_equal(service_listen(services[0], "unix:/nbd"), 0);
     assert_int_equal(service_listen_status(services[0], "frontend-1:9"), 0);
     assert_true(sim_run_until(f->rig->world, is_attached, f, 20 * NS_PER_S));
@@ -81,12 +81,12 @@ static bool is_stopped(void *user)
 static void end(struct front *f)
 {
     if (!f->service[0].stopping)
-        team_stop(&f->team);
+        pool_stop(&f->pool);
     assert_true(sim_run_until(f->rig->world, is_stopped, f, 10 * NS_PER_S));
     assert_int_equal(f->stopped, 1);
     operator_server_close(&f->service[0].operators);
     sim_run_for(f->rig->world, 100 * NS_PER_MS);
-    assert_true(team_free(&f->team));
+    assert_true(pool_free(&f->pool));
     for (unsigned i = 0; i < THREADS; i++)
         sim_reactor_free(f->sim[i]);
     rig_free(f->rig);
@@ -177,7 +177,7 @@ static void a_client_may_ask_for_one_volume_after_the_other(void **state)
 
 static bool is_moving(void *user)
 {
-    return atomic_load(&((struct front *)user)->team.directory.moving) > 0;
+    return atomic_load(&((struct front *)user)->pool.directory.moving) > 0;
 }
 
 static void a_client_may_leave_on_its_way(void **state)
@@ -206,7 +206,7 @@ static void who_moves_into_a_shutdown_is_refused(void **state)
         client_greet(&c, &f.h, NBD_FLAG_C_FIXED_NEWSTYLE | NBD_FLAG_C_NO_ZEROES);
         send_go(&c, NBD_OPT_GO, "vol0");
         assert_true(sim_run_until(f.rig->world, is_moving, &f, NS_PER_S));
-        team_stop(&f.team);
+        pool_stop(&f.pool);
         assert_true(sim_run_until(f.rig->world, is_stopped, &f, 10 * NS_PER_S));
         sim_run_for(f.rig->world, NS_PER_S);
         client_close(&c);
@@ -359,7 +359,7 @@ static void a_thread_that_does_not_answer_is_named(void **state)
     sim_stall(f.sim[1], 3 * NS_PER_S);
     uint64_t at = sim_now(f.rig->world);
     assert_int_equal(ask(&f, &a, (struct msg){.type = MSG_STATUS})->type, MSG_STATUS_REPLY);
-    assert_true(sim_now(f.rig->world) - at < TEAM_STATUS_WAIT_NS + 200 * NS_PER_MS);
+    assert_true(sim_now(f.rig->world) - at < POOL_STATUS_WAIT_NS + 200 * NS_PER_MS);
     json_t *o = json_loads(a.json, 0, NULL);
     assert_non_null(o);
     assert_int_equal(json_integer_value(json_array_get(json_object_get(o, "missing_threads"), 0)), 1);
@@ -367,13 +367,13 @@ static void a_thread_that_does_not_answer_is_named(void **state)
     json_decref(o);
     sim_run_for(f.rig->world, 5 * NS_PER_S);
     assert_int_equal(a.answers, 2);
-    assert_int_equal(f.team.n_calls, 0);
+    assert_int_equal(f.pool.n_calls, 0);
     /* Whoever asks on and on meanwhile waits for one answer after the other. */
     sim_stall(f.sim[1], NS_PER_S / 2);
     for (unsigned i = 0; i < 20; i++)
         wire_peer_send(&a.peer, &(struct msg){.type = MSG_STATUS});
     sim_run_for(f.rig->world, NS_PER_S / 4);
-    assert_int_equal(f.team.n_calls, 1);
+    assert_int_equal(f.pool.n_calls, 1);
     sim_run_for(f.rig->world, NS_PER_S);
     assert_int_equal(a.answers, 22);
     let_go(&f, &a);

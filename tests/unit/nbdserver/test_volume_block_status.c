@@ -1,5 +1,5 @@
 /* The volume session, with the real proposer, the real wire, simulated connections, and replicas made of the real
- * acceptor: what it tells of spans, and what it has cached. Virtual time. */
+ * acceptor: what it tells the block status, and what it has cached. Virtual time. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -10,13 +10,13 @@
 
 #include "tests/lib/nbdserver/volume_harness.h"
 
-static void expect_spans(struct rig *rig, struct request *q, const struct export_span *want, uint32_t n)
+static void expect_block_status(struct rig *rig, struct request *q, const struct export_extent *want, uint32_t n)
 {
     assert_int_equal(await(rig, q), 0);
-    assert_int_equal(q->r.n_spans, n);
+    assert_int_equal(q->r.n_status_extents, n);
     for (uint32_t i = 0; i < n; i++)
-        if (q->span[i].length != want[i].length || q->span[i].flags != want[i].flags)
-            fail_msg("span %u is %llu bytes, flags %llu", i, (unsigned long long)q->span[i].length, (unsigned long long)q->span[i].flags);
+        if (q->extent[i].length != want[i].length || q->extent[i].flags != want[i].flags)
+            fail_msg("span %u is %llu bytes, flags %llu", i, (unsigned long long)q->extent[i].length, (unsigned long long)q->extent[i].flags);
 }
 
 /* Data in blocks 2..4 and 8; the fakes tell three spans at most. */
@@ -28,23 +28,23 @@ static struct rig *written(uint64_t seed)
     return rig;
 }
 
-static void test_spans_are_the_request_s(void **state)
+static void test_block_status_are_the_request_s(void **state)
 {
     struct rig *rig = written(300);
     struct rig_frontend *f = &rig->frontend[0];
-    const struct export_span whole[] = {{2 * BLOCK_SIZE, SPAN_ZERO}, {3 * BLOCK_SIZE, 0}, {3 * BLOCK_SIZE, SPAN_ZERO}};
-    expect_spans(rig, ask_spans(f, 0, VOLUME_BYTES, SPANS_PER_MESSAGE), whole, 3);
-    expect_spans(rig, ask_spans(f, 0, VOLUME_BYTES, 1), whole, 1);
+    const struct export_extent whole[] = {{2 * BLOCK_SIZE, STATUS_EXTENT_ZERO}, {3 * BLOCK_SIZE, 0}, {3 * BLOCK_SIZE, STATUS_EXTENT_ZERO}};
+    expect_block_status(rig, ask_block_status(f, 0, VOLUME_BYTES, STATUS_EXTENTS_PER_MESSAGE), whole, 3);
+    expect_block_status(rig, ask_block_status(f, 0, VOLUME_BYTES, 1), whole, 1);
     /* From within a block to within a block. */
-    const struct export_span part[] = {{BLOCK_SIZE - 10, SPAN_ZERO}, {7, 0}};
-    expect_spans(rig, ask_spans(f, BLOCK_SIZE + 10, BLOCK_SIZE - 3, 10), part, 2);
-    const struct export_span byte[] = {{1, 0}};
-    expect_spans(rig, ask_spans(f, 8 * BLOCK_SIZE + 4095, 1, 10), byte, 1);
+    const struct export_extent part[] = {{BLOCK_SIZE - 10, STATUS_EXTENT_ZERO}, {7, 0}};
+    expect_block_status(rig, ask_block_status(f, BLOCK_SIZE + 10, BLOCK_SIZE - 3, 10), part, 2);
+    const struct export_extent byte[] = {{1, 0}};
+    expect_block_status(rig, ask_block_status(f, 8 * BLOCK_SIZE + 4095, 1, 10), byte, 1);
     rig_free(rig);
 }
 
 /* It is told as of the moment of the question or later, whoever is asked. */
-static void test_spans_see_what_was_answered(void **state)
+static void test_block_status_see_what_was_answered(void **state)
 {
     struct rig *rig = rig_attached(301);
     rig->replica[1].durable_ns = (struct sim_range){30 * NS_PER_MS, 60 * NS_PER_MS};
@@ -55,25 +55,25 @@ static void test_spans_see_what_was_answered(void **state)
             assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_ZERO, at, BLOCK_SIZE, NULL, 0, 0)), 0);
         else
             write_value(rig, at, BLOCK_SIZE, 1);
-        struct request *q = ask_spans(&rig->frontend[0], at, BLOCK_SIZE, 1);
+        struct request *q = ask_block_status(&rig->frontend[0], at, BLOCK_SIZE, 1);
         assert_int_equal(await(rig, q), 0);
-        assert_int_equal(q->span[0].flags, zero ? SPAN_ZERO : 0);
+        assert_int_equal(q->extent[0].flags, zero ? STATUS_EXTENT_ZERO : 0);
     }
     rig_free(rig);
 }
 
-static void test_spans_are_asked_elsewhere(void **state)
+static void test_block_status_are_asked_elsewhere(void **state)
 {
     struct rig *rig = written(302);
-    const struct export_span data[] = {{3 * BLOCK_SIZE, 0}};
+    const struct export_extent data[] = {{3 * BLOCK_SIZE, 0}};
     rig->replica[0].behind = rig->replica[1].behind = 3;
-    expect_spans(rig, ask_spans(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1), data, 1);
+    expect_block_status(rig, ask_block_status(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1), data, 1);
     rig->replica[1].mute_reads = true;
     for (unsigned i = 0; i < 20; i++)
-        expect_spans(rig, ask_spans(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1), data, 1);
-    struct request *q = ask_spans(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1);
+        expect_block_status(rig, ask_block_status(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1), data, 1);
+    struct request *q = ask_block_status(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1);
     fake_replica_drop_sessions(&rig->replica[0]);
-    expect_spans(rig, q, data, 1);
+    expect_block_status(rig, q, data, 1);
     rig->replica[1].mute_reads = false;
     rig_free(rig);
 }
@@ -123,7 +123,7 @@ static void test_cache_ends_with_its_client(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_spans_are_the_request_s), cmocka_unit_test(test_spans_see_what_was_answered), cmocka_unit_test(test_spans_are_asked_elsewhere),
+        cmocka_unit_test(test_block_status_are_the_request_s), cmocka_unit_test(test_block_status_see_what_was_answered), cmocka_unit_test(test_block_status_are_asked_elsewhere),
         cmocka_unit_test(test_cache_reaches_a_replica), cmocka_unit_test(test_cache_of_what_nobody_has),    cmocka_unit_test(test_cache_ends_with_its_client),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -16,7 +16,7 @@
 
 struct test {
     struct rig *rig;
-    struct fake_replica spare; /* replica-4, a learner that needs a copy */
+    struct fake_replica spare; /* replica-4, a learner that needs a resync */
     struct uuid spare_id;
     bool spare_open;
     unsigned answers;
@@ -30,7 +30,7 @@ static int setup(void **state)
     t->rig = rig_new(7);
     t->spare_id = (struct uuid){{4, 4, 4}};
     fake_replica_open(&t->spare, t->rig->world, "replica-4", &t->rig->config.id, &t->spare_id, &t->rig->members, GROUP, t->rig->replica, REPLICAS);
-    acceptor_set_needs_copy(t->spare.acceptor, true);
+    acceptor_set_needs_resync(t->spare.acceptor, true);
     t->spare_open = true;
     *state = t;
     return 0;
@@ -135,12 +135,12 @@ static void take_learner(struct test *t)
     assert_int_equal(ask(t, MEMBERS_LEARN, &m), 0);
     assert_int_equal(ask(t, MEMBERS_LEARN, &m), 0); /* and again */
     sim_run_for(t->rig->world, 3 * NS_PER_S);
-    assert_true(status_has(t, "\"learner_state\":\"copying\""));
+    assert_true(status_has(t, "\"learner_state\":\"resyncing\""));
 }
 
 static void complete(struct test *t)
 {
-    acceptor_set_needs_copy(t->spare.acceptor, false);
+    acceptor_set_needs_resync(t->spare.acceptor, false);
     sim_run_for(t->rig->world, 2 * NS_PER_S);
     assert_true(status_has(t, "\"learner_state\":\"complete\""));
 }
@@ -307,7 +307,7 @@ static void a_disk_may_be_replaced_any_number_of_times(void **state)
         fake_replica_close(&t->spare);
         t->spare_id = (struct uuid){{4, 4, 5, (uint8_t)k}};
         fake_replica_open(&t->spare, t->rig->world, "replica-4", &t->rig->config.id, &t->spare_id, &m, GROUP, t->rig->replica, REPLICAS);
-        acceptor_set_needs_copy(t->spare.acceptor, true);
+        acceptor_set_needs_resync(t->spare.acceptor, true);
     }
     unsigned n = 0;
     for (uint32_t i = 0; i < volume(t)->n_links; i++)

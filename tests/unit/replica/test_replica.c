@@ -309,41 +309,41 @@ static void reads_give_the_image_with_its_checksums(void **state)
     rr_free(rr);
 }
 
-static void say_spans(struct rr_probe *p, uint64_t round, uint64_t cookie, uint64_t block, uint32_t n, uint64_t watermark)
+static void say_block_status(struct rr_probe *p, uint64_t round, uint64_t cookie, uint64_t block, uint32_t n, uint64_t watermark)
 {
     rr_say(p,
            (struct msg){
-               .type = MSG_SPANS, .cookie = cookie, .ballot = rr_ballot(round), .u.read = {.block = block, .nblocks = n, .most = 5, .watermark = watermark}});
+               .type = MSG_BLOCK_STATUS, .cookie = cookie, .ballot = rr_ballot(round), .u.read = {.block = block, .nblocks = n, .most = 5, .watermark = watermark}});
 }
 
-static struct rr_got *take_spans(struct rr_probe *p, uint64_t cookie, enum data_status status)
+static struct rr_got *take_block_status(struct rr_probe *p, uint64_t cookie, enum data_status status)
 {
-    struct rr_got *g = rr_take(p, MSG_SPANS_REPLY);
+    struct rr_got *g = rr_take(p, MSG_BLOCK_STATUS_REPLY);
     assert_int_equal(g->m.cookie, cookie);
-    assert_int_equal(g->m.u.spans.status, status);
+    assert_int_equal(g->m.u.block_status.status, status);
     return g;
 }
 
 /* Under the same rules as a read: not below the watermark, not for a ballot that is over. */
-static void spans_are_told_as_reads_are_answered(void **state)
+static void block_status_are_told_as_reads_are_answered(void **state)
 {
-    static const struct span want[] = {{10, SPAN_ZERO}, {2, 0}, {2, SPAN_ZERO}, {2, 0}, {RR_BLOCKS - 16, SPAN_HOLE | SPAN_ZERO}};
+    static const struct status_extent want[] = {{10, STATUS_EXTENT_ZERO}, {2, 0}, {2, STATUS_EXTENT_ZERO}, {2, 0}, {RR_BLOCKS - 16, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO}};
     struct rr *rr = begin(29);
     struct rr_probe *p = written(rr);
-    say_spans(p, 3, 60, 0, RR_BLOCKS, 3);
-    struct rr_got *g = take_spans(p, 60, DATA_OK);
-    assert_int_equal(g->m.u.spans.block, 0);
-    assert_int_equal(g->m.u.spans.applied, 3);
-    assert_int_equal(g->m.u.spans.n, ARRAY_LEN(want));
-    assert_memory_equal(g->span, want, sizeof want);
-    say_spans(p, 3, 61, 10, 1, 4); /* nobody matched that slot here */
-    take_spans(p, 61, DATA_BEHIND);
+    say_block_status(p, 3, 60, 0, RR_BLOCKS, 3);
+    struct rr_got *g = take_block_status(p, 60, DATA_OK);
+    assert_int_equal(g->m.u.block_status.block, 0);
+    assert_int_equal(g->m.u.block_status.applied, 3);
+    assert_int_equal(g->m.u.block_status.n, ARRAY_LEN(want));
+    assert_memory_equal(g->extent, want, sizeof want);
+    say_block_status(p, 3, 61, 10, 1, 4); /* nobody matched that slot here */
+    take_block_status(p, 61, DATA_BEHIND);
     rr_accept(p, 3, rr_entry(rr, 4, 3, 500, 1, 4), 3);
-    say_spans(p, 3, 62, 500, 1, 4); /* comes in before it is applied */
-    g = take_spans(p, 62, DATA_OK);
-    assert_int_equal(g->span[0].flags, 0);
-    assert_true(g->m.u.spans.applied >= 4);
-    say_spans(p, 2, 63, 10, 1, 1);
+    say_block_status(p, 3, 62, 500, 1, 4); /* comes in before it is applied */
+    g = take_block_status(p, 62, DATA_OK);
+    assert_int_equal(g->extent[0].flags, 0);
+    assert_true(g->m.u.block_status.applied >= 4);
+    say_block_status(p, 2, 63, 10, 1, 1);
     rr_take(p, MSG_NACK);
     rr_free(rr);
 }
@@ -359,51 +359,51 @@ static void caching_answers_without_data(void **state)
     rr_free(rr);
 }
 
-static void say_image(struct rr_probe *p, uint64_t cookie, uint64_t block, uint32_t n, struct log_pos at)
+static void say_blocks(struct rr_probe *p, uint64_t cookie, uint64_t block, uint32_t n, struct log_pos at)
 {
-    rr_say(p, (struct msg){.type = MSG_IMAGE, .cookie = cookie, .u.image = {.block = block, .nblocks = n, .at = at}});
+    rr_say(p, (struct msg){.type = MSG_BLOCKS, .cookie = cookie, .u.blocks = {.block = block, .nblocks = n, .at = at}});
 }
 
-static struct rr_got *take_image(struct rr_probe *p, uint64_t cookie, enum donor_status status)
+static struct rr_got *take_blocks(struct rr_probe *p, uint64_t cookie, enum source_status status)
 {
-    struct rr_got *g = rr_take(p, MSG_IMAGE_REPLY);
+    struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
     assert_int_equal(g->m.cookie, cookie);
-    assert_int_equal(g->m.u.image_reply.status, status);
+    assert_int_equal(g->m.u.blocks_reply.status, status);
     return g;
 }
 
 /* What replicas ask of each other needs no ballot and no lease, as an image is only used at the slot that it names. */
-static void images_are_given_to_other_replicas(void **state)
+static void blocks_are_given_to_other_replicas(void **state)
 {
     struct rr *rr = begin(27);
     struct rr_probe *p = written(rr);
     struct rr_probe *peer = rr_greet(rr, ROLE_REPLICA);
-    say_image(peer, 51, 10, 6, (struct log_pos){.slot = 2, .e = rr_ballot(3)});
-    struct rr_got *g = take_image(peer, 51, DONOR_OK);
-    assert_int_equal(g->m.u.image_reply.at.slot, 3);
-    assert_true(ballot_equal(&g->m.u.image_reply.at.e, &(struct ballot){.round = 3, .proposer = rr_ballot(3).proposer}));
+    say_blocks(peer, 51, 10, 6, (struct log_pos){.slot = 2, .e = rr_ballot(3)});
+    struct rr_got *g = take_blocks(peer, 51, SOURCE_OK);
+    assert_int_equal(g->m.u.blocks_reply.at.slot, 3);
+    assert_true(ballot_equal(&g->m.u.blocks_reply.at.e, &(struct ballot){.round = 3, .proposer = rr_ballot(3).proposer}));
     assert_int_equal(g->zero[0], 0xc);
     assert_int_equal(g->bad[0] | g->lost[0], 0);
     assert_int_equal(g->data_len, 4 * BLOCK_SIZE);
     assert_int_equal(g->data[3 * BLOCK_SIZE], 3);
-    say_image(peer, 52, 15, 1, (struct log_pos){.slot = 5, .e = rr_ballot(3)});
-    take_image(peer, 52, DONOR_BEHIND); /* it has heard of no such slot */
+    say_blocks(peer, 52, 15, 1, (struct log_pos){.slot = 5, .e = rr_ballot(3)});
+    take_blocks(peer, 52, SOURCE_BEHIND); /* it has heard of no such slot */
 
     /* A slot that stands in its log and that nobody told it is chosen: who asks vouches for it, if it is the same entry. */
     rr_accept(p, 3, rr_entry(rr, 4, 3, 15, 1, 4), 3);
     rr_accept(p, 3, rr_entry(rr, 5, 3, 15, 1, 5), 3);
     rr_take(p, MSG_ACCEPTED);
     rr_run(rr, NS_PER_S);
-    say_image(peer, 53, 15, 1, (struct log_pos){.slot = 4, .e = rr_ballot(2)});
-    take_image(peer, 53, DONOR_BEHIND);
+    say_blocks(peer, 53, 15, 1, (struct log_pos){.slot = 4, .e = rr_ballot(2)});
+    take_blocks(peer, 53, SOURCE_BEHIND);
     assert_int_equal(rr_group(rr)->acceptor.commit, 3);
-    say_image(peer, 54, 15, 1, (struct log_pos){.slot = 4, .e = rr_ballot(3)});
-    assert_int_equal(take_image(peer, 54, DONOR_OK)->data[0], 4);
+    say_blocks(peer, 54, 15, 1, (struct log_pos){.slot = 4, .e = rr_ballot(3)});
+    assert_int_equal(take_blocks(peer, 54, SOURCE_OK)->data[0], 4);
     assert_int_equal(rr_group(rr)->acceptor.commit, 4);
 
-    acceptor_set_needs_copy(&rr_group(rr)->acceptor, true);
-    say_image(peer, 55, 15, 1, (struct log_pos){0});
-    take_image(peer, 55, DONOR_INCOMPLETE);
+    acceptor_set_needs_resync(&rr_group(rr)->acceptor, true);
+    say_blocks(peer, 55, 15, 1, (struct log_pos){0});
+    take_blocks(peer, 55, SOURCE_INCOMPLETE);
     rr_free(rr);
 }
 
@@ -746,7 +746,7 @@ static void one_that_cannot_serve_says_why(void **state)
     assert_int_equal(rr_start(rr), -EINVAL);
     assert_non_null(strstr(rr->why, "can't listen on no address"));
     rr_crash(rr, SIM_KILL);
-    rr_donor(rr, 1, NULL);
+    rr_source(rr, 1, NULL);
     rr->listen = "r2:7000";
     assert_int_equal(rr_start(rr), -EADDRINUSE);
     assert_non_null(strstr(rr->why, "in use by another process"));
@@ -823,9 +823,9 @@ int main(void)
         cmocka_unit_test(a_learners_membership_says_the_size),
         cmocka_unit_test(the_status_says_who_holds_the_volume_and_how_far_it_is),
         cmocka_unit_test(reads_give_the_image_with_its_checksums),
-        cmocka_unit_test(spans_are_told_as_reads_are_answered),
+        cmocka_unit_test(block_status_are_told_as_reads_are_answered),
         cmocka_unit_test(caching_answers_without_data),
-        cmocka_unit_test(images_are_given_to_other_replicas),
+        cmocka_unit_test(blocks_are_given_to_other_replicas),
         cmocka_unit_test(reads_wait_for_what_was_chosen_or_are_sent_elsewhere),
         cmocka_unit_test(a_read_that_finds_no_memory_is_sent_elsewhere),
         cmocka_unit_test(a_full_log_holds_back_entries_alone),

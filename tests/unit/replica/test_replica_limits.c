@@ -31,7 +31,7 @@ static void a_silent_connection_is_closed_after_a_while(void **state)
     assert_true(p->closed);
     assert_false(greeted->closed); /* it may be silent for as long as it likes */
     assert_int_equal(rr->replica->n_refused, 1);
-    assert_int_equal(rr->replica->n_sessions, 1);
+    assert_int_equal(rr->replica->n_connections, 1);
     rr_free(rr);
 }
 
@@ -42,9 +42,9 @@ static void a_flood_of_silent_connections_keeps_nobody_out(void **state)
     for (unsigned i = 0; i < ARRAY_LEN(silent); i++)
         silent[i] = rr_connect(rr);
     rr_run(rr, 10 * NS_PER_MS);
-    assert_int_equal(rr->replica->n_sessions, 1 + NEWCOMERS_MAX);
+    assert_int_equal(rr->replica->n_connections, 1 + PENDING_CONNS_MAX);
     for (unsigned i = 0; i < ARRAY_LEN(silent); i++) /* the newest are left */
-        assert_int_equal(silent[i]->closed, i + NEWCOMERS_MAX < ARRAY_LEN(silent));
+        assert_int_equal(silent[i]->closed, i + PENDING_CONNS_MAX < ARRAY_LEN(silent));
     expect_served(rr);
     assert_false(greeted->closed);
     rr_free(rr);
@@ -62,11 +62,11 @@ static void a_refused_one_is_gone_even_if_it_does_not_read(void **state)
     rr_run(rr, 100 * NS_PER_MS);
     rr_say(p, (struct msg){.type = MSG_CREATED});
     rr_run(rr, HELLO_TIMEOUT_NS + NS_PER_S);
-    assert_int_equal(rr->replica->n_sessions, 0);
+    assert_int_equal(rr->replica->n_connections, 0);
     rr_free(rr);
 }
 
-static void no_memory_is_taken_for_a_newcomer(void **state)
+static void no_memory_is_taken_for_a_pending_conn(void **state)
 {
     struct rr *rr = begin(4);
     struct rr_probe *p = rr_connect(rr);
@@ -124,7 +124,7 @@ static void takes_no_answers(uint64_t seed, unsigned nth)
     assert_true(most < before + limit / 4 + 16 * MIB);
     expect_served(rr);
     rr_run(rr, 35 * NS_PER_S);
-    assert_int_equal(rr->replica->n_sessions, 0);
+    assert_int_equal(rr->replica->n_connections, 0);
     assert_true(arena_used_bytes(rr->r->arena) <= before + MIB);
     rr_free(rr);
 }
@@ -151,7 +151,7 @@ static void nor_does_who_goes_on_asking_buy_time(void **state)
         rr_run(rr, 10 * NS_PER_S);
         rr_say(p, (struct msg){.type = MSG_READ, .cookie = i, .ballot = rr_ballot(3), .u.read = {.block = 4 * READ_BLOCKS, .nblocks = READ_BLOCKS}});
     }
-    assert_int_equal(rr->replica->n_sessions, 0);
+    assert_int_equal(rr->replica->n_connections, 0);
     rr_free(rr);
 }
 
@@ -236,7 +236,7 @@ static void many_that_take_few_answers_are_closed_when_memory_is_short(void **st
         greedy[i] = rr_greet(rr, ROLE_REPLICA);
         wire_peer_pause(&greedy[i]->peer, true);
         for (unsigned k = 0; k < 7; k++)
-            rr_say(greedy[i], (struct msg){.type = MSG_IMAGE, .cookie = k, .u.image = {.nblocks = READ_BLOCKS}});
+            rr_say(greedy[i], (struct msg){.type = MSG_BLOCKS, .cookie = k, .u.blocks = {.nblocks = READ_BLOCKS}});
     }
     rr_run(rr, NS_PER_S);
     assert_true(in_use(rr) > limit / 8 * 7);
@@ -284,7 +284,7 @@ int main(void)
         cmocka_unit_test(a_silent_connection_is_closed_after_a_while),
         cmocka_unit_test(a_flood_of_silent_connections_keeps_nobody_out),
         cmocka_unit_test(a_refused_one_is_gone_even_if_it_does_not_read),
-        cmocka_unit_test(no_memory_is_taken_for_a_newcomer),
+        cmocka_unit_test(no_memory_is_taken_for_a_pending_conn),
         cmocka_unit_test(one_that_takes_no_answers_is_held_back_then_closed),
         cmocka_unit_test(nor_does_a_thin_volume_cost_more_than_it_sends),
         cmocka_unit_test(nor_does_who_goes_on_asking_buy_time),

@@ -14,20 +14,20 @@ static struct {
     unsigned wrong_asks; /* so many requests are answered wrongly, then rightly */
     uint64_t per_piece;
     uint32_t blocks; /* in each entry */
-    enum { IMAGE_GOOD, IMAGE_ROTTEN, IMAGE_OLD, IMAGE_AHEAD, IMAGE_BEHIND, IMAGE_BAD, IMAGE_OTHER_RANGE, IMAGE_NACK, IMAGE_NONE } image;
-    unsigned wrong_images, images_asked;
+    enum { BLOCKS_GOOD, BLOCKS_ROTTEN, BLOCKS_OLD, BLOCKS_AHEAD, BLOCKS_BEHIND, BLOCKS_BAD, BLOCKS_OTHER_RANGE, BLOCKS_NACK, BLOCKS_NONE } image;
+    unsigned wrong_blocks, blocks_asked;
     uint8_t fill;
     bool zero;
-} donor;
+} source;
 
 static uint8_t fill_of(uint64_t slot)
 {
     return (uint8_t)(slot * 7 + 1);
 }
 
-static struct entry *donated(struct rr *rr, uint64_t slot)
+static struct entry *served(struct rr *rr, uint64_t slot)
 {
-    return rr_entry(rr, slot, 3, slot * donor.blocks * 2, donor.blocks, fill_of(slot));
+    return rr_entry(rr, slot, 3, slot * source.blocks * 2, source.blocks, fill_of(slot));
 }
 
 static void end(struct rr_probe *p, const struct msg *m, enum catchup_status status, uint64_t through)
@@ -43,100 +43,100 @@ static void end(struct rr_probe *p, const struct msg *m, enum catchup_status sta
 static void give(struct rr_probe *p, const struct msg *m, bool wrong)
 {
     uint64_t slot = m->u.catchup.from.slot;
-    for (uint64_t n = 0; n < donor.per_piece && slot < BEHIND; n++) {
-        struct entry *e = donated(p->rr, ++slot);
-        if (wrong && donor.how == GIVE_WRONG_SLOT && n == 1)
+    for (uint64_t n = 0; n < source.per_piece && slot < BEHIND; n++) {
+        struct entry *e = served(p->rr, ++slot);
+        if (wrong && source.how == GIVE_WRONG_SLOT && n == 1)
             e->slot++;
-        if (wrong && donor.how == GIVE_OTHER_GROUP)
+        if (wrong && source.how == GIVE_OTHER_GROUP)
             e->group++;
         struct msg c = {.type = MSG_CATCHUP_ENTRY, .cookie = m->cookie, .group = e->group, .u.catchup_entry.entry = e};
         wire_peer_send(&p->peer, &c);
         entry_unref(e);
     }
-    end(p, m, CATCHUP_OK, wrong && donor.how == END_ELSEWHERE ? slot - 1 : slot);
+    end(p, m, CATCHUP_OK, wrong && source.how == END_ELSEWHERE ? slot - 1 : slot);
 }
 
-static void give_image(struct rr_probe *p, const struct msg *m)
+static void give_blocks(struct rr_probe *p, const struct msg *m)
 {
-    bool wrong = donor.images_asked++ < donor.wrong_images;
-    int image = wrong ? (int)donor.image : IMAGE_GOOD;
-    if (image == IMAGE_NONE)
+    bool wrong = source.blocks_asked++ < source.wrong_blocks;
+    int image = wrong ? (int)source.image : BLOCKS_GOOD;
+    if (image == BLOCKS_NONE)
         return;
-    if (image == IMAGE_NACK) {
+    if (image == BLOCKS_NACK) {
         struct msg nack = {.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .u.holder.unknown = 1};
         wire_peer_send(&p->peer, &nack);
         return;
     }
-    uint32_t crc[ENTRY_MAX_BLOCKS], n = m->u.image.nblocks;
+    uint32_t crc[ENTRY_MAX_BLOCKS], n = m->u.blocks.nblocks;
     uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0}, lost[ENTRY_MAX_BLOCKS / 64] = {0};
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
-    memset(b->data, donor.fill, n * BLOCK_SIZE);
+    memset(b->data, source.fill, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
-        crc[i] = donor.zero ? CRC32C_ZERO_BLOCK : crc32c(b->data, BLOCK_SIZE);
-        if (donor.zero)
+        crc[i] = source.zero ? CRC32C_ZERO_BLOCK : crc32c(b->data, BLOCK_SIZE);
+        if (source.zero)
             zero[i / 64] |= UINT64_C(1) << (i % 64);
     }
-    if (image == IMAGE_ROTTEN)
+    if (image == BLOCKS_ROTTEN)
         crc[0] ^= 1;
     uint32_t bytes = n * BLOCK_SIZE;
-    if (image == IMAGE_BAD) { /* damaged there as well, all of it */
+    if (image == BLOCKS_BAD) { /* damaged there as well, all of it */
         for (uint32_t i = 0; i < n; i++) {
             bad[i / 64] |= UINT64_C(1) << (i % 64);
             crc[i] = 0;
         }
         bytes = 0;
     }
-    struct msg d = {.type = MSG_IMAGE_REPLY,
+    struct msg d = {.type = MSG_BLOCKS_REPLY,
                     .cookie = m->cookie,
                     .group = m->group,
-                    .u.image_reply = {.status = image == IMAGE_BEHIND ? DONOR_BEHIND : DONOR_OK,
+                    .u.blocks_reply = {.status = image == BLOCKS_BEHIND ? SOURCE_BEHIND : SOURCE_OK,
                                       .nblocks = n,
-                                      .block = m->u.image.block + (image == IMAGE_OTHER_RANGE),
-                                      .at = image == IMAGE_OLD     ? (struct log_pos){0}
-                                            : image == IMAGE_AHEAD ? (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)}
-                                                                   : m->u.image.at,
+                                      .block = m->u.blocks.block + (image == BLOCKS_OTHER_RANGE),
+                                      .at = image == BLOCKS_OLD     ? (struct log_pos){0}
+                                            : image == BLOCKS_AHEAD ? (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)}
+                                                                   : m->u.blocks.at,
                                       .crc = crc,
                                       .zero = zero,
                                       .bad = bad,
                                       .lost = lost,
-                                      .payload_len = donor.zero ? 0 : bytes}};
+                                      .payload_len = source.zero ? 0 : bytes}};
     struct segment seg = {.buf = b, .ptr = b->data, .len = bytes};
-    if (d.u.image_reply.status != DONOR_OK)
-        d.u.image_reply.payload_len = 0;
-    wire_send(p->peer.conn, &d, &seg, d.u.image_reply.payload_len > 0 ? 1 : 0);
+    if (d.u.blocks_reply.status != SOURCE_OK)
+        d.u.blocks_reply.payload_len = 0;
+    wire_send(p->peer.conn, &d, &seg, d.u.blocks_reply.payload_len > 0 ? 1 : 0);
     buf_unref(b);
 }
 
 static void serve(struct rr_probe *p, const struct msg *m)
 {
-    if (m->type == MSG_IMAGE) {
-        give_image(p, m);
+    if (m->type == MSG_BLOCKS) {
+        give_blocks(p, m);
         return;
     }
     if (m->type == MSG_REGIONS) { /* no donor for a copy */
-        wire_peer_send(&p->peer, &(struct msg){.type = MSG_REGIONS_REPLY, .cookie = m->cookie, .group = m->group, .u.regions_reply.status = DONOR_INCOMPLETE});
+        wire_peer_send(&p->peer, &(struct msg){.type = MSG_REGIONS_REPLY, .cookie = m->cookie, .group = m->group, .u.regions_reply.status = SOURCE_INCOMPLETE});
         return;
     }
     if (m->type == MSG_HISTORY)
         return;
     assert_int_equal(m->type, MSG_CATCHUP);
-    bool wrong = donor.asked++ < donor.wrong_asks;
-    if (!wrong || donor.how < SAY_TOO_OLD)
+    bool wrong = source.asked++ < source.wrong_asks;
+    if (!wrong || source.how < SAY_TOO_OLD)
         give(p, m, wrong);
-    else if (donor.how == SAY_TOO_OLD)
+    else if (source.how == SAY_TOO_OLD)
         end(p, m, CATCHUP_TOO_OLD, 0);
-    else if (donor.how == SAY_UNMATCHED)
+    else if (source.how == SAY_UNMATCHED)
         end(p, m, CATCHUP_UNMATCHED, 0);
-    else if (donor.how == SAY_UNKNOWN)
+    else if (source.how == SAY_UNKNOWN)
         wire_peer_send(&p->peer, &(struct msg){.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .u.holder.unknown = 1});
 }
 
 static struct rr *fresh(uint64_t seed)
 {
     struct rr *rr = rr_new(seed);
-    memset(&donor, 0, sizeof donor);
-    donor.per_piece = 8;
-    donor.blocks = 2;
+    memset(&source, 0, sizeof source);
+    source.per_piece = 8;
+    source.blocks = 2;
     rr_start_ok(rr);
     return rr;
 }
@@ -160,10 +160,10 @@ static void check_content(struct rr *rr)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
     for (uint64_t slot = 1; slot <= BEHIND; slot++) {
-        rr_say(p, (struct msg){.type = MSG_IMAGE, .cookie = slot, .u.image = {.block = slot * 4, .nblocks = 2, .at = {.slot = BEHIND, .e = rr_ballot(3)}}});
-        struct rr_got *g = rr_take(p, MSG_IMAGE_REPLY);
-        assert_int_equal(g->m.u.image_reply.status, DONOR_OK);
-        assert_int_equal(g->m.u.image_reply.at.slot, BEHIND);
+        rr_say(p, (struct msg){.type = MSG_BLOCKS, .cookie = slot, .u.blocks = {.block = slot * 4, .nblocks = 2, .at = {.slot = BEHIND, .e = rr_ballot(3)}}});
+        struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
+        assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
+        assert_int_equal(g->m.u.blocks_reply.at.slot, BEHIND);
         assert_int_equal(g->data_len, 2 * BLOCK_SIZE);
         assert_int_equal(g->data[0], fill_of(slot));
         assert_int_equal(g->data[2 * BLOCK_SIZE - 1], fill_of(slot));
@@ -171,21 +171,21 @@ static void check_content(struct rr *rr)
     wire_peer_close(&p->peer);
 }
 
-static bool says_needs_copy(struct rr *rr)
+static bool says_needs_resync(struct rr *rr)
 {
     char *json = rr_status(rr);
-    bool yes = strstr(json, "\"state\":\"needs copy\"") != NULL;
+    bool yes = strstr(json, "\"state\":\"needs resync\"") != NULL;
     free(json);
     return yes;
 }
 
-/* It may have taken itself for one that needs a copy: that the logs suffice is durable, too, before it counts again. */
+/* It may have taken itself for one that needs a resync: that the logs suffice is durable, too, before it counts again. */
 static void check_complete(struct rr *rr)
 {
     rr_run(rr, 3 * NS_PER_S);
-    assert_false(says_needs_copy(rr));
-    assert_false(rr_group(rr)->acceptor.needs_copy);
-    assert_int_equal(rr_group(rr)->copy.phase, COPY_NONE);
+    assert_false(says_needs_resync(rr));
+    assert_false(rr_group(rr)->acceptor.needs_resync);
+    assert_int_equal(rr_group(rr)->resync.phase, RESYNC_NONE);
 }
 
 /* ---- catching up ---- */
@@ -193,14 +193,14 @@ static void check_complete(struct rr *rr)
 static void it_catches_up_piece_by_piece(void **state)
 {
     struct rr *rr = behind(1);
-    rr_donor(rr, 1, serve);
-    rr_donor(rr, 2, serve);
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
     tell_target(rr);
     rr_applied(rr, BEHIND);
     check_content(rr);
     rr_run(rr, NS_PER_S);
     assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
-    assert_in_range(donor.asked, 4, 6); /* three pieces, and that there is no more */
+    assert_in_range(source.asked, 4, 6); /* three pieces, and that there is no more */
     assert_int_equal(rr->replica->n_catchup_entries, BEHIND);
 
     /* It is all in the log. */
@@ -212,16 +212,16 @@ static void it_catches_up_piece_by_piece(void **state)
 }
 
 /* Each of these is noticed, costs nothing but time, and the next donor is asked. */
-static void wrong_donors_harm_nothing(void **state)
+static void wrong_sources_harm_nothing(void **state)
 {
     static const int how[] = {GIVE_WRONG_SLOT, GIVE_OTHER_GROUP, END_ELSEWHERE, SAY_TOO_OLD, SAY_UNMATCHED, SAY_UNKNOWN, SAY_NOTHING};
     for (unsigned i = 0; i < ARRAY_LEN(how); i++) {
         for (unsigned asks = 1; asks <= 5; asks += 2) {
             struct rr *rr = behind(100 + i);
-            donor.how = how[i];
-            donor.wrong_asks = asks;
-            rr_donor(rr, 1, serve);
-            rr_donor(rr, 2, serve);
+            source.how = how[i];
+            source.wrong_asks = asks;
+            rr_source(rr, 1, serve);
+            rr_source(rr, 2, serve);
             tell_target(rr);
             rr_applied(rr, BEHIND);
             check_complete(rr);
@@ -234,20 +234,20 @@ static void wrong_donors_harm_nothing(void **state)
 static void when_nobodys_log_reaches_back_it_says_so(void **state)
 {
     struct rr *rr = behind(2);
-    donor.how = SAY_TOO_OLD;
-    donor.wrong_asks = UINT32_MAX;
-    rr_donor(rr, 1, serve);
+    source.how = SAY_TOO_OLD;
+    source.wrong_asks = UINT32_MAX;
+    rr_source(rr, 1, serve);
     tell_target(rr);
     rr_run(rr, 9 * NS_PER_S);
-    assert_false(says_needs_copy(rr)); /* the other one may come, and have it */
+    assert_false(says_needs_resync(rr)); /* the other one may come, and have it */
     rr_run(rr, 3 * NS_PER_S);
     /* One that answers is enough: with this one it is a majority of three, and the third may be gone for good. */
-    assert_true(says_needs_copy(rr));
-    unsigned asked = donor.asked;
+    assert_true(says_needs_resync(rr));
+    unsigned asked = source.asked;
     rr_run(rr, 20 * NS_PER_S);
-    assert_in_range(donor.asked - asked, 2, 15); /* slowly */
+    assert_in_range(source.asked - asked, 2, 15); /* slowly */
 
-    donor.wrong_asks = 0; /* the other one was found again, and has everything */
+    source.wrong_asks = 0; /* the other one was found again, and has everything */
     rr_applied(rr, BEHIND);
     check_complete(rr);
     check_content(rr);
@@ -271,17 +271,17 @@ static void nobody_waits_for_one_that_is_gone(void **state)
 {
     for (unsigned late = 0; late < 2; late++) {
         struct rr *rr = behind(6);
-        donor.how = SAY_TOO_OLD;
-        donor.wrong_asks = UINT32_MAX;
-        rr_donor(rr, 1, serve);
-        rr_donor(rr, 2, serve_no_more);
+        source.how = SAY_TOO_OLD;
+        source.wrong_asks = UINT32_MAX;
+        rr_source(rr, 1, serve);
+        rr_source(rr, 2, serve_no_more);
         tell_target(rr);
         rr_run(rr, (late ? 12 : 3) * NS_PER_S);
-        assert_int_equal(says_needs_copy(rr), late);
+        assert_int_equal(says_needs_resync(rr), late);
         rr->serve[1] = NULL; /* it hangs */
         for (unsigned i = 0; i < 20; i++) {
             rr_run(rr, NS_PER_S);
-            assert_true(late || !says_needs_copy(rr));
+            assert_true(late || !says_needs_resync(rr));
         }
         check_complete(rr);
         rr_free(rr);
@@ -298,15 +298,15 @@ static void the_stream_may_be_faster(void **state)
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_open(p, 3, (struct log_pos){0});
     for (uint64_t slot = 1; slot <= BEHIND; slot++)
-        rr_accept(p, 3, donated(rr, slot), slot - 1);
+        rr_accept(p, 3, served(rr, slot), slot - 1);
     rr_beat(p, 3, BEHIND);
     rr_applied(rr, BEHIND);
     rr_run(rr, 2 * NS_PER_S);
     assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
-    rr_donor(rr, 1, serve);
-    rr_donor(rr, 2, serve);
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
     rr_run(rr, 10 * NS_PER_S);
-    assert_int_equal(donor.asked, 0);
+    assert_int_equal(source.asked, 0);
     rr_free(rr);
 }
 
@@ -314,13 +314,13 @@ static void the_stream_may_be_faster(void **state)
 static void a_peer_with_another_identity_is_not_asked(void **state)
 {
     struct rr *rr = behind(4);
-    rr->donor_identity[1].b[5] ^= 1;
-    rr_donor(rr, 1, serve);
+    rr->source_identity[1].b[5] ^= 1;
+    rr_source(rr, 1, serve);
     tell_target(rr);
     rr_run(rr, 5 * NS_PER_S);
-    assert_true(rr->n_donor_connects > 3);
-    assert_int_equal(donor.asked, 0);
-    rr->donor_identity[1].b[5] ^= 1; /* the operator put it right */
+    assert_true(rr->n_source_connects > 3);
+    assert_int_equal(source.asked, 0);
+    rr->source_identity[1].b[5] ^= 1; /* the operator put it right */
     rr_applied(rr, BEHIND);
     rr_free(rr);
 }
@@ -344,24 +344,24 @@ static struct rr *behind_with_an_old_membership(uint64_t seed)
 static void voters_that_are_gone_are_not_all_that_it_asks(void **state)
 {
     struct rr *rr = behind_with_an_old_membership(6);
-    donor.how = SAY_UNMATCHED; /* the one voter that is left has nothing, */
-    donor.wrong_asks = UINT32_MAX;
-    rr_donor(rr, 1, serve);
+    source.how = SAY_UNMATCHED; /* the one voter that is left has nothing, */
+    source.wrong_asks = UINT32_MAX;
+    rr_source(rr, 1, serve);
     tell_target(rr);
     rr_run(rr, 2 * NS_PER_S);
-    assert_true(donor.asked > 0);
+    assert_true(source.asked > 0);
     assert_int_equal(store_applied(rr->replica->store, RR_GROUP), 0);
-    donor.wrong_asks = 0;
-    wire_peer_close(&rr->last_donor->peer); /* ... and is gone now; */
-    listener_close(rr->donor[1]);
-    rr->donor[1] = NULL;
-    donor.asked = 0;
-    rr_donor(rr, 2, serve); /* this one does not vote, as far as it knows */
+    source.wrong_asks = 0;
+    wire_peer_close(&rr->last_source->peer); /* ... and is gone now; */
+    listener_close(rr->source[1]);
+    rr->source[1] = NULL;
+    source.asked = 0;
+    rr_source(rr, 2, serve); /* this one does not vote, as far as it knows */
     rr_applied(rr, BEHIND);
     check_complete(rr);
     assert_false(rr_group(rr)->catchup.anybody);
     assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
-    assert_true(donor.asked > 0);
+    assert_true(source.asked > 0);
     rr_free(rr);
 }
 
@@ -381,7 +381,7 @@ static void who_knows_none_of_the_voters_looks_around(void **state)
     rr_stop(rr);
     rr_start_ok(rr);
     rr_run(rr, 10 * NS_PER_S);
-    rr_donor(rr, 2, serve);
+    rr_source(rr, 2, serve);
     rr_applied(rr, BEHIND);
     check_complete(rr);
     assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
@@ -392,12 +392,12 @@ static void who_knows_none_of_the_voters_looks_around(void **state)
 static void a_replica_that_does_not_vote_is_not_asked_without_need(void **state)
 {
     struct rr *rr = behind_with_an_old_membership(7);
-    rr_donor(rr, 1, serve);
-    rr_donor(rr, 2, serve);
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
     tell_target(rr);
     rr_applied(rr, BEHIND);
-    assert_int_equal(rr->n_donor_connects, 1);
-    assert_int_equal(rr->last_donor->index, 1);
+    assert_int_equal(rr->n_source_connects, 1);
+    assert_int_equal(rr->last_source->index, 1);
     rr_free(rr);
 }
 
@@ -405,7 +405,7 @@ static void a_peer_that_does_not_answer_is_left_for_the_other(void **state)
 {
     struct rr *rr = behind(5);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
-    rr_donor(rr, 1, serve);
+    rr_source(rr, 1, serve);
     sim_cut_one_way(rr->world, "r1", "others"); /* connects time out, with both */
     rr_beat(p, 3, BEHIND);
     rr_run(rr, 6 * NS_PER_S);
@@ -450,17 +450,17 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
         {GIVE, false, true, 2, "catchup_stalled", "its identity is not the one in the configuration"},
         {SAY_NOTHING, false, false, 2, "catchup_stalled", "it is connected but does not answer requests"},
         {SAY_UNKNOWN, false, false, 1, "catchup_stalled", "it does not have this volume"},
-        {SAY_TOO_OLD, false, false, 1, "copy_stalled", "it needs a copy itself"},
+        {SAY_TOO_OLD, false, false, 1, "resync_stalled", "it needs a resync itself"},
     };
     for (unsigned i = 0; i < ARRAY_LEN(rows); i++) {
         unsigned warnings = 0;
         struct rr *rr = behind(400 + i);
         struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
         log_set_sink(count_peer_warnings, &warnings);
-        donor.how = rows[i].how;
-        donor.wrong_asks = UINT32_MAX;
-        rr->donor_identity[1].b[5] ^= rows[i].other_identity;
-        rr_donor(rr, 1, serve);
+        source.how = rows[i].how;
+        source.wrong_asks = UINT32_MAX;
+        rr->source_identity[1].b[5] ^= rows[i].other_identity;
+        rr_source(rr, 1, serve);
         if (rows[i].cut)
             sim_cut_one_way(rr->world, "r1", "others");
         rr_beat(p, 3, BEHIND);
@@ -480,8 +480,8 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
             fail_msg("row %u: %s", i, message);
         json_decref(status);
 
-        rr->donor_identity[1].b[5] ^= rows[i].other_identity;
-        donor.wrong_asks = 0;
+        rr->source_identity[1].b[5] ^= rows[i].other_identity;
+        source.wrong_asks = 0;
         rr_applied(rr, BEHIND);
         rr_run(rr, 30 * NS_PER_S);
         assert_false(status_has(rr, "_stalled"));
@@ -493,10 +493,10 @@ static void one_that_ends_lets_go_of_everything(void **state)
 {
     for (unsigned ms = 0; ms < 40; ms += 3) { /* in the middle of whatever it does */
         struct rr *rr = behind(200 + ms);
-        donor.how = SAY_NOTHING;
-        donor.wrong_asks = ms % 2 ? UINT32_MAX : 1;
-        rr_donor(rr, 1, serve);
-        rr_donor(rr, 2, serve);
+        source.how = SAY_NOTHING;
+        source.wrong_asks = ms % 2 ? UINT32_MAX : 1;
+        rr_source(rr, 1, serve);
+        rr_source(rr, 2, serve);
         tell_target(rr);
         rr_run(rr, ms * NS_PER_MS);
         rr_free(rr); /* stops it in order, and asserts that nothing is left */
@@ -527,7 +527,7 @@ static struct rr *with_log(uint64_t seed, struct rr_probe **ret_proposer)
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_open(p, 3, (struct log_pos){0});
     for (uint64_t slot = 1; slot <= BEHIND; slot++)
-        rr_accept(p, 3, donated(rr, slot), slot - 1);
+        rr_accept(p, 3, served(rr, slot), slot - 1);
     rr_beat(p, 3, BEHIND - 5);
     rr_applied(rr, BEHIND - 5);
     *ret_proposer = p;
@@ -618,9 +618,9 @@ static void a_value_that_rotted_ends_the_log(void **state)
 static void a_log_full_of_what_is_chosen(void **state)
 {
     struct rr *rr = rr_new(19);
-    memset(&donor, 0, sizeof donor);
-    donor.per_piece = 3;
-    donor.blocks = 15;
+    memset(&source, 0, sizeof source);
+    source.per_piece = 3;
+    source.blocks = 15;
     rr->wal_bytes = 2u << 20;
     rr_start_ok(rr);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -628,15 +628,15 @@ static void a_log_full_of_what_is_chosen(void **state)
     rr_prepare(p, 3, 0);
     rr_open(p, 3, (struct log_pos){0});
     for (uint64_t slot = 1; slot <= BEHIND; slot++)
-        rr_accept(p, 3, donated(rr, slot), 0);
+        rr_accept(p, 3, served(rr, slot), 0);
     rr_run(rr, NS_PER_S);
     rr_crash(rr, SIM_POWER);
     rr_start_ok(rr);
     assert_int_equal(rr_group(rr)->acceptor.commit, 0);
     assert_true(paxos_log_last(&rr_group(rr)->acceptor.log).slot > 0);
     assert_false(store_has_room(rr->replica->store));
-    rr_donor(rr, 1, serve);
-    rr_donor(rr, 2, serve);
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
     tell_target(rr);
     rr_applied(rr, BEHIND);
     rr_free(rr);
@@ -694,9 +694,9 @@ static struct rr *rotten(uint64_t seed, uint8_t *ret_fill)
 static bool is_damaged(struct rr *rr, uint8_t *ret_first)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
-    rr_say(p, (struct msg){.type = MSG_IMAGE, .u.image = {.block = 40, .nblocks = 2, .at = {.slot = BEHIND, .e = rr_ballot(3)}}});
-    struct rr_got *g = rr_take(p, MSG_IMAGE_REPLY);
-    assert_int_equal(g->m.u.image_reply.status, DONOR_OK);
+    rr_say(p, (struct msg){.type = MSG_BLOCKS, .u.blocks = {.block = 40, .nblocks = 2, .at = {.slot = BEHIND, .e = rr_ballot(3)}}});
+    struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
+    assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
     assert_true(g->bad[0] == 0 || g->bad[0] == 3);
     if (g->bad[0] == 0)
         *ret_first = g->data_len ? g->data[0] : 0;
@@ -722,19 +722,19 @@ static void check_repaired(struct rr *rr, uint8_t fill)
 /* Damage is answered by BAD, never by bytes, and healed from a peer; a peer that can't help is not the last word. */
 static void damaged_blocks_come_back_from_a_peer(void **state)
 {
-    static const int images[] = {IMAGE_GOOD, IMAGE_OLD, IMAGE_BEHIND, IMAGE_BAD, IMAGE_OTHER_RANGE, IMAGE_NACK};
+    static const int images[] = {BLOCKS_GOOD, BLOCKS_OLD, BLOCKS_BEHIND, BLOCKS_BAD, BLOCKS_OTHER_RANGE, BLOCKS_NACK};
     for (unsigned i = 0; i < ARRAY_LEN(images); i++) {
         uint8_t fill, got;
         struct rr *rr = rotten(300 + i, &fill);
-        donor.image = images[i];
-        donor.wrong_images = images[i] == IMAGE_GOOD ? 0 : 3;
-        donor.fill = fill;
-        rr_donor(rr, 1, serve);
-        rr_donor(rr, 2, serve);
+        source.image = images[i];
+        source.wrong_blocks = images[i] == BLOCKS_GOOD ? 0 : 3;
+        source.fill = fill;
+        rr_source(rr, 1, serve);
+        rr_source(rr, 2, serve);
         assert_true(is_damaged(rr, &got));
         check_repaired(rr, fill);
         assert_int_equal(rr->replica->n_repaired, 2);
-        assert_true(donor.images_asked > donor.wrong_images);
+        assert_true(source.blocks_asked > source.wrong_blocks);
         write_back(rr);
         rr_crash(rr, SIM_POWER); /* and they stay */
         rr_start_ok(rr);
@@ -748,10 +748,10 @@ static void a_stalled_repair_names_each_peer_and_its_cause(void **state)
 {
     uint8_t fill, got;
     struct rr *rr = rotten(410, &fill);
-    donor.image = IMAGE_BEHIND;
-    donor.wrong_images = UINT32_MAX;
-    donor.fill = fill;
-    rr_donor(rr, 1, serve);
+    source.image = BLOCKS_BEHIND;
+    source.wrong_blocks = UINT32_MAX;
+    source.fill = fill;
+    rr_source(rr, 1, serve);
     rr_run(rr, 20 * NS_PER_S);
     assert_true(is_damaged(rr, &got));
     rr_run(rr, 5 * NS_PER_S);
@@ -760,7 +760,7 @@ static void a_stalled_repair_names_each_peer_and_its_cause(void **state)
     assert_true(status_has(rr, "repair_stalled"));
     assert_names_peer(rr, 1, "it is behind itself");
     assert_names_peer(rr, 2, "cannot connect: Connection refused");
-    donor.wrong_images = 0;
+    source.wrong_blocks = 0;
     check_repaired(rr, fill);
     assert_false(status_has(rr, "repair_stalled"));
     rr_free(rr);
@@ -772,17 +772,17 @@ static void a_peer_that_goes_silent_is_not_waited_for(void **state)
     for (unsigned dies = 0; dies < 2; dies++) {
         uint8_t fill, got;
         struct rr *rr = rotten(9, &fill);
-        donor.image = IMAGE_NONE;
-        donor.wrong_images = 1;
-        donor.fill = fill;
-        rr_donor(rr, 1, serve);
+        source.image = BLOCKS_NONE;
+        source.wrong_blocks = 1;
+        source.fill = fill;
+        rr_source(rr, 1, serve);
         assert_true(is_damaged(rr, &got));
         rr_run(rr, 2 * NS_PER_S);
-        assert_int_equal(donor.images_asked, 1);
+        assert_int_equal(source.blocks_asked, 1);
         if (dies)
-            wire_peer_close(&rr->last_donor->peer);
+            wire_peer_close(&rr->last_source->peer);
         else
-            rr_donor(rr, 2, serve);
+            rr_source(rr, 2, serve);
         check_repaired(rr, fill);
         rr_free(rr);
     }
@@ -796,21 +796,21 @@ static void an_image_from_ahead_is_caught_up_to(void **state)
     struct log_pos last = {.slot = BEHIND - 5, .e = rr_ballot(3)};
     rr_open(p, 3, (struct log_pos){0});
     for (uint64_t slot = 1; slot <= last.slot; slot++)
-        rr_accept(p, 3, donated(rr, slot), slot - 1);
+        rr_accept(p, 3, served(rr, slot), slot - 1);
     rr_beat(p, 3, last.slot);
     rr_applied(rr, last.slot);
     write_back(rr);
     wire_peer_close(&p->peer);
     rr_rot(rr, fill_of(10));
-    donor.image = IMAGE_AHEAD;
-    donor.wrong_images = UINT32_MAX;
-    donor.fill = fill_of(10);
-    rr_donor(rr, 1, serve);
-    rr_donor(rr, 2, serve);
+    source.image = BLOCKS_AHEAD;
+    source.wrong_blocks = UINT32_MAX;
+    source.fill = fill_of(10);
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
     struct rr_probe *q = rr_greet(rr, ROLE_REPLICA);
-    rr_say(q, (struct msg){.type = MSG_IMAGE, .u.image = {.block = 40, .nblocks = 2, .at = last}});
-    assert_int_equal(rr_take(q, MSG_IMAGE_REPLY)->bad[0], 3);
-    check_repaired(rr, donor.fill);
+    rr_say(q, (struct msg){.type = MSG_BLOCKS, .u.blocks = {.block = 40, .nblocks = 2, .at = last}});
+    assert_int_equal(rr_take(q, MSG_BLOCKS_REPLY)->bad[0], 3);
+    check_repaired(rr, source.fill);
     rr_free(rr);
 }
 
@@ -829,11 +829,11 @@ static void a_write_heals_as_well(void **state)
     assert_false(is_damaged(rr, &got));
     assert_int_equal(got, 0x77);
     /* The peer's image is of the time before: it may not undo the write. */
-    donor.fill = fill;
-    rr_donor(rr, 1, serve);
-    rr_donor(rr, 2, serve);
+    source.fill = fill;
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
     check_repaired(rr, 0x77);
-    assert_true(donor.images_asked > 0);
+    assert_true(source.blocks_asked > 0);
     rr_free(rr);
 }
 
@@ -855,9 +855,9 @@ static void one_volume_does_not_take_all_repairs(void **state)
         repair_wanted(replica_find_group(rr->replica, tool->group), block, 1);
     unsigned others = rr->replica->n_repairs;
     assert_in_range(others, 256, RR_BLOCKS / 2 - 1);
-    donor.fill = fill;
-    rr_donor(rr, 1, serve_one_group);
-    rr_donor(rr, 2, serve_one_group);
+    source.fill = fill;
+    rr_source(rr, 1, serve_one_group);
+    rr_source(rr, 2, serve_one_group);
     assert_true(is_damaged(rr, &got));
     rr_run(rr, 2 * NS_PER_S);
     assert_false(is_damaged(rr, &got));
@@ -902,12 +902,12 @@ static void a_replica_that_both_peers_contradict_stops_voting(void **state)
     struct rr *rr = rr_new(1);
     commit_own_log(rr);
     rr_stop(rr);
-    rr_donor(rr, 1, serve_other_log);
-    rr_donor(rr, 2, serve_other_log);
+    rr_source(rr, 1, serve_other_log);
+    rr_source(rr, 2, serve_other_log);
     rr_start_ok(rr);
     rr_run(rr, 2 * CATCHUP_DECIDE_NS);
     assert_true(divergence_is_outvoted(rr_group(rr)));
-    assert_false(rr_group(rr)->acceptor.needs_copy);
+    assert_false(rr_group(rr)->acceptor.needs_resync);
     rr_crash(rr, SIM_POWER);
     rr_start_ok(rr);
     assert_true(status_has(rr, "log_diverged") && status_has(rr, "\"diverged\""));
@@ -923,11 +923,11 @@ static void one_contradicting_peer_is_reported_and_outvotes_no_replica(void **st
     struct rr *rr = rr_new(1);
     commit_own_log(rr);
     rr_stop(rr);
-    rr_donor(rr, 1, serve_other_log);
+    rr_source(rr, 1, serve_other_log);
     rr_start_ok(rr);
     rr_run(rr, 2 * CATCHUP_DECIDE_NS);
     assert_true(status_has(rr, "log_diverged") && status_has(rr, "\"diverged\""));
-    assert_false(rr_group(rr)->acceptor.needs_copy);
+    assert_false(rr_group(rr)->acceptor.needs_resync);
     rr_prepare(rr_greet(rr, ROLE_FRONTEND), 9, 0);
     assert_int_equal(rr_group(rr)->acceptor.promised.round, 9);
     rr_free(rr);
@@ -949,7 +949,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(it_catches_up_piece_by_piece),
-        cmocka_unit_test(wrong_donors_harm_nothing),
+        cmocka_unit_test(wrong_sources_harm_nothing),
         cmocka_unit_test(when_nobodys_log_reaches_back_it_says_so),
         cmocka_unit_test(nobody_waits_for_one_that_is_gone),
         cmocka_unit_test(the_stream_may_be_faster),

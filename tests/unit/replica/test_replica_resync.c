@@ -1,4 +1,4 @@
-/* A whole replica that needs a copy, and donors that this test plays: the jump, the copier, and donors that are damaged, lying, silent or dying; the
+/* A whole replica that needs a resync, and donors that this test plays: the jump, the copier, and donors that are damaged, lying, silent or dying; the
  * replica itself ending at any point. */
 #include "replica/store/store_internal.h"
 #include "tests/lib/replica/replica_harness.h"
@@ -11,7 +11,7 @@
 #define POS 200u  /* where they are */
 #define CHUNKS (RR_BLOCKS / CHUNK_BLOCKS)
 
-enum { GOOD, SILENT, DIES, CORRUPT, SAYS_BUSY, SAYS_INCOMPLETE, OTHER_RANGE, TOO_OLD_IMAGE };
+enum { GOOD, SILENT, DIES, CORRUPT, SAYS_BUSY, SAYS_INCOMPLETE, OTHER_RANGE, TOO_OLD_BLOCKS };
 
 /* What the donors have and do; 1 and 2 are those of the configuration. */
 static struct {
@@ -20,8 +20,8 @@ static struct {
         int how;
         unsigned wrong;            /* so many images are given that way, then rightly */
         uint64_t bad_from, bad_to; /* blocks that are damaged there */
-        unsigned images, listings, verdicts;
-    } donor[RR_REPLICAS];
+        unsigned images, listings, deltas;
+    } source[RR_REPLICAS];
     bool clients;                        /* they have clients */
     unsigned most_blocks, most_requests; /* that an image was of, that were under way then */
     bool grow;                           /* a slot more with each image */
@@ -105,7 +105,7 @@ static uint32_t present(void)
 static void give_listing(struct rr_probe *p, const struct msg *m)
 {
     struct listed_region region = {.region = 0, .present = present(), .changed_at = model.pos};
-    model.donor[p->index].listings++;
+    model.source[p->index].listings++;
     struct membership members = model.membership;
     if (model.drop_member)
         members.voter[0].b[3] ^= 1;
@@ -130,10 +130,10 @@ static void give_listing(struct rr_probe *p, const struct msg *m)
     model.pos += 40;
 }
 
-static void give_verdict(struct rr_probe *p, const struct msg *m)
+static void give_delta(struct rr_probe *p, const struct msg *m)
 {
     uint64_t at[REGION_CHUNKS] = {0}, changed = UINT64_MAX;
-    model.donor[p->index].verdicts++;
+    model.source[p->index].deltas++;
     for (unsigned i = 0; i < CHUNKS; i++) {
         at[i] = changed_at((uint64_t)i * CHUNK_BLOCKS, CHUNK_BLOCKS, model.pos);
         if (at[i] <= m->u.chunks.since && present() >> (i / 2) & 1)
@@ -146,23 +146,23 @@ static void give_verdict(struct rr_probe *p, const struct msg *m)
                                            .u.chunks_reply = {.at = pos_of(model.pos), .changed = changed, .changed_at = at}});
 }
 
-static void refuse(struct rr_probe *p, const struct msg *m, enum donor_status status)
+static void refuse(struct rr_probe *p, const struct msg *m, enum source_status status)
 {
-    wire_peer_send(&p->peer, &(struct msg){.type = MSG_IMAGE_REPLY,
+    wire_peer_send(&p->peer, &(struct msg){.type = MSG_BLOCKS_REPLY,
                                            .cookie = m->cookie,
                                            .group = m->group,
-                                           .u.image_reply = {.status = status, .nblocks = m->u.image.nblocks, .block = m->u.image.block}});
+                                           .u.blocks_reply = {.status = status, .nblocks = m->u.blocks.nblocks, .block = m->u.blocks.block}});
 }
 
-static void give_image(struct rr_probe *p, const struct msg *m, int how)
+static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
 {
-    uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.image.nblocks, bytes = 0;
+    uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.blocks.nblocks, bytes = 0;
     uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0}, none[ENTRY_MAX_BLOCKS / 64] = {0};
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
-        uint64_t block = m->u.image.block + i;
+        uint64_t block = m->u.blocks.block + i;
         uint8_t fill = fill_at(block, model.pos);
-        if (block >= model.donor[p->index].bad_from && block < model.donor[p->index].bad_to) {
+        if (block >= model.source[p->index].bad_from && block < model.source[p->index].bad_to) {
             bad[i / 64] |= UINT64_C(1) << (i % 64);
         } else if (fill == 0) {
             zero[i / 64] |= UINT64_C(1) << (i % 64);
@@ -175,12 +175,12 @@ static void give_image(struct rr_probe *p, const struct msg *m, int how)
             bytes += BLOCK_SIZE;
         }
     }
-    struct msg r = {.type = MSG_IMAGE_REPLY,
+    struct msg r = {.type = MSG_BLOCKS_REPLY,
                     .cookie = m->cookie,
                     .group = m->group,
-                    .u.image_reply = {.nblocks = n,
-                                      .block = m->u.image.block + (how == OTHER_RANGE),
-                                      .at = how == TOO_OLD_IMAGE ? pos_of(1) : pos_of(model.pos),
+                    .u.blocks_reply = {.nblocks = n,
+                                      .block = m->u.blocks.block + (how == OTHER_RANGE),
+                                      .at = how == TOO_OLD_BLOCKS ? pos_of(1) : pos_of(model.pos),
                                       .changed_at = model.pos,
                                       .wal_ns = model.clients ? 300000 : 0,
                                       .wal_quiet_ns = 100000,
@@ -194,22 +194,22 @@ static void give_image(struct rr_probe *p, const struct msg *m, int how)
     buf_unref(b);
 }
 
-static void on_image(struct rr_probe *p, const struct msg *m)
+static void on_blocks(struct rr_probe *p, const struct msg *m)
 {
-    typeof(model.donor[0]) *d = &model.donor[p->index];
+    typeof(model.source[0]) *d = &model.source[p->index];
     int how = d->images++ < d->wrong ? d->how : GOOD;
     struct replica_group *g = p->rr->replica ? rr_group(p->rr) : NULL; /* it may have ended since it asked */
-    unsigned requests = g ? g->copy.n_requests : 0;
-    model.most_blocks = m->u.image.nblocks > model.most_blocks ? m->u.image.nblocks : model.most_blocks;
+    unsigned requests = g ? g->resync.n_requests : 0;
+    model.most_blocks = m->u.blocks.nblocks > model.most_blocks ? m->u.blocks.nblocks : model.most_blocks;
     model.most_requests = requests > model.most_requests ? requests : model.most_requests;
     if (model.grow)
         model.pos++;
     if (how == DIES)
         wire_peer_close(&p->peer);
     else if (how == SAYS_BUSY || how == SAYS_INCOMPLETE)
-        refuse(p, m, how == SAYS_BUSY ? DONOR_BUSY : DONOR_INCOMPLETE);
+        refuse(p, m, how == SAYS_BUSY ? SOURCE_BUSY : SOURCE_INCOMPLETE);
     else if (how != SILENT)
-        give_image(p, m, how);
+        give_blocks(p, m, how);
 }
 
 static void serve(struct rr_probe *p, const struct msg *m)
@@ -222,15 +222,15 @@ static void serve(struct rr_probe *p, const struct msg *m)
         give_listing(p, m);
         break;
     case MSG_CHUNKS:
-        give_verdict(p, m);
+        give_delta(p, m);
         break;
-    case MSG_IMAGE:
-        on_image(p, m);
+    case MSG_BLOCKS:
+        on_blocks(p, m);
         break;
     case MSG_HISTORY:
         break;
     default:
-        fail_msg("a donor is sent a %s", wire_type_name(m->type));
+        fail_msg("a source is sent a %s", wire_type_name(m->type));
     }
 }
 
@@ -264,17 +264,17 @@ static void tell_target(struct rr *rr)
     rr_beat(rr_greet(rr, ROLE_FRONTEND), 3, model.pos);
 }
 
-static void with_donors(struct rr *rr)
+static void with_sources(struct rr *rr)
 {
-    rr_donor(rr, 1, serve);
-    rr_donor(rr, 2, serve);
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
 }
 
 static bool is_complete(void *user)
 {
     struct rr *rr = user;
     struct replica_group *g = rr->replica ? rr_group(rr) : NULL;
-    return g && g->copy.phase == COPY_NONE && !g->acceptor.needs_copy && store_applied(rr->replica->store, RR_GROUP) >= model.pos;
+    return g && g->resync.phase == RESYNC_NONE && !g->acceptor.needs_resync && store_applied(rr->replica->store, RR_GROUP) >= model.pos;
 }
 
 static void wait_complete(struct rr *rr)
@@ -282,8 +282,8 @@ static void wait_complete(struct rr *rr)
     if (sim_run_until(rr->world, is_complete, rr, 120 * NS_PER_S))
         return;
     struct replica_group *g = rr_group(rr);
-    fail_msg("phase %d, catch-up %d, applied %d of %d, %u requests", g->copy.phase, g->catchup.state, (int)store_applied(rr->replica->store, RR_GROUP),
-             (int)model.pos, g->copy.n_requests);
+    fail_msg("phase %d, catch-up %d, applied %d of %d, %u requests", g->resync.phase, g->catchup.state, (int)store_applied(rr->replica->store, RR_GROUP),
+             (int)model.pos, g->resync.n_requests);
 }
 
 /* What it would give to others: every block is the model's; those in [bad_from, bad_to) are damaged (lost: and nobody's). */
@@ -291,9 +291,9 @@ static void check_blocks(struct rr *rr, uint64_t bad_from, uint64_t bad_to, bool
 {
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
     for (uint64_t block = 0; block < RR_BLOCKS; block += ENTRY_MAX_BLOCKS) {
-        rr_say(p, (struct msg){.type = MSG_IMAGE, .u.image = {.block = block, .nblocks = ENTRY_MAX_BLOCKS, .at = pos_of(model.pos)}});
-        struct rr_got *g = rr_take(p, MSG_IMAGE_REPLY);
-        assert_int_equal(g->m.u.image_reply.status, DONOR_OK);
+        rr_say(p, (struct msg){.type = MSG_BLOCKS, .u.blocks = {.block = block, .nblocks = ENTRY_MAX_BLOCKS, .at = pos_of(model.pos)}});
+        struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
+        assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
         const uint8_t *next = g->data;
         for (uint32_t i = 0; i < ENTRY_MAX_BLOCKS; i++) {
             bool is_bad = g->bad[i / 64] >> (i % 64) & 1, is_lost = g->lost[i / 64] >> (i % 64) & 1;
@@ -303,7 +303,7 @@ static void check_blocks(struct rr *rr, uint64_t bad_from, uint64_t bad_to, bool
             if (is_bad || is_lost)
                 continue;
             bool zero = g->zero[i / 64] >> (i % 64) & 1;
-            uint8_t got = zero ? 0 : next[77], want = fill_at(block + i, g->m.u.image_reply.at.slot);
+            uint8_t got = zero ? 0 : next[77], want = fill_at(block + i, g->m.u.blocks_reply.at.slot);
             next += zero ? 0 : BLOCK_SIZE;
             if (got != want)
                 fail_msg("block %d is %d and not %d", (int)(block + i), got, want);
@@ -317,10 +317,10 @@ static void check_content(struct rr *rr)
     check_blocks(rr, 0, 0, false);
 }
 
-static struct store_copy_state copied(struct rr *rr)
+static struct store_resync_state copied(struct rr *rr)
 {
-    struct store_copy_state st;
-    store_copy_state(rr->replica->store, RR_GROUP, &st);
+    struct store_resync_state st;
+    store_resync_state(rr->replica->store, RR_GROUP, &st);
     return st;
 }
 
@@ -330,22 +330,22 @@ static void what_changed_is_copied_and_nothing_else(void **state)
 {
     struct rr *rr = left_behind(1);
     rr_run(rr, 2 * CLIENTS_NS);
-    with_donors(rr);
+    with_sources(rr);
     tell_target(rr);
     wait_complete(rr);
     check_content(rr);
-    struct store_copy_state st = copied(rr);
+    struct store_resync_state st = copied(rr);
     /* Two chunks changed; chunks 8 to 15 are nowhere, neither here nor there. */
-    assert_int_equal(st.copied_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
+    assert_int_equal(st.resynced_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
     assert_int_equal(st.unchanged_bytes, 6 * CHUNK_BLOCKS * BLOCK_SIZE);
-    assert_int_equal(model.donor[1].listings + model.donor[2].listings, 1);
-    assert_int_equal(model.donor[1].verdicts + model.donor[2].verdicts, 1);
-    assert_int_equal(model.donor[1].images + model.donor[2].images, 2);
+    assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
+    assert_int_equal(model.source[1].deltas + model.source[2].deltas, 1);
+    assert_int_equal(model.source[1].images + model.source[2].images, 2);
     assert_int_equal(rr_group(rr)->acceptor.log.base.slot, POS);
 
     rr_crash(rr, SIM_POWER); /* all of it is durable */
     rr_start_ok(rr);
-    assert_false(rr_group(rr)->acceptor.needs_copy);
+    assert_false(rr_group(rr)->acceptor.needs_resync);
     check_content(rr);
     rr_free(rr);
 }
@@ -355,16 +355,16 @@ static void clients_are_not_disturbed(void **state)
 {
     struct rr *rr = left_behind(1);
     rr_run(rr, 2 * CLIENTS_NS);
-    with_donors(rr);
+    with_sources(rr);
     model.clients = true;
     tell_target(rr);
     store_note_client(rr->replica->store); /* as of the turn that was last: now */
     wait_complete(rr);
     check_content(rr);
-    assert_int_equal(copied(rr).copied_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
-    assert_int_equal(model.most_blocks, COPY_GENTLE_BLOCKS);
-    assert_in_range(model.most_requests, 1, COPY_GENTLE_REQUESTS);
-    assert_int_equal(model.donor[1].images + model.donor[2].images, 2 * CHUNK_BLOCKS / COPY_GENTLE_BLOCKS);
+    assert_int_equal(copied(rr).resynced_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
+    assert_int_equal(model.most_blocks, RESYNC_GENTLE_BLOCKS);
+    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_REQUESTS);
+    assert_int_equal(model.source[1].images + model.source[2].images, 2 * CHUNK_BLOCKS / RESYNC_GENTLE_BLOCKS);
     assert_int_equal(rr->replica->pace.rate, rr->replica->pace.floor); /* their logs are slow */
     assert_true(store_has_clients(rr->replica->store));
     rr_free(rr);
@@ -384,15 +384,15 @@ static void a_log_that_is_waited_for_is_given_way_to(void **state)
     p->group = RR_GROUP + 1;
     rr_create(rr, p);
     rr_prepare(p, 3, 0);
-    rr_donor(rr, 1, serve_one_group);
-    rr_donor(rr, 2, serve_one_group);
+    rr_source(rr, 1, serve_one_group);
+    rr_source(rr, 2, serve_one_group);
     rr_beat(p, 3, 7);
     rr_run(rr, 2 * CLIENTS_NS);
     tell_target(rr);
     wait_complete(rr);
     check_content(rr);
-    assert_int_equal(model.most_blocks, COPY_GENTLE_BLOCKS);
-    assert_in_range(model.most_requests, 1, COPY_GENTLE_REQUESTS);
+    assert_int_equal(model.most_blocks, RESYNC_GENTLE_BLOCKS);
+    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_REQUESTS);
     rr_free(rr);
 }
 
@@ -408,13 +408,13 @@ static void one_that_has_nothing_copies_all(void **state)
     rr_create(rr, p);
     rr_prepare(p, 3, 0);
     model.membership = rr_group(rr)->acceptor.committed;
-    with_donors(rr);
+    with_sources(rr);
     tell_target(rr);
     wait_complete(rr);
     check_content(rr);
     assert_int_equal(copied(rr).unchanged_bytes, 0);
     /* Several at a time, of both. */
-    assert_true(model.donor[1].images > 0 && model.donor[2].images > 0);
+    assert_true(model.source[1].images > 0 && model.source[2].images > 0);
     rr_free(rr);
 }
 
@@ -423,20 +423,20 @@ static void who_has_nobody_to_ask_takes_no_room(void **state)
 {
     struct rr *rr = left_behind(25);
     for (unsigned i = 1; i < RR_REPLICAS; i++) {
-        model.donor[i].how = SAYS_INCOMPLETE;
-        model.donor[i].wrong = UINT_MAX;
+        model.source[i].how = SAYS_INCOMPLETE;
+        model.source[i].wrong = UINT_MAX;
     }
-    with_donors(rr);
+    with_sources(rr);
     tell_target(rr);
     rr_run(rr, NS_PER_S);
     unsigned idle = 0;
     for (unsigned i = 0; i < 100; i++) {
         rr_run(rr, 20 * NS_PER_MS);
-        idle += rr_group(rr)->copy.n_requests > 0 && rr->replica->store->copy_bytes == 0;
+        idle += rr_group(rr)->resync.n_requests > 0 && rr->replica->store->resync_bytes == 0;
     }
     assert_true(idle > 50);
     for (unsigned i = 1; i < RR_REPLICAS; i++)
-        model.donor[i].wrong = 0;
+        model.source[i].wrong = 0;
     wait_complete(rr);
     check_content(rr);
     rr_free(rr);
@@ -446,7 +446,7 @@ static void the_others_go_on_meanwhile(void **state)
 {
     struct rr *rr = left_behind(3);
     model.grow = true;
-    with_donors(rr);
+    with_sources(rr);
     tell_target(rr);
     wait_complete(rr);
     assert_true(model.pos > POS);
@@ -460,24 +460,24 @@ static void a_listing_may_come_in_parts_but_of_one_position(void **state)
         struct rr *rr = left_behind(4 + i);
         model.list_in_two = i == 0;
         model.list_two_positions = i == 1; /* the first time: that donor is dropped */
-        with_donors(rr);
+        with_sources(rr);
         tell_target(rr);
         wait_complete(rr);
         check_content(rr);
-        assert_int_equal(model.donor[1].listings + model.donor[2].listings, 1 + i);
+        assert_int_equal(model.source[1].listings + model.source[2].listings, 1 + i);
         rr_free(rr);
     }
 }
 
-static void a_jump_that_came_too_late_is_repeated(void **state)
+static void a_resync_start_that_came_too_late_is_repeated(void **state)
 {
     struct rr *rr = left_behind(6);
     model.trim_at_listing = true;
-    with_donors(rr);
+    with_sources(rr);
     tell_target(rr);
     wait_complete(rr);
     check_content(rr);
-    assert_int_equal(model.donor[1].listings + model.donor[2].listings, 2);
+    assert_int_equal(model.source[1].listings + model.source[2].listings, 2);
     assert_int_equal(rr_group(rr)->acceptor.log.base.slot, model.pos);
     rr_free(rr);
 }
@@ -486,7 +486,7 @@ static void a_jump_that_came_too_late_is_repeated(void **state)
 static void it_does_not_wait_for_what_nobody_can_give(void **state)
 {
     struct rr *rr = left_behind(8);
-    with_donors(rr);
+    with_sources(rr);
     rr_beat(rr_greet(rr, ROLE_FRONTEND), 3, POS + 8);
     wait_complete(rr);
     assert_int_equal(store_applied(rr->replica->store, RR_GROUP), POS);
@@ -494,27 +494,27 @@ static void it_does_not_wait_for_what_nobody_can_give(void **state)
     rr_free(rr);
 }
 
-static void opens_wait_until_the_jump_is_durable(void **state)
+static void opens_wait_until_the_resync_start_is_durable(void **state)
 {
     struct rr *rr = left_behind(7);
-    with_donors(rr);
+    with_sources(rr);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_beat(p, 3, model.pos);
     sim_disk_timing(rr->meta)->write_ns = (struct sim_range){40 * NS_PER_MS, 40 * NS_PER_MS};
-    while (rr_group(rr)->copy.phase != COPY_JUMPING)
+    while (rr_group(rr)->resync.phase != RESYNC_BEGINNING)
         rr_run(rr, NS_PER_MS / 4);
     assert_int_equal(rr_group(rr)->acceptor.commit, POS);
     unsigned next = p->n_got;
     rr_say(p, (struct msg){.type = MSG_OPEN, .cookie = 5, .ballot = rr_ballot(3), .u.open = {.at = pos_of(POS - 1)}});
     rr_say(p, (struct msg){.type = MSG_OPEN, .cookie = 6, .ballot = rr_ballot(3), .u.open = {.at = pos_of(POS)}});
     rr_run(rr, 5 * NS_PER_MS);
-    assert_int_equal(rr_group(rr)->copy.phase, COPY_JUMPING);
+    assert_int_equal(rr_group(rr)->resync.phase, RESYNC_BEGINNING);
     for (unsigned i = next; i < p->n_got; i++)
         assert_true(p->got[i].m.type != MSG_OPENED && p->got[i].m.type != MSG_MISMATCH);
     struct rr_got *g = rr_take(p, MSG_OPENED); /* the last one's answer */
     assert_int_equal(g->m.cookie, 6);
-    assert_true(g->m.u.opened.needs_copy);
-    assert_int_not_equal(rr_group(rr)->copy.phase, COPY_JUMPING);
+    assert_true(g->m.u.opened.needs_resync);
+    assert_int_not_equal(rr_group(rr)->resync.phase, RESYNC_BEGINNING);
 
     /* In the stream, and copying. */
     for (uint64_t slot = POS + 1; slot <= POS + 10; slot++) {
@@ -530,19 +530,19 @@ static void opens_wait_until_the_jump_is_durable(void **state)
 
 /* ---- donors that are no good ---- */
 
-static void wrong_images_are_asked_elsewhere(void **state)
+static void wrong_blocks_are_asked_elsewhere(void **state)
 {
-    static const int how[] = {SILENT, DIES, CORRUPT, SAYS_BUSY, SAYS_INCOMPLETE, OTHER_RANGE, TOO_OLD_IMAGE};
+    static const int how[] = {SILENT, DIES, CORRUPT, SAYS_BUSY, SAYS_INCOMPLETE, OTHER_RANGE, TOO_OLD_BLOCKS};
     for (unsigned i = 0; i < ARRAY_LEN(how); i++) {
         for (unsigned both = 0; both < 2; both++) {
             struct rr *rr = left_behind(100 + i);
             for (unsigned d = 1; d <= 1 + both; d++) {
-                model.donor[d].how = how[i];
-                model.donor[d].wrong = both ? 2 : UINT32_MAX;
+                model.source[d].how = how[i];
+                model.source[d].wrong = both ? 2 : UINT32_MAX;
             }
             if (how[i] == DIES && !both)
-                model.donor[1].wrong = 3;
-            with_donors(rr);
+                model.source[1].wrong = 3;
+            with_sources(rr);
             tell_target(rr);
             wait_complete(rr);
             check_content(rr);
@@ -551,13 +551,13 @@ static void wrong_images_are_asked_elsewhere(void **state)
     }
 }
 
-static void damage_at_one_donor_is_asked_of_the_other(void **state)
+static void damage_at_one_source_is_asked_of_the_other(void **state)
 {
     for (unsigned d = 1; d <= 2; d++) {
         struct rr *rr = left_behind(200 + d);
-        model.donor[d].bad_from = 3 * CHUNK_BLOCKS + 10;
-        model.donor[d].bad_to = 3 * CHUNK_BLOCKS + 90;
-        with_donors(rr);
+        model.source[d].bad_from = 3 * CHUNK_BLOCKS + 10;
+        model.source[d].bad_to = 3 * CHUNK_BLOCKS + 90;
+        with_sources(rr);
         tell_target(rr);
         wait_complete(rr);
         check_content(rr);
@@ -570,17 +570,17 @@ static void what_no_voter_has_is_lost(void **state)
 {
     struct rr *rr = left_behind(210);
     for (unsigned d = 1; d <= 2; d++) {
-        model.donor[d].bad_from = 5 * CHUNK_BLOCKS + 10 + d;
-        model.donor[d].bad_to = 5 * CHUNK_BLOCKS + 20 + d;
+        model.source[d].bad_from = 5 * CHUNK_BLOCKS + 10 + d;
+        model.source[d].bad_to = 5 * CHUNK_BLOCKS + 20 + d;
     }
     uint64_t from = 5 * CHUNK_BLOCKS + 12, to = 5 * CHUNK_BLOCKS + 21;
-    with_donors(rr);
+    with_sources(rr);
     tell_target(rr);
     wait_complete(rr);
     check_blocks(rr, from, to, true);
     rr_crash(rr, SIM_POWER);
     rr_start_ok(rr);
-    assert_false(rr_group(rr)->acceptor.needs_copy);
+    assert_false(rr_group(rr)->acceptor.needs_resync);
     check_blocks(rr, from, to, true);
     rr_free(rr);
 }
@@ -589,59 +589,59 @@ static void what_no_voter_has_is_lost(void **state)
 static void nothing_is_lost_while_a_voter_is_away(void **state)
 {
     struct rr *rr = left_behind(211);
-    model.donor[1].bad_from = 5 * CHUNK_BLOCKS + 10;
-    model.donor[1].bad_to = 5 * CHUNK_BLOCKS + 20;
-    rr_donor(rr, 1, serve);
+    model.source[1].bad_from = 5 * CHUNK_BLOCKS + 10;
+    model.source[1].bad_to = 5 * CHUNK_BLOCKS + 20;
+    rr_source(rr, 1, serve);
     tell_target(rr);
     wait_complete(rr);
-    check_blocks(rr, model.donor[1].bad_from, model.donor[1].bad_to, false); /* and with this read the repair begins */
-    rr_donor(rr, 2, serve);
+    check_blocks(rr, model.source[1].bad_from, model.source[1].bad_to, false); /* and with this read the repair begins */
+    rr_source(rr, 2, serve);
     rr_run(rr, 20 * NS_PER_S);
     check_content(rr);
     rr_free(rr);
 }
 
-/* Nor is it waited for while one that is there can't say: it needs a copy itself, or hangs. */
+/* Nor is it waited for while one that is there can't say: it needs a resync itself, or hangs. */
 static void who_cannot_say_is_not_waited_for(void **state)
 {
     static const int how[] = {SAYS_INCOMPLETE, SILENT};
     for (unsigned i = 0; i < ARRAY_LEN(how); i++) {
         struct rr *rr = left_behind(215 + i);
-        model.donor[1].bad_from = 5 * CHUNK_BLOCKS + 10;
-        model.donor[1].bad_to = 5 * CHUNK_BLOCKS + 20;
-        model.donor[2].how = how[i];
-        model.donor[2].wrong = UINT_MAX;
-        with_donors(rr);
+        model.source[1].bad_from = 5 * CHUNK_BLOCKS + 10;
+        model.source[1].bad_to = 5 * CHUNK_BLOCKS + 20;
+        model.source[2].how = how[i];
+        model.source[2].wrong = UINT_MAX;
+        with_sources(rr);
         tell_target(rr);
         wait_complete(rr);
-        check_blocks(rr, model.donor[1].bad_from, model.donor[1].bad_to, false);
+        check_blocks(rr, model.source[1].bad_from, model.source[1].bad_to, false);
         rr_free(rr);
     }
 }
 
-static void one_donor_is_enough_after_a_while(void **state)
+static void one_source_is_enough_after_a_while(void **state)
 {
     struct rr *rr = left_behind(212);
-    rr_donor(rr, 2, serve);
+    rr_source(rr, 2, serve);
     tell_target(rr);
     rr_run(rr, 9 * NS_PER_S);
-    assert_false(rr_group(rr)->acceptor.needs_copy); /* the other may come yet, and its log may reach back */
+    assert_false(rr_group(rr)->acceptor.needs_resync); /* the other may come yet, and its log may reach back */
     wait_complete(rr);
     check_content(rr);
     rr_free(rr);
 }
 
-static void donors_may_come_and_go(void **state)
+static void sources_may_come_and_go(void **state)
 {
     struct rr *rr = left_behind(213);
     for (unsigned d = 1; d <= 2; d++)
-        model.donor[d] = (typeof(model.donor[d])){.how = DIES, .wrong = 6};
-    with_donors(rr);
+        model.source[d] = (typeof(model.source[d])){.how = DIES, .wrong = 6};
+    with_sources(rr);
     tell_target(rr);
     for (unsigned i = 0; i < 10; i++) {
         rr_run(rr, 30 * NS_PER_MS);
-        if (rr->last_donor && !rr->last_donor->closed)
-            wire_peer_close(&rr->last_donor->peer);
+        if (rr->last_source && !rr->last_source->closed)
+            wire_peer_close(&rr->last_source->peer);
     }
     wait_complete(rr);
     check_content(rr);
@@ -652,15 +652,15 @@ static void one_that_is_retired_is_not_copied_to(void **state)
 {
     struct rr *rr = left_behind(214);
     model.drop_member = true;
-    with_donors(rr);
+    with_sources(rr);
     tell_target(rr);
     rr_run(rr, 10 * NS_PER_S);
     assert_int_equal(store_applied(rr->replica->store, RR_GROUP), KNOWN);
-    assert_true(rr_group(rr)->copy.retired);
+    assert_true(rr_group(rr)->resync.retired);
     char *json = rr_status(rr);
     assert_non_null(strstr(json, "\"state\":\"not a member\""));
     free(json);
-    assert_int_equal(model.donor[1].images + model.donor[2].images, 0);
+    assert_int_equal(model.source[1].images + model.source[2].images, 0);
     rr_free(rr);
 }
 
@@ -673,13 +673,13 @@ static void it_goes_on_from_wherever_it_ended(void **state)
             struct rr *rr = left_behind(300 + at);
             model.grow = at % 2;
             sim_disk_timing(rr->meta)->write_ns = (struct sim_range){NS_PER_MS / 4, NS_PER_MS};
-            with_donors(rr);
+            with_sources(rr);
             tell_target(rr);
             for (unsigned lives = 0; lives < 3; lives++) {
                 rr_run(rr, at * NS_PER_MS / 3);
                 rr_crash(rr, how ? SIM_POWER : SIM_KILL);
                 rr_start_ok(rr);
-                if (rr_group(rr)->acceptor.commit >= KNOWN && !rr_group(rr)->acceptor.needs_copy)
+                if (rr_group(rr)->acceptor.commit >= KNOWN && !rr_group(rr)->acceptor.needs_resync)
                     tell_target(rr); /* its own log does not say that it is behind */
             }
             wait_complete(rr);
@@ -693,15 +693,15 @@ static void it_ends_in_order_at_any_point(void **state)
 {
     for (unsigned at = 0; at < 40; at++) {
         struct rr *rr = left_behind(400 + at);
-        model.donor[1].how = SILENT;
-        model.donor[1].wrong = at % 3;
+        model.source[1].how = SILENT;
+        model.source[1].wrong = at % 3;
         sim_disk_timing(rr->meta)->write_ns = (struct sim_range){NS_PER_MS / 4, NS_PER_MS};
-        with_donors(rr);
+        with_sources(rr);
         tell_target(rr);
         rr_run(rr, at * NS_PER_MS / 3);
         rr_stop(rr); /* asserts that nothing is left */
         rr_start_ok(rr);
-        if (!rr_group(rr)->acceptor.needs_copy)
+        if (!rr_group(rr)->acceptor.needs_resync)
             tell_target(rr);
         wait_complete(rr);
         check_content(rr);
@@ -793,16 +793,16 @@ int main(void)
         cmocka_unit_test(who_has_nobody_to_ask_takes_no_room),
         cmocka_unit_test(the_others_go_on_meanwhile),
         cmocka_unit_test(a_listing_may_come_in_parts_but_of_one_position),
-        cmocka_unit_test(a_jump_that_came_too_late_is_repeated),
+        cmocka_unit_test(a_resync_start_that_came_too_late_is_repeated),
         cmocka_unit_test(it_does_not_wait_for_what_nobody_can_give),
-        cmocka_unit_test(opens_wait_until_the_jump_is_durable),
-        cmocka_unit_test(wrong_images_are_asked_elsewhere),
-        cmocka_unit_test(damage_at_one_donor_is_asked_of_the_other),
+        cmocka_unit_test(opens_wait_until_the_resync_start_is_durable),
+        cmocka_unit_test(wrong_blocks_are_asked_elsewhere),
+        cmocka_unit_test(damage_at_one_source_is_asked_of_the_other),
         cmocka_unit_test(what_no_voter_has_is_lost),
         cmocka_unit_test(nothing_is_lost_while_a_voter_is_away),
         cmocka_unit_test(who_cannot_say_is_not_waited_for),
-        cmocka_unit_test(one_donor_is_enough_after_a_while),
-        cmocka_unit_test(donors_may_come_and_go),
+        cmocka_unit_test(one_source_is_enough_after_a_while),
+        cmocka_unit_test(sources_may_come_and_go),
         cmocka_unit_test(one_that_is_retired_is_not_copied_to),
         cmocka_unit_test(it_goes_on_from_wherever_it_ended),
         cmocka_unit_test(it_ends_in_order_at_any_point),

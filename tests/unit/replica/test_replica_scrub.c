@@ -10,7 +10,7 @@
 
 /* What the fake replicas say. */
 static struct fake {
-    unsigned digests_asked, crcs_asked, images_asked;
+    unsigned digests_asked, crcs_asked, blocks_asked;
     uint64_t applied, comparable;
     struct chunk_digest chunk[REGION_CHUNKS];
     uint64_t changed_at; /* of chunk 0, in CRCS */
@@ -20,9 +20,9 @@ static struct fake {
     bool refuses;
 } fake[RR_REPLICAS];
 
-static void reply_image(struct rr_probe *p, const struct msg *m, const struct fake *f)
+static void reply_blocks(struct rr_probe *p, const struct msg *m, const struct fake *f)
 {
-    uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.image.nblocks;
+    uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.blocks.nblocks;
     uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     memset(b->data, f->fill, n * BLOCK_SIZE);
@@ -32,20 +32,20 @@ static void reply_image(struct rr_probe *p, const struct msg *m, const struct fa
         else
             crc[i] = crc32c(b->data, BLOCK_SIZE);
     }
-    struct msg d = {.type = MSG_IMAGE_REPLY,
+    struct msg d = {.type = MSG_BLOCKS_REPLY,
                     .cookie = m->cookie,
                     .group = m->group,
-                    .u.image_reply = {.status = DONOR_OK,
+                    .u.blocks_reply = {.status = SOURCE_OK,
                                       .nblocks = n,
-                                      .block = m->u.image.block,
-                                      .at = m->u.image.at,
-                                      .changed_at = m->u.image.at.slot,
+                                      .block = m->u.blocks.block,
+                                      .at = m->u.blocks.at,
+                                      .changed_at = m->u.blocks.at.slot,
                                       .crc = crc,
                                       .zero = none,
                                       .bad = bad,
                                       .lost = none,
                                       .payload_len = f->bad ? 0 : n * BLOCK_SIZE}};
-    struct segment seg = {.buf = b, .ptr = b->data, .len = d.u.image_reply.payload_len};
+    struct segment seg = {.buf = b, .ptr = b->data, .len = d.u.blocks_reply.payload_len};
     wire_send(p->peer.conn, &d, &seg, f->bad ? 0 : 1);
     buf_unref(b);
 }
@@ -54,13 +54,13 @@ static void serve(struct rr_probe *p, const struct msg *m)
 {
     struct fake *f = &fake[p->index];
     struct msg a = {.cookie = m->cookie, .group = m->group};
-    if (m->type == MSG_IMAGE) {
-        f->images_asked++;
-        reply_image(p, m, f);
+    if (m->type == MSG_BLOCKS) {
+        f->blocks_asked++;
+        reply_blocks(p, m, f);
     } else if (m->type == MSG_DIGESTS) {
         f->digests_asked++;
         a.type = MSG_DIGESTS_REPLY;
-        a.u.digests_reply.status = f->refuses ? DONOR_INCOMPLETE : DONOR_OK;
+        a.u.digests_reply.status = f->refuses ? SOURCE_INCOMPLETE : SOURCE_OK;
         a.u.digests_reply.region = m->u.digests.region;
         a.u.digests_reply.applied = f->applied;
         a.u.digests_reply.comparable = f->comparable;
@@ -87,12 +87,12 @@ static void learn(struct rr_probe *p, const struct msg *m)
 {
     for (unsigned i = 1; i < RR_REPLICAS; i++) {
         if (m->type == MSG_DIGESTS_REPLY) {
-            assert_int_equal(m->u.digests_reply.status, DONOR_OK);
+            assert_int_equal(m->u.digests_reply.status, SOURCE_OK);
             fake[i].applied = m->u.digests_reply.applied;
             fake[i].comparable = m->u.digests_reply.comparable;
             memcpy(fake[i].chunk, m->u.digests_reply.chunk, sizeof fake[i].chunk);
         } else if (m->type == MSG_CRCS_REPLY) {
-            assert_int_equal(m->u.crcs_reply.status, DONOR_OK);
+            assert_int_equal(m->u.crcs_reply.status, SOURCE_OK);
             fake[i].changed_at = m->u.crcs_reply.changed_at;
             memcpy(fake[i].crc, m->u.crcs_reply.crc, sizeof fake[i].crc);
         }
@@ -220,8 +220,8 @@ static void a_pass_verifies_compares_and_says_so(void **state)
 {
     for (unsigned fast = 0; fast < 2; fast++) {
         struct rr *rr = with_data(1);
-        rr_donor(rr, 1, serve);
-        rr_donor(rr, 2, serve);
+        rr_source(rr, 1, serve);
+        rr_source(rr, 2, serve);
         json_t *last = scrub(rr, fast ? SCRUB_AT_FULL_RATE : 0);
         assert_field(last, "verified_bytes", 2 * SLOTS * BLOCK_SIZE);
         assert_field(last, "bad_blocks", 0);
@@ -256,8 +256,8 @@ static void what_rotted_comes_back(void **state)
 {
     uint8_t got;
     struct rr *rr = with_data(3);
-    rr_donor(rr, 1, serve);
-    rr_donor(rr, 2, serve);
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
     fake[1].fill = fake[2].fill = fill_of(10);
     rr_rot(rr, fill_of(10));
     json_t *last = scrub(rr, 1);
@@ -295,8 +295,8 @@ static void however_much_rotted(void **state)
     assert_int_equal(rotten, 2 * (LAST - SLOTS));
     fake[1].refuses = fake[2].refuses = true; /* as to digests */
     fake[1].fill = fake[2].fill = 0x77;
-    rr_donor(rr, 1, serve);
-    rr_donor(rr, 2, serve);
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
     json_t *last = scrub(rr, 1);
     assert_field(last, "bad_blocks", rotten);
     assert_field(last, "repaired_blocks", rotten);
@@ -321,7 +321,7 @@ static void what_cannot_be_repaired_is_named(void **state)
     assert_true(json_is_false(json_object_get(range, "lost")));
     json_decref(last);
     fake[1].fill = fill_of(10);
-    rr_donor(rr, 1, serve);
+    rr_source(rr, 1, serve);
     last = scrub(rr, 1);
     assert_field(last, "bad_blocks", 2);
     assert_field(last, "unrepaired_blocks", 0);
@@ -336,15 +336,15 @@ static void what_nobody_has_is_lost_alone(void **state)
         uint8_t got;
         struct rr *rr = with_data(5);
         fake[1].bad = fake[2].bad = true;
-        rr_donor(rr, 1, serve);
+        rr_source(rr, 1, serve);
         rr_rot(rr, fill_of(10));
         json_t *last = scrub(rr, 1);
         assert_field(last, "unrepaired_blocks", 2);
-        assert_true(fake[1].images_asked > 1);
+        assert_true(fake[1].blocks_asked > 1);
         assert_true(json_is_false(json_object_get(json_array_get(json_object_get(last, "unrepaired"), 0), "lost"))); /* one is away */
         assert_int_equal(rr->replica->n_lost_blocks, 0);
         json_decref(last);
-        rr_donor(rr, 2, serve);
+        rr_source(rr, 2, serve);
         last = scrub(rr, 1);
         assert_field(last, "unrepaired_blocks", 2);
         assert_true(json_is_true(json_object_get(json_array_get(json_object_get(last, "unrepaired"), 0), "lost")));
@@ -377,8 +377,8 @@ static void the_majority_is_right(void **state)
 {
     uint8_t got;
     struct rr *rr = with_data(6);
-    rr_donor(rr, 1, serve);
-    rr_donor(rr, 2, serve);
+    rr_source(rr, 1, serve);
+    rr_source(rr, 2, serve);
     alter(&fake[1], 41, 0x66);
     alter(&fake[2], 41, 0x66);
     json_t *last = scrub(rr, 1);
@@ -400,9 +400,9 @@ static void no_majority_against_it_changes_nothing(void **state)
     for (unsigned how = 0; how < 3; how++) {
         uint8_t got;
         struct rr *rr = with_data(7);
-        rr_donor(rr, 1, serve);
+        rr_source(rr, 1, serve);
         if (how != 1)
-            rr_donor(rr, 2, serve);
+            rr_source(rr, 2, serve);
         alter(&fake[1], 41, 0x66);
         if (how == 2)
             alter(&fake[2], 41, 0x67);
@@ -414,7 +414,7 @@ static void no_majority_against_it_changes_nothing(void **state)
             assert_field(json_array_get(json_object_get(last, "undecided"), 0), "block", 41);
         json_decref(last);
         assert_true(fake[1].crcs_asked > 0);
-        assert_int_equal(fake[1].images_asked + fake[2].images_asked, 0);
+        assert_int_equal(fake[1].blocks_asked + fake[2].blocks_asked, 0);
         assert_int_equal(read_block(rr, 41, SLOTS, &got), DATA_OK);
         assert_int_equal(got, fill_of(10));
         rr_free(rr);
@@ -426,8 +426,8 @@ static void unequal_slots_are_not_compared(void **state)
 {
     for (unsigned how = 0; how < 3; how++) {
         struct rr *rr = with_data(8);
-        rr_donor(rr, 1, serve);
-        rr_donor(rr, 2, serve);
+        rr_source(rr, 1, serve);
+        rr_source(rr, 2, serve);
         for (unsigned i = 1; i < RR_REPLICAS; i++) {
             alter(&fake[i], 41, 0x66);
             fake[i].comparable = 1;
@@ -448,7 +448,7 @@ static void unequal_slots_are_not_compared(void **state)
         json_decref(last);
         assert_true(fake[1].digests_asked >= (how < 2 ? SCRUB_ASKS : 1));
         assert_int_equal(fake[1].crcs_asked, 0);
-        assert_int_equal(fake[1].images_asked, 0);
+        assert_int_equal(fake[1].blocks_asked, 0);
         rr_free(rr);
     }
 }
@@ -468,7 +468,7 @@ static void it_goes_on_in_the_background(void **state)
     for (unsigned i = 0; i < 12; i++) {
         memset(fake, 0, sizeof fake);
         rr = with_data(9);
-        rr_donor(rr, 1, serve);
+        rr_source(rr, 1, serve);
         rr_stop(rr);
         rr->scrub_bytes_per_s = 1u << 20;
         rr->scrub_interval_ns = NS_PER_S;

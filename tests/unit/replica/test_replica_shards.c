@@ -118,12 +118,12 @@ static void a_front_end_comes_to_its_group(void **state)
     for (uint64_t seed = 10; seed < 16; seed++) {
         struct rr_probe *p;
         struct rr *rr = with_group(seed, &p);
-        unsigned before = count(&rr->shards.replica[1]->sessions);
+        unsigned before = count(&rr->shards.replica[1]->connections);
         if (seed % 2)
             sim_config(rr->world)->chunk_max = 1; /* byte by byte */
         rr_prepare(p, 1, NS_PER_S);
         sim_config(rr->world)->chunk_max = 64u << 10;
-        assert_int_equal(count(&rr->shards.replica[1]->sessions), before + 1);
+        assert_int_equal(count(&rr->shards.replica[1]->connections), before + 1);
         rr_open(p, 1, (struct log_pos){0});
         for (uint64_t slot = 1; slot <= 20; slot++)
             rr_accept(p, 1, rr_entry(rr, slot, 1, slot, 1, (uint8_t)slot), slot - 1);
@@ -177,13 +177,13 @@ static void a_connection_may_break_on_its_way(void **state)
         struct rr_probe *p;
         struct rr *rr = with_group(seed, &p);
         rr_run(rr, 10 * NS_PER_MS);
-        unsigned before = count(&rr->shards.replica[1]->sessions);
+        unsigned before = count(&rr->shards.replica[1]->connections);
         rr_say(p, (struct msg){.type = MSG_QUERY});
         assert_true(sim_run_until(rr->world, is_moving, rr, NS_PER_S));
         wire_peer_close(&p->peer);
         rr_run(rr, NS_PER_S);
         assert_int_equal(atomic_load(&rr->shards.moving), 0);
-        assert_int_equal(count(&rr->shards.replica[1]->sessions), before);
+        assert_int_equal(count(&rr->shards.replica[1]->connections), before);
         rr_free(rr);
     }
 }
@@ -419,13 +419,13 @@ static void a_shard_has_no_more_connections_than_a_replica(void **state)
 {
     struct rr_probe *p;
     struct rr *rr = with_group(103, &p);
-    for (unsigned i = 0; i < SESSIONS_MAX + 20; i++) {
+    for (unsigned i = 0; i < REPLICA_CONNECTIONS_MAX + 20; i++) {
         rr_say(p, (struct msg){.type = MSG_QUERY});
         rr_run(rr, NS_PER_MS);
         p = rr_greet(rr, ROLE_FRONTEND);
     }
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr->shards.replica[1]->n_sessions, SESSIONS_MAX);
+    assert_int_equal(rr->shards.replica[1]->n_connections, REPLICA_CONNECTIONS_MAX);
     assert_int_equal(rr->shards.replica[1]->n_refused, 21); /* who made the group is there, too */
     assert_false(p->closed);
     rr_free(rr);
@@ -455,13 +455,13 @@ static void nobody_takes_his_debts_to_another_shard(void **state)
         p->group = home == 1 ? RR_GROUP : 9;
         assert_int_equal(shard_of(rr, p->group), home);
         take_nothing(rr, p);
-        uint32_t there = rr->shards.replica[home]->n_sessions;
+        uint32_t there = rr->shards.replica[home]->n_connections;
         for (unsigned i = 0; i < 5; i++) {
-            assert_int_equal(rr->shards.replica[home]->n_sessions, i < 4 ? there : there - 1);
+            assert_int_equal(rr->shards.replica[home]->n_connections, i < 4 ? there : there - 1);
             rr_say(p, (struct msg){.type = MSG_QUERY, .group = i % 2 ? p->group : 1});
             rr_run(rr, 8 * NS_PER_S);
         }
-        assert_int_equal(rr->shards.replica[0]->n_sessions, 0);
+        assert_int_equal(rr->shards.replica[0]->n_connections, 0);
         rr_free(rr);
     }
 }
@@ -577,8 +577,8 @@ static void replicas_with_shards_are_asked_for_each_group_apart(void **state)
         for (uint64_t g = 1; g <= 4; g++)
             assert_int_equal(create(p, g, 8), 0);
         rr_stop(rr);
-        rr->donor_features[1] = HELLO_SHARDS;
-        rr_donor(rr, 1, NULL);
+        rr->source_features[1] = HELLO_SHARDS;
+        rr_source(rr, 1, NULL);
         rr_start_ok(rr); /* each group asks whether it is behind */
         rr_run(rr, 3 * NS_PER_S);
         unsigned asked[5] = {0};

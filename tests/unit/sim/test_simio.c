@@ -548,11 +548,11 @@ static void tick(struct timer *t)
 }
 
 struct logging_hook {
-    struct turn_hook h;
+    struct iteration_hook h;
     char *log;
 };
 
-static void log_turn(struct turn_hook *h)
+static void log_iteration(struct iteration_hook *h)
 {
     strcat(container_of(h, struct logging_hook, h)->log, "|");
 }
@@ -562,7 +562,7 @@ static void test_timers(void **state)
     struct fixture f = fixture_new(10);
     struct reactor *r = sim_reactor_io(f.r);
     char log[64] = "";
-    struct logging_hook hook = {.h.fn = log_turn, .log = log};
+    struct logging_hook hook = {.h.fn = log_iteration, .log = log};
     reactor_add_hook(r, &hook.h);
     sim_run_for(f.w, NS_PER_MS);
     struct ticking a = {.t.fn = tick, .r = r, .log = log, .name = 'a'}, b = a, c = a, d = a;

@@ -17,7 +17,7 @@
 static const char full_replica[] =
     "{\"name\":\"replica-2\",\"role\":\"replica\",\"version\":\"0.1.0\",\"state\":"
     "\"up\",\"uptime_ms\":90500,\"groups\":[{\"group\":7,\"size_bytes\":1073741824,"
-    "\"state\":\"copying\",\"promised_round\":5,\"commit\":900,\"applied\":800,\"last\":"
+    "\"state\":\"resyncing\",\"promised_round\":5,\"commit\":900,\"applied\":800,\"last\":"
     "905,\"durable\":890,\"floor\":100,\"behind_slots\":12,\"lost_slots\":2,"
     "\"in_stream\":true,\"holder\":{\"name\":\"fe-1\",\"id\":\"x\",\"remaining_ms\":"
     "1500},\"state_ms\":2500,\"complete\":false,\"membership_slot\":3,"
@@ -25,8 +25,8 @@ static const char full_replica[] =
     "000000000002\",\"00000000-0000-0000-0000-000000000003\"],"
     "\"trace\":{\"every\":64,\"writes\":10,\"receive_us\":100,\"wait_us\":20,\"disk_us\":1500,"
     "\"answer_us\":8,\"samples\":[[64,10,2,150,1]]},"
-    "\"copy\":{\"done_bytes\":4096,\"left_bytes\":8192,\"unchanged_bytes\":1048576,"
-    "\"rate_bytes_per_s\":2048,\"eta_s\":4,\"donor_latency_us\":250,\"since_ms\":7000,"
+    "\"resync\":{\"done_bytes\":4096,\"left_bytes\":8192,\"unchanged_bytes\":1048576,"
+    "\"rate_bytes_per_s\":2048,\"eta_s\":4,\"source_latency_us\":250,\"since_ms\":7000,"
     "\"refused\":\"nobody has "
     "it\"}}],\"store\":{\"wal\":{\"head_lsn\":9000,\"durable_lsn\":8000,\"redo_lsn\":"
     "7000,\"tail_lsn\":1000,\"batches\":11,\"bytes\":12288,"
@@ -35,7 +35,7 @@ static const char full_replica[] =
     "\"leaf_cache_bytes\":88,\"checkpoint\":4,\"checkpoints_done\":6,\"write_back_"
     "bytes\":99,\"bad_blocks\":5,\"repaired_blocks\":4,\"checkpointing\":true,"
     "\"growing\":false},\"counters\":{\"accepts\":1,\"reads\":2,\"catchup_entries\":3,"
-    "\"donated_entries\":4,\"repairs_open\":5,\"refused\":6,\"images_served\":7,"
+    "\"served_entries\":4,\"repairs_open\":5,\"refused\":6,\"blocks_served\":7,"
     "\"bytes_copied\":8,\"bytes_unchanged\":9,\"memory_bytes\":10,\"memory_held_bytes\":11,\"log_lines_dropped\":12},\"last_disk_error\":{\"text\":\"EIO\","
     "\"ago_ms\":60000},\"scrub\":{\"state\":\"running\",\"now\":{\"pass\":2,"
     "\"total_bytes\":1000,\"done_bytes\":250,\"rate_bytes_per_s\":8388608},\"last\":{"
@@ -250,20 +250,20 @@ static void says_what_the_statuses_say(void **state)
         {"qbd_frontend_log_lines_dropped_total", "", "13"},
         {"qbd_replica_scrub_running", "replica=\"replica-2\"", "1"},
         {"qbd_replica_scrub_done_bytes", "", "250"},
-        {"qbd_replica_scrub_last_disowned_blocks", "", "1"},
+        {"qbd_replica_scrub_last_divergent_blocks", "", "1"},
         {"qbd_replica_scrub_last_unrepaired_blocks", "", "1"},
         {"qbd_replica_scrub_last_completed_timestamp_seconds", "volume=\"vol0\",replica=\"replica-2\"", "1700000001"},
-        {"qbd_replica_state", "replica=\"replica-2\",state=\"copying\"", "1"},
+        {"qbd_replica_state", "replica=\"replica-2\",state=\"resyncing\"", "1"},
         {"qbd_replica_state", "replica=\"replica-1\",state=\"up_to_date\"", "1"},
         {"qbd_replica_behind_slots", "replica=\"replica-2\"", "110"},
         {"qbd_replica_catchup_slots", "replica=\"replica-2\"", "12"},
         {"qbd_replica_lease_remaining_seconds", "replica=\"replica-2\"", "1.5"},
         {"qbd_replica_complete", "replica=\"replica-2\"", "0"},
-        {"qbd_replica_copy_active", "replica=\"replica-2\"", "1"},
-        {"qbd_replica_copy_active", "replica=\"replica-1\"", "0"},
-        {"qbd_replica_copy_left_bytes", "", "8192"},
-        {"qbd_replica_copy_refused", "", "1"},
-        {"qbd_replica_copy_donor_latency_seconds", "", "0.00025"},
+        {"qbd_replica_resync_active", "replica=\"replica-2\"", "1"},
+        {"qbd_replica_resync_active", "replica=\"replica-1\"", "0"},
+        {"qbd_replica_resync_left_bytes", "", "8192"},
+        {"qbd_replica_resync_refused", "", "1"},
+        {"qbd_replica_resync_source_latency_seconds", "", "0.00025"},
         {"qbd_frontend_up", "", "1"},
         {"qbd_frontend_requests_total", "", "300"},
         {"qbd_frontend_volume_state", "state=\"attached\"", "1"},
@@ -293,8 +293,8 @@ static void states_are_one_hot(void **state)
         const char *daemon, *group, *want;
     } cases[] = {
         {"up", "behind", "behind"},
-        {"up", "needs copy", "needs_copy"},
-        {"up", "copying", "copying"},
+        {"up", "needs resync", "needs_resync"},
+        {"up", "resyncing", "resyncing"},
         {"up", "learner, complete", "learner_complete"},
         {"up", "something new", "other"},
         {"failed", NULL, "failed"},
@@ -355,8 +355,8 @@ static void who_copies_for_a_rebuild_is_there(void **state)
     (void)state;
     sheet_make(&s, (const char *const[4]){good_replica, NULL, good_replica, full_replica}, NULL);
     sheet_write(&s);
-    assert_string_equal(value(&s, "qbd_replica_copy_left_bytes", "replica=\"replica-4\""), "8192");
-    assert_string_equal(value(&s, "qbd_replica_copy_left_bytes", ""), "8192");
+    assert_string_equal(value(&s, "qbd_replica_resync_left_bytes", "replica=\"replica-4\""), "8192");
+    assert_string_equal(value(&s, "qbd_replica_resync_left_bytes", ""), "8192");
     sheet_free(&s);
 }
 
@@ -379,7 +379,7 @@ static void nonsense_makes_a_valid_page(void **state)
     static const char *const nonsense[] = {
         "{}",
         "{\"groups\":7,\"store\":[],\"counters\":\"x\",\"scrub\":1}",
-        "{\"groups\":[7,null,{\"group\":\"7\"},{\"group\":7,\"voters\":[1,2],\"copy\":[],\"holder\":3,\"commit\":\"9\"}"
+        "{\"groups\":[7,null,{\"group\":\"7\"},{\"group\":7,\"voters\":[1,2],\"resync\":[],\"holder\":3,\"commit\":\"9\"}"
         "]}",
         "{\"groups\":[{\"group\":7},{\"group\":7}],\"store\":{\"wal\":null,\"slabs_total\":-1,\"bad_blocks\":1e300}}",
         "{\"groups\":[{\"group\":7,\"state\":\"a\\nb\",\"commit\":-5,\"holder\":{\"name\":\"x\\\"y\\\\\\nz\\u0001\"}}],"

@@ -18,7 +18,7 @@
 
 #define N 6u /* replicas: 1 to 3 vote at first */
 #define VOLUMES 3u
-#define COPY_LOOKS 200u /* a copy takes longer than a change of the voters may */
+#define RESYNC_LOOKS 200u /* a copy takes longer than a change of the voters may */
 #define VOLUME_BLOCKS 16384u
 #define FRONTEND "fe:1"
 
@@ -28,7 +28,7 @@ struct part {
     struct membership knows; /* its own committed membership */
     int log;                 /* it ends there, and all of it is committed */
     int durable;             /* the membership that its disk has; 0: this one */
-    unsigned copies_at;      /* it turns out at this look that it needs a copy; 0: never */
+    unsigned copies_at;      /* it turns out at this look that it needs a resync; 0: never */
 };
 
 static struct {
@@ -85,9 +85,9 @@ static json_t *ids(const struct membership *m)
     return a;
 }
 
-static bool is_copying(const struct part *p)
+static bool is_resyncing(const struct part *p)
 {
-    return p->copies_at && w.looks >= p->copies_at && w.looks < p->copies_at + COPY_LOOKS;
+    return p->copies_at && w.looks >= p->copies_at && w.looks < p->copies_at + RESYNC_LOOKS;
 }
 
 static json_t *replica_says(unsigned i)
@@ -97,12 +97,12 @@ static json_t *replica_says(unsigned i)
         struct part *p = &w.part[v][i];
         if (!p->has)
             continue;
-        bool copies = is_copying(p);
+        bool copies = is_resyncing(p);
         if (w.durable_at && w.looks >= w.durable_at)
             p->durable = 0;
         json_t *g = json_pack("{s:i, s:s, s:b, s:i, s:i, s:I, s:o}", "group", (int)v + 1, "state",
                               p->retired ? "not a member"
-                              : copies   ? "copying"
+                              : copies   ? "resyncing"
                                          : "up to date",
                               "complete", p->complete && !copies, "membership_slot", (int)p->knows.slot, "membership_durable_slot",
                               p->durable ? p->durable : (int)p->knows.slot, "size_bytes", (json_int_t)(VOLUME_BLOCKS + w.grown_blocks) * BLOCK_SIZE, "voters",
@@ -190,7 +190,7 @@ int client_call(struct client *c, const struct msg *m, enum msg_type answer, str
             *p = (struct part){.has = true, .complete = true, .knows = m->u.create.membership, .log = 100};
     } else if (m->type == MSG_MEMBERS && m->u.members.verb == MEMBERS_CHANGE) {
         for (unsigned i = 0; i < m->u.members.membership.n_voters; i++)
-            if (is_copying(&w.part[m->group - 1][m->u.members.membership.voter[i].b[0] - 1]))
+            if (is_resyncing(&w.part[m->group - 1][m->u.members.membership.voter[i].b[0] - 1]))
                 ret->u.done.error = EBUSY;
         if (ret->u.done.error)
             return 0;
@@ -244,7 +244,7 @@ void rebuild_session_end(struct rebuild *b, bool failed)
     (void)b, (void)failed;
 }
 
-void rebuild_show(struct rebuild *b, const struct copy_progress *p)
+void rebuild_show(struct rebuild *b, const struct resync_progress *p)
 {
     (void)b, (void)p;
 }
@@ -511,7 +511,7 @@ static void a_joiner_that_turns_out_to_lack_much_is_waited_for(void **state)
     w.part[0][3].copies_at = 4;
     assert_int_equal(rebuild((struct rebuild_arguments){.add = "replica-4"}, &why), 0);
     assert_int_equal(w.part[0][0].knows.n_voters, 4);
-    assert_true(w.looks > 4 + COPY_LOOKS);
+    assert_true(w.looks > 4 + RESYNC_LOOKS);
     assert_non_null(strstr(w.said, "replica-4 holds everything"));
 }
 

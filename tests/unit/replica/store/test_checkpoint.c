@@ -152,10 +152,10 @@ static bool landed(void *user, struct sim_disk *d, uint64_t nth, uint64_t off)
 
 static void to_stage(struct store_test *t, enum stage stage)
 {
-    static const enum cycle_state state[] = {CYCLE_FLUSH, CYCLE_META_FLUSH, CYCLE_ROOT};
+    static const enum checkpoint_state state[] = {CHECKPOINT_FLUSH, CHECKPOINT_META_FLUSH, CHECKPOINT_ROOT};
     store_checkpoint(t->store);
     sim_wake(t->sim);
-    while (t->store->cycle.state != state[stage] || t->store->cycle.in_flight == 0)
+    while (t->store->checkpoint.state != state[stage] || t->store->checkpoint.in_flight == 0)
         assert_true(sim_step(t->world));
 }
 
@@ -807,7 +807,7 @@ static void test_slow_reads_hold_up_write_back(void **state)
     store_checkpoint(t.store);
     t_run(&t, 500 * NS_PER_MS);
     assert_int_equal(t.reads, 1);
-    assert_int_equal(t.store->cycle.state, CYCLE_COMMIT);
+    assert_int_equal(t.store->checkpoint.state, CHECKPOINT_COMMIT);
     t_read(&t, 0, 0, 64); /* a newer one sees the frozen overlay, and the disk only where nothing is written */
     t_read_settle(&t);
     t_checkpoint(&t);
@@ -851,13 +851,13 @@ static void test_creation_during_a_checkpoint(void **state)
         t_commit_all(&t);
         store_checkpoint(t.store);
         sim_wake(t.sim);
-        while (t.store->cycle.state == CYCLE_IDLE)
+        while (t.store->checkpoint.state == CHECKPOINT_IDLE)
             assert_true(sim_step(t.world));
         t_create(&t, 100);
         t_append(&t, 2, ENTRY_WRITE, 7, 7); /* takes a region while the region table is about to be written */
         t_settle(&t);
         t_commit(&t, 2, 1);
-        if (t.store->cycle.state != CYCLE_IDLE && stage != STAGE_ROOT)
+        if (t.store->checkpoint.state != CHECKPOINT_IDLE && stage != STAGE_ROOT)
             to_stage(&t, stage);
         else
             t_run(&t, NS_PER_S);
@@ -894,7 +894,7 @@ static void test_membership(void **state)
 }
 
 /* Two in the log, and nothing on disk of a commit: the second was proposed when the first was committed (P9). */
-static void test_a_membership_vouches_for_the_one_before(void **state)
+static void test_a_membership_confirms_for_the_one_before(void **state)
 {
     struct store_test t;
     begin(&t, 9605);
@@ -956,7 +956,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_idle_checkpoint),
         cmocka_unit_test(test_membership),
-        cmocka_unit_test(test_a_membership_vouches_for_the_one_before),
+        cmocka_unit_test(test_a_membership_confirms_for_the_one_before),
         cmocka_unit_test(test_a_committed_membership_is_written_down_at_once),
         cmocka_unit_test(test_creation_during_a_checkpoint),
         cmocka_unit_test(test_kill_at_every_other_event),

@@ -7,25 +7,25 @@
 
 /* ---- plain ---- */
 
-static void test_lag_jump_copy(void **state)
+static void test_lag_and_resync(void **state)
 {
-    struct copy_test x;
-    x_begin_jumped(&x, 1, SIZE);
-    struct store_copy_state st = x_state(&x);
-    assert_true(st.needs_copy && st.copying && st.since == 6 && st.jump == 12);
-    assert_int_equal(st.unknown_leaves, 4 + 2); /* of two regions: those that either side has */
+    struct resync_test x;
+    x_begin_resync_started(&x, 1, SIZE);
+    struct store_resync_state st = x_state(&x);
+    assert_true(st.needs_resync && st.resyncing && st.since == 6 && st.resync_start == 12);
+    assert_int_equal(st.stale_leaves, 4 + 2); /* of two regions: those that either side has */
     x_check(&x);
     assert_int_equal(x_bad(&x, 0, 64), 64);
     assert_int_equal(x_bad(&x, 3000, 40), 40);
     assert_int_equal(x_bad(&x, R, 64), 0); /* nobody touched it */
     assert_int_equal(x_bad(&x, 4096, 64), 0);
-    x_copy(&x, 1000);
+    x_resync(&x, 1000);
     st = x_state(&x);
-    assert_int_equal(st.unknown_leaves, 0);
-    assert_true(st.unchanged_bytes > 0 && st.copied_bytes > 0 && st.unknown_bytes == 0);
+    assert_int_equal(st.stale_leaves, 0);
+    assert_true(st.unchanged_bytes > 0 && st.resynced_bytes > 0 && st.stale_bytes == 0);
     x_complete(&x);
     st = x_state(&x);
-    assert_false(st.needs_copy || st.copying);
+    assert_false(st.needs_resync || st.resyncing);
     x_check_complete(&x);
     /* A donor itself from now on: what it copied was changed when the donor says, not when it was copied. */
     for (uint32_t region = 0; region < 3; region++) {
@@ -46,17 +46,17 @@ static void test_lag_jump_copy(void **state)
 /* All of a chunk's blocks are data: nothing but the image says when it changed. */
 static void test_copied_chunk_is_as_old_as_it_is(void **state)
 {
-    struct copy_test x;
+    struct resync_test x;
     x_begin(&x, 10, SIZE);
     for (unsigned i = 0; i < 4; i++)
         x_both(&x, ENTRY_WRITE, 4096 + 64 * i, 64);
     t_checkpoint(&x.t);
-    x_donor(&x, ENTRY_WRITE, 4100, 4); /* 5 */
-    x_donor(&x, ENTRY_SESSION, 0, 0);
-    x_needs_copy(&x);
-    x_jump(&x, false);
-    x_donor(&x, ENTRY_SESSION, 0, 0);
-    x_copy(&x, 1000);
+    x_source(&x, ENTRY_WRITE, 4100, 4); /* 5 */
+    x_source(&x, ENTRY_SESSION, 0, 0);
+    x_needs_resync(&x);
+    x_resync_start(&x, false);
+    x_source(&x, ENTRY_SESSION, 0, 0);
+    x_resync(&x, 1000);
     for (unsigned life = 0; life < 2; life++) {
         struct store_read r;
         t_read_now(&x.t, 0, 4096, 256, &r);
@@ -73,13 +73,13 @@ static void test_copied_chunk_is_as_old_as_it_is(void **state)
 /* A learner: all is unknown but what nobody has. */
 static void test_from_nothing(void **state)
 {
-    struct copy_test x;
+    struct resync_test x;
     x_begin(&x, 20, SIZE);
-    x_donor(&x, ENTRY_WRITE, 100, 60);
-    x_donor(&x, ENTRY_WRITE, 2 * R + 100, 60);
-    x_donor(&x, ENTRY_TRIM, 120, 10);
-    x_needs_copy(&x);
-    x_jump(&x, false);
+    x_source(&x, ENTRY_WRITE, 100, 60);
+    x_source(&x, ENTRY_WRITE, 2 * R + 100, 60);
+    x_source(&x, ENTRY_TRIM, 120, 10);
+    x_needs_resync(&x);
+    x_resync_start(&x, false);
     assert_int_equal(x_state(&x).since, 0);
     assert_int_equal(x_bad(&x, 100, 60), 60);
     assert_int_equal(x_bad(&x, 0, 256), 256);
@@ -103,10 +103,10 @@ static void test_created_as_a_learner(void **state)
     wg.membership.n_voters = 1;
     memset(wg.membership.voter[0].b, 1, 16);
     store_create_group(t.store, &wg, 1);
-    struct store_copy_state st;
+    struct store_resync_state st;
     for (unsigned life = 0; life < 3; life++) { /* in memory, from the WAL, from a checkpoint */
-        store_copy_state(t.store, 1, &st);
-        assert_true(st.needs_copy && !st.copying && st.jump == 0);
+        store_resync_state(t.store, 1, &st);
+        assert_true(st.needs_resync && !st.resyncing && st.resync_start == 0);
         if (life == 1)
             t_checkpoint(&t);
         t_settle(&t);
@@ -120,19 +120,19 @@ static void test_created_as_a_learner(void **state)
 static void test_retired_is_remembered(void **state)
 {
     for (unsigned how = 0; how < 2; how++) {
-        struct copy_test x;
+        struct resync_test x;
         x_begin(&x, 30 + 2 * how, SIZE);
         struct group *g = store_group(x.t.store, 1);
         assert_true(membership_has_voter(&g->committed, &x.t.sb.identity)); /* the first group's in these tests */
         x_both(&x, ENTRY_SESSION, 0, 0);
         assert_false(g->retired);
-        x_donor(&x, ENTRY_MEMBER, 0, 0); /* somebody else */
+        x_source(&x, ENTRY_MEMBER, 0, 0); /* somebody else */
         if (how == 0) {
             x_feed(&x);
             t_commit_all(&x.t);
         } else {
-            x_needs_copy(&x);
-            x_jump(&x, false);
+            x_needs_resync(&x);
+            x_resync_start(&x, false);
         }
         assert_true(g->retired);
         t_checkpoint(&x.t);
@@ -146,7 +146,7 @@ static void test_retired_is_remembered(void **state)
 /* Who votes is known for good when the disk has that it is committed, and not when the memory knows. */
 static void test_voters_are_known_when_their_commit_is_durable(void **state)
 {
-    struct copy_test x;
+    struct resync_test x;
     x_begin(&x, 36, SIZE);
     t_append(&x.t, 0, ENTRY_MEMBER, 0, 0);
     t_settle(&x.t);
@@ -162,22 +162,22 @@ static void test_voters_are_known_when_their_commit_is_durable(void **state)
 }
 
 /* Whom a jump brings as voters is known for good when the jump is: until then a power cut brings the old ones back. */
-static void test_voters_of_a_jump_are_known_when_it_is_durable(void **state)
+static void test_voters_of_a_resync_start_are_known_when_it_is_durable(void **state)
 {
-    struct copy_test x;
+    struct resync_test x;
     x_begin(&x, 35, SIZE);
     x_both(&x, ENTRY_SESSION, 0, 0);
-    x_donor(&x, ENTRY_MEMBER, 0, 0);
-    x_needs_copy(&x);
+    x_source(&x, ENTRY_MEMBER, 0, 0);
+    x_needs_resync(&x);
     x_drain(&x);
     x_list(&x);
-    x_jump_begin(&x, false);
+    x_resync_start_begin(&x, false);
     struct group *g = store_group(x.t.store, 1);
-    while (g->jumping == JUMP_NONE && sim_step(x.t.world))
+    while (g->resync_starting == RESYNC_START_NONE && sim_step(x.t.world))
         ;
-    assert_true(g->jumping == JUMP_FIRST_ROOT && g->committed.slot > 0);
+    assert_true(g->resync_starting == RESYNC_START_FIRST_ROOT && g->committed.slot > 0);
     assert_int_equal(store_durable_membership(x.t.store, 1), 0);
-    x_jump_wait(&x);
+    x_resync_start_wait(&x);
     assert_int_equal(store_durable_membership(x.t.store, 1), g->committed.slot);
     x_free(&x);
 }
@@ -185,7 +185,7 @@ static void test_voters_of_a_jump_are_known_when_it_is_durable(void **state)
 /* ---- a crash at every event ---- */
 
 /* `keep`: the own log holds the donor's position and goes on above it; otherwise it has a tail that nobody chose. */
-static void story(struct copy_test *x, bool keep)
+static void story(struct resync_test *x, bool keep)
 {
     if (keep) {
         x_missed(x);
@@ -200,8 +200,8 @@ static void story(struct copy_test *x, bool keep)
         x_missed(x);
     }
     t_settle(&x->t);
-    x_needs_copy(x);
-    x_jump(x, keep);
+    x_needs_resync(x);
+    x_resync_start(x, keep);
     x_check(x);
     t_commit_all(&x->d); /* what is kept is chosen at last */
     t_commit_all(&x->t);
@@ -211,21 +211,21 @@ static void story(struct copy_test *x, bool keep)
     x_check(x);
     t_checkpoint(&x->t);
     x_check(x);
-    x_copy(x, 2);
+    x_resync(x, 2);
     x_both(x, ENTRY_WRITE, 1115, 4);
     /* Behind once more, with an image under way. */
     bool under_way = x_request(x, 1, 1280, 256);
-    x_image(x, 1);
+    x_blocks(x, 1);
     x->d.group[0].e = 11;
-    x_donor(x, ENTRY_WRITE, 1410, 3);
-    x_donor(x, ENTRY_TRIM, R + 12, 3);
-    x_jump(x, false);
+    x_source(x, ENTRY_WRITE, 1410, 3);
+    x_source(x, ENTRY_TRIM, R + 12, 3);
+    x_resync_start(x, false);
     x_install(x, 1);
     x_check(x);
     assert_true(!under_way || x->cancelled == 1 || x->t.crashed);
-    x_copy(x, 3);
+    x_resync(x, 3);
     t_checkpoint(&x->t);
-    x_copy(x, 1000);
+    x_resync(x, 1000);
     x_check(x);
     x_complete(x);
 }
@@ -234,7 +234,7 @@ static void crash_everywhere(enum sim_crash how, uint64_t seed, uint64_t step, b
 {
     unsigned crashes = 0;
     for (uint64_t at = 1;; at += step) {
-        struct copy_test x;
+        struct resync_test x;
         x_begin(&x, seed + 2 * at, SIZE);
         x_common_past(&x);
         x.t.crash_how = how;
@@ -247,7 +247,7 @@ static void crash_everywhere(enum sim_crash how, uint64_t seed, uint64_t step, b
         x_crash(&x, how);
         x_restart(&x);
         if (!crashed)
-            assert_false(x.t.group[0].found_needs_copy);
+            assert_false(x.t.group[0].found_needs_resync);
         x_finish(&x);
         if (at % 8 == 1 || !crashed)
             x_afterwards(&x);
@@ -276,22 +276,22 @@ static void test_power_cut_with_a_kept_log(void **state)
 /* ---- the jump ---- */
 
 /* A root that rots leads back to the one before: that one must have the jump, too, for the log from before is gone. */
-static void test_newest_root_rots_after_the_jump(void **state)
+static void test_newest_root_rots_after_the_resync_start(void **state)
 {
     for (unsigned more = 0; more < 3; more++) {
-        struct copy_test x;
+        struct resync_test x;
         x_begin(&x, 40 + 2 * more, SIZE);
         x_common_past(&x);
         for (unsigned i = 0; i < 9; i++)
             t_append(&x.t, 0, ENTRY_WRITE, 40 * i, 7);
         x.d.group[0].e = 9;
         x_missed(&x);
-        x_needs_copy(&x);
-        x_jump(&x, false);
+        x_needs_resync(&x);
+        x_resync_start(&x, false);
         if (more > 0)
             x_both(&x, ENTRY_WRITE, 300, 5);
         if (more > 1)
-            x_copy(&x, 2);
+            x_resync(&x, 2);
         t_settle(&x.t);
         uint64_t newest = x.t.store->root->checkpoint;
         x_crash(&x, SIM_KILL);
@@ -305,7 +305,7 @@ static void test_newest_root_rots_after_the_jump(void **state)
     }
 }
 
-static void crash_and_rot_newest(struct copy_test *x, unsigned batches)
+static void crash_and_rot_newest(struct resync_test *x, unsigned batches)
 {
     uint64_t lsn = wal_cut_position(x->t.store->wal).prev_lsn;
     x_crash(x, SIM_KILL);
@@ -318,11 +318,11 @@ static void crash_and_rot_newest(struct copy_test *x, unsigned batches)
 }
 
 /* The batch with the CUT is the newest one, and rots: the tail that nobody chose does not come back. */
-static void test_cut_rots_after_the_jump(void **state)
+static void test_cut_rots_after_the_resync_start(void **state)
 {
     for (unsigned variant = 0; variant < 3; variant++) {
         bool keep = variant == 1;
-        struct copy_test x;
+        struct resync_test x;
         x_begin(&x, 46 + 2 * variant, SIZE);
         x_common_past(&x);
         if (variant == 2) { /* another volume's write waits for its commit: redo begins before the tail */
@@ -343,8 +343,8 @@ static void test_cut_rots_after_the_jump(void **state)
             x_missed(&x);
         }
         t_settle(&x.t);
-        x_needs_copy(&x);
-        x_jump(&x, keep);
+        x_needs_resync(&x);
+        x_resync_start(&x, keep);
         t_settle(&x.t);
         crash_and_rot_newest(&x, 1);
         x_restart(&x);
@@ -361,8 +361,8 @@ static void test_cut_rots_after_the_jump(void **state)
 /* The log ends before the place where the root has redo begin, and what is written there next is not from before it. */
 static void test_new_entries_where_rot_ended_the_log(void **state)
 {
-    struct copy_test x;
-    x_begin_jumped(&x, 52, SIZE);
+    struct resync_test x;
+    x_begin_resync_started(&x, 52, SIZE);
     x_finish(&x);
     for (unsigned round = 1; round <= 3; round++) {
         t_promise(&x.t, 0, round);
@@ -372,7 +372,7 @@ static void test_new_entries_where_rot_ended_the_log(void **state)
     uint64_t redo = x.t.store->root->redo_lsn;
     crash_and_rot_newest(&x, 4);
     x_restart(&x);
-    x_donor(&x, ENTRY_WRITE, 30, 4);
+    x_source(&x, ENTRY_WRITE, 30, 4);
     x_feed(&x);
     t_settle(&x.t);
     assert_true(log_slot(store_group(x.t.store, 1), 13)->place.desc_lsn < redo);
@@ -384,104 +384,104 @@ static void test_new_entries_where_rot_ended_the_log(void **state)
     x_free(&x);
 }
 
-static void test_no_jump_while_a_checkpoint_is_made(void **state)
+static void test_no_resync_start_while_a_checkpoint_is_made(void **state)
 {
-    struct copy_test x;
+    struct resync_test x;
     x_begin(&x, 50, SIZE);
     x_common_past(&x);
     x_missed(&x);
-    x_needs_copy(&x);
+    x_needs_resync(&x);
     x_list(&x);
-    struct store_jump j = {.to = {12, {0}}, .listing = x.listing, .n = x.n_listed};
-    assert_int_equal(store_jump_check(x.t.store, 1, &j), -EINVAL); /* not drained */
+    struct store_resync_start j = {.to = {12, {0}}, .listing = x.listing, .n = x.n_listed};
+    assert_int_equal(store_resync_start_check(x.t.store, 1, &j), -EINVAL); /* not drained */
     x_drain(&x);
-    assert_int_equal(store_jump_check(x.t.store, 1, &j), 0);
+    assert_int_equal(store_resync_start_check(x.t.store, 1, &j), 0);
     for (unsigned how = 0; how < 2; how++) {
         if (how == 0) {
             store_checkpoint(x.t.store);
             sim_wake(x.t.sim);
-            while (x.t.store->cycle.state == CYCLE_IDLE)
+            while (x.t.store->checkpoint.state == CHECKPOINT_IDLE)
                 assert_true(sim_step(x.t.world));
         } else {
             t_append(&x.t, 0, ENTRY_WRITE, 5, 1); /* applied since the drain */
             t_commit_all(&x.t);
         }
-        assert_int_equal(store_jump_check(x.t.store, 1, &j), -EAGAIN);
+        assert_int_equal(store_resync_start_check(x.t.store, 1, &j), -EAGAIN);
         x_drain(&x);
-        assert_int_equal(store_jump_check(x.t.store, 1, &j), 0);
+        assert_int_equal(store_resync_start_check(x.t.store, 1, &j), 0);
     }
     t_run(&x.t, NS_PER_S);
     j.to.slot = 6;
-    assert_int_equal(store_jump_check(x.t.store, 1, &j), -EINVAL); /* not ahead */
+    assert_int_equal(store_resync_start_check(x.t.store, 1, &j), -EINVAL); /* not ahead */
     j.to.slot = 12;
     j.keep_log = true;
-    assert_int_equal(store_jump_check(x.t.store, 1, &j), -EINVAL); /* not held */
+    assert_int_equal(store_resync_start_check(x.t.store, 1, &j), -EINVAL); /* not held */
     j.keep_log = false;
     struct store_region twice[2] = {x.listing[0], x.listing[0]};
     j.listing = twice;
     j.n = 2;
-    assert_int_equal(store_jump_check(x.t.store, 1, &j), -EINVAL);
-    store_jump_cancel(x.t.store, 1);
+    assert_int_equal(store_resync_start_check(x.t.store, 1, &j), -EINVAL);
+    store_resync_start_cancel(x.t.store, 1);
     x_free(&x);
 }
 
 /* What was applied and not written back is a state of before the jump. */
 static void test_drain_writes_back(void **state)
 {
-    struct copy_test x;
+    struct resync_test x;
     x_begin(&x, 60, SIZE);
     x_common_past(&x);
     x_both(&x, ENTRY_WRITE, 70, 5);
     x_both(&x, ENTRY_WRITE, R + 70, 5);
     assert_true(overlay_has_group(x.t.store, store_group(x.t.store, 1)));
-    x_needs_copy(&x);
+    x_needs_resync(&x);
     x_drain(&x);
     assert_false(overlay_has_group(x.t.store, store_group(x.t.store, 1)));
-    assert_false(store_copy_begin(x.t.store, &(struct store_copy){.group = 1, .block = 0, .nblocks = 1}));
-    store_jump_cancel(x.t.store, 1);
-    store_needs_copy(x.t.store, 1, false, NULL, NULL); /* the logs reached after all */
+    assert_false(store_resync_begin(x.t.store, &(struct store_resync){.group = 1, .block = 0, .nblocks = 1}));
+    store_resync_start_cancel(x.t.store, 1);
+    store_needs_resync(x.t.store, 1, false, NULL, NULL); /* the logs reached after all */
     x_both(&x, ENTRY_WRITE, 80, 5);
     x_crash(&x, SIM_POWER);
     x_restart(&x);
-    assert_false(x.t.group[0].found_needs_copy);
+    assert_false(x.t.group[0].found_needs_resync);
     x_check_complete(&x);
     x_free(&x);
 }
 
 /* Wanted, not wanted after all, wanted again, and the last word rots with all that is behind it: the checkpoint has it. */
-static void test_last_word_on_a_copy_rots(void **state)
+static void test_last_word_on_a_resync_rots(void **state)
 {
     for (unsigned last = 0; last < 2; last++) {
-        struct copy_test x;
+        struct resync_test x;
         x_begin(&x, 62 + 2 * last, SIZE);
         x_common_past(&x);
         for (unsigned i = 0; i < 2 + last; i++) {
-            store_needs_copy(x.t.store, 1, i % 2 == 0, NULL, NULL);
+            store_needs_resync(x.t.store, 1, i % 2 == 0, NULL, NULL);
             t_run(&x.t, 100 * NS_PER_MS);
         }
         t_checkpoint(&x.t);
         crash_and_rot_newest(&x, 2);
         x_restart(&x);
-        assert_int_equal(x.t.group[0].found_needs_copy, last);
+        assert_int_equal(x.t.group[0].found_needs_resync, last);
         x_free(&x);
     }
 }
 
-static void test_regions_that_the_donor_has_not(void **state)
+static void test_regions_that_the_source_has_not(void **state)
 {
-    struct copy_test x;
+    struct resync_test x;
     x_begin(&x, 70, SIZE);
     x_common_past(&x);
-    x_donor(&x, ENTRY_WRITE, 3, 1);
-    x_needs_copy(&x);
+    x_source(&x, ENTRY_WRITE, 3, 1);
+    x_needs_resync(&x);
     x_drain(&x);
     x_list(&x);
     assert_int_equal(x.n_listed, 3);
     assert_int_equal(x.listing[1].region, 1);
     x.listing[1] = x.listing[2];
     x.n_listed = 2;
-    x_jump_begin(&x, false);
-    x_jump_wait(&x);
+    x_resync_start_begin(&x, false);
+    x_resync_start_wait(&x);
     assert_int_equal(x_bad(&x, R, 64), 64);
     assert_int_equal(x_bad(&x, 2 * R + 600, 40), 0);
     x_check(&x);
@@ -490,17 +490,17 @@ static void test_regions_that_the_donor_has_not(void **state)
 
 static void test_region_table_too_small(void **state)
 {
-    struct copy_test x;
+    struct resync_test x;
     x_begin(&x, 80, SIZE);
     x_common_past(&x);
-    x_donor(&x, ENTRY_WRITE, 2 * R + 1, 1);
-    x_needs_copy(&x);
+    x_source(&x, ENTRY_WRITE, 2 * R + 1, 1);
+    x_needs_resync(&x);
     x_drain(&x);
     static struct store_region many[400];
     for (unsigned i = 0; i < 400; i++)
         many[i] = (struct store_region){.region = i, .present = 1, .changed_at = 7};
-    struct store_jump j = {.to = {7, {0}}, .listing = many, .n = 400};
-    assert_int_equal(store_jump_check(x.t.store, 1, &j), -ENOSPC);
+    struct store_resync_start j = {.to = {7, {0}}, .listing = many, .n = 400};
+    assert_int_equal(store_resync_start_check(x.t.store, 1, &j), -ENOSPC);
     x_free(&x);
 }
 
@@ -510,7 +510,7 @@ static void test_region_table_too_small(void **state)
  * under way already does not say so. */
 static void on_complete_crash(void *user, int err)
 {
-    struct copy_test *x = user;
+    struct resync_test *x = user;
     assert_int_equal(err, 0);
     x->complete = true;
     sim_reactor_crash(x->t.sim, SIM_POWER);
@@ -519,25 +519,25 @@ static void on_complete_crash(void *user, int err)
 static void test_completion_is_durable_when_told(void **state)
 {
     for (unsigned how = 0; how < 2; how++) {
-        struct copy_test x;
+        struct resync_test x;
         x_begin(&x, 210 + 2 * how, SIZE);
         x_common_past(&x);
         x_missed(&x);
-        x_needs_copy(&x);
-        x_jump(&x, false);
-        x_copy(&x, 1000);
+        x_needs_resync(&x);
+        x_resync_start(&x, false);
+        x_resync(&x, 1000);
         if (how == 1)
             store_checkpoint(x.t.store);
         sim_wake(x.t.sim);
-        while (how == 1 && x.t.store->cycle.state == CYCLE_IDLE)
+        while (how == 1 && x.t.store->checkpoint.state == CHECKPOINT_IDLE)
             assert_true(sim_step(x.t.world));
-        store_copy_complete(x.t.store, 1, on_complete_crash, &x);
+        store_resync_complete(x.t.store, 1, on_complete_crash, &x);
         sim_wake(x.t.sim);
         while (!x.complete)
             assert_true(sim_step(x.t.world));
         x_crash(&x, SIM_POWER);
         x_restart(&x);
-        assert_false(x.t.group[0].found_needs_copy);
+        assert_false(x.t.group[0].found_needs_resync);
         x_check_complete(&x);
         x_free(&x);
     }
@@ -552,31 +552,31 @@ static void note_cancelled(void *user, int err)
 /* Needed again before it was done; and a jump's own checkpoint completes nothing. */
 static void test_completion_cancelled(void **state)
 {
-    struct copy_test x;
+    struct resync_test x;
     x_begin(&x, 220, SIZE);
     x_common_past(&x);
-    x_donor(&x, ENTRY_SESSION, 0, 0); /* nothing changed */
-    x_needs_copy(&x);
-    x_jump(&x, false);
-    struct store_copy_state st = x_state(&x);
-    assert_true(st.needs_copy && st.copying && st.unknown_leaves == 0);
+    x_source(&x, ENTRY_SESSION, 0, 0); /* nothing changed */
+    x_needs_resync(&x);
+    x_resync_start(&x, false);
+    struct store_resync_state st = x_state(&x);
+    assert_true(st.needs_resync && st.resyncing && st.stale_leaves == 0);
     x.complete = false;
-    x_donor(&x, ENTRY_WRITE, 5, 1);
+    x_source(&x, ENTRY_WRITE, 5, 1);
     for (unsigned when = 0; when < 2; when++) {
         static bool told;
         told = false;
-        store_copy_complete(x.t.store, 1, note_cancelled, &told);
+        store_resync_complete(x.t.store, 1, note_cancelled, &told);
         sim_wake(x.t.sim);
-        while (when == 1 && x.t.store->cycle.state != CYCLE_META)
+        while (when == 1 && x.t.store->checkpoint.state != CHECKPOINT_META)
             assert_true(sim_step(x.t.world));
-        x_needs_copy(&x);
+        x_needs_resync(&x);
         assert_true(told);
         t_run(&x.t, NS_PER_S);
-        assert_true(x_state(&x).needs_copy);
+        assert_true(x_state(&x).needs_resync);
     }
     x_crash(&x, SIM_POWER);
     x_restart(&x);
-    assert_true(x.t.group[0].found_needs_copy);
+    assert_true(x.t.group[0].found_needs_resync);
     x_finish(&x);
     x_afterwards(&x);
     x_free(&x);
@@ -584,18 +584,18 @@ static void test_completion_cancelled(void **state)
 
 /* ---- random lives ---- */
 
-static uint64_t rnd(struct copy_test *x, uint64_t n)
+static uint64_t rnd(struct resync_test *x, uint64_t n)
 {
     return sim_rand(x->d.world) % n;
 }
 
-static uint64_t some_block(struct copy_test *x)
+static uint64_t some_block(struct resync_test *x)
 {
     uint64_t near = rnd(x, 2) ? rnd(x, 3000) : rnd(x, 2) ? R + rnd(x, 1200) : 2 * R + rnd(x, 2700);
     return near;
 }
 
-static void entry(struct copy_test *x, bool both)
+static void entry(struct resync_test *x, bool both)
 {
     static const enum entry_kind kind[] = {ENTRY_WRITE, ENTRY_WRITE, ENTRY_WRITE, ENTRY_TRIM, ENTRY_ZERO, ENTRY_MEMBER};
     enum entry_kind k = kind[rnd(x, ARRAY_LEN(kind))];
@@ -612,14 +612,14 @@ static void entry(struct copy_test *x, bool both)
     if (both)
         x_both(x, k, block, n);
     else
-        x_donor(x, k, block, n);
+        x_source(x, k, block, n);
 }
 
-static void flight(struct copy_test *x)
+static void flight(struct resync_test *x)
 {
-    unsigned i = (unsigned)rnd(x, COPY_FLIGHTS);
-    struct copy_flight *f = &x->flight[i];
-    struct store_unknown u;
+    unsigned i = (unsigned)rnd(x, RESYNC_FLIGHTS);
+    struct resync_flight *f = &x->flight[i];
+    struct store_stale u;
     if (f->handed_over)
         return;
     if (f->begun && f->c.buf) {
@@ -628,14 +628,14 @@ static void flight(struct copy_test *x)
     }
     if (f->begun) {
         if (rnd(x, 6)) {
-            x_image(x, i);
+            x_blocks(x, i);
         } else {
-            store_copy_abandon(x->t.store, &f->c);
+            store_resync_abandon(x->t.store, &f->c);
             f->begun = false;
         }
         return;
     }
-    if (x_unknown(x, some_block(x), &u) == 0) {
+    if (x_stale(x, some_block(x), &u) == 0) {
         uint32_t first = (uint32_t)rnd(x, u.nblocks), n = (uint32_t)(1 + rnd(x, u.nblocks - first));
         if (rnd(x, 2)) {
             first = 0;
@@ -646,7 +646,7 @@ static void flight(struct copy_test *x)
     }
 }
 
-static void behind(struct copy_test *x)
+static void behind(struct resync_test *x)
 {
     if (rnd(x, 2)) /* with a tail that nobody chose */
         for (uint64_t n = 1 + rnd(x, 8); n > 0; n--)
@@ -655,18 +655,18 @@ static void behind(struct copy_test *x)
     for (uint64_t n = 1 + rnd(x, 8); n > 0; n--)
         entry(x, false);
     t_settle(&x->t);
-    x_needs_copy(x);
-    x_jump(x, false);
+    x_needs_resync(x);
+    x_resync_start(x, false);
 }
 
 static void random_life(uint64_t seed)
 {
-    struct copy_test x;
+    struct resync_test x;
     x_begin(&x, seed, SIZE);
     for (unsigned i = 0; i < 12; i++)
         entry(&x, true);
     for (unsigned step = 0; step < 400; step++) {
-        struct store_copy_state st = x_state(&x);
+        struct store_resync_state st = x_state(&x);
         switch (rnd(&x, 40)) {
         case 0:
             behind(&x);
@@ -689,33 +689,33 @@ static void random_life(uint64_t seed)
             break;
         case 5:
         case 6:
-            x_verdict(&x, (uint32_t)rnd(&x, 3));
+            x_delta(&x, (uint32_t)rnd(&x, 3));
             break;
         case 7:
-            if (st.copying && st.unknown_leaves == 0)
+            if (st.resyncing && st.stale_leaves == 0)
                 x_complete(&x);
             break;
         case 8:
-            x_copy(&x, 2);
+            x_resync(&x, 2);
             break;
         default:
-            if (st.copying && rnd(&x, 3))
+            if (st.resyncing && rnd(&x, 3))
                 flight(&x);
             else
                 entry(&x, true);
         }
     }
-    for (unsigned i = 0; i < COPY_FLIGHTS; i++)
+    for (unsigned i = 0; i < RESYNC_FLIGHTS; i++)
         if (x.flight[i].begun && !x.flight[i].handed_over)
-            store_copy_abandon(x.t.store, &x.flight[i].c);
-    if (x_state(&x).needs_copy)
+            store_resync_abandon(x.t.store, &x.flight[i].c);
+    if (x_state(&x).needs_resync)
         x_finish(&x);
     x_check_complete(&x);
     x_afterwards(&x);
     x_free(&x);
 }
 
-static void test_random_copies(void **state)
+static void test_random_resyncs(void **state)
 {
     for (uint64_t seed = 5000; seed < 5040; seed += 2)
         random_life(seed);
@@ -726,27 +726,27 @@ static void test_random_copies(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        T(test_lag_jump_copy),
+        T(test_lag_and_resync),
         T(test_copied_chunk_is_as_old_as_it_is),
         T(test_from_nothing),
         T(test_created_as_a_learner),
         T(test_retired_is_remembered),
         T(test_voters_are_known_when_their_commit_is_durable),
-        T(test_voters_of_a_jump_are_known_when_it_is_durable),
+        T(test_voters_of_a_resync_start_are_known_when_it_is_durable),
         T(test_power_cut_at_every_event),
         T(test_kill_at_every_third_event),
         T(test_power_cut_with_a_kept_log),
-        T(test_newest_root_rots_after_the_jump),
-        T(test_cut_rots_after_the_jump),
+        T(test_newest_root_rots_after_the_resync_start),
+        T(test_cut_rots_after_the_resync_start),
         T(test_new_entries_where_rot_ended_the_log),
-        T(test_no_jump_while_a_checkpoint_is_made),
+        T(test_no_resync_start_while_a_checkpoint_is_made),
         T(test_drain_writes_back),
-        T(test_last_word_on_a_copy_rots),
-        T(test_regions_that_the_donor_has_not),
+        T(test_last_word_on_a_resync_rots),
+        T(test_regions_that_the_source_has_not),
         T(test_region_table_too_small),
         T(test_completion_is_durable_when_told),
         T(test_completion_cancelled),
-        T(test_random_copies),
+        T(test_random_resyncs),
     };
     if (argc > 1)
         cmocka_set_test_filter(argv[1]);

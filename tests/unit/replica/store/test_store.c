@@ -124,7 +124,7 @@ static void test_more_is_replayed_than_fits(void **state)
         t_commit_all(&t);
         t_run(&t, 10 * NS_PER_MS);
     }
-    assert_true(bytes > t.memory_bytes && t.store->cycle.state == CYCLE_ROOT);
+    assert_true(bytes > t.memory_bytes && t.store->checkpoint.state == CHECKPOINT_ROOT);
     *meta = fast;
     t_crash(&t, SIM_POWER);
     assert_int_equal(t_start(&t), 0);

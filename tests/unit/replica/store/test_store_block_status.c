@@ -1,16 +1,16 @@
-/* What the store tells of spans, against its model: zero is what reads as zeroes, room is what the slabs say, and a
+/* What the store tells the block status, against its model: zero is what reads as zeroes, room is what the slabs say, and a
  * checkpoint changes nothing of it. */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
 
 struct listing {
-    struct store_spans x;
+    struct store_block_status x;
     bool done;
-    struct span span[SPANS_PER_MESSAGE];
+    struct status_extent extent[STATUS_EXTENTS_PER_MESSAGE];
 };
 
-static void on_spans(struct store_spans *x)
+static void on_block_status(struct store_block_status *x)
 {
     container_of(x, struct listing, x)->done = true;
 }
@@ -23,8 +23,8 @@ static bool is_done(void *user)
 static void ask(struct store_test *t, unsigned g, uint64_t block, uint64_t nblocks, uint32_t most, struct listing *ret)
 {
     ret->done = false;
-    ret->x = (struct store_spans){.group = t->group[g].id, .block = block, .nblocks = (uint32_t)nblocks, .most = most, .span = ret->span, .fn = on_spans};
-    store_spans(t->store, &ret->x);
+    ret->x = (struct store_block_status){.group = t->group[g].id, .block = block, .nblocks = (uint32_t)nblocks, .most = most, .extent = ret->extent, .fn = on_block_status};
+    store_block_status(t->store, &ret->x);
     assert_true(sim_run_until(t->world, is_done, ret, 10 * NS_PER_S));
 }
 
@@ -39,10 +39,10 @@ static void flags_of(struct store_test *t, unsigned g, uint32_t most, uint8_t *t
         assert_in_range(l.x.n, 1, most);
         assert_true(l.x.applied >= t->group[g].committed);
         for (uint32_t i = 0; i < l.x.n; i++) {
-            assert_true(l.span[i].nblocks > 0 && l.span[i].nblocks <= size - at);
-            assert_true(i == 0 || l.span[i].flags != l.span[i - 1].flags);
-            memset(to + at, (int)l.span[i].flags, l.span[i].nblocks);
-            at += l.span[i].nblocks;
+            assert_true(l.extent[i].nblocks > 0 && l.extent[i].nblocks <= size - at);
+            assert_true(i == 0 || l.extent[i].flags != l.extent[i - 1].flags);
+            memset(to + at, (int)l.extent[i].flags, l.extent[i].nblocks);
+            at += l.extent[i].nblocks;
         }
     }
 }
@@ -64,7 +64,7 @@ static void begin(struct store_test *t, uint64_t seed, uint64_t size_blocks)
 
 static void test_what_takes_room(void **state)
 {
-    enum { HOLE = SPAN_HOLE | SPAN_ZERO };
+    enum { HOLE = STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO };
     struct store_test t;
     uint8_t flags[4096];
     begin(&t, 1, sizeof flags);
@@ -76,16 +76,16 @@ static void test_what_takes_room(void **state)
     t_append(&t, 0, ENTRY_WRITE, 1000, 100);
     t_commit_all(&t);
     for (unsigned again = 0; again < 3; again++) {
-        flags_of(&t, 0, again ? SPANS_PER_MESSAGE : 1, flags);
+        flags_of(&t, 0, again ? STATUS_EXTENTS_PER_MESSAGE : 1, flags);
         assert_flags(flags, 0, 96, HOLE);
-        assert_flags(flags, 96, 100, SPAN_ZERO);
+        assert_flags(flags, 96, 100, STATUS_EXTENT_ZERO);
         assert_flags(flags, 100, 101, 0);
-        assert_flags(flags, 101, 112, SPAN_ZERO);
+        assert_flags(flags, 101, 112, STATUS_EXTENT_ZERO);
         assert_flags(flags, 112, 176, HOLE);
-        assert_flags(flags, 176, 180, SPAN_ZERO);
+        assert_flags(flags, 176, 180, STATUS_EXTENT_ZERO);
         assert_flags(flags, 180, 192, 0);
         assert_flags(flags, 192, 992, HOLE);
-        assert_flags(flags, 992, 1000, SPAN_ZERO);
+        assert_flags(flags, 992, 1000, STATUS_EXTENT_ZERO);
         assert_flags(flags, 1000, 1100, 0);
         assert_flags(flags, 1104, 4096, HOLE);
         if (again == 0)
@@ -99,7 +99,7 @@ static void test_what_takes_room(void **state)
     t_commit_all(&t);
     for (unsigned again = 0; again < 2; again++) {
         flags_of(&t, 0, 2, flags);
-        assert_flags(flags, 992, 1104, SPAN_ZERO);
+        assert_flags(flags, 992, 1104, STATUS_EXTENT_ZERO);
         t_checkpoint(&t);
     }
     t_stop(&t);
@@ -113,7 +113,7 @@ static uint64_t bytes_of(const uint8_t *flags, uint64_t n)
     for (uint64_t i = 0; i < n; i += SLAB_BLOCKS) {
         bool room = false;
         for (uint64_t k = i; k < i + SLAB_BLOCKS && k < n; k++)
-            room |= !(flags[k] & SPAN_HOLE);
+            room |= !(flags[k] & STATUS_EXTENT_HOLE);
         bytes += room ? SLAB_BYTES : 0;
     }
     return bytes;
@@ -127,10 +127,10 @@ static void check_against_model(struct store_test *t, unsigned gi)
     t_check_image(t, gi); /* leaves the model's image at the committed slot */
     flags_of(t, gi, 7, before);
     for (uint64_t i = 0; i < g->size_blocks; i++)
-        if ((g->image[i] == 0) != !!(before[i] & SPAN_ZERO))
+        if ((g->image[i] == 0) != !!(before[i] & STATUS_EXTENT_ZERO))
             fail_msg("block %llu is told as %u and %s", (unsigned long long)i, before[i], g->image[i] ? "has data" : "is zero");
     t_checkpoint(t);
-    flags_of(t, gi, SPANS_PER_MESSAGE, after);
+    flags_of(t, gi, STATUS_EXTENTS_PER_MESSAGE, after);
     assert_memory_equal(before, after, g->size_blocks);
     assert_int_equal(bytes_of(after, g->size_blocks), store_mapped_bytes(t->store, g->id));
     free(before);
@@ -175,11 +175,11 @@ static void test_while_it_changes(void **state)
         t_commit(&t, 0, t.group[0].last);
         if (i % 10 == 0)
             store_checkpoint(t.store);
-        ask(&t, 0, slab * SLAB_BLOCKS, 64, SPANS_PER_MESSAGE, &l);
-        assert_int_equal(l.span[0].nblocks, 4);
-        assert_int_equal(l.span[0].flags, 0);
-        assert_true(l.span[1].flags & SPAN_ZERO);
-        assert_in_range(l.span[1].nblocks, 12, 60);
+        ask(&t, 0, slab * SLAB_BLOCKS, 64, STATUS_EXTENTS_PER_MESSAGE, &l);
+        assert_int_equal(l.extent[0].nblocks, 4);
+        assert_int_equal(l.extent[0].flags, 0);
+        assert_true(l.extent[1].flags & STATUS_EXTENT_ZERO);
+        assert_in_range(l.extent[1].nblocks, 12, 60);
     }
     t_stop(&t);
     t_free(&t);
@@ -195,12 +195,12 @@ static void test_one_answer_has_an_end(void **state)
         t_append(&t, 0, ENTRY_WRITE, i * LEAF_BLOCKS, 1);
     t_commit_all(&t);
     t_checkpoint(&t);
-    ask(&t, 0, 0, leaves * LEAF_BLOCKS, SPANS_PER_MESSAGE, &l);
+    ask(&t, 0, 0, leaves * LEAF_BLOCKS, STATUS_EXTENTS_PER_MESSAGE, &l);
     uint64_t told = 0;
     for (uint32_t i = 0; i < l.x.n; i++)
-        told += l.span[i].nblocks;
+        told += l.extent[i].nblocks;
     assert_int_equal(told, 128 * LEAF_BLOCKS);
-    ask(&t, 0, told, leaves * LEAF_BLOCKS - told, SPANS_PER_MESSAGE, &l);
+    ask(&t, 0, told, leaves * LEAF_BLOCKS - told, STATUS_EXTENTS_PER_MESSAGE, &l);
     assert_int_equal(l.x.n, 3 * (leaves - 128)); /* data, room, hole */
     t_stop(&t);
     t_free(&t);
@@ -220,10 +220,10 @@ static void test_rotten_leaf(void **state)
     assert_non_null(d);
     sim_disk_spoil(d, off, BLOCK_SIZE);
     assert_int_equal(t_start(&t), 0);
-    flags_of(&t, 0, SPANS_PER_MESSAGE, flags);
-    assert_flags(flags, 0, 512, SPAN_HOLE | SPAN_ZERO);
+    flags_of(&t, 0, STATUS_EXTENTS_PER_MESSAGE, flags);
+    assert_flags(flags, 0, 512, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO);
     assert_flags(flags, 512, 1024, 0);
-    assert_flags(flags, 1024, 2048, SPAN_HOLE | SPAN_ZERO);
+    assert_flags(flags, 1024, 2048, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO);
     t_stop(&t);
     t_free(&t);
 }

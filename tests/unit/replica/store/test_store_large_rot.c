@@ -142,7 +142,7 @@ static void test_slabs_used_again_and_the_root_rots(void **state)
 }
 
 /* The root vouches for what a recovery cut, and what follows must not be taken for that: its slabs are looked at. */
-static void test_numbers_that_the_root_vouches_for_are_given_again(void **state)
+static void test_numbers_that_the_root_confirms_for_are_given_again(void **state)
 {
     struct store_test t;
     uint64_t lsn[3];
@@ -357,7 +357,7 @@ static void test_failed_slab_is_whole(void **state)
 }
 
 /* What was told to be durable stays so when the first page that vouches for its batch rots. */
-static void test_page_that_vouches_for_a_failed_slab_rots(void **state)
+static void test_page_that_confirms_for_a_failed_slab_rots(void **state)
 {
     struct store_test t;
     large_begin(&t, 63);
@@ -389,7 +389,7 @@ static void test_failed_slab_is_whole_and_a_root_comes_first(void **state)
     uint64_t done = t.store->checkpoints_done;
     store_checkpoint(t.store);
     t_run(&t, 100 * NS_PER_MS);
-    assert_int_equal(t.store->cycle.state, CYCLE_FLUSH);
+    assert_int_equal(t.store->checkpoint.state, CHECKPOINT_FLUSH);
     sim_disk_set_landing(extent, lands, NULL);
     sim_disk_fail(extent, SIM_WRITE, 0, 1, EIO);
     t_append(&t, 0, ENTRY_WRITE, 0, 48);
@@ -489,14 +489,14 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_slabs_used_again),
         cmocka_unit_test(test_written_over_in_place_and_the_newest_batch_rots),
         cmocka_unit_test(test_slabs_used_again_and_the_root_rots),
-        cmocka_unit_test(test_numbers_that_the_root_vouches_for_are_given_again),
+        cmocka_unit_test(test_numbers_that_the_root_confirms_for_are_given_again),
         cmocka_unit_test(test_transient_error_while_a_value_is_read_back),
         cmocka_unit_test(test_newest_slab_cannot_be_read),
         cmocka_unit_test(test_value_for_a_peer_after_an_error),
         cmocka_unit_test(test_committed_above_what_is_lost),
         cmocka_unit_test(test_refill_of_a_failed_slab_rots),
         cmocka_unit_test(test_failed_slab_is_whole),
-        cmocka_unit_test(test_page_that_vouches_for_a_failed_slab_rots),
+        cmocka_unit_test(test_page_that_confirms_for_a_failed_slab_rots),
         cmocka_unit_test(test_failed_slab_is_whole_and_a_root_comes_first),
         cmocka_unit_test(test_failed_slab_of_an_entry_that_is_cut),
         cmocka_unit_test(test_closed_after_a_failed_slab),

@@ -369,10 +369,10 @@ static void assert_equal_digests(const struct asked *a, const struct asked *b)
         assert_true(a->d.chunk[i].digest == b->d.chunk[i].digest);
 }
 
-static struct store_test *disowning;
-static void disown_block_1100(struct store_crcs *c)
+static struct store_test *diverging;
+static void mark_divergent_block_1100(struct store_crcs *c)
 {
-    assert_true(store_disown(disowning->store, 1, 1100, CRC32C_ZERO_BLOCK));
+    assert_true(store_mark_divergent(diverging->store, 1, 1100, CRC32C_ZERO_BLOCK));
     ((struct asked *)c->user)->done = true;
 }
 
@@ -399,9 +399,9 @@ static void equal_contents_have_equal_digests(void **state)
     digest(&t, 1, 0, &now);
     assert_equal_digests(&now, &then);
     /* Block 1100 as a page of zeroes: what no entry does, an image may. */
-    disowning = &t;
+    diverging = &t;
     memset(&other, 0, sizeof other);
-    other.c = (struct store_crcs){.group = 1, .block = 1024, .fn = disown_block_1100, .user = &other};
+    other.c = (struct store_crcs){.group = 1, .block = 1024, .fn = mark_divergent_block_1100, .user = &other};
     store_crcs(t.store, &other.c);
     assert_true(sim_run_until(t.world, is_done, &other, NS_PER_S));
     digest(&t, 1, 0, &now);
@@ -526,14 +526,14 @@ static void on_chunks(struct store_chunks *c)
 static struct store_test *t_of;
 static uint64_t the_block;
 static uint32_t right_crc;
-static bool disowned;
-static void disown_it(struct store_crcs *c)
+static bool divergent;
+static void mark_divergent_it(struct store_crcs *c)
 {
-    disowned = store_disown(t_of->store, 1, the_block, right_crc);
+    divergent = store_mark_divergent(t_of->store, 1, the_block, right_crc);
     ((struct asked *)c->user)->done = true;
 }
 
-static bool disown(struct store_test *t, uint64_t block)
+static bool mark_divergent(struct store_test *t, uint64_t block)
 {
     struct asked a = {0};
     uint8_t data[BLOCK_SIZE];
@@ -541,10 +541,10 @@ static bool disown(struct store_test *t, uint64_t block)
     t_of = t;
     the_block = block;
     right_crc = crc32c(data, sizeof data);
-    a.c = (struct store_crcs){.group = 1, .block = block / CHUNK_BLOCKS * CHUNK_BLOCKS, .fn = disown_it, .user = &a};
+    a.c = (struct store_crcs){.group = 1, .block = block / CHUNK_BLOCKS * CHUNK_BLOCKS, .fn = mark_divergent_it, .user = &a};
     store_crcs(t->store, &a.c);
     assert_true(sim_run_until(t->world, is_done, &a, NS_PER_S));
-    return disowned;
+    return divergent;
 }
 
 static uint64_t bad_of(struct store_test *t, uint64_t block, uint32_t n, int *ret_err)
@@ -558,7 +558,7 @@ static uint64_t bad_of(struct store_test *t, uint64_t block, uint32_t n, int *re
 }
 
 /* A peer may have the same wrong block; and whoever copies from here later is told of the repair. */
-static void a_disowned_block_is_repaired_with_what_the_majority_has(void **state)
+static void a_divergent_block_is_repaired_with_what_the_majority_has(void **state)
 {
     struct store_test t;
     struct store_chunks c = {.group = 1, .region = 0, .fn = on_chunks};
@@ -566,7 +566,7 @@ static void a_disowned_block_is_repaired_with_what_the_majority_has(void **state
     uint8_t wrong[BLOCK_SIZE] = {1};
     with_data(&t, 31);
     t_start_ok(&t);
-    assert_true(disown(&t, 102));
+    assert_true(mark_divergent(&t, 102));
     uint64_t slot = store_applied(t.store, 1);
     store_repair(t.store, 1, 102, slot, wrong, crc32c(wrong, sizeof wrong), on_repaired, &result);
     assert_int_equal(result, -EBADMSG);
@@ -585,8 +585,8 @@ static void what_the_majority_disowns_is_not_served(void **state)
     struct store_test t;
     with_data(&t, 30);
     t_start_ok(&t);
-    assert_true(disown(&t, 102));
-    assert_true(disown(&t, 5000)); /* a leaf that is not there: zeroes */
+    assert_true(mark_divergent(&t, 102));
+    assert_true(mark_divergent(&t, 5000)); /* a leaf that is not there: zeroes */
     assert_int_equal(t.bad_reported, 2);
     assert_int_equal(bad_of(&t, 100, 5, &err), 4);
     assert_int_equal(err, -EBADMSG);
@@ -597,9 +597,9 @@ static void what_the_majority_disowns_is_not_served(void **state)
     assert_int_equal(bad_of(&t, 4999, 3, &err), 0);
     t_append(&t, 0, ENTRY_WRITE, 102, 1);
     t_commit_all(&t);
-    assert_false(disown(&t, 102)); /* in memory: written back first */
+    assert_false(mark_divergent(&t, 102)); /* in memory: written back first */
     t_checkpoint(&t);
-    assert_true(disown(&t, 102));
+    assert_true(mark_divergent(&t, 102));
     t_append(&t, 0, ENTRY_WRITE, 102, 1); /* an entry heals it */
     t_commit_all(&t);
     assert_int_equal(bad_of(&t, 100, 5, &err), 0);
@@ -624,16 +624,16 @@ static uint32_t place_after_restart(struct store_test *t, uint32_t place)
 }
 
 /* That a block was disowned is in memory alone. Who restarts before it is repaired looks again. */
-static void what_was_disowned_is_found_again_after_a_restart(void **state)
+static void what_was_divergent_is_found_again_after_a_restart(void **state)
 {
     struct store_test t;
     with_data(&t, 32);
     t_start_ok(&t);
     assert_int_equal(place_after_restart(&t, 3), 3);
-    assert_true(disown(&t, 102));
-    assert_true(disown(&t, 103));
+    assert_true(mark_divergent(&t, 102));
+    assert_true(mark_divergent(&t, 103));
     assert_int_equal(place_after_restart(&t, 4), 0);
-    assert_true(disown(&t, 102));
+    assert_true(mark_divergent(&t, 102));
     assert_int_equal(repair(&t, 102), 0);
     assert_int_equal(place_after_restart(&t, 4), 4); /* the repair is in the same checkpoint */
     t_check_image(&t, 0);
@@ -700,7 +700,7 @@ static void what_nobody_has_is_lost_where_nothing_was_written(void **state)
     struct store_test t;
     with_data(&t, 33);
     t_start_ok(&t);
-    assert_true(disown(&t, 5000));
+    assert_true(mark_divergent(&t, 5000));
     assert_true(store_lose(t.store, 1, 5000, 5));
     for (unsigned i = 0; i < 3; i++) {
         assert_int_equal(bad_of(&t, 5000, 1, &err), 1);
@@ -729,8 +729,8 @@ int main(void)
         cmocka_unit_test(one_bit_under_a_good_checksum_is_seen),
         cmocka_unit_test(only_equal_slots_are_compared),
         cmocka_unit_test(what_the_majority_disowns_is_not_served),
-        cmocka_unit_test(a_disowned_block_is_repaired_with_what_the_majority_has),
-        cmocka_unit_test(what_was_disowned_is_found_again_after_a_restart),
+        cmocka_unit_test(a_divergent_block_is_repaired_with_what_the_majority_has),
+        cmocka_unit_test(what_was_divergent_is_found_again_after_a_restart),
         cmocka_unit_test(what_nobody_has_is_lost_alone),
         cmocka_unit_test(what_nobody_has_is_lost_where_nothing_was_written),
     };

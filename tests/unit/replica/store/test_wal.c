@@ -35,7 +35,7 @@ static void begins_empty_and_comes_back(void **state)
     t_entry_kind(&t, 1, ENTRY_SESSION, 0, false, ++t.last[1], 9);
     t_entry_kind(&t, 1, ENTRY_TRIM, 16384, false, ++t.last[1], 9);
     t_entry_kind(&t, 1, ENTRY_ZERO, 5, false, ++t.last[1], 9);
-    t_slot(&t, WAL_NEEDS_COPY, 1, 1);
+    t_slot(&t, WAL_NEEDS_RESYNC, 1, 1);
     t_settle(&t);
     uint32_t n = t.n;
     restart(&t, SIM_POWER);
@@ -49,12 +49,12 @@ static void an_entry_is_written_in_its_turn(void **state)
 {
     struct wal_test t;
     t_init(&t, 2, 1024 * KIB);
-    sim_config(t.world)->turn_ns = (struct sim_range){1, 1};
+    sim_config(t.world)->iteration_ns = (struct sim_range){1, 1};
     t_start_ok(&t);
     uint64_t writes = sim_disk_count(t.disk, SIM_WRITE), batches = stats(&t).batches;
     for (int i = 0; i < 20; i++) {
         t_entry(&t, 1, 1);
-        t_turn(&t);
+        t_iteration(&t);
         assert_int_equal(sim_disk_count(t.disk, SIM_WRITE), ++writes);
         t_settle(&t);
     }
@@ -474,7 +474,7 @@ static void writes_wait_for_slow_readers(void **state)
     t_settle(&t);
     struct answer a = {0};
     wal_read_entry(t.wal, t.rec[0].place, count_answer, &a);
-    t_turn(&t);
+    t_iteration(&t);
     for (int i = 0; i < 400 && stats(&t).head_lsn < 3 * t.wal_bytes / 2; i++) {
         t_entry(&t, 1, 4);
         if (wal_room(t.wal) < 20 * BLOCK_SIZE && a.n == 0) {
@@ -502,7 +502,7 @@ static void a_write_error_is_told_once_and_ends_it(void **state)
     for (uint32_t nth = 0; nth < 4; nth++) {
         struct wal_test t;
         t_init(&t, 15, 1024 * KIB);
-        sim_config(t.world)->turn_ns = (struct sim_range){1, 1};
+        sim_config(t.world)->iteration_ns = (struct sim_range){1, 1};
         t_start_ok(&t);
         t_entry(&t, 1, 1);
         t_settle(&t);
@@ -510,7 +510,7 @@ static void a_write_error_is_told_once_and_ends_it(void **state)
         sim_disk_fail(t.disk, SIM_WRITE, nth, UINT32_MAX, EIO);
         for (int i = 0; i < 4; i++) {
             t_entry(&t, 1, 1);
-            t_turn(&t);
+            t_iteration(&t);
         }
         sim_run_for(t.world, NS_PER_S);
         assert_int_equal(t.errors, 1);

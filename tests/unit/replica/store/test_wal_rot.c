@@ -101,7 +101,7 @@ static void rot_in_descriptors_is_named_by_the_next(void **state)
     t_promise(&t, 2, 8, 80);
     t_entry_kind(&t, 2, ENTRY_SESSION, 0, false, 1, 8);
     t_entry_kind(&t, 2, ENTRY_MEMBER, 0, false, 2, 8);
-    t_slot(&t, WAL_NEEDS_COPY, 1, 1);
+    t_slot(&t, WAL_NEEDS_RESYNC, 1, 1);
     t_slot(&t, WAL_COMMIT, 2, 1);
     t_settle(&t);
     assert_true(second < first);
@@ -121,7 +121,7 @@ static void rot_in_descriptors_is_named_by_the_next(void **state)
         assert_int_equal(m->g[2].promised, 8);
         assert_int_equal(m->g[2].lease, 80);
         assert_int_equal(m->g[2].commit, 1);
-        assert_int_equal(m->g[1].needs_copy, 1);
+        assert_int_equal(m->g[1].needs_resync, 1);
         assert_int_equal(m->g[1].promised, 9);
         assert_int_equal(m->g[2].last, 2);
         assert_true(m->g[2].slot[1].lost);
@@ -237,9 +237,9 @@ static void a_rotten_stretch_is_refused(void **state)
 
 /* The newest batch is vouched for by none: its rot cannot be told from a torn write, and is cut. As soon as one later batch says
  * that it was durable, it is rot. */
-static void the_newest_is_torn_until_vouched_for(void **state)
+static void the_newest_is_torn_until_confirmed_for(void **state)
 {
-    for (unsigned vouched = 0; vouched < 2; vouched++) {
+    for (unsigned confirmed = 0; confirmed < 2; confirmed++) {
         for (unsigned where = 0; where < 3; where++) {
             struct wal_test t;
             t_init(&t, 8, RING);
@@ -250,7 +250,7 @@ static void the_newest_is_torn_until_vouched_for(void **state)
             t_entry(&t, 1, 2);
             t_settle(&t);
             uint32_t n = t.n;
-            if (vouched) {
+            if (confirmed) {
                 t_promise(&t, 1, 5, 1);
                 t_settle(&t);
             }
@@ -259,13 +259,13 @@ static void the_newest_is_torn_until_vouched_for(void **state)
             assert_int_equal(t_start(&t), 0);
             struct wal_stats s;
             wal_get_stats(t.wal, &s);
-            assert_int_equal(s.rotten_batches, vouched);
-            if (!vouched)
+            assert_int_equal(s.rotten_batches, confirmed);
+            if (!confirmed)
                 assert_int_equal(t.n_got, n - 1);
             struct model *m = model_of(t.got, t.n_got);
-            assert_int_equal(m->g[1].last, vouched ? 2 : 1);
-            assert_int_equal(m->g[1].promised, vouched ? 5 : 0);
-            if (vouched)
+            assert_int_equal(m->g[1].last, confirmed ? 2 : 1);
+            assert_int_equal(m->g[1].promised, confirmed ? 5 : 0);
+            if (confirmed)
                 assert_true(m->g[1].slot[2].lost);
             free(m);
             t_free(&t);
@@ -302,7 +302,7 @@ static void rot_and_a_torn_tail_at_once(void **state)
             uint8_t *mix = image_copy(before);
             for (unsigned i = 0; i < 3; i++)
                 if (mask >> i & 1)
-                    copy_range(mix, after, b[i].lsn, b[i].bytes);
+                    resync_range(mix, after, b[i].lsn, b[i].bytes);
             mix[rot + (desc ? 64 : BLOCK_SIZE + 64)] ^= 4;
             struct wal_test f;
             t_fork(&f, &t, mix);
@@ -527,7 +527,7 @@ int main(void)
         cmocka_unit_test(a_rotten_copy_does_not_shorten_the_log),
         cmocka_unit_test(two_in_a_row),
         cmocka_unit_test(a_rotten_stretch_is_refused),
-        cmocka_unit_test(the_newest_is_torn_until_vouched_for),
+        cmocka_unit_test(the_newest_is_torn_until_confirmed_for),
         cmocka_unit_test(rot_and_a_torn_tail_at_once),
         cmocka_unit_test(a_torn_witness_is_heard_and_replaced),
         cmocka_unit_test(rot_around_a_pad),

@@ -35,7 +35,7 @@ static void a_stale_batch_is_no_witness(void **state)
     struct wal_test *t = &x.t, f;
     /* Of four in flight only the second, third and fourth landed; the recovery cuts at the first. */
     uint8_t *mix = image_copy(x.after);
-    copy_range(mix, x.before, x.b[0].lsn, x.b[0].bytes);
+    resync_range(mix, x.before, x.b[0].lsn, x.b[0].bytes);
     t_fork(&f, t, mix);
     t_start_ok(&f);
     assert_int_equal(f.n, x.n_before);

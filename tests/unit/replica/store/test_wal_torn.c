@@ -16,7 +16,7 @@ static void append_shape(struct wal_test *t, enum shape shape)
     case SMALL_RECORDS:
         t_promise(t, 1, t->e[1] += 1, 5);
         t_slot(t, WAL_COMMIT, 1, t->last[1]);
-        t_slot(t, WAL_NEEDS_COPY, 1, 9);
+        t_slot(t, WAL_NEEDS_RESYNC, 1, 9);
         t_group(t, 3, 77);
         t_entry_kind(t, 3, ENTRY_MEMBER, 0, false, ++t->last[3], 4);
         break;
@@ -117,7 +117,7 @@ static void any_subset_of_those_in_flight(void **state)
                     torn = true;
                     continue;
                 }
-                copy_range(mix, x.after, x.b[i].lsn, x.b[i].bytes);
+                resync_range(mix, x.after, x.b[i].lsn, x.b[i].bytes);
                 if (torn)
                     behind++;
                 else

@@ -54,10 +54,10 @@ static uint64_t serve(struct store_test *t, uint64_t until, uint64_t ns, uint64_
 }
 
 /* From here a cycle of so much is under way; returns the checkpoint that it makes. */
-static uint64_t begin_cycle(struct store_test *t, unsigned mib)
+static uint64_t begin_checkpoint(struct store_test *t, unsigned mib)
 {
     fill(t, mib);
-    assert_int_equal(t->store->cycle.state, CYCLE_IDLE);
+    assert_int_equal(t->store->checkpoint.state, CHECKPOINT_IDLE);
     uint64_t done = t->store->checkpoints_done;
     store_checkpoint(t->store);
     return done + 1;
@@ -67,7 +67,7 @@ static void test_at_once_when_nobody_is_there(void **state)
 {
     struct store_test t;
     begin(&t, 1);
-    uint64_t until = begin_cycle(&t, 8), from = io_now(t.r);
+    uint64_t until = begin_checkpoint(&t, 8), from = io_now(t.r);
     while (t.store->checkpoints_done < until && io_now(t.r) - from < 10 * NS_PER_S)
         t_run(&t, 10 * NS_PER_MS);
     assert_in_range(io_now(t.r) - from, 0, NS_PER_S / 2);
@@ -79,7 +79,7 @@ static void test_evenly_while_clients_are_there(void **state)
     struct store_test t;
     uint64_t most;
     begin(&t, 2);
-    uint64_t until = begin_cycle(&t, 8), ns = serve(&t, until, 20 * NS_PER_S, &most);
+    uint64_t until = begin_checkpoint(&t, 8), ns = serve(&t, until, 20 * NS_PER_S, &most);
     assert_int_equal(t.store->checkpoints_done, until);
     assert_in_range(ns, NS_PER_S * 8 / 10, NS_PER_S * 15 / 10); /* 8 MiB a second, as little as it is */
     assert_in_range(most, 1, 256 << 10);
@@ -92,7 +92,7 @@ static void test_the_rest_at_once_when_clients_go(void **state)
     struct store_test t;
     uint64_t most;
     begin(&t, 3);
-    uint64_t until = begin_cycle(&t, 12);
+    uint64_t until = begin_checkpoint(&t, 12);
     serve(&t, until, NS_PER_S / 5, &most);
     assert_in_range(t.store->write_back_bytes, 1, 4 << 20);
     t_run(&t, CLIENTS_NS);
@@ -157,7 +157,7 @@ static unsigned deepest(struct store_test *t, uint64_t ns)
     for (uint64_t end_ns = io_now(t->r) + ns; io_now(t->r) < end_ns;) {
         store_note_client(t->store);
         t_run(t, 10 * NS_PER_MS);
-        most = t->store->cycle.in_flight > most ? t->store->cycle.in_flight : most;
+        most = t->store->checkpoint.in_flight > most ? t->store->checkpoint.in_flight : most;
     }
     return most;
 }
@@ -170,7 +170,7 @@ static void test_a_slow_disk_gets_a_queue_only_for_room(void **state)
     begin(&t, 10);
     for (unsigned i = 0; i < t.n_extents; i++)
         sim_disk_timing(t_extent(&t, i * (t.extent_bytes / SLAB_BYTES), &off))->write_ns = (struct sim_range){50 * NS_PER_MS, 50 * NS_PER_MS};
-    begin_cycle(&t, 12);
+    begin_checkpoint(&t, 12);
     assert_int_equal(deepest(&t, 2 * NS_PER_S), 1);
     fill(&t, 12);
     assert_int_equal(deepest(&t, NS_PER_S / 5), t.store->options.write_back_depth);
@@ -189,13 +189,13 @@ static void test_a_drain_is_not_held_up(void **state)
     uint64_t most;
     bool drained = false;
     begin(&t, 7);
-    uint64_t until = begin_cycle(&t, 12);
+    uint64_t until = begin_checkpoint(&t, 12);
     serve(&t, until, NS_PER_S / 10, &most);
     assert_int_equal(t.store->checkpoints_done, until - 1);
     store_drain(t.store, t.group[0].id, note, &drained);
     serve(&t, until + 1, NS_PER_S / 2, &most);
     assert_true(drained);
-    store_jump_cancel(t.store, t.group[0].id);
+    store_resync_start_cancel(t.store, t.group[0].id);
     end(&t);
 }
 
@@ -204,7 +204,7 @@ static void test_an_end_is_not_held_up(void **state)
     struct store_test t;
     uint64_t most;
     begin(&t, 8);
-    uint64_t until = begin_cycle(&t, 12), from;
+    uint64_t until = begin_checkpoint(&t, 12), from;
     serve(&t, until, NS_PER_S / 10, &most);
     store_note_client(t.store);
     from = sim_now(t.world);
@@ -221,7 +221,7 @@ static void test_a_crash_on_the_way(void **state)
     uint64_t most;
     for (unsigned i = 1; i < 10; i += 2) {
         begin(&t, 20 + i);
-        uint64_t until = begin_cycle(&t, 8);
+        uint64_t until = begin_checkpoint(&t, 8);
         serve(&t, until, i * NS_PER_S / 10, &most);
         t_crash(&t, i % 4 == 1 ? SIM_POWER : SIM_KILL);
         t_start_ok(&t);

@@ -11,7 +11,7 @@ def copied(c, name):
 
 
 def incomplete(c, name):
-    return c.replica(name)["state"] in ("needs copy", "copying")
+    return c.replica(name)["state"] in ("needs resync", "resyncing")
 
 
 def scenario(t):
@@ -25,16 +25,16 @@ def scenario(t):
     # 100 MiB of the 250 change, more than logs of 64 MiB reach back
     t.write_random(uri, "more", 100)
     run(["dd", f"if={t.path('more')}", f"of={t.path('bulk')}", "bs=1M", "conv=notrunc"])
-    c.edit_config("lease_ms", f"copy_floor = {4 * MIB}\ncopy_ceiling = {4 * MIB}\nlease_ms")  # it takes long enough to be looked at
+    c.edit_config("lease_ms", f"resync_floor = {4 * MIB}\ncopy_ceiling = {4 * MIB}\nlease_ms")  # it takes long enough to be looked at
     c.restart("replica-3")
     wait_until("replica-3 copies", lambda: incomplete(c, "replica-3"), 40, 0.05)
     c.kill("replica-1")
     time.sleep(1)  # what replica-1 had durable may still be answered
-    require(incomplete(c, "replica-3"), "the copy is too fast for this test")
+    require(incomplete(c, "replica-3"), "the resync is too fast for this test")
     at = load.acked()
     time.sleep(0.5)
     acked = load.acked() - at
-    require(incomplete(c, "replica-3"), "the copy is too fast for this test")
+    require(incomplete(c, "replica-3"), "the resync is too fast for this test")
     require(acked == 0, f"{acked} writes were acknowledged with one complete replica")
     say("writes wait")
     c.restart("replica-1")
