@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 add_library(qbd_base STATIC
   daemon/config.c daemon/config_write.c daemon/daemon.c
   io/error.c io/spin.c io/timer.c

@@ -1,11 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The acceptor's answers: promises and leases (A1, A2, A8), streams (A3, A5), watermarks (A6).
  *
  * What always holds:
- *  - what an answer rests on is durable before it leaves (effect.after): Promise: promised, the log it lists, the
- *    largest lease. Opened, Accepted, BeatAck: promised and the largest lease.
+ *  - what an answer rests on is durable before it leaves (effect.after): Promise: promised, the log
+ * it lists, the largest lease. Opened, Accepted, BeatAck: promised and the largest lease.
  *  - promised rises in memory at once: from then on lower ballots are refused, durable or not.
- *  - one stream at a time: Accepts count only on the link whose Open was answered under the promised ballot, so the
- *    late bytes of an older connection change nothing. */
+ *  - one stream at a time: Accepts count only on the link whose Open was answered under the
+ * promised ballot, so the late bytes of an older connection change nothing. */
 #include "base/util/mark.h"
 #include "consensus/acceptor_internal.h"
 
@@ -20,14 +21,16 @@ struct acceptor_effect *acceptor_effect(struct acceptor_effects *fx, enum accept
     return e;
 }
 
-struct acceptor_effect *acceptor_persist(struct acceptor *a, struct acceptor_effects *fx, enum acceptor_effect_type type)
+struct acceptor_effect *acceptor_persist(struct acceptor *a, struct acceptor_effects *fx,
+                                         enum acceptor_effect_type type)
 {
     struct acceptor_effect *e = acceptor_effect(fx, type);
     e->seq = ++a->seq;
     return e;
 }
 
-static struct msg *answer(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev, enum msg_type type, uint64_t after)
+static struct msg *answer(struct acceptor *a, struct acceptor_effects *fx,
+                          const struct acceptor_event *ev, enum msg_type type, uint64_t after)
 {
     struct acceptor_effect *e = acceptor_effect(fx, ACCEPTOR_SEND);
     e->link = ev->link;
@@ -48,15 +51,19 @@ struct lease {
     const char *name;
 };
 
-/* Who keeps others from being promised anything: a Force, a lease, or after a restart whoever might still have one. */
+/* Who keeps others from being promised anything: a Force, a lease, or after a restart whoever might
+ * still have one. */
 static struct lease current_lease(const struct acceptor *a, uint64_t now_ns)
 {
     if (now_ns < a->force_until_ns)
-        return (struct lease){.holder = &a->force_proposer, .until_ns = a->force_until_ns, .name = ""};
+        return (struct lease){
+            .holder = &a->force_proposer, .until_ns = a->force_until_ns, .name = ""};
     if (now_ns < a->lease_until_ns)
-        return (struct lease){.holder = &a->holder, .until_ns = a->lease_until_ns, .name = a->holder_name};
+        return (struct lease){
+            .holder = &a->holder, .until_ns = a->lease_until_ns, .name = a->holder_name};
     if (now_ns < a->restart_until_ns)
-        return (struct lease){.holder = &a->promised.proposer, .until_ns = a->restart_until_ns, .name = ""};
+        return (struct lease){
+            .holder = &a->promised.proposer, .until_ns = a->restart_until_ns, .name = ""};
     return (struct lease){0};
 }
 
@@ -87,7 +94,8 @@ static void nack(struct acceptor *a, struct acceptor_effects *fx, const struct a
 }
 
 /* A stream's queue may be long: one NACK says it for all of it. */
-static void refuse_accept(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+static void refuse_accept(struct acceptor *a, struct acceptor_effects *fx,
+                          const struct acceptor_event *ev)
 {
     if (a->stream == ev->link && ballot_equal(&ev->msg->ballot, &a->promised))
         acceptor_drop_stream(a);
@@ -117,9 +125,10 @@ static void note_holder(struct acceptor *a, const char *name)
     }
 }
 
-/* Grants the promised ballot's proposer a lease from now on; returns its length. `recorded`: a PROMISE record with
- * max_lease_ns follows anyway. */
-static uint64_t grant(struct acceptor *a, struct acceptor_effects *fx, uint64_t now_ns, uint64_t lease_ns, const char *name, bool recorded)
+/* Grants the promised ballot's proposer a lease from now on; returns its length. `recorded`: a
+ * PROMISE record with max_lease_ns follows anyway. */
+static uint64_t grant(struct acceptor *a, struct acceptor_effects *fx, uint64_t now_ns,
+                      uint64_t lease_ns, const char *name, bool recorded)
 {
     if (lease_ns == 0 || a->released)
         return 0;
@@ -129,7 +138,8 @@ static uint64_t grant(struct acceptor *a, struct acceptor_effects *fx, uint64_t 
     if (now_ns + lease_ns > a->lease_until_ns)
         a->lease_until_ns = now_ns + lease_ns;
     if (lease_ns > a->max_lease_ns) {
-        a->max_lease_ns = lease_ns; /* a restart has to wait this long: durable before the lease is known to anybody */
+        a->max_lease_ns = lease_ns; /* a restart has to wait this long: durable before the lease is
+                                       known to anybody */
         if (!recorded)
             persist_promise(a, fx);
     }
@@ -149,7 +159,8 @@ void acceptor_drop_stream(struct acceptor *a)
 static void raise_promised(struct acceptor *a, const struct ballot *b)
 {
     assert(ballot_compare(b, &a->promised) > 0);
-    /* Whoever got a majority's promises for b proves that an older lease is void; a Prepare was checked against it. */
+    /* Whoever got a majority's promises for b proves that an older lease is void; a Prepare was
+     * checked against it. */
     if (!uuid_equal(&a->holder, &b->proposer)) {
         memset(&a->holder, 0, sizeof a->holder);
         a->holder_name[0] = 0;
@@ -165,14 +176,16 @@ static void raise_promised(struct acceptor *a, const struct ballot *b)
 
 /* ---- messages ---- */
 
-static void on_query(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+static void on_query(struct acceptor *a, struct acceptor_effects *fx,
+                     const struct acceptor_event *ev)
 {
     struct msg *m = answer(a, fx, ev, MSG_QUERY_ACK, 0);
     fill_holder(a, ev->now_ns, m);
     m->u.holder.membership = a->committed; /* who votes, for those who have to know whom to ask */
 }
 
-static void on_prepare(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+static void on_prepare(struct acceptor *a, struct acceptor_effects *fx,
+                       const struct acceptor_event *ev)
 {
     const struct msg *m = ev->msg;
     int c = ballot_compare(&m->ballot, &a->promised);
@@ -191,8 +204,8 @@ static void on_prepare(struct acceptor *a, struct acceptor_effects *fx, const st
         lease_ns = grant(a, fx, ev->now_ns, m->u.prepare.lease_ns, m->u.prepare.name, false);
         MARK("acceptor: prepare repeated under the promised ballot");
     }
-    /* A1: the log as it stands at this record's place in the WAL: what this step lists, released when all records so
-     * far are durable. */
+    /* A1: the log as it stands at this record's place in the WAL: what this step lists, released
+     * when all records so far are durable. */
     struct msg *p = answer(a, fx, ev, MSG_PROMISE, a->seq);
     p->u.promise.t_ns = m->u.prepare.t_ns;
     p->u.promise.lease_ns = lease_ns;
@@ -232,7 +245,8 @@ static void acknowledge(struct acceptor *a, struct acceptor_effects *fx, bool ag
     e->msg.u.accepted.needs_resync = a->needs_resync;
 }
 
-static void on_open(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+static void on_open(struct acceptor *a, struct acceptor_effects *fx,
+                    const struct acceptor_event *ev)
 {
     const struct msg *m = ev->msg;
     int c = ballot_compare(&m->ballot, &a->promised);
@@ -246,17 +260,21 @@ static void on_open(struct acceptor *a, struct acceptor_effects *fx, const struc
         raise_promised(a, &m->ballot);
         persist_promise(a, fx);
     }
-    note_holder(a, m->u.open.name); /* who has been started again since the Prepare has forgotten it */
+    note_holder(a,
+                m->u.open.name); /* who has been started again since the Prepare has forgotten it */
     const struct log_pos *at = &m->u.open.at;
-    /* A3: fine iff the own entry at m has the same ballot, no LOST slot <= m, and m >= commit. It cuts nothing. */
-    bool fine = paxos_log_holds(&a->log, at) && at->slot >= a->commit && !(a->n_lost > 0 && a->lost[0] <= at->slot);
+    /* A3: fine iff the own entry at m has the same ballot, no LOST slot <= m, and m >= commit. It
+     * cuts nothing. */
+    bool fine = paxos_log_holds(&a->log, at) && at->slot >= a->commit &&
+                !(a->n_lost > 0 && a->lost[0] <= at->slot);
     if (!fine) {
         MARK("acceptor: mismatch");
         MARK_IF(at->slot < a->commit, "acceptor: open below commit");
         MARK_IF(a->n_lost > 0 && a->lost[0] <= at->slot, "acceptor: open at or above a LOST slot");
-        MARK_IF(a->stream != ACCEPTOR_NO_LINK && a->stream != ev->link, "acceptor: mismatch ends the stream of another link");
-        /* Also when the stream was another link's: its proposer has turned away from it, and this process may not know
-         * for long. */
+        MARK_IF(a->stream != ACCEPTOR_NO_LINK && a->stream != ev->link,
+                "acceptor: mismatch ends the stream of another link");
+        /* Also when the stream was another link's: its proposer has turned away from it, and this
+         * process may not know for long. */
         acceptor_drop_stream(a);
         struct msg *r = answer(a, fx, ev, MSG_MISMATCH, a->promise_seq);
         r->u.mismatch.base = a->log.base;
@@ -286,7 +304,8 @@ static void announced(struct acceptor *a, uint64_t slot)
         acceptor_commit_to(a, slot < a->match ? slot : a->match);
 }
 
-static void on_accept(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+static void on_accept(struct acceptor *a, struct acceptor_effects *fx,
+                      const struct acceptor_event *ev)
 {
     const struct msg *m = ev->msg;
     struct entry *e = m->u.accept.entry;
@@ -302,7 +321,9 @@ static void on_accept(struct acceptor *a, struct acceptor_effects *fx, const str
         refuse_accept(a, fx, ev);
         return;
     }
-    announced(a, m->u.accept.commit); /* first, so that a committed membership makes room for the next one */
+    announced(
+        a,
+        m->u.accept.commit); /* first, so that a committed membership makes room for the next one */
     if (e->slot <= a->match) {
         MARK("acceptor: accept of what is matched");
         acknowledge(a, fx, true);
@@ -325,7 +346,8 @@ static void on_held(struct acceptor *a, const struct acceptor_event *ev)
         announced(a, ev->msg->u.accept.commit);
 }
 
-static void on_beat(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+static void on_beat(struct acceptor *a, struct acceptor_effects *fx,
+                    const struct acceptor_event *ev)
 {
     const struct msg *m = ev->msg;
     /* A2: a Beat above promised is granted nothing; A8: nor is one of a released ballot. */
@@ -352,7 +374,8 @@ static void on_beat(struct acceptor *a, struct acceptor_effects *fx, const struc
     r->u.beat_ack.credits = a->credits;
     r->u.beat_ack.needs_resync = a->needs_resync;
     r->u.beat_ack.retired = a->retired;
-    /* A late OPEN of an older connection may have taken the stream along when that ended: whoever has nothing to send would never know. */
+    /* A late OPEN of an older connection may have taken the stream along when that ended: whoever
+     * has nothing to send would never know. */
     if (a->stream != ev->link)
         nack(a, fx, ev);
 }
@@ -361,7 +384,8 @@ static void on_release(struct acceptor *a, const struct msg *m)
 {
     if (!ballot_equal(&m->ballot, &a->promised))
         return;
-    /* A8. Nobody but the promised ballot's proposer could hold a lease from before a restart: that wait ends as well.
+    /* A8. Nobody but the promised ballot's proposer could hold a lease from before a restart: that
+     * wait ends as well.
      */
     MARK("acceptor: released");
     a->released = true;
@@ -373,7 +397,8 @@ static void on_release(struct acceptor *a, const struct msg *m)
     }
 }
 
-static void on_force(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+static void on_force(struct acceptor *a, struct acceptor_effects *fx,
+                     const struct acceptor_event *ev)
 {
     if (ballot_compare(&ev->msg->ballot, &a->promised) < 0) {
         nack(a, fx, ev);
@@ -388,7 +413,8 @@ static void on_force(struct acceptor *a, struct acceptor_effects *fx, const stru
 static void on_msg(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
 {
     const struct msg *m = ev->msg;
-    if (m->group != a->group || !uuid_equal(&m->target, &a->identity) || m->ballot.round > BALLOT_ROUND_MAX) {
+    if (m->group != a->group || !uuid_equal(&m->target, &a->identity) ||
+        m->ballot.round > BALLOT_ROUND_MAX) {
         MARK("acceptor: message for another group or disk");
         answer(a, fx, ev, MSG_NACK, 0)->u.holder.unknown = 1; /* never answered as an empty log */
         return;
@@ -422,7 +448,8 @@ static void on_msg(struct acceptor *a, struct acceptor_effects *fx, const struct
 
 /* ---- the public face ---- */
 
-void acceptor_step(struct acceptor *a, const struct acceptor_event *ev, struct acceptor_effects *effects)
+void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
+                   struct acceptor_effects *effects)
 {
     effects->n = 0;
     switch (ev->type) {
@@ -472,7 +499,8 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev, struct a
         acceptor_check(a);
 }
 
-enum acceptor_read_verdict acceptor_read(struct acceptor *a, uint64_t now_ns, uint32_t link, const struct msg *read, struct acceptor_effects *effects)
+enum acceptor_read_verdict acceptor_read(struct acceptor *a, uint64_t now_ns, uint32_t link,
+                                         const struct msg *read, struct acceptor_effects *effects)
 {
     effects->n = 0;
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .now_ns = now_ns, .link = link, .msg = read};
@@ -531,7 +559,8 @@ const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
     if (acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted)
         return "it is the group's only voter already";
     if (current_lease(a, now_ns).holder)
-        return "a front end holds a lease of it: end that front end, and try again when the lease has run out";
+        return "a front end holds a lease of it: end that front end, and try again when the lease "
+               "has run out";
     if (a->log.n == RUNS_MAX || !acceptor_has_room(a))
         return "its log is busy: try again";
     return NULL;
@@ -563,7 +592,8 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, uint64_t 
     }
     a->needs_resync = s->needs_resync;
     acceptor_find_durable(a);
-    /* Commit is volatile and may be forgotten: below a LOST slot, so that catch-up starts there and fills it. */
+    /* Commit is volatile and may be forgotten: below a LOST slot, so that catch-up starts there and
+     * fills it. */
     a->commit = s->commit < a->durable ? s->commit : a->durable;
     if (a->commit < a->log.base.slot)
         a->commit = a->log.base.slot;
@@ -591,7 +621,8 @@ void acceptor_check(const struct acceptor *a)
     assert(a->told <= a->commit && a->told <= a->durable && a->log.base.slot <= a->told);
     assert(paxos_lost_valid(a->n_lost, a->lost, a->log.base.slot, last.slot));
     assert(a->n_lost == 0 || (a->lost[0] > a->commit && a->lost[0] > a->durable));
-    assert(!a->has_uncommitted || (a->uncommitted.slot > a->commit && a->uncommitted.slot <= last.slot));
+    assert(!a->has_uncommitted ||
+           (a->uncommitted.slot > a->commit && a->uncommitted.slot <= last.slot));
     assert(a->stream == ACCEPTOR_NO_LINK || a->match_valid);
     assert(!a->retired || !acceptor_is_voter(a));
     assert(!a->match_valid || a->match <= last.slot);
@@ -600,8 +631,10 @@ void acceptor_check(const struct acceptor *a)
     assert(a->n_pending <= ACCEPTOR_PENDING_MAX);
     for (uint32_t i = 0; i < a->n_pending; i++) {
         assert(a->pending[i].n > 0);
-        assert(a->pending[i].first_seq > a->durable_seq && a->pending[i].first_seq + a->pending[i].n - 1 <= a->seq);
-        assert(a->pending[i].first_slot > a->durable && a->pending[i].first_slot + a->pending[i].n - 1 <= last.slot);
+        assert(a->pending[i].first_seq > a->durable_seq &&
+               a->pending[i].first_seq + a->pending[i].n - 1 <= a->seq);
+        assert(a->pending[i].first_slot > a->durable &&
+               a->pending[i].first_slot + a->pending[i].n - 1 <= last.slot);
     }
     assert(a->lease_until_ns == 0 || !uuid_is_zero(&a->holder));
 }

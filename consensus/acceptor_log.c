@@ -1,11 +1,13 @@
-/* How the acceptor's log changes: by Accept (A4), by catch-up (A7), by rising commits (A6) and durability (A5).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* How the acceptor's log changes: by Accept (A4), by catch-up (A7), by rising commits (A6) and
+ * durability (A5).
  *
  * What always holds:
  *  - nothing at or below commit is ever cut or replaced.
- *  - a slot is durable when its record is and its value is not LOST; `durable` is the end of the gapless durable
- *    prefix.
- *  - a log only ever holds what some proposer's log held through the same slot (log matching): equal (slot, e) means
- *    equal prefixes. */
+ *  - a slot is durable when its record is and its value is not LOST; `durable` is the end of the
+ * gapless durable prefix.
+ *  - a log only ever holds what some proposer's log held through the same slot (log matching):
+ * equal (slot, e) means equal prefixes. */
 #include "base/util/mark.h"
 #include "consensus/acceptor_internal.h"
 
@@ -131,8 +133,8 @@ static void note_membership(struct acceptor *a, const struct entry *e)
     a->membership_changed = true;
     struct membership m = e->u[0].membership;
     m.slot = e->slot;
-    /* P9: another one is proposed only when the one before it is committed. That this is so may not have been heard
-     * here: watermarks are forgotten by restarts. */
+    /* P9: another one is proposed only when the one before it is committed. That this is so may not
+     * have been heard here: watermarks are forgotten by restarts. */
     if (a->has_uncommitted && a->uncommitted.slot > m.slot) {
         acceptor_set_committed(a, &m);
         return;
@@ -180,11 +182,12 @@ static void cut(struct acceptor *a, struct acceptor_effects *fx, uint64_t slot)
         a->membership_changed = true;
     }
     if (a->match_valid && a->match >= slot)
-        acceptor_drop_stream(a); /* only catch-up cuts there: what was matched is not what was chosen */
+        acceptor_drop_stream(
+            a); /* only catch-up cuts there: what was matched is not what was chosen */
 }
 
-/* A new run needs a place in the table, here and where it is persisted: a checkpoint makes room there first
- * (ACCEPTOR_TRIM), long before it is full, or now. */
+/* A new run needs a place in the table, here and where it is persisted: a checkpoint makes room
+ * there first (ACCEPTOR_TRIM), long before it is full, or now. */
 static bool has_run_room(const struct acceptor *a, const struct ballot *e)
 {
     bool full = a->log.n == RUNS_MAX && !ballot_equal(&a->log.run[a->log.n - 1].e, e);
@@ -236,8 +239,8 @@ bool acceptor_holds(const struct acceptor *a, const struct entry *e)
     return place_of(a, e) == PLACE_SAME;
 }
 
-/* Puts e, which follows the log's slot e->slot - 1, into the log. False: it may not stand there, or a table is full;
- * nothing has changed. */
+/* Puts e, which follows the log's slot e->slot - 1, into the log. False: it may not stand there, or
+ * a table is full; nothing has changed. */
 static bool put(struct acceptor *a, struct acceptor_effects *fx, struct entry *e)
 {
     enum place place = place_of(a, e);
@@ -252,7 +255,8 @@ static bool put(struct acceptor *a, struct acceptor_effects *fx, struct entry *e
         return true;
     }
     /* A4: different e: refuse what is committed; else cut it and everything above. */
-    MARK_IF(place == PLACE_OTHER && e->slot <= a->commit, "acceptor: entry against a committed one");
+    MARK_IF(place == PLACE_OTHER && e->slot <= a->commit,
+            "acceptor: entry against a committed one");
     if (place == PLACE_OTHER && e->slot <= a->commit)
         return false;
     struct ballot before;
@@ -274,8 +278,8 @@ bool acceptor_take(struct acceptor *a, struct acceptor_effects *fx, struct entry
     assert(a->match_valid && e->slot == a->match + 1);
     if (e->group != a->group || e->e.round == 0 || ballot_compare(&e->e, &a->promised) > 0)
         return false;
-    /* Catch-up and a checkpoint may have passed the stream: whether the entry is the one that stood there cannot be
-     * told any more. */
+    /* Catch-up and a checkpoint may have passed the stream: whether the entry is the one that stood
+     * there cannot be told any more. */
     if (e->slot < a->log.base.slot || !put(a, fx, e)) {
         MARK("acceptor: entry can't be put");
         return false;
@@ -284,8 +288,9 @@ bool acceptor_take(struct acceptor *a, struct acceptor_effects *fx, struct entry
     return true;
 }
 
-/* A7 without a value: what a peer has committed at `at` is committed here as well when the own log holds that very
- * entry, for then it holds all that the peer has below it (up to the first LOST slot). */
+/* A7 without a value: what a peer has committed at `at` is committed here as well when the own log
+ * holds that very entry, for then it holds all that the peer has below it (up to the first LOST
+ * slot). */
 static void confirmed(struct acceptor *a, const struct log_pos *at)
 {
     if (!paxos_log_holds(&a->log, at))
@@ -296,9 +301,11 @@ static void confirmed(struct acceptor *a, const struct log_pos *at)
     acceptor_find_durable(a);
 }
 
-/* A7, piecewise: the entries are all committed at a peer. Where the own entry has the same ballot it is kept (a LOST
- * one filled), from the first other one on the own log becomes the peer's. If that never happens the own tail stays. */
-void acceptor_on_caught_up(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+/* A7, piecewise: the entries are all committed at a peer. Where the own entry has the same ballot
+ * it is kept (a LOST one filled), from the first other one on the own log becomes the peer's. If
+ * that never happens the own tail stays. */
+void acceptor_on_caught_up(struct acceptor *a, struct acceptor_effects *fx,
+                           const struct acceptor_event *ev)
 {
     uint64_t slot = ev->from.slot;
     if (ev->n_entries == 0) {
@@ -308,7 +315,8 @@ void acceptor_on_caught_up(struct acceptor *a, struct acceptor_effects *fx, cons
     if (ev->through.slot - slot != ev->n_entries || ev->through.slot < slot || slot > a->commit)
         return; /* malformed, or not contiguous to what is committed here */
     struct ballot own;
-    if (slot >= a->log.base.slot && (!paxos_log_at(&a->log, slot, &own) || !ballot_equal(&own, &ev->from.e)))
+    if (slot >= a->log.base.slot &&
+        (!paxos_log_at(&a->log, slot, &own) || !ballot_equal(&own, &ev->from.e)))
         return;
     MARK_IF(slot < a->commit, "acceptor: catch-up piece begins below commit");
     const struct entry *last = ev->entries[ev->n_entries - 1];
@@ -325,7 +333,8 @@ void acceptor_on_caught_up(struct acceptor *a, struct acceptor_effects *fx, cons
             break;
         acceptor_commit_to(a, slot);
     }
-    MARK_IF(paxos_log_last(&a->log).slot > slot, "acceptor: own tail stays above what was caught up");
+    MARK_IF(paxos_log_last(&a->log).slot > slot,
+            "acceptor: own tail stays above what was caught up");
     acceptor_find_durable(a);
 }
 
@@ -339,8 +348,8 @@ void acceptor_on_trim(struct acceptor *a, uint64_t slot)
 
 /* ---- the jump (docs/internals/resync.md section 3) ---- */
 
-/* The own log does not hold `to`: it ends below, or parted from what was chosen at or below it. Nothing in it above `to`
- * was ever chosen, and what was chosen at or below it the peers have. */
+/* The own log does not hold `to`: it ends below, or parted from what was chosen at or below it.
+ * Nothing in it above `to` was ever chosen, and what was chosen at or below it the peers have. */
 static void empty_log(struct acceptor *a, struct acceptor_effects *fx, const struct log_pos *to)
 {
     MARK("acceptor: a resync start empties the log");
@@ -364,7 +373,8 @@ static void keep_tail(struct acceptor *a, const struct log_pos *to)
     pending_forget(a, to->slot);
 }
 
-void acceptor_on_resync_start(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+void acceptor_on_resync_start(struct acceptor *a, struct acceptor_effects *fx,
+                              const struct acceptor_event *ev)
 {
     const struct log_pos *to = &ev->to;
     const struct membership *m = ev->membership;
@@ -374,7 +384,8 @@ void acceptor_on_resync_start(struct acceptor *a, struct acceptor_effects *fx, c
         keep_tail(a, to);
     else
         empty_log(a, fx, to);
-    a->commit = a->told = to->slot; /* a commit above it is forgotten, as by a restart: nothing is applied by the jump */
+    a->commit = a->told = to->slot; /* a commit above it is forgotten, as by a restart: nothing is
+                                       applied by the jump */
     acceptor_find_durable(a);
     if (m->slot > a->committed.slot)
         acceptor_set_committed(a, m);
@@ -387,11 +398,14 @@ void acceptor_on_resync_start(struct acceptor *a, struct acceptor_effects *fx, c
     acceptor_drop_stream(a);
 }
 
-/* What nobody else may have is declared chosen: the only step that is not Paxos, and an operator's alone. */
-void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx, const struct acceptor_event *ev)
+/* What nobody else may have is declared chosen: the only step that is not Paxos, and an operator's
+ * alone. */
+void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
+                         const struct acceptor_event *ev)
 {
     struct entry *e = ev->entries[0];
-    assert(e->kind == ENTRY_MEMBER && ev->n_entries == 1 && acceptor_may_recover(a, ev->now_ns) == NULL);
+    assert(e->kind == ENTRY_MEMBER && ev->n_entries == 1 &&
+           acceptor_may_recover(a, ev->now_ns) == NULL);
     if (a->n_lost > 0)
         cut(a, fx, a->lost[0]); /* values that are gone for good, and what stood on them */
     e->slot = paxos_log_last(&a->log).slot + 1;
@@ -399,7 +413,8 @@ void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx, const 
     if (a->committed.slot >= e->slot)
         a->committed.slot = e->slot - 1; /* it was cut as well */
     e->u[0].membership.slot = e->slot;
-    e->u[0].membership.size_blocks = a->has_uncommitted ? a->uncommitted.size_blocks : a->committed.size_blocks;
+    e->u[0].membership.size_blocks =
+        a->has_uncommitted ? a->uncommitted.size_blocks : a->committed.size_blocks;
     append(a, fx, e);
     acceptor_commit_to(a, e->slot);
     acceptor_find_durable(a);

@@ -1,8 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Logs as runs, memberships.
  *
- * What always holds of a struct paxos_log: runs follow each other without gap from base.slot + 1 on, and their ballots
- * rise strictly. (Entries keep the ballot of their first proposal and a proposer only appends at the end of a log, so e
- * never falls along a log.) */
+ * What always holds of a struct paxos_log: runs follow each other without gap from base.slot + 1
+ * on, and their ballots rise strictly. (Entries keep the ballot of their first proposal and a
+ * proposer only appends at the end of a log, so e never falls along a log.) */
 #include "consensus/paxos.h"
 
 struct log_pos paxos_log_last(const struct paxos_log *l)
@@ -70,9 +71,11 @@ bool paxos_log_match(const struct paxos_log *a, const struct paxos_log *b, struc
             *ret = (struct log_pos){.slot = slot, .e = ea};
             return true;
         }
-        /* No slot of either run can agree with the other's run: go on below the later start of the two. */
+        /* No slot of either run can agree with the other's run: go on below the later start of the
+         * two. */
         uint32_t ia = run_of(a, slot), ib = run_of(b, slot);
-        uint64_t fa = ia == a->n ? slot : a->run[ia].first, fb = ib == b->n ? slot : b->run[ib].first;
+        uint64_t fa = ia == a->n ? slot : a->run[ia].first,
+                 fb = ib == b->n ? slot : b->run[ib].first;
         uint64_t first = fa > fb ? fa : fb;
         if (first == 0)
             return false;
@@ -167,14 +170,16 @@ void log_history_add(struct log_history *h, const struct log_pos *pos)
         newest->last = pos->slot;
         return;
     }
-    if (c < 0) /* Ballots never fall along a log, so the older runs belong to a log that was given up. */
+    if (c < 0) /* Ballots never fall along a log, so the older runs belong to a log that was given
+                  up. */
         memset(h, 0, sizeof *h);
     if (h->n == HISTORY_RUNS)
         memmove(h->run, h->run + 1, --h->n * sizeof h->run[0]);
     h->run[h->n++] = (struct run){.e = pos->e, .first = pos->slot, .last = pos->slot};
 }
 
-/* Ballots never fall along a log. Two runs therefore conflict when the one with the lower ballot reaches the first slot of the other. */
+/* Ballots never fall along a log. Two runs therefore conflict when the one with the lower ballot
+ * reaches the first slot of the other. */
 static uint64_t conflict_with_run(const struct log_history *h, const struct run *other)
 {
     for (uint64_t i = 0; i < h->n; i++) {
@@ -188,7 +193,10 @@ static uint64_t conflict_with_run(const struct log_history *h, const struct run 
 
 uint64_t log_history_conflict_at(const struct log_history *h, const struct log_pos *pos)
 {
-    return pos->slot == 0 ? 0 : conflict_with_run(h, &(struct run){.e = pos->e, .first = pos->slot, .last = pos->slot});
+    return pos->slot == 0
+               ? 0
+               : conflict_with_run(
+                     h, &(struct run){.e = pos->e, .first = pos->slot, .last = pos->slot});
 }
 
 uint64_t log_history_conflict(const struct log_history *a, const struct log_history *b)
@@ -202,7 +210,8 @@ uint64_t log_history_conflict(const struct log_history *a, const struct log_hist
     return lowest;
 }
 
-/* A ballot proposes only one log, so an entry of the same ballot at the same or a later slot vouches for all of `prefix`. */
+/* A ballot proposes only one log, so an entry of the same ballot at the same or a later slot
+ * vouches for all of `prefix`. */
 static bool is_prefix(const struct log_history *prefix, const struct log_history *h)
 {
     if (prefix->n == 0)

@@ -1,10 +1,11 @@
-/* The proposer's events: links, ticks, beats and leases (P8), refusals. Phase 1 is in proposer_attach.c, phase 2 in
- * proposer_stream.c.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The proposer's events: links, ticks, beats and leases (P8), refusals. Phase 1 is in
+ * proposer_attach.c, phase 2 in proposer_stream.c.
  *
  * What always holds:
  *  - an answer counts only under the current ballot, from a link that is up.
- *  - a lease is counted from the send time of the request that it answers, shortened by the drift bound, and only up to
- *    what was asked for. */
+ *  - a lease is counted from the send time of the request that it answers, shortened by the drift
+ * bound, and only up to what was asked for. */
 #include "base/util/mark.h"
 #include "consensus/proposer_internal.h"
 
@@ -19,7 +20,8 @@ void proposer_set_state(struct step *x, enum proposer_state state)
     x->sink->fn(x->sink, &e);
 }
 
-void proposer_emit_entry(struct step *x, enum proposer_effect_type type, uint64_t slot, struct entry *entry)
+void proposer_emit_entry(struct step *x, enum proposer_effect_type type, uint64_t slot,
+                         struct entry *entry)
 {
     struct proposer_effect e = {.type = type, .slot = slot, .entry = entry};
     x->sink->fn(x->sink, &e);
@@ -72,13 +74,15 @@ void proposer_beat(struct step *x)
     }
 }
 
-void proposer_count_lease(struct step *x, struct proposer_replica *r, uint64_t t_ns, uint64_t lease_ns)
+void proposer_count_lease(struct step *x, struct proposer_replica *r, uint64_t t_ns,
+                          uint64_t lease_ns)
 {
     if (lease_ns > x->p->params.lease_ns)
         lease_ns = x->p->params.lease_ns;
     if (lease_ns == 0 || t_ns > x->now_ns)
         return;
-    /* P8: the replica counts by its own clock, which may run faster than this one by less than 1/64. */
+    /* P8: the replica counts by its own clock, which may run faster than this one by less than
+     * 1/64. */
     uint64_t until = t_ns + lease_ns - lease_ns / 64;
     if (until > r->lease_until_ns)
         r->lease_until_ns = until;
@@ -88,12 +92,14 @@ void proposer_note_incomplete(struct proposer_replica *r, uint32_t needs_resync)
 {
     if (!needs_resync)
         return;
-    MARK_IF(!r->needs_resync && r->acked > 0, "proposer: replica that had acknowledged needs a resync");
+    MARK_IF(!r->needs_resync && r->acked > 0,
+            "proposer: replica that had acknowledged needs a resync");
     r->needs_resync = true;
     r->acked = 0;
 }
 
-/* Voted out: it is told no more than that the group goes on. What it said under this ballot stands. */
+/* Voted out: it is told no more than that the group goes on. What it said under this ballot stands.
+ */
 static void note_retired(struct step *x, uint32_t i, uint32_t retired)
 {
     struct proposer_replica *r = &x->p->replica[i];
@@ -136,14 +142,16 @@ static void on_nack(struct step *x, uint32_t i, const struct msg *m)
         }
     } else if (c > 0) {
         MARK("proposer: outbid");
-        /* Another ballot stands above ours. Whether its proposer got anywhere, the next attempt finds out (P7). */
+        /* Another ballot stands above ours. Whether its proposer got anywhere, the next attempt
+         * finds out (P7). */
         proposer_note_holder(x, m);
         proposer_abandon(x, x->now_ns + proposer_backoff(x));
     } else if (p->state == PROPOSER_PREPARING || p->state == PROPOSER_RECOVERING) {
         proposer_on_refused(x, i, m);
     } else if (r->stream == STREAM_OPEN) {
         MARK("proposer: open stream refused");
-        proposer_reopen(x, i); /* the replica knows of no stream from here: it refused what it could not take */
+        proposer_reopen(
+            x, i); /* the replica knows of no stream from here: it refused what it could not take */
     }
 }
 
@@ -166,7 +174,8 @@ static void on_msg(struct step *x, uint32_t i, const struct msg *m)
     struct proposer *p = x->p;
     if (i >= p->params.n_replicas || !proposer_linked(p, i) || m->group != p->params.group)
         return;
-    if ((m->type == MSG_QUERY_ACK || m->type == MSG_NACK) && !hear_round(x, i, &m->u.holder.promised))
+    if ((m->type == MSG_QUERY_ACK || m->type == MSG_NACK) &&
+        !hear_round(x, i, &m->u.holder.promised))
         return;
     if (m->type == MSG_QUERY_ACK) {
         if (p->state == PROPOSER_QUERYING && uuid_equal(&m->ballot.proposer, &p->params.id))
@@ -174,7 +183,8 @@ static void on_msg(struct step *x, uint32_t i, const struct msg *m)
         return;
     }
     /* P5: answers to another ballot never count. */
-    if (p->state < PROPOSER_PREPARING || p->state > PROPOSER_SERVING || !ballot_equal(&m->ballot, &p->ballot))
+    if (p->state < PROPOSER_PREPARING || p->state > PROPOSER_SERVING ||
+        !ballot_equal(&m->ballot, &p->ballot))
         return;
     bool streaming = p->state >= PROPOSER_STARTING;
     switch (m->type) {
@@ -278,8 +288,8 @@ static void on_tick(struct step *x)
         }
         return;
     case PROPOSER_STARTING:
-        /* A majority is there and still nothing moves: what they need may no longer be here. Another ballot looks again
-         * at what they hold. */
+        /* A majority is there and still nothing moves: what they need may no longer be here.
+         * Another ballot looks again at what they hold. */
         if (late && proposer_is_quorum(p, linked)) {
             MARK("proposer: start stuck with a quorum connected");
             proposer_abandon(x, x->now_ns + proposer_backoff(x));
@@ -303,7 +313,8 @@ static void on_session_entry(struct step *x, struct entry *e)
     struct proposer *p = x->p;
     if (!e)
         return;
-    if (p->session_entry || e->kind != ENTRY_SESSION || p->state == PROPOSER_FENCED || !p->want_attach) {
+    if (p->session_entry || e->kind != ENTRY_SESSION || p->state == PROPOSER_FENCED ||
+        !p->want_attach) {
         proposer_emit_entry(x, PROPOSER_FORGET, 0, e);
         return;
     }
@@ -313,7 +324,8 @@ static void on_session_entry(struct step *x, struct entry *e)
         proposer_recover(x);
 }
 
-/* Nothing is known of it. Runs and lost slots that nobody counts are not touched: a group has three replicas of twenty. */
+/* Nothing is known of it. Runs and lost slots that nobody counts are not touched: a group has three
+ * replicas of twenty. */
 static void replica_clear(struct proposer_replica *r)
 {
     memset(r, 0, offsetof(struct proposer_replica, log.run));
@@ -333,7 +345,8 @@ static void on_add_link(struct step *x, const struct proposer_event *ev)
     uint32_t i = ev->link;
     assert(i < PROPOSER_REPLICAS_MAX && !uuid_is_zero(&ev->identity));
     for (uint32_t k = 0; k < p->params.n_replicas; k++)
-        assert(k == i || !uuid_equal(&p->params.identity[k], &ev->identity)); /* nobody has two links, or two votes */
+        assert(k == i || !uuid_equal(&p->params.identity[k],
+                                     &ev->identity)); /* nobody has two links, or two votes */
     if (i < p->params.n_replicas && uuid_equal(&p->params.identity[i], &ev->identity)) {
         p->replica[i].learner = ev->learner;
         return;
@@ -450,7 +463,8 @@ bool proposer_can_read(const struct proposer *p, uint64_t now_ns, uint64_t *ret_
         return false;
     uint32_t mask = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        mask |= (uint32_t)(now_ns < p->replica[i].lease_until_ns && !p->replica[i].needs_resync) << i;
+        mask |= (uint32_t)(now_ns < p->replica[i].lease_until_ns && !p->replica[i].needs_resync)
+                << i;
     if (!proposer_is_quorum(p, mask))
         return false;
     *ret_watermark = p->chosen; /* P8: the highest chosen, >= the own session start */
@@ -483,7 +497,8 @@ void proposer_check(const struct proposer *p)
         for (uint32_t v = 0; v < MEMBERS_MAX; v++) {
             uint8_t i = p->voter_link[which][v];
             const struct membership *m = which ? &p->uncommitted : &p->committed;
-            assert(i == PROPOSER_NOBODY || (v < m->n_voters && uuid_equal(&p->params.identity[i], &m->voter[v])));
+            assert(i == PROPOSER_NOBODY ||
+                   (v < m->n_voters && uuid_equal(&p->params.identity[i], &m->voter[v])));
         }
     if (p->state == PROPOSER_STARTING || p->state == PROPOSER_SERVING) {
         assert(p->log.base.slot == p->floor && paxos_log_last(&p->log).slot == p->next - 1);
@@ -494,7 +509,8 @@ void proposer_check(const struct proposer *p)
         for (uint32_t i = 0; i < p->params.n_replicas; i++) {
             const struct proposer_replica *r = &p->replica[i];
             assert(r->acked < p->next && (!r->needs_resync || r->acked == 0));
-            assert(r->stream != STREAM_OPEN || r->next == proposer_send_end(p) || (p->waiting_slot != 0 && r->next >= p->waiting_slot));
+            assert(r->stream != STREAM_OPEN || r->next == proposer_send_end(p) ||
+                   (p->waiting_slot != 0 && r->next >= p->waiting_slot));
         }
     }
     if (p->state == PROPOSER_SERVING) {

@@ -1,10 +1,11 @@
-/* Phase 1, first half: query, prepare, back off, give a ballot up; and the fate of own writes after a lost ballot (P1,
- * P7).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Phase 1, first half: query, prepare, back off, give a ballot up; and the fate of own writes after
+ * a lost ballot (P1, P7).
  *
  * What always holds:
  *  - a round is above everything heard and never used twice.
- *  - own writes of a lost ballot stay in cell.own until the own next session start is chosen: only then is a place that
- *    they do not have in the log out of reach for ever. */
+ *  - own writes of a lost ballot stay in cell.own until the own next session start is chosen: only
+ * then is a place that they do not have in the log out of reach for ever. */
 #include "base/util/mark.h"
 #include "consensus/proposer_internal.h"
 
@@ -42,7 +43,8 @@ void proposer_note_holder(struct step *x, const struct msg *m)
     const struct uuid *holder = &m->u.holder.holder;
     if (uuid_is_zero(holder) || uuid_equal(holder, &p->params.id))
         return;
-    uint64_t ns = m->u.holder.remaining_ns < PAXOS_FORCE_MAX_NS ? m->u.holder.remaining_ns : PAXOS_FORCE_MAX_NS;
+    uint64_t ns = m->u.holder.remaining_ns < PAXOS_FORCE_MAX_NS ? m->u.holder.remaining_ns
+                                                                : PAXOS_FORCE_MAX_NS;
     bool same = uuid_equal(holder, &p->holder), named = m->u.holder.holder_name[0] != 0;
     if (!same && p->holder_until_ns > x->now_ns + ns)
         return;
@@ -82,7 +84,8 @@ static void prepare(struct step *x)
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         struct proposer_replica *r = &p->replica[i];
         r->has_promised = r->refused = r->has_log = false;
-        r->acked = r->received = r->lease_until_ns = r->commit = r->behind_commit = r->reopen_at_ns = 0;
+        r->acked = r->received = r->lease_until_ns = r->commit = r->behind_commit =
+            r->reopen_at_ns = 0;
         r->n_memberships = 0;
     }
     proposer_set_state(x, PROPOSER_PREPARING);
@@ -101,8 +104,8 @@ void proposer_prepare_replica(struct step *x, uint32_t i)
     proposer_send(x, &e);
 }
 
-/* Enough to go by before a Prepare. The membership known here may be an old one: a majority of all that are configured
- * is as good a reason to look. */
+/* Enough to go by before a Prepare. The membership known here may be an old one: a majority of all
+ * that are configured is as good a reason to look. */
 static bool is_enough(const struct proposer *p, uint32_t mask)
 {
     return proposer_is_configured_majority(p, mask) || proposer_is_quorum(p, mask);
@@ -136,8 +139,9 @@ void proposer_judge_query(struct step *x, bool late)
     }
 }
 
-/* Whom to ask; the promises will be held against it. A learner was told anything when it was made: as long as nobody else tells, those
- * that it names are looked for, and what they say themselves counts. */
+/* Whom to ask; the promises will be held against it. A learner was told anything when it was made:
+ * as long as nobody else tells, those that it names are looked for, and what they say themselves
+ * counts. */
 static void note_voters(struct step *x, uint32_t i, const struct msg *m)
 {
     struct proposer *p = x->p;
@@ -187,8 +191,8 @@ void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m)
 
 /* ---- giving up a ballot ---- */
 
-/* Losers release their leases (P1). Everybody who was sent a Prepare hears it, promised or not: on one link it comes
- * after the Prepare. */
+/* Losers release their leases (P1). Everybody who was sent a Prepare hears it, promised or not: on
+ * one link it comes after the Prepare. */
 void proposer_release(struct step *x)
 {
     struct proposer *p = x->p;
@@ -239,7 +243,8 @@ static void stash_own(struct step *x)
     for (uint64_t slot = p->own_first; slot < p->own_end; slot++) {
         struct proposer_slot *s = proposer_slot_of(p, slot);
         /* Everything above the own session start is own, and that start is chosen. */
-        assert(s->entry && !s->own && uuid_equal(&s->entry->e.proposer, &p->params.id) && s->entry->kind != ENTRY_SESSION);
+        assert(s->entry && !s->own && uuid_equal(&s->entry->e.proposer, &p->params.id) &&
+               s->entry->kind != ENTRY_SESSION);
         s->own = s->entry;
         s->own_found = false;
         s->entry = NULL;

@@ -1,11 +1,12 @@
-/* Phase 1, second half: the choice of a log from the promises, the values of what is not known to be chosen of it, and
- * the session start behind it (P2, P3, P4).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Phase 1, second half: the choice of a log from the promises, the values of what is not known to
+ * be chosen of it, and the session start behind it (P2, P3, P4).
  *
  * What always holds:
- *  - the choice is a function of the promises heard; it is made anew with every further promise until STARTING, and
- *    nothing that follows from it is sent before.
- *  - ring cells in (floor, next) belong to the chosen log while one is chosen: cell.e is its ballot there, cell.entry
- *    (if any) its value. */
+ *  - the choice is a function of the promises heard; it is made anew with every further promise
+ * until STARTING, and nothing that follows from it is sent before.
+ *  - ring cells in (floor, next) belong to the chosen log while one is chosen: cell.e is its ballot
+ * there, cell.entry (if any) its value. */
 #include "base/util/mark.h"
 #include "consensus/proposer_internal.h"
 
@@ -23,32 +24,37 @@ static struct log_pos highest_commit(const struct proposer *p)
     return w;
 }
 
-/* A learner knows what it was made with, which may be anything: only voters, and those who were, are asked who votes. */
+/* A learner knows what it was made with, which may be anything: only voters, and those who were,
+ * are asked who votes. */
 static bool tells_membership(const struct proposer *p, uint32_t i)
 {
     const struct proposer_replica *r = &p->replica[i];
-    return r->has_promised && (r->retired || membership_has_voter(&r->memberships[0], &p->params.identity[i]));
+    return r->has_promised &&
+           (r->retired || membership_has_voter(&r->memberships[0], &p->params.identity[i]));
 }
 
-/* Memberships in the answers. Only a committed one replaces the old one; one that the chosen log holds above W asks for
- * both (P2). */
+/* Memberships in the answers. Only a committed one replaces the old one; one that the chosen log
+ * holds above W asks for both (P2). */
 static void adopt_committed(struct proposer *p)
 {
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];
-        if (tells_membership(p, i) && (!p->has_membership || r->memberships[0].slot > p->committed.slot))
+        if (tells_membership(p, i) &&
+            (!p->has_membership || r->memberships[0].slot > p->committed.slot))
             proposer_set_membership(p, false, &r->memberships[0]);
     }
 }
 
-/* Two answers that name different voters for one slot: a disk was put in by creating the group anew on it instead of by
- * a membership change. Neither can be believed; a quorum of the wrong one would not intersect those that chose. */
+/* Two answers that name different voters for one slot: a disk was put in by creating the group anew
+ * on it instead of by a membership change. Neither can be believed; a quorum of the wrong one would
+ * not intersect those that chose. */
 static bool memberships_conflict(const struct proposer *p)
 {
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];
         const struct membership *m = &r->memberships[0];
-        if (tells_membership(p, i) && m->slot == p->committed.slot && !membership_same_voters(m, &p->committed))
+        if (tells_membership(p, i) && m->slot == p->committed.slot &&
+            !membership_same_voters(m, &p->committed))
             return true;
     }
     return false;
@@ -120,8 +126,8 @@ static const struct paxos_log *best_log(struct proposer *p, uint32_t mask)
     return best;
 }
 
-/* P7: a foreign session start after the own last one that served. Every session's entries begin with its start, so a
- * run of another proposer tells. */
+/* P7: a foreign session start after the own last one that served. Every session's entries begin
+ * with its start, so a run of another proposer tells. */
 static bool has_foreign_session(const struct proposer *p, const struct paxos_log *l)
 {
     if (p->last_session_slot == 0)
@@ -129,7 +135,8 @@ static bool has_foreign_session(const struct proposer *p, const struct paxos_log
     if (l->base.slot > p->last_session_slot && !uuid_equal(&l->base.e.proposer, &p->params.id))
         return true;
     for (uint32_t i = 0; i < l->n; i++)
-        if (l->run[i].last > p->last_session_slot && !uuid_equal(&l->run[i].e.proposer, &p->params.id))
+        if (l->run[i].last > p->last_session_slot &&
+            !uuid_equal(&l->run[i].e.proposer, &p->params.id))
             return true;
     return false;
 }
@@ -148,9 +155,11 @@ static uint64_t quorum_match(const struct proposer *p, const struct paxos_log *b
     return proposer_quorum_value(p, match);
 }
 
-/* What lies at or below W is for catch-up to bring. But where no quorum holds all of it, and nobody who could donate knows
- * that it is committed (this process knows, or an incomplete replica), it passes through here like what is above W. */
-static uint64_t below_w(const struct proposer *p, const struct paxos_log *best, uint64_t w, uint32_t mask)
+/* What lies at or below W is for catch-up to bring. But where no quorum holds all of it, and nobody
+ * who could donate knows that it is committed (this process knows, or an incomplete replica), it
+ * passes through here like what is above W. */
+static uint64_t below_w(const struct proposer *p, const struct paxos_log *best, uint64_t w,
+                        uint32_t mask)
 {
     uint64_t sources = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
@@ -162,9 +171,11 @@ static uint64_t below_w(const struct proposer *p, const struct paxos_log *best, 
     return sources;
 }
 
-/* Where the ring starts: at W; where the tail above it does not fit, higher, as far as a quorum needs nothing (the
- * others catch up from them once the session start is chosen). False: it cannot be held. */
-static bool choose_floor(const struct proposer *p, const struct paxos_log *best, uint64_t w, uint32_t mask, uint64_t *ret)
+/* Where the ring starts: at W; where the tail above it does not fit, higher, as far as a quorum
+ * needs nothing (the others catch up from them once the session start is chosen). False: it cannot
+ * be held. */
+static bool choose_floor(const struct proposer *p, const struct paxos_log *best, uint64_t w,
+                         uint32_t mask, uint64_t *ret)
 {
     uint64_t last = paxos_log_last(best).slot, floor = below_w(p, best, w, mask);
     for (int try = 0; try < 3; try++) {
@@ -255,8 +266,8 @@ static void select_log(struct step *x)
     }
     uint32_t mask = voting_mask(p);
     if (!proposer_is_quorum(p, mask)) {
-        /* It may have been one before somebody said that it needs a resync: what was chosen from then must not go on without
-         * the voters that were proposed in it. */
+        /* It may have been one before somebody said that it needs a resync: what was chosen from
+         * then must not go on without the voters that were proposed in it. */
         proposer_set_state(x, PROPOSER_PREPARING);
         return;
     }
@@ -265,7 +276,8 @@ static void select_log(struct step *x)
     uint64_t floor;
     if (!paxos_log_holds(best, &w)) {
         MARK("proposer: somebody committed what no log holds");
-        /* Somebody has committed what no log here holds: this ballot is not the highest any more, whoever told us. */
+        /* Somebody has committed what no log here holds: this ballot is not the highest any more,
+         * whoever told us. */
         proposer_abandon(x, x->now_ns + proposer_backoff(x));
         return;
     }
@@ -303,8 +315,10 @@ void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m)
     uint32_t n = m->u.promise.n_memberships;
     bool ok = n >= 1 && n <= 2;
     for (uint32_t k = 0; ok && k < n; k++)
-        ok = m->u.promise.memberships[k].n_voters >= 1 && m->u.promise.memberships[k].n_voters <= MEMBERS_MAX;
-    ok = ok && proposer_copy_log(r, &m->u.promise.base, m->u.promise.n_runs, m->u.promise.runs, m->u.promise.n_lost, m->u.promise.lost, &m->u.promise.commit);
+        ok = m->u.promise.memberships[k].n_voters >= 1 &&
+             m->u.promise.memberships[k].n_voters <= MEMBERS_MAX;
+    ok = ok && proposer_copy_log(r, &m->u.promise.base, m->u.promise.n_runs, m->u.promise.runs,
+                                 m->u.promise.n_lost, m->u.promise.lost, &m->u.promise.commit);
     if (!ok) {
         r->has_log = false;
         proposer_disconnect(x, i, "protocol violation: its promise describes an invalid log");
@@ -333,7 +347,8 @@ static uint32_t holders(const struct proposer *p, uint64_t slot, const struct ba
     struct log_pos at = {.slot = slot, .e = *e};
     uint32_t mask = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        mask |= (uint32_t)(p->replica[i].has_promised && paxos_log_holds(&p->replica[i].log, &at)) << i;
+        mask |= (uint32_t)(p->replica[i].has_promised && paxos_log_holds(&p->replica[i].log, &at))
+                << i;
     return mask;
 }
 
@@ -375,7 +390,11 @@ static void start(struct step *x)
     struct proposer *p = x->p;
     struct entry *e = p->session_entry;
     if (!paxos_log_append(&p->log, p->next, &p->ballot)) {
-        proposer_abandon(x, x->now_ns + proposer_backoff(x)); /* as many sessions as a log can list, and none of them known as chosen */
+        proposer_abandon(
+            x,
+            x->now_ns +
+                proposer_backoff(
+                    x)); /* as many sessions as a log can list, and none of them known as chosen */
         return;
     }
     e->group = p->params.group;
@@ -386,7 +405,8 @@ static void start(struct step *x)
     s->e = p->ballot;
     p->session_entry = NULL;
     p->session_slot = p->next++;
-    /* Else each attempt that gets no further would leave one more at those who can take it, until no log can list them. */
+    /* Else each attempt that gets no further would leave one more at those who can take it, until
+     * no log can list them. */
     p->start_waits = p->session_slot - 1 > p->chosen;
     p->bytes_total = p->slabs_total = p->floor_bytes = p->floor_slabs = 0;
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++)
@@ -411,8 +431,8 @@ void proposer_recover(struct step *x)
         uint32_t mask = holders(p, slot, &s->e);
         uint32_t i = pick_holder(p, slot, mask, s->tried);
         if (i == PROPOSER_NOBODY) {
-            /* P3: no holder of (s, e) can give it. If holders + LOST + unheard voters are no majority it was never
-             * chosen; else wait for more answers. */
+            /* P3: no holder of (s, e) can give it. If holders + LOST + unheard voters are no
+             * majority it was never chosen; else wait for more answers. */
             if (slot > p->recovered_commit.slot && !proposer_may_be_chosen(p, mask, heard)) {
                 cut_log(x, slot);
                 break;
@@ -473,7 +493,8 @@ void proposer_on_value(struct step *x, uint32_t i, const struct msg *m)
     s->entry = e;
     p->n_missing--;
     p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
-    if (e->kind == ENTRY_MEMBER && e->slot > p->committed.slot && (!p->has_uncommitted || p->uncommitted.slot != e->slot))
+    if (e->kind == ENTRY_MEMBER && e->slot > p->committed.slot &&
+        (!p->has_uncommitted || p->uncommitted.slot != e->slot))
         select_log(x); /* P2: a membership that nobody could list */
     else
         proposer_recover(x);

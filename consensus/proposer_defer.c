@@ -1,10 +1,13 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Entries for replicas that do not count go out together, a moment later.
  *
- * A learner, or one that needs a resync, is sent every entry, and no write ever waits for it. So it gets those of some milliseconds at once: one
- * wake-up, one write of its log and one acknowledgement for many entries, while its disk, its donors and the links have a copy to bring in besides,
- * and clients are to notice as little of that as can be.
+ * A learner, or one that needs a resync, is sent every entry, and no write ever waits for it. So it
+ * gets those of some milliseconds at once: one wake-up, one write of its log and one
+ * acknowledgement for many entries, while its disk, its donors and the links have a copy to bring
+ * in besides, and clients are to notice as little of that as can be.
  *
- * What always holds: whoever counts is sent an entry the moment it has its slot; nothing waits longer than DEFER_NS. */
+ * What always holds: whoever counts is sent an entry the moment it has its slot; nothing waits
+ * longer than DEFER_NS. */
 #include "consensus/proposer_internal.h"
 
 #define DEFER_NS (2 * NS_PER_MS)
@@ -34,11 +37,14 @@ void proposer_send_deferred(struct step *x)
             proposer_send_rest(x, i);
 }
 
-/* With more of it, the bounds of what is retained would take whoever waits for one that is far behind. */
+/* With more of it, the bounds of what is retained would take whoever waits for one that is far
+ * behind. */
 static bool much_waits(const struct proposer *p)
 {
-    uint64_t most = p->params.retain_bytes / 4 < DEFER_BYTES ? p->params.retain_bytes / 4 : DEFER_BYTES;
-    return proposer_bytes_from(p, p->waiting_slot) > most || p->next - p->waiting_slot > p->params.ring_slots / 8;
+    uint64_t most =
+        p->params.retain_bytes / 4 < DEFER_BYTES ? p->params.retain_bytes / 4 : DEFER_BYTES;
+    return proposer_bytes_from(p, p->waiting_slot) > most ||
+           p->next - p->waiting_slot > p->params.ring_slots / 8;
 }
 
 void proposer_send_newest(struct step *x)

@@ -1,5 +1,6 @@
-/* Quorums (protocol.md "Quorum Q"): a majority of the committed membership; while the own log holds an uncommitted one,
- * of both. Learners never count. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Quorums (protocol.md "Quorum Q"): a majority of the committed membership; while the own log holds
+ * an uncommitted one, of both. Learners never count. */
 #include "consensus/proposer_internal.h"
 
 static void find_voters(struct proposer *p, unsigned which)
@@ -13,7 +14,8 @@ static void find_voters(struct proposer *p, unsigned which)
         for (uint32_t i = 0; i < p->params.n_replicas; i++)
             if (uuid_equal(&m->voter[v], &p->params.identity[i]))
                 link[v] = (uint8_t)i;
-        p->want_links |= link[v] == PROPOSER_NOBODY && (which ? p->has_uncommitted : p->has_membership);
+        p->want_links |=
+            link[v] == PROPOSER_NOBODY && (which ? p->has_uncommitted : p->has_membership);
     }
 }
 
@@ -44,7 +46,8 @@ bool proposer_is_voter(const struct proposer *p, uint32_t i)
 bool proposer_wants_stream(const struct proposer *p, uint32_t i)
 {
     const struct proposer_replica *r = &p->replica[i];
-    return !uuid_is_zero(&p->params.identity[i]) && (!r->retired || r->learner || proposer_is_voter(p, i));
+    return !uuid_is_zero(&p->params.identity[i]) &&
+           (!r->retired || r->learner || proposer_is_voter(p, i));
 }
 
 bool proposer_is_configured_majority(const struct proposer *p, uint32_t mask)

@@ -1,10 +1,11 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Phase 2: streams, choosing, forgetting, submitting (P4, P5, P9, P10).
  *
  * What always holds:
- *  - a stream that is OPEN has been sent everything up to its own next - 1: entries go out the moment they get their
- *    slot, or a moment later (proposer_defer.c).
- *  - `acked` only grows under a ballot and only by its own Accepted, but for a replica that says that it needs a resync:
- *    that begins anew. n is chosen when a quorum acked >= n >= session start.
+ *  - a stream that is OPEN has been sent everything up to its own next - 1: entries go out the
+ * moment they get their slot, or a moment later (proposer_defer.c).
+ *  - `acked` only grows under a ballot and only by its own Accepted, but for a replica that says
+ * that it needs a resync: that begins anew. n is chosen when a quorum acked >= n >= session start.
  *  - a slot leaves the ring only when it is chosen. */
 #include "consensus/proposer_internal.h"
 
@@ -114,8 +115,8 @@ static void set_behind(struct step *x, uint32_t i)
     r->reopen_at_ns = x->now_ns + PROPOSER_REOPEN_NS;
 }
 
-/* P4, with its log at hand: m = the highest slot of equal e, below anything LOST. `again`: the last Open failed, so the
- * same one would fail as well. */
+/* P4, with its log at hand: m = the highest slot of equal e, below anything LOST. `again`: the last
+ * Open failed, so the same one would fail as well. */
 static void place(struct step *x, uint32_t i, bool again)
 {
     struct proposer *p = x->p;
@@ -127,7 +128,8 @@ static void place(struct step *x, uint32_t i, bool again)
         MARK("proposer: stream opened below a LOST slot");
         m.slot = r->lost[0] - 1;
     }
-    if (!found || m.slot < p->floor || m.slot < r->promise_commit.slot || (again && m.slot == r->opened.slot))
+    if (!found || m.slot < p->floor || m.slot < r->promise_commit.slot ||
+        (again && m.slot == r->opened.slot))
         set_behind(x, i);
     else
         open_at(x, i, m.slot);
@@ -166,7 +168,8 @@ void proposer_retry_streams(struct step *x)
 void proposer_on_progress(struct step *x, uint32_t i)
 {
     struct proposer_replica *r = &x->p->replica[i];
-    if (x->p->state >= PROPOSER_STARTING && r->stream == STREAM_BEHIND && r->commit > r->behind_commit && r->commit >= x->p->floor) {
+    if (x->p->state >= PROPOSER_STARTING && r->stream == STREAM_BEHIND &&
+        r->commit > r->behind_commit && r->commit >= x->p->floor) {
         MARK("proposer: replica that was behind is back in the ring");
         proposer_open(x, i);
     }
@@ -184,8 +187,8 @@ void proposer_on_opened(struct step *x, uint32_t i, const struct msg *m)
     r->has_log = false;
     if (r->opened.slot < p->floor) {
         MARK("proposer: opened at what was forgotten meanwhile");
-        /* What it needs was forgotten meanwhile. It believes in a stream that nothing will come on: a Mismatch ends
-         * that, and it turns to its peers. */
+        /* What it needs was forgotten meanwhile. It believes in a stream that nothing will come on:
+         * a Mismatch ends that, and it turns to its peers. */
         proposer_open(x, i);
         return;
     }
@@ -195,7 +198,8 @@ void proposer_on_opened(struct step *x, uint32_t i, const struct msg *m)
     proposer_send_rest(x, i);
 }
 
-bool proposer_copy_log(struct proposer_replica *r, const struct log_pos *base, uint32_t n_runs, const struct run *runs, uint32_t n_lost, const uint64_t *lost,
+bool proposer_copy_log(struct proposer_replica *r, const struct log_pos *base, uint32_t n_runs,
+                       const struct run *runs, uint32_t n_lost, const uint64_t *lost,
                        const struct log_pos *commit)
 {
     if (base->slot > UINT64_MAX - 2 || !paxos_runs_valid(base, n_runs, runs))
@@ -204,7 +208,8 @@ bool proposer_copy_log(struct proposer_replica *r, const struct log_pos *base, u
     r->log.n = n_runs;
     if (n_runs > 0)
         memcpy(r->log.run, runs, n_runs * sizeof runs[0]);
-    if (!paxos_lost_valid(n_lost, lost, base->slot, paxos_log_last(&r->log).slot) || !paxos_log_holds(&r->log, commit))
+    if (!paxos_lost_valid(n_lost, lost, base->slot, paxos_log_last(&r->log).slot) ||
+        !paxos_log_holds(&r->log, commit))
         return false;
     r->n_lost = n_lost;
     if (n_lost > 0)
@@ -219,7 +224,8 @@ void proposer_on_mismatch(struct step *x, uint32_t i, const struct msg *m)
     struct proposer_replica *r = &x->p->replica[i];
     if (r->stream != STREAM_OPENING)
         return;
-    if (!proposer_copy_log(r, &m->u.mismatch.base, m->u.mismatch.n_runs, m->u.mismatch.runs, m->u.mismatch.n_lost, m->u.mismatch.lost, &m->u.mismatch.commit)) {
+    if (!proposer_copy_log(r, &m->u.mismatch.base, m->u.mismatch.n_runs, m->u.mismatch.runs,
+                           m->u.mismatch.n_lost, m->u.mismatch.lost, &m->u.mismatch.commit)) {
         r->has_log = false;
         proposer_disconnect(x, i, "protocol violation: it described an invalid log");
         return;
@@ -256,9 +262,9 @@ static bool is_tight(const struct proposer *p, uint64_t bytes, uint64_t slots)
     return bytes > p->params.retain_bytes || slots > p->params.ring_slots / 2;
 }
 
-/* Chosen entries go when nobody needs them any more. Those that a replica may still need are kept within bounds; one
- * whose unacknowledged part is beyond them is cut off (its connection's queue holds the same bytes) and catches up from
- * its peers. */
+/* Chosen entries go when nobody needs them any more. Those that a replica may still need are kept
+ * within bounds; one whose unacknowledged part is beyond them is cut off (its connection's queue
+ * holds the same bytes) and catches up from its peers. */
 static void forget(struct step *x)
 {
     struct proposer *p = x->p;
@@ -268,7 +274,8 @@ static void forget(struct step *x)
         const struct proposer_replica *r = &p->replica[i];
         if (r->stream != STREAM_OPEN)
             all_open &= !proposer_wants_stream(p, i);
-        else if (r->received < acked) /* wanted or not: entries may be waiting for it (proposer_defer.c) */
+        else if (r->received <
+                 acked) /* wanted or not: entries may be waiting for it (proposer_defer.c) */
             acked = r->received;
     }
     if (all_open)
@@ -278,9 +285,12 @@ static void forget(struct step *x)
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];
         uint64_t from = r->received > p->floor ? r->received : p->floor;
-        if (r->stream == STREAM_OPEN && r->received < p->chosen && is_tight(p, p->bytes_total - bytes_through(p, from), p->next - from)) {
+        if (r->stream == STREAM_OPEN && r->received < p->chosen &&
+            is_tight(p, p->bytes_total - bytes_through(p, from), p->next - from)) {
             MARK("proposer: replica cut off, too far behind");
-            proposer_disconnect(x, i, "disconnected because it fell too far behind (its disk or the network is too slow, or it hangs)");
+            proposer_disconnect(x, i,
+                                "disconnected because it fell too far behind (its disk or the "
+                                "network is too slow, or it hangs)");
         }
     }
     uint64_t slot = p->floor;
@@ -302,7 +312,8 @@ static void advance(struct step *x)
 {
     struct proposer *p = x->p;
     uint64_t n = quorum_acked(p);
-    /* P5: n is chosen iff n >= the own session start and a quorum acknowledged >= n under this ballot; then everything
+    /* P5: n is chosen iff n >= the own session start and a quorum acknowledged >= n under this
+     * ballot; then everything
      * <= n is. */
     if (n < p->session_slot || n <= p->chosen)
         return;
@@ -316,7 +327,8 @@ static void advance(struct step *x)
         p->chosen = n > p->chosen ? n : p->chosen;
     }
     bool starting = p->state == PROPOSER_STARTING;
-    MARK_IF(starting && p->own_first < p->own_end, "proposer: serves again with own writes to settle");
+    MARK_IF(starting && p->own_first < p->own_end,
+            "proposer: serves again with own writes to settle");
     if (starting) {
         p->state = PROPOSER_SERVING;
         p->last_session_slot = p->session_slot;
@@ -350,7 +362,8 @@ void proposer_on_accepted(struct step *x, uint32_t i, const struct msg *m)
     struct proposer_replica *r = &p->replica[i];
     uint64_t through = m->u.accepted.through;
     if (through >= (r->stream == STREAM_OPEN ? r->next : p->next)) {
-        proposer_disconnect(x, i, "protocol violation: it acknowledged an entry that was never sent to it");
+        proposer_disconnect(
+            x, i, "protocol violation: it acknowledged an entry that was never sent to it");
         return;
     }
     r->credits = m->u.accepted.credits;
@@ -388,22 +401,26 @@ static int check_credits(const struct proposer *p, uint64_t now_ns, uint64_t nee
         if (r->needs_resync)
             continue;
         if (r->stream != STREAM_OPEN || !r->has_credits) {
-            /* What it said before says nothing of now; but if it was there a moment ago, it may soon be back. */
+            /* What it said before says nothing of now; but if it was there a moment ago, it may
+             * soon be back. */
             hope |= (uint32_t)(r->lease_until_ns > now_ns) << i;
             continue;
         }
         /* What it has not acknowledged may not be counted in its credit yet. */
         uint64_t unacked = p->slabs_total - slabs_through(p, r->acked);
         bool fits = need == 0 || r->credits.slabs >= unacked + need;
-        MARK_IF(!fits && r->credits.slabs >= need && !r->credits.growing, "proposer: space depends on outstanding acknowledgements");
-        hope |= (uint32_t)(r->credits.slabs >= need || r->credits.growing) << i; /* as soon as it has acknowledged everything */
+        MARK_IF(!fits && r->credits.slabs >= need && !r->credits.growing,
+                "proposer: space depends on outstanding acknowledgements");
+        hope |= (uint32_t)(r->credits.slabs >= need || r->credits.growing)
+                << i; /* as soon as it has acknowledged everything */
         room |= (uint32_t)(fits && r->credits.slot_limit >= p->next) << i;
     }
     if (proposer_is_quorum(p, room))
         return 0;
-    /* Log room comes back with the next checkpoint, and the lost replicas of a quorum do too; space does not come back by
-     * waiting when nothing is under way. */
-    if (proposer_is_quorum(p, hope) || !proposer_is_quorum(p, open_streams(p)) || p->chosen != p->next - 1)
+    /* Log room comes back with the next checkpoint, and the lost replicas of a quorum do too; space
+     * does not come back by waiting when nothing is under way. */
+    if (proposer_is_quorum(p, hope) || !proposer_is_quorum(p, open_streams(p)) ||
+        p->chosen != p->next - 1)
         return -EAGAIN;
     MARK("proposer: no space at a quorum");
     return -ENOSPC;
@@ -428,8 +445,8 @@ static int check_new_voter(const struct proposer *p, const struct uuid *identity
     return r->acked == p->next - 1 ? 0 : -EAGAIN;
 }
 
-/* P9: the pipeline drained, at most one uncommitted, and a majority of the new voters durably holds everything; of those that
- * come in, each, for the others may be the ones that go. */
+/* P9: the pipeline drained, at most one uncommitted, and a majority of the new voters durably holds
+ * everything; of those that come in, each, for the others may be the ones that go. */
 int proposer_may_change(const struct proposer *p, const struct membership *m, const char **why)
 {
     *why = "the volume is not being served";
@@ -448,7 +465,9 @@ int proposer_may_change(const struct proposer *p, const struct membership *m, co
     int soon = 0;
     const char *soon_why = "";
     for (uint32_t v = 0; v < m->n_voters; v++) {
-        int rc = membership_has_voter(&p->committed, &m->voter[v]) ? 0 : check_new_voter(p, &m->voter[v], why);
+        int rc = membership_has_voter(&p->committed, &m->voter[v])
+                     ? 0
+                     : check_new_voter(p, &m->voter[v], why);
         if (rc != 0 && rc != -EAGAIN)
             return rc;
         if (rc != 0) {
@@ -465,7 +484,8 @@ int proposer_may_change(const struct proposer *p, const struct membership *m, co
     unsigned n = 0;
     for (uint32_t v = 0; v < m->n_voters; v++)
         for (uint32_t i = 0; i < p->params.n_replicas; i++)
-            n += uuid_equal(&m->voter[v], &p->params.identity[i]) && p->replica[i].acked == p->next - 1;
+            n += uuid_equal(&m->voter[v], &p->params.identity[i]) &&
+                 p->replica[i].acked == p->next - 1;
     *why = "no majority of the new voters holds the newest entries yet";
     if (n < membership_majority(m))
         return -EAGAIN;
@@ -488,13 +508,15 @@ static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry 
         return -ENOTCONN;
     if (e->kind == ENTRY_SESSION || e->block + e->nblocks > proposer_size_blocks(p))
         return -EINVAL;
-    if (p->next - p->chosen > p->params.ring_slots / 2 || p->next + 1 - p->floor > p->params.ring_slots) {
+    if (p->next - p->chosen > p->params.ring_slots / 2 ||
+        p->next + 1 - p->floor > p->params.ring_slots) {
         MARK("proposer: ring full");
         return -EAGAIN;
     }
-    /* What is not chosen can't leave the replicas' WALs: it must stay well below the smallest ring, or a full WAL would
-     * hold back the very messages that announce its commit. */
-    if (p->chosen < p->next - 1 && p->bytes_total - bytes_through(p, p->chosen) + entry_bytes(e) > p->params.inflight_bytes) {
+    /* What is not chosen can't leave the replicas' WALs: it must stay well below the smallest ring,
+     * or a full WAL would hold back the very messages that announce its commit. */
+    if (p->chosen < p->next - 1 &&
+        p->bytes_total - bytes_through(p, p->chosen) + entry_bytes(e) > p->params.inflight_bytes) {
         MARK("proposer: too many bytes in flight");
         return -EAGAIN;
     }
@@ -503,7 +525,8 @@ static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry 
     return rc != 0 ? rc : check_credits(p, now_ns, entry_slabs(e));
 }
 
-int proposer_submit(struct proposer *p, uint64_t now_ns, struct entry *entry, struct proposer_sink *sink)
+int proposer_submit(struct proposer *p, uint64_t now_ns, struct entry *entry,
+                    struct proposer_sink *sink)
 {
     struct step x = {.p = p, .sink = sink, .now_ns = now_ns};
     int rc = check_submit(p, now_ns, entry);

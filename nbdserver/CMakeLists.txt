@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 add_library(qbd_nbdserver STATIC
   admin.c relay.c service.c threads.c
   nbd/client.c nbd/conn.c nbd/export.c nbd/fairness.c nbd/handshake.c nbd/meta_context.c

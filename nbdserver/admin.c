@@ -1,5 +1,7 @@
-/* What operators ask and order: see nbdserver/admin.h. What always holds: a stranger's first message is HELLO, and nobody keeps more than a
- * connection, the answer that is being made, and a few that he has not taken. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What operators ask and order: see nbdserver/admin.h. What always holds: a stranger's first
+ * message is HELLO, and nobody keeps more than a connection, the answer that is being made, and a
+ * few that he has not taken. */
 #include "nbdserver/admin.h"
 
 #include <errno.h>
@@ -23,7 +25,8 @@ struct operator_connection {
     uint64_t cookie;
 };
 
-/* Who is owed answers is not read from. A MEMBERS may take long, and others may be asked for meanwhile. */
+/* Who is owed answers is not read from. A MEMBERS may take long, and others may be asked for
+ * meanwhile. */
 static void hold_back(struct operator_connection *c)
 {
     struct operator_server *s = c->server;
@@ -47,7 +50,8 @@ static void on_hello(struct operator_connection *c, const struct msg *m)
         return;
     }
     if (m->u.hello.version != WIRE_VERSION) {
-        wire_peer_refuse(&c->peer, "%s: protocol version %u, not %u", s->name, WIRE_VERSION, m->u.hello.version);
+        wire_peer_refuse(&c->peer, "%s: protocol version %u, not %u", s->name, WIRE_VERSION,
+                         m->u.hello.version);
         return;
     }
     const char *wrong = wire_check_identity(c->peer.conn->identity, m);
@@ -93,14 +97,18 @@ static void answer_done(struct operator_connection *c, uint64_t cookie, int erro
 
 static void answer_address(struct operator_connection *c, uint64_t cookie, int err)
 {
-    answer_done(c, cookie, err, err == 0 ? "" : err == ENOSPC ? "it knows too many replicas already" : strerror(err));
+    answer_done(c, cookie, err,
+                err == 0        ? ""
+                : err == ENOSPC ? "it knows too many replicas already"
+                                : strerror(err));
 }
 
 static void on_address(struct operator_connection *c, const struct msg *m)
 {
     struct operator_server *s = c->server;
     struct operator_caller who = {c->id, m->cookie};
-    int err = s->address(s->user, who, &m->u.address.identity, m->u.address.name, m->u.address.address);
+    int err =
+        s->address(s->user, who, &m->u.address.identity, m->u.address.name, m->u.address.address);
     c->gathering = err == -EINPROGRESS;
     if (!c->gathering)
         answer_address(c, m->cookie, err);
@@ -118,7 +126,8 @@ static void on_members(struct operator_connection *c, const struct msg *m)
     s->members(s->user, c->request, m->group, m->u.members.verb, &m->u.members.membership);
 }
 
-static struct operator_connection *find_caller(struct operator_server *s, struct operator_caller who)
+static struct operator_connection *find_caller(struct operator_server *s,
+                                               struct operator_caller who)
 {
     list_for_each(p, &s->connections) {
         struct operator_connection *c = container_of(p, struct operator_connection, link);
@@ -128,10 +137,13 @@ static struct operator_connection *find_caller(struct operator_server *s, struct
     return NULL;
 }
 
-void operator_server_status(struct operator_server *s, struct operator_caller who, const char *text, size_t len)
+void operator_server_status(struct operator_server *s, struct operator_caller who, const char *text,
+                            size_t len)
 {
     struct operator_connection *c = find_caller(s, who);
-    struct msg answer = {.type = MSG_STATUS_REPLY, .cookie = who.cookie, .u.status_reply = {.json = text, .len = (uint32_t)len}};
+    struct msg answer = {.type = MSG_STATUS_REPLY,
+                         .cookie = who.cookie,
+                         .u.status_reply = {.json = text, .len = (uint32_t)len}};
     if (!c)
         return;
     wire_peer_send(&c->peer, &answer);
@@ -169,13 +181,15 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     else if (m->type == MSG_STATUS)
         on_status(c, m);
     else if (c->foreign)
-        wire_peer_refuse(p, "%s: it serves another cluster than this configuration describes", c->server->name);
+        wire_peer_refuse(p, "%s: it serves another cluster than this configuration describes",
+                         c->server->name);
     else if (m->type == MSG_ADDRESS)
         on_address(c, m);
     else if (m->type == MSG_MEMBERS)
         on_members(c, m);
     else
-        wire_peer_refuse(p, "%s: STATUS, ADDRESS and MEMBERS are answered here, nothing else", c->server->name);
+        wire_peer_refuse(p, "%s: STATUS, ADDRESS and MEMBERS are answered here, nothing else",
+                         c->server->name);
     hold_back(c);
 }
 
@@ -196,7 +210,8 @@ static const struct wire_handler operator_wire = {.on_msg = on_msg, .on_closed =
 static void on_accept(struct listener *l, struct conn *conn)
 {
     struct operator_server *s = l->user;
-    bool room = s->n_connections < OPERATOR_CONNECTIONS_MAX || pending_conns_make_room(&s->pending_conns);
+    bool room =
+        s->n_connections < OPERATOR_CONNECTIONS_MAX || pending_conns_make_room(&s->pending_conns);
     struct operator_connection *c = room ? calloc(1, sizeof *c) : NULL;
     if (!c) {
         pending_conn_refuse(conn);

@@ -1,7 +1,9 @@
-/* qbd-nbdserver: the command line, credentials, threads and signals of a front end. The work is done by service.c, once for each thread, and nbdserver/threads.c.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd-nbdserver: the command line, credentials, threads and signals of a front end. The work is
+ * done by service.c, once for each thread, and nbdserver/threads.c.
  *
- * SIGTERM ends it in order: no new requests, those under way complete, leases are released, exit 0. A second signal cuts that short.
- * SIGHUP makes it read its TLS credentials again. */
+ * SIGTERM ends it in order: no new requests, those under way complete, leases are released, exit 0.
+ * A second signal cuts that short. SIGHUP makes it read its TLS credentials again. */
 #include <argp.h>
 #include <errno.h>
 #include <signal.h>
@@ -45,37 +47,66 @@ struct frontend {
     bool stopping;
 };
 
-enum { OPT_STATUS = 256, OPT_LOG, OPT_SPIN, OPT_PAYLOAD, OPT_FAIL, OPT_THREADS, OPT_TLS, OPT_CERTIFICATES, OPT_PSK, OPT_ANY_CLIENT, OPT_TLS_AS, OPT_USER };
+enum {
+    OPT_STATUS = 256,
+    OPT_LOG,
+    OPT_SPIN,
+    OPT_PAYLOAD,
+    OPT_FAIL,
+    OPT_THREADS,
+    OPT_TLS,
+    OPT_CERTIFICATES,
+    OPT_PSK,
+    OPT_ANY_CLIENT,
+    OPT_TLS_AS,
+    OPT_USER
+};
 
 static const struct argp_option options[] = {
     {"config", 'c', "FILE", 0, "The cluster's configuration", 0},
-    {"volume", 'v', "NAME", 0, "A volume to serve; again for more (default: all of the configuration)", 0},
-    {"name", 'n', "NAME", 0, "This front end's name, told to others as the holder (default: the host's name)", 0},
+    {"volume", 'v', "NAME", 0,
+     "A volume to serve; again for more (default: all of the configuration)", 0},
+    {"name", 'n', "NAME", 0,
+     "This front end's name, told to others as the holder (default: the host's name)", 0},
     {"listen", 'l', "ADDR", 0, "unix:PATH or HOST:PORT for NBD clients; again for more", 0},
-    {"status", OPT_STATUS, "ADDR", 0, "unix:PATH or HOST:PORT on which qbd asks for the status and gives orders", 0},
+    {"status", OPT_STATUS, "ADDR", 0,
+     "unix:PATH or HOST:PORT on which qbd asks for the status and gives orders", 0},
     {"log-level", OPT_LOG, "LEVEL", 0, "error, warning, info or debug", 0},
     {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"spin-us", OPT_SPIN, "N", 0, DAEMON_SPIN_HELP, 0},
-    {"threads", OPT_THREADS, "N", 0, "Spread the volumes over that many threads, at most one for each volume (default 1)", 0},
-    {"payload-limit", OPT_PAYLOAD, "SIZE", 0, "Bound of the clients' data held in memory (default 128M)", 0},
+    {"threads", OPT_THREADS, "N", 0,
+     "Spread the volumes over that many threads, at most one for each volume (default 1)", 0},
+    {"payload-limit", OPT_PAYLOAD, "SIZE", 0,
+     "Bound of the clients' data held in memory (default 128M)", 0},
     {"fail-after", OPT_FAIL, "MS", 0,
-     "Without a majority of replicas, or an intact copy of what they read, requests fail with EIO after that many milliseconds (default: they wait)", 0},
-    {"tls-as", OPT_TLS_AS, "NAME", 0, "Whose credentials in the cluster's `tls` it uses (default: those of its own name)", 0},
-    {"tls", OPT_TLS, "MODE", 0, "TLS for NBD clients: off, on (they may) or required (default on when the configuration has `tls`, else off)", 0},
+     "Without a majority of replicas, or an intact copy of what they read, requests fail with EIO "
+     "after that many milliseconds (default: they wait)",
+     0},
+    {"tls-as", OPT_TLS_AS, "NAME", 0,
+     "Whose credentials in the cluster's `tls` it uses (default: those of its own name)", 0},
+    {"tls", OPT_TLS, "MODE", 0,
+     "TLS for NBD clients: off, on (they may) or required (default on when the configuration has "
+     "`tls`, else off)",
+     0},
     {"tls-certificates", OPT_CERTIFICATES, "DIR", 0,
-     "ca-cert.pem, server-cert.pem and server-key.pem for that (default: this front end's in the cluster's `tls`)", 0},
+     "ca-cert.pem, server-cert.pem and server-key.pem for that (default: this front end's in the "
+     "cluster's `tls`)",
+     0},
     {"tls-psk", OPT_PSK, "FILE", 0, "Clients' pre-shared keys: lines NAME:HEX", 0},
-    {"tls-any-client", OPT_ANY_CLIENT, NULL, 0, "Also take clients that show neither a certificate nor a key", 0},
+    {"tls-any-client", OPT_ANY_CLIENT, NULL, 0,
+     "Also take clients that show neither a certificate nor a key", 0},
     {0},
 };
 
-static uint64_t parse_number(struct argp_state *state, const char *option, const char *arg, uint64_t max)
+static uint64_t parse_number(struct argp_state *state, const char *option, const char *arg,
+                             uint64_t max)
 {
     char *end;
     errno = 0;
     unsigned long long n = strtoull(arg, &end, 10);
     if (errno || end == arg || *end || n > max || arg[0] == '-')
-        argp_error(state, "%s: '%s' is not a number from 0 to %llu", option, arg, (unsigned long long)max);
+        argp_error(state, "%s: '%s' is not a number from 0 to %llu", option, arg,
+                   (unsigned long long)max);
     return n;
 }
 
@@ -127,7 +158,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_PAYLOAD:
         if (config_parse_size(arg, &a->payload_limit) < 0 || a->payload_limit < PAYLOAD_LIMIT_MIN)
-            argp_error(state, "--payload-limit: '%s' is not a size of at least %lluM", arg, (unsigned long long)PAYLOAD_LIMIT_MIN >> 20);
+            argp_error(state, "--payload-limit: '%s' is not a size of at least %lluM", arg,
+                       (unsigned long long)PAYLOAD_LIMIT_MIN >> 20);
         return 0;
     case OPT_FAIL:
         a->fail_after_ms = parse_number(state, "--fail-after", arg, UINT32_MAX);
@@ -151,10 +183,12 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         if (!a->config)
             argp_error(state, "--config is needed");
         if (!a->tls && (a->certificates || a->psk || a->any_client))
-            argp_error(state, "--tls-certificates, --tls-psk and --tls-any-client are for --tls on or required");
+            argp_error(
+                state,
+                "--tls-certificates, --tls-psk and --tls-any-client are for --tls on or required");
         if (a->n_listen == 0 && !a->status)
-            argp_error(state,
-                       "--listen is needed: where do clients connect? (With --status alone it serves nobody, and only holds the volume for an operator.)");
+            argp_error(state, "--listen is needed: where do clients connect? (With --status alone "
+                              "it serves nobody, and only holds the volume for an operator.)");
         return 0;
     default:
         return ARGP_ERR_UNKNOWN;
@@ -164,13 +198,15 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .doc = "The front end of qbd volumes: serves them to NBD clients and orders their writes on the replicas.",
+    .doc = "The front end of qbd volumes: serves them to NBD clients and orders their writes on "
+           "the replicas.",
 };
 
 static void frontend_arguments(int argc, char **argv, struct frontend_arguments *ret)
 {
     static char host[NAME_MAX_BYTES];
-    *ret = (struct frontend_arguments){.log_level = LOG_INFO, .payload_limit = PAYLOAD_LIMIT_DEFAULT, .threads = 1};
+    *ret = (struct frontend_arguments){
+        .log_level = LOG_INFO, .payload_limit = PAYLOAD_LIMIT_DEFAULT, .threads = 1};
     daemon_arguments(&argp, argc, argv, ret);
     if (!ret->name) {
         if (gethostname(host, sizeof host - 1) < 0 || !config_name_is_valid(host))
@@ -195,7 +231,8 @@ static int choose_volumes(struct frontend *f)
             a->volume[a->n_volumes++] = f->config.volumes[i].name;
     }
     for (unsigned i = 0; i < a->n_volumes; i++) {
-        if (!config_find_volume(&f->config, a->volume[i])) { /* now, while none of the others is held */
+        if (!config_find_volume(&f->config,
+                                a->volume[i])) { /* now, while none of the others is held */
             log_error("volume %s: the configuration does not have it", a->volume[i]);
             return -1;
         }
@@ -209,14 +246,16 @@ static int choose_volumes(struct frontend *f)
     return n > 0 ? 0 : -1;
 }
 
-/* Clients show who they are by TLS alone: without it a volume that names its clients would be nobody's. */
+/* Clients show who they are by TLS alone: without it a volume that names its clients would be
+ * nobody's. */
 static int check_clients(const struct frontend *f)
 {
     const struct frontend_arguments *a = f->arguments;
     for (unsigned i = 0; i < a->n_volumes && a->n_listen > 0 && !a->tls; i++) {
         if (config_client_may(&f->config, a->volume[i], "", ""))
             continue;
-        log_error("%s names the clients that may use %s, which takes --tls on or --tls required", a->config, a->volume[i]);
+        log_error("%s names the clients that may use %s, which takes --tls on or --tls required",
+                  a->config, a->volume[i]);
         return -1;
     }
     return 0;
@@ -226,7 +265,8 @@ static int open_client_tls(struct frontend *f)
 {
     const struct frontend_arguments *a = f->arguments;
     char own[CONFIG_TLS_MAX_BYTES + NAME_MAX_BYTES + 1], why[TLS_WHY_MAX];
-    struct tls_options o = {.certificates = a->certificates, .psk_file = a->psk, .any_client = a->any_client};
+    struct tls_options o = {
+        .certificates = a->certificates, .psk_file = a->psk, .any_client = a->any_client};
     if (!a->tls)
         return check_clients(f);
     snprintf(own, sizeof own, "%s/%s", f->config.tls, a->tls_as);
@@ -267,11 +307,13 @@ static int frontend_load(struct frontend *f, struct frontend_arguments *a)
     }
     if (!a->tls_said && a->n_listen > 0) /* other front ends want it */
         a->tls = f->config.tls[0];
-    if (choose_volumes(f) < 0 || daemon_tls_open(&f->cluster_tls, &f->config, a->tls_as) < 0 || open_client_tls(f) < 0)
+    if (choose_volumes(f) < 0 || daemon_tls_open(&f->cluster_tls, &f->config, a->tls_as) < 0 ||
+        open_client_tls(f) < 0)
         return -1;
     f->n = a->threads < a->n_volumes ? a->threads : a->n_volumes;
     if (f->n < a->threads)
-        log_warning("--threads %u: using only %u, because a volume is served by one thread", a->threads, f->n);
+        log_warning("--threads %u: using only %u, because a volume is served by one thread",
+                    a->threads, f->n);
     return 0;
 }
 
@@ -303,7 +345,8 @@ static int open_service(void *user, unsigned thread)
     struct service_callbacks cb = {.on_stopped = stop_now, .user = f};
     service_init(&f->service[thread], uring_pool_reactor(f->threads, thread), &o, &cb);
     for (unsigned i = 0; i < a->n_volumes; i++)
-        if (pool_index(i, f->n) == thread && service_add_volume(&f->service[thread], a->volume[i]) < 0)
+        if (pool_index(i, f->n) == thread &&
+            service_add_volume(&f->service[thread], a->volume[i]) < 0)
             return -1;
     return 0;
 }
@@ -357,12 +400,14 @@ static int run(struct frontend_arguments *a)
     daemon_prepare();
     if (daemon_become(a->user) < 0 || log_start_writer() < 0 || frontend_load(&frontend, a) < 0)
         return 1;
-    struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend), .spin_us = a->spin_us};
+    struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend),
+                              .spin_us = a->spin_us};
     if (uring_pool_new(frontend.n, &o, &frontend.threads, &why) < 0) {
         log_error("%s", why);
         return 1;
     }
-    int rc = uring_on_signals(uring_pool_reactor(frontend.threads, 0), signals, ARRAY_LEN(signals), on_signal, &frontend);
+    int rc = uring_on_signals(uring_pool_reactor(frontend.threads, 0), signals, ARRAY_LEN(signals),
+                              on_signal, &frontend);
     if (rc < 0) {
         log_error("can't receive signals: %s", error_text(rc));
         return 1;
@@ -371,7 +416,7 @@ static int run(struct frontend_arguments *a)
         return 1;
     daemon_finish_setup(uring_pool_reactor(frontend.threads, 0), frontend.n, &frontend.cluster_tls);
     signal(SIGPIPE, SIG_IGN); /* whoever reads the log may go before us */
-    daemon_tell_ready();      /* listening: clients that come now wait until their volume is attached */
+    daemon_tell_ready(); /* listening: clients that come now wait until their volume is attached */
     rc = uring_pool_run(frontend.threads);
     if (rc < 0) {
         log_error("the event loop failed: %s", strerror(-rc));

@@ -1,8 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Requests to whoever holds the volume: see relay.h. R1 to R5 are docs/guide/failover.md's.
  *
- * What always holds: each request is in one place: with the own session, on a client's link to the holder, or in that
- * client's queue. A request goes from a link back to the queue only if asking again changes nothing (R2), and from the
- * own session nowhere (R3). */
+ * What always holds: each request is in one place: with the own session, on a client's link to the
+ * holder, or in that client's queue. A request goes from a link back to the queue only if asking
+ * again changes nothing (R2), and from the own session nowhere (R3). */
 #include "nbdserver/relay.h"
 
 #include <errno.h>
@@ -14,8 +15,9 @@
 
 #define LOOK_NS (100 * NS_PER_MS) /* how often a standby looks for the holder */
 #define PING_NS NS_PER_S
-#define ASK_AGAIN_NS (10 * NS_PER_S) /* a holder that tells of a smaller volume than the replicas do */
-#define SILENT_NS (5 * NS_PER_S)     /* the holder answers a ping at once, whatever its replicas do */
+#define ASK_AGAIN_NS \
+    (10 * NS_PER_S)              /* a holder that tells of a smaller volume than the replicas do */
+#define SILENT_NS (5 * NS_PER_S) /* the holder answers a ping at once, whatever its replicas do */
 
 /* A client that had requests while the volume was not held here. */
 struct relay_client {
@@ -65,8 +67,10 @@ static void client_connect(struct relay_client *k)
     if (list_empty(&k->queue) || r->scout.state != NBD_LINK_UP || now < k->next_open_ns)
         return;
     k->next_open_ns = now + LOOK_NS; /* the holder may have no room for more clients */
-    if (!nbd_link_open(&k->to_holder, r->holder->address, r->holder_export) && error_filter_admits(&r->log_filter, now, k->to_holder.problem))
-        log_warning("volume %s: cannot connect to %s: %s", r->export.name, r->holder->name, k->to_holder.problem);
+    if (!nbd_link_open(&k->to_holder, r->holder->address, r->holder_export) &&
+        error_filter_admits(&r->log_filter, now, k->to_holder.problem))
+        log_warning("volume %s: cannot connect to %s: %s", r->export.name, r->holder->name,
+                    k->to_holder.problem);
 }
 
 static void client_step(struct relay_client *k)
@@ -102,7 +106,8 @@ static void client_pump(struct relay_client *k)
         client_step(k);
     }
     k->pumping = false;
-    if (k->to_holder.state != NBD_LINK_CLOSED || !list_empty(&k->queue) || (k->client && !k->relay->own))
+    if (k->to_holder.state != NBD_LINK_CLOSED || !list_empty(&k->queue) ||
+        (k->client && !k->relay->own))
         return;
     if (k->client)
         k->client->data = NULL; /* from now on its requests go to the own session directly */
@@ -115,7 +120,8 @@ static void client_link_up(struct nbd_link *l)
     client_pump(l->user);
 }
 
-/* R2: what was not answered is asked again if that changes nothing; else nobody can tell whether it was done. */
+/* R2: what was not answered is asked again if that changes nothing; else nobody can tell whether it
+ * was done. */
 static void client_link_closed(struct nbd_link *l)
 {
     struct relay_client *k = l->user;
@@ -124,7 +130,8 @@ static void client_link_closed(struct nbd_link *l)
     k->pumping = true;
     for (struct list *n; (n = list_pop_front(&l->sent));) {
         struct export_request *q = container_of(n, struct export_request, link);
-        if ((q->op == EXPORT_READ || q->op == EXPORT_BLOCK_STATUS || q->op == EXPORT_CACHE) && !q->abandoned) {
+        if ((q->op == EXPORT_READ || q->op == EXPORT_BLOCK_STATUS || q->op == EXPORT_CACHE) &&
+            !q->abandoned) {
             MARK("relay: a read is asked again");
             q->scratch[0] = io_now(k->relay->reactor);
             list_push_back(&again, n);
@@ -142,7 +149,8 @@ static void client_link_closed(struct nbd_link *l)
     client_pump(k);
 }
 
-static const struct nbd_link_handler client_link = {.up = client_link_up, .closed = client_link_closed};
+static const struct nbd_link_handler client_link = {.up = client_link_up,
+                                                    .closed = client_link_closed};
 
 static void pump_all(struct relay *r)
 {
@@ -210,7 +218,8 @@ static void scout_up(struct nbd_link *l)
 {
     struct relay *r = l->user;
     r->asked_ns = io_now(r->reactor);
-    log_info("volume %s: held by %s; clients of this front end are served through it (%s)", r->export.name, r->holder->name, r->holder->address);
+    log_info("volume %s: held by %s; clients of this front end are served through it (%s)",
+             r->export.name, r->holder->name, r->holder->address);
     relay_update(r);
 }
 
@@ -232,13 +241,15 @@ static void leave_holder(struct relay *r)
         nbd_link_close(&container_of(n, struct relay_client, link)->to_holder);
 }
 
-/* A holder that nothing is heard of is not waited for: its connections may stay open for long after its host is gone.
+/* A holder that nothing is heard of is not waited for: its connections may stay open for long after
+ * its host is gone.
  */
 static void ping(struct relay *r, uint64_t now)
 {
     if (r->pinged_ns && now - r->pinged_ns > SILENT_NS) {
         MARK("relay: the holder is silent");
-        log_warning("volume %s: %s (%s) does not answer any more", r->export.name, r->holder->name, r->holder->address);
+        log_warning("volume %s: %s (%s) does not answer any more", r->export.name, r->holder->name,
+                    r->holder->address);
         leave_holder(r);
     } else if (!r->pinged_ns && now >= r->next_ping_ns) {
         r->ping = (struct export_request){.op = EXPORT_FLUSH, .done = on_ping};
@@ -248,11 +259,13 @@ static void ping(struct relay *r, uint64_t now)
     }
 }
 
-/* The replicas tell of a resize. Or the holder was asked in the middle of a shrink: if that comes to nothing, nobody tells of it. */
+/* The replicas tell of a resize. Or the holder was asked in the middle of a shrink: if that comes
+ * to nothing, nobody tells of it. */
 static bool size_is_doubtful(const struct relay *r, uint64_t session_bytes)
 {
     bool smaller = r->scout.state == NBD_LINK_UP && r->scout.size_bytes < session_bytes;
-    return r->session_bytes != session_bytes || (smaller && io_now(r->reactor) - r->asked_ns > ASK_AGAIN_NS);
+    return r->session_bytes != session_bytes ||
+           (smaller && io_now(r->reactor) - r->asked_ns > ASK_AGAIN_NS);
 }
 
 /* Whoever is at its address may refuse at once, and would again. The timer comes back here. */
@@ -292,10 +305,12 @@ static void say(struct relay *r, const struct export *session, bool served)
     if (r->own || !r->holder)
         memcpy(r->export.state, session->state, sizeof r->export.state);
     else if (served)
-        snprintf(r->export.state, sizeof r->export.state, "volume %s is served through %s", r->export.name, r->holder->name);
+        snprintf(r->export.state, sizeof r->export.state, "volume %s is served through %s",
+                 r->export.name, r->holder->name);
     else
-        snprintf(r->export.state, sizeof r->export.state, "volume %.30s is held by %.30s, which is not reached: %.50s", r->export.name, r->holder->name,
-                 r->scout.problem[0] ? r->scout.problem : "no answer yet");
+        snprintf(r->export.state, sizeof r->export.state,
+                 "volume %.30s is held by %.30s, which is not reached: %.50s", r->export.name,
+                 r->holder->name, r->scout.problem[0] ? r->scout.problem : "no answer yet");
 }
 
 void relay_update(struct relay *r)
@@ -324,7 +339,9 @@ void relay_update(struct relay *r)
     x->refused = session->refused && (r->own || !r->holder);
     if (served)
         x->size_bytes = r->scout.size_bytes;
-    else if (r->own || x->size_bytes == 0) /* before it has served the session knows only what the configuration says */
+    else if (r->own ||
+             x->size_bytes ==
+                 0) /* before it has served the session knows only what the configuration says */
         x->size_bytes = session->size_bytes;
     x->read_only = session->read_only;
     x->stands_by = !r->own;

@@ -1,5 +1,7 @@
-/* The front end's parts put together: see service.h. What always holds: a volume's clients hear of its state before anybody else does, and volumes
- * are closed once, when no request is under way or the drain's time is up. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The front end's parts put together: see service.h. What always holds: a volume's clients hear of
+ * its state before anybody else does, and volumes are closed once, when no request is under way or
+ * the drain's time is up. */
 #include "nbdserver/service.h"
 
 #include <errno.h>
@@ -16,7 +18,9 @@ static int own_accept_error(const struct service *s)
     for (unsigned i = 0; i < s->n_listeners; i++)
         if (s->listener[i]->error)
             return -s->listener[i]->error;
-    return s->nbd.refused_error && io_now(s->reactor) - s->nbd.refused_ns < REPORT_FAILURE_NS ? s->nbd.refused_error : 0;
+    return s->nbd.refused_error && io_now(s->reactor) - s->nbd.refused_ns < REPORT_FAILURE_NS
+               ? s->nbd.refused_error
+               : 0;
 }
 
 static int accept_error(const struct service *s)
@@ -38,7 +42,8 @@ static void report(struct served_volume *sv)
     struct nbd_waiters w = nbd_server_waiters(&s->nbd, session);
     struct volume_clients clients = {
         .export = sv->has_relay ? &sv->relay.export : session,
-        /* Stopping disconnects the clients. They then wait for another front end, which the last report has to say. */
+        /* Stopping disconnects the clients. They then wait for another front end, which the last
+           report has to say. */
         .n_connected = s->stopping ? sv->clients_at_stop : w.n_connected,
         .oldest_ns = w.oldest_ns,
         .waits_for_memory = w.waits_for_memory,
@@ -67,7 +72,8 @@ static void on_state(void *user, struct volume *v)
 {
     struct served_volume *sv = user;
     struct service *s = sv->service;
-    report(sv); /* first, so that the status knows of the front end when a client's handshake ends */
+    report(
+        sv); /* first, so that the status knows of the front end when a client's handshake ends */
     nbd_server_export_changed(&s->nbd, volume_export(v));
     if (sv->has_relay)
         relay_update(&sv->relay);
@@ -109,19 +115,26 @@ void service_add_sums(const struct service *s, struct service_sums *to)
 
 #define STATUS_HEAD_BYTES 1024u
 
-size_t service_status_head(const struct service *s, const struct service_sums *sums, unsigned threads, const char *missing, char *buf)
+size_t service_status_head(const struct service *s, const struct service_sums *sums,
+                           unsigned threads, const char *missing, char *buf)
 {
     char members[64 + 8 * REACTORS_MAX] = "";
     if (threads > 1)
-        snprintf(members, sizeof members, "\"threads\":%u,\"missing_threads\":[%s],", threads, missing);
-    int rc = snprintf(buf, STATUS_HEAD_BYTES,
-                      "{\"name\":\"%s\",\"role\":\"nbdserver\",\"version\":\"%s\",\"pid\":%d,\"state\":\"%s\",\"uptime_ms\":%llu,"
-                      "%s\"clients\":%llu,\"requests\":%llu,\"errors\":%llu,\"payload_bytes\":%llu,\"memory_bytes\":%llu,\"memory_held_bytes\":%llu,"
-                      "\"log_lines_dropped\":%llu,\"volumes\":[",
-                      s->options.name, QBD_VERSION, s->options.pid, s->stopping ? "stopping" : "up",
-                      (unsigned long long)((io_now(s->reactor) - s->started_ns) / NS_PER_MS), members, (unsigned long long)sums->clients,
-                      (unsigned long long)sums->requests, (unsigned long long)sums->errors, (unsigned long long)sums->payload_bytes,
-                      (unsigned long long)sums->memory_bytes, (unsigned long long)sums->memory_held_bytes, (unsigned long long)log_dropped_lines());
+        snprintf(members, sizeof members, "\"threads\":%u,\"missing_threads\":[%s],", threads,
+                 missing);
+    int rc = snprintf(
+        buf, STATUS_HEAD_BYTES,
+        "{\"name\":\"%s\",\"role\":\"nbdserver\",\"version\":\"%s\",\"pid\":%d,\"state\":\"%s\","
+        "\"uptime_ms\":%llu,"
+        "%s\"clients\":%llu,\"requests\":%llu,\"errors\":%llu,\"payload_bytes\":%llu,\"memory_"
+        "bytes\":%llu,\"memory_held_bytes\":%llu,"
+        "\"log_lines_dropped\":%llu,\"volumes\":[",
+        s->options.name, QBD_VERSION, s->options.pid, s->stopping ? "stopping" : "up",
+        (unsigned long long)((io_now(s->reactor) - s->started_ns) / NS_PER_MS), members,
+        (unsigned long long)sums->clients, (unsigned long long)sums->requests,
+        (unsigned long long)sums->errors, (unsigned long long)sums->payload_bytes,
+        (unsigned long long)sums->memory_bytes, (unsigned long long)sums->memory_held_bytes,
+        (unsigned long long)log_dropped_lines());
     assert(rc > 0 && (size_t)rc + 2 < STATUS_HEAD_BYTES); /* and its end */
     return (size_t)rc;
 }
@@ -159,7 +172,8 @@ struct members_request {
     uint64_t id;
 };
 
-int service_learn_address(struct service *s, const struct uuid *identity, const char *name, const char *address)
+int service_learn_address(struct service *s, const struct uuid *identity, const char *name,
+                          const char *address)
 {
     int err = 0;
     for (uint32_t i = 0; i < s->n_volumes; i++) {
@@ -170,10 +184,12 @@ int service_learn_address(struct service *s, const struct uuid *identity, const 
     return err;
 }
 
-static int on_address(void *user, struct operator_caller who, const struct uuid *identity, const char *name, const char *address)
+static int on_address(void *user, struct operator_caller who, const struct uuid *identity,
+                      const char *name, const char *address)
 {
     struct service *s = user;
-    return s->pool ? pool_learn_address(s->pool, who, identity, name, address) : service_learn_address(s, identity, name, address);
+    return s->pool ? pool_learn_address(s->pool, who, identity, name, address)
+                   : service_learn_address(s, identity, name, address);
 }
 
 static void on_members_done(void *user, int err, const char *text)
@@ -186,14 +202,16 @@ static void on_members_done(void *user, int err, const char *text)
 struct volume *service_find_group(const struct service *s, uint64_t group)
 {
     for (uint32_t i = 0; i < s->n_volumes; i++) {
-        const struct volume_config *c = config_find_volume(s->options.config, volume_export(s->volume[i].volume)->name);
+        const struct volume_config *c =
+            config_find_volume(s->options.config, volume_export(s->volume[i].volume)->name);
         if (c && c->group == group)
             return s->volume[i].volume;
     }
     return NULL;
 }
 
-static void on_members(void *user, uint64_t request, uint64_t group, enum members_verb verb, const struct membership *m)
+static void on_members(void *user, uint64_t request, uint64_t group, enum members_verb verb,
+                       const struct membership *m)
 {
     struct service *s = user;
     struct volume *v = service_find_group(s, group);
@@ -202,7 +220,8 @@ static void on_members(void *user, uint64_t request, uint64_t group, enum member
     struct members_request *q = v ? malloc(sizeof *q) : NULL;
     const char *text = "";
     if (!q) {
-        operator_server_done(&s->operators, request, v ? ENOMEM : ENOENT, v ? "out of memory" : "this front end does not serve that volume");
+        operator_server_done(&s->operators, request, v ? ENOMEM : ENOENT,
+                             v ? "out of memory" : "this front end does not serve that volume");
         return;
     }
     *q = (struct members_request){.service = s, .id = request};
@@ -247,7 +266,8 @@ static void on_drained(struct nbd_server *nbd)
 static void on_drain_timeout(struct timer *t)
 {
     struct service *s = container_of(t, struct service, drain_timer);
-    log_warning("requests are still under way after %u s (no majority of replicas?); their clients' connections end now",
+    log_warning("requests are still under way after %u s (no majority of replicas?); their "
+                "clients' connections end now",
                 (unsigned)(SERVICE_DRAIN_TIMEOUT_NS / NS_PER_S));
     /* an error would reach the file system; from a lost connection the kernel goes on elsewhere */
     nbd_server_drop(&s->nbd, NULL, "the front end ends while requests wait");
@@ -276,7 +296,8 @@ bool service_is_idle(const struct service *s)
     for (uint32_t i = 0; i < s->n_volumes; i++)
         if (s->volume[i].has_relay && !relay_is_idle(&s->volume[i].relay))
             return false;
-    return s->stopped && s->nbd.n_connections == 0 && s->nbd.requests_out == 0 && !(s->has_status && s->operators.n_connections > 0);
+    return s->stopped && s->nbd.n_connections == 0 && s->nbd.requests_out == 0 &&
+           !(s->has_status && s->operators.n_connections > 0);
 }
 
 bool service_free(struct service *s)
@@ -292,7 +313,8 @@ bool service_free(struct service *s)
 
 /* ---- the beginning ---- */
 
-void service_init(struct service *s, struct reactor *r, const struct service_options *o, const struct service_callbacks *cb)
+void service_init(struct service *s, struct reactor *r, const struct service_options *o,
+                  const struct service_callbacks *cb)
 {
     memset(s, 0, sizeof *s);
     s->reactor = r;
@@ -311,7 +333,8 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
         s->nbd.payload_limit_bytes = o->payload_limit_bytes;
 }
 
-/* Without other front ends, or where the configuration does not say where they are, there is nobody to pass requests on to. */
+/* Without other front ends, or where the configuration does not say where they are, there is nobody
+ * to pass requests on to. */
 static bool open_relay(struct served_volume *sv)
 {
     struct service *s = sv->service;
@@ -353,11 +376,15 @@ int service_add_volume(struct service *s, const char *name)
     sv->service = s;
     int rc = volume_open(s->reactor, &o, &cb, &sv->volume);
     if (rc < 0) {
-        log_error("volume %s: %s", name, rc == -ENOENT ? "the configuration does not have it" : error_text(rc));
+        log_error("volume %s: %s", name,
+                  rc == -ENOENT ? "the configuration does not have it" : error_text(rc));
         return rc;
     }
     s->export[s->n_volumes++] = open_relay(sv) ? &sv->relay.export : volume_export(sv->volume);
-    s->nbd.exports = (struct export_list){.export = s->export, .n = s->n_volumes, .default_export = s->n_volumes == 1 ? s->export[0] -> name : NULL};
+    s->nbd.exports = (struct export_list){.export = s->export,
+                                          .n = s->n_volumes,
+                                          .default_export = s->n_volumes == 1 ? s->export[0] -> name
+                                                                              : NULL};
     report(sv); /* each link sends it as soon as it is up */
     return 0;
 }
@@ -371,7 +398,8 @@ int service_listen(struct service *s, const char *address)
         return rc;
     }
     const char *tls = !s->nbd.tls ? "off" : s->nbd.tls_required ? "required" : "optional";
-    log_info("listening on %s for NBD clients, TLS %s", s->listener[s->n_listeners++]->address, tls);
+    log_info("listening on %s for NBD clients, TLS %s", s->listener[s->n_listeners++]->address,
+             tls);
     return 0;
 }
 

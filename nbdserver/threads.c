@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Several services as one front end: see nbdserver/threads.h. */
 #include "nbdserver/threads.h"
 
@@ -27,10 +28,12 @@ static void on_back(struct reactor_msg *m)
     c->back(c);
 }
 
-static void call(struct thread_pool *t, struct pool_call *c, unsigned member, void (*there)(struct pool_call *), void (*back)(struct pool_call *))
+static void call(struct thread_pool *t, struct pool_call *c, unsigned member,
+                 void (*there)(struct pool_call *), void (*back)(struct pool_call *))
 {
     assert(member > 0 && member < t->n);
-    *c = (struct pool_call){.msg.fn = on_there, .pool = t, .to = t->service[member], .there = there, .back = back};
+    *c = (struct pool_call){
+        .msg.fn = on_there, .pool = t, .to = t->service[member], .there = there, .back = back};
     t->n_calls++;
     reactor_post(first(t)->reactor, c->to->reactor, &c->msg);
 }
@@ -91,7 +94,8 @@ static size_t compose(const struct gathering *g, char *buf)
     for (unsigned i = 0; i < t->n; i++) {
         const struct part *p = &g->part[i];
         if (!p->here) {
-            used += (size_t)snprintf(missing + used, sizeof missing - used, "%s%u", used ? "," : "", i);
+            used +=
+                (size_t)snprintf(missing + used, sizeof missing - used, "%s%u", used ? "," : "", i);
             continue;
         }
         sums.clients += p->sums.clients;
@@ -207,7 +211,8 @@ static void on_learned(struct pool_call *c)
     free(o);
 }
 
-int pool_learn_address(struct thread_pool *t, struct operator_caller who, const struct uuid *identity, const char *name, const char *address)
+int pool_learn_address(struct thread_pool *t, struct operator_caller who,
+                       const struct uuid *identity, const char *name, const char *address)
 {
     struct address_order *o = must(calloc(1, sizeof *o));
     o->who = who;
@@ -246,7 +251,8 @@ static void on_members(struct pool_call *c)
 {
     struct members_call *m = container_of(c, struct members_call, call);
     const char *text = "";
-    int rc = volume_members(service_find_group(c->to, m->group), m->verb, &m->membership, members_done, m, &text);
+    int rc = volume_members(service_find_group(c->to, m->group), m->verb, &m->membership,
+                            members_done, m, &text);
     if (rc != -EINPROGRESS)
         members_done(m, rc, text);
 }
@@ -258,10 +264,12 @@ static void on_members_back(struct pool_call *c)
     free(m);
 }
 
-bool pool_members(struct thread_pool *t, uint64_t request, uint64_t group, enum members_verb verb, const struct membership *membership)
+bool pool_members(struct thread_pool *t, uint64_t request, uint64_t group, enum members_verb verb,
+                  const struct membership *membership)
 {
     for (uint32_t v = 0; v < t->directory.n; v++) {
-        const struct volume_config *vc = config_find_volume(first(t)->options.config, t->place[v].name);
+        const struct volume_config *vc =
+            config_find_volume(first(t)->options.config, t->place[v].name);
         if (!vc || vc->group != group)
             continue;
         struct members_call *m = must(calloc(1, sizeof *m));
@@ -338,7 +346,8 @@ void pool_init(struct thread_pool *t, struct service *const *services, unsigned 
     for (uint32_t v = 0; v < t->directory.n; v++) {
         struct service *s = services[pool_index(v, n)];
         const struct export *x = s->export[v / n];
-        t->place[v] = (struct nbd_place){.name = x->name, .description = x->description, .server = &s->nbd};
+        t->place[v] =
+            (struct nbd_place){.name = x->name, .description = x->description, .server = &s->nbd};
     }
     for (unsigned i = 0; i < n; i++) {
         services[i]->pool = t;

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 add_subdirectory(store)
 
 add_library(qbd_replica STATIC

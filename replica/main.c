@@ -1,5 +1,7 @@
-/* qbd-replica: the daemon of one replica (one disk), and `qbd-replica format`, which makes its data directory. Only what is a matter of this process
- * is here; what it does is replica.c, once for each shard, and shards.c. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd-replica: the daemon of one replica (one disk), and `qbd-replica format`, which makes its data
+ * directory. Only what is a matter of this process is here; what it does is replica.c, once for
+ * each shard, and shards.c. */
 #include <argp.h>
 #include <errno.h>
 #include <signal.h>
@@ -57,27 +59,42 @@ static const struct argp_option options[] = {
     {"dir", 'd', "DIR", 0, "The data directory", 0},
     {"name", 'n', "NAME", 0, "The replica's name in the cluster's configuration", 0},
     {"config", 'c', "FILE", 0, "The cluster's configuration (daemon)", 0},
-    {"listen", 'l', "ADDR", 0, "unix:PATH or HOST:PORT (daemon; default: the configuration's address)", 0},
+    {"listen", 'l', "ADDR", 0,
+     "unix:PATH or HOST:PORT (daemon; default: the configuration's address)", 0},
     {"log-level", OPT_LOG, "LEVEL", 0, "error, warning, info or debug", 0},
     {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
-    {"overlay", OPT_OVERLAY, "SIZE", 0, "Applied blocks kept in memory before they are written back (default 256M)", 0},
+    {"overlay", OPT_OVERLAY, "SIZE", 0,
+     "Applied blocks kept in memory before they are written back (default 256M)", 0},
     {"leaf-cache", OPT_LEAVES, "SIZE", 0, "Cache of the map's leaves (default 512M)", 0},
-    {"scrub-rate", OPT_SCRUB, "SIZE", 0, "Bytes a second that are read back in the background (default 8M, more where a week would not do; 0: none)", 0},
-    {"direct-reads", OPT_DIRECT, NULL, 0, "Clients' small reads bypass the host's page cache (default: they use it)", 0},
-    {"inject", OPT_INJECT, "FAULT", 0,
-     "For tests: wal-delay=TIME (50ms, 200us): each write of the log is answered no earlier than that; wal-slow=N: it takes N times as long. SIGUSR1 switches it off and on",
+    {"scrub-rate", OPT_SCRUB, "SIZE", 0,
+     "Bytes a second that are read back in the background (default 8M, more where a week would not "
+     "do; 0: none)",
      0},
-    {"memory", OPT_MEMORY, "SIZE", 0, "Bound of all buffers (default 2G, at least 256M for each thread)", 0},
+    {"direct-reads", OPT_DIRECT, NULL, 0,
+     "Clients' small reads bypass the host's page cache (default: they use it)", 0},
+    {"inject", OPT_INJECT, "FAULT", 0,
+     "For tests: wal-delay=TIME (50ms, 200us): each write of the log is answered no earlier than "
+     "that; wal-slow=N: it takes N times as long. SIGUSR1 switches it off and on",
+     0},
+    {"memory", OPT_MEMORY, "SIZE", 0,
+     "Bound of all buffers (default 2G, at least 256M for each thread)", 0},
     {"spin-us", OPT_SPIN, "N", 0, DAEMON_SPIN_HELP, 0},
-    {"threads", OPT_THREADS, "N", 0, "Spread the shards over that many threads, at most one for each shard (default 1)", 0},
+    {"threads", OPT_THREADS, "N", 0,
+     "Spread the shards over that many threads, at most one for each shard (default 1)", 0},
     {"cluster", OPT_CLUSTER, "UUID", 0, "The cluster's id (format)", 1},
     {"identity", OPT_IDENTITY, "UUID", 0,
-     "The new disk's identity (format; default: random). Never that of another disk, nor of one that is lost: what it had promised and acknowledged is not on this one",
+     "The new disk's identity (format; default: random). Never that of another disk, nor of one "
+     "that is lost: what it had promised and acknowledged is not on this one",
      1},
-    {"shards", OPT_SHARDS, "N", 0, "Shards, each with a log and extents of its own: what threads are for (format; default 1)", 1},
-    {"wal-size", OPT_WAL, "SIZE", 0, "Size of the write-ahead log, of each shard (format; default 1G)", 1},
+    {"shards", OPT_SHARDS, "N", 0,
+     "Shards, each with a log and extents of its own: what threads are for (format; default 1)", 1},
+    {"wal-size", OPT_WAL, "SIZE", 0,
+     "Size of the write-ahead log, of each shard (format; default 1G)", 1},
     {"extent-size", OPT_EXTENT, "SIZE", 0, "Size of an extent file (format; default 1G)", 1},
-    {"capacity", OPT_CAPACITY, "SIZE", 0, "How far the store may grow (format; 0: until the file system is full, at most 4T for each shard)", 1},
+    {"capacity", OPT_CAPACITY, "SIZE", 0,
+     "How far the store may grow (format; 0: until the file system is full, at most 4T for each "
+     "shard)",
+     1},
     {0},
 };
 
@@ -87,7 +104,8 @@ static void parse_size(struct argp_state *state, const char *name, const char *a
         argp_error(state, "%s: '%s' is not a size (use 64M, 1G, ...)", name, arg);
 }
 
-static unsigned parse_count(struct argp_state *state, const char *name, const char *arg, unsigned max)
+static unsigned parse_count(struct argp_state *state, const char *name, const char *arg,
+                            unsigned max)
 {
     char *end;
     errno = 0;
@@ -106,7 +124,8 @@ static void parse_fault(struct argp_state *state, const char *arg, struct dev_sl
     const char *value = strchr(arg, '=');
     char *unit = NULL;
     errno = 0;
-    unsigned long n = value && value[1] >= '0' && value[1] <= '9' ? strtoul(value + 1, &unit, 10) : 0;
+    unsigned long n =
+        value && value[1] >= '0' && value[1] <= '9' ? strtoul(value + 1, &unit, 10) : 0;
     if (n > 0 && n <= 1000000 && !errno && strncmp(arg, "wal-slow=", 9) == 0 && !*unit) {
         *ret = (struct dev_slowness){.on = true, .factor = (unsigned)n};
         return;
@@ -134,7 +153,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case 'l':
         if (strlen(arg) >= CONFIG_ADDRESS_MAX)
-            argp_error(state, "--listen: %s", strncmp(arg, "unix:", 5) == 0 ? error_text_listen(-ENAMETOOLONG) : "the address is too long");
+            argp_error(state, "--listen: %s",
+                       strncmp(arg, "unix:", 5) == 0 ? error_text_listen(-ENAMETOOLONG)
+                                                     : "the address is too long");
         a->listen = arg;
         return 0;
     case OPT_USER:
@@ -172,7 +193,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case OPT_MEMORY:
         parse_size(state, "--memory", arg, &a->memory_bytes);
         if (a->memory_bytes < MEMORY_MIN)
-            argp_error(state, "--memory: '%s' is too little, the daemon needs at least %lluM", arg, (unsigned long long)MEMORY_MIN >> 20);
+            argp_error(state, "--memory: '%s' is too little, the daemon needs at least %lluM", arg,
+                       (unsigned long long)MEMORY_MIN >> 20);
         return 0;
     case OPT_OVERLAY:
         parse_size(state, "--overlay", arg, &a->overlay_bytes);
@@ -211,7 +233,8 @@ static const struct argp argp = {
     .options = options,
     .parser = parse,
     .args_doc = "[format]",
-    .doc = "The daemon of one qbd replica: one disk, and what is on it. With `format`: makes the data directory, and prints its identity.",
+    .doc = "The daemon of one qbd replica: one disk, and what is on it. With `format`: makes the "
+           "data directory, and prints its identity.",
 };
 
 /* ---- failures that must not loop ---- */
@@ -238,8 +261,9 @@ static void *append_failure(void *arg)
     return NULL;
 }
 
-/* Appends one line: seconds since 1970 and the failure. The disk is failing and may hang, so another thread writes, and the wait for it is
- * limited. The caller exits afterwards, which is why the record is never freed. */
+/* Appends one line: seconds since 1970 and the failure. The disk is failing and may hang, so
+ * another thread writes, and the wait for it is limited. The caller exits afterwards, which is why
+ * the record is never freed. */
 static void record_failure(const struct arguments *a, const char *what, int err)
 {
     struct failure_record *record = calloc(1, sizeof *record);
@@ -291,7 +315,8 @@ struct daemon {
     struct shards shards;
     struct daemon_tls tls;
     bool open, stopping;
-    char lost[512]; /* the reason in the status of a replica that has lost durable state; empty otherwise */
+    char lost[512]; /* the reason in the status of a replica that has lost durable state; empty
+                       otherwise */
     int exit_status;
 };
 
@@ -306,9 +331,11 @@ static void stop_now(void *user)
 static int stay_up_failed(struct daemon *d, const char *reason)
 {
     d->open = false;
-    int err = replica_open_failed(d->reactor[0], &d->data.superblock, d->arguments->listen, d->tls.tls, getpid(), reason);
+    int err = replica_open_failed(d->reactor[0], &d->data.superblock, d->arguments->listen,
+                                  d->tls.tls, getpid(), reason);
     if (err) {
-        log_error("can't listen on %s to report the failure: %s", d->arguments->listen, error_text_listen(err));
+        log_error("can't listen on %s to report the failure: %s", d->arguments->listen,
+                  error_text_listen(err));
         return err;
     }
     daemon_tell_ready(); /* as far as it will be */
@@ -317,8 +344,10 @@ static int stay_up_failed(struct daemon *d, const char *reason)
 
 static void note_lost_state(struct daemon *d, const char *evidence)
 {
-    snprintf(d->lost, sizeof d->lost, "state lost, does not vote: %s. Stop this daemon, give it an empty disk, and run `qbd rebuild --lost %s`", evidence,
-             d->arguments->name);
+    snprintf(d->lost, sizeof d->lost,
+             "state lost, does not vote: %s. Stop this daemon, give it an empty disk, and run `qbd "
+             "rebuild --lost %s`",
+             evidence, d->arguments->name);
     log_error("%s", d->lost);
 }
 
@@ -360,7 +389,8 @@ static void on_signal(int signo, void *user)
         daemon_tls_reload(&d->tls, d->reactor[0]);
         return;
     }
-    if (!d->open) { /* nothing has been written or answered, and what opens the data runs the loop for itself */
+    if (!d->open) { /* nothing has been written or answered, and what opens the data runs the loop
+                       for itself */
         log_info("stopped (%s)", strsignal(signo));
         log_flush();
         _exit(0);
@@ -428,7 +458,8 @@ static int open_data(struct daemon *d)
     const struct arguments *a = d->arguments;
     const struct replica_config *self = config_find_replica(&d->config, a->name);
     char why[256];
-    /* The configured identity may be that of a lost disk whose successor starts under the same name: it comes up, is no member of anything, and says so. */
+    /* The configured identity may be that of a lost disk whose successor starts under the same
+     * name: it comes up, is no member of anything, and says so. */
     int err = datadir_open(d->reactor, d->n, a->dir, &d->config.id, a->name, &d->data, why);
     if ((err == -ENOENT || err == -EBADMSG) && datadir_peek(a->dir, &d->data.superblock)) {
         note_lost_state(d, why);
@@ -442,9 +473,13 @@ static int open_data(struct daemon *d)
     if (warning)
         log_warning("%s %s", a->dir, warning);
     if (d->n < a->threads)
-        log_warning("--threads %u: using only %u, because a shard is served by one thread (see --shards of qbd-replica format)", a->threads, d->n);
+        log_warning("--threads %u: using only %u, because a shard is served by one thread (see "
+                    "--shards of qbd-replica format)",
+                    a->threads, d->n);
     if (self && !uuid_equal(&self->identity, &d->data.superblock.identity))
-        log_warning("this disk's identity is not the one that the configuration gives %s: it is a new disk and holds no group until a rebuild", a->name);
+        log_warning("this disk's identity is not the one that the configuration gives %s: it is a "
+                    "new disk and holds no group until a rebuild",
+                    a->name);
     err = make_slow(d);
     if (err)
         log_error("can't take signals: %s", error_text(err));
@@ -459,8 +494,9 @@ static int serve(struct daemon *d)
         return stay_up_failed(d, d->lost);
     char *failed = failed_too_often(a);
     if (failed) {
-        log_error("failed %d times within %d minutes (%s): staying up only to say so; look at the disk, then remove %s/failures", FAILURES_MAX,
-                  FAILURES_WINDOW_S / 60, failed, a->dir);
+        log_error("failed %d times within %d minutes (%s): staying up only to say so; look at the "
+                  "disk, then remove %s/failures",
+                  FAILURES_MAX, FAILURES_WINDOW_S / 60, failed, a->dir);
         return stay_up_failed(d, failed);
     }
     shards_init(&d->shards, d->data.superblock.shard_count, &cb);
@@ -479,7 +515,10 @@ static int make_threads(struct daemon *d)
     unsigned shards = datadir_count_shards(a->dir);
     const char *why;
     d->n = a->threads < shards ? a->threads : shards;
-    struct uring_options uo = {.arena_limit_bytes = a->memory_bytes / d->n < MEMORY_MIN ? MEMORY_MIN : a->memory_bytes / d->n, .spin_us = a->spin_us};
+    struct uring_options uo = {.arena_limit_bytes = a->memory_bytes / d->n < MEMORY_MIN
+                                                        ? MEMORY_MIN
+                                                        : a->memory_bytes / d->n,
+                               .spin_us = a->spin_us};
     int err = uring_pool_new(d->n, &uo, &d->pool, &why);
     if (err < 0) {
         log_error("%s", why);
@@ -509,7 +548,8 @@ static int run_daemon(struct arguments *a)
         log_error("%s is not in %s, and no --listen was given", a->name, a->config);
         return 1;
     }
-    if (daemon_tls_open(&d.tls, &d.config, a->name) < 0 || make_threads(&d) < 0 || open_data(&d) < 0 || serve(&d) < 0)
+    if (daemon_tls_open(&d.tls, &d.config, a->name) < 0 || make_threads(&d) < 0 ||
+        open_data(&d) < 0 || serve(&d) < 0)
         return 1;
     daemon_tls_watch(&d.tls, d.reactor[0]);
     daemon_finish_setup(d.reactor[0], d.n, &d.tls);
@@ -545,7 +585,10 @@ static int run_format(struct arguments *a)
     if (warning)
         fprintf(stderr, "qbd-replica: warning: %s %s\n", a->dir, warning);
     if (puts(uuid_format(&a->identity, id)) < 0 || fflush(stdout) != 0) {
-        fprintf(stderr, "qbd-replica: cannot write to standard output: %s; %s is formatted, and its identity is %s\n", strerror(errno), a->dir, id);
+        fprintf(stderr,
+                "qbd-replica: cannot write to standard output: %s; %s is formatted, and its "
+                "identity is %s\n",
+                strerror(errno), a->dir, id);
         return 1;
     }
     return 0;

@@ -1,7 +1,9 @@
-/* The replica's life and its groups: the acceptor's effects become records and answers, the store's reports become events.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The replica's life and its groups: the acceptor's effects become records and answers, the store's
+ * reports become events.
  *
- * The order of things is the acceptor's: persist effects are handed to the store as they come, answers wait in `deferred` until the record they
- * depend on is durable. */
+ * The order of things is the acceptor's: persist effects are handed to the store as they come,
+ * answers wait in `deferred` until the record they depend on is durable. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -37,12 +39,13 @@ struct connection *replica_find_connection(struct replica *r, uint32_t id)
 
 /* ---- answers ---- */
 
-/* Front ends call a change of voters done when enough of them know that it is committed, and another disk may be lost then: so that is not said
- * before it would survive a power cut. */
+/* Front ends call a change of voters done when enough of them know that it is committed, and
+ * another disk may be lost then: so that is not said before it would survive a power cut. */
 static void tell_durable_membership(const struct replica_group *g, struct msg *m)
 {
     uint64_t slot = g->acceptor.committed.slot;
-    if (slot > 0 && m->u.beat_ack.commit >= slot && store_durable_membership(g->replica->store, g->id) < slot) {
+    if (slot > 0 && m->u.beat_ack.commit >= slot &&
+        store_durable_membership(g->replica->store, g->id) < slot) {
         MARK("replica: new voters are known, not durably yet");
         m->u.beat_ack.commit = slot - 1;
     }
@@ -57,7 +60,8 @@ static void send_or_defer(struct replica_group *g, const struct acceptor_effect 
             wire_peer_send(&s->peer, &e->msg);
         return;
     }
-    /* The answer is built now, as the log stands at the record's place (A1), and leaves when that is durable. */
+    /* The answer is built now, as the log stands at the record's place (A1), and leaves when that
+     * is durable. */
     size_t n = wire_encode(&e->msg, 0, r->scratch);
     struct deferred *d = calloc(1, sizeof *d);
     if (!d) {
@@ -125,14 +129,16 @@ static void run_effect(struct replica_group *g, struct acceptor_effect *e)
         catchup_wanted(g, &e->target);
         break;
     case ACCEPTOR_MEMBERSHIP:
-        log_info("group %llu: membership changed: %u voters, %u learners committed%s", (unsigned long long)g->id, g->acceptor.committed.n_voters,
-                 g->acceptor.committed.n_learners, g->acceptor.has_uncommitted ? "; another one is under way" : "");
+        log_info("group %llu: membership changed: %u voters, %u learners committed%s",
+                 (unsigned long long)g->id, g->acceptor.committed.n_voters,
+                 g->acceptor.committed.n_learners,
+                 g->acceptor.has_uncommitted ? "; another one is under way" : "");
         break;
     }
 }
 
-/* Nothing that an effect calls reports back before it returns (the store reports from its turn hook or completions), so the acceptor is never stepped
- * in here. */
+/* Nothing that an effect calls reports back before it returns (the store reports from its turn hook
+ * or completions), so the acceptor is never stepped in here. */
 void replica_run_effects(struct replica_group *g)
 {
     struct acceptor_effects *fx = &g->replica->effects;
@@ -144,8 +150,10 @@ void replica_run_effects(struct replica_group *g)
 void replica_step(struct replica_group *g, struct acceptor_event *ev)
 {
     assert(g->replica->effects.n == 0); /* never from inside an effect */
-    /* Leases are granted by the clock. Entries and their durability, most of what comes, need no time but that in a refusal. */
-    bool exact = ev->type == ACCEPTOR_MSG ? ev->msg->type != MSG_ACCEPT : ev->type != ACCEPTOR_DURABLE;
+    /* Leases are granted by the clock. Entries and their durability, most of what comes, need no
+     * time but that in a refusal. */
+    bool exact =
+        ev->type == ACCEPTOR_MSG ? ev->msg->type != MSG_ACCEPT : ev->type != ACCEPTOR_DURABLE;
     ev->now_ns = exact ? io_now(g->replica->reactor) : io_iteration_now(g->replica->reactor);
     acceptor_step(&g->acceptor, ev, &g->replica->effects);
     replica_run_effects(g);
@@ -157,16 +165,21 @@ static void say_held(struct replica *r)
     MARK("replica: streams held back, no room");
     struct store_stats st;
     store_get_stats(r->store, &st);
-    bool no_regions = store_is_out_of_regions(r->store), out = store_is_full(r->store), full = out && (!st.growing || no_regions);
+    bool no_regions = store_is_out_of_regions(r->store), out = store_is_full(r->store),
+         full = out && (!st.growing || no_regions);
     uint64_t now = io_now(r->reactor), *said = full ? &r->said_full_ns : &r->said_paused_ns;
     if (*said != 0 && now - *said < PAUSED_SAY_NS)
         return;
     *said = now;
     if (no_regions)
-        log_error("the map has no place for another region: this replica falls behind; rebuild it with more --shards, where each has a map of its own");
+        log_error("the map has no place for another region: this replica falls behind; rebuild it "
+                  "with more --shards, where each has a map of its own");
     else if (full)
-        log_error("no space is left for writes, so this replica falls behind: %s",
-                  store_grow_error(r->store) ? store_grow_error(r->store) : "the store has reached its capacity (see --capacity of qbd-replica format)");
+        log_error(
+            "no space is left for writes, so this replica falls behind: %s",
+            store_grow_error(r->store)
+                ? store_grow_error(r->store)
+                : "the store has reached its capacity (see --capacity of qbd-replica format)");
     else if (out)
         log_info("streams are held back until another extent is there");
     else
@@ -231,8 +244,10 @@ static void on_store_group(void *user, const struct store_group_state *st)
     struct replica_group *g = replica_add_group(r, &s);
     g->recovered = true;
     struct log_pos last = paxos_log_last(st->log);
-    log_info("group %llu: recovered: committed and applied through slot %llu, log %llu..%llu%s%s", (unsigned long long)g->id, (unsigned long long)st->commit,
-             (unsigned long long)st->log->base.slot + 1, (unsigned long long)last.slot, st->n_lost ? ", with lost entries (to be refilled by peers)" : "",
+    log_info("group %llu: recovered: committed and applied through slot %llu, log %llu..%llu%s%s",
+             (unsigned long long)g->id, (unsigned long long)st->commit,
+             (unsigned long long)st->log->base.slot + 1, (unsigned long long)last.slot,
+             st->n_lost ? ", with lost entries (to be refilled by peers)" : "",
              st->needs_resync ? ", needs resync" : "");
 }
 
@@ -274,14 +289,17 @@ static unsigned count_groups(const struct replica *r)
     return n;
 }
 
-/* No reason to refuse anything: it takes front ends that all end with as much under way as they may. */
+/* No reason to refuse anything: it takes front ends that all end with as much under way as they
+ * may. */
 static void warn_of_small_log(const struct replica *r)
 {
     unsigned n = count_groups(r);
     uint64_t mib = r->superblock.wal_bytes >> 20;
     if (mib < (uint64_t)n * LOG_MIB_PER_GROUP)
-        log_warning("shard %u has %u volumes in a log of %llu MiB: should their front ends fail under load, writes to all of them may wait until "
-                    "some are served again; rebuild this replica with --wal-size %uM or more, or with more --shards",
+        log_warning("shard %u has %u volumes in a log of %llu MiB: should their front ends fail "
+                    "under load, writes to all of them may wait until "
+                    "some are served again; rebuild this replica with --wal-size %uM or more, or "
+                    "with more --shards",
                     r->shard, n, (unsigned long long)mib, n * LOG_MIB_PER_GROUP);
 }
 
@@ -362,7 +380,8 @@ static void on_store_bad(void *user, uint64_t group, uint64_t block, uint32_t nb
     if (!g)
         return;
     struct replica *r = g->replica;
-    snprintf(r->last_error, sizeof r->last_error, "group %llu: blocks %llu..%llu are damaged", (unsigned long long)group, (unsigned long long)block,
+    snprintf(r->last_error, sizeof r->last_error, "group %llu: blocks %llu..%llu are damaged",
+             (unsigned long long)group, (unsigned long long)block,
              (unsigned long long)(block + nblocks - 1));
     r->last_error_ns = io_now(r->reactor);
     repair_wanted(g, block, nblocks);
@@ -413,38 +432,50 @@ static bool has_learner(const struct membership *m, const struct uuid *identity)
 static int refuse_create(struct replica *r, const struct replica_group *g, const struct msg *m)
 {
     const struct membership *want = &m->u.create.membership;
-    if (g && has_learner(want, &r->superblock.identity)) /* a former voter that is to vote again, or a CREATE that is repeated */
+    if (g && has_learner(want, &r->superblock.identity)) /* a former voter that is to vote again, or
+                                                            a CREATE that is repeated */
         return 0;
     if (g) {
-        bool same = acceptor_size_blocks(&g->acceptor) == m->u.create.size_blocks && g->acceptor.committed.n_voters == want->n_voters;
+        bool same = acceptor_size_blocks(&g->acceptor) == m->u.create.size_blocks &&
+                    g->acceptor.committed.n_voters == want->n_voters;
         for (unsigned i = 0; same && i < want->n_voters; i++)
             same = membership_has_voter(&g->acceptor.committed, &want->voter[i]);
         return same ? 0 : EEXIST;
     }
-    if (m->group == 0 || m->u.create.size_blocks == 0 || m->u.create.size_blocks > GROUP_BLOCKS_MAX || want->n_voters == 0)
+    if (m->group == 0 || m->u.create.size_blocks == 0 ||
+        m->u.create.size_blocks > GROUP_BLOCKS_MAX || want->n_voters == 0)
         return EINVAL;
-    /* A founding member votes from the beginning. A group that has a history is joined as a learner: its data is elsewhere, and whatever this
-     * identity may have promised is not known here. */
-    if (membership_has_voter(want, &r->superblock.identity) ? want->slot != 0 : !has_learner(want, &r->superblock.identity))
+    /* A founding member votes from the beginning. A group that has a history is joined as a
+     * learner: its data is elsewhere, and whatever this identity may have promised is not known
+     * here. */
+    if (membership_has_voter(want, &r->superblock.identity)
+            ? want->slot != 0
+            : !has_learner(want, &r->superblock.identity))
         return EPERM;
     return count_groups(r) >= GROUPS_MAX ? ENOSPC : 0;
 }
 
-/* CREATE is answered when the group's record is durable: until then nothing else is answered for it either, as all of it depends on later records. */
+/* CREATE is answered when the group's record is durable: until then nothing else is answered for it
+ * either, as all of it depends on later records. */
 void replica_create_group(struct connection *s, const struct msg *m)
 {
     struct replica *r = s->replica;
     struct replica_group *g = replica_find_group(r, m->group);
     int err = refuse_create(r, g, m);
-    struct msg answer = {.type = MSG_CREATED, .cookie = m->cookie, .group = m->group, .u.created = {.error = err}};
+    struct msg answer = {
+        .type = MSG_CREATED, .cookie = m->cookie, .group = m->group, .u.created = {.error = err}};
     if (err) {
         wire_peer_send(&s->peer, &answer);
         return;
     }
     if (!g) {
-        struct wal_group rec = {.group = m->group, .size_blocks = m->u.create.size_blocks, .membership = m->u.create.membership};
+        struct wal_group rec = {.group = m->group,
+                                .size_blocks = m->u.create.size_blocks,
+                                .membership = m->u.create.membership};
         if (has_learner(&rec.membership, &r->superblock.identity))
-            rec.membership.size_blocks = rec.size_blocks; /* that of now: who hears of none takes the one that others were created with */
+            rec.membership.size_blocks =
+                rec.size_blocks; /* that of now: who hears of none takes the one that others were
+                                    created with */
         static const struct paxos_log empty;
         struct acceptor_state st = {
             .group = m->group,
@@ -457,32 +488,39 @@ void replica_create_group(struct connection *s, const struct msg *m)
         g = replica_add_group(r, &st);
         g->acceptor.seq++; /* its record is the group's first */
         store_create_group(r->store, &rec, g->acceptor.seq);
-        store_checkpoint(r->store); /* without a checkpoint, a zeroed WAL looks like that of a new disk */
+        store_checkpoint(
+            r->store); /* without a checkpoint, a zeroed WAL looks like that of a new disk */
         divergence_start(g);
-        log_info("group %llu: created%s: %llu bytes, %u voters", (unsigned long long)g->id, st.needs_resync ? " as a learner" : "",
+        log_info("group %llu: created%s: %llu bytes, %u voters", (unsigned long long)g->id,
+                 st.needs_resync ? " as a learner" : "",
                  (unsigned long long)rec.size_blocks * BLOCK_SIZE, rec.membership.n_voters);
         warn_of_small_log(r);
     }
     if (has_learner(&m->u.create.membership, &r->superblock.identity)) {
         MARK_IF(g->acceptor.needs_resync, "replica: a new learner starts its own catch-up");
         g->resync.invited = true;
-        /* It asks by itself, as after a restart: a stream that begins at slot 1 would bring it all, and nobody would say that this is enough. */
+        /* It asks by itself, as after a restart: a stream that begins at slot 1 would bring it all,
+         * and nobody would say that this is enough. */
         if (g->acceptor.needs_resync)
             catchup_wanted(g, &(struct log_pos){0});
     }
-    /* The record is the group's first (seq 1) when it was created in this life; one that was recovered is durable. */
-    struct acceptor_effect e = {.type = ACCEPTOR_SEND, .after = g->recovered ? 0 : 1, .link = s->id, .msg = answer};
+    /* The record is the group's first (seq 1) when it was created in this life; one that was
+     * recovered is durable. */
+    struct acceptor_effect e = {
+        .type = ACCEPTOR_SEND, .after = g->recovered ? 0 : 1, .link = s->id, .msg = answer};
     send_or_defer(g, &e);
 }
 
 /* ---- the last resort ---- */
 
-static void answer_recover(struct replica_group *g, struct connection *s, const struct msg *m, int err, const char *why)
+static void answer_recover(struct replica_group *g, struct connection *s, const struct msg *m,
+                           int err, const char *why)
 {
-    struct acceptor_effect e = {.type = ACCEPTOR_SEND,
-                                .after = err ? 0 : g->acceptor.seq,
-                                .link = s->id,
-                                .msg = {.type = MSG_DONE, .cookie = m->cookie, .group = g->id, .u.done.error = err}};
+    struct acceptor_effect e = {
+        .type = ACCEPTOR_SEND,
+        .after = err ? 0 : g->acceptor.seq,
+        .link = s->id,
+        .msg = {.type = MSG_DONE, .cookie = m->cookie, .group = g->id, .u.done.error = err}};
     snprintf(e.msg.u.done.text, sizeof e.msg.u.done.text, "%s", why);
     if (err)
         wire_peer_send(&s->peer, &e.msg);
@@ -494,7 +532,8 @@ void replica_recover_group(struct connection *s, struct replica_group *g, const 
 {
     struct replica *r = g->replica;
     uint64_t now = io_now(r->reactor);
-    const char *why = s->role != ROLE_TOOL ? "only a tool may ask for that" : acceptor_may_recover(&g->acceptor, now);
+    const char *why = s->role != ROLE_TOOL ? "only a tool may ask for that"
+                                           : acceptor_may_recover(&g->acceptor, now);
     if (!why && !store_has_room(r->store))
         why = "its log is full: try again";
     struct entry *e = why ? NULL : entry_new(r->reactor->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
@@ -505,23 +544,27 @@ void replica_recover_group(struct connection *s, struct replica_group *g, const 
     e->group = g->id;
     e->u[0].membership = (struct membership){.n_voters = 1, .voter = {r->superblock.identity}};
     uint64_t was = paxos_log_last(&g->acceptor.log).slot, lost = g->acceptor.n_lost;
-    struct acceptor_event ev = {.type = ACCEPTOR_RECOVER,
-                                .now_ns = now,
-                                .entries = &e,
-                                .n_entries = 1,
-                                .ballot = {.round = g->acceptor.promised.round + 1, .proposer = m->ballot.proposer}};
+    struct acceptor_event ev = {
+        .type = ACCEPTOR_RECOVER,
+        .now_ns = now,
+        .entries = &e,
+        .n_entries = 1,
+        .ballot = {.round = g->acceptor.promised.round + 1, .proposer = m->ballot.proposer}};
     replica_step(g, &ev);
     log_warning(
-        "group %llu: RECOVERED by an operator's order: the log through slot %llu (it ended at %llu, %llu values were lost) is the group's now, and this replica its only voter; "
+        "group %llu: RECOVERED by an operator's order: the log through slot %llu (it ended at "
+        "%llu, %llu values were lost) is the group's now, and this replica its only voter; "
         "what was acknowledged with the votes of others alone is gone",
-        (unsigned long long)g->id, (unsigned long long)e->slot, (unsigned long long)was, (unsigned long long)lost);
+        (unsigned long long)g->id, (unsigned long long)e->slot, (unsigned long long)was,
+        (unsigned long long)lost);
     entry_unref(e);
     answer_recover(g, s, m, 0, "");
 }
 
 /* ---- life ---- */
 
-int replica_open(struct reactor *reactor, const struct replica_options *o, const struct replica_callbacks *cb, struct replica **ret)
+int replica_open(struct reactor *reactor, const struct replica_options *o,
+                 const struct replica_callbacks *cb, struct replica **ret)
 {
     struct replica *r = calloc(1, sizeof *r);
     if (!r)
@@ -554,7 +597,8 @@ int replica_open(struct reactor *reactor, const struct replica_options *o, const
     }
     peers_init(r);
     repair_init(r);
-    pace_init(&r->pace, o->config->resync_floor_bytes_per_s, o->config->resync_ceiling_bytes_per_s, r->started_ns);
+    pace_init(&r->pace, o->config->resync_floor_bytes_per_s, o->config->resync_ceiling_bytes_per_s,
+              r->started_ns);
     pace_share(&r->pace, r->superblock.shard_count);
     if (!scrub_init(r, o->scrub_bytes_per_s, o->scrub_interval_ns)) {
         replica_free(r);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* What the files of the replica daemon's glue share. */
 #ifndef QBD_REPLICA_REPLICA_INTERNAL_H
 #define QBD_REPLICA_REPLICA_INTERNAL_H
@@ -18,9 +19,14 @@
 #define EFFECTS_MAX (CATCHUP_PIECE_ENTRIES + 16u)
 #define CATCHUP_RETRY_NS (200 * NS_PER_MS)
 #define CATCHUP_TIMEOUT_NS (5 * NS_PER_S)
-#define CATCHUP_LINE_NS (500 * NS_PER_MS) /* an answer that takes longer may stand in line behind images: copies make way, */
-#define CATCHUP_WAY_NS (6 * NS_PER_S)     /* ... for so long: the next one that is asked finds the line free as well */
-#define CATCHUP_DECIDE_NS (10 * NS_PER_S) /* so long a voter that can't be asked may have what the others' logs have no more */
+#define CATCHUP_LINE_NS                                                                           \
+    (500 * NS_PER_MS) /* an answer that takes longer may stand in line behind images: copies make \
+                         way, */
+#define CATCHUP_WAY_NS \
+    (6 * NS_PER_S) /* ... for so long: the next one that is asked finds the line free as well */
+#define CATCHUP_DECIDE_NS                                                                         \
+    (10 * NS_PER_S) /* so long a voter that can't be asked may have what the others' logs have no \
+                       more */
 #define PEER_CONNECT_TIMEOUT_NS (2 * NS_PER_S)
 #define PEER_PROBLEM_BYTES 256u
 #define REPAIRS_MAX 512u /* a group takes no more of them than it leaves free */
@@ -39,22 +45,25 @@ struct connection {
     struct replica *replica;
     uint32_t id; /* the acceptor's `link`; never reused while the process lives */
     bool greeted;
-    uint64_t probed_ns;       /* when its last PROBE was answered */
-    uint64_t not_before_ns;   /* the messages that arrive from now on were sent after this time */
-    int accept_error;         /* listener.error when it was accepted: it holds the reserved descriptor, which is for tools */
-    bool foreign;             /* a tool of another cluster: it gets the status, nothing else */
-    uint64_t group;           /* of the last frame, where there are several shards and this one has it; 0: look where it is */
+    uint64_t probed_ns;     /* when its last PROBE was answered */
+    uint64_t not_before_ns; /* the messages that arrive from now on were sent after this time */
+    int accept_error; /* listener.error when it was accepted: it holds the reserved descriptor,
+                         which is for tools */
+    bool foreign;     /* a tool of another cluster: it gets the status, nothing else */
+    uint64_t group;   /* of the last frame, where there are several shards and this one has it; 0:
+                         look where it is */
     struct pending_conn pending_conn; /* until it said HELLO, and again once it was refused */
-    bool paused;              /* it holds too much that there is no room for */
-    bool slow;                /* it does not take its answers (replica/server/reply_budget.c), ... */
-    bool leaving;             /* ... or has to, before it goes to another shard */
-    unsigned asking;          /* requests of it that other shards have not answered (replica/shards_admin.c) */
-    struct list reply_backlog;        /* in replica.owing, or by itself */
+    bool paused;                      /* it holds too much that there is no room for */
+    bool slow;    /* it does not take its answers (replica/server/reply_budget.c), ... */
+    bool leaving; /* ... or has to, before it goes to another shard */
+    unsigned
+        asking; /* requests of it that other shards have not answered (replica/shards_admin.c) */
+    struct list reply_backlog; /* in replica.owing, or by itself */
     uint64_t reading_bytes;
     int64_t taken_bytes; /* when it was in replica.owing and last took something, at took_ns */
     uint64_t took_ns;
     uint64_t brought_ns; /* likewise, when it last let nobody wait for the rest of a message */
-    struct list backlog;    /* ACCEPTs that there was no room for (replica/server/accept_backlog.c) */
+    struct list backlog; /* ACCEPTs that there was no room for (replica/server/accept_backlog.c) */
     uint64_t held_bytes;
     bool takes_log; /* a piece of it is on its way (replica/resync/catchup_source.c) */
     enum node_role role;
@@ -89,32 +98,42 @@ struct pending_read {
 struct peer {
     struct wire_peer wire;
     struct replica *replica;
-    uint32_t index;                        /* the other replica's, in replica.peers */
-    struct replica_group *group;           /* it is for this one alone; NULL: for all */
-    bool apart;                            /* the other replica wants one for each group: this one is not used */
-    uint64_t scrub_pass, scrub_connect_ns; /* replica/scrub/compare.c: when it was tried last, and may be again */
-    uint64_t gave_log_ns;                  /* when it did so last, for whatever group */
-    struct replica_config config;          /* of the configuration, or as ADDRESS told */
+    uint32_t index;              /* the other replica's, in replica.peers */
+    struct replica_group *group; /* it is for this one alone; NULL: for all */
+    bool apart; /* the other replica wants one for each group: this one is not used */
+    uint64_t scrub_pass,
+        scrub_connect_ns; /* replica/scrub/compare.c: when it was tried last, and may be again */
+    uint64_t gave_log_ns; /* when it did so last, for whatever group */
+    struct replica_config config; /* of the configuration, or as ADDRESS told */
     enum { PEER_DOWN, PEER_CONNECTING, PEER_UP } state;
     uint64_t retry_at_ns;
     struct timer timeout;
-    bool established;                 /* the attempt under way has a connection, and waits for the HELLO */
-    bool refused;                     /* the peer sent REFUSED, and closes the connection next */
-    char problem[PEER_PROBLEM_BYTES]; /* why the last attempt or request failed; "" once the peer answers */
+    bool established; /* the attempt under way has a connection, and waits for the HELLO */
+    bool refused;     /* the peer sent REFUSED, and closes the connection next */
+    char problem[PEER_PROBLEM_BYTES]; /* why the last attempt or request failed; "" once the peer
+                                         answers */
     struct error_filter log_filter;
     bool problem_logged;
 };
 
 struct catchup {
-    enum { CATCHUP_IDLE, CATCHUP_CONNECTING, CATCHUP_RECEIVING, CATCHUP_BLOCKED, CATCHUP_PAUSING, CATCHUP_HELD } state;
+    enum {
+        CATCHUP_IDLE,
+        CATCHUP_CONNECTING,
+        CATCHUP_RECEIVING,
+        CATCHUP_BLOCKED,
+        CATCHUP_PAUSING,
+        CATCHUP_HELD
+    } state;
     struct peer *peer;
     unsigned next_peer;    /* index of the peer to be tried next */
     unsigned failed_peers; /* tried in a row without progress */
-    /* The voters of the own committed membership did not help. It may be an old one, all of whose other voters have been replaced since: every
-     * replica that the configuration knows is asked. */
+    /* The voters of the own committed membership did not help. It may be an old one, all of whose
+     * other voters have been replaced since: every replica that the configuration knows is asked.
+     */
     bool anybody;
-    /* Since the last progress: who was asked, and of them, whose logs no longer reach back, and who is no further than this replica. Bits: indices of
-     * replica.peers. */
+    /* Since the last progress: who was asked, and of them, whose logs no longer reach back, and who
+     * is no further than this replica. Bits: indices of replica.peers. */
     uint32_t asked, too_old, behind;
     uint64_t too_old_ns; /* since when some log is known not to reach back */
     unsigned best_peer;  /* of those that said so, the one that has most: index among the group's */
@@ -155,21 +174,34 @@ struct repair {
 /* trace.c: an entry whose slot is sampled, from its arrival to its acknowledgement. */
 struct accept_sample {
     uint64_t slot;
-    uint64_t received_ns, appended_ns, submitted_ns, durable_ns, answered_ns; /* the last three 0 until it is durable */
+    uint64_t received_ns, appended_ns, submitted_ns, durable_ns,
+        answered_ns; /* the last three 0 until it is durable */
 };
 
 struct accept_trace {
-    struct accept_sample sample[TRACE_KEPT];                    /* a ring */
-    uint64_t n, durable;                                        /* samples ever; those before this one are durable */
-    uint64_t finished, receive_ns, wait_ns, disk_ns, answer_ns; /* those that went all the way, and their sums */
+    struct accept_sample sample[TRACE_KEPT]; /* a ring */
+    uint64_t n, durable;                     /* samples ever; those before this one are durable */
+    uint64_t finished, receive_ns, wait_ns, disk_ns,
+        answer_ns; /* those that went all the way, and their sums */
 };
 
-enum group_state { GROUP_UP_TO_DATE, GROUP_LEARNER_COMPLETE, GROUP_BEHIND, GROUP_NEEDS_RESYNC, GROUP_RESYNCING, GROUP_DIVERGED, GROUP_RETIRED, GROUP_STORAGE_LOST };
+enum group_state {
+    GROUP_UP_TO_DATE,
+    GROUP_LEARNER_COMPLETE,
+    GROUP_BEHIND,
+    GROUP_NEEDS_RESYNC,
+    GROUP_RESYNCING,
+    GROUP_DIVERGED,
+    GROUP_RETIRED,
+    GROUP_STORAGE_LOST
+};
 
 /* divergence.c. The findings themselves are durable: store_divergence(). */
 struct divergence {
-    uint32_t unasked;       /* a bit for each index of replica.peers: HISTORY is sent when the connection is up */
-    uint64_t frontend_slot; /* the last Beat contradicted the own committed log at this slot; 0: it did not */
+    uint32_t unasked; /* a bit for each index of replica.peers: HISTORY is sent when the connection
+                         is up */
+    uint64_t frontend_slot; /* the last Beat contradicted the own committed log at this slot; 0: it
+                               did not */
     struct timer timer;
 };
 
@@ -179,12 +211,15 @@ struct replica_group {
     uint64_t id;
     bool recovered; /* found on disk, not created in this life */
     struct acceptor acceptor;
-    struct ballot backlog_full;   /* the last one whose entries were held because no slab was left */
-    struct list deferred;      /* struct deferred, in order of `after` */
-    struct list waiting_reads; /* struct pending_read */
+    struct ballot backlog_full; /* the last one whose entries were held because no slab was left */
+    struct list deferred;       /* struct deferred, in order of `after` */
+    struct list waiting_reads;  /* struct pending_read */
     uint32_t n_waiting_reads;
-    struct peer *own_peers[CONFIG_REPLICAS_MAX];    /* by their index, where replica.peers[index].apart; NULL: not yet made */
-    const char *peer_obstacle[CONFIG_REPLICAS_MAX]; /* by their index: why the last answer was of no use, or NULL */
+    struct peer
+        *own_peers[CONFIG_REPLICAS_MAX]; /* by their index, where replica.peers[index].apart; NULL:
+                                            not yet made */
+    const char *peer_obstacle[CONFIG_REPLICAS_MAX]; /* by their index: why the last answer was of no
+                                                       use, or NULL */
     uint64_t peer_helped_ns;                        /* when some peer last gave a useful answer */
     struct catchup catchup;
     struct resync resync;
@@ -218,9 +253,10 @@ struct replica {
     uint32_t n_connections;
     struct pending_conns pending_conns;
     struct error_filter connection_log_filter; /* a daemon that is refused tries again and again */
-    struct list reply_backlog;                      /* sessions that have much to take */
+    struct list reply_backlog;                 /* sessions that have much to take */
     struct timer answers_timer;
-    struct list transfers; /* of the log, that wait for their turn (replica/resync/catchup_source.c) */
+    struct list
+        transfers; /* of the log, that wait for their turn (replica/resync/catchup_source.c) */
     struct timer transfers_timer;
     struct list groups;
     struct list spare_reads; /* struct pending_read */
@@ -249,7 +285,8 @@ struct replica {
     void (*closed)(void *user);
     void *closed_user;
     /* counters for status */
-    uint64_t n_accepts, n_reads, n_behind, n_catchup_entries, n_served_entries, n_repaired, n_refused, n_blocks_served, n_lost_blocks;
+    uint64_t n_accepts, n_reads, n_behind, n_catchup_entries, n_served_entries, n_repaired,
+        n_refused, n_blocks_served, n_lost_blocks;
     uint64_t n_bytes_copied; /* data blocks that came in images of a copy */
     char last_error[128];    /* of a disk */
     uint64_t last_error_ns;
@@ -281,10 +318,11 @@ void replica_begin(struct replica *r);
 bool replica_has_room(const struct replica *r);
 
 /* replica/server/accept_backlog.c: ACCEPTs that wait for room */
-bool backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m); /* true: it is kept */
-void backlog_drop(struct connection *s, const struct replica_group *g);                  /* NULL: of all groups */
-void backlog_release(struct replica *r);                                              /* as far as there is room, or it need not wait for any */
-bool backlog_is_full(const struct connection *s);                                        /* it is not to bring more now */
+bool backlog_accept(struct connection *s, struct replica_group *g,
+                    const struct msg *m);                               /* true: it is kept */
+void backlog_drop(struct connection *s, const struct replica_group *g); /* NULL: of all groups */
+void backlog_release(struct replica *r); /* as far as there is room, or it need not wait for any */
+bool backlog_is_full(const struct connection *s); /* it is not to bring more now */
 
 /* replica/server/conn.c */
 struct json_t;
@@ -293,14 +331,16 @@ void connection_send_status(struct connection *s, uint64_t cookie, struct json_t
 void connection_send_address_done(struct connection *s, uint64_t cookie, int err);
 void connection_close_frontends(struct replica *r);
 void connection_hello(const struct replica *r, struct msg *m);
-void connection_pause(struct connection *s); /* reads from it, or not, as `paused`, `slow` and `asking` say */
+void connection_pause(
+    struct connection *s); /* reads from it, or not, as `paused`, `slow` and `asking` say */
 
 /* replica/server/reply_budget.c */
 void answers_init(struct replica *r);
 /* After each message: does it owe too much? */
 void answers_look(struct connection *s);
-/* Before it goes to another shard, where its time begins anew, and what was not sent yet arrives as a copy when that is on another thread. True: not
- * now, it owes too much; it is not read from until it took that. */
+/* Before it goes to another shard, where its time begins anew, and what was not sent yet arrives as
+ * a copy when that is on another thread. True: not now, it owes too much; it is not read from until
+ * it took that. */
 bool answers_come_first(struct connection *s);
 /* So many blocks are read for it from now on; no longer. */
 void answers_begin(struct connection *s, uint32_t nblocks);
@@ -311,16 +351,18 @@ void serve_read(struct connection *s, struct replica_group *g, const struct msg 
 void serve_waiting_reads(struct replica_group *g);
 void serve_drop_reads(struct replica_group *g);
 void serve_free_spares(struct replica *r);
-/* The blocks that `skip` does not name, as slices of the read's buffer (which may be another one then): neighbours go as one. segs has room for
- * ENTRY_MAX_BLOCKS / 2 + 1. */
-unsigned serve_payload(const struct connection *s, struct store_read *r, const uint64_t *skip, struct segment *segs, uint32_t *ret_bytes);
+/* The blocks that `skip` does not name, as slices of the read's buffer (which may be another one
+ * then): neighbours go as one. segs has room for ENTRY_MAX_BLOCKS / 2 + 1. */
+unsigned serve_payload(const struct connection *s, struct store_read *r, const uint64_t *skip,
+                       struct segment *segs, uint32_t *ret_bytes);
 
 /* replica/resync/source.c: what peers ask of the own store */
 void serve_regions(struct connection *s, struct replica_group *g, const struct msg *m);
 void serve_chunks(struct connection *s, struct replica_group *g, const struct msg *m);
 void serve_blocks(struct connection *s, struct replica_group *g, const struct msg *m);
 
-/* latency.c: how long a batch takes the WAL now; r->latency.quiet_ns is then current, too, and what this returns while no client is here. */
+/* latency.c: how long a batch takes the WAL now; r->latency.quiet_ns is then current, too, and what
+ * this returns while no client is here. */
 uint64_t latency_now(struct replica *r);
 /* ... and 0 while no client is here. */
 uint64_t latency_of_clients(struct replica *r);
@@ -337,10 +379,12 @@ static inline bool trace_waits(const struct replica_group *g)
 /* peer.c */
 void peers_init(struct replica *r);
 void peers_close(struct replica *r);
-/* This identity lives at that address: known until the daemon ends. 0, or an errno when there are too many. */
-int peers_learn(struct replica *r, const struct uuid *identity, const char *name, const char *address);
-/* The i-th replica that may have what this one lacks, or NULL: of those that the configuration knows, the other voters of the committed membership,
- * or all (catchup.anybody). */
+/* This identity lives at that address: known until the daemon ends. 0, or an errno when there are
+ * too many. */
+int peers_learn(struct replica *r, const struct uuid *identity, const char *name,
+                const char *address);
+/* The i-th replica that may have what this one lacks, or NULL: of those that the configuration
+ * knows, the other voters of the committed membership, or all (catchup.anybody). */
 struct peer *peer_of_group(struct replica_group *g, unsigned i);
 unsigned peers_of_group(const struct replica_group *g);
 /* The connection that this group uses to replica.peers[index]. */
@@ -354,14 +398,17 @@ void peers_free_own(struct replica_group *g);
 PRINTF_LIKE(2, 3) void peer_set_problem(struct peer *p, const char *fmt, ...);
 /* A request got no answer in time. */
 void peer_timed_out(struct peer *p);
-/* Call it for each answer, before the answer is processed. g is NULL if this replica does not have the message's group. */
+/* Call it for each answer, before the answer is processed. g is NULL if this replica does not have
+ * the message's group. */
 void peer_note_answer(struct peer *p, struct replica_group *g, const struct msg *m);
-/* Reports a catch-up, copy or repair that has made no progress for a while because no peer helps. g->state must be current. */
+/* Reports a catch-up, copy or repair that has made no progress for a while because no peer helps.
+ * g->state must be current. */
 void peer_add_problems(const struct replica_group *g, struct json_t *problems);
 
 /* catchup.c */
 void catchup_init(struct replica_group *g);
-/* The group has chosen `target`, which this replica lacks; target.slot 0: ask whether there is more. */
+/* The group has chosen `target`, which this replica lacks; target.slot 0: ask whether there is
+ * more. */
 void catchup_wanted(struct replica_group *g, const struct log_pos *target);
 void catchup_peer_changed(struct replica_group *g, struct peer *p);
 /* What waits for a connection waits for another one from now on. */
@@ -377,13 +424,15 @@ void catchup_release(struct replica_group *g, uint64_t in_ns);
 /* divergence.c: committed logs that contradict each other (protocol.md D1 to D3) */
 void divergence_start(struct replica_group *g);
 void divergence_stop(struct replica_group *g);
-/* Too many voters contradict this replica: it takes no part in the group until an operator decides. */
+/* Too many voters contradict this replica: it takes no part in the group until an operator decides.
+ */
 bool divergence_is_outvoted(const struct replica_group *g);
 /* This replica is outvoted, or it contradicts a voter that is not. */
 bool divergence_is_unresolved(const struct replica_group *g);
 /* No data may be taken from this replica, or given to it. */
 bool divergence_excludes(const struct replica_group *g, const struct uuid *identity);
-/* Both look at a message before it is handled. False: the request must be refused, or the answer must not be used. */
+/* Both look at a message before it is handled. False: the request must be refused, or the answer
+ * must not be used. */
 bool divergence_admits_request(struct connection *s, struct replica_group *g, const struct msg *m);
 bool divergence_admits_answer(struct peer *p, struct replica_group *g, const struct msg *m);
 /* Sends HISTORY to a peer that is up. Its answer arrives before the answer to any later request. */
@@ -410,7 +459,8 @@ void resync_log_suffices(struct replica_group *g);
 bool resync_holds(struct connection *s, struct replica_group *g, const struct msg *m);
 void resync_peer_changed(struct replica_group *g, struct peer *p);
 /* An answer of a peer: perhaps one to the copy. */
-void resync_on_msg(struct replica_group *g, struct peer *p, const struct msg *m, struct buf *payload);
+void resync_on_msg(struct replica_group *g, struct peer *p, const struct msg *m,
+                   struct buf *payload);
 void resync_stop(struct replica_group *g);
 /* ... for the other files of the copy */
 void resync_set_timer(struct replica_group *g, uint64_t in_ns);
@@ -432,7 +482,8 @@ void resync_fill_stop(struct replica_group *g);
 void resync_fill_tick(struct replica_group *g);
 void resync_fill_soon(struct replica_group *g);
 void resync_fill_peer_changed(struct replica_group *g, struct peer *p);
-void resync_fill_on_msg(struct replica_group *g, struct peer *p, const struct msg *m, struct buf *payload);
+void resync_fill_on_msg(struct replica_group *g, struct peer *p, const struct msg *m,
+                        struct buf *payload);
 void resync_avoid(struct replica_group *g, const struct peer *p, uint64_t ns);
 void resync_confirm(const struct replica_group *g, struct log_pos *ret);
 void resync_is_ahead(struct replica_group *g, const struct log_pos *at);
@@ -456,7 +507,8 @@ bool scrub_is_busy(const struct replica *r);
 void scrub_on_request(struct connection *s, const struct msg *m);
 /* A pass of this number, over this group (0: all) and the metadata. */
 void scrub_order(struct replica *r, uint64_t id, uint64_t group, bool full_rate);
-void scrub_answer_request(struct connection *s, const struct msg *m, uint64_t id); /* 0: there is no such group */
+void scrub_answer_request(struct connection *s, const struct msg *m,
+                          uint64_t id); /* 0: there is no such group */
 /* replica/scrub/compare.c */
 void scrub_peer_changed(struct peer *p);
 void scrub_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new);

@@ -1,4 +1,6 @@
-/* Several shards as one replica: see shards.h. What operators ask of all of them is in replica/shards_admin.c. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Several shards as one replica: see shards.h. What operators ask of all of them is in
+ * replica/shards_admin.c. */
 #include "replica/shards.h"
 
 #include <errno.h>
@@ -29,9 +31,11 @@ static void on_back(struct reactor_msg *m)
     c->back(c);
 }
 
-void shard_call(struct shards *sh, struct shard_call *c, unsigned shard, void (*there)(struct shard_call *), void (*back)(struct shard_call *))
+void shard_call(struct shards *sh, struct shard_call *c, unsigned shard,
+                void (*there)(struct shard_call *), void (*back)(struct shard_call *))
 {
-    *c = (struct shard_call){.msg.fn = on_there, .shards = sh, .to = sh->replica[shard], .there = there, .back = back};
+    *c = (struct shard_call){
+        .msg.fn = on_there, .shards = sh, .to = sh->replica[shard], .there = there, .back = back};
     sh->n_calls++;
     if (c->to->reactor == first_reactor(sh))
         there(c);
@@ -94,9 +98,11 @@ struct replica *shards_home(struct replica *r, const struct wire_header *h)
     if (p)
         return sh->replica[p->shard];
     bool is_new = h->type == MSG_CREATE && r == sh->replica[0] && h->group != 0;
-    /* What has no place is looked for in the first shard, so when there are no more places it is that one's. A place whose CREATE is refused or never
-     * read stays: the next CREATE goes there. */
-    if (!is_new || atomic_load_explicit(&sh->n_places, memory_order_relaxed) == ARRAY_LEN(sh->place))
+    /* What has no place is looked for in the first shard, so when there are no more places it is
+     * that one's. A place whose CREATE is refused or never read stays: the next CREATE goes there.
+     */
+    if (!is_new ||
+        atomic_load_explicit(&sh->n_places, memory_order_relaxed) == ARRAY_LEN(sh->place))
         return sh->replica[0];
     unsigned shard = emptiest(sh);
     MARK_IF(shard > 0, "shards: a group goes to another shard than the first");
@@ -124,7 +130,8 @@ static int take_places(struct shards *sh, char why[256])
             uint64_t group = sh->start[i].group[k];
             const struct shard_place *p = find_place(sh, group);
             if (p) {
-                snprintf(why, 256, "group %llu is in shard %u and in shard %u of this disk", (unsigned long long)group, p->shard, i);
+                snprintf(why, 256, "group %llu is in shard %u and in shard %u of this disk",
+                         (unsigned long long)group, p->shard, i);
                 return -EBADMSG;
             }
             add_place(sh, group, i);

@@ -1,5 +1,6 @@
-/* What operators ask of a replica of several shards, answered by the first for all (docs/internals/threads.md section 4). Whoever asked may have gone when the
- * answer is there. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What operators ask of a replica of several shards, answered by the first for all
+ * (docs/internals/threads.md section 4). Whoever asked may have gone when the answer is there. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,7 +17,8 @@ static void *must(void *p)
     return p;
 }
 
-/* Each request costs memory, and places in the queues of other threads. Who makes one is not read from until it is answered. */
+/* Each request costs memory, and places in the queues of other threads. Who makes one is not read
+ * from until it is answered. */
 static void begin_asking(struct connection *s)
 {
     s->asking++;
@@ -215,7 +217,8 @@ static void on_scrub_back(struct shard_call *c)
     free(o);
 }
 
-/* Each shard makes a pass of the same number, also one without the group: so all of them know how far the operator's wish is. */
+/* Each shard makes a pass of the same number, also one without the group: so all of them know how
+ * far the operator's wish is. */
 void shards_scrub(struct connection *s, const struct msg *m)
 {
     struct shards *sh = s->replica->shards;
@@ -226,7 +229,10 @@ void shards_scrub(struct connection *s, const struct msg *m)
     uint64_t id = shards_next_pass(sh);
     for (unsigned i = 0; i < sh->n; i++) {
         struct scrub_call *o = must(calloc(1, sizeof *o));
-        *o = (struct scrub_call){.connection = s->id, .id = id, .group = m->group, .full_rate = m->u.scrub.flags & SCRUB_AT_FULL_RATE};
+        *o = (struct scrub_call){.connection = s->id,
+                                 .id = id,
+                                 .group = m->group,
+                                 .full_rate = m->u.scrub.flags & SCRUB_AT_FULL_RATE};
         begin_asking(s);
         shard_call(sh, &o->call, i, on_scrub, on_scrub_back);
     }

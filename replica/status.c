@@ -1,4 +1,6 @@
-/* The replica's STATUS: the truth for an operator, as JSON. What `qbd status --json` makes of it is in docs/guide/monitoring.md. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The replica's STATUS: the truth for an operator, as JSON. What `qbd status --json` makes of it is
+ * in docs/guide/monitoring.md. */
 #include "replica/replica_internal.h"
 
 #include "replica/group/problem.h"
@@ -12,7 +14,8 @@ static enum group_state state_of(const struct replica_group *g)
     if (g->resync.retired || g->acceptor.retired)
         return GROUP_RETIRED;
     /* A replica in a front end's stream is on the side that is being served. */
-    if (g->acceptor.stream == ACCEPTOR_NO_LINK && (divergence_is_unresolved(g) || g->divergence.frontend_slot != 0))
+    if (g->acceptor.stream == ACCEPTOR_NO_LINK &&
+        (divergence_is_unresolved(g) || g->divergence.frontend_slot != 0))
         return GROUP_DIVERGED;
     if (g->resync.phase == RESYNC_FILLING || g->resync.phase == RESYNC_COMPLETING)
         return GROUP_RESYNCING;
@@ -57,10 +60,13 @@ static json_t *resync_json(struct replica_group *g, uint64_t now)
     if (c->phase == RESYNC_NONE)
         return NULL;
     uint64_t eta = c->rate > 0 ? st.stale_bytes / c->rate : 0;
-    json_t *o = json_pack("{s:I, s:I, s:I, s:I, s:o, s:I, s:I}", "done_bytes", (json_int_t)st.resynced_bytes, "left_bytes", (json_int_t)st.stale_bytes,
-                          "unchanged_bytes", (json_int_t)st.unchanged_bytes, "rate_bytes_per_s", (json_int_t)c->rate, "eta_s",
-                          c->rate > 0 && st.resyncing ? json_integer((json_int_t)eta) : json_null(), "source_latency_us", (json_int_t)(c->source_ns / 1000),
-                          "since_ms", (json_int_t)((now - c->since_ns) / NS_PER_MS));
+    json_t *o = json_pack("{s:I, s:I, s:I, s:I, s:o, s:I, s:I}", "done_bytes",
+                          (json_int_t)st.resynced_bytes, "left_bytes", (json_int_t)st.stale_bytes,
+                          "unchanged_bytes", (json_int_t)st.unchanged_bytes, "rate_bytes_per_s",
+                          (json_int_t)c->rate, "eta_s",
+                          c->rate > 0 && st.resyncing ? json_integer((json_int_t)eta) : json_null(),
+                          "source_latency_us", (json_int_t)(c->source_ns / 1000), "since_ms",
+                          (json_int_t)((now - c->since_ns) / NS_PER_MS));
     if (c->refused)
         json_object_set_new(o, "refused", json_string(c->refused));
     return o;
@@ -82,8 +88,8 @@ static json_t *lease_json(const struct replica_group *g, uint64_t now)
     if (uuid_is_zero(&a->holder) || a->lease_until_ns <= now)
         return json_null();
     char id[37];
-    return json_pack("{s:s, s:s, s:I}", "name", a->holder_name, "id", uuid_format(&a->holder, id), "remaining_ms",
-                     (json_int_t)((a->lease_until_ns - now) / NS_PER_MS));
+    return json_pack("{s:s, s:s, s:I}", "name", a->holder_name, "id", uuid_format(&a->holder, id),
+                     "remaining_ms", (json_int_t)((a->lease_until_ns - now) / NS_PER_MS));
 }
 
 /* to_ns 0: not yet. */
@@ -92,8 +98,8 @@ static json_t *us_json(uint64_t from_ns, uint64_t to_ns)
     return to_ns ? json_integer((json_int_t)((to_ns - from_ns) / 1000)) : json_null();
 }
 
-/* Sums over all sampled entries, and the newest ones: [slot, receive, wait, disk, answer, when it was received, and answered], us, the last two by this
- * machine's clock; null: not durable yet. */
+/* Sums over all sampled entries, and the newest ones: [slot, receive, wait, disk, answer, when it
+ * was received, and answered], us, the last two by this machine's clock; null: not durable yet. */
 static json_t *trace_json(const struct replica_group *g)
 {
     const struct accept_trace *t = &g->trace;
@@ -101,16 +107,23 @@ static json_t *trace_json(const struct replica_group *g)
     json_t *samples = json_array();
     for (uint64_t i = t->n - told; i < t->n; i++) {
         const struct accept_sample *s = &t->sample[i % TRACE_KEPT];
-        json_array_append_new(samples, json_pack("[I, o, o, o, o, o, o]", (json_int_t)s->slot, us_json(s->received_ns, s->appended_ns),
-                                                 us_json(s->appended_ns, s->submitted_ns), us_json(s->submitted_ns, s->durable_ns),
-                                                 us_json(s->durable_ns, s->answered_ns), us_json(0, s->received_ns), us_json(0, s->answered_ns)));
+        json_array_append_new(samples,
+                              json_pack("[I, o, o, o, o, o, o]", (json_int_t)s->slot,
+                                        us_json(s->received_ns, s->appended_ns),
+                                        us_json(s->appended_ns, s->submitted_ns),
+                                        us_json(s->submitted_ns, s->durable_ns),
+                                        us_json(s->durable_ns, s->answered_ns),
+                                        us_json(0, s->received_ns), us_json(0, s->answered_ns)));
     }
-    return json_pack("{s:i, s:I, s:I, s:I, s:I, s:I, s:o}", "every", (int)TRACE_EVERY, "writes", (json_int_t)t->finished, "receive_us",
-                     (json_int_t)(t->receive_ns / 1000), "wait_us", (json_int_t)(t->wait_ns / 1000), "disk_us", (json_int_t)(t->disk_ns / 1000), "answer_us",
+    return json_pack("{s:i, s:I, s:I, s:I, s:I, s:I, s:o}", "every", (int)TRACE_EVERY, "writes",
+                     (json_int_t)t->finished, "receive_us", (json_int_t)(t->receive_ns / 1000),
+                     "wait_us", (json_int_t)(t->wait_ns / 1000), "disk_us",
+                     (json_int_t)(t->disk_ns / 1000), "answer_us",
                      (json_int_t)(t->answer_ns / 1000), "samples", samples);
 }
 
-/* Logs are compared by the ballot of their last entry, then by length (protocol.md "Order of logs"), and what has no value ends them. */
+/* Logs are compared by the ballot of their last entry, then by length (protocol.md "Order of
+ * logs"), and what has no value ends them. */
 static json_t *whole_json(const struct acceptor *a)
 {
     char id[37];
@@ -119,7 +132,8 @@ static json_t *whole_json(const struct acceptor *a)
         whole.slot = a->lost[0] - 1;
         (void)paxos_log_at(&a->log, whole.slot, &whole.e);
     }
-    return json_pack("{s:I, s:I, s:s}", "slot", (json_int_t)whole.slot, "round", (json_int_t)whole.e.round, "proposer", uuid_format(&whole.e.proposer, id));
+    return json_pack("{s:I, s:I, s:s}", "slot", (json_int_t)whole.slot, "round",
+                     (json_int_t)whole.e.round, "proposer", uuid_format(&whole.e.proposer, id));
 }
 
 /* The faults that concern one volume on this replica. */
@@ -129,9 +143,11 @@ static json_t *group_problems(const struct replica_group *g)
     divergence_report(g, problems);
     peer_add_problems(g, problems);
     if (g->resync.phase != RESYNC_NONE && g->resync.refused)
-        problem_add(problems, "resync_refused", "Replace this replica with qbd rebuild.", "cannot resync the volume: %s", g->resync.refused);
+        problem_add(problems, "resync_refused", "Replace this replica with qbd rebuild.",
+                    "cannot resync the volume: %s", g->resync.refused);
     if (g->out_of_space)
-        problem_add(problems, "disk_full", "Free space on its file system, or trim the volume.", "its disk has no space for new writes");
+        problem_add(problems, "disk_full", "Free space on its file system, or trim the volume.",
+                    "its disk has no space for new writes");
     return problems;
 }
 
@@ -142,18 +158,29 @@ static json_t *replica_problems(const struct replica *r)
     storage_watch_add_problem(r, problems);
     const char *grow_error = store_grow_error(r->store);
     if (grow_error)
-        problem_add(problems, "cannot_grow", "Remove the cause before the existing extent files are full. The replica tries again every 30 seconds.", "%s",
-                    grow_error);
+        problem_add(problems, "cannot_grow",
+                    "Remove the cause before the existing extent files are full. The replica tries "
+                    "again every 30 seconds.",
+                    "%s", grow_error);
     if (r->listener && r->listener->error)
-        problem_add(problems, "cannot_accept", "Raise the limit and restart the replica. Until then, front ends and peers cannot open new connections to it.",
-                    "cannot accept connections on %s: %s", r->listener->address, error_text(r->listener->error));
+        problem_add(problems, "cannot_accept",
+                    "Raise the limit and restart the replica. Until then, front ends and peers "
+                    "cannot open new connections to it.",
+                    "cannot accept connections on %s: %s", r->listener->address,
+                    error_text(r->listener->error));
     uint64_t wait_ns = store_disk_wait_ns(r->store);
     if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
-        problem_add(problems, "disk_hung", "If the file system is frozen, thaw it (fsfreeze -u). Otherwise look at the kernel's log on its host.",
-                    "the file system of %s has not responded for %llu s", r->storage.dir->path, (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
+        problem_add(problems, "disk_hung",
+                    "If the file system is frozen, thaw it (fsfreeze -u). Otherwise look at the "
+                    "kernel's log on its host.",
+                    "the file system of %s has not responded for %llu s", r->storage.dir->path,
+                    (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
     else if (wait_ns >= REPORT_STALL_NS)
-        problem_add(problems, "disk_hung", "Look at the kernel's log on its host, and replace the disk if it does not recover.",
-                    "its disk has not completed an operation for %llu s", (unsigned long long)(wait_ns / NS_PER_S));
+        problem_add(
+            problems, "disk_hung",
+            "Look at the kernel's log on its host, and replace the disk if it does not recover.",
+            "its disk has not completed an operation for %llu s",
+            (unsigned long long)(wait_ns / NS_PER_S));
     return problems;
 }
 
@@ -171,21 +198,29 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     struct log_pos last = paxos_log_last(&a->log);
     enum group_state state = status_note_state(g);
     uint64_t behind = g->catchup.target.slot > a->commit ? g->catchup.target.slot - a->commit : 0;
-    json_t *o = json_pack("{s:I, s:I, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b}", "group", (json_int_t)g->id, "size_bytes",
-                          (json_int_t)(acceptor_size_blocks(a) * BLOCK_SIZE), "state", state_text(state), "promised_round", (json_int_t)a->promised.round,
-                          "commit", (json_int_t)a->commit, "applied", (json_int_t)store_applied(g->replica->store, g->id), "last", (json_int_t)last.slot,
-                          "durable", (json_int_t)a->durable, "floor", (json_int_t)a->log.base.slot, "behind_slots", (json_int_t)behind, "lost_slots",
-                          (json_int_t)a->n_lost, "in_stream", a->match_valid && a->stream != ACCEPTOR_NO_LINK);
+    json_t *o = json_pack(
+        "{s:I, s:I, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b}", "group", (json_int_t)g->id,
+        "size_bytes", (json_int_t)(acceptor_size_blocks(a) * BLOCK_SIZE), "state",
+        state_text(state), "promised_round", (json_int_t)a->promised.round, "commit",
+        (json_int_t)a->commit, "applied", (json_int_t)store_applied(g->replica->store, g->id),
+        "last", (json_int_t)last.slot, "durable", (json_int_t)a->durable, "floor",
+        (json_int_t)a->log.base.slot, "behind_slots", (json_int_t)behind, "lost_slots",
+        (json_int_t)a->n_lost, "in_stream", a->match_valid && a->stream != ACCEPTOR_NO_LINK);
     json_object_set_new(o, "whole", whole_json(a));
     json_object_set_new(o, "holder", lease_json(g, now));
-    json_object_set_new(o, "state_ms", json_integer((json_int_t)((now - g->state_since_ns) / NS_PER_MS)));
-    json_object_set_new(o, "complete", json_boolean(!a->needs_resync && state != GROUP_STORAGE_LOST));
+    json_object_set_new(o, "state_ms",
+                        json_integer((json_int_t)((now - g->state_since_ns) / NS_PER_MS)));
+    json_object_set_new(o, "complete",
+                        json_boolean(!a->needs_resync && state != GROUP_STORAGE_LOST));
     json_object_set_new(o, "membership_slot", json_integer((json_int_t)a->committed.slot));
-    json_object_set_new(o, "membership_durable_slot", json_integer((json_int_t)store_durable_membership(g->replica->store, g->id)));
+    json_object_set_new(
+        o, "membership_durable_slot",
+        json_integer((json_int_t)store_durable_membership(g->replica->store, g->id)));
     json_object_set_new(o, "voters", ids_json(a->committed.voter, a->committed.n_voters));
     json_object_set_new(o, "learners", ids_json(a->committed.learner, a->committed.n_learners));
     if (a->has_uncommitted)
-        json_object_set_new(o, "uncommitted_voters", ids_json(a->uncommitted.voter, a->uncommitted.n_voters));
+        json_object_set_new(o, "uncommitted_voters",
+                            ids_json(a->uncommitted.voter, a->uncommitted.n_voters));
     set_unless_empty(o, "problems", group_problems(g));
     set_unless_empty(o, "frontends", reports_json(&g->reports, now));
     json_object_set_new(o, "trace", trace_json(g));
@@ -202,19 +237,27 @@ static json_t *store_json(struct replica *r)
     struct store_stats st;
     store_get_stats(r->store, &st);
     json_t *wal =
-        json_pack("{s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I}", "head_lsn", (json_int_t)st.wal.head_lsn, "durable_lsn", (json_int_t)st.wal.durable_lsn,
-                  "redo_lsn", (json_int_t)st.wal.redo_lsn, "tail_lsn", (json_int_t)st.wal.tail_lsn, "batches", (json_int_t)st.wal.batches, "bytes",
-                  (json_int_t)st.wal.bytes, "write_us", (json_int_t)(st.wal.write_ns_ewma / 1000), "torn_batches", (json_int_t)st.wal.torn_batches,
-                  "rotten_batches", (json_int_t)st.wal.rotten_batches, "lost_slots", (json_int_t)st.wal.lost_slots);
-    return json_pack("{s:o, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b, s:b}", "wal", wal, "slabs_total", (json_int_t)st.slabs_total,
-                     "slabs_free", (json_int_t)st.slabs_free, "slabs_reserved", (json_int_t)st.slabs_reserved, "overlay_bytes", (json_int_t)st.overlay_bytes,
-                     "overlay_peak_bytes", (json_int_t)st.overlay_peak_bytes, "leaf_cache_bytes", (json_int_t)st.leaf_cache_bytes, "checkpoint",
-                     (json_int_t)st.checkpoint, "checkpoints_done", (json_int_t)st.checkpoints_done, "write_back_bytes", (json_int_t)st.write_back_bytes,
-                     "bad_blocks", (json_int_t)st.bad_blocks, "repaired_blocks", (json_int_t)st.repaired_blocks, "checkpointing", st.checkpointing, "growing",
-                     st.growing);
+        json_pack("{s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I}", "head_lsn",
+                  (json_int_t)st.wal.head_lsn, "durable_lsn", (json_int_t)st.wal.durable_lsn,
+                  "redo_lsn", (json_int_t)st.wal.redo_lsn, "tail_lsn", (json_int_t)st.wal.tail_lsn,
+                  "batches", (json_int_t)st.wal.batches, "bytes", (json_int_t)st.wal.bytes,
+                  "write_us", (json_int_t)(st.wal.write_ns_ewma / 1000), "torn_batches",
+                  (json_int_t)st.wal.torn_batches, "rotten_batches",
+                  (json_int_t)st.wal.rotten_batches, "lost_slots", (json_int_t)st.wal.lost_slots);
+    return json_pack("{s:o, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b, s:b}",
+                     "wal", wal, "slabs_total", (json_int_t)st.slabs_total, "slabs_free",
+                     (json_int_t)st.slabs_free, "slabs_reserved", (json_int_t)st.slabs_reserved,
+                     "overlay_bytes", (json_int_t)st.overlay_bytes, "overlay_peak_bytes",
+                     (json_int_t)st.overlay_peak_bytes, "leaf_cache_bytes",
+                     (json_int_t)st.leaf_cache_bytes, "checkpoint", (json_int_t)st.checkpoint,
+                     "checkpoints_done", (json_int_t)st.checkpoints_done, "write_back_bytes",
+                     (json_int_t)st.write_back_bytes, "bad_blocks", (json_int_t)st.bad_blocks,
+                     "repaired_blocks", (json_int_t)st.repaired_blocks, "checkpointing",
+                     st.checkpointing, "growing", st.growing);
 }
 
-/* A disk that came empty to the name of another one is nobody's replica until a rebuild makes it one. */
+/* A disk that came empty to the name of another one is nobody's replica until a rebuild makes it
+ * one. */
 static const char *daemon_state(const struct replica *r)
 {
     if (r->storage.lost)
@@ -237,22 +280,31 @@ json_t *replica_status(struct replica *r)
         unchanged += st.unchanged_bytes;
         json_array_append_new(groups, group_json(g, now));
     }
-    json_t *counters = json_pack("{s:I, s:I, s:I, s:I, s:I, s:I}", "accepts", (json_int_t)r->n_accepts, "reads", (json_int_t)r->n_reads, "catchup_entries",
-                                 (json_int_t)r->n_catchup_entries, "served_entries", (json_int_t)r->n_served_entries, "repairs_open",
-                                 (json_int_t)r->n_repairs, "refused", (json_int_t)r->n_refused);
+    json_t *counters =
+        json_pack("{s:I, s:I, s:I, s:I, s:I, s:I}", "accepts", (json_int_t)r->n_accepts, "reads",
+                  (json_int_t)r->n_reads, "catchup_entries", (json_int_t)r->n_catchup_entries,
+                  "served_entries", (json_int_t)r->n_served_entries, "repairs_open",
+                  (json_int_t)r->n_repairs, "refused", (json_int_t)r->n_refused);
     json_object_set_new(counters, "blocks_served", json_integer((json_int_t)r->n_blocks_served));
     json_object_set_new(counters, "bytes_copied", json_integer((json_int_t)r->n_bytes_copied));
     json_object_set_new(counters, "bytes_unchanged", json_integer((json_int_t)unchanged));
-    json_object_set_new(counters, "memory_bytes", json_integer((json_int_t)arena_used_bytes(r->reactor->arena)));
-    json_object_set_new(counters, "memory_held_bytes", json_integer((json_int_t)arena_held_bytes(r->reactor->arena)));
+    json_object_set_new(counters, "memory_bytes",
+                        json_integer((json_int_t)arena_used_bytes(r->reactor->arena)));
+    json_object_set_new(counters, "memory_held_bytes",
+                        json_integer((json_int_t)arena_held_bytes(r->reactor->arena)));
     if (r->shard == 0) /* the process has one log, and the counters of the shards are added up */
-        json_object_set_new(counters, "log_lines_dropped", json_integer((json_int_t)log_dropped_lines()));
-    json_t *o = json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name", r->superblock.name, "role", "replica", "identity",
-                          uuid_format(&r->superblock.identity, identity), "cluster", uuid_format(&r->superblock.cluster, cluster), "version", QBD_VERSION,
-                          "pid", r->pid, "state", daemon_state(r), "uptime_ms", (json_int_t)((now - r->started_ns) / NS_PER_MS), "groups", groups, "store",
-                          store_json(r), "counters", counters);
+        json_object_set_new(counters, "log_lines_dropped",
+                            json_integer((json_int_t)log_dropped_lines()));
+    json_t *o = json_pack(
+        "{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name", r->superblock.name,
+        "role", "replica", "identity", uuid_format(&r->superblock.identity, identity), "cluster",
+        uuid_format(&r->superblock.cluster, cluster), "version", QBD_VERSION, "pid", r->pid,
+        "state", daemon_state(r), "uptime_ms", (json_int_t)((now - r->started_ns) / NS_PER_MS),
+        "groups", groups, "store", store_json(r), "counters", counters);
     if (r->last_error_ns)
-        json_object_set_new(o, "last_disk_error", json_pack("{s:s, s:I}", "text", r->last_error, "ago_ms", (json_int_t)((now - r->last_error_ns) / NS_PER_MS)));
+        json_object_set_new(o, "last_disk_error",
+                            json_pack("{s:s, s:I}", "text", r->last_error, "ago_ms",
+                                      (json_int_t)((now - r->last_error_ns) / NS_PER_MS)));
     json_object_set_new(o, "problems", replica_problems(r));
     json_object_set_new(o, "scrub", scrub_json(r));
     return o;

@@ -1,9 +1,12 @@
-/* The status of a replica of several shards, from theirs: lists one behind the other, counters added up. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The status of a replica of several shards, from theirs: lists one behind the other, counters
+ * added up. */
 #include <string.h>
 
 #include "replica/shards_internal.h"
 
-/* What is no sum: of how long a write takes, the worst; of when a scrub ended, the last; of its pass, that which every shard has reached. */
+/* What is no sum: of how long a write takes, the worst; of when a scrub ended, the last; of its
+ * pass, that which every shard has reached. */
 static json_int_t join_number(const char *name, json_int_t a, json_int_t b)
 {
     if (strcmp(name, "write_us") == 0 || strcmp(name, "finished_at") == 0)
@@ -27,7 +30,8 @@ static void join(json_t *a, json_t *b)
         else if (json_is_array(to) && json_is_array(from))
             json_array_extend(to, from);
         else if (json_is_integer(to) && json_is_integer(from))
-            json_integer_set(to, join_number(name, json_integer_value(to), json_integer_value(from)));
+            json_integer_set(to,
+                             join_number(name, json_integer_value(to), json_integer_value(from)));
         else if (json_is_true(from))
             json_object_set(a, name, from);
     }
@@ -49,7 +53,8 @@ static void add_report(json_t *to, const char *name, json_t *report)
     json_decref(copy);
 }
 
-/* Of a pass under way also what those have done that are through with it; of the last one only when all are. */
+/* Of a pass under way also what those have done that are through with it; of the last one only when
+ * all are. */
 static json_t *join_scrubs(json_t *const *part, unsigned n)
 {
     json_t *all = json_object(), *groups = json_array();
@@ -84,8 +89,10 @@ static json_t *join_scrubs(json_t *const *part, unsigned n)
 /* The newest one's. */
 static void join_disk_error(json_t *all, json_t *part)
 {
-    json_t *old = json_object_get(all, "last_disk_error"), *new = json_object_get(part, "last_disk_error");
-    if (new && (!old || json_integer_value(json_object_get(new, "ago_ms")) < json_integer_value(json_object_get(old, "ago_ms"))))
+    json_t *old = json_object_get(all, "last_disk_error"),
+           *new = json_object_get(part, "last_disk_error");
+    if (new && (!old || json_integer_value(json_object_get(new, "ago_ms")) <
+                            json_integer_value(json_object_get(old, "ago_ms"))))
         json_object_set(all, "last_disk_error", new);
 }
 
@@ -105,7 +112,8 @@ json_t *status_join(json_t *const *part, unsigned n)
         json_object_set_new(all, joined[k], json_deep_copy(json_object_get(part[0], joined[k])));
     for (unsigned i = 1; i < n_here; i++) {
         for (unsigned k = 0; k < sizeof joined / sizeof joined[0]; k++) {
-            json_t *to = json_object_get(all, joined[k]), *from = json_object_get(here[i], joined[k]);
+            json_t *to = json_object_get(all, joined[k]),
+                   *from = json_object_get(here[i], joined[k]);
             if (json_is_array(to))
                 json_array_extend(to, from);
             else

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* See storage_watch.h. */
 #include "replica/replica_internal.h"
 
@@ -13,31 +14,42 @@
 static void describe(const struct replica *r, char message[TEXT_BYTES], char advice[TEXT_BYTES])
 {
     static const char *const happened[] = {
-        [DIR_MOVED] = "no longer exists under this name (it was renamed, or its file system was unmounted)",
-        [DIR_REPLACED] = "is no longer the one that this replica opened (it was replaced, or a file system was unmounted or mounted there)",
+        [DIR_MOVED] =
+            "no longer exists under this name (it was renamed, or its file system was unmounted)",
+        [DIR_REPLACED] = "is no longer the one that this replica opened (it was replaced, or a "
+                         "file system was unmounted or mounted there)",
         [DIR_READ_ONLY] = "is on a file system that has become read-only",
         [DIR_FAILED] = "is on a file system that has failed or was shut down: ",
-        [DIR_DELETED] = "was deleted or replaced, and its data now exists only in the running daemon's open files",
+        [DIR_DELETED] = "was deleted or replaced, and its data now exists only in the running "
+                        "daemon's open files",
         [DIR_TRUNCATED] = "was truncated, which destroyed data",
     };
     const struct dir_finding *f = &r->storage.finding;
-    snprintf(message, TEXT_BYTES, "%s%s%s %s%s; the replica does not vote or acknowledge writes", r->storage.dir->path, f->name[0] ? "/" : "", f->name,
-             happened[f->fault], f->err ? strerror(f->err) : "");
+    snprintf(message, TEXT_BYTES, "%s%s%s %s%s; the replica does not vote or acknowledge writes",
+             r->storage.dir->path, f->name[0] ? "/" : "", f->name, happened[f->fault],
+             f->err ? strerror(f->err) : "");
     if (f->fault == DIR_DELETED)
         snprintf(advice, TEXT_BYTES,
-                 "Do not stop or restart this daemon or its host yet: that destroys the data. If a majority of the replicas is up to date, replace this "
-                 "one with qbd rebuild. Otherwise pause it (kill -STOP %d), copy each deleted file from /proc/%d/fd back to its name, end it with kill "
-                 "-KILL, and start it again. The commands are in docs/guide/disaster-recovery.md, \"When a replica's storage is gone\".",
+                 "Do not stop or restart this daemon or its host yet: that destroys the data. If a "
+                 "majority of the replicas is up to date, replace this "
+                 "one with qbd rebuild. Otherwise pause it (kill -STOP %d), copy each deleted file "
+                 "from /proc/%d/fd back to its name, end it with kill "
+                 "-KILL, and start it again. The commands are in docs/guide/disaster-recovery.md, "
+                 "\"When a replica's storage is gone\".",
                  r->pid, r->pid);
     else if (f->fault == DIR_TRUNCATED)
-        snprintf(advice, TEXT_BYTES, "Stop this daemon, format a new data directory, and replace the replica with qbd rebuild.");
+        snprintf(advice, TEXT_BYTES,
+                 "Stop this daemon, format a new data directory, and replace the replica with qbd "
+                 "rebuild.");
     else if (f->fault == DIR_MOVED || f->fault == DIR_REPLACED)
         snprintf(advice, TEXT_BYTES,
-                 "Undo the rename, mount or unmount: the replica then resumes by itself. Do not put a copy there. If the original is lost, "
+                 "Undo the rename, mount or unmount: the replica then resumes by itself. Do not "
+                 "put a copy there. If the original is lost, "
                  "replace the replica with qbd rebuild.");
     else
         snprintf(advice, TEXT_BYTES,
-                 "Look for the cause in the kernel log. Stop this daemon, repair and mount the file system, and start the daemon again. If the disk "
+                 "Look for the cause in the kernel log. Stop this daemon, repair and mount the "
+                 "file system, and start the daemon again. If the disk "
                  "has failed, replace the replica with qbd rebuild.");
 }
 
@@ -59,8 +71,11 @@ void storage_watch_add_problem(const struct replica *r, json_t *problems)
         describe(r, message, advice);
         problem_add(problems, "storage_lost", advice, "%s", message);
     } else if (r->storage.check_err && r->shard == 0) {
-        problem_add(problems, "storage_unchecked", "Check the permissions of the data directory, and the daemon's limits of memory, threads and open files.",
-                    "cannot check that the files in %s still exist: %s", r->storage.dir->path, error_text_thread(r->storage.check_err));
+        problem_add(problems, "storage_unchecked",
+                    "Check the permissions of the data directory, and the daemon's limits of "
+                    "memory, threads and open files.",
+                    "cannot check that the files in %s still exist: %s", r->storage.dir->path,
+                    error_text_thread(r->storage.check_err));
     }
 }
 
@@ -69,7 +84,8 @@ static void take_finding(struct replica *r, const struct dir_finding *found)
     struct storage_watch *w = &r->storage;
     char message[TEXT_BYTES], advice[TEXT_BYTES];
     /* A truncated file may grow to its old size again, but its data does not return. */
-    if (w->finding.fault == DIR_TRUNCATED || (found->fault == w->finding.fault && strcmp(found->name, w->finding.name) == 0))
+    if (w->finding.fault == DIR_TRUNCATED ||
+        (found->fault == w->finding.fault && strcmp(found->name, w->finding.name) == 0))
         return;
     w->finding = *found;
     if (r->shards)
@@ -100,7 +116,8 @@ static void update_voting(struct replica *r)
     if (lost)
         connection_close_frontends(r);
     else if (r->shard == 0)
-        log_info("the files in %s are back in place: the replica votes again", r->storage.dir->path);
+        log_info("the files in %s are back in place: the replica votes again",
+                 r->storage.dir->path);
 }
 
 static void finish_check(struct replica *r, int err)
@@ -114,7 +131,8 @@ static void finish_check(struct replica *r, int err)
         return;
     }
     if (err && err != w->check_err)
-        log_warning("cannot check that the files in %s still exist: %s; trying again every second", w->dir->path, error_text_thread(err));
+        log_warning("cannot check that the files in %s still exist: %s; trying again every second",
+                    w->dir->path, error_text_thread(err));
     w->check_err = err;
     /* An incomplete check can prove a fault, but not the absence of one. */
     if (!err || w->check.finding.fault > w->finding.fault)

@@ -1,8 +1,11 @@
-/* Checks every second that a restart would find the files that this replica has open (docs/guide/disaster-recovery.md, "When a replica's storage is gone").
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Checks every second that a restart would find the files that this replica has open
+ * (docs/guide/disaster-recovery.md, "When a replica's storage is gone").
  *
- * Writes to a deleted or detached file succeed, but they do not survive the process. While the storage of any shard is lost, the replica
- * therefore serves no front end and casts no vote. It keeps running, because its descriptors may be the only way to the data, and it still
- * sends data to other replicas. It votes again when the same files are back under their names. */
+ * Writes to a deleted or detached file succeed, but they do not survive the process. While the
+ * storage of any shard is lost, the replica therefore serves no front end and casts no vote. It
+ * keeps running, because its descriptors may be the only way to the data, and it still sends data
+ * to other replicas. It votes again when the same files are back under their names. */
 #ifndef QBD_REPLICA_STORAGE_WATCH_H
 #define QBD_REPLICA_STORAGE_WATCH_H
 
@@ -27,7 +30,8 @@ struct storage_watch {
 void storage_watch_start(struct replica *r);
 /* A check that is under way still completes, and then calls replica_close_poll(). */
 void storage_watch_stop(struct replica *r);
-/* Returns how long the check that is under way has taken, or 0. A check hangs while the file system is frozen or its server is gone. */
+/* Returns how long the check that is under way has taken, or 0. A check hangs while the file system
+ * is frozen or its server is gone. */
 uint64_t storage_watch_wait_ns(const struct replica *r);
 /* Appends this shard's finding, if any, to the JSON array of the status. */
 void storage_watch_add_problem(const struct replica *r, struct json_t *problems);

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # python_test(NAME SECONDS SCRIPT [ARGUMENT ...]): one that starts daemons. On SIGTERM it ends them, wherever they are; ctest's own limit is a SIGKILL, so it must never come first.
 function(python_test name limit script)
   add_test(NAME ${name} COMMAND timeout --foreground --kill-after=60 ${limit} /usr/bin/python3 ${CMAKE_CURRENT_SOURCE_DIR}/${script} ${ARGN} WORKING_DIRECTORY ${CMAKE_CURRENT_BINARY_DIR})

@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The configuration file: libinih cuts lines, this file decides what they may say.
  *
- * What always holds: config_load gives a configuration in which every name, identity, address and group is there once and
- * within its bounds, or an error that names the line. */
+ * What always holds: config_load gives a configuration in which every name, identity, address and
+ * group is there once and within its bounds, or an error that names the line. */
 #include "base/daemon/config.h"
 
 #include <errno.h>
@@ -77,7 +78,8 @@ int config_parse_size(const char *s, uint64_t *ret)
     uint64_t v = 0;
     const char *c = s;
     for (; *c >= '0' && *c <= '9'; c++) {
-        if (__builtin_mul_overflow(v, 10, &v) || __builtin_add_overflow(v, (uint64_t)(*c - '0'), &v))
+        if (__builtin_mul_overflow(v, 10, &v) ||
+            __builtin_add_overflow(v, (uint64_t)(*c - '0'), &v))
             return -ERANGE;
     }
     if (c == s)
@@ -100,7 +102,8 @@ static int parse_number(const char *s, uint64_t min, uint64_t max, uint64_t *ret
 {
     uint64_t v;
     size_t n = strlen(s);
-    if (n == 0 || strspn(s, "0123456789") != n || config_parse_size(s, &v) < 0 || v < min || v > max)
+    if (n == 0 || strspn(s, "0123456789") != n || config_parse_size(s, &v) < 0 || v < min ||
+        v > max)
         return -EINVAL;
     *ret = v;
     return 0;
@@ -147,10 +150,12 @@ static int section_end(struct parser *p)
     } rules[] = {
         [SECTION_CLUSTER] = {KEY_ID, "[cluster] needs id"},
         [SECTION_REPLICA] = {KEY_IDENTITY | KEY_ADDRESS, "a replica needs identity and address"},
-        [SECTION_VOLUME] = {KEY_GROUP | KEY_SIZE | KEY_REPLICAS, "a volume needs group, size and replicas"},
+        [SECTION_VOLUME] = {KEY_GROUP | KEY_SIZE | KEY_REPLICAS,
+                            "a volume needs group, size and replicas"},
         [SECTION_FRONTEND] = {KEY_ADDRESS, "a front end needs address"},
     };
-    if (p->section != SECTION_NONE && (p->keys & rules[p->section].required) != rules[p->section].required)
+    if (p->section != SECTION_NONE &&
+        (p->keys & rules[p->section].required) != rules[p->section].required)
         return fail(p, p->section_line, "%s", rules[p->section].what);
     p->section = SECTION_NONE;
     return 0;
@@ -160,7 +165,8 @@ static int begin_replica(struct parser *p, const char *name, size_t len)
 {
     struct cluster_config *c = p->c;
     if (!is_name(name, len))
-        return fail(p, p->line, "a replica's name has 1 to %d letters, digits, '-', '_' and '.'", NAME_MAX_BYTES - 1);
+        return fail(p, p->line, "a replica's name has 1 to %d letters, digits, '-', '_' and '.'",
+                    NAME_MAX_BYTES - 1);
     if (c->n_replicas == CONFIG_REPLICAS_MAX)
         return fail(p, p->line, "more than %d replicas", CONFIG_REPLICAS_MAX);
     struct replica_config *r = &c->replicas[c->n_replicas];
@@ -176,7 +182,8 @@ static int begin_volume(struct parser *p, const char *name, size_t len)
 {
     struct cluster_config *c = p->c;
     if (!is_name(name, len))
-        return fail(p, p->line, "a volume's name has 1 to %d letters, digits, '-', '_' and '.'", NAME_MAX_BYTES - 1);
+        return fail(p, p->line, "a volume's name has 1 to %d letters, digits, '-', '_' and '.'",
+                    NAME_MAX_BYTES - 1);
     if (c->n_volumes == CONFIG_VOLUMES_MAX)
         return fail(p, p->line, "more than %d volumes", CONFIG_VOLUMES_MAX);
     struct volume_config *v = &c->volumes[c->n_volumes];
@@ -192,7 +199,8 @@ static int begin_frontend(struct parser *p, const char *name, size_t len)
 {
     struct cluster_config *c = p->c;
     if (!is_name(name, len))
-        return fail(p, p->line, "a front end's name has 1 to %d letters, digits, '-', '_' and '.'", NAME_MAX_BYTES - 1);
+        return fail(p, p->line, "a front end's name has 1 to %d letters, digits, '-', '_' and '.'",
+                    NAME_MAX_BYTES - 1);
     if (c->n_frontends == CONFIG_FRONTENDS_MAX)
         return fail(p, p->line, "more than %d front ends", CONFIG_FRONTENDS_MAX);
     struct frontend_config *f = &c->frontends[c->n_frontends];
@@ -224,7 +232,10 @@ static int section_begin(struct parser *p, const char *text, size_t len)
         return begin_volume(p, text + 7, len - 7);
     if (len > 9 && memcmp(text, "frontend ", 9) == 0)
         return begin_frontend(p, text + 9, len - 9);
-    return fail(p, p->line, "unknown section [%.*s]: [cluster], [replica NAME], [volume NAME] and [frontend NAME] exist", (int)(len < 64 ? len : 64), text);
+    return fail(p, p->line,
+                "unknown section [%.*s]: [cluster], [replica NAME], [volume NAME] and [frontend "
+                "NAME] exist",
+                (int)(len < 64 ? len : 64), text);
 }
 
 /* ---- keys ---- */
@@ -262,7 +273,8 @@ static int set_cluster(struct parser *p, const char *name, const char *value)
         if (key_once(p, KEY_LEASE, name) < 0)
             return p->err;
         if (parse_number(value, LEASE_MS_MIN, LEASE_MS_MAX, &v) < 0)
-            return fail(p, p->line, "lease_ms is a number from %d to %d", LEASE_MS_MIN, LEASE_MS_MAX);
+            return fail(p, p->line, "lease_ms is a number from %d to %d", LEASE_MS_MIN,
+                        LEASE_MS_MAX);
         p->c->lease_ms = (uint32_t)v;
         return 0;
     }
@@ -273,11 +285,15 @@ static int set_cluster(struct parser *p, const char *name, const char *value)
         if (config_parse_size(value, &v) < 0 || v < RESYNC_RATE_MIN || v > RESYNC_RATE_MAX)
             return fail(p, p->line, "%s is a number of bytes a second from 64K to 1T", name);
         *(floor ? &p->c->resync_floor_bytes_per_s : &p->c->resync_ceiling_bytes_per_s) = v;
-        if (p->c->resync_ceiling_bytes_per_s > 0 && p->c->resync_floor_bytes_per_s > p->c->resync_ceiling_bytes_per_s)
+        if (p->c->resync_ceiling_bytes_per_s > 0 &&
+            p->c->resync_floor_bytes_per_s > p->c->resync_ceiling_bytes_per_s)
             return fail(p, p->line, "resync_floor is above resync_ceiling");
         return 0;
     }
-    return fail(p, p->line, "unknown key %.64s in [cluster]: id, lease_ms, resync_floor, resync_ceiling and tls exist", name);
+    return fail(
+        p, p->line,
+        "unknown key %.64s in [cluster]: id, lease_ms, resync_floor, resync_ceiling and tls exist",
+        name);
 }
 
 static int set_replica(struct parser *p, const char *name, const char *value)
@@ -326,14 +342,17 @@ static int add_client(struct parser *p, uint32_t volume, const char *value)
     struct cluster_config *c = p->c;
     size_t kind = strcspn(value, " \t");
     const char *who = value + kind + strspn(value + kind, " \t");
-    bool psk = kind == 3 && memcmp(value, "psk", 3) == 0, subject = kind == 7 && memcmp(value, "subject", 7) == 0;
+    bool psk = kind == 3 && memcmp(value, "psk", 3) == 0,
+         subject = kind == 7 && memcmp(value, "subject", 7) == 0;
     if ((!psk && !subject) || !*who)
-        return fail(p, p->line, "client is 'subject' and a certificate's subject, or 'psk' and a key's name");
+        return fail(p, p->line,
+                    "client is 'subject' and a certificate's subject, or 'psk' and a key's name");
     if (c->n_clients == CONFIG_CLIENTS_MAX)
         return fail(p, p->line, "more than %d clients", CONFIG_CLIENTS_MAX);
     struct client_config *to = &c->clients[c->n_clients];
     if (snprintf(to->name, sizeof to->name, "%s", who) >= (int)sizeof to->name)
-        return fail(p, p->line, "a client's name of more than %d bytes", CONFIG_CLIENT_MAX_BYTES - 1);
+        return fail(p, p->line, "a client's name of more than %d bytes",
+                    CONFIG_CLIENT_MAX_BYTES - 1);
     to->volume = volume;
     to->psk = psk;
     c->n_clients++;
@@ -346,7 +365,8 @@ static int set_export(struct parser *p, struct volume_config *v, const char *val
     for (size_t i = 0, n; i < len; i += n) {
         n = utf8_sequence((const uint8_t *)value + i, len - i);
         if (n == 0 || len >= sizeof v->export_name)
-            return fail(p, p->line, "export is up to %d bytes of UTF-8", CONFIG_EXPORT_MAX_BYTES - 1);
+            return fail(p, p->line, "export is up to %d bytes of UTF-8",
+                        CONFIG_EXPORT_MAX_BYTES - 1);
     }
     const char *at = strrchr(value, '@');
     if (at && (strcmp(at, EXPORT_HOLDER_SUFFIX) == 0 || strcmp(at, EXPORT_STANDBY_SUFFIX) == 0))
@@ -367,7 +387,8 @@ static int set_volume(struct parser *p, const char *name, const char *value)
     if (strcmp(name, "size") == 0) {
         if (key_once(p, KEY_SIZE, name) < 0)
             return p->err;
-        if (config_parse_size(value, &v->size_bytes) < 0 || v->size_bytes == 0 || v->size_bytes > INT64_MAX)
+        if (config_parse_size(value, &v->size_bytes) < 0 || v->size_bytes == 0 ||
+            v->size_bytes > INT64_MAX)
             return fail(p, p->line, "size is a number of bytes, or one with K, M, G, T, P");
         if (v->size_bytes % BLOCK_SIZE)
             return fail(p, p->line, "size is not a multiple of %u", BLOCK_SIZE);
@@ -384,13 +405,18 @@ static int set_volume(struct parser *p, const char *name, const char *value)
         if (key_once(p, KEY_READ_ONLY, name) < 0)
             return p->err;
         v->read_only = strcmp(value, "yes") == 0;
-        return v->read_only || strcmp(value, "no") == 0 ? 0 : fail(p, p->line, "read_only is yes or no");
+        return v->read_only || strcmp(value, "no") == 0
+                   ? 0
+                   : fail(p, p->line, "read_only is yes or no");
     }
     if (strcmp(name, "export") == 0)
         return key_once(p, KEY_EXPORT, name) < 0 ? p->err : set_export(p, v, value);
     if (strcmp(name, "client") == 0)
         return add_client(p, i, value);
-    return fail(p, p->line, "unknown key %.64s of a volume: group, size, replicas, read_only, export and client exist", name);
+    return fail(
+        p, p->line,
+        "unknown key %.64s of a volume: group, size, replicas, read_only, export and client exist",
+        name);
 }
 
 static int set_frontend(struct parser *p, const char *name, const char *value)
@@ -422,7 +448,8 @@ static char *read_line(char *to, int size, void *stream)
     p->line++;
     size_t n = strlen(to);
     if (n == 0 || (to[n - 1] != '\n' && !feof(p->file))) {
-        fail(p, p->line, n + 1 < (size_t)size ? "a zero byte" : "a line of more than %d bytes", LINE_MAX_BYTES - 1);
+        fail(p, p->line, n + 1 < (size_t)size ? "a zero byte" : "a line of more than %d bytes",
+             LINE_MAX_BYTES - 1);
         return NULL;
     }
     const char *s = to + strspn(to, " \t");
@@ -477,7 +504,8 @@ static int resolve_members(struct parser *p, uint32_t i)
     for (; name; name = strtok_r(NULL, " \t,", &save)) {
         const struct replica_config *r = config_find_replica(p->c, name);
         if (!r)
-            return fail(p, line, "volume %s names a replica %.64s that does not exist", v->name, name);
+            return fail(p, line, "volume %s names a replica %.64s that does not exist", v->name,
+                        name);
         uint32_t index = (uint32_t)(r - p->c->replicas);
         for (uint32_t k = 0; k < v->n_replicas; k++)
             if (v->replica[k] == index)
@@ -495,7 +523,8 @@ static int parse(struct parser *p)
     if (p->err)
         return p->err;
     if (r != 0)
-        return fail(p, r > 0 ? (unsigned)r : p->line, "neither a section, nor KEY = VALUE, nor a comment");
+        return fail(p, r > 0 ? (unsigned)r : p->line,
+                    "neither a section, nor KEY = VALUE, nor a comment");
     if (section_end(p) < 0)
         return p->err;
     if (!p->have_cluster)
@@ -543,7 +572,8 @@ const struct replica_config *config_find_replica(const struct cluster_config *c,
     return NULL;
 }
 
-const struct replica_config *config_find_identity(const struct cluster_config *c, const struct uuid *identity)
+const struct replica_config *config_find_identity(const struct cluster_config *c,
+                                                  const struct uuid *identity)
 {
     for (uint32_t i = 0; i < c->n_replicas; i++)
         if (uuid_equal(&c->replicas[i].identity, identity))
@@ -564,7 +594,8 @@ static bool is_text(const char *text, const void *bytes, size_t len)
     return len > 0 && strlen(text) == len && memcmp(text, bytes, len) == 0;
 }
 
-const struct volume_config *config_find_export(const struct cluster_config *c, const void *name, size_t len)
+const struct volume_config *config_find_export(const struct cluster_config *c, const void *name,
+                                               size_t len)
 {
     for (uint32_t i = 0; i < c->n_volumes; i++)
         if (is_text(c->volumes[i].name, name, len) || is_text(c->volumes[i].export_name, name, len))
@@ -572,7 +603,8 @@ const struct volume_config *config_find_export(const struct cluster_config *c, c
     return NULL;
 }
 
-bool config_client_may(const struct cluster_config *c, const char *volume, const char *subject, const char *psk)
+bool config_client_may(const struct cluster_config *c, const char *volume, const char *subject,
+                       const char *psk)
 {
     const struct volume_config *v = config_find_volume(c, volume);
     bool restricted = false;

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The configuration file, written. tests/fuzz/fuzz_config.c holds it to what config_load reads. */
 #include "base/daemon/config_write.h"
 
@@ -26,7 +27,8 @@ static void print_cluster(FILE *f, const struct cluster_config *c, const char *d
     char id[37];
     const char *tls = c->tls;
     size_t n = strlen(dir);
-    if (strncmp(tls, dir, n) == 0 && tls[n] == '/' && tls[n + 1] && tls[n + 1] != '/' && !isspace((unsigned char)tls[n + 1]))
+    if (strncmp(tls, dir, n) == 0 && tls[n] == '/' && tls[n + 1] && tls[n + 1] != '/' &&
+        !isspace((unsigned char)tls[n + 1]))
         tls += n + 1;
     fprintf(f, "[cluster]\n");
     print_key(f, "id", uuid_format(&c->id, id));
@@ -45,7 +47,8 @@ static void print_volume(FILE *f, const struct cluster_config *c, uint32_t volum
     char replicas[MEMBERS_MAX * NAME_MAX_BYTES], client[CONFIG_CLIENT_MAX_BYTES + 8];
     size_t n = 0;
     for (uint32_t i = 0; i < v->n_replicas; i++)
-        n += (size_t)snprintf(replicas + n, sizeof replicas - n, "%s%s", i ? " " : "", c->replicas[v->replica[i]].name);
+        n += (size_t)snprintf(replicas + n, sizeof replicas - n, "%s%s", i ? " " : "",
+                              c->replicas[v->replica[i]].name);
     fprintf(f, "\n[volume %s]\n", v->name);
     print_number(f, "group", v->group);
     print_number(f, "size", v->size_bytes);
@@ -57,7 +60,8 @@ static void print_volume(FILE *f, const struct cluster_config *c, uint32_t volum
     for (uint32_t i = 0; i < c->n_clients; i++) {
         if (c->clients[i].volume != volume)
             continue;
-        snprintf(client, sizeof client, "%s %s", c->clients[i].psk ? "psk" : "subject", c->clients[i].name);
+        snprintf(client, sizeof client, "%s %s", c->clients[i].psk ? "psk" : "subject",
+                 c->clients[i].name);
         print_key(f, "client", client);
     }
 }

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* What both daemons' main() do alike. */
 #include "base/daemon/daemon.h"
 
@@ -45,7 +46,8 @@ void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_l
     static const struct {
         const char *name;
         enum log_level level;
-    } levels[] = {{"error", LOG_ERROR}, {"warning", LOG_WARNING}, {"info", LOG_INFO}, {"debug", LOG_DEBUG}};
+    } levels[] = {
+        {"error", LOG_ERROR}, {"warning", LOG_WARNING}, {"info", LOG_INFO}, {"debug", LOG_DEBUG}};
     for (unsigned i = 0; i < ARRAY_LEN(levels); i++) {
         if (strcmp(arg, levels[i].name) == 0) {
             *ret = levels[i].level;
@@ -55,10 +57,14 @@ void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_l
     argp_error(state, "--log-level: '%s' is none of error, warning, info, debug", arg);
 }
 
-void daemon_take_name(struct argp_state *state, const char *option, const char *arg, const char **ret)
+void daemon_take_name(struct argp_state *state, const char *option, const char *arg,
+                      const char **ret)
 {
     if (!config_name_is_valid(arg))
-        argp_error(state, "%s: '%s' is no name: 1 to %d letters, digits, '-', '_' and '.', not beginning with '-' or '.'", option, arg, NAME_MAX_BYTES - 1);
+        argp_error(state,
+                   "%s: '%s' is no name: 1 to %d letters, digits, '-', '_' and '.', not beginning "
+                   "with '-' or '.'",
+                   option, arg, NAME_MAX_BYTES - 1);
     *ret = arg;
 }
 
@@ -71,16 +77,21 @@ static void on_day(struct timer *t)
         int warn_days; /* lists are made anew every few days or weeks */
     } parts[TLS_PARTS] = {
         [TLS_CERTIFICATE] = {"certificate", "issue another one (qbd pki issue)", 30},
-        [TLS_AUTHORITY] = {"CA (ca-cert.pem)", "make another one, and all certificates with it (see docs/guide/tls.md)", 30},
-        [TLS_REVOCATIONS] = {"list of revoked certificates (ca-crl.pem)", "put a newer one of its CA there", 2},
+        [TLS_AUTHORITY] = {"CA (ca-cert.pem)",
+                           "make another one, and all certificates with it (see docs/guide/tls.md)",
+                           30},
+        [TLS_REVOCATIONS] = {"list of revoked certificates (ca-crl.pem)",
+                             "put a newer one of its CA there", 2},
     };
     struct daemon_tls *d = container_of(t, struct daemon_tls, timer);
     for (enum tls_part i = 0; i < TLS_PARTS; i++) {
         int64_t days = tls_days_left(d->tls, i);
         if (days < 0)
-            log_error("%s %s has ended: new connections that need it fail; %s, then send SIGHUP", d->what, parts[i].name, parts[i].help);
+            log_error("%s %s has ended: new connections that need it fail; %s, then send SIGHUP",
+                      d->what, parts[i].name, parts[i].help);
         else if (days < parts[i].warn_days)
-            log_warning("%s %s ends in %lld days; %s, then send SIGHUP", d->what, parts[i].name, (long long)days, parts[i].help);
+            log_warning("%s %s ends in %lld days; %s, then send SIGHUP", d->what, parts[i].name,
+                        (long long)days, parts[i].help);
     }
     timer_set(d->reactor, t, io_now(d->reactor) + DAY_NS);
 }
@@ -95,9 +106,11 @@ int daemon_tls_open(struct daemon_tls *d, const struct cluster_config *config, c
     snprintf(dir, sizeof dir, "%s/%s", config->tls, name);
     int err = tls_new(&o, &d->tls, why);
     if (err == -EACCES)
-        log_error("%s (%s must be for the user that runs %s to read: docs/guide/tls.md)", why, dir, name);
+        log_error("%s (%s must be for the user that runs %s to read: docs/guide/tls.md)", why, dir,
+                  name);
     else if (err)
-        log_error("%s (the configuration says tls, and qbd pki issue makes what %s needs)", why, name);
+        log_error("%s (the configuration says tls, and qbd pki issue makes what %s needs)", why,
+                  name);
     return err;
 }
 
@@ -137,13 +150,16 @@ void daemon_tls_reload(struct daemon_tls *d, struct reactor *r)
     d->timer.fn = on_day;
     d->reload_again = d->reloading;
     if (d->reloading) {
-        log_info("%s TLS credentials are still being read after an earlier SIGHUP; they will be read once more afterwards", d->what);
+        log_info("%s TLS credentials are still being read after an earlier SIGHUP; they will be "
+                 "read once more afterwards",
+                 d->what);
         return;
     }
     int err = uring_run_blocking(r, read_credentials, on_credentials_read, d);
     d->reloading = err == 0;
     if (err)
-        log_error("%s TLS credentials stay as they were: cannot read them: %s; send SIGHUP again", d->what, error_text_thread(err));
+        log_error("%s TLS credentials stay as they were: cannot read them: %s; send SIGHUP again",
+                  d->what, error_text_thread(err));
 }
 
 static int io_flusher_error; /* an errno, for daemon_finish_setup() */
@@ -168,26 +184,36 @@ int daemon_become(const char *user)
     const struct passwd *who = getpwnam(user);
     if (!who) {
         int err = errno ? -errno : -ENOENT;
-        log_error("--user %s: %s%s", user, err == -ENOENT ? "there is no such user" : "cannot look up the user: ", err == -ENOENT ? "" : error_text(err));
+        log_error("--user %s: %s%s", user,
+                  err == -ENOENT ? "there is no such user" : "cannot look up the user: ",
+                  err == -ENOENT ? "" : error_text(err));
         return err;
     }
     uid_t uid = who->pw_uid;
     gid_t gid = who->pw_gid;
-    (void)setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){RLIM_INFINITY, RLIM_INFINITY}); /* for daemon_lock_memory(), which may not any more */
-    if (initgroups(user, gid) == 0 && setresgid(gid, gid, gid) == 0 && setresuid(uid, uid, uid) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0) {
-        (void)prctl(PR_SET_DUMPABLE, 1, 0, 0, 0); /* as if that user had started it: an assertion leaves a core */
+    (void)setrlimit(
+        RLIMIT_MEMLOCK,
+        &(struct rlimit){RLIM_INFINITY,
+                         RLIM_INFINITY}); /* for daemon_lock_memory(), which may not any more */
+    if (initgroups(user, gid) == 0 && setresgid(gid, gid, gid) == 0 &&
+        setresuid(uid, uid, uid) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0) {
+        (void)prctl(PR_SET_DUMPABLE, 1, 0, 0,
+                    0); /* as if that user had started it: an assertion leaves a core */
         return 0;
     }
     int err = -errno;
-    log_error("--user %s: %s; start it as root, or as that user without --user", user, strerror(-err));
+    log_error("--user %s: %s; start it as root, or as that user without --user", user,
+              strerror(-err));
     return err;
 }
 
 int daemon_lock_memory(bool whole)
 {
     struct rlimit lock = {RLIM_INFINITY, RLIM_INFINITY};
-    /* Under a limit, MCL_FUTURE would make later allocations fail: without the right to lift it nothing is locked. */
-    if (setrlimit(RLIMIT_MEMLOCK, &lock) < 0 || mlockall(MCL_CURRENT | MCL_FUTURE | (whole ? 0 : MCL_ONFAULT)) < 0)
+    /* Under a limit, MCL_FUTURE would make later allocations fail: without the right to lift it
+     * nothing is locked. */
+    if (setrlimit(RLIMIT_MEMLOCK, &lock) < 0 ||
+        mlockall(MCL_CURRENT | MCL_FUTURE | (whole ? 0 : MCL_ONFAULT)) < 0)
         return -errno;
     return 0;
 }
@@ -196,8 +222,10 @@ static void warn_of_memory_limit(int resource, const char *name, uint64_t buffer
 {
     struct rlimit limit;
     if (getrlimit(resource, &limit) == 0 && limit.rlim_cur < buffer_bytes)
-        log_warning("the process may use %llu MiB of memory (%s), but its buffers may grow to %llu MiB: it can run out of memory under load; raise the limit",
-                    (unsigned long long)(limit.rlim_cur >> 20), name, (unsigned long long)(buffer_bytes >> 20));
+        log_warning("the process may use %llu MiB of memory (%s), but its buffers may grow to %llu "
+                    "MiB: it can run out of memory under load; raise the limit",
+                    (unsigned long long)(limit.rlim_cur >> 20), name,
+                    (unsigned long long)(buffer_bytes >> 20));
 }
 
 /* Says that a protection against memory pressure is on, or why it is not. */
@@ -209,20 +237,23 @@ static const char *protection_text(int err, const char *needs, char text[80])
     return text;
 }
 
-void daemon_finish_setup(struct reactor *r, unsigned n_threads, const struct daemon_tls *cluster_tls)
+void daemon_finish_setup(struct reactor *r, unsigned n_threads,
+                         const struct daemon_tls *cluster_tls)
 {
     char reactor[200], locking[80], flusher[80];
     uint64_t buffer_bytes = n_threads * arena_limit_bytes(r->arena);
     int lock_error = daemon_lock_memory(false);
     uring_describe(r, reactor, sizeof reactor);
-    log_info("running with %u thread%s, %s, cluster TLS %s, memory locking %s, I/O flusher mode %s", n_threads, n_threads == 1 ? "" : "s", reactor,
-             cluster_tls->tls ? "on" : "off", protection_text(lock_error, "needs LimitMEMLOCK=infinity", locking),
+    log_info("running with %u thread%s, %s, cluster TLS %s, memory locking %s, I/O flusher mode %s",
+             n_threads, n_threads == 1 ? "" : "s", reactor, cluster_tls->tls ? "on" : "off",
+             protection_text(lock_error, "needs LimitMEMLOCK=infinity", locking),
              protection_text(-io_flusher_error, "needs CAP_SYS_RESOURCE", flusher));
     warn_of_memory_limit(RLIMIT_AS, "ulimit -v, LimitAS= in the unit", buffer_bytes);
     warn_of_memory_limit(RLIMIT_DATA, "ulimit -d, LimitDATA= in the unit", buffer_bytes);
 }
 
-/* sd_notify(3): one datagram to the socket that $NOTIFY_SOCKET names, where '@' stands for an abstract one. */
+/* sd_notify(3): one datagram to the socket that $NOTIFY_SOCKET names, where '@' stands for an
+ * abstract one. */
 static void *send_ready(void *arg)
 {
     static const char ready[] = "READY=1";
@@ -235,14 +266,16 @@ static void *send_ready(void *arg)
     if (to.sun_path[0] == '@')
         to.sun_path[0] = '\0';
     int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
-    if (fd < 0 || sendto(fd, ready, sizeof ready - 1, MSG_NOSIGNAL, (struct sockaddr *)&to, (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len)) < 0)
+    if (fd < 0 || sendto(fd, ready, sizeof ready - 1, MSG_NOSIGNAL, (struct sockaddr *)&to,
+                         (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len)) < 0)
         log_warning("cannot tell the service manager that it is up: %s", strerror(errno));
     if (fd >= 0)
         close(fd);
     return NULL;
 }
 
-/* The send sleeps while the manager's queue is full, and a datagram that is dropped instead would make the start time out. */
+/* The send sleeps while the manager's queue is full, and a datagram that is dropped instead would
+ * make the start time out. */
 void daemon_tell_ready(void)
 {
     if (getenv("NOTIFY_SOCKET") && thread_start(send_ready, NULL) < 0)

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* See error.h. */
 #include "base/io/error.h"
 
@@ -13,19 +14,24 @@ const char *error_text(int err)
 {
     switch (-err) {
     case EMFILE:
-        return "Too many open files (raise the process's limit: ulimit -n, LimitNOFILE= in the unit)";
+        return "Too many open files (raise the process's limit: ulimit -n, LimitNOFILE= in the "
+               "unit)";
     case ENFILE:
         return "Too many open files in system (raise sysctl fs.file-max)";
     case EFBIG:
-        return "File too large (for the file system, or for the process's limit: ulimit -f, LimitFSIZE= in the unit)";
+        return "File too large (for the file system, or for the process's limit: ulimit -f, "
+               "LimitFSIZE= in the unit)";
     case ENOMEM:
-        return "Cannot allocate memory (free some, or raise the process's limit: ulimit -v, LimitAS= in the unit)";
+        return "Cannot allocate memory (free some, or raise the process's limit: ulimit -v, "
+               "LimitAS= in the unit)";
     case EDQUOT:
         return "Disk quota exceeded (raise the quota of the daemon's user, group or project)";
     case EROFS:
-        return "Read-only file system (check the mount options, ReadWritePaths= in the unit, and the kernel's log for disk errors)";
+        return "Read-only file system (check the mount options, ReadWritePaths= in the unit, and "
+               "the kernel's log for disk errors)";
     case EACCES:
-        return "Permission denied (check the owner and mode of the file and of the directories above it)";
+        return "Permission denied (check the owner and mode of the file and of the directories "
+               "above it)";
     default:
         return strerror(-err);
     }
@@ -34,7 +40,8 @@ const char *error_text(int err)
 const char *error_text_thread(int err)
 {
     if (err == -EAGAIN)
-        return "no thread can be started (raise the limit of processes: ulimit -u, LimitNPROC= and TasksMax= in the unit; or of memory: ulimit -v)";
+        return "no thread can be started (raise the limit of processes: ulimit -u, LimitNPROC= and "
+               "TasksMax= in the unit; or of memory: ulimit -v)";
     return error_text(err);
 }
 
@@ -55,7 +62,8 @@ static const char *address_text(int err)
 {
     switch (-err) {
     case EINVAL:
-        return "it is not a valid address (use unix:PATH, HOST:PORT or [IPV6]:PORT; a link-local IPv6 address needs %INTERFACE)";
+        return "it is not a valid address (use unix:PATH, HOST:PORT or [IPV6]:PORT; a link-local "
+               "IPv6 address needs %INTERFACE)";
     case ENAMETOOLONG:
         return "the path is too long for a unix socket (at most 107 bytes)";
     case ENXIO:
@@ -63,7 +71,8 @@ static const char *address_text(int err)
     case EREMOTEIO:
         return "its host name cannot be resolved: no name server answers";
     case EAFNOSUPPORT:
-        return "this address family is disabled (in the kernel, or by RestrictAddressFamilies= in the unit)";
+        return "this address family is disabled (in the kernel, or by RestrictAddressFamilies= in "
+               "the unit)";
     default:
         return error_text(err);
     }
@@ -73,7 +82,8 @@ const char *error_text_listen(int err)
 {
     switch (-err) {
     case EADDRINUSE:
-        return "it is in use by another process, or this daemon was given it twice (ss -lp shows the process)";
+        return "it is in use by another process, or this daemon was given it twice (ss -lp shows "
+               "the process)";
     case EADDRNOTAVAIL:
         return "no network interface of this machine has that address";
     case ENOTSOCK:
@@ -81,7 +91,8 @@ const char *error_text_listen(int err)
     case ENOENT:
         return "the socket's directory does not exist";
     case EACCES:
-        return "Permission denied (a port below 1024 needs CAP_NET_BIND_SERVICE; a unix socket needs write access to its directory)";
+        return "Permission denied (a port below 1024 needs CAP_NET_BIND_SERVICE; a unix socket "
+               "needs write access to its directory)";
     default:
         return address_text(err);
     }
@@ -95,11 +106,13 @@ const char *error_text_connect(int err)
     case ENOENT:
         return "the socket does not exist (the daemon is not running, or listens elsewhere)";
     case EADDRNOTAVAIL:
-        return "Cannot assign requested address (this machine has no free port, or no address of that family)";
+        return "Cannot assign requested address (this machine has no free port, or no address of "
+               "that family)";
     case EAGAIN: /* from the thread that looks up the host's name */
         return error_text_thread(err);
     case EPERM:
-        return "Operation not permitted (a firewall or a security policy on this machine forbids the connection)";
+        return "Operation not permitted (a firewall or a security policy on this machine forbids "
+               "the connection)";
     default:
         return address_text(err);
     }
@@ -110,15 +123,21 @@ const char *error_text_timeout(const struct conn *c, bool established, bool tls)
     if (c->why)
         return c->why;
     if (!established)
-        return "the connection attempt timed out (the host is down, or a firewall drops the packets)";
+        return "the connection attempt timed out (the host is down, or a firewall drops the "
+               "packets)";
     if (tls && !c->identity)
-        return "it accepts the connection but does not complete the TLS handshake (the daemon is stopped or hangs, or the network drops large packets)";
-    return "it accepts the connection but does not answer (the daemon is stopped or hangs, or another program listens there)";
+        return "it accepts the connection but does not complete the TLS handshake (the daemon is "
+               "stopped or hangs, or the network drops large packets)";
+    return "it accepts the connection but does not answer (the daemon is stopped or hangs, or "
+           "another program listens there)";
 }
 
 void error_out_of_memory_in(const char *function)
 {
-    fprintf(stderr, "out of memory in %s(); exiting. Check ulimit -v and -d (LimitAS= and LimitDATA= in the unit) and sysctl vm.overcommit_memory\n", function);
+    fprintf(stderr,
+            "out of memory in %s(); exiting. Check ulimit -v and -d (LimitAS= and LimitDATA= in "
+            "the unit) and sysctl vm.overcommit_memory\n",
+            function);
     abort();
 }
 

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "base/io/spin.h"
 
 #define WINDOW_MIN_NS 1000u
@@ -21,5 +22,6 @@ void spin_waited(struct spin *s, uint64_t waited_ns)
 void spin_yielded(struct spin *s, uint64_t now, uint64_t away_ns)
 {
     if (away_ns >= SLICE_NS)
-        s->rest_until_ns = now + (away_ns < REST_MAX_NS / REST_FACTOR ? away_ns * REST_FACTOR : REST_MAX_NS);
+        s->rest_until_ns =
+            now + (away_ns < REST_MAX_NS / REST_FACTOR ? away_ns * REST_FACTOR : REST_MAX_NS);
 }

@@ -1,6 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* A binary heap of timers by (time, order of setting).
  *
- * What always holds: slots[t->heap_index].timer == t for every timer that is set, and no slot fires before its parent. */
+ * What always holds: slots[t->heap_index].timer == t for every timer that is set, and no slot fires
+ * before its parent. */
 #include "base/io/timer.h"
 
 #include <stdio.h>

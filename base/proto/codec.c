@@ -1,9 +1,11 @@
-/* Messages to bytes and back: frames, and the table of all messages. Encode and decode of each stand side by side, in files
- * by groups of messages (base/proto/codec.h).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Messages to bytes and back: frames, and the table of all messages. Encode and decode of each
+ * stand side by side, in files by groups of messages (base/proto/codec.h).
  *
- * What always holds: a body that wire_decode lets through has been checked in every field, so that nothing behind it
- * checks lengths, counts, ranges or reserved bytes again. Encoding is canonical: reserved bytes and what follows a name's
- * end are zero. What a caller hands to wire_encode is trusted, and a bad length there is an assertion. */
+ * What always holds: a body that wire_decode lets through has been checked in every field, so that
+ * nothing behind it checks lengths, counts, ranges or reserved bytes again. Encoding is canonical:
+ * reserved bytes and what follows a name's end are zero. What a caller hands to wire_encode is
+ * trusted, and a bad length there is an assertion. */
 #include "base/util/crc32c.h"
 #include "base/proto/wire.h"
 #include "base/proto/codec.h"
@@ -69,7 +71,9 @@ static const char *wire_decode_refused(const struct body *b, struct msg *m)
 
 /* ---- frames ---- */
 
-#define FIXED(what) sizeof(struct wire_##what), sizeof(struct wire_##what), 0, wire_encode_##what, wire_decode_##what
+#define FIXED(what)                                                                \
+    sizeof(struct wire_##what), sizeof(struct wire_##what), 0, wire_encode_##what, \
+        wire_decode_##what
 #define EMPTY 0, 0, 0, encode_empty, decode_empty
 
 static const struct codec codecs[] = {
@@ -78,54 +82,71 @@ static const struct codec codecs[] = {
     [MSG_QUERY] = {"QUERY", EMPTY},
     [MSG_QUERY_ACK] = {"QUERY_ACK", FIXED(holder)},
     [MSG_PREPARE] = {"PREPARE", FIXED(prepare)},
-    [MSG_PROMISE] = {"PROMISE", sizeof(struct wire_promise), WIRE_BODY_MAX, 0, wire_encode_promise, wire_decode_promise},
+    [MSG_PROMISE] = {"PROMISE", sizeof(struct wire_promise), WIRE_BODY_MAX, 0, wire_encode_promise,
+                     wire_decode_promise},
     [MSG_NACK] = {"NACK", FIXED(holder)},
     [MSG_FETCH] = {"FETCH", FIXED(fetch)},
-    [MSG_VALUE] = {"VALUE", sizeof(struct wire_value), sizeof(struct wire_value) + WIRE_ENTRY_MAX, WIRE_PAYLOAD_MAX, wire_encode_value, wire_decode_value},
+    [MSG_VALUE] = {"VALUE", sizeof(struct wire_value), sizeof(struct wire_value) + WIRE_ENTRY_MAX,
+                   WIRE_PAYLOAD_MAX, wire_encode_value, wire_decode_value},
     [MSG_OPEN] = {"OPEN", FIXED(open)},
     [MSG_OPENED] = {"OPENED", FIXED(opened)},
-    [MSG_MISMATCH] = {"MISMATCH", sizeof(struct wire_mismatch), WIRE_BODY_MAX, 0, wire_encode_mismatch, wire_decode_mismatch},
-    [MSG_ACCEPT] = {"ACCEPT", sizeof(struct wire_accept) + WIRE_ENTRY_MIN, sizeof(struct wire_accept) + WIRE_ENTRY_MAX, WIRE_PAYLOAD_MAX, wire_encode_accept,
-                    wire_decode_accept},
+    [MSG_MISMATCH] = {"MISMATCH", sizeof(struct wire_mismatch), WIRE_BODY_MAX, 0,
+                      wire_encode_mismatch, wire_decode_mismatch},
+    [MSG_ACCEPT] = {"ACCEPT", sizeof(struct wire_accept) + WIRE_ENTRY_MIN,
+                    sizeof(struct wire_accept) + WIRE_ENTRY_MAX, WIRE_PAYLOAD_MAX,
+                    wire_encode_accept, wire_decode_accept},
     [MSG_ACCEPTED] = {"ACCEPTED", FIXED(accepted)},
     [MSG_BEAT] = {"BEAT", FIXED(beat)},
     [MSG_BEAT_ACK] = {"BEAT_ACK", FIXED(beat_ack)},
     [MSG_RELEASE] = {"RELEASE", EMPTY},
     [MSG_FORCE] = {"FORCE", FIXED(force)},
     [MSG_READ] = {"READ", FIXED(read)},
-    [MSG_DATA] = {"DATA", sizeof(struct wire_data), sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t), WIRE_PAYLOAD_MAX, wire_encode_data,
-                  wire_decode_data},
+    [MSG_DATA] = {"DATA", sizeof(struct wire_data),
+                  sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t), WIRE_PAYLOAD_MAX,
+                  wire_encode_data, wire_decode_data},
     [MSG_CACHE] = {"CACHE", FIXED(read)},
     [MSG_BLOCK_STATUS] = {"BLOCK_STATUS", FIXED(read)},
-    [MSG_BLOCK_STATUS_REPLY] = {"BLOCK_STATUS_REPLY", sizeof(struct wire_block_status_reply), sizeof(struct wire_block_status_reply) + STATUS_EXTENTS_PER_MESSAGE * sizeof(struct status_extent), 0,
-                         wire_encode_block_status_reply, wire_decode_block_status_reply},
-    [MSG_REPORT] = {"REPORT", offsetof(struct report, stall), sizeof(struct report), 0, wire_encode_report, wire_decode_report},
+    [MSG_BLOCK_STATUS_REPLY] = {"BLOCK_STATUS_REPLY", sizeof(struct wire_block_status_reply),
+                                sizeof(struct wire_block_status_reply) +
+                                    STATUS_EXTENTS_PER_MESSAGE * sizeof(struct status_extent),
+                                0, wire_encode_block_status_reply, wire_decode_block_status_reply},
+    [MSG_REPORT] = {"REPORT", offsetof(struct report, stall), sizeof(struct report), 0,
+                    wire_encode_report, wire_decode_report},
     [MSG_PROBE] = {"PROBE", PROBE_BYTES, PROBE_BYTES, 0, wire_encode_probe, wire_decode_probe},
-    [MSG_PROBE_ACK] = {"PROBE_ACK", PROBE_BYTES, PROBE_BYTES, 0, wire_encode_probe, wire_decode_probe},
+    [MSG_PROBE_ACK] = {"PROBE_ACK", PROBE_BYTES, PROBE_BYTES, 0, wire_encode_probe,
+                       wire_decode_probe},
     [MSG_CATCHUP] = {"CATCHUP", FIXED(catchup)},
-    [MSG_CATCHUP_ENTRY] = {"CATCHUP_ENTRY", WIRE_ENTRY_MIN, WIRE_ENTRY_MAX, WIRE_PAYLOAD_MAX, wire_encode_catchup_entry, wire_decode_catchup_entry},
+    [MSG_CATCHUP_ENTRY] = {"CATCHUP_ENTRY", WIRE_ENTRY_MIN, WIRE_ENTRY_MAX, WIRE_PAYLOAD_MAX,
+                           wire_encode_catchup_entry, wire_decode_catchup_entry},
     [MSG_CATCHUP_END] = {"CATCHUP_END", FIXED(catchup_end)},
     [MSG_REGIONS] = {"REGIONS", FIXED(regions)},
     [MSG_REGIONS_REPLY] = {"REGIONS_REPLY", sizeof(struct wire_regions_reply),
-                           sizeof(struct wire_regions_reply) + REGIONS_PER_MESSAGE * sizeof(struct listed_region), 0, wire_encode_regions_reply,
-                           wire_decode_regions_reply},
+                           sizeof(struct wire_regions_reply) +
+                               REGIONS_PER_MESSAGE * sizeof(struct listed_region),
+                           0, wire_encode_regions_reply, wire_decode_regions_reply},
     [MSG_CHUNKS] = {"CHUNKS", FIXED(chunks)},
-    [MSG_CHUNKS_REPLY] = {"CHUNKS_REPLY", sizeof(struct wire_chunks_reply), sizeof(struct wire_chunks_reply) + REGION_CHUNKS * sizeof(uint64_t), 0,
+    [MSG_CHUNKS_REPLY] = {"CHUNKS_REPLY", sizeof(struct wire_chunks_reply),
+                          sizeof(struct wire_chunks_reply) + REGION_CHUNKS * sizeof(uint64_t), 0,
                           wire_encode_chunks_reply, wire_decode_chunks_reply},
     [MSG_BLOCKS] = {"BLOCKS", FIXED(blocks)},
-    [MSG_BLOCKS_REPLY] = {"BLOCKS_REPLY", sizeof(struct wire_blocks_reply), sizeof(struct wire_blocks_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t),
-                         WIRE_PAYLOAD_MAX, wire_encode_blocks_reply, wire_decode_blocks_reply},
+    [MSG_BLOCKS_REPLY] = {"BLOCKS_REPLY", sizeof(struct wire_blocks_reply),
+                          sizeof(struct wire_blocks_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t),
+                          WIRE_PAYLOAD_MAX, wire_encode_blocks_reply, wire_decode_blocks_reply},
     [MSG_DIGESTS] = {"DIGESTS", FIXED(digests)},
-    [MSG_DIGESTS_REPLY] = {"DIGESTS_REPLY", sizeof(struct wire_digests_reply), sizeof(struct wire_digests_reply) + REGION_CHUNKS * sizeof(struct chunk_digest),
+    [MSG_DIGESTS_REPLY] = {"DIGESTS_REPLY", sizeof(struct wire_digests_reply),
+                           sizeof(struct wire_digests_reply) +
+                               REGION_CHUNKS * sizeof(struct chunk_digest),
                            0, wire_encode_digests_reply, wire_decode_digests_reply},
     [MSG_CRCS] = {"CRCS", FIXED(crcs)},
-    [MSG_CRCS_REPLY] = {"CRCS_REPLY", sizeof(struct wire_crcs_reply), sizeof(struct wire_crcs_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t), 0,
+    [MSG_CRCS_REPLY] = {"CRCS_REPLY", sizeof(struct wire_crcs_reply),
+                        sizeof(struct wire_crcs_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t), 0,
                         wire_encode_crcs_reply, wire_decode_crcs_reply},
     [MSG_HISTORY] = {"HISTORY", FIXED(history)},
     [MSG_CREATE] = {"CREATE", FIXED(create)},
     [MSG_CREATED] = {"CREATED", FIXED(created)},
     [MSG_STATUS] = {"STATUS", EMPTY},
-    [MSG_STATUS_REPLY] = {"STATUS_REPLY", 0, WIRE_BODY_MAX, 0, wire_encode_status_reply, wire_decode_status_reply},
+    [MSG_STATUS_REPLY] = {"STATUS_REPLY", 0, WIRE_BODY_MAX, 0, wire_encode_status_reply,
+                          wire_decode_status_reply},
     [MSG_ADDRESS] = {"ADDRESS", FIXED(address)},
     [MSG_MEMBERS] = {"MEMBERS", FIXED(members)},
     [MSG_DONE] = {"DONE", FIXED(done)},
@@ -164,10 +185,10 @@ size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to)
     assert(wire_type_name(m->type));
     const struct codec *c = &codecs[m->type];
     const struct entry *e = m->type == MSG_VALUE && !m->u.value.found ? NULL : wire_msg_entry(m);
-    assert(payload_len == (m->type == MSG_DATA          ? m->u.data.payload_len
+    assert(payload_len == (m->type == MSG_DATA           ? m->u.data.payload_len
                            : m->type == MSG_BLOCKS_REPLY ? m->u.blocks_reply.payload_len
-                           : e                          ? entry_payload_bytes(e)
-                                                        : 0));
+                           : e                           ? entry_payload_bytes(e)
+                                                         : 0));
 
     size_t body_len = c->encode(m, to + sizeof(struct wire_header));
     assert(body_len >= c->body_min && body_len <= c->body_max);
@@ -204,12 +225,17 @@ const char *wire_check_header(const struct wire_header *h)
     return NULL;
 }
 
-const char *wire_decode(struct arena *a, const struct wire_header *h, const uint8_t *body, struct msg *ret)
+const char *wire_decode(struct arena *a, const struct wire_header *h, const uint8_t *body,
+                        struct msg *ret)
 {
     assert((uintptr_t)body % sizeof(uint64_t) == 0);
     if (crc32c(body, h->body_len) != h->body_crc)
         return "a frame whose body has a wrong checksum";
-    struct body b = {.arena = a, .p = body, .len = h->body_len, .payload_len = h->payload_len, .group = h->group};
+    struct body b = {.arena = a,
+                     .p = body,
+                     .len = h->body_len,
+                     .payload_len = h->payload_len,
+                     .group = h->group};
     ret->type = h->type;
     ret->cookie = h->cookie;
     ret->group = h->group;

@@ -1,5 +1,7 @@
-/* What the codec's files share. base/proto/codec.c has the table of all messages and their frames, base/proto/codec_common.c what several
- * messages have; the messages themselves are in the others, by groups. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the codec's files share. base/proto/codec.c has the table of all messages and their frames,
+ * base/proto/codec_common.c what several messages have; the messages themselves are in the others,
+ * by groups. */
 #ifndef QBD_BASE_PROTO_CODEC_H
 #define QBD_BASE_PROTO_CODEC_H
 
@@ -24,11 +26,14 @@ struct credits wire_encode_credits(const struct credits *c);
 MUST_USE const char *wire_check_credits(const struct credits *c);
 void wire_encode_membership(uint8_t *to, const struct membership *m);
 bool wire_range_valid(uint64_t block, uint64_t nblocks);
-/* Runs cover (base, end] without a gap; LOST slots lie in that range, ascending. Their bytes are the two lists. */
-MUST_USE const char *wire_check_runs(uint64_t base, const struct run *runs, uint32_t n_runs, const uint64_t *lost, uint32_t n_lost);
-size_t wire_encode_runs(uint8_t *to, uint64_t base, const struct run *runs, uint32_t n_runs, const uint64_t *lost, uint32_t n_lost);
-/* The entry that the body ends with, from off on: of the frame's group, and its payload is the frame's payload. When all
- * is well the caller gets a reference. */
+/* Runs cover (base, end] without a gap; LOST slots lie in that range, ascending. Their bytes are
+ * the two lists. */
+MUST_USE const char *wire_check_runs(uint64_t base, const struct run *runs, uint32_t n_runs,
+                                     const uint64_t *lost, uint32_t n_lost);
+size_t wire_encode_runs(uint8_t *to, uint64_t base, const struct run *runs, uint32_t n_runs,
+                        const uint64_t *lost, uint32_t n_lost);
+/* The entry that the body ends with, from off on: of the frame's group, and its payload is the
+ * frame's payload. When all is well the caller gets a reference. */
 MUST_USE const char *wire_decode_entry(const struct body *b, size_t off, struct entry **ret);
 size_t wire_encode_entry(uint8_t *to, const struct msg *m, const struct entry *e);
 

@@ -1,7 +1,10 @@
-/* Messages of operators' tools: groups are made, the status is asked for, where a replica lives, who is streamed to, who
- * votes (docs/internals/resync.md section 6), how large a group is (docs/guide/resize.md).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Messages of operators' tools: groups are made, the status is asked for, where a replica lives,
+ * who is streamed to, who votes (docs/internals/resync.md section 6), how large a group is
+ * (docs/guide/resize.md).
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field. */
+ * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in
+ * every field. */
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
 
@@ -19,7 +22,8 @@ size_t wire_encode_create(const struct msg *m, uint8_t *to)
 const char *wire_decode_create(const struct body *b, struct msg *m)
 {
     const struct wire_create *w = (const void *)b->p;
-    if (w->size_blocks < 1 || w->size_blocks > UINT64_MAX >> BLOCK_SHIFT || !membership_is_valid(&w->membership))
+    if (w->size_blocks < 1 || w->size_blocks > UINT64_MAX >> BLOCK_SHIFT ||
+        !membership_is_valid(&w->membership))
         return "a CREATE of an impossible size or membership";
     m->u.create.size_blocks = w->size_blocks;
     m->u.create.membership = w->membership;
@@ -84,8 +88,10 @@ static bool members_are_possible(uint32_t verb, const struct membership *m)
 {
     struct membership size = {.size_blocks = m->size_blocks};
     if (verb == MEMBERS_GROW || verb == MEMBERS_SHRINK)
-        return size.size_blocks >= 1 && size.size_blocks <= GROUP_BLOCKS_MAX && memcmp(m, &size, sizeof size) == 0;
-    return verb >= MEMBERS_LEARN && verb <= MEMBERS_CHANGE && membership_is_valid(m) && m->size_blocks == 0 && (verb == MEMBERS_CHANGE || m->n_voters == 1);
+        return size.size_blocks >= 1 && size.size_blocks <= GROUP_BLOCKS_MAX &&
+               memcmp(m, &size, sizeof size) == 0;
+    return verb >= MEMBERS_LEARN && verb <= MEMBERS_CHANGE && membership_is_valid(m) &&
+           m->size_blocks == 0 && (verb == MEMBERS_CHANGE || m->n_voters == 1);
 }
 
 size_t wire_encode_members(const struct msg *m, uint8_t *to)

@@ -1,6 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Parts that several messages have: names, credits, memberships, the runs of a log, entries.
  *
- * What always holds: as in base/proto/codec.c, what a decoder or check lets through needs no other. */
+ * What always holds: as in base/proto/codec.c, what a decoder or check lets through needs no other.
+ */
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
 
@@ -12,7 +14,8 @@ void wire_encode_name(char *to, const char *name, size_t size)
     memset(to + n, 0, size - n);
 }
 
-/* What goes into log lines and status texts: it ends within its field, with nothing behind the end, and begins no new line. */
+/* What goes into log lines and status texts: it ends within its field, with nothing behind the end,
+ * and begins no new line. */
 const char *wire_decode_text(char *to, const char *from, size_t size)
 {
     size_t n = strnlen(from, size);
@@ -36,7 +39,8 @@ const char *wire_decode_name(char *to, const char *from, size_t size)
 
 struct credits wire_encode_credits(const struct credits *c)
 {
-    return (struct credits){.slabs = c->slabs, .slot_limit = c->slot_limit, .growing = c->growing ? 1 : 0};
+    return (struct credits){
+        .slabs = c->slabs, .slot_limit = c->slot_limit, .growing = c->growing ? 1 : 0};
 }
 
 const char *wire_check_credits(const struct credits *c)
@@ -53,7 +57,8 @@ void wire_encode_membership(uint8_t *to, const struct membership *m)
     memcpy(to, m, sizeof *m);
 }
 
-const char *wire_check_runs(uint64_t base, const struct run *runs, uint32_t n_runs, const uint64_t *lost, uint32_t n_lost)
+const char *wire_check_runs(uint64_t base, const struct run *runs, uint32_t n_runs,
+                            const uint64_t *lost, uint32_t n_lost)
 {
     uint64_t end = base;
     for (uint32_t i = 0; i < n_runs; i++) {
@@ -67,7 +72,8 @@ const char *wire_check_runs(uint64_t base, const struct run *runs, uint32_t n_ru
     return NULL;
 }
 
-size_t wire_encode_runs(uint8_t *to, uint64_t base, const struct run *runs, uint32_t n_runs, const uint64_t *lost, uint32_t n_lost)
+size_t wire_encode_runs(uint8_t *to, uint64_t base, const struct run *runs, uint32_t n_runs,
+                        const uint64_t *lost, uint32_t n_lost)
 {
     assert(n_runs <= RUNS_MAX && n_lost <= LOST_MAX);
     assert(wire_check_runs(base, runs, n_runs, lost, n_lost) == NULL);
@@ -87,8 +93,8 @@ const char *wire_decode_entry(const struct body *b, size_t off, struct entry **r
 {
     struct entry *e;
     size_t used;
-    /* Its bytes are here already, and dropping the connection for want of memory would only bring them again. Whoever reads the connection
-     * holds it back (conn_recv_pause) long before. */
+    /* Its bytes are here already, and dropping the connection for want of memory would only bring
+     * them again. Whoever reads the connection holds it back (conn_recv_pause) long before. */
     if (entry_decode_must(b->arena, b->p + off, b->len - off, &e, &used) < 0)
         return "a malformed entry";
     const char *why = NULL;

@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Messages between a proposer and its acceptors (docs/internals/protocol.md), but for reads.
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field. Runs and LOST
- * slots that it hands out are in order, and these within those. */
+ * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in
+ * every field. Runs and LOST slots that it hands out are in order, and these within those. */
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
 
@@ -35,7 +36,8 @@ const char *wire_decode_holder(const struct body *b, struct msg *m)
     m->u.holder.retired = w->retired;
     m->u.holder.reserved = 0;
     static const struct membership none;
-    if (w->membership.n_voters == 0 ? memcmp(&w->membership, &none, sizeof none) != 0 : !membership_is_valid(&w->membership))
+    if (w->membership.n_voters == 0 ? memcmp(&w->membership, &none, sizeof none) != 0
+                                    : !membership_is_valid(&w->membership))
         return "a QUERY_ACK or NACK with a malformed membership";
     m->u.holder.membership = w->membership;
     return wire_decode_name(m->u.holder.holder_name, w->name, sizeof w->name);
@@ -76,7 +78,8 @@ size_t wire_encode_promise(const struct msg *m, uint8_t *to)
     assert(w.n_memberships <= WIRE_MEMBERSHIPS_MAX);
     memcpy(to, &w, sizeof w);
     size_t len = sizeof w;
-    len += wire_encode_runs(to + len, w.base.slot, m->u.promise.runs, w.n_runs, m->u.promise.lost, w.n_lost);
+    len += wire_encode_runs(to + len, w.base.slot, m->u.promise.runs, w.n_runs, m->u.promise.lost,
+                            w.n_lost);
     for (uint32_t i = 0; i < w.n_memberships; i++, len += sizeof(struct membership))
         wire_encode_membership(to + len, &m->u.promise.memberships[i]);
     return len;
@@ -85,7 +88,8 @@ size_t wire_encode_promise(const struct msg *m, uint8_t *to)
 const char *wire_decode_promise(const struct body *b, struct msg *m)
 {
     const struct wire_promise *w = (const void *)b->p;
-    if (w->n_runs > RUNS_MAX || w->n_lost > LOST_MAX || w->n_memberships > WIRE_MEMBERSHIPS_MAX || w->needs_resync > 1)
+    if (w->n_runs > RUNS_MAX || w->n_lost > LOST_MAX || w->n_memberships > WIRE_MEMBERSHIPS_MAX ||
+        w->needs_resync > 1)
         return "a PROMISE with a count out of bounds";
     if (w->retired > 1 || w->reserved != 0)
         return "a malformed PROMISE";
@@ -111,8 +115,12 @@ const char *wire_decode_promise(const struct body *b, struct msg *m)
     m->u.promise.memberships = (const void *)(b->p + memberships);
     const char *why = wire_check_credits(&w->credits);
     for (uint32_t i = 0; !why && i < w->n_memberships; i++)
-        why = membership_is_valid(&m->u.promise.memberships[i]) ? NULL : "a PROMISE with a malformed membership";
-    return why ? why : wire_check_runs(w->base.slot, m->u.promise.runs, w->n_runs, m->u.promise.lost, w->n_lost);
+        why = membership_is_valid(&m->u.promise.memberships[i])
+                  ? NULL
+                  : "a PROMISE with a malformed membership";
+    return why ? why
+               : wire_check_runs(w->base.slot, m->u.promise.runs, w->n_runs, m->u.promise.lost,
+                                 w->n_lost);
 }
 
 size_t wire_encode_fetch(const struct msg *m, uint8_t *to)
@@ -152,7 +160,9 @@ const char *wire_decode_value(const struct body *b, struct msg *m)
     m->u.value.found = w->found;
     m->u.value.entry = NULL;
     if (!w->found)
-        return b->len != sizeof *w || b->payload_len != 0 ? "a VALUE that was not found and has content" : NULL;
+        return b->len != sizeof *w || b->payload_len != 0
+                   ? "a VALUE that was not found and has content"
+                   : NULL;
     const char *why = wire_decode_entry(b, sizeof *w, &m->u.value.entry);
     if (why || entry_is_at(m->u.value.entry, &w->at))
         return why;
@@ -207,7 +217,8 @@ size_t wire_encode_mismatch(const struct msg *m, uint8_t *to)
         .n_lost = m->u.mismatch.n_lost,
     };
     memcpy(to, &w, sizeof w);
-    return sizeof w + wire_encode_runs(to + sizeof w, w.base.slot, m->u.mismatch.runs, w.n_runs, m->u.mismatch.lost, w.n_lost);
+    return sizeof w + wire_encode_runs(to + sizeof w, w.base.slot, m->u.mismatch.runs, w.n_runs,
+                                       m->u.mismatch.lost, w.n_lost);
 }
 
 const char *wire_decode_mismatch(const struct body *b, struct msg *m)
@@ -224,7 +235,8 @@ const char *wire_decode_mismatch(const struct body *b, struct msg *m)
     m->u.mismatch.n_lost = w->n_lost;
     m->u.mismatch.runs = (const void *)(b->p + sizeof *w);
     m->u.mismatch.lost = (const void *)(b->p + lost);
-    return wire_check_runs(w->base.slot, m->u.mismatch.runs, w->n_runs, m->u.mismatch.lost, w->n_lost);
+    return wire_check_runs(w->base.slot, m->u.mismatch.runs, w->n_runs, m->u.mismatch.lost,
+                           w->n_lost);
 }
 
 size_t wire_encode_accept(const struct msg *m, uint8_t *to)
@@ -266,7 +278,8 @@ const char *wire_decode_accepted(const struct body *b, struct msg *m)
 
 size_t wire_encode_beat(const struct msg *m, uint8_t *to)
 {
-    struct wire_beat w = {.t_ns = m->u.beat.t_ns, .lease_ns = m->u.beat.lease_ns, .commit = m->u.beat.commit};
+    struct wire_beat w = {
+        .t_ns = m->u.beat.t_ns, .lease_ns = m->u.beat.lease_ns, .commit = m->u.beat.commit};
     memcpy(to, &w, sizeof w);
     return sizeof w;
 }

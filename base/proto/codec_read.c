@@ -1,6 +1,9 @@
-/* Messages that fetch what is known to be committed: reads of blocks, what is allocated, and catch-up between replicas.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Messages that fetch what is known to be committed: reads of blocks, what is allocated, and
+ * catch-up between replicas.
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field. */
+ * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in
+ * every field. */
 #include "base/util/crc32c.h"
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
@@ -9,7 +12,9 @@
 
 static bool read_is_possible(uint16_t type, uint32_t nblocks, uint32_t most)
 {
-    return nblocks >= 1 && (type == MSG_BLOCK_STATUS ? most >= 1 && most <= STATUS_EXTENTS_PER_MESSAGE : nblocks <= ENTRY_MAX_BLOCKS && most == 0);
+    return nblocks >= 1 &&
+           (type == MSG_BLOCK_STATUS ? most >= 1 && most <= STATUS_EXTENTS_PER_MESSAGE
+                                     : nblocks <= ENTRY_MAX_BLOCKS && most == 0);
 }
 
 /* READ, CACHE and BLOCK_STATUS */
@@ -38,9 +43,10 @@ const char *wire_decode_read(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* Bytes of payload: the blocks that the zero map does not name. UINT32_MAX when the map names blocks outside the range or
- * one with a CRC that zeroes don't have. */
-static uint32_t data_payload_bytes(const uint64_t zero[WIRE_ZERO_WORDS], const uint32_t *crc, uint32_t nblocks)
+/* Bytes of payload: the blocks that the zero map does not name. UINT32_MAX when the map names
+ * blocks outside the range or one with a CRC that zeroes don't have. */
+static uint32_t data_payload_bytes(const uint64_t zero[WIRE_ZERO_WORDS], const uint32_t *crc,
+                                   uint32_t nblocks)
 {
     uint32_t n = nblocks;
     for (uint32_t w = 0; w < WIRE_ZERO_WORDS; w++) {
@@ -80,7 +86,8 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
     static const uint64_t no_zero[WIRE_ZERO_WORDS];
     const struct wire_data *w = (const void *)b->p;
     bool ok = w->status == DATA_OK;
-    if (w->status > DATA_CACHED || w->nblocks > ENTRY_MAX_BLOCKS || !wire_range_valid(w->block, w->nblocks) || (ok && w->nblocks == 0))
+    if (w->status > DATA_CACHED || w->nblocks > ENTRY_MAX_BLOCKS ||
+        !wire_range_valid(w->block, w->nblocks) || (ok && w->nblocks == 0))
         return "a DATA of an impossible range or status";
     if (b->len != sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0))
         return "a DATA whose length is not that of its checksums";
@@ -92,7 +99,9 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
     m->u.data.crc = ok ? (const void *)(b->p + sizeof *w) : NULL;
     m->u.data.zero = ok ? w->zero : NULL;
     if (!ok)
-        return b->payload_len == 0 && memcmp(w->zero, no_zero, sizeof no_zero) == 0 ? NULL : "a DATA without data that has content";
+        return b->payload_len == 0 && memcmp(w->zero, no_zero, sizeof no_zero) == 0
+                   ? NULL
+                   : "a DATA without data that has content";
     if (data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) != b->payload_len)
         return "a DATA whose payload is not the blocks that its zero map leaves";
     return NULL;
@@ -106,7 +115,8 @@ static bool extents_are_valid(uint64_t block, const struct status_extent *extent
     uint64_t nblocks = 0;
     for (uint32_t i = 0; i < n; i++) {
         const struct status_extent *x = &extent[i];
-        if (x->nblocks == 0 || x->flags > (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO) || x->flags == STATUS_EXTENT_HOLE)
+        if (x->nblocks == 0 || x->flags > (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO) ||
+            x->flags == STATUS_EXTENT_HOLE)
             return false;
         if (i > 0 && x->flags == extent[i - 1].flags)
             return false;
@@ -123,7 +133,8 @@ size_t wire_encode_block_status_reply(const struct msg *m, uint8_t *to)
         .block = m->u.block_status.block,
         .applied = m->u.block_status.applied,
     };
-    assert(w.status == DATA_OK ? w.n >= 1 && w.n <= STATUS_EXTENTS_PER_MESSAGE : w.status == DATA_BEHIND && w.n == 0);
+    assert(w.status == DATA_OK ? w.n >= 1 && w.n <= STATUS_EXTENTS_PER_MESSAGE
+                               : w.status == DATA_BEHIND && w.n == 0);
     assert(extents_are_valid(w.block, m->u.block_status.extent, w.n));
     memcpy(to, &w, sizeof w);
     if (w.n > 0)

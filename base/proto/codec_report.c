@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The codecs of the health messages: REPORT, PROBE and PROBE_ACK (docs/guide/health.md). */
 #include "base/proto/codec.h"
 
@@ -14,7 +15,12 @@ size_t wire_encode_report(const struct msg *m, uint8_t *to)
 {
     const struct report *r = m->u.report;
     assert(r->n_stalls <= MEMBERS_MAX);
-    struct report w = {.t_ns = r->t_ns, .waiting_ns = r->waiting_ns, .role = r->role, .n_clients = r->n_clients, .error = r->error, .n_stalls = r->n_stalls};
+    struct report w = {.t_ns = r->t_ns,
+                       .waiting_ns = r->waiting_ns,
+                       .role = r->role,
+                       .n_clients = r->n_clients,
+                       .error = r->error,
+                       .n_stalls = r->n_stalls};
     w.accept_error = r->accept_error;
     encode_text(w.cause, r->cause, sizeof w.cause);
     for (uint32_t i = 0; i < r->n_stalls; i++) {
@@ -30,7 +36,8 @@ const char *wire_decode_report(const struct body *b, struct msg *m)
 {
     const struct report *w = (const void *)b->p;
     char text[sizeof w->cause];
-    if (w->role < REPORT_SERVING || w->role > REPORT_STOPPED || w->n_stalls > MEMBERS_MAX || b->len != report_bytes(w))
+    if (w->role < REPORT_SERVING || w->role > REPORT_STOPPED || w->n_stalls > MEMBERS_MAX ||
+        b->len != report_bytes(w))
         return "a malformed REPORT";
     const char *why = wire_decode_text(text, w->cause, sizeof w->cause);
     for (uint32_t i = 0; i < w->n_stalls && !why; i++)

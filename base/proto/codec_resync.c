@@ -1,7 +1,10 @@
-/* Messages by which replicas copy from and repair each other (docs/internals/resync.md): listings of regions, verdicts on chunks, images of blocks.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Messages by which replicas copy from and repair each other (docs/internals/resync.md): listings
+ * of regions, verdicts on chunks, images of blocks.
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field; an answer that is not SOURCE_OK carries its status and its
- * subject, and nothing else. */
+ * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in
+ * every field; an answer that is not SOURCE_OK carries its status and its subject, and nothing
+ * else. */
 #include "base/util/crc32c.h"
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
@@ -42,7 +45,8 @@ size_t wire_encode_regions_reply(const struct msg *m, uint8_t *to)
     struct wire_regions_reply w = {.status = m->u.regions_reply.status};
     assert(w.status <= SOURCE_BUSY);
     if (w.status == SOURCE_OK) {
-        assert(m->u.regions_reply.n <= REGIONS_PER_MESSAGE && membership_is_valid(&m->u.regions_reply.membership));
+        assert(m->u.regions_reply.n <= REGIONS_PER_MESSAGE &&
+               membership_is_valid(&m->u.regions_reply.membership));
         assert(regions_ascend(m->u.regions_reply.region, m->u.regions_reply.n));
         w.n = m->u.regions_reply.n;
         w.more = m->u.regions_reply.more ? 1 : 0;
@@ -63,8 +67,9 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
         return "a malformed REGIONS_REPLY";
     if (b->len != sizeof *w + w->n * sizeof *region)
         return "a REGIONS_REPLY whose length is not that of its list";
-    if (w->status == SOURCE_OK ? !membership_is_valid(&w->membership) || !regions_ascend(region, w->n)
-                              : !is_zero((const uint8_t *)w + sizeof w->status, sizeof *w - sizeof w->status))
+    if (w->status == SOURCE_OK
+            ? !membership_is_valid(&w->membership) || !regions_ascend(region, w->n)
+            : !is_zero((const uint8_t *)w + sizeof w->status, sizeof *w - sizeof w->status))
         return "a REGIONS_REPLY with a malformed membership or list";
     m->u.regions_reply.status = w->status;
     m->u.regions_reply.n = w->n;
@@ -80,7 +85,8 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
 
 size_t wire_encode_chunks(const struct msg *m, uint8_t *to)
 {
-    struct wire_chunks w = {.at = m->u.chunks.at, .since = m->u.chunks.since, .region = m->u.chunks.region};
+    struct wire_chunks w = {
+        .at = m->u.chunks.at, .since = m->u.chunks.since, .region = m->u.chunks.region};
     memcpy(to, &w, sizeof w);
     return sizeof w;
 }
@@ -99,7 +105,8 @@ const char *wire_decode_chunks(const struct body *b, struct msg *m)
 
 size_t wire_encode_chunks_reply(const struct msg *m, uint8_t *to)
 {
-    struct wire_chunks_reply w = {.status = m->u.chunks_reply.status, .region = m->u.chunks_reply.region};
+    struct wire_chunks_reply w = {.status = m->u.chunks_reply.status,
+                                  .region = m->u.chunks_reply.region};
     assert(w.status <= SOURCE_BUSY);
     if (w.status != SOURCE_OK) {
         memcpy(to, &w, sizeof w);
@@ -116,7 +123,8 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
 {
     const struct wire_chunks_reply *w = (const void *)b->p;
     bool ok = w->status == SOURCE_OK;
-    if (w->status > SOURCE_BUSY || b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof(uint64_t) : 0))
+    if (w->status > SOURCE_BUSY ||
+        b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof(uint64_t) : 0))
         return "a CHUNKS_REPLY of an unknown status or a wrong length";
     if (!ok && (w->changed != 0 || !is_zero(&w->at, sizeof w->at)))
         return "a CHUNKS_REPLY without verdicts that has content";
@@ -132,7 +140,8 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
 
 size_t wire_encode_blocks(const struct msg *m, uint8_t *to)
 {
-    struct wire_blocks w = {.at = m->u.blocks.at, .block = m->u.blocks.block, .nblocks = m->u.blocks.nblocks};
+    struct wire_blocks w = {
+        .at = m->u.blocks.at, .block = m->u.blocks.block, .nblocks = m->u.blocks.nblocks};
     assert(w.nblocks >= 1 && w.nblocks <= ENTRY_MAX_BLOCKS);
     memcpy(to, &w, sizeof w);
     return sizeof w;
@@ -141,7 +150,8 @@ size_t wire_encode_blocks(const struct msg *m, uint8_t *to)
 const char *wire_decode_blocks(const struct body *b, struct msg *m)
 {
     const struct wire_blocks *w = (const void *)b->p;
-    if (w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS || !wire_range_valid(w->block, w->nblocks) || w->reserved != 0)
+    if (w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS ||
+        !wire_range_valid(w->block, w->nblocks) || w->reserved != 0)
         return "a BLOCKS of an impossible range";
     m->u.blocks.at = w->at;
     m->u.blocks.block = w->block;
@@ -150,9 +160,10 @@ const char *wire_decode_blocks(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* Bytes of payload: the blocks that no map names. UINT32_MAX when a map names blocks outside of the range, two maps the same, or a CRC is not that of
- * its map. */
-static uint32_t blocks_payload_bytes(const uint64_t *zero, const uint64_t *bad, const uint64_t *lost, const uint32_t *crc, uint32_t nblocks)
+/* Bytes of payload: the blocks that no map names. UINT32_MAX when a map names blocks outside of the
+ * range, two maps the same, or a CRC is not that of its map. */
+static uint32_t blocks_payload_bytes(const uint64_t *zero, const uint64_t *bad,
+                                     const uint64_t *lost, const uint32_t *crc, uint32_t nblocks)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < ENTRY_MAX_BLOCKS; i++) {
@@ -189,7 +200,8 @@ size_t wire_encode_blocks_reply(const struct msg *m, uint8_t *to)
     memcpy(w.zero, m->u.blocks_reply.zero, sizeof w.zero);
     memcpy(w.bad, m->u.blocks_reply.bad, sizeof w.bad);
     memcpy(w.lost, m->u.blocks_reply.lost, sizeof w.lost);
-    assert(blocks_payload_bytes(w.zero, w.bad, w.lost, m->u.blocks_reply.crc, w.nblocks) == m->u.blocks_reply.payload_len);
+    assert(blocks_payload_bytes(w.zero, w.bad, w.lost, m->u.blocks_reply.crc, w.nblocks) ==
+           m->u.blocks_reply.payload_len);
     memcpy(to, &w, sizeof w);
     memcpy(to + sizeof w, m->u.blocks_reply.crc, w.nblocks * sizeof(uint32_t));
     return sizeof w + w.nblocks * sizeof(uint32_t);
@@ -200,11 +212,13 @@ const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
     const struct wire_blocks_reply *w = (const void *)b->p;
     const uint32_t *crc = (const void *)(b->p + sizeof *w);
     bool ok = w->status == SOURCE_OK;
-    if (w->status > SOURCE_BUSY || w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS || !wire_range_valid(w->block, w->nblocks))
+    if (w->status > SOURCE_BUSY || w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS ||
+        !wire_range_valid(w->block, w->nblocks))
         return "a BLOCKS_REPLY of an impossible range or status";
     if (b->len != sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0))
         return "a BLOCKS_REPLY whose length is not that of its checksums";
-    if (!ok && (b->payload_len != 0 || !is_zero(&w->at, sizeof *w - offsetof(struct wire_blocks_reply, at))))
+    if (!ok && (b->payload_len != 0 ||
+                !is_zero(&w->at, sizeof *w - offsetof(struct wire_blocks_reply, at))))
         return "a BLOCKS_REPLY without blocks that has content";
     if (ok && blocks_payload_bytes(w->zero, w->bad, w->lost, crc, w->nblocks) != b->payload_len)
         return "a BLOCKS_REPLY whose payload is not the blocks that its maps leave";

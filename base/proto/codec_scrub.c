@@ -1,7 +1,10 @@
-/* Messages of the scrub (docs/internals/resync.md section 9): digests of chunks, checksums of one chunk's blocks, an operator's wish for a pass.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Messages of the scrub (docs/internals/resync.md section 9): digests of chunks, checksums of one
+ * chunk's blocks, an operator's wish for a pass.
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in every field; an answer that is not SOURCE_OK carries its status and its
- * subject, and nothing else; a chunk that is not comparable has no digest. */
+ * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in
+ * every field; an answer that is not SOURCE_OK carries its status and its subject, and nothing
+ * else; a chunk that is not comparable has no digest. */
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
 
@@ -24,7 +27,8 @@ const char *wire_decode_digests(const struct body *b, struct msg *m)
 
 size_t wire_encode_digests_reply(const struct msg *m, uint8_t *to)
 {
-    struct wire_digests_reply w = {.status = m->u.digests_reply.status, .region = m->u.digests_reply.region};
+    struct wire_digests_reply w = {.status = m->u.digests_reply.status,
+                                   .region = m->u.digests_reply.region};
     assert(w.status <= SOURCE_BUSY);
     if (w.status != SOURCE_OK) {
         memcpy(to, &w, sizeof w);
@@ -37,7 +41,8 @@ size_t wire_encode_digests_reply(const struct msg *m, uint8_t *to)
     assert(w.next > w.region || w.next == UINT32_MAX);
     memcpy(to, &w, sizeof w);
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
-        chunk[i] = w.comparable >> i & 1 ? m->u.digests_reply.chunk[i] : (struct chunk_digest){0, 0};
+        chunk[i] =
+            w.comparable >> i & 1 ? m->u.digests_reply.chunk[i] : (struct chunk_digest){0, 0};
     return sizeof w + REGION_CHUNKS * sizeof *chunk;
 }
 
@@ -50,10 +55,12 @@ const char *wire_decode_digests_reply(const struct body *b, struct msg *m)
         return "a malformed DIGESTS_REPLY";
     if (b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof *chunk : 0))
         return "a DIGESTS_REPLY whose length is not that of its digests";
-    if (ok ? w->next <= w->region && w->next != UINT32_MAX : w->applied != 0 || w->comparable != 0 || w->next != 0)
+    if (ok ? w->next <= w->region && w->next != UINT32_MAX
+           : w->applied != 0 || w->comparable != 0 || w->next != 0)
         return "a DIGESTS_REPLY that goes backwards, or has content without digests";
     for (unsigned i = 0; ok && i < REGION_CHUNKS; i++)
-        if (w->comparable >> i & 1 ? chunk[i].changed_at > w->applied : chunk[i].changed_at != 0 || chunk[i].digest != 0)
+        if (w->comparable >> i & 1 ? chunk[i].changed_at > w->applied
+                                   : chunk[i].changed_at != 0 || chunk[i].digest != 0)
             return "a DIGESTS_REPLY with an impossible chunk";
     m->u.digests_reply.status = w->status;
     m->u.digests_reply.region = w->region;
@@ -101,8 +108,8 @@ const char *wire_decode_crcs_reply(const struct body *b, struct msg *m)
 {
     const struct wire_crcs_reply *w = (const void *)b->p;
     bool ok = w->status == SOURCE_OK;
-    if (w->status > SOURCE_BUSY || w->nblocks > ENTRY_MAX_BLOCKS || ok != (w->nblocks > 0) || w->block % ENTRY_MAX_BLOCKS != 0 ||
-        !wire_range_valid(w->block, ENTRY_MAX_BLOCKS))
+    if (w->status > SOURCE_BUSY || w->nblocks > ENTRY_MAX_BLOCKS || ok != (w->nblocks > 0) ||
+        w->block % ENTRY_MAX_BLOCKS != 0 || !wire_range_valid(w->block, ENTRY_MAX_BLOCKS))
         return "a CRCS_REPLY of an impossible range or status";
     if (b->len != sizeof *w + w->nblocks * sizeof(uint32_t))
         return "a CRCS_REPLY whose length is not that of its checksums";

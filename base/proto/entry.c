@@ -1,8 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Entries: making them, checking them, and their encoded form, which the wire and the WAL share.
  *
- * What always holds: an entry's struct stands at the start of its meta buffer, with exactly the CRCs of its blocks or
- * its membership behind it; encode and decode are inverse to each other, and decode takes nothing that encode would not
- * write. */
+ * What always holds: an entry's struct stands at the start of its meta buffer, with exactly the
+ * CRCs of its blocks or its membership behind it; encode and decode are inverse to each other, and
+ * decode takes nothing that encode would not write. */
 #include "base/proto/entry.h"
 
 #include <errno.h>
@@ -48,7 +49,8 @@ static bool range_is_valid(unsigned kind, uint64_t block, uint32_t nblocks)
 
 bool membership_is_valid(const struct membership *m)
 {
-    if (m->n_voters < 1 || m->n_voters > MEMBERS_MAX || m->n_learners > MEMBERS_MAX || m->size_blocks > GROUP_BLOCKS_MAX)
+    if (m->n_voters < 1 || m->n_voters > MEMBERS_MAX || m->n_learners > MEMBERS_MAX ||
+        m->size_blocks > GROUP_BLOCKS_MAX)
         return false;
     const struct uuid *seen[2 * MEMBERS_MAX];
     unsigned n = 0;
@@ -73,7 +75,8 @@ static size_t meta_bytes(enum entry_kind kind, uint32_t nblocks)
 }
 
 /* Takes over meta's reference and payload's. */
-static struct entry *make(struct buf *meta, enum entry_kind kind, uint64_t block, uint32_t nblocks, struct buf *payload, uint32_t payload_off)
+static struct entry *make(struct buf *meta, enum entry_kind kind, uint64_t block, uint32_t nblocks,
+                          struct buf *payload, uint32_t payload_off)
 {
     struct entry *e = (struct entry *)meta->data;
     memset(e, 0, meta_bytes(kind, nblocks));
@@ -86,7 +89,8 @@ static struct entry *make(struct buf *meta, enum entry_kind kind, uint64_t block
     return e;
 }
 
-struct entry *entry_new(struct arena *a, enum entry_kind kind, uint64_t block, uint32_t nblocks, struct buf *payload, uint32_t payload_off)
+struct entry *entry_new(struct arena *a, enum entry_kind kind, uint64_t block, uint32_t nblocks,
+                        struct buf *payload, uint32_t payload_off)
 {
     assert(range_is_valid(kind, block, nblocks));
     assert(kind == ENTRY_WRITE || !payload);
@@ -146,11 +150,13 @@ static bool format_is_valid(const struct entry_format *f)
     struct uuid proposer;
     memcpy(proposer.b, f->e_proposer, sizeof proposer.b);
     /* Slots start at 1, round 0 is no proposer's, and the zero id is nobody's. */
-    return f->flags == 0 && f->reserved == 0 && f->slot >= 1 && f->e_round >= 1 && f->e_round <= BALLOT_ROUND_MAX && !uuid_is_zero(&proposer) &&
+    return f->flags == 0 && f->reserved == 0 && f->slot >= 1 && f->e_round >= 1 &&
+           f->e_round <= BALLOT_ROUND_MAX && !uuid_is_zero(&proposer) &&
            range_is_valid(f->kind, f->block, f->nblocks);
 }
 
-static int decode(struct arena *a, struct buf *(*alloc)(struct arena *, size_t), const uint8_t *from, size_t len, struct entry **ret, size_t *ret_used)
+static int decode(struct arena *a, struct buf *(*alloc)(struct arena *, size_t),
+                  const uint8_t *from, size_t len, struct entry **ret, size_t *ret_used)
 {
     struct entry_format f;
     if (len < sizeof f)
@@ -182,12 +188,14 @@ static int decode(struct arena *a, struct buf *(*alloc)(struct arena *, size_t),
     return 0;
 }
 
-int entry_decode(struct arena *a, const uint8_t *from, size_t len, struct entry **ret, size_t *ret_used)
+int entry_decode(struct arena *a, const uint8_t *from, size_t len, struct entry **ret,
+                 size_t *ret_used)
 {
     return decode(a, buf_alloc, from, len, ret, ret_used);
 }
 
-int entry_decode_must(struct arena *a, const uint8_t *from, size_t len, struct entry **ret, size_t *ret_used)
+int entry_decode_must(struct arena *a, const uint8_t *from, size_t len, struct entry **ret,
+                      size_t *ret_used)
 {
     return decode(a, buf_alloc_must, from, len, ret, ret_used);
 }

@@ -1,8 +1,11 @@
-/* The bodies of frames, byte by byte (docs/internals/formats.md "Wire"): base/proto/codec.c alone includes this.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The bodies of frames, byte by byte (docs/internals/formats.md "Wire"): base/proto/codec.c alone
+ * includes this.
  *
- * A body is one of these structs; where noted, arrays or an encoded entry follow it directly. Reserved bytes are zero. Bodies begin at a multiple
- * of 8 bytes in the receiver's memory, and every array's offset is a multiple of its element's alignment, so that a decoded
- * message can point into the body. QUERY, RELEASE and STATUS have no body; STATUS_REPLY's is JSON text. */
+ * A body is one of these structs; where noted, arrays or an encoded entry follow it directly.
+ * Reserved bytes are zero. Bodies begin at a multiple of 8 bytes in the receiver's memory, and
+ * every array's offset is a multiple of its element's alignment, so that a decoded message can
+ * point into the body. QUERY, RELEASE and STATUS have no body; STATUS_REPLY's is JSON text. */
 #ifndef QBD_BASE_PROTO_FORMAT_H
 #define QBD_BASE_PROTO_FORMAT_H
 
@@ -13,7 +16,9 @@
 #define WIRE_ZERO_WORDS (ENTRY_MAX_BLOCKS / 64)
 #define WIRE_MEMBERSHIPS_MAX 2u
 
-static_assert(sizeof(struct uuid) == 16 && sizeof(struct ballot) == 24 && sizeof(struct log_pos) == 32, "identities, ballots and places have no padding");
+static_assert(sizeof(struct uuid) == 16 && sizeof(struct ballot) == 24 &&
+                  sizeof(struct log_pos) == 32,
+              "identities, ballots and places have no padding");
 
 struct wire_hello {
     uint32_t version;
@@ -68,10 +73,13 @@ struct wire_promise {
     uint32_t reserved;
 };
 static_assert(sizeof(struct wire_promise) == 168, "wire_promise has no padding");
-static_assert(sizeof(struct wire_promise) + RUNS_MAX * sizeof(struct run) + LOST_MAX * sizeof(uint64_t) + WIRE_MEMBERSHIPS_MAX * sizeof(struct membership) <=
+static_assert(sizeof(struct wire_promise) + RUNS_MAX * sizeof(struct run) +
+                      LOST_MAX * sizeof(uint64_t) +
+                      WIRE_MEMBERSHIPS_MAX * sizeof(struct membership) <=
                   WIRE_BODY_MAX,
               "the largest promise fits into a body");
-static_assert(sizeof(struct wire_header) + WIRE_BODY_MAX <= CONN_WINDOW, "header and body are seen whole in the window");
+static_assert(sizeof(struct wire_header) + WIRE_BODY_MAX <= CONN_WINDOW,
+              "header and body are seen whole in the window");
 
 struct wire_fetch {
     struct log_pos at;
@@ -173,8 +181,12 @@ struct wire_block_status_reply {
     uint64_t block;
     uint64_t applied;
 };
-static_assert(sizeof(struct wire_block_status_reply) == 24, "wire_block_status_reply has no padding");
-static_assert(sizeof(struct wire_block_status_reply) + STATUS_EXTENTS_PER_MESSAGE * sizeof(struct status_extent) <= WIRE_BODY_MAX, "the longest list of extents fits into a body");
+static_assert(sizeof(struct wire_block_status_reply) == 24,
+              "wire_block_status_reply has no padding");
+static_assert(sizeof(struct wire_block_status_reply) +
+                      STATUS_EXTENTS_PER_MESSAGE * sizeof(struct status_extent) <=
+                  WIRE_BODY_MAX,
+              "the longest list of extents fits into a body");
 
 struct wire_catchup {
     struct log_pos from;
@@ -207,7 +219,9 @@ struct wire_regions_reply {
     struct membership membership;
 };
 static_assert(sizeof(struct wire_regions_reply) == 288, "wire_regions_reply has no padding");
-static_assert(sizeof(struct wire_regions_reply) + REGIONS_PER_MESSAGE * sizeof(struct listed_region) <= WIRE_BODY_MAX,
+static_assert(sizeof(struct wire_regions_reply) +
+                      REGIONS_PER_MESSAGE * sizeof(struct listed_region) <=
+                  WIRE_BODY_MAX,
               "a full page of regions fits into a body");
 
 struct wire_chunks {
@@ -312,7 +326,8 @@ struct wire_address {
     char name[NAME_MAX_BYTES];
     char address[ADDRESS_MAX_BYTES];
 };
-static_assert(sizeof(struct wire_address) == 16 + NAME_MAX_BYTES + ADDRESS_MAX_BYTES, "wire_address has no padding");
+static_assert(sizeof(struct wire_address) == 16 + NAME_MAX_BYTES + ADDRESS_MAX_BYTES,
+              "wire_address has no padding");
 
 struct wire_members {
     uint32_t verb;
@@ -330,6 +345,7 @@ static_assert(sizeof(struct wire_done) == 248, "wire_done has no padding");
 
 #define WIRE_ENTRY_MIN sizeof(struct entry_format)
 #define WIRE_ENTRY_MAX (sizeof(struct entry_format) + ENTRY_MAX_BLOCKS * sizeof(uint32_t))
-static_assert(WIRE_ENTRY_MAX >= sizeof(struct entry_format) + sizeof(struct membership), "no entry is larger than a WRITE");
+static_assert(WIRE_ENTRY_MAX >= sizeof(struct entry_format) + sizeof(struct membership),
+              "no entry is larger than a WRITE");
 
 #endif

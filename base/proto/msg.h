@@ -1,7 +1,10 @@
-/* Messages between front ends, replicas and tools, in memory (protocol.md "Messages"; encoding: base/proto/wire.h).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Messages between front ends, replicas and tools, in memory (protocol.md "Messages"; encoding:
+ * base/proto/wire.h).
  *
- * Every message names its group, its sender's ballot and the identity that it is meant for. Pointers in a received message point into the receiver's
- * buffers and are valid during the call that hands it over; pointers in one to be sent, until it was encoded. */
+ * Every message names its group, its sender's ballot and the identity that it is meant for.
+ * Pointers in a received message point into the receiver's buffers and are valid during the call
+ * that hands it over; pointers in one to be sent, until it was encoded. */
 #ifndef QBD_BASE_PROTO_MSG_H
 #define QBD_BASE_PROTO_MSG_H
 
@@ -32,7 +35,8 @@ enum msg_type {
     /* reads */
     MSG_READ = 48,
     MSG_DATA,
-    MSG_CACHE, /* as READ, but only to have the blocks in the replica's memory: answered by DATA without data */
+    MSG_CACHE, /* as READ, but only to have the blocks in the replica's memory: answered by DATA
+                  without data */
     MSG_BLOCK_STATUS,
     MSG_BLOCK_STATUS_REPLY,
     /* health (docs/guide/health.md) */
@@ -63,7 +67,8 @@ enum msg_type {
     MSG_MEMBERS, /* to the front end that holds the group */
     MSG_DONE,    /* answers ADDRESS, MEMBERS and SCRUB */
     MSG_SCRUB,   /* begin a pass of this group, or of all (group 0) */
-    MSG_RECOVER, /* the last resort: this replica's log becomes the group's, and it the only voter; ballot.proposer: any fresh id. Answered by DONE */
+    MSG_RECOVER, /* the last resort: this replica's log becomes the group's, and it the only voter;
+                    ballot.proposer: any fresh id. Answered by DONE */
 };
 
 enum members_verb {
@@ -88,13 +93,15 @@ static_assert(sizeof(struct run) == 40, "run has no padding");
 
 #define HISTORY_RUNS 32u
 
-/* The newest runs of a committed log, oldest first. They are kept after the log itself is trimmed, so that replicas can compare their logs. Slots and
- * ballots rise strictly. There is a gap where a copy skipped slots. The layout is fixed: it is used on the wire and on disk. */
+/* The newest runs of a committed log, oldest first. They are kept after the log itself is trimmed,
+ * so that replicas can compare their logs. Slots and ballots rise strictly. There is a gap where a
+ * copy skipped slots. The layout is fixed: it is used on the wire and on disk. */
 struct log_history {
     uint64_t n;
     struct run run[HISTORY_RUNS]; /* zero from n on */
 };
-static_assert(sizeof(struct log_history) == 8 + HISTORY_RUNS * sizeof(struct run), "log_history has no padding");
+static_assert(sizeof(struct log_history) == 8 + HISTORY_RUNS * sizeof(struct run),
+              "log_history has no padding");
 
 static inline bool log_history_is_valid(const struct log_history *h)
 {
@@ -102,28 +109,31 @@ static inline bool log_history_is_valid(const struct log_history *h)
         return false;
     for (uint64_t i = 0; i < h->n; i++) {
         const struct run *r = &h->run[i];
-        if (r->first == 0 || r->last < r->first || (i > 0 && (r->first <= r[-1].last || ballot_compare(&r->e, &r[-1].e) <= 0)))
+        if (r->first == 0 || r->last < r->first ||
+            (i > 0 && (r->first <= r[-1].last || ballot_compare(&r->e, &r[-1].e) <= 0)))
             return false;
     }
     return true;
 }
 
-/* Front ends and replicas note when a write came and went if its slot is a multiple of this: the same ones at both ends. */
+/* Front ends and replicas note when a write came and went if its slot is a multiple of this: the
+ * same ones at both ends. */
 #define TRACE_EVERY 64u
 #define TRACE_KEPT 64u /* such samples that a daemon keeps */
 #define TRACE_TOLD 8u  /* ... and tells of in its status, the newest ones */
 
-/* A replica keeps READs of so many blocks in its page cache. Longer ones are a stream's, which the disk gives as fast as memory is copied, and which
- * would drive out what is asked for again. */
+/* A replica keeps READs of so many blocks in its page cache. Longer ones are a stream's, which the
+ * disk gives as fast as memory is copied, and which would drive out what is asked for again. */
 #define READ_CACHED_MAX_BLOCKS 16u
 
 #define RUNS_MAX 1024u
 #define LOST_MAX 4096u /* LOST slots that an acceptor may hold; with more it does not vote */
 
 struct credits {
-    uint64_t slabs;      /* the group's part of free − reserved − pending-free − reserve: what new writes may use */
+    uint64_t slabs; /* the group's part of free − reserved − pending-free − reserve: what new writes
+                       may use */
     uint64_t slot_limit; /* the highest slot that there is log room for */
-    uint8_t growing;     /* 1: more slabs are being made, or can be: wait instead of answering ENOSPC */
+    uint8_t growing; /* 1: more slabs are being made, or can be: wait instead of answering ENOSPC */
     uint8_t reserved[7];
 };
 static_assert(sizeof(struct credits) == 24, "credits has no padding");
@@ -135,7 +145,8 @@ enum data_status {
     DATA_CACHED = 4, /* answers CACHE: they are at hand */
 };
 
-/* What a replica knows of consecutive blocks without reading them. ZERO is true as a READ's zeroes are. No flag: data, or it does not know. */
+/* What a replica knows of consecutive blocks without reading them. ZERO is true as a READ's zeroes
+ * are. No flag: data, or it does not know. */
 enum status_extent_flag {
     STATUS_EXTENT_HOLE = 1, /* no room is taken for them; only together with ZERO */
     STATUS_EXTENT_ZERO = 2, /* they read as zeroes */
@@ -150,7 +161,8 @@ static_assert(sizeof(struct status_extent) == 8, "span has no padding");
 
 enum catchup_status {
     CATCHUP_OK = 0,
-    CATCHUP_TOO_OLD = 1,   /* the donor's log no longer reaches back to `from`: needs resync, unless `through` is held */
+    CATCHUP_TOO_OLD = 1,   /* the donor's log no longer reaches back to `from`: needs resync, unless
+                              `through` is held */
     CATCHUP_UNMATCHED = 2, /* `from` is above the donor's commit, or not its entry */
 };
 
@@ -170,7 +182,8 @@ struct listed_region {
 };
 static_assert(sizeof(struct listed_region) == 16, "listed_region has no padding");
 
-/* What a replica tells of a chunk (1 MiB) for comparison: it was the same at every slot from changed_at to the slot applied then. */
+/* What a replica tells of a chunk (1 MiB) for comparison: it was the same at every slot from
+ * changed_at to the slot applied then. */
 struct chunk_digest {
     uint64_t changed_at;
     uint64_t digest; /* of the checksums of its blocks */
@@ -180,14 +193,16 @@ static_assert(sizeof(struct chunk_digest) == 16, "chunk_digest has no padding");
 #define REGIONS_PER_MESSAGE 4096u
 #define REGION_CHUNKS 64u /* 1 MiB each */
 
-/* of a replica: its groups live apart. A connection is for one of them at a time, and answers to what was asked before for another are lost */
+/* of a replica: its groups live apart. A connection is for one of them at a time, and answers to
+ * what was asked before for another are lost */
 #define HELLO_SHARDS UINT64_C(1)
 
 struct msg {
     uint16_t type;
     uint64_t cookie; /* answers echo the request's */
     uint64_t group;
-    struct uuid target; /* the identity this message is for; a receiver of another identity refuses it */
+    struct uuid
+        target; /* the identity this message is for; a receiver of another identity refuses it */
     struct ballot ballot;
     union {
         struct {
@@ -201,8 +216,8 @@ struct msg {
         struct {
             char reason[256];
         } refused;
-        /* QUERY_ACK and NACK. In a NACK, unknown != 0 says that the group is not here; full != 0, of an OPEN: no slab is left for a stream. retired:
-         * as in promise. */
+        /* QUERY_ACK and NACK. In a NACK, unknown != 0 says that the group is not here; full != 0,
+         * of an OPEN: no slab is left for a stream. retired: as in promise. */
         struct {
             struct ballot promised;
             struct uuid holder; /* zero: free */
@@ -227,9 +242,11 @@ struct msg {
             struct log_pos last;
             uint64_t size_blocks;
             struct credits credits;
-            uint32_t n_runs, n_lost, n_memberships; /* memberships: the committed one, then any uncommitted */
-            uint32_t needs_resync;                    /* 1: not complete; it promises but its log must not be selected or counted as voter */
-            uint32_t retired;                       /* 1: it was a voter, and the committed membership has it no more */
+            uint32_t n_runs, n_lost,
+                n_memberships;     /* memberships: the committed one, then any uncommitted */
+            uint32_t needs_resync; /* 1: not complete; it promises but its log must not be selected
+                                      or counted as voter */
+            uint32_t retired; /* 1: it was a voter, and the committed membership has it no more */
             uint32_t reserved;
             const struct run *runs; /* slots > base.slot, ascending, without gaps */
             const uint64_t *lost;
@@ -251,7 +268,8 @@ struct msg {
         struct {
             uint64_t m;
             struct credits credits;
-            uint32_t needs_resync; /* here and below: 1: not complete, so that nothing of it counts (docs/internals/resync.md "Counting") */
+            uint32_t needs_resync; /* here and below: 1: not complete, so that nothing of it counts
+                                      (docs/internals/resync.md "Counting") */
             uint32_t reserved;
         } opened;
         struct {
@@ -275,7 +293,8 @@ struct msg {
         struct {
             uint64_t t_ns;
             uint64_t lease_ns;
-            struct log_pos commit; /* highest chosen, with its ballot: where a replica that is behind has to get to */
+            struct log_pos commit; /* highest chosen, with its ballot: where a replica that is
+                                      behind has to get to */
         } beat;
         struct {
             uint64_t t_ns;
@@ -288,13 +307,15 @@ struct msg {
             uint32_t retired; /* as in promise */
         } beat_ack;
         struct {
-            uint64_t expiry_ns; /* how long from receipt Prepares of other proposers are refused while `ballot.proposer` may break the lease */
+            uint64_t expiry_ns; /* how long from receipt Prepares of other proposers are refused
+                                   while `ballot.proposer` may break the lease */
         } force;
         /* READ, CACHE and BLOCK_STATUS */
         struct {
             uint64_t block;
             uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS; of BLOCK_STATUS, any */
-            uint32_t most;    /* BLOCK_STATUS: no more than so many are wanted, 1..STATUS_EXTENTS_PER_MESSAGE; else 0 */
+            uint32_t most;    /* BLOCK_STATUS: no more than so many are
+                                 wanted, 1..STATUS_EXTENTS_PER_MESSAGE; else 0 */
             uint64_t watermark;
         } read;
         struct {
@@ -303,10 +324,12 @@ struct msg {
             uint64_t block;
             uint64_t applied;     /* slot at which the image was taken */
             const uint32_t *crc;  /* nblocks; CRC32C_ZERO_BLOCK for blocks in the zero map */
-            const uint64_t *zero; /* bitmap of ENTRY_MAX_BLOCKS bits: blocks that are zero and not in the payload */
+            const uint64_t *zero; /* bitmap of ENTRY_MAX_BLOCKS bits: blocks that are zero and not
+                                     in the payload */
             uint32_t payload_len; /* bytes of the blocks that are not zero, in order */
         } data;
-        /* From the first block asked for on, without gaps; they may end before the range does, and not after it. */
+        /* From the first block asked for on, without gaps; they may end before the range does, and
+         * not after it. */
         struct {
             uint32_t status; /* DATA_OK or DATA_BEHIND */
             uint32_t n;      /* 0: not DATA_OK */
@@ -324,10 +347,12 @@ struct msg {
         struct {
             uint32_t status; /* enum catchup_status */
             uint32_t reserved;
-            struct log_pos through; /* last entry sent: committed; TOO_OLD: the donor's log begins right above it */
+            struct log_pos through; /* last entry sent: committed; TOO_OLD: the donor's log begins
+                                       right above it */
             struct log_pos commit;  /* the donor's */
         } catchup_end;
-        /* REGIONS, CHUNKS and BLOCKS ask a donor at `at` or later. Where its log holds that position its own commit rises to it: the requester vouches. */
+        /* REGIONS, CHUNKS and BLOCKS ask a donor at `at` or later. Where its log holds that
+         * position its own commit rises to it: the requester vouches. */
         struct {
             struct log_pos at;
         } regions;
@@ -337,7 +362,7 @@ struct msg {
             uint32_t n;
             uint32_t more; /* 1: another answer follows, with regions above these */
             uint32_t reserved;
-            struct log_pos at;                  /* the donor's applied position: what this tells is as of then */
+            struct log_pos at; /* the donor's applied position: what this tells is as of then */
             struct membership membership;       /* the committed one, then */
             const struct listed_region *region; /* n, ascending */
         } regions_reply;
@@ -351,7 +376,8 @@ struct msg {
             uint32_t status; /* enum source_status */
             uint32_t region;
             struct log_pos at;
-            uint64_t changed;           /* a bit per chunk: some slot above `since` may have touched it, or its leaf is not there */
+            uint64_t changed; /* a bit per chunk: some slot above `since` may have touched it, or
+                                 its leaf is not there */
             const uint64_t *changed_at; /* REGION_CHUNKS; NULL when not SOURCE_OK */
         } chunks_reply;
         struct {
@@ -364,11 +390,16 @@ struct msg {
             uint32_t status; /* enum source_status */
             uint32_t nblocks;
             uint64_t block;
-            struct log_pos at;             /* the image's: every entry up to it and none above */
-            uint64_t changed_at;           /* no slot above this, up to there, touched the chunks that the image is of */
-            uint64_t wal_ns, wal_quiet_ns; /* how long a batch takes the donor's WAL now (0: it has no clients), and when it has little to do */
-            const uint32_t *crc;  /* nblocks; NULL when not SOURCE_OK, as are the maps. CRC32C_ZERO_BLOCK for blocks in the zero map, 0 for bad and lost ones */
-            const uint64_t *zero; /* ENTRY_MAX_BLOCKS bits: not in the payload, as are bad and lost ones. No block is in two maps */
+            struct log_pos at;   /* the image's: every entry up to it and none above */
+            uint64_t changed_at; /* no slot above this, up to there, touched the chunks that the
+                                    image is of */
+            uint64_t wal_ns, wal_quiet_ns; /* how long a batch takes the donor's WAL now (0: it has
+                                              no clients), and when it has little to do */
+            const uint32_t
+                *crc; /* nblocks; NULL when not SOURCE_OK, as are the maps. CRC32C_ZERO_BLOCK for
+                         blocks in the zero map, 0 for bad and lost ones */
+            const uint64_t *zero; /* ENTRY_MAX_BLOCKS bits: not in the payload, as are bad and lost
+                                     ones. No block is in two maps */
             const uint64_t *bad;  /* damaged there: ask another one */
             const uint64_t *lost; /* no replica has it */
             uint32_t payload_len;
@@ -382,7 +413,7 @@ struct msg {
             uint32_t region;
             uint64_t applied;
             uint64_t comparable; /* a bit per chunk: nothing of it is bad, lost or unknown */
-            uint32_t next;       /* the next region above this one that is there; UINT32_MAX: none */
+            uint32_t next; /* the next region above this one that is there; UINT32_MAX: none */
             uint32_t reserved;
             const struct chunk_digest *chunk; /* REGION_CHUNKS; zeroes where not comparable */
         } digests_reply;
@@ -397,7 +428,8 @@ struct msg {
             const uint32_t *crc;          /* nblocks; CRC32C_ZERO_BLOCK for what reads as zero */
         } crcs_reply;
         struct {
-            uint32_t outvoted; /* 1: the sender has stopped voting, because too many voters contradict its log */
+            uint32_t outvoted; /* 1: the sender has stopped voting, because too many voters
+                                  contradict its log */
             uint32_t reserved;
             const struct log_history *log;
         } history;
@@ -417,7 +449,8 @@ struct msg {
         struct {
             uint32_t verb; /* enum members_verb */
             uint32_t reserved;
-            struct membership membership; /* slot: that of the committed one which this goes out from */
+            struct membership
+                membership; /* slot: that of the committed one which this goes out from */
         } members;
         struct {
             int32_t error; /* 0 or an errno */

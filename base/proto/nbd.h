@@ -1,7 +1,9 @@
-/* The NBD protocol on the wire: constants and fixed messages, as doc/proto.md of NetworkBlockDevice/nbd names them.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The NBD protocol on the wire: constants and fixed messages, as doc/proto.md of
+ * NetworkBlockDevice/nbd names them.
  *
- * NBD is big-endian: every field here is as it stands on the wire; be16..be64 convert. Messages arrive at any address
- * and are copied into these structs before they are looked at. */
+ * NBD is big-endian: every field here is as it stands on the wire; be16..be64 convert. Messages
+ * arrive at any address and are copied into these structs before they are looked at. */
 #ifndef QBD_BASE_PROTO_NBD_H
 #define QBD_BASE_PROTO_NBD_H
 
@@ -54,7 +56,12 @@ enum nbd_option_reply_type {
 #define NBD_REP_ERR_TOO_BIG NBD_REP_ERR(9)
 #define NBD_REP_ERR_EXT_HEADER_REQD NBD_REP_ERR(10)
 
-enum nbd_info_type { NBD_INFO_EXPORT = 0, NBD_INFO_NAME = 1, NBD_INFO_DESCRIPTION = 2, NBD_INFO_BLOCK_SIZE = 3 };
+enum nbd_info_type {
+    NBD_INFO_EXPORT = 0,
+    NBD_INFO_NAME = 1,
+    NBD_INFO_DESCRIPTION = 2,
+    NBD_INFO_BLOCK_SIZE = 3
+};
 
 enum nbd_transmission_flag {
     NBD_FLAG_HAS_FLAGS = 1u << 0,
@@ -116,15 +123,18 @@ struct nbd_info_block_size {
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_info_block_size) == 14, "NBD_INFO_BLOCK_SIZE: length MUST be 14");
 
-/* What this server advertises: the specification's defaults, so nobody is refused for not asking. */
+/* What this server advertises: the specification's defaults, so nobody is refused for not asking.
+ */
 #define NBD_BLOCK_MINIMUM 1u
 #define NBD_BLOCK_PREFERRED BLOCK_SIZE
 #define NBD_PAYLOAD_MAX (32u << 20)
 static_assert((NBD_BLOCK_MINIMUM & (NBD_BLOCK_MINIMUM - 1)) == 0 && NBD_BLOCK_MINIMUM <= 65536,
               "Size constraints: the minimum is a power of 2 and at most 64 KiB");
-static_assert((NBD_BLOCK_PREFERRED & (NBD_BLOCK_PREFERRED - 1)) == 0 && NBD_BLOCK_PREFERRED >= 512 && NBD_BLOCK_PREFERRED >= NBD_BLOCK_MINIMUM,
+static_assert((NBD_BLOCK_PREFERRED & (NBD_BLOCK_PREFERRED - 1)) == 0 &&
+                  NBD_BLOCK_PREFERRED >= 512 && NBD_BLOCK_PREFERRED >= NBD_BLOCK_MINIMUM,
               "Size constraints: preferred is a power of 2, at least the minimum and 512");
-static_assert(NBD_PAYLOAD_MAX >= NBD_BLOCK_PREFERRED && NBD_PAYLOAD_MAX >= 1u << 25, "Size constraints: a payload of 32 MiB is no denial of service");
+static_assert(NBD_PAYLOAD_MAX >= NBD_BLOCK_PREFERRED && NBD_PAYLOAD_MAX >= 1u << 25,
+              "Size constraints: a payload of 32 MiB is no denial of service");
 
 /* ---- transmission ---- */
 
@@ -182,8 +192,9 @@ enum nbd_error {
     NBD_ESHUTDOWN = 108,
 };
 
-/* Between front ends alone (docs/guide/failover.md, R4): an answer to a request that was not done, and will be asked again; with
- * this cookie, which no request has, it asks whether the client lives. A FLUSH with this cookie says so. */
+/* Between front ends alone (docs/guide/failover.md, R4): an answer to a request that was not done,
+ * and will be asked again; with this cookie, which no request has, it asks whether the client
+ * lives. A FLUSH with this cookie says so. */
 #define NBD_EAGAIN 11u
 #define NBD_LIFE_COOKIE 0u
 

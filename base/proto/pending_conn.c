@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "base/proto/pending_conn.h"
 
 static void drop(struct pending_conns *s, struct pending_conn *x)

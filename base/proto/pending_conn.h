@@ -1,8 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Connections that have not said who they are: few, and not for long.
  *
- * What always holds: a newcomer has HELLO_TIMEOUT_NS; there are at most PENDING_CONNS_MAX, and of one too many the oldest
- * goes, so that whoever only opens connections keeps nobody out; and no memory is taken for what a newcomer says
- * (wire_peer.newcomer). */
+ * What always holds: a newcomer has HELLO_TIMEOUT_NS; there are at most PENDING_CONNS_MAX, and of
+ * one too many the oldest goes, so that whoever only opens connections keeps nobody out; and no
+ * memory is taken for what a newcomer says (wire_peer.newcomer). */
 #ifndef QBD_BASE_PROTO_PENDING_CONN_H
 #define QBD_BASE_PROTO_PENDING_CONN_H
 

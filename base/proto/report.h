@@ -1,7 +1,10 @@
-/* The health report that a front end sends to each replica of a volume once a second (docs/guide/health.md).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The health report that a front end sends to each replica of a volume once a second
+ * (docs/guide/health.md).
  *
- * Only a front end knows whether its clients wait, and which replica keeps up with its writes. The replicas pass the newest
- * report on in their status, so a tool that can reach any replica learns both. The struct is also the body of a REPORT message. */
+ * Only a front end knows whether its clients wait, and which replica keeps up with its writes. The
+ * replicas pass the newest report on in their status, so a tool that can reach any replica learns
+ * both. The struct is also the body of a REPORT message. */
 #ifndef QBD_BASE_PROTO_REPORT_H
 #define QBD_BASE_PROTO_REPORT_H
 
@@ -14,9 +17,11 @@
 #define REPORT_FRESH_NS (4 * NS_PER_S)
 /* A failed request is reported for this long. */
 #define REPORT_FAILURE_NS (10 * NS_PER_S)
-static_assert(REPORT_STALL_NS + REPORT_FRESH_NS < 10 * NS_PER_S, "the status shows a request that waits before it has waited for 10 s");
+static_assert(REPORT_STALL_NS + REPORT_FRESH_NS < 10 * NS_PER_S,
+              "the status shows a request that waits before it has waited for 10 s");
 
-/* The body of a PROBE and of its answer. It is larger than a jumbo frame, so it finds a path that drops large packets. */
+/* The body of a PROBE and of its answer. It is larger than a jumbo frame, so it finds a path that
+ * drops large packets. */
 #define PROBE_BYTES (10u << 10)
 
 enum report_role {
@@ -36,19 +41,22 @@ struct report_stall {
 /* Texts end with a NUL, are filled up with NULs and hold no control characters. */
 struct report {
     uint64_t t_ns;       /* the sender's clock, by which the receiver measures the delay */
-    uint64_t waiting_ns; /* the age of the oldest request or handshake that is not answered; 0: there is none */
+    uint64_t waiting_ns; /* the age of the oldest request or handshake that is not answered; 0:
+                            there is none */
     uint32_t role;       /* enum report_role */
     uint32_t n_clients;  /* connected now; REPORT_STOPPED: connected when it was told to stop */
-    uint32_t error;      /* the errno of the newest request that failed within REPORT_FAILURE_NS; 0: none did */
+    uint32_t error; /* the errno of the newest request that failed within REPORT_FAILURE_NS; 0: none
+                       did */
     uint32_t n_stalls;
     char cause[196];       /* why requests wait or fail; empty when they do neither */
-    uint32_t accept_error; /* the errno that keeps new clients out, or 0; EUSERS: the front end's limit of connections is reached */
+    uint32_t accept_error; /* the errno that keeps new clients out, or 0; EUSERS: the front end's
+                              limit of connections is reached */
     struct report_stall stall[MEMBERS_MAX];
 };
 static_assert(sizeof(struct report) == 232 + MEMBERS_MAX * 144, "report has no padding");
 
-/* Only so many bytes are sent, and only so many of a received report may be read. A short report gets through a path that
- * drops large packets, and can tell of it. */
+/* Only so many bytes are sent, and only so many of a received report may be read. A short report
+ * gets through a path that drops large packets, and can tell of it. */
 static inline size_t report_bytes(const struct report *r)
 {
     return offsetof(struct report, stall) + r->n_stalls * sizeof r->stall[0];

@@ -1,8 +1,11 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Frames on connections: cutting the stream into messages, and queueing messages as frames.
  *
- * What always holds: a handler sees a message only when its header, its body and, where it is to be verified, its payload passed every check; after
- * the first violation, after wire_peer_close() and after wire_peer_refuse() it sees none. Large payloads are received where they stay
- * (conn_recv_into): an entry's payload is never copied in user space once it was received, and never when it is sent. */
+ * What always holds: a handler sees a message only when its header, its body and, where it is to be
+ * verified, its payload passed every check; after the first violation, after wire_peer_close() and
+ * after wire_peer_refuse() it sees none. Large payloads are received where they stay
+ * (conn_recv_into): an entry's payload is never copied in user space once it was received, and
+ * never when it is sent. */
 #include "base/proto/wire.h"
 
 #include <errno.h>
@@ -12,7 +15,8 @@
 #include "base/tls/tls.h"
 #include "base/proto/format.h"
 
-/* Bodies up to here are moved to the stack when the stream has them unaligned; all but the largest promises and status texts. */
+/* Bodies up to here are moved to the stack when the stream has them unaligned; all but the largest
+ * promises and status texts. */
 #define BODY_SCRATCH 2048
 
 /* ---- sending ---- */
@@ -34,10 +38,14 @@ static size_t frame_bound(const struct msg *m)
     }
 }
 
-static_assert(sizeof(struct wire_value) + WIRE_ENTRY_MAX <= BODY_SCRATCH, "an entry's body is a small one");
+static_assert(sizeof(struct wire_value) + WIRE_ENTRY_MAX <= BODY_SCRATCH,
+              "an entry's body is a small one");
 static_assert(sizeof(struct wire_history) <= BODY_SCRATCH, "a HISTORY's body is a small one");
-static_assert(sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <= BODY_SCRATCH, "a DATA's body is a small one");
-static_assert(sizeof(struct wire_blocks_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <= BODY_SCRATCH, "a BLOCKS_REPLY's body is a small one");
+static_assert(sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <= BODY_SCRATCH,
+              "a DATA's body is a small one");
+static_assert(sizeof(struct wire_blocks_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <=
+                  BODY_SCRATCH,
+              "a BLOCKS_REPLY's body is a small one");
 
 /* Blocks that belong to no entry follow such a message. */
 static bool carries_blocks(uint16_t type)
@@ -45,7 +53,8 @@ static bool carries_blocks(uint16_t type)
     return type == MSG_DATA || type == MSG_BLOCKS_REPLY;
 }
 
-static void send_frame(struct conn *c, const struct msg *m, uint8_t *to, const struct segment *payload, unsigned n_payload, uint32_t payload_len)
+static void send_frame(struct conn *c, const struct msg *m, uint8_t *to,
+                       const struct segment *payload, unsigned n_payload, uint32_t payload_len)
 {
     struct segment head = {.ptr = to, .len = (uint32_t)wire_encode(m, payload_len, to)};
     conn_send(c, &head, 1);
@@ -53,7 +62,8 @@ static void send_frame(struct conn *c, const struct msg *m, uint8_t *to, const s
         conn_send(c, payload, n_payload);
 }
 
-void wire_send(struct conn *c, const struct msg *m, const struct segment *data_payload, unsigned n_data_payload)
+void wire_send(struct conn *c, const struct msg *m, const struct segment *data_payload,
+               unsigned n_data_payload)
 {
     struct segment entry_payload;
     uint32_t payload_len = 0;
@@ -61,7 +71,8 @@ void wire_send(struct conn *c, const struct msg *m, const struct segment *data_p
     assert(carries_blocks(m->type) || n_data_payload == 0);
     if (e && entry_payload_bytes(e)) {
         payload_len = entry_payload_bytes(e);
-        entry_payload = (struct segment){.buf = e->payload, .ptr = entry_block_data(e, 0), .len = payload_len};
+        entry_payload =
+            (struct segment){.buf = e->payload, .ptr = entry_block_data(e, 0), .len = payload_len};
         data_payload = &entry_payload;
         n_data_payload = 1;
     } else {
@@ -114,13 +125,16 @@ static void deliver(struct wire_peer *p)
     drop_message(p);
 }
 
-/* Decodes the body that begins at data. A DATA's or a BLOCKS_REPLY's body is kept until its payload has come, since the message points into it. */
-static const char *take_body(struct wire_peer *p, const uint8_t *data, uint8_t scratch[BODY_SCRATCH])
+/* Decodes the body that begins at data. A DATA's or a BLOCKS_REPLY's body is kept until its payload
+ * has come, since the message points into it. */
+static const char *take_body(struct wire_peer *p, const uint8_t *data,
+                             uint8_t scratch[BODY_SCRATCH])
 {
     const struct wire_header *h = &p->header;
     struct arena *a = p->conn->reactor->arena;
     const uint8_t *body = data;
-    if ((h->payload_len && carries_blocks(h->type)) || ((uintptr_t)data % 8 && h->body_len > BODY_SCRATCH)) {
+    if ((h->payload_len && carries_blocks(h->type)) ||
+        ((uintptr_t)data % 8 && h->body_len > BODY_SCRATCH)) {
         p->body = buf_alloc_must(a, h->body_len);
         body = memcpy(p->body->data, data, h->body_len);
     } else if ((uintptr_t)data % 8) {
@@ -142,8 +156,8 @@ static void take_payload_buf(struct wire_peer *p)
     assert(p->payload->cap >= len);
 }
 
-/* One step: a header, or a body with what of its payload is there. Returns the bytes taken; 0: more must come first. *ret_filling: the payload's rest
- * goes straight to its buffer. */
+/* One step: a header, or a body with what of its payload is there. Returns the bytes taken; 0: more
+ * must come first. *ret_filling: the payload's rest goes straight to its buffer. */
 static size_t take_some(struct wire_peer *p, const uint8_t *data, size_t len, bool *ret_filling)
 {
     struct wire_header *h = &p->header;
@@ -247,7 +261,8 @@ void wire_peer_accept(struct wire_peer *p, struct conn *c, const struct wire_han
     c->user = p;
 }
 
-int wire_peer_connect(struct wire_peer *p, struct reactor *r, const char *address, const struct wire_handler *h, void *user)
+int wire_peer_connect(struct wire_peer *p, struct reactor *r, const char *address,
+                      const struct wire_handler *h, void *user)
 {
     peer_init(p, h, user);
     p->conn = NULL;
@@ -309,10 +324,14 @@ const char *wire_check_identity(const struct tls_identity *who, const struct msg
 {
     uint32_t role = hello->u.hello.role;
     if (!who || strcmp(who->unit, "operator") == 0)
-        return who && role == ROLE_REPLICA ? "its certificate is an operator's, not a replica's" : NULL;
+        return who && role == ROLE_REPLICA ? "its certificate is an operator's, not a replica's"
+                                           : NULL;
     if (role != ROLE_REPLICA && role != ROLE_FRONTEND)
         return "its certificate is not an operator's";
     if (strcmp(who->unit, role == ROLE_REPLICA ? "replica" : "frontend") != 0)
-        return role == ROLE_REPLICA ? "its certificate is not a replica's" : "its certificate is not a front end's";
-    return strncmp(who->name, hello->u.hello.name, sizeof who->name) == 0 ? NULL : "its certificate is for another name";
+        return role == ROLE_REPLICA ? "its certificate is not a replica's"
+                                    : "its certificate is not a front end's";
+    return strncmp(who->name, hello->u.hello.name, sizeof who->name) == 0
+               ? NULL
+               : "its certificate is for another name";
 }

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Derives the keys of a TLS 1.3 connection and gives them to the kernel. See base/tls/ktls.h. */
 #include "base/tls/ktls.h"
 
@@ -32,10 +33,12 @@ static bool expand_label(struct tls_secret *secret, char *label, uint8_t *to, si
 /* `direction` is TLS_TX or TLS_RX. The record sequence number starts at 0. */
 static int give_key(int fd, int direction, struct tls_secret secret)
 {
-    struct tls12_crypto_info_chacha20_poly1305 c = {.info = {TLS_1_3_VERSION, TLS_CIPHER_CHACHA20_POLY1305}};
+    struct tls12_crypto_info_chacha20_poly1305 c = {
+        .info = {TLS_1_3_VERSION, TLS_CIPHER_CHACHA20_POLY1305}};
     char key[] = "key", iv[] = "iv";
     int err = -EINVAL;
-    if (secret.len > 0 && expand_label(&secret, key, c.key, sizeof c.key) && expand_label(&secret, iv, c.iv, sizeof c.iv))
+    if (secret.len > 0 && expand_label(&secret, key, c.key, sizeof c.key) &&
+        expand_label(&secret, iv, c.iv, sizeof c.iv))
         err = setsockopt(fd, SOL_TLS, direction, &c, sizeof c) < 0 ? -errno : 0;
     explicit_bzero(&c, sizeof c);
     explicit_bzero(&secret, sizeof secret);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Hands a TLS connection over to the kernel (Documentation/networking/tls.rst in Linux).
  *
  * `qbd attach` needs this, because the kernel's nbd driver reads and writes plain text on the

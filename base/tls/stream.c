@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The TLS state of one connection. See base/tls/stream.h.
  *
  * OpenSSL does the handshake and frames all records. Two custom BIOs connect it to the stream's
@@ -95,7 +96,8 @@ static void make_methods(void)
 struct tls_stream *tls_stream_new(struct tls *tls, bool server)
 {
     pthread_once(&methods_once, make_methods);
-    struct tls_stream *t = aligned_alloc(BLOCK_SIZE, sizeof *t); /* the buffers need no initialization */
+    struct tls_stream *t =
+        aligned_alloc(BLOCK_SIZE, sizeof *t); /* the buffers need no initialization */
     if (!t)
         return NULL;
     memset(t, 0, offsetof(struct tls_stream, in));
@@ -145,14 +147,19 @@ static void fail(struct tls_stream *t)
     } else if (alert >= 0) {
         /* In TLS 1.3 a client completes its handshake before the server checks its certificate. */
         bool refused = !t->server && !t->received_data;
-        snprintf(t->why, sizeof t->why, "%s: %s", refused ? "it refuses us in the TLS handshake" : "it ends TLS", SSL_alert_desc_string_long(alert));
+        snprintf(t->why, sizeof t->why, "%s: %s",
+                 refused ? "it refuses us in the TLS handshake" : "it ends TLS",
+                 SSL_alert_desc_string_long(alert));
     } else if (t->bio_reads > BIO_READS_MAX) {
-        snprintf(t->why, sizeof t->why, "TLS failed: it sent more than %u records in a row without data", IDLE_RECORDS_MAX);
+        snprintf(t->why, sizeof t->why,
+                 "TLS failed: it sent more than %u records in a row without data",
+                 IDLE_RECORDS_MAX);
     } else if (SSL_want_read(t->ssl) && !reason) {
         /* SSL_write() cannot proceed in the middle of a handshake message from the peer. */
         snprintf(t->why, sizeof t->why, "TLS failed: it sent an incomplete handshake message");
     } else {
-        snprintf(t->why, sizeof t->why, "TLS failed: %s", reason ? reason : "the output buffer is full");
+        snprintf(t->why, sizeof t->why, "TLS failed: %s",
+                 reason ? reason : "the output buffer is full");
     }
     ERR_clear_error();
 }
@@ -230,7 +237,8 @@ static bool has_room(struct tls_stream *t)
  * TLS_KERNEL_SUITE). */
 static bool needs_key_updates(const SSL *ssl)
 {
-    return SSL_version(ssl) >= TLS1_3_VERSION && SSL_CIPHER_get_cipher_nid(SSL_get_current_cipher(ssl)) != NID_chacha20_poly1305;
+    return SSL_version(ssl) >= TLS1_3_VERSION &&
+           SSL_CIPHER_get_cipher_nid(SSL_get_current_cipher(ssl)) != NID_chacha20_poly1305;
 }
 
 static void write_record(struct tls_stream *t, const uint8_t *data, size_t len)

@@ -1,8 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The TLS state of one connection: an OpenSSL session between two buffers of encrypted bytes.
  *
- * This module does no I/O and never waits. The reactor (base/uring/recv.c, base/uring/send.c) receives into
- * the input buffer and sends from the output buffer. A stream may move to another thread between
- * calls.
+ * This module does no I/O and never waits. The reactor (base/uring/recv.c, base/uring/send.c)
+ * receives into the input buffer and sends from the output buffer. A stream may move to another
+ * thread between calls.
  *
  * Invariants: no application data is read or written before the handshake is complete, and the
  * buffers never grow. */

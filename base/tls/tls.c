@@ -1,5 +1,6 @@
-/* TLS credentials: see tls.h. What always holds: the two contexts of a struct tls come from one reading of its files; a
- * session keeps the context that it was made of, and with it the keys. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* TLS credentials: see tls.h. What always holds: the two contexts of a struct tls come from one
+ * reading of its files; a session keeps the context that it was made of, and with it the keys. */
 #include "base/tls/tls.h"
 
 #include <errno.h>
@@ -16,11 +17,12 @@
 #define PSK_KEY_MAX 64
 #define PSK_FILE_MAX 65536 /* keys */
 
-/* AES-128 first: it is the fastest where the processor has it, and no weaker link than the rest. For TLS 1.2 keys come before certificates: a
- * client that offers to use one has one. */
+/* AES-128 first: it is the fastest where the processor has it, and no weaker link than the rest.
+ * For TLS 1.2 keys come before certificates: a client that offers to use one has one. */
 #define SUITES "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256"
-#define CIPHERS                                                                                                  \
-    "DHE-PSK-AES128-GCM-SHA256:DHE-PSK-AES256-GCM-SHA384:ECDHE-PSK-CHACHA20-POLY1305:DHE-PSK-CHACHA20-POLY1305:" \
+#define CIPHERS                                                                                \
+    "DHE-PSK-AES128-GCM-SHA256:DHE-PSK-AES256-GCM-SHA384:ECDHE-PSK-CHACHA20-POLY1305:DHE-PSK-" \
+    "CHACHA20-POLY1305:"                                                                       \
     "ECDHE+AESGCM+AES128:ECDHE+AESGCM:ECDHE+CHACHA20:DHE+AESGCM"
 
 struct psk {
@@ -63,7 +65,8 @@ static void free_name(void *parent, void *ptr, CRYPTO_EX_DATA *ad, int index, lo
 
 static void begin_once(void)
 {
-    /* At the process's end other threads may still be using OpenSSL, or ending themselves: it must not be taken apart. */
+    /* At the process's end other threads may still be using OpenSSL, or ending themselves: it must
+     * not be taken apart. */
     OPENSSL_init_crypto(OPENSSL_INIT_NO_ATEXIT, NULL);
     keys_index = SSL_CTX_get_ex_new_index(0, NULL, NULL, NULL, free_keys);
     name_index = SSL_get_ex_new_index(0, NULL, NULL, NULL, free_name);
@@ -75,7 +78,8 @@ static bool parse_psk(const char *line, struct psk *ret)
 {
     const char *colon = strrchr(line, ':'), *hex = colon ? colon + 1 : "";
     size_t digits = strcspn(hex, "\r\n"), name_len = colon ? (size_t)(colon - line) : 0;
-    if (name_len == 0 || name_len >= sizeof ret->name || digits == 0 || digits % 2 || digits / 2 > sizeof ret->key)
+    if (name_len == 0 || name_len >= sizeof ret->name || digits == 0 || digits % 2 ||
+        digits / 2 > sizeof ret->key)
         return false;
     memset(ret, 0, sizeof *ret);
     memcpy(ret->name, line, name_len);
@@ -128,9 +132,13 @@ static int read_keys(const char *path, struct psk_list **ret, char why[TLS_WHY_M
         if (line[0] == '#' || line[strspn(line, "\r\n")] == 0)
             continue;
         if (!parse_psk(line, &p) || number >= PSK_FILE_MAX)
-            snprintf(why, TLS_WHY_MAX, "%s:%u: a key is NAME:HEX, with up to %d bytes of key, as psktool writes it", path, number, PSK_KEY_MAX);
+            snprintf(why, TLS_WHY_MAX,
+                     "%s:%u: a key is NAME:HEX, with up to %d bytes of key, as psktool writes it",
+                     path, number, PSK_KEY_MAX);
         else if (has_psk(l, p.name))
-            snprintf(why, TLS_WHY_MAX, "%s:%u: the key %s for the second time; leave the one that counts", path, number, p.name);
+            snprintf(why, TLS_WHY_MAX,
+                     "%s:%u: the key %s for the second time; leave the one that counts", path,
+                     number, p.name);
         else if (!(l = add_psk(l, &p)))
             snprintf(why, TLS_WHY_MAX, "out of memory");
         else
@@ -181,7 +189,8 @@ static int file_problem(const char *path, char why[TLS_WHY_MAX])
     return err;
 }
 
-static void file_path(const struct tls *t, const char *end, const char *suffix, char path[PATH_BYTES + 32])
+static void file_path(const struct tls *t, const char *end, const char *suffix,
+                      char path[PATH_BYTES + 32])
 {
     snprintf(path, PATH_BYTES + 32, "%s/%s%s", t->certificates, end, suffix);
 }
@@ -207,7 +216,9 @@ static int take_authority(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MA
     file_path(t, "ca", "-crl.pem", crl);
     if (SSL_CTX_load_verify_file(ctx, ca) != 1)
         return file_problem(ca, why);
-    SSL_CTX_set_client_CA_list(ctx, SSL_load_client_CA_file(ca)); /* so that a client with several certificates shows the right one */
+    SSL_CTX_set_client_CA_list(
+        ctx, SSL_load_client_CA_file(
+                 ca)); /* so that a client with several certificates shows the right one */
     if (access(crl, F_OK) < 0)
         return 0;
     X509_STORE *store = SSL_CTX_get_cert_store(ctx);
@@ -220,11 +231,13 @@ static int take_authority(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MA
 
 /* ---- contexts ---- */
 
-/* OpenSSL tells secrets as lines of a file for network analysers: which, of whom, and the secret. */
+/* OpenSSL tells secrets as lines of a file for network analysers: which, of whom, and the secret.
+ */
 static void take_secret(const char *line, const char *which, struct tls_secret *ret)
 {
     if (strncmp(line, which, strlen(which)) == 0)
-        OPENSSL_hexstr2buf_ex(ret->bytes, sizeof ret->bytes, &ret->len, strrchr(line, ' ') + 1, '\0');
+        OPENSSL_hexstr2buf_ex(ret->bytes, sizeof ret->bytes, &ret->len, strrchr(line, ' ') + 1,
+                              '\0');
 }
 
 static void on_secret(const SSL *ssl, const char *line)
@@ -241,11 +254,13 @@ static SSL_CTX *new_context(const struct tls *t)
     SSL_CTX *ctx = SSL_CTX_new(TLS_method());
     if (!ctx)
         return NULL;
-    SSL_CTX_set_options(ctx, SSL_OP_NO_TICKET | SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION | SSL_OP_CIPHER_SERVER_PREFERENCE | SSL_OP_PRIORITIZE_CHACHA);
+    SSL_CTX_set_options(ctx, SSL_OP_NO_TICKET | SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION |
+                                 SSL_OP_CIPHER_SERVER_PREFERENCE | SSL_OP_PRIORITIZE_CHACHA);
     SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_OFF);
     SSL_CTX_set_keylog_callback(ctx, on_secret);
-    if (SSL_CTX_set_min_proto_version(ctx, t->cluster ? TLS1_3_VERSION : TLS1_2_VERSION) != 1 || SSL_CTX_set_num_tickets(ctx, 0) != 1 ||
-        SSL_CTX_set_ciphersuites(ctx, SUITES) != 1 || SSL_CTX_set_cipher_list(ctx, CIPHERS) != 1 || SSL_CTX_set_dh_auto(ctx, 1) != 1) {
+    if (SSL_CTX_set_min_proto_version(ctx, t->cluster ? TLS1_3_VERSION : TLS1_2_VERSION) != 1 ||
+        SSL_CTX_set_num_tickets(ctx, 0) != 1 || SSL_CTX_set_ciphersuites(ctx, SUITES) != 1 ||
+        SSL_CTX_set_cipher_list(ctx, CIPHERS) != 1 || SSL_CTX_set_dh_auto(ctx, 1) != 1) {
         SSL_CTX_free(ctx);
         return NULL;
     }
@@ -264,7 +279,8 @@ static int fill_server(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MAX])
     if (!err && verify)
         err = take_authority(t, ctx, why);
     if (!err && verify)
-        SSL_CTX_set_verify(ctx, SSL_VERIFY_PEER | (t->any_client ? 0 : SSL_VERIFY_FAIL_IF_NO_PEER_CERT), NULL);
+        SSL_CTX_set_verify(
+            ctx, SSL_VERIFY_PEER | (t->any_client ? 0 : SSL_VERIFY_FAIL_IF_NO_PEER_CERT), NULL);
     if (!err && t->psk_file[0])
         err = read_keys(t->psk_file, &keys, why);
     if (!err && keys) {
@@ -291,7 +307,8 @@ static void drop_contexts(struct contexts *c)
 
 static int read_all(const struct tls *t, struct contexts *ret, char why[TLS_WHY_MAX])
 {
-    struct contexts c = {t->connects_alone ? NULL : new_context(t), t->cluster ? new_context(t) : NULL};
+    struct contexts c = {t->connects_alone ? NULL : new_context(t),
+                         t->cluster ? new_context(t) : NULL};
     int err = -ENOMEM;
     snprintf(why, TLS_WHY_MAX, "OpenSSL does not offer what TLS needs here");
     if ((c.server || t->connects_alone) && (c.client || !t->cluster))
@@ -318,8 +335,10 @@ int tls_new(const struct tls_options *o, struct tls **ret, char why[TLS_WHY_MAX]
     t->any_client = o->any_client;
     t->connects_alone = o->connects_alone;
     int err = 0;
-    if (snprintf(t->certificates, sizeof t->certificates, "%s", o->certificates ? o->certificates : "") >= PATH_BYTES ||
-        snprintf(t->psk_file, sizeof t->psk_file, "%s", o->psk_file ? o->psk_file : "") >= PATH_BYTES) {
+    if (snprintf(t->certificates, sizeof t->certificates, "%s",
+                 o->certificates ? o->certificates : "") >= PATH_BYTES ||
+        snprintf(t->psk_file, sizeof t->psk_file, "%s", o->psk_file ? o->psk_file : "") >=
+            PATH_BYTES) {
         snprintf(why, TLS_WHY_MAX, "the path of the TLS credentials is too long");
         err = -ENAMETOOLONG;
     }
@@ -424,7 +443,8 @@ bool tls_session_want_secrets(SSL *ssl, struct tls_secrets *ret)
     return SSL_set_app_data(ssl, ret) == 1;
 }
 
-/* The one value of that kind; "" when there is none, more than one, or one that does not fit: nobody is taken for less than he said. */
+/* The one value of that kind; "" when there is none, more than one, or one that does not fit:
+ * nobody is taken for less than he said. */
 static void take_part(const X509_NAME *subject, int nid, char to[NAME_MAX_BYTES])
 {
     int at = X509_NAME_get_index_by_NID(subject, nid, -1);
@@ -443,7 +463,8 @@ static void take_certificate(const X509 *x, struct tls_identity *ret)
     const X509_NAME *subject = X509_get_subject_name(x);
     BIO *text = BIO_new(BIO_s_mem());
     char *p;
-    if (text && X509_NAME_print_ex(text, subject, 0, XN_FLAG_RFC2253 & ~(unsigned long)ASN1_STRFLGS_ESC_MSB) >= 0) {
+    if (text && X509_NAME_print_ex(text, subject, 0,
+                                   XN_FLAG_RFC2253 & ~(unsigned long)ASN1_STRFLGS_ESC_MSB) >= 0) {
         long n = BIO_get_mem_data(text, &p);
         if (n > 0 && n < TLS_SUBJECT_MAX)
             *(char *)mempcpy(ret->subject, p, (size_t)n) = 0;
@@ -453,8 +474,9 @@ static void take_certificate(const X509 *x, struct tls_identity *ret)
     take_part(subject, NID_organizationalUnitName, ret->unit);
 }
 
-/* A key was used when TLS 1.3 took up its "session" (there are no others), or TLS 1.2 chose a cipher that lives by it. That a client asked
- * for a key's name is not enough: the handshake may have gone on without it. */
+/* A key was used when TLS 1.3 took up its "session" (there are no others), or TLS 1.2 chose a
+ * cipher that lives by it. That a client asked for a key's name is not enough: the handshake may
+ * have gone on without it. */
 static bool used_key(SSL *ssl)
 {
     if (SSL_version(ssl) >= TLS1_3_VERSION)
@@ -489,12 +511,15 @@ void tls_session_why(SSL *ssl, char *why, size_t cap)
     int reason = ERR_GET_REASON(e);
     const char *text = ERR_reason_error_string(e);
     if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason == SSL_R_CERTIFICATE_VERIFY_FAILED)
-        snprintf(why, cap, "its certificate is not accepted: %s", X509_verify_cert_error_string(verify));
+        snprintf(why, cap, "its certificate is not accepted: %s",
+                 X509_verify_cert_error_string(verify));
     else if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason == SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE)
         snprintf(why, cap, "it shows neither a certificate nor a known key");
     else if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason >= SSL_AD_REASON_OFFSET)
-        snprintf(why, cap, "it refuses us in the TLS handshake: %s", text ? text : "no reason given");
-    else if (ERR_GET_LIB(e) == ERR_LIB_SSL && (reason == SSL_R_WRONG_VERSION_NUMBER || reason == SSL_R_HTTP_REQUEST))
+        snprintf(why, cap, "it refuses us in the TLS handshake: %s",
+                 text ? text : "no reason given");
+    else if (ERR_GET_LIB(e) == ERR_LIB_SSL &&
+             (reason == SSL_R_WRONG_VERSION_NUMBER || reason == SSL_R_HTTP_REQUEST))
         snprintf(why, cap, "it does not speak TLS");
     else
         snprintf(why, cap, "TLS failed: %s", text ? text : "the connection broke");

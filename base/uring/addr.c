@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Addresses: "unix:PATH", "HOST:PORT", "[v6]:PORT" to socket addresses and back. */
 #include "base/uring/uring_internal.h"
 
@@ -54,15 +55,19 @@ static int split(const char *s, enum address_use use, char host[256], char port[
     return 0;
 }
 
-/* The codes differ from those of connect(), so that a failed lookup is never reported as a fault of the network. */
+/* The codes differ from those of connect(), so that a failed lookup is never reported as a fault of
+ * the network. */
 static int lookup_error(int gai_error, int system_error)
 {
-    /* glibc reports an unknown name when it had no descriptor to read /etc/hosts or to ask a name server. */
-    if (system_error == EMFILE || system_error == ENFILE || (gai_error == EAI_SYSTEM && system_error != 0 && system_error != EAGAIN))
+    /* glibc reports an unknown name when it had no descriptor to read /etc/hosts or to ask a name
+     * server. */
+    if (system_error == EMFILE || system_error == ENFILE ||
+        (gai_error == EAI_SYSTEM && system_error != 0 && system_error != EAGAIN))
         return -system_error;
     if (gai_error == EAI_MEMORY)
         return -ENOMEM;
-    return gai_error == EAI_AGAIN || gai_error == EAI_FAIL || gai_error == EAI_SYSTEM ? -EREMOTEIO : -ENXIO;
+    return gai_error == EAI_AGAIN || gai_error == EAI_FAIL || gai_error == EAI_SYSTEM ? -EREMOTEIO
+                                                                                      : -ENXIO;
 }
 
 bool address_is_unusable(int err)
@@ -79,8 +84,11 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
     int r = split(s, use, host, port);
     if (r < 0)
         return r;
-    /* Numbers first: a look-up of names waits for a name server, which only an operator who writes names asks for. */
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV | (use == ADDRESS_LISTEN ? AI_PASSIVE : 0)};
+    /* Numbers first: a look-up of names waits for a name server, which only an operator who writes
+     * names asks for. */
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
+                             .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV |
+                                         (use == ADDRESS_LISTEN ? AI_PASSIVE : 0)};
     struct addrinfo *found;
     r = getaddrinfo(host, port, &hints, &found);
     bool is_number = s[0] == '['; /* brackets are for v6 addresses, not for names */
@@ -97,7 +105,8 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
         return r == EAI_MEMORY ? -ENOMEM : -EINVAL;
     ret->n = 0;
     for (struct addrinfo *a = found; a && ret->n < ADDRESSES_MAX; a = a->ai_next) {
-        if (a->ai_addrlen > sizeof ret->a[0] || (a->ai_family != AF_INET && a->ai_family != AF_INET6))
+        if (a->ai_addrlen > sizeof ret->a[0] ||
+            (a->ai_family != AF_INET && a->ai_family != AF_INET6))
             continue;
         memcpy(&ret->a[ret->n], a->ai_addr, a->ai_addrlen);
         ret->len[ret->n++] = a->ai_addrlen;
@@ -130,7 +139,8 @@ void address_format(const struct sockaddr *sa, char to[112])
     }
 }
 
-/* A blocking socket: the ring waits for it by polling, and reports EAGAIN at once for one that does not block. */
+/* A blocking socket: the ring waits for it by polling, and reports EAGAIN at once for one that does
+ * not block. */
 int address_socket(const struct sockaddr *sa)
 {
     int fd = socket(sa->sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);

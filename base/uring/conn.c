@@ -1,7 +1,9 @@
-/* Connections: sockets as ordered byte streams (io.h "connections"): how they begin, how they end, and what they are
- * told in a turn.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Connections: sockets as ordered byte streams (io.h "connections"): how they begin, how they end,
+ * and what they are told in a turn.
  *
- * base/uring/conn_internal.h says what always holds of them; base/uring/recv.c and base/uring/send.c carry the bytes. */
+ * base/uring/conn_internal.h says what always holds of them; base/uring/recv.c and
+ * base/uring/send.c carry the bytes. */
 #include "base/uring/conn_internal.h"
 
 #include <netinet/tcp.h>
@@ -9,8 +11,10 @@
 
 #include "base/io/error.h"
 
-#define NEXT_ADDRESS_NS (NS_PER_S / 2) /* a host's address that is silent for so long makes way for its next one: owners wait 2 s for all of them */
-#define UNIX_BUFFER_BYTES (4 << 20)    /* unix sockets don't tune their buffers themselves */
+#define NEXT_ADDRESS_NS                                                                       \
+    (NS_PER_S / 2) /* a host's address that is silent for so long makes way for its next one: \
+                      owners wait 2 s for all of them */
+#define UNIX_BUFFER_BYTES (4 << 20) /* unix sockets don't tune their buffers themselves */
 
 /* ---- the end ---- */
 
@@ -47,7 +51,8 @@ void uconn_die(struct uconn *c, int err)
     list_remove(&c->dirty);
     list_remove(&c->ready); /* on_closed is not for this turn */
     if (c->ops) {
-        /* Ends what the kernel may wait in on behalf of our operations; then takes them off its hands. */
+        /* Ends what the kernel may wait in on behalf of our operations; then takes them off its
+         * hands. */
         if (c->fd >= 0)
             shutdown(c->fd, SHUT_RDWR);
         if (connecting)
@@ -117,8 +122,8 @@ static struct uconn *conn_new(struct uring *u, int fd)
     return c;
 }
 
-/* A peer whose host lost power never ends the connection: one that is silent is asked whether it is there, and given up
- * after some minutes. */
+/* A peer whose host lost power never ends the connection: one that is silent is asked whether it is
+ * there, and given up after some minutes. */
 static void keep_alive(int fd)
 {
     int one = 1, idle_s = 60, interval_s = 20, tries = 9;
@@ -195,12 +200,14 @@ static int connect_next(struct uconn *c)
         tune(c, sa->sa_family);
         struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->connect);
         io_uring_prep_connect(sqe, fd, sa, c->addresses->len[i]);
-        if (c->is_unix) /* resolving the path may sleep on its file system, so a kernel worker does it */
+        if (c->is_unix) /* resolving the path may sleep on its file system, so a kernel worker does
+                           it */
             sqe->flags |= IOSQE_ASYNC;
         uring_sqe_set(sqe, &c->connect);
         c->ops++;
         if (c->next_address < c->addresses->n)
-            uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + NEXT_ADDRESS_NS);
+            uring_timer_set(c->conn.reactor, &c->linger,
+                            uring_now(c->conn.reactor) + NEXT_ADDRESS_NS);
         return 0;
     }
     return c->connect_err;
@@ -250,7 +257,8 @@ static void on_looked_up(struct ureq *q, int res, unsigned flags)
         uconn_die(c, err);
 }
 
-int uring_connect(struct reactor *r, const char *address, const struct conn_handler *h, void *user, struct conn **ret)
+int uring_connect(struct reactor *r, const char *address, const struct conn_handler *h, void *user,
+                  struct conn **ret)
 {
     struct addresses as;
     int err = address_parse(address, ADDRESS_AT_ONCE, &as);

@@ -1,13 +1,16 @@
-/* A connection as the parts of its code share it: base/uring/conn.c (beginnings, ends, turns), base/uring/recv.c, base/uring/send.c,
- * base/uring/migrate.c. Only they include this.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A connection as the parts of its code share it: base/uring/conn.c (beginnings, ends, turns),
+ * base/uring/recv.c, base/uring/send.c, base/uring/migrate.c. Only they include this.
  *
  * What always holds:
- *  - a connection dies once (uconn_die); from then on no handler is called but on_closed, which comes when the kernel
- * has given back every buffer (ops == 0), from the next turn's ready list; then the struct is freed.
+ *  - a connection dies once (uconn_die); from then on no handler is called but on_closed, which
+ * comes when the kernel has given back every buffer (ops == 0), from the next turn's ready list;
+ * then the struct is freed.
  *  - the window moves only while no receive into it is in flight.
- *  - a connection that moves is in no list and in no ring when it leaves: the kernel has given back every buffer, and
- * of the old reactor's memory it has nothing.
- *  - segments stay in the queue, with their references, until the kernel, or TLS, took their last byte. */
+ *  - a connection that moves is in no list and in no ring when it leaves: the kernel has given back
+ * every buffer, and of the old reactor's memory it has nothing.
+ *  - segments stay in the queue, with their references, until the kernel, or TLS, took their last
+ * byte. */
 #ifndef QBD_BASE_URING_CONN_INTERNAL_H
 #define QBD_BASE_URING_CONN_INTERNAL_H
 
@@ -141,14 +144,16 @@ void uconn_free(struct uconn *c);
 /* base/uring/recv.c */
 void uconn_arm_recv(struct uconn *c);
 void uconn_on_recv(struct ureq *q, int res, unsigned flags);
-void uconn_present(struct uconn *c);    /* hands over what is there, and goes on receiving */
-void uconn_begin_tls(struct uconn *c);  /* the socket stands, and what was said before is consumed */
-void uconn_tls_failed(struct uconn *c); /* what is wrong goes to the peer as an alert, then the connection ends */
+void uconn_present(struct uconn *c);   /* hands over what is there, and goes on receiving */
+void uconn_begin_tls(struct uconn *c); /* the socket stands, and what was said before is consumed */
+void uconn_tls_failed(
+    struct uconn *c); /* what is wrong goes to the peer as an alert, then the connection ends */
 
 /* base/uring/send.c */
 void uconn_send_soon(struct uconn *c); /* when this turn's queued bytes are sent */
 void uconn_on_sent(struct ureq *q, int res, unsigned flags);
-void uconn_queue_copy(struct uconn *c, const uint8_t *from, size_t len); /* small bytes of many messages gather in one segment */
+void uconn_queue_copy(struct uconn *c, const uint8_t *from,
+                      size_t len); /* small bytes of many messages gather in one segment */
 void uconn_drop_queue(struct uconn *c);
 void uconn_say_end(struct uconn *c); /* to the peer's TLS: that the connection is closed, not cut */
 

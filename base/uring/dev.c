@@ -1,11 +1,14 @@
-/* Data directories and devices: files (or partitions) opened O_DIRECT, locked on the descriptor that does the I/O.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Data directories and devices: files (or partitions) opened O_DIRECT, locked on the descriptor
+ * that does the I/O.
  *
- * Beside it there may be a second descriptor for reads through the page cache (dev_read_cached). The kernel keeps the two coherent: a
- * direct write drops the cached pages of its range before it begins and again before it is told as complete.
+ * Beside it there may be a second descriptor for reads through the page cache (dev_read_cached).
+ * The kernel keeps the two coherent: a direct write drops the cached pages of its range before it
+ * begins and again before it is told as complete.
  *
- * What always holds: an operation completes with all bytes that were asked for, or with an error. While it is in flight, its io_op
- * remembers what it takes to go on after a short count:
- *   result: the offset   link: the iovec   scratch[0]: the device   scratch[1]: count | what << 16 */
+ * What always holds: an operation completes with all bytes that were asked for, or with an error.
+ * While it is in flight, its io_op remembers what it takes to go on after a short count: result:
+ * the offset   link: the iovec   scratch[0]: the device   scratch[1]: count | what << 16 */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -47,12 +50,14 @@ struct rest {
     struct iovec iov[];
 };
 
-/* The daemon never cancels a disk operation. The kernel does, when it cannot start a worker thread for it. */
+/* The daemon never cancels a disk operation. The kernel does, when it cannot start a worker thread
+ * for it. */
 static void explain_cancellation(void)
 {
     static atomic_flag logged = ATOMIC_FLAG_INIT;
     if (!atomic_flag_test_and_set(&logged))
-        log_error("io_uring canceled a disk operation, which is no fault of the disk: %s", error_text_thread(-EAGAIN));
+        log_error("io_uring canceled a disk operation, which is no fault of the disk: %s",
+                  error_text_thread(-EAGAIN));
 }
 
 static void complete(struct io_op *op, int64_t result)
@@ -64,7 +69,8 @@ static void complete(struct io_op *op, int64_t result)
     op->fn(op);
 }
 
-static void prep_rw(struct io_uring_sqe *sqe, struct uring_dev *d, enum op_what what, const struct iovec *iov, unsigned n, uint64_t off)
+static void prep_rw(struct io_uring_sqe *sqe, struct uring_dev *d, enum op_what what,
+                    const struct iovec *iov, unsigned n, uint64_t off)
 {
     uint64_t user_data = sqe->user_data;
     bool read = what == OP_READ || what == OP_READ_CACHED;
@@ -82,7 +88,8 @@ static void prep_rw(struct io_uring_sqe *sqe, struct uring_dev *d, enum op_what 
     sqe->user_data = user_data;
 }
 
-static void begin_rw(struct dev *dev, enum op_what what, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op)
+static void begin_rw(struct dev *dev, enum op_what what, const struct iovec *iov, unsigned n,
+                     uint64_t off, struct io_op *op)
 {
     struct uring_dev *d = udev_of(dev);
     struct uring *u = uring_of(dev->reactor);
@@ -95,17 +102,20 @@ static void begin_rw(struct dev *dev, enum op_what what, const struct iovec *iov
     atomic_fetch_add_explicit(&u->dev_ops, 1, memory_order_relaxed);
 }
 
-void uring_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op)
+void uring_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                    struct io_op *op)
 {
     begin_rw(d, OP_READ, iov, n, off, op);
 }
 
-void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op)
+void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                           struct io_op *op)
 {
     begin_rw(d, OP_READ_CACHED, iov, n, off, op);
 }
 
-void uring_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, unsigned flags, struct io_op *op)
+void uring_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                     unsigned flags, struct io_op *op)
 {
     if (udev_of(d)->slowness && udev_of(d)->slowness->on)
         op = uring_slow_write(d, op);
@@ -121,7 +131,8 @@ void uring_dev_flush(struct dev *d, struct io_op *op)
     sqe->user_data = user_data;
 }
 
-/* A file keeps its blocks: what was zero-filled once takes writes at half the cost of a hole (store.md §0). */
+/* A file keeps its blocks: what was zero-filled once takes writes at half the cost of a hole
+ * (store.md §0). */
 void uring_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
 {
     struct io_uring_sqe *sqe = uring_sqe_op(uring_of(d->reactor), op);
@@ -129,7 +140,8 @@ void uring_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *
     if (!udev_of(d)->is_block_device)
         return; /* the entry does nothing as it is, and completes */
     uint64_t user_data = sqe->user_data;
-    io_uring_prep_fallocate(sqe, udev_of(d)->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)off, (off_t)len);
+    io_uring_prep_fallocate(sqe, udev_of(d)->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE,
+                            (off_t)off, (off_t)len);
     sqe->user_data = user_data;
 }
 
@@ -141,7 +153,8 @@ static int64_t total_bytes(const struct iovec *iov, unsigned n)
     return total;
 }
 
-/* Takes res bytes (whole blocks of them: direct I/O goes on only there) off the front, or counts a retry. */
+/* Takes res bytes (whole blocks of them: direct I/O goes on only there) off the front, or counts a
+ * retry. */
 static int rest_advance(struct rest *r, int res)
 {
     if (res <= 0 && res != -EINTR && res != -EAGAIN)
@@ -266,7 +279,8 @@ bool uring_name_is_valid(const char *name)
     return slash != name && slash[1] != 0 && slash[1] != '.' && !strchr(slash + 1, '/');
 }
 
-struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uint64_t size_bytes, bool is_block_device)
+struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uint64_t size_bytes,
+                                bool is_block_device)
 {
     struct uring_dev *d = calloc(1, sizeof *d);
     if (!d)
@@ -280,7 +294,8 @@ struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uin
     return d;
 }
 
-/* The lock that a killed daemon held goes only when its last I/O has landed: waiting for it is what keeps us from reading too early (store.md §0). */
+/* The lock that a killed daemon held goes only when its last I/O has landed: waiting for it is what
+ * keeps us from reading too early (store.md §0). */
 static int lock(int fd, unsigned wait_ms)
 {
     for (unsigned waited_ms = 0;;) {
@@ -319,8 +334,10 @@ int uring_dev_open(struct dir *dir, const char *name, unsigned lock_wait_ms, str
     if (fd < 0) {
         struct stat st;
         int err = -errno;
-        /* EINVAL is to mean that the file system has no direct I/O, but a pipe or a character device refuses O_DIRECT as well. */
-        bool special = err == -EINVAL && fstatat(d->fd, name, &st, 0) == 0 && !S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode);
+        /* EINVAL is to mean that the file system has no direct I/O, but a pipe or a character
+         * device refuses O_DIRECT as well. */
+        bool special = err == -EINVAL && fstatat(d->fd, name, &st, 0) == 0 &&
+                       !S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode);
         return special ? -ENOTBLK : err;
     }
     uint64_t size = 0;
@@ -350,8 +367,9 @@ int uring_open_cached(int dir_fd, const char *name, int fd)
     int got = openat(dir_fd, name, O_RDONLY | O_CLOEXEC);
     if (got < 0)
         return -1;
-    if (getrlimit(RLIMIT_NOFILE, &limit) < 0 || (rlim_t)got >= limit.rlim_cur / 2 || fstat(fd, &direct) < 0 || fstat(got, &cached) < 0 ||
-        direct.st_dev != cached.st_dev || direct.st_ino != cached.st_ino) {
+    if (getrlimit(RLIMIT_NOFILE, &limit) < 0 || (rlim_t)got >= limit.rlim_cur / 2 ||
+        fstat(fd, &direct) < 0 || fstat(got, &cached) < 0 || direct.st_dev != cached.st_dev ||
+        direct.st_ino != cached.st_ino) {
         close(got);
         return -1;
     }

@@ -1,5 +1,6 @@
-/* dir_check() on Linux. The system calls below can sleep on a disk or a file server, so they run in a thread of their own. They write no
- * data and open no descriptor. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* dir_check() on Linux. The system calls below can sleep on a disk or a file server, so they run in
+ * a thread of their own. They write no data and open no descriptor. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -18,14 +19,16 @@ static void set_finding(struct dir_check_op *op, enum dir_fault fault, const cha
     snprintf(op->finding.name, sizeof op->finding.name, "%s", name);
 }
 
-/* Errors such as ENOMEM or EACCES say nothing about the storage: they leave the check incomplete. */
+/* Errors such as ENOMEM or EACCES say nothing about the storage: they leave the check incomplete.
+ */
 static void note_error(struct dir_check_op *op, const char *name, int err)
 {
     if (err == ENOENT || err == ENOTDIR)
         set_finding(op, DIR_MOVED, name, 0);
     else if (err == EROFS)
         set_finding(op, DIR_READ_ONLY, name, 0);
-    else if (err == EIO || err == ESTALE || err == ENOTCONN || err == ENODEV || err == ENXIO || err == EUCLEAN)
+    else if (err == EIO || err == ESTALE || err == ENOTCONN || err == ENODEV || err == ENXIO ||
+             err == EUCLEAN)
         set_finding(op, DIR_FAILED, name, err);
     else
         op->op.result = -err;
@@ -42,7 +45,8 @@ static void check_directory(struct dir_check_op *op, const struct uring_dir *d)
 {
     struct stat opened, named;
     struct statvfs fs;
-    if (fstat(d->fd, &opened) < 0 || stat(d->check_path, &named) < 0 || statvfs(d->check_path, &fs) < 0)
+    if (fstat(d->fd, &opened) < 0 || stat(d->check_path, &named) < 0 ||
+        statvfs(d->check_path, &fs) < 0)
         note_error(op, "", errno);
     else if (!is_same_file(&opened, &named))
         set_finding(op, DIR_REPLACED, "", 0);
@@ -50,8 +54,10 @@ static void check_directory(struct dir_check_op *op, const struct uring_dir *d)
         set_finding(op, DIR_READ_ONLY, "", 0);
 }
 
-/* *probed is the file system that was probed last. Files may be symbolic links to other file systems. */
-static void check_device(struct dir_check_op *op, const struct uring_dir *d, const struct uring_dev *dev, dev_t *probed)
+/* *probed is the file system that was probed last. Files may be symbolic links to other file
+ * systems. */
+static void check_device(struct dir_check_op *op, const struct uring_dir *d,
+                         const struct uring_dev *dev, dev_t *probed)
 {
     const char *name = dev->dev.name;
     struct stat opened, named;
@@ -69,7 +75,8 @@ static void check_device(struct dir_check_op *op, const struct uring_dir *d, con
         set_finding(op, DIR_DELETED, name, 0);
     if ((uint64_t)opened.st_size < dev->dev.size_bytes)
         set_finding(op, DIR_TRUNCATED, name, 0);
-    /* After a shutdown or an error, ext4 still answers stat() and may keep its mount flags, but it fails even a write of no bytes. */
+    /* After a shutdown or an error, ext4 still answers stat() and may keep its mount flags, but it
+     * fails even a write of no bytes. */
     if (opened.st_dev != *probed && pwrite(dev->fd, "", 0, 0) < 0)
         note_error(op, name, errno);
     *probed = opened.st_dev;
@@ -99,15 +106,16 @@ int uring_dir_check(struct dir *d, struct dir_check_op *op)
     return uring_run_blocking(d->reactor, run_check, on_checked, op);
 }
 
-/* A relative path would still resolve inside a file system that was detached together with the working directory. Symbolic links stay
- * unresolved, because a restart follows them anew. */
+/* A relative path would still resolve inside a file system that was detached together with the
+ * working directory. Symbolic links stay unresolved, because a restart follows them anew. */
 void uring_dir_set_check_path(struct uring_dir *d)
 {
     char cwd[PATH_MAX - sizeof d->dir.path];
     struct stat st;
     if (d->dir.path[0] != '/' && getcwd(cwd, sizeof cwd)) {
         snprintf(d->check_path, sizeof d->check_path, "%s/%s", cwd, d->dir.path);
-        if (stat(d->check_path, &st) == 0) /* the daemon's user may lack the right to search a parent */
+        if (stat(d->check_path, &st) ==
+            0) /* the daemon's user may lack the right to search a parent */
             return;
     }
     strcpy(d->check_path, d->dir.path);

@@ -1,9 +1,12 @@
-/* Making devices, in helper threads: allocating and zero-filling takes seconds, and the reactor serves meanwhile.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Making devices, in helper threads: allocating and zero-filling takes seconds, and the reactor
+ * serves meanwhile.
  *
- * What always holds: a name appears in its directory only when the file behind it is allocated, zero-filled, durable and
- * locked; until then it is NAME.tmp, which a later attempt starts anew. A whole one that an earlier attempt left, before anybody
- * put something into it, is taken as it is; a file that holds anything is never touched. A thread touches its own job and, under
- * the lock, the list of finished ones; everything else is the reactor's. */
+ * What always holds: a name appears in its directory only when the file behind it is allocated,
+ * zero-filled, durable and locked; until then it is NAME.tmp, which a later attempt starts anew. A
+ * whole one that an earlier attempt left, before anybody put something into it, is taken as it is;
+ * a file that holds anything is never touched. A thread touches its own job and, under the lock,
+ * the list of finished ones; everything else is the reactor's. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -23,14 +26,17 @@
 
 #define FILL_BYTES (1u << 20)
 #define FILL_PATIENT_BYTES (128u << 10) /* a piece, when breaks are made */
-#define FILL_FLUSH_BYTES (8u << 20) /* while nobody else flushes, so much waits in the disk's cache at most: the next append to the log waits for all of it */
+#define FILL_FLUSH_BYTES                                                                         \
+    (8u << 20) /* while nobody else flushes, so much waits in the disk's cache at most: the next \
+                  append to the log waits for all of it */
 
 struct job {
     struct list link; /* in uring.jobs, then in uring.jobs_done */
     struct uring *u;
     struct dev_create_op *op;
     pthread_t thread;
-    int dir_fd; /* the data directory's; stays open as long as the struct dir, which outlives its jobs */
+    int dir_fd; /* the data directory's; stays open as long as the struct dir, which outlives its
+                   jobs */
     char name[NAME_MAX_BYTES];
     uint64_t size_bytes;
     bool allocate_only;
@@ -51,8 +57,9 @@ static bool is_zero(const uint8_t *p, size_t n)
     return p[0] == 0 && memcmp(p, p + 1, n - 1) == 0;
 }
 
-/* Writes zeroes over the whole file, or (check) reads whether it holds nothing else: -EEXIST when it does.
- * The politeness: when the reactor used its devices since the last piece, a break, some times (op.patience) as long as the piece took. */
+/* Writes zeroes over the whole file, or (check) reads whether it holds nothing else: -EEXIST when
+ * it does. The politeness: when the reactor used its devices since the last piece, a break, some
+ * times (op.patience) as long as the piece took. */
 static int zero_fill(struct job *j, int fd, bool check)
 {
     void *piece;
@@ -68,7 +75,8 @@ static int zero_fill(struct job *j, int fd, bool check)
             break;
         }
         unsigned patience = atomic_load_explicit(&j->op->patience, memory_order_relaxed);
-        uint64_t left = j->size_bytes - off, begin = monotonic_ns(), most = patience > 0 ? FILL_PATIENT_BYTES : FILL_BYTES;
+        uint64_t left = j->size_bytes - off, begin = monotonic_ns(),
+                 most = patience > 0 ? FILL_PATIENT_BYTES : FILL_BYTES;
         size_t len = left < most ? left : most;
         ssize_t n = check ? pread(fd, piece, len, (off_t)off) : pwrite(fd, piece, len, (off_t)off);
         if (n < 0 && errno == EINTR)
@@ -87,7 +95,8 @@ static int zero_fill(struct job *j, int fd, bool check)
         unsigned long now = atomic_load_explicit(&j->u->dev_ops, memory_order_relaxed);
         if (now != seen) {
             uint64_t took = (monotonic_ns() - begin) * patience;
-            struct timespec ts = {.tv_sec = (time_t)(took / NS_PER_S), .tv_nsec = (long)(took % NS_PER_S)};
+            struct timespec ts = {.tv_sec = (time_t)(took / NS_PER_S),
+                                  .tv_nsec = (long)(took % NS_PER_S)};
             nanosleep(&ts, NULL);
             seen = now;
             unflushed = 0; /* the reactor's durable writes flush the disk */
@@ -125,8 +134,8 @@ static int open_parent(int dir_fd, const char *name, const char **ret_leaf)
     return fd < 0 ? -errno : fd;
 }
 
-/* btrfs writes each block to a new place, which a full disk does not have, unless it is told not to while the file is empty. Others do not know the
- * flag, or need none. */
+/* btrfs writes each block to a new place, which a full disk does not have, unless it is told not to
+ * while the file is empty. Others do not know the flag, or need none. */
 static void write_in_place(int fd)
 {
     int flags;
@@ -136,7 +145,8 @@ static void write_in_place(int fd)
     }
 }
 
-/* Zero-filled and durable under its temporary name. The lock is taken first: it comes along with the descriptor. */
+/* Zero-filled and durable under its temporary name. The lock is taken first: it comes along with
+ * the descriptor. */
 static int fill(struct job *j, int fd)
 {
     if (flock(fd, LOCK_EX | LOCK_NB) < 0)
@@ -153,8 +163,9 @@ static int fill(struct job *j, int fd)
     return fsync(fd) < 0 ? -errno : 0;
 }
 
-/* A daemon that died between making an extent and counting it left it behind: without this the store could never grow again.
- * Returns its descriptor, locked; -ENOENT when there is none, -EEXIST when it is held, holds something or has another size. */
+/* A daemon that died between making an extent and counting it left it behind: without this the
+ * store could never grow again. Returns its descriptor, locked; -ENOENT when there is none, -EEXIST
+ * when it is held, holds something or has another size. */
 static int take(struct job *j, int parent, const char *leaf)
 {
     struct stat st;
@@ -168,7 +179,8 @@ static int take(struct job *j, int parent, const char *leaf)
         err = -EEXIST;
     if (!err)
         err = zero_fill(j, fd, true);
-    if (!err && ((fallocate(fd, 0, 0, (off_t)j->size_bytes) < 0 && errno != EOPNOTSUPP) || fsync(fd) < 0 || fsync(parent) < 0))
+    if (!err && ((fallocate(fd, 0, 0, (off_t)j->size_bytes) < 0 && errno != EOPNOTSUPP) ||
+                 fsync(fd) < 0 || fsync(parent) < 0))
         err = -errno;
     if (err) {
         close(fd);
@@ -205,7 +217,8 @@ static int make(struct job *j)
     if (err == 0 && renameat2(parent, tmp, parent, leaf, RENAME_NOREPLACE) < 0) {
         err = -errno;
         if (err == -EINVAL)
-            j->why = "the file system cannot rename a file without replacing another (RENAME_NOREPLACE); use ext4 or xfs";
+            j->why = "the file system cannot rename a file without replacing another "
+                     "(RENAME_NOREPLACE); use ext4 or xfs";
     } else if (err == 0 && fsync(parent) < 0) {
         err = -errno;
     }
@@ -225,7 +238,8 @@ static const char *explain(const struct job *j)
     if (j->result == -ENOSPC && fstatvfs(j->dir_fd, &fs) == 0 && fs.f_files > 0 && fs.f_favail == 0)
         return "the file system has no free inode (see df -i)";
     if (j->result == -EEXIST)
-        return "a file of that name exists already, and it is locked, holds data or has another size";
+        return "a file of that name exists already, and it is locked, holds data or has another "
+               "size";
     return j->result == -EWOULDBLOCK ? "another process is creating the same file" : j->why;
 }
 
@@ -263,7 +277,8 @@ static void job_finish(struct job *j)
     op->why = j->why;
     op->op.result = j->result < 0 ? j->result : 0;
     if (j->result >= 0) {
-        struct uring_dev *d = uring_dev_new(&j->u->reactor, j->result, j->name, j->size_bytes, false);
+        struct uring_dev *d =
+            uring_dev_new(&j->u->reactor, j->result, j->name, j->size_bytes, false);
         if (d) {
             d->cached_fd = j->cached_fd;
             op->dev = &d->dev;
@@ -346,10 +361,12 @@ static void fail_later(struct uring *u, struct dev_create_op *op, int err)
     uring_sqe(u, &f->req);
 }
 
-void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes, struct dev_create_op *op)
+void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
+                      struct dev_create_op *op)
 {
     struct uring *u = uring_of(d->reactor);
-    if (!uring_name_is_valid(name) || size_bytes == 0 || size_bytes % BLOCK_SIZE || size_bytes > INT64_MAX) {
+    if (!uring_name_is_valid(name) || size_bytes == 0 || size_bytes % BLOCK_SIZE ||
+        size_bytes > INT64_MAX) {
         fail_later(u, op, -EINVAL);
         return;
     }

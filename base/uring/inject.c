@@ -1,5 +1,7 @@
-/* Writes that take longer than the device does: how a test makes one disk of several slow (qbd-replica --inject). Only
- * the answer is held back: what is written is written, and durable, as without it. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Writes that take longer than the device does: how a test makes one disk of several slow
+ * (qbd-replica --inject). Only the answer is held back: what is written is written, and durable, as
+ * without it. */
 #include "base/uring/uring_internal.h"
 
 #include <stdio.h>

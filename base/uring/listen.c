@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Listeners: one accept in flight each, armed again after every connection. */
 #include "base/uring/uring_internal.h"
 
@@ -16,8 +17,9 @@
 #define BACKLOG 512
 #define RETRY_NS (100 * NS_PER_MS) /* after an accept that failed for lack of something */
 #define RECHECK_NS NS_PER_S        /* after the last failure */
-/* A daemon that was just killed still listens for a moment: the kernel takes its ring down, and what the ring holds, after
- * the process is gone. Its successor waits that long before it says that the address is taken. */
+/* A daemon that was just killed still listens for a moment: the kernel takes its ring down, and
+ * what the ring holds, after the process is gone. Its successor waits that long before it says that
+ * the address is taken. */
 #define IN_USE_WAIT_MS 2000u
 #define IN_USE_LOOK_MS 10u
 
@@ -27,7 +29,8 @@ struct ulistener {
     struct list link;
     struct timer retry, recheck;
     int fd;
-    int reserve_fd; /* closed to accept a connection when no other descriptor is left; -1: not held */
+    int reserve_fd; /* closed to accept a connection when no other descriptor is left; -1: not held
+                     */
     struct error_filter log_filter;
     bool error_logged;
     bool armed, closing;
@@ -82,7 +85,8 @@ static void set_error(struct ulistener *ul, int err)
     }
 }
 
-/* An accept that waits does not tell that the shortage is over, and the next client may be far off. */
+/* An accept that waits does not tell that the shortage is over, and the next client may be far off.
+ */
 static void on_recheck(struct timer *t)
 {
     struct ulistener *ul = container_of(t, struct ulistener, recheck);
@@ -143,7 +147,8 @@ static int remove_stale(const struct sockaddr_un *un)
         return errno == ENOENT ? 0 : -errno;
     if (!S_ISSOCK(st.st_mode))
         return -ENOTSOCK;
-    /* A blocking connect() would wait without limit for a stopped listener whose backlog is full. */
+    /* A blocking connect() would wait without limit for a stopped listener whose backlog is full.
+     */
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0)
         return -errno;
@@ -166,7 +171,8 @@ static int bind_one(struct ulistener *ul, const struct sockaddr *sa, socklen_t l
     int one = 1;
     if (!is_unix && setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &one, sizeof one) < 0)
         goto fail;
-    if (sa->sa_family == AF_INET6 && setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &one, sizeof one) < 0)
+    if (sa->sa_family == AF_INET6 &&
+        setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &one, sizeof one) < 0)
         goto fail;
     if (bind(fd, sa, len) < 0 || listen(fd, BACKLOG) < 0)
         goto fail;
@@ -203,7 +209,9 @@ static int bind_any(struct ulistener *ul, const struct addresses *as)
     return err;
 }
 
-int uring_listen(struct reactor *r, const char *address, void (*on_accept)(struct listener *, struct conn *), void *user, struct listener **ret)
+int uring_listen(struct reactor *r, const char *address,
+                 void (*on_accept)(struct listener *, struct conn *), void *user,
+                 struct listener **ret)
 {
     struct addresses as;
     int err = address_parse(address, ADDRESS_LISTEN, &as);
@@ -243,9 +251,11 @@ void uring_listener_close(struct listener *l)
     if (ul->closing)
         return;
     ul->closing = true;
-    /* The address is free at once, though the accept is still to be taken back. Only our own socket: another daemon may have replaced the file. */
+    /* The address is free at once, though the accept is still to be taken back. Only our own
+     * socket: another daemon may have replaced the file. */
     shutdown(ul->fd, SHUT_RDWR);
-    if (ul->path[0] && lstat(ul->path, &st) == 0 && st.st_dev == ul->path_dev && st.st_ino == ul->path_ino)
+    if (ul->path[0] && lstat(ul->path, &st) == 0 && st.st_dev == ul->path_dev &&
+        st.st_ino == ul->path_ino)
         unlink(ul->path);
     uring_timer_cancel(l->reactor, &ul->retry);
     uring_timer_cancel(l->reactor, &ul->recheck);

@@ -1,5 +1,6 @@
-/* A connection moves to another reactor (io.h conn_move): its operations are taken back, it leaves with what was
- * received and not yet sent, and a message brings it there. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A connection moves to another reactor (io.h conn_move): its operations are taken back, it leaves
+ * with what was received and not yet sent, and a message brings it there. */
 #include "base/uring/conn_internal.h"
 
 static void arrived(struct reactor_msg *m)
@@ -61,7 +62,8 @@ void uring_conn_move(struct conn *conn, struct reactor *to, void (*fn)(struct co
     c->state = CONN_MOVING;
     c->move_to = to;
     c->moved = fn;
-    c->paused = c->short_window = c->socket_empty = c->present_pending = c->drained_pending = c->above_mark = false;
+    c->paused = c->short_window = c->socket_empty = c->present_pending = c->drained_pending =
+        c->above_mark = false;
     c->low_water = 0;
     uring_timer_cancel(conn->reactor, &c->linger);
     list_remove(&c->dirty);

@@ -1,11 +1,15 @@
-/* Messages between the reactors of a process: a bounded queue for each ordered pair, and a bell (docs/internals/threads.md section 2).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Messages between the reactors of a process: a bounded queue for each ordered pair, and a bell
+ * (docs/internals/threads.md section 2).
  *
- * A queue has one writer and one reader, so two indices are all that they share. The bell is IORING_OP_MSG_RING: a completion in the
- * receiver's ring, which ends its sleep; where the kernel has no such operation (before 5.18) or refuses, an eventfd that the receiver reads
- * through its ring. It is rung once for whatever comes until the receiver looks.
+ * A queue has one writer and one reader, so two indices are all that they share. The bell is
+ * IORING_OP_MSG_RING: a completion in the receiver's ring, which ends its sleep; where the kernel
+ * has no such operation (before 5.18) or refuses, an eventfd that the receiver reads through its
+ * ring. It is rung once for whatever comes until the receiver looks.
  *
- * What always holds: between two reactors messages arrive in the order in which they were posted; what does not fit the queue waits with its
- * writer, before everything that is posted later; nobody waits for anybody. */
+ * What always holds: between two reactors messages arrive in the order in which they were posted;
+ * what does not fit the queue waits with its writer, before everything that is posted later; nobody
+ * waits for anybody. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -34,7 +38,8 @@ struct msg_queue {
     struct msg_queue_push *queue; /* [from * n + to] */
 };
 
-static struct msg_queue_push *queue_of(struct msg_queue *m, const struct uring *from, const struct uring *to)
+static struct msg_queue_push *queue_of(struct msg_queue *m, const struct uring *from,
+                                       const struct uring *to)
 {
     return &m->queue[from->reactor.index * m->n + to->reactor.index];
 }
@@ -78,7 +83,8 @@ static void ring_event(struct uring *to)
         ;
 }
 
-/* True: nobody has rung since it last looked. The exchange and the one in uring_msg_queue_take() make what was put before seen after. */
+/* True: nobody has rung since it last looked. The exchange and the one in uring_msg_queue_take()
+ * make what was put before seen after. */
 static bool must_ring(struct uring *to)
 {
     return !atomic_exchange(&to->msg_came, true);
@@ -134,7 +140,8 @@ static void on_retry(struct timer *t)
 
 void uring_post(struct reactor *from, struct reactor *to, struct reactor_msg *m)
 {
-    assert(from != to && uring_of(from)->msg_queue && uring_of(from)->msg_queue == uring_of(to)->msg_queue);
+    assert(from != to && uring_of(from)->msg_queue &&
+           uring_of(from)->msg_queue == uring_of(to)->msg_queue);
     struct msg_queue_push *q = queue_of(uring_of(from)->msg_queue, uring_of(from), uring_of(to));
     if (list_empty(&q->waiting) && queue_put(q, m)) {
         ring(q);
@@ -145,7 +152,8 @@ void uring_post(struct reactor *from, struct reactor *to, struct reactor_msg *m)
     list_push_back(&q->waiting, &m->link);
 }
 
-/* A full queue does not mean that its reader is awake: the bell for it may be an entry that this ring never submitted. */
+/* A full queue does not mean that its reader is awake: the bell for it may be an entry that this
+ * ring never submitted. */
 void uring_post_at_once(struct uring *from, struct uring *to, struct reactor_msg *m)
 {
     struct msg_queue_push *q = queue_of(from->msg_queue, from, to);
@@ -168,7 +176,8 @@ void uring_msg_queue_take(struct uring *u)
     for (unsigned i = 0; i < u->msg_queue->n; i++) {
         struct msg_queue_push *q = &u->msg_queue->queue[i * u->msg_queue->n + u->reactor.index];
         /* No more than were there: an answer to an answer is for another turn. */
-        unsigned n = atomic_load_explicit(&q->tail, memory_order_acquire) - atomic_load_explicit(&q->head, memory_order_relaxed);
+        unsigned n = atomic_load_explicit(&q->tail, memory_order_acquire) -
+                     atomic_load_explicit(&q->head, memory_order_relaxed);
         for (struct reactor_msg *m; n > 0 && (m = queue_take(q)); n--)
             m->fn(m);
     }

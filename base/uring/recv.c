@@ -1,12 +1,14 @@
-/* What a connection receives: at most one receive in flight, into the window or, when conn_recv_into() asked, straight
- * to where the bytes stay.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What a connection receives: at most one receive in flight, into the window or, when
+ * conn_recv_into() asked, straight to where the bytes stay.
  *
- * TLS (base/tls/stream.h) stands between the socket and the rest: what comes is opened into where it would have been
- * received. */
+ * TLS (base/tls/stream.h) stands between the socket and the rest: what comes is opened into where
+ * it would have been received. */
 #include "base/uring/conn_internal.h"
 
-#define FILL_LARGE (64u << 10)       /* after a fill of this many bytes more such is expected, ... */
-#define WINDOW_AFTER_FILL BLOCK_SIZE /* ... so the window takes little of what follows: its bytes are copied */
+#define FILL_LARGE (64u << 10) /* after a fill of this many bytes more such is expected, ... */
+#define WINDOW_AFTER_FILL \
+    BLOCK_SIZE /* ... so the window takes little of what follows: its bytes are copied */
 
 /* Where the handler's next bytes go: straight to where they stay, or into the window. */
 static uint8_t *destination(struct uconn *c, size_t *ret_len)

@@ -1,8 +1,10 @@
-/* Names of hosts: looked up in a thread of their own, for a name server that does not answer holds its caller up for many
- * seconds, and the reactor serves others meanwhile.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Names of hosts: looked up in a thread of their own, for a name server that does not answer holds
+ * its caller up for many seconds, and the reactor serves others meanwhile.
  *
- * What always holds: there is one lookup of an address at a time, which all who connect to it wait for, and its result is for them or, when they have given
- * up, for the next; it belongs to them, to its thread and, until somebody has its result, to the reactor, and the last of these frees it. */
+ * What always holds: there is one lookup of an address at a time, which all who connect to it wait
+ * for, and its result is for them or, when they have given up, for the next; it belongs to them, to
+ * its thread and, until somebody has its result, to the reactor, and the last of these frees it. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>

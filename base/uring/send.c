@@ -1,5 +1,6 @@
-/* What a connection sends: segments queue up during a turn; at its end one sendmsg() takes as many as it can without
- * blocking, and the ring sends the rest.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What a connection sends: segments queue up during a turn; at its end one sendmsg() takes as many
+ * as it can without blocking, and the ring sends the rest.
  *
  * With TLS, queued bytes are encrypted just before they are sent. */
 #include "base/uring/conn_internal.h"
@@ -7,7 +8,8 @@
 #include <poll.h>
 
 #define TX_BYTES (16u << 10) /* a transmit buffer for copied bytes */
-/* So much the ring is given at a time: what was taken is known when all of it was, and who takes nothing is closed. */
+/* So much the ring is given at a time: what was taken is known when all of it was, and who takes
+ * nothing is closed. */
 #define ARMED_BYTES ((size_t)1 << 20)
 
 static void queue_pop(struct uconn *c)
@@ -102,7 +104,8 @@ bool uring_conn_has_ended(const struct conn *conn)
 {
     const struct uconn *c = uconn_of(conn);
     struct pollfd p = {.fd = c->fd, .events = POLLRDHUP};
-    return c->state != CONN_OPEN || c->eof || poll(&p, 1, 0) > 0; /* POLLHUP and POLLERR are told in any case */
+    return c->state != CONN_OPEN || c->eof ||
+           poll(&p, 1, 0) > 0; /* POLLHUP and POLLERR are told in any case */
 }
 
 void uring_conn_set_low_water(struct conn *conn, size_t bytes)
@@ -148,8 +151,9 @@ static void sent(struct uconn *c, size_t n)
     fell(c);
 }
 
-/* Everything is sent: tells the peer so, and waits a moment for its end. Closing at once with unread bytes would make
- * the kernel reset the connection, and the peer could lose what we sent last (a REFUSED with its reason). */
+/* Everything is sent: tells the peer so, and waits a moment for its end. Closing at once with
+ * unread bytes would make the kernel reset the connection, and the peer could lose what we sent
+ * last (a REFUSED with its reason). */
 static void linger(struct uconn *c)
 {
     c->lingering = true;
@@ -163,8 +167,8 @@ static void linger(struct uconn *c)
     uconn_arm_recv(c);
 }
 
-/* The peer takes nothing more. What it said before may still be unread, so the receiving side decides when this ends;
- * the timer, when it doesn't. */
+/* The peer takes nothing more. What it said before may still be unread, so the receiving side
+ * decides when this ends; the timer, when it doesn't. */
 static void send_failed(struct uconn *c, int err)
 {
     if (c->finishing) {
@@ -213,7 +217,8 @@ static size_t next_bytes(struct uconn *c, struct outgoing *o, size_t most)
     o->msg = (struct msghdr){.msg_iov = o->iov, .msg_iovlen = 1};
     c->sends_records = t && !c->plain_left;
     if (!c->sends_records) {
-        o->msg.msg_iovlen = gather(c, o->iov, c->plain_left && c->plain_left < most ? c->plain_left : most, &bytes);
+        o->msg.msg_iovlen =
+            gather(c, o->iov, c->plain_left && c->plain_left < most ? c->plain_left : most, &bytes);
         return bytes;
     }
     encrypt_queued(c, o->iov);
@@ -287,7 +292,8 @@ static void kick(struct uconn *c)
         linger(c);
 }
 
-/* Behind half a record nobody would understand it, and what the socket does not take now is not waited for. */
+/* Behind half a record nobody would understand it, and what the socket does not take now is not
+ * waited for. */
 void uconn_say_end(struct uconn *c)
 {
     struct tls_stream *t = c->tls;

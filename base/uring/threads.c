@@ -1,7 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The reactors of a process and their threads.
  *
- * What always holds: a ring is made, run and freed by the thread that owns it (IORING_SETUP_SINGLE_ISSUER); a thread does nothing but
- * what it is told, one order after the other, and while a loop runs in it, messages are the only way to it. */
+ * What always holds: a ring is made, run and freed by the thread that owns it
+ * (IORING_SETUP_SINGLE_ISSUER); a thread does nothing but what it is told, one order after the
+ * other, and while a loop runs in it, messages are the only way to it. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -161,7 +163,8 @@ static int introduce(struct uring_pool *t)
     return err < 0 ? err : uring_pool_each(t, open_msg_queue, t);
 }
 
-int uring_pool_new(unsigned n, const struct uring_options *opt, struct uring_pool **ret, const char **ret_why)
+int uring_pool_new(unsigned n, const struct uring_options *opt, struct uring_pool **ret,
+                   const char **ret_why)
 {
     assert(n >= 1 && n <= REACTORS_MAX);
     struct uring_pool *t = calloc(1, sizeof *t);

@@ -1,12 +1,16 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The reactor on io_uring: turns, completions, timers, signals (store.md §1).
  *
- * One thread, one ring. A turn tells connections what became ready, handles completions, fires timers, runs the hooks and kicks sends;
- * then one kernel entry submits everything that the turn produced and waits for more.
+ * One thread, one ring. A turn tells connections what became ready, handles completions, fires
+ * timers, runs the hooks and kicks sends; then one kernel entry submits everything that the turn
+ * produced and waits for more.
  *
- * Flags of the ring: SINGLE_ISSUER, since one thread owns it; DEFER_TASKRUN, so that completions are worked off when we
- * ask for them and never interrupt a turn; TASKRUN_FLAG, so that spinning sees in memory that there is such work.
+ * Flags of the ring: SINGLE_ISSUER, since one thread owns it; DEFER_TASKRUN, so that completions
+ * are worked off when we ask for them and never interrupt a turn; TASKRUN_FLAG, so that spinning
+ * sees in memory that there is such work.
  *
- * What always holds: no callback runs from inside one of io.h's calls, only from run_iteration(). */
+ * What always holds: no callback runs from inside one of io.h's calls, only from run_iteration().
+ */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -110,7 +114,8 @@ static struct io_uring_sqe *get_sqe(struct uring *u)
 {
     struct io_uring_sqe *sqe;
     while (!(sqe = io_uring_get_sqe(&u->ring))) {
-        /* The queue is full: submit it now. When the kernel refuses because completions overflow, they are taken first. */
+        /* The queue is full: submit it now. When the kernel refuses because completions overflow,
+         * they are taken first. */
         int r = io_uring_submit(&u->ring);
         if (r == -EBUSY || r == -EAGAIN) {
             io_uring_get_events(&u->ring);
@@ -134,7 +139,8 @@ struct io_uring_sqe *uring_sqe(struct uring *u, struct ureq *q)
 
 struct io_uring_sqe *uring_sqe_op(struct uring *u, struct io_op *op)
 {
-    static_assert(_Alignof(struct io_op) > OP_TAG && _Alignof(struct ureq) > OP_TAG, "bit 0 of a pointer is free");
+    static_assert(_Alignof(struct io_op) > OP_TAG && _Alignof(struct ureq) > OP_TAG,
+                  "bit 0 of a pointer is free");
     struct io_uring_sqe *sqe = get_sqe(u);
     io_uring_prep_nop(sqe);
     sqe->user_data = (uintptr_t)op | OP_TAG;
@@ -164,7 +170,8 @@ static void handle_completions(struct uring *u)
 {
     /* Only here: a handler may take more (get_sqe), also the last one's. */
     if (u->batch_next < u->batch_n)
-        memmove(u->batch, u->batch + u->batch_next, (u->batch_n - u->batch_next) * sizeof *u->batch);
+        memmove(u->batch, u->batch + u->batch_next,
+                (u->batch_n - u->batch_next) * sizeof *u->batch);
     u->batch_n -= u->batch_next;
     u->batch_next = 0;
     take_completions(u);
@@ -176,11 +183,13 @@ static void handle_completions(struct uring *u)
 
 static bool has_kernel_work(struct uring *u)
 {
-    return io_uring_cq_ready(&u->ring) || (IO_URING_READ_ONCE(*u->ring.sq.kflags) & (IORING_SQ_TASKRUN | IORING_SQ_CQ_OVERFLOW));
+    return io_uring_cq_ready(&u->ring) ||
+           (IO_URING_READ_ONCE(*u->ring.sq.kflags) & (IORING_SQ_TASKRUN | IORING_SQ_CQ_OVERFLOW));
 }
 
-/* Polls for completions. Only what the kernel completes in our context needs an entry, and TASKRUN says so. Whoever is to answer may be waiting for
- * this very processor: hence the yield. Returns the time. */
+/* Polls for completions. Only what the kernel completes in our context needs an entry, and TASKRUN
+ * says so. Whoever is to answer may be waiting for this very processor: hence the yield. Returns
+ * the time. */
 static uint64_t poll_until(struct uring *u, uint64_t now, uint64_t until)
 {
     if (now >= until || (io_uring_sq_ready(&u->ring) && io_uring_submit(&u->ring) < 0))
@@ -199,15 +208,18 @@ static void on_alarm(struct ureq *q, int res, unsigned flags)
     container_of(q, struct alarm, req)->at_ns = UINT64_MAX;
 }
 
-/* The ring is to wake us at `at` or before. An alarm that has rung cannot be moved: its completion wakes us then. */
+/* The ring is to wake us at `at` or before. An alarm that has rung cannot be moved: its completion
+ * wakes us then. */
 static void alarm_by(struct uring *u, uint64_t now, uint64_t at)
 {
     struct alarm *a = &u->alarm;
-    if (at == UINT64_MAX || (now < a->at_ns && a->at_ns <= at)) /* one that is overdue may have been submitted late */
+    if (at == UINT64_MAX ||
+        (now < a->at_ns && a->at_ns <= at)) /* one that is overdue may have been submitted late */
         return;
     uint64_t ns = at > now ? at - now : 0;
     struct io_uring_sqe *sqe = uring_sqe(u, NULL);
-    a->after = (struct __kernel_timespec){.tv_sec = (int64_t)(ns / NS_PER_S), .tv_nsec = (long long)(ns % NS_PER_S)};
+    a->after = (struct __kernel_timespec){.tv_sec = (int64_t)(ns / NS_PER_S),
+                                          .tv_nsec = (long long)(ns % NS_PER_S)};
     if (a->at_ns == UINT64_MAX) {
         io_uring_prep_timeout(sqe, &a->after, 0, IORING_TIMEOUT_BOOTTIME);
         uring_sqe_set(sqe, &a->req);
@@ -255,7 +267,9 @@ static void run_iteration(struct uring *u)
     uring_conns_ready(u);
     handle_completions(u);
     if (u->timers.n)
-        timer_heap_run(&u->timers, u->reactor.iteration_ns); /* what came due meanwhile fires in the next turn, which then comes at once */
+        timer_heap_run(&u->timers,
+                       u->reactor.iteration_ns); /* what came due meanwhile fires in the next turn,
+                                                    which then comes at once */
     for (struct iteration_hook *h = u->reactor.hooks; h; h = h->next)
         h->fn(h);
     uring_conns_kick(u);
@@ -312,7 +326,8 @@ static void signals_done(struct ureq *q, int res, unsigned flags)
     signals_arm(s);
 }
 
-int uring_on_signals(struct reactor *r, const int *signals, unsigned n, void (*fn)(int signo, void *user), void *user)
+int uring_on_signals(struct reactor *r, const int *signals, unsigned n,
+                     void (*fn)(int signo, void *user), void *user)
 {
     struct uring *u = uring_of(r);
     sigset_t set;
@@ -382,8 +397,11 @@ static const char *why_forbidden(void)
     if (setting == '2')
         return "io_uring is turned off on this machine: set sysctl kernel.io_uring_disabled=0";
     if (setting == '1')
-        return "io_uring is restricted on this machine: add this user to the group in sysctl kernel.io_uring_group, or set kernel.io_uring_disabled=0 (a seccomp filter gives the same error)";
-    return "io_uring is forbidden by a seccomp filter or a security module: allow io_uring_setup, io_uring_enter and io_uring_register "
+        return "io_uring is restricted on this machine: add this user to the group in sysctl "
+               "kernel.io_uring_group, or set kernel.io_uring_disabled=0 (a seccomp filter gives "
+               "the same error)";
+    return "io_uring is forbidden by a seccomp filter or a security module: allow io_uring_setup, "
+           "io_uring_enter and io_uring_register "
            "in the container's profile or in SystemCallFilter= of the unit";
 }
 
@@ -392,15 +410,19 @@ static const char *why_no_ring(int err)
     static char text[200]; /* reactors are made one after the other */
     switch (err) {
     case -ENOSYS:
-        return "this kernel has no io_uring (or a seccomp profile hides it): qbd needs Linux 5.19 or newer with CONFIG_IO_URING; "
-               "in a container allow io_uring_setup, io_uring_enter and io_uring_register in its seccomp profile";
+        return "this kernel has no io_uring (or a seccomp profile hides it): qbd needs Linux 5.19 "
+               "or newer with CONFIG_IO_URING; "
+               "in a container allow io_uring_setup, io_uring_enter and io_uring_register in its "
+               "seccomp profile";
     case -EPERM:
     case -EACCES:
         return why_forbidden();
     case -ENOMEM:
-        return "io_uring has no memory for its rings: raise the memlock limit (ulimit -l, LimitMEMLOCK= in the unit) or the address space limit (ulimit -v), or free memory";
+        return "io_uring has no memory for its rings: raise the memlock limit (ulimit -l, "
+               "LimitMEMLOCK= in the unit) or the address space limit (ulimit -v), or free memory";
     case -EINVAL:
-        return "this kernel's io_uring is too old: qbd needs Linux 5.19 or newer (6.1 or newer performs best)";
+        return "this kernel's io_uring is too old: qbd needs Linux 5.19 or newer (6.1 or newer "
+               "performs best)";
     default:
         snprintf(text, sizeof text, "io_uring cannot be set up: %s", error_text(err));
         return text;
@@ -410,8 +432,10 @@ static const char *why_no_ring(int err)
 static int ring_init(struct io_uring *ring)
 {
     static const unsigned wanted[] = {
-        IORING_SETUP_SINGLE_ISSUER | IORING_SETUP_DEFER_TASKRUN | IORING_SETUP_TASKRUN_FLAG, /* Linux 6.1 */
-        IORING_SETUP_COOP_TASKRUN | IORING_SETUP_TASKRUN_FLAG,                               /* Linux 5.19: same meaning, more interruptions */
+        IORING_SETUP_SINGLE_ISSUER | IORING_SETUP_DEFER_TASKRUN |
+            IORING_SETUP_TASKRUN_FLAG, /* Linux 6.1 */
+        IORING_SETUP_COOP_TASKRUN |
+            IORING_SETUP_TASKRUN_FLAG, /* Linux 5.19: same meaning, more interruptions */
     };
     const unsigned needed = IORING_FEAT_NODROP | IORING_FEAT_SUBMIT_STABLE | IORING_FEAT_FAST_POLL;
     int r = -EINVAL;
@@ -430,7 +454,8 @@ static int ring_init(struct io_uring *ring)
     if (r == 0 && (r = io_uring_get_events(ring)) < 0)
         io_uring_queue_exit(ring);
     if (r == 0)
-        (void)io_uring_register_ring_fd(ring); /* saves a descriptor look-up per entry; not needed */
+        (void)io_uring_register_ring_fd(
+            ring); /* saves a descriptor look-up per entry; not needed */
     return r;
 }
 
@@ -461,7 +486,8 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
     u->jobs_event = u->msg_queue_event = -1;
     pthread_mutex_init(&u->jobs_lock, NULL);
     timer_heap_init(&u->timers);
-    struct list *lists[] = {&u->conns, &u->listeners, &u->ready, &u->ready_now, &u->dirty, &u->signals, &u->jobs, &u->jobs_done, &u->lookups};
+    struct list *lists[] = {&u->conns,   &u->listeners, &u->ready,     &u->ready_now, &u->dirty,
+                            &u->signals, &u->jobs,      &u->jobs_done, &u->lookups};
     for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
         list_init(lists[i]);
     *ret = &u->reactor;
@@ -473,9 +499,12 @@ void uring_describe(struct reactor *r, char *text, size_t size)
     const struct uring *u = uring_of(r);
     char polling[32] = "off";
     if (u->spin.max_ns)
-        snprintf(polling, sizeof polling, "up to %llu us", (unsigned long long)(u->spin.max_ns / 1000));
-    snprintf(text, size, "buffers up to %llu MiB per thread, polling %s%s", (unsigned long long)(arena_limit_bytes(r->arena) >> 20), polling,
-             u->ring.flags & IORING_SETUP_DEFER_TASKRUN ? "" : " (the kernel is older than Linux 6.1)");
+        snprintf(polling, sizeof polling, "up to %llu us",
+                 (unsigned long long)(u->spin.max_ns / 1000));
+    snprintf(text, size, "buffers up to %llu MiB per thread, polling %s%s",
+             (unsigned long long)(arena_limit_bytes(r->arena) >> 20), polling,
+             u->ring.flags & IORING_SETUP_DEFER_TASKRUN ? ""
+                                                        : " (the kernel is older than Linux 6.1)");
 }
 
 static void cancel_all(struct uring *u)
@@ -488,7 +517,8 @@ static void cancel_all(struct uring *u)
     uring_sqe_set(sqe, NULL);
 }
 
-/* Nothing of the kernel's may land in memory that is about to be freed: cancels what waits for others, and waits for what is on its way to a disk. */
+/* Nothing of the kernel's may land in memory that is about to be freed: cancels what waits for
+ * others, and waits for what is on its way to a disk. */
 static void drain(struct uring *u)
 {
     u->draining = true;

@@ -1,11 +1,13 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* What the parts of the io_uring reactor share. Only uring*.c include this.
  *
- * user_data of a submission is a pointer to a struct ureq, or to a struct io_op with bit 0 set, or 0 for what nobody waits for;
- * URING_MSG_QUEUE is a completion that another ring has put there. */
+ * user_data of a submission is a pointer to a struct ureq, or to a struct io_op with bit 0 set, or
+ * 0 for what nobody waits for; URING_MSG_QUEUE is a completion that another ring has put there. */
 #ifndef QBD_BASE_URING_URING_INTERNAL_H
 #define QBD_BASE_URING_URING_INTERNAL_H
 
-/* liburing brings <linux/fs.h> along, which has a BLOCK_SIZE of its own: it comes before ours, and goes. Hence this header is a file's first. */
+/* liburing brings <linux/fs.h> along, which has a BLOCK_SIZE of its own: it comes before ours, and
+ * goes. Hence this header is a file's first. */
 #include <liburing.h>
 #undef BLOCK_SIZE
 
@@ -32,8 +34,9 @@ struct uring_cqe {
     uint32_t flags;
 };
 
-/* The ring's one timeout, which stays set from one sleep to the next and is only ever moved forward. A timeout for each sleep has the processor's
- * timer programmed twice a sleep, and in a virtual machine each time is an exit to its host. */
+/* The ring's one timeout, which stays set from one sleep to the next and is only ever moved
+ * forward. A timeout for each sleep has the processor's timer programmed twice a sleep, and in a
+ * virtual machine each time is an exit to its host. */
 struct alarm {
     struct ureq req;
     uint64_t at_ns; /* UINT64_MAX: it is not set */
@@ -69,13 +72,14 @@ struct uring {
     uint64_t jobs_count;
     struct ureq jobs_req;
     atomic_bool jobs_cancel;
-    struct list lookups;   /* whose results nobody has yet */
-    struct msg_queue *msg_queue;     /* of the process; NULL: there is no other reactor */
-    atomic_bool msg_came; /* the owner was told, and has not looked yet */
-    int msg_queue_event;        /* eventfd: the bell where rings cannot write to each other */
+    struct list lookups;         /* whose results nobody has yet */
+    struct msg_queue *msg_queue; /* of the process; NULL: there is no other reactor */
+    atomic_bool msg_came;        /* the owner was told, and has not looked yet */
+    int msg_queue_event;         /* eventfd: the bell where rings cannot write to each other */
     uint64_t msg_count;
     struct ureq msg_queue_req;
-    atomic_ulong dev_ops; /* device operations begun: how helper threads see that the disk is in use */
+    atomic_ulong
+        dev_ops; /* device operations begun: how helper threads see that the disk is in use */
 };
 
 static inline struct uring *uring_of(struct reactor *r)
@@ -99,19 +103,25 @@ void uring_timer_set(struct reactor *r, struct timer *t, uint64_t at_ns);
 void uring_timer_cancel(struct reactor *r, struct timer *t);
 
 /* base/uring/msg_queue.c */
-MUST_USE int uring_msg_queue_new(struct uring **rings, unsigned n, struct msg_queue **ret); /* once all rings are there, before any runs */
+MUST_USE int
+uring_msg_queue_new(struct uring **rings, unsigned n,
+                    struct msg_queue **ret); /* once all rings are there, before any runs */
 void uring_msg_queue_free(struct msg_queue *m);
-MUST_USE int uring_msg_queue_open(struct uring *u); /* by its own thread: it can be told from now on */
-void uring_msg_queue_close(struct uring *u);        /* when none of the rings runs any more */
+MUST_USE int
+uring_msg_queue_open(struct uring *u);       /* by its own thread: it can be told from now on */
+void uring_msg_queue_close(struct uring *u); /* when none of the rings runs any more */
 void uring_msg_queue_take(struct uring *u);
 void uring_post(struct reactor *from, struct reactor *to, struct reactor_msg *m);
 /* The same from a thread whose ring does not run: nothing is submitted. */
 void uring_post_at_once(struct uring *from, struct uring *to, struct reactor_msg *m);
 
 /* base/uring/dev.c */
-void uring_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op);
-void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op);
-void uring_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, unsigned flags, struct io_op *op);
+void uring_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                    struct io_op *op);
+void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                           struct io_op *op);
+void uring_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                     unsigned flags, struct io_op *op);
 void uring_dev_flush(struct dev *d, struct io_op *op);
 void uring_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op);
 void uring_dev_done(struct io_op *op, int res);
@@ -120,7 +130,8 @@ void uring_dev_done(struct io_op *op, int res);
 struct io_op *uring_slow_write(struct dev *d, struct io_op *user);
 
 /* base/uring/dev_create.c */
-void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes, struct dev_create_op *op);
+void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
+                      struct dev_create_op *op);
 void uring_jobs_drain(struct uring *u);
 
 struct uring_dir {
@@ -136,13 +147,15 @@ int uring_dir_check(struct dir *d, struct dir_check_op *op);
 struct uring_dev {
     struct dev dev; /* first */
     int fd;
-    int cached_fd; /* the same file through the page cache, for reads; -1: none, they are direct as well */
+    int cached_fd; /* the same file through the page cache, for reads; -1: none, they are direct as
+                      well */
     bool is_block_device;
     const struct dev_slowness *slowness; /* or NULL */
 };
 
 /* Wraps an open, locked descriptor, which is adopted. NULL when out of memory. */
-struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uint64_t size_bytes, bool is_block_device);
+struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uint64_t size_bytes,
+                                bool is_block_device);
 /* A descriptor for reads of the file that fd is open on, through the page cache; or -1. */
 int uring_open_cached(int dir_fd, const char *name, int fd);
 /* A device's name: relative, at most one '/', no part that begins with a dot. */
@@ -162,22 +175,31 @@ struct addresses {
     } a[ADDRESSES_MAX];
 };
 
-enum address_use { ADDRESS_LISTEN, ADDRESS_CONNECT, ADDRESS_AT_ONCE /* to connect; -EAGAIN: its host is a name, which has to be looked up */ };
+enum address_use {
+    ADDRESS_LISTEN,
+    ADDRESS_CONNECT,
+    ADDRESS_AT_ONCE /* to connect; -EAGAIN: its host is a name, which has to be looked up */
+};
 MUST_USE int address_parse(const char *s, enum address_use use, struct addresses *ret);
 void address_format(const struct sockaddr *sa, char to[112]);
 int address_socket(const struct sockaddr *sa);
-/* The error only says that this machine cannot use that address, as with IPv6 turned off. Another address of the host gives the better cause. */
+/* The error only says that this machine cannot use that address, as with IPv6 turned off. Another
+ * address of the host gives the better cause. */
 bool address_is_unusable(int err);
 
-/* base/uring/resolve.c: q completes when the result is there. What it returns in *ret is the caller's until lookup_unref(); not before q has completed. */
+/* base/uring/resolve.c: q completes when the result is there. What it returns in *ret is the
+ * caller's until lookup_unref(); not before q has completed. */
 struct lookup;
-MUST_USE int lookup_begin(struct uring *u, const char *address, struct ureq *q, struct lookup **ret);
+MUST_USE int lookup_begin(struct uring *u, const char *address, struct ureq *q,
+                          struct lookup **ret);
 int lookup_result(struct lookup *l, struct addresses *ret); /* as address_parse() */
 void lookup_unref(struct lookup *l);
 void uring_lookups_forget(struct uring *u);
 
 /* base/uring/listen.c */
-int uring_listen(struct reactor *r, const char *address, void (*on_accept)(struct listener *, struct conn *), void *user, struct listener **ret);
+int uring_listen(struct reactor *r, const char *address,
+                 void (*on_accept)(struct listener *, struct conn *), void *user,
+                 struct listener **ret);
 void uring_listener_close(struct listener *l);
 void uring_listeners_drain(struct uring *u);
 
@@ -186,7 +208,8 @@ void uring_listeners_drain(struct uring *u);
 struct conn *uring_conn_accepted(struct uring *u, int fd, const char *local_address);
 /* The acceptor has set the handler: receiving may begin. */
 void uring_conn_start(struct conn *conn);
-int uring_connect(struct reactor *r, const char *address, const struct conn_handler *h, void *user, struct conn **ret);
+int uring_connect(struct reactor *r, const char *address, const struct conn_handler *h, void *user,
+                  struct conn **ret);
 void uring_conn_send(struct conn *conn, const struct segment *segs, unsigned n);
 void uring_conn_recv_into(struct conn *conn, void *ptr, size_t len);
 void uring_conn_recv_pause(struct conn *conn, bool on);
@@ -197,9 +220,10 @@ void uring_conn_close(struct conn *conn);
 void uring_conn_finish(struct conn *conn);
 void uring_conn_start_tls(struct conn *conn, struct tls *tls);
 void uring_conn_move(struct conn *conn, struct reactor *to, void (*fn)(struct conn *c));
-bool uring_conn_drop_moved(struct reactor_msg *m); /* frees the connection that m brings; false: it is another message */
-void uring_conns_ready(struct uring *u);           /* tells what became ready before this turn */
-void uring_conns_kick(struct uring *u);            /* sends what was queued */
+bool uring_conn_drop_moved(
+    struct reactor_msg *m); /* frees the connection that m brings; false: it is another message */
+void uring_conns_ready(struct uring *u); /* tells what became ready before this turn */
+void uring_conns_kick(struct uring *u);  /* sends what was queued */
 void uring_conns_drain(struct uring *u);
 void uring_conns_free(struct uring *u);
 

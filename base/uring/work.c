@@ -1,4 +1,6 @@
-/* Blocking work: a function runs in a thread of its own, and the reactor learns of its end through an eventfd. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Blocking work: a function runs in a thread of its own, and the reactor learns of its end through
+ * an eventfd. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -42,7 +44,8 @@ static void on_event(struct ureq *q, int res, unsigned flags)
         poll_event(w);
         return;
     }
-    /* This read sleeps only while the reactor is being freed: the thread must end before its argument is freed. */
+    /* This read sleeps only while the reactor is being freed: the thread must end before its
+     * argument is freed. */
     while (read(w->event, &count, sizeof count) < 0 && errno == EINTR)
         ;
     close(w->event);
@@ -51,12 +54,18 @@ static void on_event(struct ureq *q, int res, unsigned flags)
     free(w);
 }
 
-int uring_run_blocking(struct reactor *r, void (*run)(void *arg), void (*done)(void *arg), void *arg)
+int uring_run_blocking(struct reactor *r, void (*run)(void *arg), void (*done)(void *arg),
+                       void *arg)
 {
     struct work *w = malloc(sizeof *w);
     if (!w)
         return -ENOMEM;
-    *w = (struct work){.req.fn = on_event, .u = uring_of(r), .run = run, .done = done, .arg = arg, .event = eventfd(0, EFD_CLOEXEC)};
+    *w = (struct work){.req.fn = on_event,
+                       .u = uring_of(r),
+                       .run = run,
+                       .done = done,
+                       .arg = arg,
+                       .event = eventfd(0, EFD_CLOEXEC)};
     int err = w->event < 0 ? -errno : thread_start(work_thread, w);
     if (err) {
         if (w->event >= 0)

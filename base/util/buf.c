@@ -1,19 +1,24 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The arena: buffers in size classes, carved from slabs, which are parts of chunks of memory.
  *
- * What always holds: a slab belongs to one class; its free buffers are in its own list, and it is in its class's list
- * of usable slabs exactly while it has a free buffer and its chunk is not draining. A buffer with refs == 0 is in its slab's free list, any other is
- * not. A slab without a buffer in use goes to another class when that needs memory, so that a change of buffer sizes does
- * not hold the limit's worth of memory once per class; a chunk without a slab goes back to the system above the limit, or
- * when as much was not needed for a while.
+ * What always holds: a slab belongs to one class; its free buffers are in its own list, and it is
+ * in its class's list of usable slabs exactly while it has a free buffer and its chunk is not
+ * draining. A buffer with refs == 0 is in its slab's free list, any other is not. A slab without a
+ * buffer in use goes to another class when that needs memory, so that a change of buffer sizes does
+ * not hold the limit's worth of memory once per class; a chunk without a slab goes back to the
+ * system above the limit, or when as much was not needed for a while.
  *
- * For chunks to become free at all, those that are nearly so are used last: a new slab goes where the least is free. That is
- * not enough after a burst, when each chunk has a few small buffers whose places are taken again as soon as they are free. So while more
- * is held than needed, the emptiest chunks *drain*: nothing is taken from them, unless the alternative is to ask the system.
+ * For chunks to become free at all, those that are nearly so are used last: a new slab goes where
+ * the least is free. That is not enough after a burst, when each chunk has a few small buffers
+ * whose places are taken again as soon as they are free. So while more is held than needed, the
+ * emptiest chunks *drain*: nothing is taken from them, unless the alternative is to ask the system.
  *
- * A first touch of a page is a fault in the middle of a copy, dearer than the copy: hence chunks of the size of the
- * processor's large pages where the owner wants them, and reuse before anything new.
+ * A first touch of a page is a fault in the middle of a copy, dearer than the copy: hence chunks of
+ * the size of the processor's large pages where the owner wants them, and reuse before anything
+ * new.
  *
- * With the address sanitizer the bytes of free buffers are poisoned: a use after the last unref is reported as such. */
+ * With the address sanitizer the bytes of free buffers are poisoned: a use after the last unref is
+ * reported as such. */
 #include "base/util/buf.h"
 
 #include <errno.h>
@@ -37,12 +42,15 @@
 #define SMALL_SLAB_BYTES (64u << 10) /* from malloc, outside of chunks */
 #define UNIT_BYTES (512u << 10)      /* chunks and larger slabs are so many of these */
 #define CHUNK_UNITS_MAX 4u
-#define SETTLE_CALLS 30u /* what was in use so many calls ago, or twice as many, is needed still */
+#define SETTLE_CALLS                                                                             \
+    30u                  /* what was in use so many calls ago, or twice as many, is needed still \
+                          */
 #define SETTLE_SLABS 64u /* most that one call takes apart ... */
 #define SETTLE_CHUNKS 8u /* ... and gives back, and begins to drain */
 #define DRAINING (CHUNK_UNITS_MAX + 1)
 
-static_assert(UNIT_BYTES * CHUNK_UNITS_MAX == BUF_MAX_BYTES, "the largest buffer takes a whole chunk");
+static_assert(UNIT_BYTES * CHUNK_UNITS_MAX == BUF_MAX_BYTES,
+              "the largest buffer takes a whole chunk");
 
 struct buf_chunk {
     struct list link; /* in arena.chunks */
@@ -54,9 +62,10 @@ struct buf_chunk {
 };
 
 struct buf_slab {
-    struct list all;    /* in arena.slabs */
-    struct list usable; /* in arena.usable[class] while buffers may be taken from it, else by itself */
-    struct list idle;   /* in arena.idle while n_used == 0, else by itself */
+    struct list all; /* in arena.slabs */
+    struct list
+        usable; /* in arena.usable[class] while buffers may be taken from it, else by itself */
+    struct list idle; /* in arena.idle while n_used == 0, else by itself */
     struct buf *free;
     uint8_t *mem;
     struct buf_chunk *chunk; /* NULL: from malloc */
@@ -79,7 +88,8 @@ struct arena {
     struct list usable[N_CLASSES];
 };
 
-static_assert((BLOCK_SIZE << (N_CLASSES - 3)) == BUF_MAX_BYTES, "the last class is the largest buffer");
+static_assert((BLOCK_SIZE << (N_CLASSES - 3)) == BUF_MAX_BYTES,
+              "the last class is the largest buffer");
 
 static uint32_t class_bytes(uint32_t c)
 {
@@ -124,7 +134,8 @@ static void chunk_set_free(struct arena *a, struct buf_chunk *k, uint32_t free_u
 {
     k->free = free_units;
     list_remove(&k->link);
-    list_push_front(&a->chunks[k->draining ? DRAINING : (uint32_t)__builtin_popcount(free_units)], &k->link);
+    list_push_front(&a->chunks[k->draining ? DRAINING : (uint32_t)__builtin_popcount(free_units)],
+                    &k->link);
 }
 
 /* The system's memory for a chunk: aligned to its own size when large pages are to back it. */
@@ -133,7 +144,8 @@ static uint8_t *chunk_memory(const struct arena *a, uint32_t bytes)
     void *mem;
     if (!a->huge_pages)
         return posix_memalign(&mem, BLOCK_SIZE, bytes) ? NULL : mem;
-    uint8_t *at = mmap(NULL, 2 * (size_t)bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    uint8_t *at = mmap(NULL, 2 * (size_t)bytes, PROT_READ | PROT_WRITE,
+                       MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (at == MAP_FAILED)
         return NULL;
     size_t before = (bytes - (uintptr_t)at % bytes) % bytes;
@@ -366,8 +378,8 @@ uint64_t arena_limit_bytes(const struct arena *a)
 
 /* ---- taking ---- */
 
-/* Memory for a slab: what chunks have free, what other classes do not use, and something new at last. NULL: the system has none, or was
- * not asked, as chunks are draining. */
+/* Memory for a slab: what chunks have free, what other classes do not use, and something new at
+ * last. NULL: the system has none, or was not asked, as chunks are draining. */
 static uint8_t *slab_memory(struct arena *a, uint32_t bytes, struct buf_chunk **ret)
 {
     uint32_t units = bytes / UNIT_BYTES;
@@ -415,7 +427,8 @@ static struct buf_slab *slab_new(struct arena *a, uint32_t c)
     if (s->chunk)
         s->chunk->slab[first_unit(s)] = s;
     for (uint32_t i = n; i-- > 0;) {
-        s->buf[i] = (struct buf){.data = s->mem + (size_t)i * cap, .cap = cap, .arena = a, .slab = s, .next = s->free};
+        s->buf[i] = (struct buf){
+            .data = s->mem + (size_t)i * cap, .cap = cap, .arena = a, .slab = s, .next = s->free};
         s->free = &s->buf[i];
     }
     list_push_back(&a->slabs, &s->all);
@@ -430,7 +443,8 @@ static struct buf_slab *slab_usable(struct arena *a, uint32_t c)
     while (list_empty(&a->usable[c]) && !slab_new(a, c)) {
         if (list_empty(&a->chunks[DRAINING]))
             return NULL;
-        chunk_set_draining(a, container_of(a->chunks[DRAINING].next, struct buf_chunk, link), false);
+        chunk_set_draining(a, container_of(a->chunks[DRAINING].next, struct buf_chunk, link),
+                           false);
     }
     return container_of(a->usable[c].next, struct buf_slab, usable);
 }
@@ -471,7 +485,8 @@ struct buf *buf_alloc_must(struct arena *a, size_t len)
     struct buf *b = alloc_class(a, class_of(len));
     if (!b) {
         fprintf(stderr,
-                "out of memory: the system refused %zu bytes for work that must finish, with %llu bytes in use; check ulimit -v and -d (LimitAS= and "
+                "out of memory: the system refused %zu bytes for work that must finish, with %llu "
+                "bytes in use; check ulimit -v and -d (LimitAS= and "
                 "LimitDATA= in the unit) and sysctl vm.overcommit_memory\n",
                 len, (unsigned long long)a->used_bytes);
         abort();

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Helpers for jansson. */
 #ifndef QBD_BASE_UTIL_JSON_H
 #define QBD_BASE_UTIL_JSON_H
@@ -7,8 +8,9 @@
 
 #include "base/util/utf8.h"
 
-/* Returns a JSON string for a text that may not be valid UTF-8, such as a path or a peer's message. Invalid bytes become '?',
- * and the text is cut after 2 KiB. json_string() would return NULL, and the object that holds the text would be lost. */
+/* Returns a JSON string for a text that may not be valid UTF-8, such as a path or a peer's message.
+ * Invalid bytes become '?', and the text is cut after 2 KiB. json_string() would return NULL, and
+ * the object that holds the text would be lost. */
 static inline json_t *json_lossy_string(const char *text)
 {
     char valid[2048];

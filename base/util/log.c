@@ -1,5 +1,7 @@
-/* The process's log for people. One line is one write(2), so that lines of several daemons on one terminal or file
- * don't mix. The log is the one part of base/ with state of the whole process: there is one stderr. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The process's log for people. One line is one write(2), so that lines of several daemons on one
+ * terminal or file don't mix. The log is the one part of base/ with state of the whole process:
+ * there is one stderr. */
 #include "base/util/log.h"
 
 #include <errno.h>
@@ -47,7 +49,8 @@ static const char *level_name(enum log_level level)
     return "?";
 }
 
-/* The journal has its own clock and names; a terminal or a file gets them from us. Returns the length. */
+/* The journal has its own clock and names; a terminal or a file gets them from us. Returns the
+ * length. */
 static size_t format_prefix(char *to, size_t cap, enum log_level level)
 {
     if (the_log.journal)
@@ -57,7 +60,8 @@ static size_t format_prefix(char *to, size_t cap, enum log_level level)
     clock_gettime(CLOCK_REALTIME, &ts);
     gmtime_r(&ts.tv_sec, &tm);
     size_t n = strftime(to, cap, "%Y-%m-%dT%H:%M:%S", &tm);
-    return n + (size_t)snprintf(to + n, cap - n, ".%03ldZ %s %s: ", ts.tv_nsec / 1000000, the_log.name, level_name(level));
+    return n + (size_t)snprintf(to + n, cap - n, ".%03ldZ %s %s: ", ts.tv_nsec / 1000000,
+                                the_log.name, level_name(level));
 }
 
 /* A line is one line: text from outside (names, addresses) must not be able to forge another. */
@@ -96,7 +100,8 @@ static size_t format_drop_notice(char line[LOG_LINE_MAX_BYTES], uint64_t count)
 {
     size_t n = format_prefix(line, LOG_LINE_MAX_BYTES, LOG_WARNING);
     return n + (size_t)snprintf(line + n, LOG_LINE_MAX_BYTES - n,
-                                "%llu log lines were dropped here because stderr did not accept them; check the reader of the log, or its disk\n",
+                                "%llu log lines were dropped here because stderr did not accept "
+                                "them; check the reader of the log, or its disk\n",
                                 (unsigned long long)count);
 }
 
@@ -110,7 +115,8 @@ static ssize_t write_stdio(void *cookie, const char *bytes, size_t len)
 static void on_crash(int signo)
 {
     log_flush();
-    /* Only now: with the default action, a second thread that crashes would end the process before the reason is written. */
+    /* Only now: with the default action, a second thread that crashes would end the process before
+     * the reason is written. */
     signal(signo, SIG_DFL);
     raise(signo);
 }
@@ -118,7 +124,8 @@ static void on_crash(int signo)
 static void flush_on_crash(int signo)
 {
     struct sigaction before, action = {.sa_handler = on_crash};
-    if (sigaction(signo, NULL, &before) == 0 && before.sa_handler == SIG_DFL) /* a sanitizer keeps its own handler */
+    if (sigaction(signo, NULL, &before) == 0 &&
+        before.sa_handler == SIG_DFL) /* a sanitizer keeps its own handler */
         sigaction(signo, &action, NULL);
 }
 
@@ -129,7 +136,9 @@ int log_start_writer(void)
     FILE *queued = fopencookie(NULL, "w", (cookie_io_functions_t){.write = write_stdio});
     int err = queued ? log_queue_start(format_drop_notice) : -ENOMEM;
     if (err) {
-        log_error("cannot start the thread that writes the log: %s; check the limits of memory and of threads (ulimit -u, TasksMax=)", strerror(-err));
+        log_error("cannot start the thread that writes the log: %s; check the limits of memory and "
+                  "of threads (ulimit -u, TasksMax=)",
+                  strerror(-err));
         if (queued)
             fclose(queued);
         return err;

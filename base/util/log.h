@@ -1,5 +1,7 @@
-/* Log lines for people: "2026-01-31T12:00:00.123Z name level: text" on stderr (systemd's journal takes it from there,
- * with <N> prefixes when JOURNAL_STREAM is set). Only daemons and tools log; library code returns what they can log. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Log lines for people: "2026-01-31T12:00:00.123Z name level: text" on stderr (systemd's journal
+ * takes it from there, with <N> prefixes when JOURNAL_STREAM is set). Only daemons and tools log;
+ * library code returns what they can log. */
 #ifndef QBD_BASE_UTIL_LOG_H
 #define QBD_BASE_UTIL_LOG_H
 
@@ -12,14 +14,18 @@ void log_write(enum log_level level, const char *fmt, ...) PRINTF_LIKE(2, 3);
 /* Where lines go instead of stderr (tests, the simulator); NULL: back to stderr. */
 void log_set_sink(void (*sink)(void *user, enum log_level level, const char *text), void *user);
 
-/* For daemons: from now on no thread waits for stderr. Log lines, and all output to stdio's `stderr` such as a failed assertion's message,
- * go through a bounded queue to a writer thread. When the queue is full, its oldest lines are dropped and counted. exit() and the signals
- * of a crash call log_flush(). Call this once, before other threads exist and after the last fork(). Returns 0, or -errno after logging it. */
+/* For daemons: from now on no thread waits for stderr. Log lines, and all output to stdio's
+ * `stderr` such as a failed assertion's message, go through a bounded queue to a writer thread.
+ * When the queue is full, its oldest lines are dropped and counted. exit() and the signals of a
+ * crash call log_flush(). Call this once, before other threads exist and after the last fork().
+ * Returns 0, or -errno after logging it. */
 MUST_USE int log_start_writer(void);
 #define LOG_FLUSH_MS 2000u
-/* Waits until the queue is written, for about LOG_FLUSH_MS at most. Call it before _exit(). It is async-signal-safe. */
+/* Waits until the queue is written, for about LOG_FLUSH_MS at most. Call it before _exit(). It is
+ * async-signal-safe. */
 void log_flush(void);
-/* The number of lines that were dropped from the queue, or whose write failed, since the process started. */
+/* The number of lines that were dropped from the queue, or whose write failed, since the process
+ * started. */
 uint64_t log_dropped_lines(void);
 
 #define log_error(...) log_write(LOG_ERROR, __VA_ARGS__)

@@ -1,7 +1,10 @@
-/* A write to stderr can sleep without limit: on a full pipe or socket, a stopped terminal, or a file on a hung disk. O_NONBLOCK is no
- * remedy, because it does not apply to files and would change the file description for other processes too. So one thread does all writes.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A write to stderr can sleep without limit: on a full pipe or socket, a stopped terminal, or a
+ * file on a hung disk. O_NONBLOCK is no remedy, because it does not apply to files and would change
+ * the file description for other processes too. So one thread does all writes.
  *
- * The lock is never held during a write. A full queue drops its oldest lines, so the last error before an exit is always in the queue. */
+ * The lock is never held during a write. A full queue drops its oldest lines, so the last error
+ * before an exit is always in the queue. */
 #include "base/util/log_queue.h"
 
 #include <errno.h>
@@ -21,7 +24,8 @@ static struct {
     pthread_cond_t not_empty;
     uint64_t head, tail;        /* bytes ever appended and removed */
     char ring[LOG_QUEUE_BYTES]; /* each line is a uint16_t length followed by its bytes */
-    atomic_uint pending;        /* lines in the ring or in the writer's hands; log_flush() reads it without the lock */
+    atomic_uint pending; /* lines in the ring or in the writer's hands; log_flush() reads it without
+                            the lock */
     atomic_ullong dropped;
 } queue = {.lock = PTHREAD_MUTEX_INITIALIZER, .not_empty = PTHREAD_COND_INITIALIZER};
 
@@ -66,8 +70,9 @@ static void *writer_thread(void *arg)
     char line[LOG_LINE_MAX_BYTES], notice[LOG_LINE_MAX_BYTES];
     uint64_t reported = 0;
     pthread_setname_np(pthread_self(), "qbd-log");
-    /* A write to a hung disk cannot be interrupted, so this thread may outlive an exit. With a descriptor table of its own it does not keep
-     * the daemon's sockets and file locks open meanwhile. */
+    /* A write to a hung disk cannot be interrupted, so this thread may outlive an exit. With a
+     * descriptor table of its own it does not keep the daemon's sockets and file locks open
+     * meanwhile. */
     (void)close_range(STDERR_FILENO + 1, ~0u, CLOSE_RANGE_UNSHARE);
     for (;;) {
         pthread_mutex_lock(&queue.lock);
@@ -76,7 +81,8 @@ static void *writer_thread(void *arg)
         size_t len = remove_oldest(line);
         uint64_t dropped = queue.dropped;
         pthread_mutex_unlock(&queue.lock);
-        if (dropped > reported && write_all(notice, queue.format_notice(notice, dropped - reported)))
+        if (dropped > reported &&
+            write_all(notice, queue.format_notice(notice, dropped - reported)))
             reported = dropped;
         if (!write_all(line, len))
             queue.dropped++;

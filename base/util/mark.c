@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* All marks stand one behind the other in a section of their own; the linker names its ends. */
 #include "base/util/mark.h"
 

@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Types shared by every layer: identities, ballots, members, time.
  *
- * All integers on the wire and on disk are little-endian; this code runs on little-endian hosts only, so that
- * fixed-layout structs can be read and written in place. */
+ * All integers on the wire and on disk are little-endian; this code runs on little-endian hosts
+ * only, so that fixed-layout structs can be read and written in place. */
 #ifndef QBD_BASE_UTIL_TYPES_H
 #define QBD_BASE_UTIL_TYPES_H
 
@@ -23,8 +24,8 @@ static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "qbd's formats are litt
 #define ENTRY_MAX_BLOCKS 256u /* a WRITE entry carries at most 1 MiB */
 #define ENTRY_MAX_BYTES (ENTRY_MAX_BLOCKS * BLOCK_SIZE)
 #define ENTRY_MAX_RANGE_BLOCKS 16384u /* a TRIM or ZERO entry covers at most 64 MiB */
-#define NAME_MAX_BYTES 64             /* names of replicas, front ends, volumes: NUL-terminated UTF-8 */
-#define ADDRESS_MAX_BYTES 112         /* "unix:PATH" or "HOST:PORT" */
+#define NAME_MAX_BYTES 64     /* names of replicas, front ends, volumes: NUL-terminated UTF-8 */
+#define ADDRESS_MAX_BYTES 112 /* "unix:PATH" or "HOST:PORT" */
 
 /* 128 random bits: a cluster, a replica's disk, a proposer's process. All zero means "none". */
 struct uuid {
@@ -42,7 +43,8 @@ static inline bool uuid_is_zero(const struct uuid *a)
     return uuid_equal(a, &zero);
 }
 
-/* A ballot orders proposers: by round, then by proposer id (protocol.md "State"). Round 0 is no proposer's. */
+/* A ballot orders proposers: by round, then by proposer id (protocol.md "State"). Round 0 is no
+ * proposer's. */
 struct ballot {
     uint64_t round;
     struct uuid proposer;
@@ -63,18 +65,19 @@ static inline bool ballot_equal(const struct ballot *a, const struct ballot *b)
     return ballot_compare(a, b) == 0;
 }
 
-/* A place in a group's log: the slot and the ballot under which its entry was FIRST proposed. Slots start at 1;
- * slot 0 with the zero ballot is the beginning of every log. */
+/* A place in a group's log: the slot and the ballot under which its entry was FIRST proposed. Slots
+ * start at 1; slot 0 with the zero ballot is the beginning of every log. */
 struct log_pos {
     uint64_t slot;
     struct ballot e;
 };
 
 #define MEMBERS_MAX 7
-#define GROUP_BLOCKS_MAX (UINT64_C(1) << 46) /* that a group can have: what region numbers on disk can name */
+#define GROUP_BLOCKS_MAX \
+    (UINT64_C(1) << 46) /* that a group can have: what region numbers on disk can name */
 
-/* Who votes and who learns from a slot on, and how large the group is. Fixed layout: it is an entry's content, on the wire
- * and on disk. */
+/* Who votes and who learns from a slot on, and how large the group is. Fixed layout: it is an
+ * entry's content, on the wire and on disk. */
 struct membership {
     uint64_t slot; /* where the entry stands in the log; 0 for the one a group was created with */
     uint8_t n_voters;

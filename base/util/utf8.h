@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Text of others, which may be anything, where only UTF-8 may go. */
 #ifndef QBD_BASE_UTIL_UTF8_H
 #define QBD_BASE_UTIL_UTF8_H
@@ -5,7 +6,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* One UTF-8 sequence at p (RFC 3629: shortest form, no surrogates, up to U+10FFFF); its length, 0 when it is none. */
+/* One UTF-8 sequence at p (RFC 3629: shortest form, no surrogates, up to U+10FFFF); its length, 0
+ * when it is none. */
 static inline size_t utf8_sequence(const uint8_t *p, size_t len)
 {
     if (p[0] < 0x80)
@@ -18,7 +20,8 @@ static inline size_t utf8_sequence(const uint8_t *p, size_t len)
     for (size_t i = 1; i < n; i++)
         if ((p[i] & 0xc0) != 0x80)
             return 0;
-    if ((p[0] == 0xe0 && p[1] < 0xa0) || (p[0] == 0xed && p[1] > 0x9f) || (p[0] == 0xf0 && p[1] < 0x90) || (p[0] == 0xf4 && p[1] > 0x8f))
+    if ((p[0] == 0xe0 && p[1] < 0xa0) || (p[0] == 0xed && p[1] > 0x9f) ||
+        (p[0] == 0xf0 && p[1] < 0x90) || (p[0] == 0xf4 && p[1] > 0x8f))
         return 0;
     return n;
 }

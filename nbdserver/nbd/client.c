@@ -1,7 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* A small NBD client over base/io/io.h: see nbdserver/nbd/client.h.
  *
- * What always holds: a request is in l->sent from nbd_link_send() until its reply is complete; the buffers that a
- * READ's data are received into stay until the connection says that it is over, whatever becomes of the request. */
+ * What always holds: a request is in l->sent from nbd_link_send() until its reply is complete; the
+ * buffers that a READ's data are received into stay until the connection says that it is over,
+ * whatever becomes of the request. */
 #include "nbdserver/nbd/client.h"
 
 #include <errno.h>
@@ -13,7 +15,7 @@
 #include "base/tls/tls.h"
 #include "base/proto/nbd.h"
 
-#define REPLY_TEXT_MAX 4096u       /* an option's reply that is longer is none that a front end gives */
+#define REPLY_TEXT_MAX 4096u /* an option's reply that is longer is none that a front end gives */
 #define CHUNK_BODY_MAX (64u << 10) /* nor is such a chunk, but for data */
 
 /* lengths have 32 bits here, and may have more at the client */
@@ -24,7 +26,8 @@ struct on_its_way {
     uint64_t cookie;                 /* 0: it is to be sent, as soon as nothing is doubted */
     uint64_t done_bytes, part_bytes; /* a TRIM or ZERO goes part by part, a READ comes so */
 };
-static_assert(sizeof(struct on_its_way) <= sizeof(((struct export_request *)0)->scratch), "it fits");
+static_assert(sizeof(struct on_its_way) <= sizeof(((struct export_request *)0)->scratch),
+              "it fits");
 
 static struct on_its_way *way_of(struct export_request *r)
 {
@@ -71,11 +74,15 @@ static void send_option(struct nbd_link *l, uint32_t option, enum nbd_link_state
 }
 
 /* One of the export's name and `rest`. */
-static void send_named(struct nbd_link *l, uint32_t option, const void *rest, uint32_t rest_len, enum nbd_link_state next)
+static void send_named(struct nbd_link *l, uint32_t option, const void *rest, uint32_t rest_len,
+                       enum nbd_link_state next)
 {
     uint32_t name_len = (uint32_t)strlen(l->export), be_len = htobe32(name_len);
     struct nbd_option_header h = option_header(option, 4 + name_len + rest_len);
-    struct segment s[] = {{NULL, &h, sizeof h}, {NULL, &be_len, sizeof be_len}, {NULL, l->export, name_len}, {NULL, rest, rest_len}};
+    struct segment s[] = {{NULL, &h, sizeof h},
+                          {NULL, &be_len, sizeof be_len},
+                          {NULL, l->export, name_len},
+                          {NULL, rest, rest_len}};
     conn_send(l->conn, s, ARRAY_LEN(s));
     l->state = next;
 }
@@ -102,7 +109,8 @@ static size_t on_greeting(struct nbd_link *l, const uint8_t *data, size_t len)
     if (len < sizeof g)
         return 0;
     memcpy(&g, data, sizeof g);
-    if (be64toh(g.magic) != NBD_MAGIC || be64toh(g.option_magic) != NBD_OPTION_MAGIC || !(be16toh(g.flags) & NBD_FLAG_FIXED_NEWSTYLE)) {
+    if (be64toh(g.magic) != NBD_MAGIC || be64toh(g.option_magic) != NBD_OPTION_MAGIC ||
+        !(be16toh(g.flags) & NBD_FLAG_FIXED_NEWSTYLE)) {
         fail(l, "what answers there is no front end");
         return sizeof g;
     }
@@ -203,14 +211,17 @@ static void drop_data(struct export_request *r)
     way_of(r)->done_bytes = 0;
 }
 
-/* The next bytes of a READ, in pieces as a volume would give them: the NBD side counts them among what it may hold. False: they are
- * not that. A front end sends chunks in order, cut where pieces end, and says DONE with the last. */
-static bool take_content(struct nbd_link *l, struct export_request *r, uint64_t offset, uint32_t length, bool hole, bool done)
+/* The next bytes of a READ, in pieces as a volume would give them: the NBD side counts them among
+ * what it may hold. False: they are not that. A front end sends chunks in order, cut where pieces
+ * end, and says DONE with the last. */
+static bool take_content(struct nbd_link *l, struct export_request *r, uint64_t offset,
+                         uint32_t length, bool hole, bool done)
 {
     struct on_its_way *w = way_of(r);
     uint32_t off[EXPORT_PIECES_MAX], len[EXPORT_PIECES_MAX];
     uint64_t left = r->length - w->done_bytes;
-    if (r->op != EXPORT_READ || offset != r->offset + w->done_bytes || length == 0 || length > left || done != (length == left))
+    if (r->op != EXPORT_READ || offset != r->offset + w->done_bytes || length == 0 ||
+        length > left || done != (length == left))
         return false;
     uint32_t n = export_cut(offset, length, off, len);
     if (n > EXPORT_PIECES_MAX - r->n_pieces)
@@ -232,7 +243,8 @@ static bool take_content(struct nbd_link *l, struct export_request *r, uint64_t 
 }
 
 /* As many as there is room for, and none beyond what was asked. False: there are none. */
-static bool take_extents(struct nbd_link *l, struct export_request *r, const uint8_t *data, uint32_t len)
+static bool take_extents(struct nbd_link *l, struct export_request *r, const uint8_t *data,
+                         uint32_t len)
 {
     struct nbd_extent e;
     if (r->op != EXPORT_BLOCK_STATUS)
@@ -240,11 +252,14 @@ static bool take_extents(struct nbd_link *l, struct export_request *r, const uin
     struct export_extent *block_status = (struct export_extent *)(void *)r->data[0]->data;
     uint64_t left = r->length;
     uint32_t n = 0;
-    for (size_t at = sizeof(struct nbd_block_status); at + sizeof e <= len && n < r->most && left > 0; at += sizeof e) {
+    for (size_t at = sizeof(struct nbd_block_status);
+         at + sizeof e <= len && n < r->most && left > 0; at += sizeof e) {
         memcpy(&e, data + at, sizeof e);
         if (e.length == 0)
             return false;
-        block_status[n] = (struct export_extent){be32toh(e.length) < left ? be32toh(e.length) : left, be32toh(e.status) & (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO)};
+        block_status[n] =
+            (struct export_extent){be32toh(e.length) < left ? be32toh(e.length) : left,
+                                   be32toh(e.status) & (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO)};
         left -= block_status[n++].length;
     }
     r->n_status_extents = n;
@@ -276,8 +291,8 @@ static void succeeded(struct nbd_link *l, struct export_request *r)
         answered(l, r, 0);
 }
 
-/* R4: the holder has not read for long. It does nothing before it knows that the client lives, who has the time to show
- * that it does not. */
+/* R4: the holder has not read for long. It does nothing before it knows that the client lives, who
+ * has the time to show that it does not. */
 static void on_doubt(struct nbd_link *l, uint32_t error)
 {
     l->doubted = error != NBD_SUCCESS;
@@ -294,17 +309,21 @@ static void on_doubt(struct nbd_link *l, uint32_t error)
 
 static void say_that_client_lives(struct nbd_link *l)
 {
-    struct nbd_request_header flush = {.magic = htobe32(NBD_REQUEST_MAGIC), .type = htobe16(NBD_CMD_FLUSH), .cookie = NBD_LIFE_COOKIE};
+    struct nbd_request_header flush = {.magic = htobe32(NBD_REQUEST_MAGIC),
+                                       .type = htobe16(NBD_CMD_FLUSH),
+                                       .cookie = NBD_LIFE_COOKIE};
     conn_send(l->conn, &(struct segment){NULL, &flush, sizeof flush}, 1);
 }
 
-/* A reply that is an error, or says no more than that there was none. False: that is no answer to anything. */
+/* A reply that is an error, or says no more than that there was none. False: that is no answer to
+ * anything. */
 static bool take_result(struct nbd_link *l, uint64_t cookie, uint32_t error)
 {
     struct export_request *r = find_sent(l, cookie);
     if (cookie == NBD_LIFE_COOKIE) {
         on_doubt(l, error);
-    } else if (!r || (error == NBD_SUCCESS && (r->op == EXPORT_READ || r->op == EXPORT_BLOCK_STATUS))) {
+    } else if (!r ||
+               (error == NBD_SUCCESS && (r->op == EXPORT_READ || r->op == EXPORT_BLOCK_STATUS))) {
         return false;
     } else if (error == NBD_EAGAIN && l->doubted) {
         drop_data(r);
@@ -320,7 +339,8 @@ static bool take_result(struct nbd_link *l, uint64_t cookie, uint32_t error)
 }
 
 /* body: all that follows its header, len bytes; but for data, which is still to come. */
-static bool take_chunk(struct nbd_link *l, const struct nbd_chunk *h, const uint8_t *body, uint32_t len)
+static bool take_chunk(struct nbd_link *l, const struct nbd_chunk *h, const uint8_t *body,
+                       uint32_t len)
 {
     struct export_request *r = find_sent(l, h->cookie);
     bool done = be16toh(h->flags) & NBD_REPLY_FLAG_DONE;
@@ -332,15 +352,20 @@ static bool take_chunk(struct nbd_link *l, const struct nbd_chunk *h, const uint
     memcpy(&first, body, len < sizeof first ? len : sizeof first);
     switch (be16toh(h->type)) {
     case NBD_REPLY_TYPE_OFFSET_DATA:
-        return r && be32toh(h->length) > len && take_content(l, r, be64toh(first.data.offset), be32toh(h->length) - len, false, done);
+        return r && be32toh(h->length) > len &&
+               take_content(l, r, be64toh(first.data.offset), be32toh(h->length) - len, false,
+                            done);
     case NBD_REPLY_TYPE_OFFSET_HOLE:
-        return r && len == sizeof first.hole && take_content(l, r, be64toh(first.hole.offset), be32toh(first.hole.size_bytes), true, done);
+        return r && len == sizeof first.hole &&
+               take_content(l, r, be64toh(first.hole.offset), be32toh(first.hole.size_bytes), true,
+                            done);
     case NBD_REPLY_TYPE_BLOCK_STATUS:
         return r && done && take_extents(l, r, body, len);
     case NBD_REPLY_TYPE_NONE:
         return done && take_result(l, h->cookie, NBD_SUCCESS);
     case NBD_REPLY_TYPE_ERROR:
-        return done && first.error.error != NBD_SUCCESS && take_result(l, h->cookie, be32toh(first.error.error));
+        return done && first.error.error != NBD_SUCCESS &&
+               take_result(l, h->cookie, be32toh(first.error.error));
     default:
         return false;
     }
@@ -352,7 +377,8 @@ static size_t on_chunk(struct nbd_link *l, const uint8_t *data, size_t len)
     if (len < sizeof h)
         return 0;
     memcpy(&h, data, sizeof h);
-    uint32_t body = be16toh(h.type) == NBD_REPLY_TYPE_OFFSET_DATA ? sizeof(struct nbd_offset_data) : be32toh(h.length);
+    uint32_t body = be16toh(h.type) == NBD_REPLY_TYPE_OFFSET_DATA ? sizeof(struct nbd_offset_data)
+                                                                  : be32toh(h.length);
     if (body <= CHUNK_BODY_MAX && len < sizeof h + body)
         return 0;
     if (body <= CHUNK_BODY_MAX && take_chunk(l, &h, data + sizeof h, body))
@@ -418,7 +444,10 @@ static void on_closed(struct conn *c, int err)
     if (l->state == NBD_LINK_CONNECTING && err)
         snprintf(l->problem, sizeof l->problem, "%s", error_text_connect(err));
     else if (l->state != NBD_LINK_CLOSING)
-        snprintf(l->problem, sizeof l->problem, "%s", c->why ? c->why : err ? strerror(-err) : "it closed the connection");
+        snprintf(l->problem, sizeof l->problem, "%s",
+                 c->why ? c->why
+                 : err  ? strerror(-err)
+                        : "it closed the connection");
     list_for_each(n, &l->sent)
         drop_data(container_of(n, struct export_request, link));
     l->reading = NULL;
@@ -427,7 +456,8 @@ static void on_closed(struct conn *c, int err)
     l->handler->closed(l);
 }
 
-static const struct conn_handler handler = {.on_open = on_open, .on_data = on_data, .on_filled = on_filled, .on_closed = on_closed};
+static const struct conn_handler handler = {
+    .on_open = on_open, .on_data = on_data, .on_filled = on_filled, .on_closed = on_closed};
 
 static void on_timer(struct timer *t)
 {
@@ -437,10 +467,13 @@ static void on_timer(struct timer *t)
         return;
     }
     MARK("standby: the holder does not greet");
-    fail(l, "%s", l->state == NBD_LINK_CONNECTING ? error_text_timeout(l->conn, false, false) : "no answer in time");
+    fail(l, "%s",
+         l->state == NBD_LINK_CONNECTING ? error_text_timeout(l->conn, false, false)
+                                         : "no answer in time");
 }
 
-void nbd_link_init(struct nbd_link *l, struct reactor *r, const struct nbd_link_handler *h, void *user)
+void nbd_link_init(struct nbd_link *l, struct reactor *r, const struct nbd_link_handler *h,
+                   void *user)
 {
     *l = (struct nbd_link){.reactor = r, .handler = h, .user = user, .timer.fn = on_timer};
     list_init(&l->sent);
@@ -464,7 +497,8 @@ bool nbd_link_open(struct nbd_link *l, const char *address, const char *export)
 
 void nbd_link_finish(struct nbd_link *l)
 {
-    struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC), .type = htobe16(NBD_CMD_DISC)};
+    struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC),
+                                      .type = htobe16(NBD_CMD_DISC)};
     l->finishing = true;
     if (l->state != NBD_LINK_UP)
         nbd_link_close(l);
@@ -484,8 +518,10 @@ void nbd_link_close(struct nbd_link *l)
 /* ---- requests ---- */
 
 static const uint16_t commands[] = {
-    [EXPORT_READ] = NBD_CMD_READ,   [EXPORT_WRITE] = NBD_CMD_WRITE,        [EXPORT_TRIM] = NBD_CMD_TRIM,   [EXPORT_ZERO] = NBD_CMD_WRITE_ZEROES,
-    [EXPORT_FLUSH] = NBD_CMD_FLUSH, [EXPORT_BLOCK_STATUS] = NBD_CMD_BLOCK_STATUS, [EXPORT_CACHE] = NBD_CMD_CACHE,
+    [EXPORT_READ] = NBD_CMD_READ,   [EXPORT_WRITE] = NBD_CMD_WRITE,
+    [EXPORT_TRIM] = NBD_CMD_TRIM,   [EXPORT_ZERO] = NBD_CMD_WRITE_ZEROES,
+    [EXPORT_FLUSH] = NBD_CMD_FLUSH, [EXPORT_BLOCK_STATUS] = NBD_CMD_BLOCK_STATUS,
+    [EXPORT_CACHE] = NBD_CMD_CACHE,
 };
 
 static void send_part(struct nbd_link *l, struct export_request *r)
@@ -496,7 +532,8 @@ static void send_part(struct nbd_link *l, struct export_request *r)
     w->cookie = ++l->cookie;
     struct nbd_request_header h = {
         .magic = htobe32(NBD_REQUEST_MAGIC),
-        .flags = htobe16((r->flags & EXPORT_FUA ? NBD_CMD_FLAG_FUA : 0) | (r->flags & EXPORT_NO_HOLE ? NBD_CMD_FLAG_NO_HOLE : 0) |
+        .flags = htobe16((r->flags & EXPORT_FUA ? NBD_CMD_FLAG_FUA : 0) |
+                         (r->flags & EXPORT_NO_HOLE ? NBD_CMD_FLAG_NO_HOLE : 0) |
                          (r->op == EXPORT_BLOCK_STATUS && r->most == 1 ? NBD_CMD_FLAG_REQ_ONE : 0)),
         .type = htobe16(commands[r->op]),
         .cookie = w->cookie,
@@ -512,7 +549,8 @@ static void send_part(struct nbd_link *l, struct export_request *r)
 
 void nbd_link_send(struct nbd_link *l, struct export_request *r)
 {
-    assert(l->state == NBD_LINK_UP && (r->op == EXPORT_WRITE || r->op == EXPORT_BLOCK_STATUS) == (r->n_pieces > 0));
+    assert(l->state == NBD_LINK_UP &&
+           (r->op == EXPORT_WRITE || r->op == EXPORT_BLOCK_STATUS) == (r->n_pieces > 0));
     *way_of(r) = (struct on_its_way){0};
     list_push_back(&l->sent, &r->link);
     if (!l->doubted)

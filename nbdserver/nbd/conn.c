@@ -1,10 +1,12 @@
-/* The life of NBD connections: accepted, read, held back when memory or the client's patience with replies runs out,
- * closed.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The life of NBD connections: accepted, read, held back when memory or the client's patience with
+ * replies runs out, closed.
  *
- * What always holds: a connection is in server->connections from accept until on_closed; its requests that are still
- * with the export then lose it (no reply). Sockets are held back (not read) and never dropped for want of memory.
- * Whoever waits for memory waits in one queue, and what became free is given out once per loop turn: to each volume's
- * clients in their order, and no volume's wait for another's. */
+ * What always holds: a connection is in server->connections from accept until on_closed; its
+ * requests that are still with the export then lose it (no reply). Sockets are held back (not read)
+ * and never dropped for want of memory. Whoever waits for memory waits in one queue, and what
+ * became free is given out once per loop turn: to each volume's clients in their order, and no
+ * volume's wait for another's. */
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -34,7 +36,8 @@ struct nbd_request *nbd_request_get(struct nbd_server *s)
             list_push_back(&s->free_requests, &slab->requests[i].link);
         }
     }
-    struct nbd_request *r = container_of(list_pop_front(&s->free_requests), struct nbd_request, link);
+    struct nbd_request *r =
+        container_of(list_pop_front(&s->free_requests), struct nbd_request, link);
     r->conn = NULL;
     r->volume = NULL;
     r->charge = 0;
@@ -60,7 +63,8 @@ void nbd_request_put(struct nbd_request *r)
     if (r->volume)
         r->volume->payload_bytes -= r->charge;
     s->requests_out--;
-    list_push_front(&s->free_requests, &r->link); /* the one that is warm in the cache comes first */
+    list_push_front(&s->free_requests,
+                    &r->link); /* the one that is warm in the cache comes first */
 }
 
 /* ---- holding back ---- */
@@ -84,16 +88,17 @@ void nbd_pause(struct nbd_conn *c, enum nbd_pause why)
     c->paused |= why;
 }
 
-/* R4: at a standby a DISC speaks for half a second. The holder may be reached much later, when the client has written
- * the same blocks there. Elsewhere all is done, whenever that can be. */
+/* R4: at a standby a DISC speaks for half a second. The holder may be reached much later, when the
+ * client has written the same blocks there. Elsewhere all is done, whenever that can be. */
 bool nbd_left_long_ago(const struct nbd_conn *c)
 {
-    return c->export->stands_by && io_iteration_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
+    return c->export->stands_by &&
+           io_iteration_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
 }
 
-/* What waited in a socket may be old. Who has hung up since may have sent the same again elsewhere, and newer things
- * after it, which the old ones must not undo. Or it said DISC, and all is to be done. Only the end of it tells, so that
- * is read now, whatever held it back. */
+/* What waited in a socket may be old. Who has hung up since may have sent the same again elsewhere,
+ * and newer things after it, which the old ones must not undo. Or it said DISC, and all is to be
+ * done. Only the end of it tells, so that is read now, whatever held it back. */
 static void look_for_end(struct nbd_conn *c)
 {
     if (c->state == NBD_DISC_SEEN && conn_has_ended(c->conn)) {
@@ -102,7 +107,8 @@ static void look_for_end(struct nbd_conn *c)
             nbd_close(c);
         return;
     }
-    if (c->parting || !nbd_in_transmission(c) || c->state >= NBD_DISC_SEEN || !conn_has_ended(c->conn))
+    if (c->parting || !nbd_in_transmission(c) || c->state >= NBD_DISC_SEEN ||
+        !conn_has_ended(c->conn))
         return;
     c->parting = true;
     if (c->state == NBD_ADMISSION) {
@@ -117,11 +123,13 @@ static void look_for_end(struct nbd_conn *c)
     nbd_resume(c, NBD_PAUSE_IN_DOUBT);
 }
 
-/* The end of a client with more to say than the network takes stands behind all that, and is not seen. But its host
- * answers a reply with a reset. So whoever was held back for long is read again when a reply has brought none. */
+/* The end of a client with more to say than the network takes stands behind all that, and is not
+ * seen. But its host answers a reply with a reset. So whoever was held back for long is read again
+ * when a reply has brought none. */
 static bool is_in_doubt(const struct nbd_conn *c)
 {
-    return nbd_in_transmission(c) && !c->parting && io_iteration_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
+    return nbd_in_transmission(c) && !c->parting &&
+           io_iteration_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
 }
 
 static void look_for_life(struct nbd_conn *c)
@@ -134,8 +142,9 @@ static void look_for_life(struct nbd_conn *c)
     nbd_resume(c, NBD_PAUSE_IN_DOUBT);
 }
 
-/* A standby that was stopped, or is lost, ends no connection, whatever became of its client. So it is to say that the
- * client lives. That stands behind all that it had said before, none of which is done until then. */
+/* A standby that was stopped, or is lost, ends no connection, whatever became of its client. So it
+ * is to say that the client lives. That stands behind all that it had said before, none of which is
+ * done until then. */
 void nbd_ask_standby(struct nbd_conn *c)
 {
     MARK("nbd: a standby is asked whether its client lives");
@@ -171,12 +180,13 @@ void nbd_resume(struct nbd_conn *c, enum nbd_pause why)
     }
     MARK("nbd: a client was held back for so long that it may have given up");
     c->paused = NBD_PAUSE_IN_DOUBT;
-    if (c->asked_ns == 0) /* it waited for memory; whatever gave that back is about to answer its own requests, too */
+    if (c->asked_ns == 0) /* it waited for memory; whatever gave that back is about to answer its
+                             own requests, too */
         c->asked_ns = io_iteration_now(c->server->reactor);
 }
 
-/* The end of a connection that is not read goes unnoticed. Requests that wait for it, here or at another front end, are
- * to end with it. */
+/* The end of a connection that is not read goes unnoticed. Requests that wait for it, here or at
+ * another front end, are to end with it. */
 static void on_look_timer(struct timer *t)
 {
     struct nbd_server *s = container_of(t, struct nbd_server, look_timer);
@@ -207,8 +217,11 @@ static void count_unsent(struct nbd_conn *c)
 static bool has_too_much_unsent(const struct nbd_conn *c)
 {
     const struct nbd_server *s = c->server;
-    uint64_t unsent = c->unsent_charge, volume = c->export ? nbd_volume_of(c->export)->payload_bytes : 0;
-    return unsent > s->unsent_max_bytes || (unsent > nbd_own_bytes(s) && s->payload_bytes + volume + unsent > s->payload_limit_bytes);
+    uint64_t unsent = c->unsent_charge,
+             volume = c->export ? nbd_volume_of(c->export)->payload_bytes : 0;
+    return unsent > s->unsent_max_bytes ||
+           (unsent > nbd_own_bytes(s) &&
+            s->payload_bytes + volume + unsent > s->payload_limit_bytes);
 }
 
 void nbd_after_send(struct nbd_conn *c)
@@ -237,8 +250,8 @@ void nbd_wait_for_memory(struct nbd_conn *c)
     nbd_volume_of(c->export)->held_up = true;
 }
 
-/* The turn hook: whatever became free in this turn (requests done, replies sent, buffers of others) goes to those who
- * wait. */
+/* The turn hook: whatever became free in this turn (requests done, replies sent, buffers of others)
+ * goes to those who wait. */
 static void serve_memory_waiters(struct nbd_server *s)
 {
     if (list_empty(&s->memory_waiters))
@@ -268,8 +281,8 @@ static bool owes_payload(const struct nbd_conn *c)
     return c->payload && c->paused == 0;
 }
 
-/* Another number whenever a client has made progress; 0: it holds nothing. Nothing else is submitted while a payload is
- * awaited. */
+/* Another number whenever a client has made progress; 0: it holds nothing. Nothing else is
+ * submitted while a payload is awaited. */
 static uint64_t progress_of(const struct nbd_conn *c)
 {
     if (owes_payload(c))
@@ -277,9 +290,10 @@ static uint64_t progress_of(const struct nbd_conn *c)
     return c->unsent_charge ? 1 + (c->conn->queued_bytes - c->unsent_charge) / NBD_STALL_BYTES : 0;
 }
 
-/* Clients that hold memory and neither send the payload they announced nor take their replies may not starve the others
- * of their volume for ever ("if a server believes a client's behaviour constitutes a denial of service, it MAY initiate
- * a hard disconnect"). Without others who wait they may take all the time they want. */
+/* Clients that hold memory and neither send the payload they announced nor take their replies may
+ * not starve the others of their volume for ever ("if a server believes a client's behaviour
+ * constitutes a denial of service, it MAY initiate a hard disconnect"). Without others who wait
+ * they may take all the time they want. */
 static void on_stall_timer(struct timer *t)
 {
     struct nbd_server *s = container_of(t, struct nbd_server, stall_timer);
@@ -299,8 +313,10 @@ static void on_stall_timer(struct timer *t)
             c->stall_mark = mark;
             c->stall_since_ns = now;
         } else if (now - c->stall_since_ns >= NBD_STALL_NS) {
-            nbd_fail(c, "no progress for %llu s (%s) while others wait for the memory it holds", (unsigned long long)(NBD_STALL_NS / NS_PER_S),
-                     owes_payload(c) ? "a write's payload is outstanding" : "it does not take its replies");
+            nbd_fail(c, "no progress for %llu s (%s) while others wait for the memory it holds",
+                     (unsigned long long)(NBD_STALL_NS / NS_PER_S),
+                     owes_payload(c) ? "a write's payload is outstanding"
+                                     : "it does not take its replies");
         }
     }
     if (waited_for)
@@ -338,8 +354,9 @@ struct nbd_waiters nbd_server_waiters(const struct nbd_server *s, const struct e
 /* What is with the export goes on without the connection. */
 static void let_go_of_requests(struct nbd_conn *c)
 {
-    /* After DISC "the server MUST handle all outstanding requests"; otherwise a request that has no slot yet may be
-     * dropped (protocol.md P11: the client may have sent it again elsewhere). A shutdown is no DISC. */
+    /* After DISC "the server MUST handle all outstanding requests"; otherwise a request that has no
+     * slot yet may be dropped (protocol.md P11: the client may have sent it again elsewhere). A
+     * shutdown is no DISC. */
     bool keep = c->said_disc;
     for (struct list *n; (n = list_pop_front(&c->requests));) {
         struct nbd_request *r = container_of(n, struct nbd_request, link);
@@ -430,8 +447,8 @@ static void on_timer(struct timer *t)
 
 /* ---- callbacks of the connection ---- */
 
-/* When this process was stopped for a while, what it finds in its sockets is old. Not all of it is there in the first
- * turn: whoever is stopped in his sleep wakes up with nothing. */
+/* When this process was stopped for a while, what it finds in its sockets is old. Not all of it is
+ * there in the first turn: whoever is stopped in his sleep wakes up with nothing. */
 static void note_standstill(struct nbd_server *s)
 {
     uint64_t now = io_iteration_now(s->reactor);
@@ -452,7 +469,8 @@ static size_t on_data(struct conn *conn, const uint8_t *data, size_t len)
     if (is_stale(c->server))
         look_for_end(c);
     while (c->state != NBD_CLOSED && c->paused == 0) {
-        size_t n = nbd_in_transmission(c) ? nbd_transmit_data(c, data + used, len - used) : nbd_handshake_data(c, data + used, len - used);
+        size_t n = nbd_in_transmission(c) ? nbd_transmit_data(c, data + used, len - used)
+                                          : nbd_handshake_data(c, data + used, len - used);
         assert(n <= len - used);
         if (n == 0)
             break;
@@ -488,7 +506,8 @@ static void on_closed(struct conn *conn, int err)
         if (conn->why)
             log_warning("NBD client %s: %s; connection closed", conn->peer, conn->why);
         else if (c->in_flight > 0 && !c->said_disc)
-            log_info("NBD client %s went away with %u requests under way", conn->peer, c->in_flight);
+            log_info("NBD client %s went away with %u requests under way", conn->peer,
+                     c->in_flight);
         else if (nbd_in_transmission(c))
             log_info("NBD client %s left %s", conn->peer, c->export->name);
         else
@@ -518,7 +537,8 @@ static void refused_on_closed(struct conn *conn, int err)
 {
 }
 
-static const struct conn_handler refused_handler = {.on_data = refused_on_data, .on_closed = refused_on_closed};
+static const struct conn_handler refused_handler = {.on_data = refused_on_data,
+                                                    .on_closed = refused_on_closed};
 
 static void refuse(struct conn *conn, const char *why)
 {
@@ -528,16 +548,18 @@ static void refuse(struct conn *conn, const char *why)
     conn_close(conn);
 }
 
-/* It said DISC and hung up, and what it had asked for is done without it. That is not for any number of clients: what
- * they leave behind takes room, too. At a standby their connections end soon by themselves, and with them what is not done (R4). */
+/* It said DISC and hung up, and what it had asked for is done without it. That is not for any
+ * number of clients: what they leave behind takes room, too. At a standby their connections end
+ * soon by themselves, and with them what is not done (R4). */
 static bool has_left(const struct nbd_conn *c)
 {
     const struct nbd_server *s = c->server;
-    return c->state == NBD_DISC_SEEN && c->said_disc && !c->export->stands_by && conn_has_ended(c->conn) &&
-           s->requests_out < s->connections_max * s->in_flight_max;
+    return c->state == NBD_DISC_SEEN && c->said_disc && !c->export->stands_by &&
+           conn_has_ended(c->conn) && s->requests_out < s->connections_max * s->in_flight_max;
 }
 
-/* The oldest goes that uses no export, and waits for none, so that whoever only opens connections keeps nobody out. */
+/* The oldest goes that uses no export, and waits for none, so that whoever only opens connections
+ * keeps nobody out. */
 static bool make_room(struct nbd_server *s)
 {
     list_for_each(n, &s->connections) {
@@ -565,7 +587,9 @@ static const char *why_refused(struct nbd_server *s)
 {
     if (s->shutting_down)
         return "the server is shutting down";
-    return s->n_connections < s->connections_max || make_room(s) ? NULL : note_refusal(s, EUSERS, "too many connections");
+    return s->n_connections < s->connections_max || make_room(s)
+               ? NULL
+               : note_refusal(s, EUSERS, "too many connections");
 }
 
 static void take_over(struct nbd_server *s, struct nbd_conn *c)
@@ -616,7 +640,8 @@ static void on_moved(struct conn *conn)
 void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to)
 {
     struct nbd_server *from = c->server;
-    assert(to != from && c->state == NBD_OPTION && c->paused == 0 && c->in_flight == 0 && !c->payload);
+    assert(to != from && c->state == NBD_OPTION && c->paused == 0 && c->in_flight == 0 &&
+           !c->payload);
     timer_cancel(from->reactor, &c->timer);
     list_remove(&c->link);
     from->n_connections--;
@@ -630,8 +655,8 @@ void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to)
 
 /* ---- the server ---- */
 
-/* Transmission ends for each client when its requests under way are answered; handshakes are answered ERR_SHUTDOWN
- * meanwhile and end last. */
+/* Transmission ends for each client when its requests under way are answered; handshakes are
+ * answered ERR_SHUTDOWN meanwhile and end last. */
 static void end_shutdown(struct nbd_server *s)
 {
     bool busy = false;
@@ -684,7 +709,8 @@ void nbd_server_init(struct nbd_server *s, struct reactor *r)
     s->stall_timer.fn = on_stall_timer;
     s->look_timer.fn = on_look_timer;
     s->pulse.fn = on_pulse;
-    s->zeroes = (struct buf){.data = (uint8_t *)zero_bytes, .cap = NBD_ZEROES_BYTES, .refs = 1, .arena = r->arena};
+    s->zeroes = (struct buf){
+        .data = (uint8_t *)zero_bytes, .cap = NBD_ZEROES_BYTES, .refs = 1, .arena = r->arena};
     list_init(&s->connections);
     list_init(&s->memory_waiters);
     list_init(&s->free_requests);
@@ -727,8 +753,8 @@ void nbd_server_shutdown(struct nbd_server *s, void (*drained)(struct nbd_server
     s->drained = drained;
     list_for_each_safe(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
-        /* A client that comes again, to this front end or another, sends there what is not read here. ESHUTDOWN would be an
-         * I/O error to the kernel and to qemu's guests. */
+        /* A client that comes again, to this front end or another, sends there what is not read
+         * here. ESHUTDOWN would be an I/O error to the kernel and to qemu's guests. */
         if (nbd_in_transmission(c) && c->state < NBD_DISC_SEEN)
             nbd_end_when_idle(c);
         else if (c->state == NBD_ATTACHING)

@@ -1,16 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* What the files of the NBD side share: a connection's states, its requests, and who does what.
  *
- *   nbdserver/nbd/conn.c       life cycle: accept, the reading loop, limits and who waits for them, closing, drop, shutdown
- *   nbdserver/nbd/handshake.c  options
- *   nbdserver/nbd/meta_context.c    those about metadata contexts
- *   nbdserver/nbd/tls.c        who needs TLS, and who may use what
+ *   nbdserver/nbd/conn.c       life cycle: accept, the reading loop, limits and who waits for them,
+ * closing, drop, shutdown nbdserver/nbd/handshake.c  options nbdserver/nbd/meta_context.c    those
+ * about metadata contexts nbdserver/nbd/tls.c        who needs TLS, and who may use what
  *   nbdserver/nbd/transmit.c   requests: checks, admission, payload, hand-over to the export
  *   nbdserver/nbd/fairness.c      how much of an export each of its connections may have
  *   nbdserver/nbd/reply.c      replies
  *
- * What always holds: a request that was submitted is owned by the export until done(); it points to its connection only
- * while that connection is open. A connection's struct lives until on_closed. The bytes that a request holds (charge)
- * and the replies not yet sent (unsent_charge) are counted in server->payload_bytes, and in the volume's. */
+ * What always holds: a request that was submitted is owned by the export until done(); it points to
+ * its connection only while that connection is open. A connection's struct lives until on_closed.
+ * The bytes that a request holds (charge) and the replies not yet sent (unsent_charge) are counted
+ * in server->payload_bytes, and in the volume's. */
 #ifndef QBD_NBDSERVER_NBD_CONN_INTERNAL_H
 #define QBD_NBDSERVER_NBD_CONN_INTERNAL_H
 
@@ -28,9 +29,9 @@ enum nbd_state {
     NBD_ADMISSION,    /* a request waits for memory */
     NBD_PAYLOAD,      /* a WRITE's payload is received */
     NBD_DRAIN,        /* a failed WRITE's payload is thrown away; its answer is known */
-    NBD_DISC_SEEN,    /* DISC came (or a shutdown): requests under way are answered, then it closes */
-    NBD_FINISHING,    /* the last replies are being sent */
-    NBD_CLOSED,       /* conn_close was called */
+    NBD_DISC_SEEN, /* DISC came (or a shutdown): requests under way are answered, then it closes */
+    NBD_FINISHING, /* the last replies are being sent */
+    NBD_CLOSED,    /* conn_close was called */
 };
 
 /* Why a socket is not read. */
@@ -43,21 +44,26 @@ enum nbd_pause {
     NBD_PAUSE_IN_DOUBT = 32, /* the client may have given it up meanwhile */
 };
 
-#define NBD_LOW_WATER_BYTES (16u << 20) /* replies wanted again below this: enough to keep any link busy meanwhile */
+#define NBD_LOW_WATER_BYTES \
+    (16u << 20) /* replies wanted again below this: enough to keep any link busy meanwhile */
 #define NBD_HANDSHAKE_UNSENT_MAX (1u << 20)
-/* A payload piece up to this is awaited in the window and copied; larger ones are received in place. */
+/* A payload piece up to this is awaited in the window and copied; larger ones are received in
+ * place. */
 #define NBD_COPY_MAX (32u << 10)
 #define NBD_ATTACH_POLL_NS (200 * NS_PER_MS)
 #define NBD_LINGER_NS (10 * NS_PER_S) /* for a client that does not take the last replies */
 #define NBD_STALL_CHECK_NS NS_PER_S
-/* For a client that makes no progress while others wait for the memory it holds: a payload is to be whole by then, and so
- * much of the replies taken. */
+/* For a client that makes no progress while others wait for the memory it holds: a payload is to be
+ * whole by then, and so much of the replies taken. */
 #define NBD_STALL_NS (60 * NS_PER_S)
 #define NBD_STALL_BYTES (1u << 20)
-/* Clients give a request up after a second at the earliest, and send it again over another connection. */
+/* Clients give a request up after a second at the earliest, and send it again over another
+ * connection. */
 #define NBD_STALE_NS (500 * NS_PER_MS)
 #define NBD_PULSE_NS (100 * NS_PER_MS)
-#define NBD_DOUBT_NS (2 * NS_PER_S)  /* so long a write that a standby may not want any more keeps its memory, once it is whole */
+#define NBD_DOUBT_NS                                                                              \
+    (2 * NS_PER_S) /* so long a write that a standby may not want any more keeps its memory, once \
+                      it is whole */
 #define NBD_LOOK_NS (20 * NS_PER_MS) /* how often those that are held back are looked at */
 #define NBD_PARTING_MAX 4096u        /* requests of a client that has hung up */
 #define NBD_SLAB_REQUESTS 64u
@@ -67,8 +73,10 @@ enum nbd_pause {
 
 /* The longest well-formed option: GO with the longest name and every information request. */
 #define NBD_OPTION_MAX (4u + NBD_STRING_MAX + 2u + 2u * 65535u)
-static_assert(sizeof(struct nbd_option_header) + NBD_OPTION_MAX <= CONN_WINDOW, "an option is seen whole");
-static_assert(NBD_COPY_MAX + sizeof(struct nbd_extended_request) <= CONN_WINDOW, "a small payload is seen whole");
+static_assert(sizeof(struct nbd_option_header) + NBD_OPTION_MAX <= CONN_WINDOW,
+              "an option is seen whole");
+static_assert(NBD_COPY_MAX + sizeof(struct nbd_extended_request) <= CONN_WINDOW,
+              "a small payload is seen whole");
 
 /* A request's header in host order. */
 struct nbd_header {
@@ -135,10 +143,12 @@ struct nbd_conn {
     const char *skip_why;
     /* transmission */
     struct list requests; /* submitted, not done */
-    bool said_disc;       /* the client is done with, and wants what it asked for: also when it hangs up */
-    bool said_forbidden;  /* in the log, once for all that it tries */
-    bool parting;         /* the client has hung up; what is read now was late, and waits here for a DISC */
-    uint64_t doubted_ns;  /* relayed: when the standby was asked whether its client lives; 0: that is known */
+    bool
+        said_disc; /* the client is done with, and wants what it asked for: also when it hangs up */
+    bool said_forbidden; /* in the log, once for all that it tries */
+    bool parting; /* the client has hung up; what is read now was late, and waits here for a DISC */
+    uint64_t doubted_ns; /* relayed: when the standby was asked whether its client lives; 0: that is
+                            known */
     struct list parted;
     uint32_t n_parted;
     uint32_t in_flight, load; /* load: in units of nbdserver/nbd/fairness.c */
@@ -177,16 +187,20 @@ static inline bool nbd_has_chunks(const struct nbd_conn *c)
 /* ---- nbdserver/nbd/conn.c ---- */
 /* Logs "peer: reason" and closes at once. */
 void nbd_fail(struct nbd_conn *c, const char *fmt, ...) PRINTF_LIKE(2, 3);
-void nbd_close(struct nbd_conn *c);                    /* closes at once, silently */
-void nbd_finish(struct nbd_conn *c);                   /* sends what is queued, then closes */
-void nbd_give_up(struct nbd_conn *c, const char *why); /* the same, though requests are under way; logs "peer: why" */
-void nbd_end_when_idle(struct nbd_conn *c);            /* takes no more requests; finishes when those under way are answered */
-bool nbd_left_long_ago(const struct nbd_conn *c);      /* ... a standby, and has hung up */
+void nbd_close(struct nbd_conn *c);  /* closes at once, silently */
+void nbd_finish(struct nbd_conn *c); /* sends what is queued, then closes */
+void nbd_give_up(struct nbd_conn *c,
+                 const char *why); /* the same, though requests are under way; logs "peer: why" */
+void nbd_end_when_idle(
+    struct nbd_conn *c); /* takes no more requests; finishes when those under way are answered */
+bool nbd_left_long_ago(const struct nbd_conn *c); /* ... a standby, and has hung up */
 void nbd_pause(struct nbd_conn *c, enum nbd_pause why);
 void nbd_resume(struct nbd_conn *c, enum nbd_pause why);
 void nbd_ask_standby(struct nbd_conn *c); /* does its client live? */
-void nbd_after_send(struct nbd_conn *c);  /* accounts for unsent bytes, pauses when there are too many */
-/* To the server that has the export which the client names; its bytes are read again there. c is that one's from now on. */
+void nbd_after_send(
+    struct nbd_conn *c); /* accounts for unsent bytes, pauses when there are too many */
+/* To the server that has the export which the client names; its bytes are read again there. c is
+ * that one's from now on. */
 void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to);
 bool nbd_in_transmission(const struct nbd_conn *c);
 void nbd_wait_for_memory(struct nbd_conn *c);
@@ -194,14 +208,16 @@ struct nbd_request *nbd_request_get(struct nbd_server *s); /* NULL: out of memor
 void nbd_request_charge(struct nbd_request *r, struct export *volume, uint64_t bytes);
 void nbd_request_put(struct nbd_request *r); /* drops its buffers and its charge */
 
-/* ---- each: how many of the len bytes were consumed; 0: more is needed (or nothing can go on) ---- */
+/* ---- each: how many of the len bytes were consumed; 0: more is needed (or nothing can go on) ----
+ */
 size_t nbd_handshake_data(struct nbd_conn *c, const uint8_t *data, size_t len);
 size_t nbd_transmit_data(struct nbd_conn *c, const uint8_t *data, size_t len);
 
 /* ---- nbdserver/nbd/handshake.c ---- */
 void nbd_greet(struct nbd_conn *c);
 void nbd_handshake_timer(struct nbd_conn *c);
-void nbd_attach_check(struct nbd_conn *c); /* in ATTACHING: answers when the export's state decides it */
+void nbd_attach_check(
+    struct nbd_conn *c); /* in ATTACHING: answers when the export's state decides it */
 
 /* ---- nbdserver/nbd/tls.c ---- */
 bool nbd_offers_tls(const struct nbd_conn *c);
@@ -216,14 +232,16 @@ void nbd_payload_filled(struct nbd_conn *c);
 bool nbd_admit(struct nbd_conn *c); /* in ADMISSION; false: still no memory */
 
 /* ---- nbdserver/nbd/fairness.c ---- */
-/* A request is handed over, and holds the connection back when that was its share; it is done; what was held back may go on. */
+/* A request is handed over, and holds the connection back when that was its share; it is done; what
+ * was held back may go on. */
 void nbd_share_take(struct nbd_conn *c, const struct nbd_header *h);
 void nbd_share_give(struct nbd_conn *c, const struct nbd_header *h);
 void nbd_share_go_on(struct nbd_conn *c);
 
 /* ---- nbdserver/nbd/reply.c ---- */
 void nbd_reply_done(struct nbd_conn *c, const struct nbd_request *r); /* by r->x.error */
-void nbd_reply_error(struct nbd_conn *c, const struct nbd_header *h, uint32_t error, const char *why);
+void nbd_reply_error(struct nbd_conn *c, const struct nbd_header *h, uint32_t error,
+                     const char *why);
 void nbd_reply_empty(struct nbd_conn *c, const struct nbd_header *h); /* success without data */
 
 #endif

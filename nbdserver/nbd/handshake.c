@@ -1,8 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Fixed newstyle negotiation: from the greeting to transmission ("Handshake", "Option types").
  *
- * What always holds: each option gets its final reply (EXPORT_NAME: its only one, or a close), then the next is parsed
- * at the right place whatever the last one held. "Prefer an error reply to a disconnect": only a violated MUST of the
- * client or a denial of service closes. */
+ * What always holds: each option gets its final reply (EXPORT_NAME: its only one, or a close), then
+ * the next is parsed at the right place whatever the last one held. "Prefer an error reply to a
+ * disconnect": only a violated MUST of the client or a denial of service closes. */
 #include <stdio.h>
 
 #include "base/util/utf8.h"
@@ -10,14 +11,16 @@
 
 struct option {
     uint32_t number;
-    bool no_data;     /* "The client MUST NOT send any additional data ... SHOULD reject with NBD_REP_ERR_INVALID" */
+    bool no_data;     /* "The client MUST NOT send any additional data ... SHOULD reject with
+                         NBD_REP_ERR_INVALID" */
     bool in_shutdown; /* answered while the server shuts down */
     void (*handle)(struct nbd_conn *c, uint32_t option, struct bytes data); /* NULL: ERR_UNSUP */
 };
 
 /* ---- replies ---- */
 
-void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct bytes a, struct bytes b)
+void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct bytes a,
+                    struct bytes b)
 {
     struct nbd_option_reply h = {
         .magic = htobe64(NBD_REPLY_MAGIC),
@@ -32,7 +35,8 @@ void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct b
     if (b.len > 0)
         seg[n++] = (struct segment){NULL, b.at, (uint32_t)b.len};
     conn_send(c->conn, seg, n);
-    /* "The client MUST NOT send any option until it has received a final reply": one that never reads is no client. */
+    /* "The client MUST NOT send any option until it has received a final reply": one that never
+     * reads is no client. */
     if (c->state != NBD_CLOSED && conn_unsent(c->conn) > NBD_HANDSHAKE_UNSENT_MAX)
         nbd_fail(c, "sends options without reading the replies");
 }
@@ -73,7 +77,8 @@ const char *option_check_string(struct bytes s)
     return NULL;
 }
 
-/* What replicas and other front ends said may be part of it, and may have been cut where it did not fit. */
+/* What replicas and other front ends said may be part of it, and may have been cut where it did not
+ * fit. */
 void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why)
 {
     uint8_t text[NBD_FORBIDDEN_MAX];
@@ -97,13 +102,15 @@ static bool take_suffix(struct bytes *name, const char *suffix)
     return true;
 }
 
-/* From what a client says to a volume's own name. NAME@holder is NAME, but served by this front end's own session alone (docs/guide/failover.md). So is NAME@standby, which
- * other front ends ask for. */
+/* From what a client says to a volume's own name. NAME@holder is NAME, but served by this front
+ * end's own session alone (docs/guide/failover.md). So is NAME@standby, which other front ends ask
+ * for. */
 static void resolve_name(const struct nbd_server *s, struct bytes *name, struct nbd_go *go)
 {
     go->relayed = take_suffix(name, EXPORT_STANDBY_SUFFIX);
     go->holder_only = go->relayed || take_suffix(name, EXPORT_HOLDER_SUFFIX);
-    const struct volume_config *v = s->access ? config_find_export(s->access, name->at, name->len) : NULL;
+    const struct volume_config *v =
+        s->access ? config_find_export(s->access, name->at, name->len) : NULL;
     if (v)
         *name = (struct bytes){(const uint8_t *)v->name, strlen(v->name)};
 }
@@ -124,7 +131,8 @@ static bool find_export(const struct nbd_server *s, struct bytes name, struct nb
     if (name.len == 0) {
         if (!s->exports.default_export)
             return false;
-        name = (struct bytes){(const uint8_t *)s->exports.default_export, strlen(s->exports.default_export)};
+        name = (struct bytes){(const uint8_t *)s->exports.default_export,
+                              strlen(s->exports.default_export)};
     }
     for (uint32_t i = 0; i < s->exports.n; i++) {
         struct export *x = s->exports.export[i];
@@ -143,18 +151,22 @@ const char *option_export_name(const struct nbd_conn *c, struct bytes name)
     if (all)
         resolve_name(c->server, &name, &named);
     for (uint32_t i = 0; all && i < all->n; i++)
-        if (strlen(all->place[i].name) == name.len && memcmp(all->place[i].name, name.at, name.len) == 0)
+        if (strlen(all->place[i].name) == name.len &&
+            memcmp(all->place[i].name, name.at, name.len) == 0)
             return all->place[i].name;
     const struct export *x = all || !find_export(c->server, name, &named) ? NULL : named.export;
     return x ? x->name : NULL;
 }
 
-/* What the option calls the export; false: it is malformed, or names none, which its handler says. */
-static bool option_names(const struct nbd_server *s, uint32_t option, struct bytes d, struct bytes *ret)
+/* What the option calls the export; false: it is malformed, or names none, which its handler says.
+ */
+static bool option_names(const struct nbd_server *s, uint32_t option, struct bytes d,
+                         struct bytes *ret)
 {
     *ret = d;
     if (option != NBD_OPT_EXPORT_NAME) {
-        if ((option != NBD_OPT_INFO && option != NBD_OPT_GO) || d.len < 4 || take_be32(d.at) > d.len - 4)
+        if ((option != NBD_OPT_INFO && option != NBD_OPT_GO) || d.len < 4 ||
+            take_be32(d.at) > d.len - 4)
             return false;
         *ret = (struct bytes){d.at + 4, take_be32(d.at)};
     }
@@ -168,12 +180,14 @@ static struct nbd_server *other_server(const struct nbd_conn *c, uint32_t option
     const struct nbd_directory *all = c->server->directory;
     struct bytes name;
     for (uint32_t i = 0; all && option_names(c->server, option, data, &name) && i < all->n; i++)
-        if (strlen(all->place[i].name) == name.len && memcmp(all->place[i].name, name.at, name.len) == 0)
+        if (strlen(all->place[i].name) == name.len &&
+            memcmp(all->place[i].name, name.at, name.len) == 0)
             return all->place[i].server == c->server ? NULL : all->place[i].server;
     return NULL;
 }
 
-/* "The final time it was sent, it referred to the same export name that was ultimately selected". */
+/* "The final time it was sent, it referred to the same export name that was ultimately selected".
+ */
 static bool selected_allocation(const struct nbd_conn *c, const struct export *x)
 {
     return c->agreed.allocation_of && strcmp(c->agreed.allocation_of, x->name) == 0;
@@ -181,9 +195,10 @@ static bool selected_allocation(const struct nbd_conn *c, const struct export *x
 
 static uint16_t transmission_flags(const struct nbd_conn *c, const struct export *x)
 {
-    /* CAN_MULTI_CONN: a write is answered when it is chosen, hence durable and seen by every later read; FLUSH and FUA
-     * add nothing to that on any connection. */
-    uint16_t flags = NBD_FLAG_HAS_FLAGS | NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA | NBD_FLAG_CAN_MULTI_CONN | NBD_FLAG_SEND_CACHE;
+    /* CAN_MULTI_CONN: a write is answered when it is chosen, hence durable and seen by every later
+     * read; FLUSH and FUA add nothing to that on any connection. */
+    uint16_t flags = NBD_FLAG_HAS_FLAGS | NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA |
+                     NBD_FLAG_CAN_MULTI_CONN | NBD_FLAG_SEND_CACHE;
     if (x->read_only)
         flags |= NBD_FLAG_READ_ONLY;
     else /* "MUST set [FAST_ZERO] to 0 if WRITE_ZEROES is not set" */
@@ -191,8 +206,8 @@ static uint16_t transmission_flags(const struct nbd_conn *c, const struct export
     /* SEND_DF: "MUST leave this flag clear if structured replies have not been negotiated". */
     if (nbd_has_chunks(c))
         flags |= NBD_FLAG_SEND_DF;
-    /* "MUST NOT advertise this bit unless the client successfully negotiates extended headers ..., and SHOULD NOT ... if the
-     * client does not negotiate metacontexts". */
+    /* "MUST NOT advertise this bit unless the client successfully negotiates extended headers ...,
+     * and SHOULD NOT ... if the client does not negotiate metacontexts". */
     if (c->agreed.extended_headers && selected_allocation(c, x))
         flags |= NBD_FLAG_BLOCK_STATUS_PAYLOAD;
     return flags;
@@ -238,11 +253,14 @@ static void send_infos(struct nbd_conn *c)
     if (go->want_name) {
         uint16_t type = htobe16(NBD_INFO_NAME);
         const char *name = public_name(c->server, x->name);
-        option_reply_2(c, go->option, NBD_REP_INFO, (struct bytes){(const uint8_t *)&type, sizeof type}, (struct bytes){(const uint8_t *)name, strlen(name)});
+        option_reply_2(c, go->option, NBD_REP_INFO,
+                       (struct bytes){(const uint8_t *)&type, sizeof type},
+                       (struct bytes){(const uint8_t *)name, strlen(name)});
     }
     if (go->want_description && x->description) {
         uint16_t type = htobe16(NBD_INFO_DESCRIPTION);
-        option_reply_2(c, go->option, NBD_REP_INFO, (struct bytes){(const uint8_t *)&type, sizeof type},
+        option_reply_2(c, go->option, NBD_REP_INFO,
+                       (struct bytes){(const uint8_t *)&type, sizeof type},
                        (struct bytes){(const uint8_t *)x->description, strlen(x->description)});
     }
     option_ack(c, go->option);
@@ -266,8 +284,8 @@ static void go_accept(struct nbd_conn *c)
         enter_transmission(c);
 }
 
-/* "NBD_REP_ERR_UNKNOWN: the server SHOULD NOT send NBD_REP_INFO replies"; haggling goes on. EXPORT_NAME has no error
- * reply: "MUST terminate the session". */
+/* "NBD_REP_ERR_UNKNOWN: the server SHOULD NOT send NBD_REP_INFO replies"; haggling goes on.
+ * EXPORT_NAME has no error reply: "MUST terminate the session". */
 static void go_refuse(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why)
 {
     c->state = NBD_OPTION;
@@ -297,7 +315,8 @@ void nbd_attach_check(struct nbd_conn *c)
     c->handshake_deadline_ns += now - c->go.since_ns;
     timer_set(s->reactor, &c->timer, c->handshake_deadline_ns);
     char why[NBD_MESSAGE_MAX];
-    snprintf(why, sizeof why, "%.64s is not available: %s", x->name, x->state[0] ? x->state : "it is not attached");
+    snprintf(why, sizeof why, "%.64s is not available: %s", x->name,
+             x->state[0] ? x->state : "it is not attached");
     if (s->shutting_down)
         go_refuse(c, c->go.option, NBD_REP_ERR_SHUTDOWN, "the server is shutting down");
     else if (x->attached)
@@ -326,8 +345,10 @@ static void go_start(struct nbd_conn *c, const struct nbd_go *go)
 
 static void on_export_name(struct nbd_conn *c, uint32_t option, struct bytes name)
 {
-    /* "Once extended headers are successfully requested, a client MUST NOT use NBD_OPT_EXPORT_NAME." */
-    const char *wrong = c->agreed.extended_headers ? "extended headers need NBD_OPT_GO" : option_check_string(name);
+    /* "Once extended headers are successfully requested, a client MUST NOT use
+     * NBD_OPT_EXPORT_NAME." */
+    const char *wrong =
+        c->agreed.extended_headers ? "extended headers need NBD_OPT_GO" : option_check_string(name);
     struct nbd_go go = {.option = option};
     if (wrong || !find_export(c->server, name, &go))
         go_refuse(c, option, 0, wrong ? wrong : "no such export");
@@ -348,7 +369,8 @@ static void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
     const uint8_t *requests = name.at + name.len + 2;
     size_t n = take_be16(name.at + name.len);
     if (d.len != fixed + name.len + 2 * n) {
-        option_error(c, option, NBD_REP_ERR_INVALID, "the number of information requests does not fit the option's data");
+        option_error(c, option, NBD_REP_ERR_INVALID,
+                     "the number of information requests does not fit the option's data");
         return;
     }
     const char *wrong = option_check_string(name);
@@ -358,10 +380,12 @@ static void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
     }
     struct nbd_go go = {.option = option};
     if (!find_export(c->server, name, &go)) {
-        option_error(c, option, NBD_REP_ERR_UNKNOWN, name.len ? "no such export" : "there is no default export");
+        option_error(c, option, NBD_REP_ERR_UNKNOWN,
+                     name.len ? "no such export" : "there is no default export");
         return;
     }
-    /* "The server MUST ignore any information requests it does not understand." A repeated one is answered once. */
+    /* "The server MUST ignore any information requests it does not understand." A repeated one is
+     * answered once. */
     for (size_t i = 0; i < n; i++) {
         uint16_t type = take_be16(requests + 2 * i);
         go.want_name |= type == NBD_INFO_NAME;
@@ -375,14 +399,15 @@ static void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
 
 static void on_abort(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
-    /* "The server MUST reply with NBD_REP_ACK"; "a server SHOULD ignore any data". The client may close without reading
-     * it. */
+    /* "The server MUST reply with NBD_REP_ACK"; "a server SHOULD ignore any data". The client may
+     * close without reading it. */
     option_ack(c, option);
     if (c->state != NBD_CLOSED)
         nbd_finish(c);
 }
 
-static void send_server(struct nbd_conn *c, uint32_t option, const char *x_name, const char *description)
+static void send_server(struct nbd_conn *c, uint32_t option, const char *x_name,
+                        const char *description)
 {
     /* 32 bits length of name, name, the rest is "suitable for direct display to a human being". */
     uint8_t name[4 + NBD_STRING_MAX];
@@ -392,7 +417,8 @@ static void send_server(struct nbd_conn *c, uint32_t option, const char *x_name,
     memcpy(name, &be, 4);
     memcpy(name + 4, x_name, len);
     const char *text = description ? description : "";
-    option_reply_2(c, option, NBD_REP_SERVER, (struct bytes){name, 4 + len}, (struct bytes){(const uint8_t *)text, strlen(text)});
+    option_reply_2(c, option, NBD_REP_SERVER, (struct bytes){name, 4 + len},
+                   (struct bytes){(const uint8_t *)text, strlen(text)});
 }
 
 /* Who may not use an export need not know that there is one. */
@@ -403,7 +429,8 @@ static void on_list(struct nbd_conn *c, uint32_t option, struct bytes data)
     for (uint32_t i = 0; i < (all ? all->n : l->n) && c->state != NBD_CLOSED; i++) {
         const char *name = all ? all->place[i].name : l->export[i] -> name;
         if (nbd_may_use(c, name))
-            send_server(c, option, public_name(c->server, name), all ? all->place[i].description : l->export[i] -> description);
+            send_server(c, option, public_name(c->server, name),
+                        all ? all->place[i].description : l->export[i] -> description);
     }
     if (c->state != NBD_CLOSED)
         option_ack(c, option);
@@ -425,8 +452,8 @@ static void on_extended_headers(struct nbd_conn *c, uint32_t option, struct byte
     option_ack(c, option);
 }
 
-/* "The server MUST NOT preserve any negotiation state ... that was issued before this command", and whatever stands
- * behind it in the stream was not said over TLS. */
+/* "The server MUST NOT preserve any negotiation state ... that was issued before this command", and
+ * whatever stands behind it in the stream was not said over TLS. */
 static void on_starttls(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
     if (c->conn->identity) {
@@ -441,8 +468,9 @@ static void on_starttls(struct nbd_conn *c, uint32_t option, struct bytes data)
     conn_start_tls(c->conn, c->server->tls);
 }
 
-/* Those without a handler have their place here and are answered as by a server that lacks them: "Servers that receive
- * messages which they do not implement MUST reply with NBD_REP_ERR_UNSUP". So is STARTTLS in NOTLS mode. */
+/* Those without a handler have their place here and are answered as by a server that lacks them:
+ * "Servers that receive messages which they do not implement MUST reply with NBD_REP_ERR_UNSUP". So
+ * is STARTTLS in NOTLS mode. */
 static const struct option options[] = {
     {NBD_OPT_EXPORT_NAME, false, false, on_export_name},
     {NBD_OPT_ABORT, false, true, on_abort},
@@ -475,8 +503,10 @@ static void end_skip(struct nbd_conn *c)
         option_error(c, c->option, c->skip_reply, c->skip_why);
 }
 
-/* The answer is known without looking at the data: that is skipped, whatever its length, then the reply goes out. */
-static void skip_option(struct nbd_conn *c, uint32_t option, uint32_t length, uint32_t reply, const char *why)
+/* The answer is known without looking at the data: that is skipped, whatever its length, then the
+ * reply goes out. */
+static void skip_option(struct nbd_conn *c, uint32_t option, uint32_t length, uint32_t reply,
+                        const char *why)
 {
     c->option = option;
     c->skip_left = length;
@@ -492,8 +522,8 @@ static size_t on_client_flags(struct nbd_conn *c, const uint8_t *data, size_t le
     if (len < 4)
         return 0;
     uint32_t flags = take_be32(data);
-    /* "the server MUST drop the TCP connection if the client sets an unknown flag". Without FIXED_NEWSTYLE only
-     * EXPORT_NAME is to be expected; others are answered all the same. */
+    /* "the server MUST drop the TCP connection if the client sets an unknown flag". Without
+     * FIXED_NEWSTYLE only EXPORT_NAME is to be expected; others are answered all the same. */
     if (flags & ~(uint32_t)(NBD_FLAG_C_FIXED_NEWSTYLE | NBD_FLAG_C_NO_ZEROES)) {
         nbd_fail(c, "unknown client flags 0x%x", flags);
         return 4;
@@ -511,29 +541,35 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
         return 0;
     memcpy(&h, data, sizeof h);
     if (be64toh(h.magic) != NBD_OPTION_MAGIC) {
-        nbd_fail(c, "wrong magic 0x%016llx where an option begins", (unsigned long long)be64toh(h.magic));
+        nbd_fail(c, "wrong magic 0x%016llx where an option begins",
+                 (unsigned long long)be64toh(h.magic));
         return sizeof h;
     }
     uint32_t number = be32toh(h.option), length = be32toh(h.length);
     const struct option *o = find_option(number);
     if (nbd_needs_tls(c) && number != NBD_OPT_STARTTLS && number != NBD_OPT_ABORT) {
-        /* FORCEDTLS: "any other option, including ... unsupported options"; EXPORT_NAME "MUST terminate the session". */
+        /* FORCEDTLS: "any other option, including ... unsupported options"; EXPORT_NAME "MUST
+         * terminate the session". */
         if (number == NBD_OPT_EXPORT_NAME || !c->fixed_newstyle)
             nbd_fail(c, "it does not begin with STARTTLS, and TLS is required");
         else
             skip_option(c, number, length, NBD_REP_ERR_TLS_REQD, "TLS is required here");
         return sizeof h;
     }
-    if (number == NBD_OPT_SET_META_CONTEXT) /* "replaces all previously-set metadata contexts (including when this command fails)" */
+    if (number == NBD_OPT_SET_META_CONTEXT) /* "replaces all previously-set metadata contexts
+                                               (including when this command fails)" */
         c->agreed.allocation_of = NULL;
     if (number == NBD_OPT_EXPORT_NAME && (length > NBD_STRING_MAX || c->server->shutting_down)) {
-        go_refuse(c, number, 0, c->server->shutting_down ? "the server is shutting down" : "the export name is longer than 4096 bytes");
+        go_refuse(c, number, 0,
+                  c->server->shutting_down ? "the server is shutting down"
+                                           : "the export name is longer than 4096 bytes");
         return sizeof h;
     }
     if (c->server->shutting_down && !(o && o->in_shutdown)) {
         skip_option(c, number, length, NBD_REP_ERR_SHUTDOWN, "the server is shutting down");
     } else if (!o || !o->handle || (number == NBD_OPT_STARTTLS && !nbd_offers_tls(c))) {
-        skip_option(c, number, length, NBD_REP_ERR_UNSUP, o ? "this server does not offer that option" : "unknown option");
+        skip_option(c, number, length, NBD_REP_ERR_UNSUP,
+                    o ? "this server does not offer that option" : "unknown option");
     } else if (o->no_data && length > 0) {
         skip_option(c, number, length, NBD_REP_ERR_INVALID, "this option takes no data");
     } else if (number == NBD_OPT_ABORT) {
@@ -580,8 +616,8 @@ size_t nbd_handshake_data(struct nbd_conn *c, const uint8_t *data, size_t len)
     case NBD_OPTION_SKIP:
         return on_skip(c, len);
     case NBD_ATTACHING:
-        /* "The client MUST NOT send any option until it has received a final reply": one that does anyway is read
-         * afterwards. */
+        /* "The client MUST NOT send any option until it has received a final reply": one that does
+         * anyway is read afterwards. */
         if (len > 0)
             nbd_pause(c, NBD_PAUSE_ATTACHING);
         return 0;
@@ -596,5 +632,6 @@ void nbd_handshake_timer(struct nbd_conn *c)
     if (c->state == NBD_ATTACHING)
         nbd_attach_check(c);
     else
-        nbd_fail(c, "the handshake took longer than %llu s", (unsigned long long)(c->server->handshake_timeout_ns / NS_PER_S));
+        nbd_fail(c, "the handshake took longer than %llu s",
+                 (unsigned long long)(c->server->handshake_timeout_ns / NS_PER_S));
 }

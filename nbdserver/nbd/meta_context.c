@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The options about metadata contexts ("Metadata querying"). There is one context: base:allocation.
  *
- * What always holds: a selection is for one export, and the next SET_META_CONTEXT replaces it even when it fails (on_option
- * forgets it first). */
+ * What always holds: a selection is for one export, and the next SET_META_CONTEXT replaces it even
+ * when it fails (on_option forgets it first). */
 #include "nbdserver/nbd/option.h"
 
 struct queries {
@@ -20,8 +21,8 @@ static const char *take_string(struct queries *q, struct bytes *ret)
     return option_check_string(*ret);
 }
 
-/* Data: 32 bits length of name, name, 32 bits number of queries, each 32 bits length and a string. Checks all of it.
- * NULL, or what is wrong. */
+/* Data: 32 bits length of name, name, 32 bits number of queries, each 32 bits length and a string.
+ * Checks all of it. NULL, or what is wrong. */
 static const char *parse(struct bytes d, struct queries *q)
 {
     *q = (struct queries){.at = d.at, .end = d.at + d.len};
@@ -47,8 +48,9 @@ static bool is(struct bytes s, const char *text)
     return s.len == strlen(text) && memcmp(s.at, text, s.len) == 0;
 }
 
-/* "The server MUST ignore query strings belonging to an unknown namespace", and leaves of base: that it does not know.
- * `base:` alone is a wildcard in LIST, and "the server MUST ignore this form during NBD_OPT_SET_META_CONTEXT". */
+/* "The server MUST ignore query strings belonging to an unknown namespace", and leaves of base:
+ * that it does not know. `base:` alone is a wildcard in LIST, and "the server MUST ignore this form
+ * during NBD_OPT_SET_META_CONTEXT". */
 static bool finds_allocation(struct queries *q, bool wildcard)
 {
     bool found = false;
@@ -79,8 +81,9 @@ static const char *begin(struct nbd_conn *c, uint32_t option, struct bytes data,
 static void send_allocation(struct nbd_conn *c, uint32_t option, uint32_t id)
 {
     uint32_t be = htobe32(id);
-    option_reply_2(c, option, NBD_REP_META_CONTEXT, (struct bytes){(const uint8_t *)&be, sizeof be},
-                   (struct bytes){(const uint8_t *)NBD_BASE_ALLOCATION, strlen(NBD_BASE_ALLOCATION)});
+    option_reply_2(
+        c, option, NBD_REP_META_CONTEXT, (struct bytes){(const uint8_t *)&be, sizeof be},
+        (struct bytes){(const uint8_t *)NBD_BASE_ALLOCATION, strlen(NBD_BASE_ALLOCATION)});
 }
 
 void on_list_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data)
@@ -88,8 +91,8 @@ void on_list_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data
     struct queries q;
     if (!begin(c, option, data, &q))
         return;
-    /* "If zero queries are sent, then the server MUST return all the metadata contexts". "The metadata context ID in these
-     * replies is reserved and SHOULD be set to zero". */
+    /* "If zero queries are sent, then the server MUST return all the metadata contexts". "The
+     * metadata context ID in these replies is reserved and SHOULD be set to zero". */
     if (q.n == 0 || finds_allocation(&q, true))
         send_allocation(c, option, 0);
     if (c->state != NBD_CLOSED)
@@ -99,8 +102,8 @@ void on_list_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data
 void on_set_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
     struct queries q;
-    /* "MUST NOT be requested unless structured replies ... have been negotiated first. ... a server SHOULD send
-     * NBD_REP_ERR_INVALID". */
+    /* "MUST NOT be requested unless structured replies ... have been negotiated first. ... a server
+     * SHOULD send NBD_REP_ERR_INVALID". */
     if (!nbd_has_chunks(c)) {
         option_error(c, option, NBD_REP_ERR_INVALID, "metadata contexts need structured replies");
         return;

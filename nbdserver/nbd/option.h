@@ -1,4 +1,6 @@
-/* What handlers of options share: an option's data, and the replies to it ("Option types", "Option reply types"). */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What handlers of options share: an option's data, and the replies to it ("Option types", "Option
+ * reply types"). */
 #ifndef QBD_NBDSERVER_NBD_OPTION_H
 #define QBD_NBDSERVER_NBD_OPTION_H
 
@@ -25,12 +27,13 @@ static inline uint16_t take_be16(const uint8_t *p)
 
 /* ---- nbdserver/nbd/handshake.c ---- */
 void option_reply(struct nbd_conn *c, uint32_t option, uint32_t type, const void *p, size_t len);
-void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct bytes a, struct bytes b);
+void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct bytes a,
+                    struct bytes b);
 void option_ack(struct nbd_conn *c, uint32_t option);
 /* "All error replies MAY have some data set, ... an error message string suitable for display". */
 void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why);
-/* "Conventions": a string is UTF-8, MUST NOT contain NUL and MUST be no longer than 4096 bytes. NULL when it is one,
- * else what is wrong. */
+/* "Conventions": a string is UTF-8, MUST NOT contain NUL and MUST be no longer than 4096 bytes.
+ * NULL when it is one, else what is wrong. */
 const char *option_check_string(struct bytes s);
 /* The name under which the export is known, on whatever thread it is; NULL: there is none. */
 const char *option_export_name(const struct nbd_conn *c, struct bytes name);

@@ -1,8 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Replies of the transmission phase ("Simple reply message", "Structured reply types").
  *
- * What always holds: a reply's data is the export's buffers, by reference; only headers are copied. Once structured
- * replies were negotiated a READ never gets a simple one, not even for an error. A reply is composed when its request
- * is complete, so no chunk that says DONE can still fail. */
+ * What always holds: a reply's data is the export's buffers, by reference; only headers are copied.
+ * Once structured replies were negotiated a READ never gets a simple one, not even for an error. A
+ * reply is composed when its request is complete, so no chunk that says DONE can still fail. */
 #include <errno.h>
 
 #include "nbdserver/nbd/conn_internal.h"
@@ -45,7 +46,8 @@ static void send_reply(struct nbd_conn *c, const struct reply *o)
 }
 
 /* Returns its length. */
-static uint32_t put_chunk_header(const struct nbd_conn *c, uint8_t *to, const struct nbd_header *h, uint32_t type, uint16_t flags, uint32_t length)
+static uint32_t put_chunk_header(const struct nbd_conn *c, uint8_t *to, const struct nbd_header *h,
+                                 uint32_t type, uint16_t flags, uint32_t length)
 {
     struct nbd_chunk k = {
         .magic = htobe32(NBD_STRUCTURED_REPLY_MAGIC),
@@ -70,8 +72,9 @@ static uint32_t put_chunk_header(const struct nbd_conn *c, uint8_t *to, const st
 }
 
 /* A chunk's header and what it begins with; `more` bytes are to follow. */
-static void add_chunk(const struct nbd_conn *c, struct reply *o, const struct nbd_header *h, uint32_t type, uint16_t flags, const void *first,
-                      uint32_t first_len, uint32_t more)
+static void add_chunk(const struct nbd_conn *c, struct reply *o, const struct nbd_header *h,
+                      uint32_t type, uint16_t flags, const void *first, uint32_t first_len,
+                      uint32_t more)
 {
     assert(o->n_heads < EXPORT_PIECES_MAX);
     uint8_t *head = o->head[o->n_heads++];
@@ -84,22 +87,25 @@ static void add_chunk(const struct nbd_conn *c, struct reply *o, const struct nb
 
 static struct nbd_simple_reply simple(const struct nbd_header *h, uint32_t error)
 {
-    return (struct nbd_simple_reply){.magic = htobe32(NBD_SIMPLE_REPLY_MAGIC), .error = htobe32(error), .cookie = h->cookie};
+    return (struct nbd_simple_reply){
+        .magic = htobe32(NBD_SIMPLE_REPLY_MAGIC), .error = htobe32(error), .cookie = h->cookie};
 }
 
-void nbd_reply_error(struct nbd_conn *c, const struct nbd_header *h, uint32_t error, const char *why)
+void nbd_reply_error(struct nbd_conn *c, const struct nbd_header *h, uint32_t error,
+                     const char *why)
 {
     struct reply o;
     reply_begin(&o);
     c->server->errors += error != NBD_EAGAIN; /* it will be done */
     if (!nbd_has_chunks(c)) {
-        struct nbd_simple_reply s = simple(h, error); /* "MUST NOT send any payload for this request" */
+        struct nbd_simple_reply s =
+            simple(h, error); /* "MUST NOT send any payload for this request" */
         add_bytes(&o, &s, sizeof s);
         send_reply(c, &o);
         return;
     }
-    /* "The server SHOULD prefer sending errors via a structured reply, as the error can then be accompanied by a
-     * string". */
+    /* "The server SHOULD prefer sending errors via a structured reply, as the error can then be
+     * accompanied by a string". */
     uint16_t len = (uint16_t)strlen(why);
     struct nbd_error_chunk e = {.error = htobe32(error), .message_length = htobe16(len)};
     add_chunk(c, &o, h, NBD_REPLY_TYPE_ERROR, NBD_REPLY_FLAG_DONE, &e, sizeof e, len);
@@ -112,8 +118,9 @@ void nbd_reply_empty(struct nbd_conn *c, const struct nbd_header *h)
     struct reply o;
     reply_begin(&o);
     struct nbd_simple_reply s = simple(h, NBD_SUCCESS);
-    /* "MUST NOT use a simple reply for NBD_CMD_READ ..., but MAY use either ... to all other requests". "If extended headers
-     * are negotiated, all server replies MUST use an extended reply". */
+    /* "MUST NOT use a simple reply for NBD_CMD_READ ..., but MAY use either ... to all other
+     * requests". "If extended headers are negotiated, all server replies MUST use an extended
+     * reply". */
     if (c->agreed.extended_headers || (nbd_has_chunks(c) && h->type == NBD_CMD_READ))
         add_chunk(c, &o, h, NBD_REPLY_TYPE_NONE, NBD_REPLY_FLAG_DONE, NULL, 0, 0);
     else
@@ -132,7 +139,8 @@ static void add_zeroes(struct nbd_conn *c, struct reply *o, uint32_t len)
     }
 }
 
-static void add_pieces(struct nbd_conn *c, struct reply *o, const struct export_request *x, uint32_t from, uint32_t to)
+static void add_pieces(struct nbd_conn *c, struct reply *o, const struct export_request *x,
+                       uint32_t from, uint32_t to)
 {
     for (uint32_t i = from; i < to; i++) {
         if (x->data[i])
@@ -142,8 +150,8 @@ static void add_pieces(struct nbd_conn *c, struct reply *o, const struct export_
     }
 }
 
-/* Neighbouring pieces of a kind make one chunk: "A server SHOULD try to minimize the number of chunks". With DF it is
- * one chunk, "with the zeroes explicitly present". */
+/* Neighbouring pieces of a kind make one chunk: "A server SHOULD try to minimize the number of
+ * chunks". With DF it is one chunk, "with the zeroes explicitly present". */
 static void reply_chunks(struct nbd_conn *c, const struct nbd_request *r)
 {
     const struct export_request *x = &r->x;
@@ -162,7 +170,8 @@ static void reply_chunks(struct nbd_conn *c, const struct nbd_request *r)
             add_chunk(c, &o, &r->header, NBD_REPLY_TYPE_OFFSET_HOLE, done, &first, sizeof first, 0);
         } else {
             struct nbd_offset_data first = {htobe64(at)};
-            add_chunk(c, &o, &r->header, NBD_REPLY_TYPE_OFFSET_DATA, done, &first, sizeof first, len);
+            add_chunk(c, &o, &r->header, NBD_REPLY_TYPE_OFFSET_DATA, done, &first, sizeof first,
+                      len);
             add_pieces(c, &o, x, i, next);
         }
         at += len;
@@ -188,15 +197,18 @@ static void check_pieces(const struct export_request *x)
         assert(x->data_len[i] > 0 && x->data_len[i] <= ENTRY_MAX_BYTES);
         sum += x->data_len[i];
     }
-    assert(sum == x->length); /* "The server MUST send enough data chunks to cover the entire region" */
+    assert(sum ==
+           x->length); /* "The server MUST send enough data chunks to cover the entire region" */
 }
 
 /* ---- BLOCK_STATUS ---- */
 
-static_assert(NBD_STATE_HOLE == (int)STATUS_EXTENT_HOLE && NBD_STATE_ZERO == (int)STATUS_EXTENT_ZERO, "flags go out as they are");
+static_assert(NBD_STATE_HOLE == (int)STATUS_EXTENT_HOLE &&
+                  NBD_STATE_ZERO == (int)STATUS_EXTENT_ZERO,
+              "flags go out as they are");
 
-/* "The server MUST return at least one status descriptor", each of "non-zero length"; and, here, none beyond what was
- * asked for. */
+/* "The server MUST return at least one status descriptor", each of "non-zero length"; and, here,
+ * none beyond what was asked for. */
 static void check_extents(const struct export_request *x)
 {
     const struct export_extent *e = (const struct export_extent *)(const void *)x->data[0]->data;
@@ -212,7 +224,8 @@ static void check_extents(const struct export_request *x)
 /* The export's list becomes the wire's in its own buffer: that is no longer. Returns its length. */
 static uint32_t encode_extents(const struct export_request *x, bool extended)
 {
-    static_assert(sizeof(struct nbd_extent_ext) <= sizeof(struct export_extent) && sizeof(struct nbd_extent) <= sizeof(struct export_extent),
+    static_assert(sizeof(struct nbd_extent_ext) <= sizeof(struct export_extent) &&
+                      sizeof(struct nbd_extent) <= sizeof(struct export_extent),
                   "none is overwritten before it is read");
     uint8_t *bytes = x->data[0]->data;
     size_t size = extended ? sizeof(struct nbd_extent_ext) : sizeof(struct nbd_extent);
@@ -234,9 +247,14 @@ static void reply_extents(struct nbd_conn *c, const struct nbd_request *r)
     check_extents(&r->x);
     bool extended = c->agreed.extended_headers;
     uint32_t len = encode_extents(&r->x, extended);
-    struct nbd_block_status_ext first = {htobe32(NBD_BASE_ALLOCATION_ID), htobe32(r->x.n_status_extents)};
-    static_assert(offsetof(struct nbd_block_status_ext, context) == offsetof(struct nbd_block_status, context), "without the number it is the other one");
-    add_chunk(c, &o, &r->header, extended ? NBD_REPLY_TYPE_BLOCK_STATUS_EXT : NBD_REPLY_TYPE_BLOCK_STATUS, NBD_REPLY_FLAG_DONE, &first,
+    struct nbd_block_status_ext first = {htobe32(NBD_BASE_ALLOCATION_ID),
+                                         htobe32(r->x.n_status_extents)};
+    static_assert(offsetof(struct nbd_block_status_ext, context) ==
+                      offsetof(struct nbd_block_status, context),
+                  "without the number it is the other one");
+    add_chunk(c, &o, &r->header,
+              extended ? NBD_REPLY_TYPE_BLOCK_STATUS_EXT : NBD_REPLY_TYPE_BLOCK_STATUS,
+              NBD_REPLY_FLAG_DONE, &first,
               extended ? sizeof first : sizeof(struct nbd_block_status), len);
     add_buf(&o, r->x.data[0], 0, len);
     send_reply(c, &o);
@@ -244,8 +262,8 @@ static void reply_extents(struct nbd_conn *c, const struct nbd_request *r)
 
 /* ---- results of the export ---- */
 
-/* "The allowed values for the error field have been restricted": ENOTSUP is for FAST_ZERO alone, EOVERFLOW for what was
- * refused before it got here. */
+/* "The allowed values for the error field have been restricted": ENOTSUP is for FAST_ZERO alone,
+ * EOVERFLOW for what was refused before it got here. */
 static uint32_t wire_error(const struct nbd_request *r)
 {
     switch (r->x.error) {

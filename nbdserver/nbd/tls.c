@@ -1,6 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* TLS towards NBD clients (docs/guide/tls.md): when it is needed, and which exports are whose.
  *
- * NOTLS is a server without credentials, SELECTIVETLS one with them, FORCEDTLS one that requires it. */
+ * NOTLS is a server without credentials, SELECTIVETLS one with them, FORCEDTLS one that requires
+ * it. */
 #include <stdio.h>
 
 #include "base/daemon/config.h"
@@ -9,7 +11,8 @@
 
 bool nbd_offers_tls(const struct nbd_conn *c)
 {
-    /* "The server MUST operate in NOTLS mode unless ... the client replied with NBD_FLAG_C_FIXED_NEWSTYLE". */
+    /* "The server MUST operate in NOTLS mode unless ... the client replied with
+     * NBD_FLAG_C_FIXED_NEWSTYLE". */
     return c->server->tls && c->fixed_newstyle;
 }
 
@@ -21,14 +24,17 @@ bool nbd_needs_tls(const struct nbd_conn *c)
 void nbd_tls_is_up(struct nbd_conn *c)
 {
     char who[TLS_SUBJECT_MAX];
-    log_info("NBD client %s is %s (%s)", c->conn->peer, tls_identity_text(c->conn->identity, who), c->conn->identity->how);
+    log_info("NBD client %s is %s (%s)", c->conn->peer, tls_identity_text(c->conn->identity, who),
+             c->conn->identity->how);
 }
 
-/* What another front end asks for is its clients', whom it has compared with the same list (docs/guide/failover.md). An operator's certificate
- * counts as a front end's towards replicas, too. */
+/* What another front end asks for is its clients', whom it has compared with the same list
+ * (docs/guide/failover.md). An operator's certificate counts as a front end's towards replicas,
+ * too. */
 static bool is_front_end(const struct nbd_server *s, const struct tls_identity *who)
 {
-    return s->tls_is_cluster && (strcmp(who->unit, "frontend") == 0 || strcmp(who->unit, "operator") == 0);
+    return s->tls_is_cluster &&
+           (strcmp(who->unit, "frontend") == 0 || strcmp(who->unit, "operator") == 0);
 }
 
 static const struct tls_identity *identity_of(const struct nbd_conn *c)
@@ -41,7 +47,8 @@ bool nbd_may_use(const struct nbd_conn *c, const char *export_name)
 {
     const struct cluster_config *config = c->server->access;
     const struct tls_identity *who = identity_of(c);
-    return !config || is_front_end(c->server, who) || config_client_may(config, export_name, who->subject, who->psk);
+    return !config || is_front_end(c->server, who) ||
+           config_client_may(config, export_name, who->subject, who->psk);
 }
 
 uint32_t nbd_forbids(struct nbd_conn *c, const struct export *x, char why[NBD_FORBIDDEN_MAX])
@@ -49,7 +56,8 @@ uint32_t nbd_forbids(struct nbd_conn *c, const struct export *x, char why[NBD_FO
     char text[TLS_SUBJECT_MAX];
     if (nbd_may_use(c, x->name))
         return 0;
-    snprintf(why, NBD_FORBIDDEN_MAX, "%s is for certain clients only, not for %s", x->name, tls_identity_text(identity_of(c), text));
+    snprintf(why, NBD_FORBIDDEN_MAX, "%s is for certain clients only, not for %s", x->name,
+             tls_identity_text(identity_of(c), text));
     if (c->conn->identity || !nbd_offers_tls(c)) {
         if (!c->said_forbidden)
             log_warning("NBD client %s: %s", c->conn->peer, why);

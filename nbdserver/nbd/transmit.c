@@ -1,9 +1,11 @@
-/* The transmission phase's requests: what a header must satisfy, memory for it, its payload, and the hand-over to the
- * export ("Request message", "Request types", "Error values").
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The transmission phase's requests: what a header must satisfy, memory for it, its payload, and
+ * the hand-over to the export ("Request message", "Request types", "Error values").
  *
- * What always holds: a header that is well formed gets exactly one answer, whatever it asks for, and the stream stays
- * in step: a failed WRITE's payload is taken all the same. An admitted request holds all the memory it will need before
- * its first payload byte is received, so that requests never wait for each other with memory half taken. */
+ * What always holds: a header that is well formed gets exactly one answer, whatever it asks for,
+ * and the stream stays in step: a failed WRITE's payload is taken all the same. An admitted request
+ * holds all the memory it will need before its first payload byte is received, so that requests
+ * never wait for each other with memory half taken. */
 #include "base/util/mark.h"
 #include "nbdserver/nbd/conn_internal.h"
 
@@ -20,27 +22,33 @@ static const struct command commands[] = {
     [NBD_CMD_FLUSH] = {true, false, 0, NBD_EINVAL, EXPORT_FLUSH},
     [NBD_CMD_TRIM] = {true, true, 0, NBD_EINVAL, EXPORT_TRIM},
     [NBD_CMD_CACHE] = {true, false, 0, NBD_EINVAL, EXPORT_CACHE},
-    [NBD_CMD_WRITE_ZEROES] = {true, true, NBD_CMD_FLAG_NO_HOLE | NBD_CMD_FLAG_FAST_ZERO, NBD_ENOSPC, EXPORT_ZERO},
+    [NBD_CMD_WRITE_ZEROES] = {true, true, NBD_CMD_FLAG_NO_HOLE | NBD_CMD_FLAG_FAST_ZERO, NBD_ENOSPC,
+                              EXPORT_ZERO},
     [NBD_CMD_BLOCK_STATUS] = {true, false, NBD_CMD_FLAG_REQ_ONE, NBD_EINVAL, EXPORT_BLOCK_STATUS},
 };
 
-/* "The flag will trigger an NBD_EINVAL error unless the command documents an optional payload form". */
+/* "The flag will trigger an NBD_EINVAL error unless the command documents an optional payload
+ * form". */
 static bool may_have_payload(const struct nbd_conn *c, uint16_t type)
 {
-    return c->agreed.extended_headers && (type == NBD_CMD_WRITE || (type == NBD_CMD_BLOCK_STATUS && c->tells_allocation));
+    return c->agreed.extended_headers &&
+           (type == NBD_CMD_WRITE || (type == NBD_CMD_BLOCK_STATUS && c->tells_allocation));
 }
 
 /* 0, or the error to answer with and why. The request touches nothing unless this says 0. */
 static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, const char **why)
 {
     const struct export *x = c->export;
-    const struct command *k = h->type < ARRAY_LEN(commands) && commands[h->type].known ? &commands[h->type] : NULL;
-    *why = "unknown command"; /* "The server SHOULD return NBD_EINVAL if it receives an unknown command" */
+    const struct command *k =
+        h->type < ARRAY_LEN(commands) && commands[h->type].known ? &commands[h->type] : NULL;
+    *why = "unknown command"; /* "The server SHOULD return NBD_EINVAL if it receives an unknown
+                                 command" */
     if (!k)
         return NBD_EINVAL;
-    /* "This flag [FUA] is valid for all commands": SEND_FUA is always set, so READ and FLUSH included. "SHOULD return
-     * NBD_EINVAL if it receives a request with a flag not explicitly documented as applicable to the given request"; DF
-     * needs SEND_DF, FAST_ZERO needs SEND_FAST_ZERO (set unless read-only). */
+    /* "This flag [FUA] is valid for all commands": SEND_FUA is always set, so READ and FLUSH
+     * included. "SHOULD return NBD_EINVAL if it receives a request with a flag not explicitly
+     * documented as applicable to the given request"; DF needs SEND_DF, FAST_ZERO needs
+     * SEND_FAST_ZERO (set unless read-only). */
     uint16_t allowed = k->flags | NBD_CMD_FLAG_FUA;
     if (!nbd_has_chunks(c))
         allowed &= (uint16_t)~NBD_CMD_FLAG_DF;
@@ -49,15 +57,17 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     *why = "flag that this command does not have";
     if (h->flags & ~allowed)
         return NBD_EINVAL;
-    /* "Servers SHOULD reply with NBD_EINVAL to clients sending NBD_CMD_BLOCK_STATUS without selecting at least one
-     * metadata context". An answer needs an extent, hence a length. */
+    /* "Servers SHOULD reply with NBD_EINVAL to clients sending NBD_CMD_BLOCK_STATUS without
+     * selecting at least one metadata context". An answer needs an extent, hence a length. */
     *why = "no metadata context was selected for this export";
     if (h->type == NBD_CMD_BLOCK_STATUS && !c->tells_allocation)
         return NBD_EINVAL;
-    /* "For NBD_CMD_WRITE, the flag MUST be set". "If the server ... detects duplicate or unknown metacontext ids in the
-     * client's payload, the server MUST gracefully consume the client's payload before failing with NBD_EINVAL". */
+    /* "For NBD_CMD_WRITE, the flag MUST be set". "If the server ... detects duplicate or unknown
+     * metacontext ids in the client's payload, the server MUST gracefully consume the client's
+     * payload before failing with NBD_EINVAL". */
     *why = "a write without its payload";
-    if (h->type == NBD_CMD_WRITE && c->agreed.extended_headers && !(h->flags & NBD_CMD_FLAG_PAYLOAD_LEN))
+    if (h->type == NBD_CMD_WRITE && c->agreed.extended_headers &&
+        !(h->flags & NBD_CMD_FLAG_PAYLOAD_LEN))
         return NBD_EINVAL;
     *why = "not the context that was selected, once";
     if (h->type == NBD_CMD_BLOCK_STATUS && h->payload > 0)
@@ -65,7 +75,8 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     *why = "the status of nothing";
     if (h->type == NBD_CMD_BLOCK_STATUS && h->length == 0)
         return NBD_EINVAL;
-    /* "If this flag [READ_ONLY] is set, the server MUST error subsequent write operations", "SHOULD return EPERM". */
+    /* "If this flag [READ_ONLY] is set, the server MUST error subsequent write operations", "SHOULD
+     * return EPERM". */
     *why = "the export is read-only";
     if (k->writes && x->read_only)
         return NBD_EPERM;
@@ -78,8 +89,8 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     *why = "longer than the maximum payload";
     if (h->type == NBD_CMD_WRITE && h->length > NBD_PAYLOAD_MAX)
         return NBD_EINVAL;
-    /* "The server is also permitted to reject large read requests up front with NBD_EOVERFLOW" (structured replies);
-     * EOVERFLOW is defined for nothing else here. */
+    /* "The server is also permitted to reject large read requests up front with NBD_EOVERFLOW"
+     * (structured replies); EOVERFLOW is defined for nothing else here. */
     if (h->type == NBD_CMD_READ && h->length > NBD_PAYLOAD_MAX)
         return nbd_has_chunks(c) ? NBD_EOVERFLOW : NBD_EINVAL;
     return 0;
@@ -87,12 +98,14 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
 
 /* ---- hand-over ---- */
 
-/* Only the storage's own failures matter for health. A write beyond the end of a volume that has just shrunk is not one. */
+/* Only the storage's own failures matter for health. A write beyond the end of a volume that has
+ * just shrunk is not one. */
 static void note_failure(const struct nbd_conn *c, const struct nbd_request *r)
 {
     struct export *volume = nbd_volume_of(c->export);
     int error = r->x.error;
-    if (error != EIO && error != ENOMEM && (error != ENOSPC || r->x.offset + r->x.length > c->export->size_bytes))
+    if (error != EIO && error != ENOMEM &&
+        (error != ENOSPC || r->x.offset + r->x.length > c->export->size_bytes))
         return;
     volume->failed_ns = io_iteration_now(c->server->reactor);
     volume->failed_error = error;
@@ -108,11 +121,14 @@ static void on_done(struct export_request *x)
         if (x->error)
             note_failure(c, r);
         if (x->error == EXPORT_IN_DOUBT)
-            nbd_give_up(c, "its front end lost the volume's holder while it wrote"); /* it may have been written, or not */
+            nbd_give_up(
+                c, "its front end lost the volume's holder while it wrote"); /* it may have been
+                                                                                written, or not */
         else
             nbd_reply_done(c, r);
     }
-    nbd_request_put(r); /* queued replies hold references of their own, and nbd_after_send counted them */
+    nbd_request_put(
+        r); /* queued replies hold references of their own, and nbd_after_send counted them */
     if (!c)
         return;
     nbd_share_go_on(c);
@@ -128,7 +144,8 @@ static void submit(struct nbd_conn *c, struct nbd_request *r)
     c->export->submit(c->export, &r->x); /* may be done, and c closed, when this returns */
 }
 
-/* It is here with all that belongs to it. Of one that a standby may not want any more the memory is not kept for long. */
+/* It is here with all that belongs to it. Of one that a standby may not want any more the memory is
+ * not kept for long. */
 static void on_whole(struct nbd_conn *c, struct nbd_request *r)
 {
     c->state = NBD_REQUEST;
@@ -150,7 +167,8 @@ static void submit_parted(struct nbd_conn *c)
         submit(c, container_of(n, struct nbd_request, link));
 }
 
-/* "There is no reply to an NBD_CMD_DISC." "The server MUST handle all outstanding requests", then close. */
+/* "There is no reply to an NBD_CMD_DISC." "The server MUST handle all outstanding requests", then
+ * close. */
 static void on_disc(struct nbd_conn *c)
 {
     if (c->parting && nbd_left_long_ago(c)) {
@@ -174,7 +192,8 @@ static struct nbd_request *new_request(struct nbd_conn *c, const struct nbd_head
     r->header = *h;
     r->x.client = &c->client;
     r->x.op = commands[h->type].op;
-    r->x.flags = (h->flags & NBD_CMD_FLAG_FUA ? EXPORT_FUA : 0) | (h->flags & NBD_CMD_FLAG_NO_HOLE ? EXPORT_NO_HOLE : 0);
+    r->x.flags = (h->flags & NBD_CMD_FLAG_FUA ? EXPORT_FUA : 0) |
+                 (h->flags & NBD_CMD_FLAG_NO_HOLE ? EXPORT_NO_HOLE : 0);
     r->x.offset = h->offset;
     r->x.length = h->length;
     r->x.n_pieces = 0;
@@ -188,7 +207,8 @@ static struct nbd_request *new_request(struct nbd_conn *c, const struct nbd_head
 
 /* ---- admission: memory for the whole request, or none ---- */
 
-/* "If the client used the NBD_CMD_FLAG_REQ_ONE flag ..., then every reply chunk MUST contain exactly one descriptor". */
+/* "If the client used the NBD_CMD_FLAG_REQ_ONE flag ..., then every reply chunk MUST contain
+ * exactly one descriptor". */
 static uint32_t extents_most(const struct nbd_header *h)
 {
     return h->flags & NBD_CMD_FLAG_REQ_ONE ? 1 : STATUS_EXTENTS_PER_MESSAGE;
@@ -223,7 +243,8 @@ static bool alloc_payload(struct nbd_conn *c, struct nbd_request *r)
     struct export_request *x = &r->x;
     uint32_t n = export_cut(x->offset, (uint32_t)x->length, x->data_off, x->data_len);
     for (uint32_t i = 0; i < n; i++) {
-        struct buf *b = buf_alloc(c->server->reactor->arena, blocks_bytes(x->data_off[i], x->data_len[i]));
+        struct buf *b =
+            buf_alloc(c->server->reactor->arena, blocks_bytes(x->data_off[i], x->data_len[i]));
         if (!b)
             return false; /* nbd_request_put drops those before */
         x->data[i] = b;
@@ -232,9 +253,10 @@ static bool alloc_payload(struct nbd_conn *c, struct nbd_request *r)
     return true;
 }
 
-/* A volume may hold as much as it leaves free, so those that don't answer never hold everything, however many they are.
- * Whatever the limit is, one request of each volume goes on, and a small one of each client that holds nothing. Those who
- * wait come first, or a large request would wait for ever beside a stream of small ones. */
+/* A volume may hold as much as it leaves free, so those that don't answer never hold everything,
+ * however many they are. Whatever the limit is, one request of each volume goes on, and a small one
+ * of each client that holds nothing. Those who wait come first, or a large request would wait for
+ * ever beside a stream of small ones. */
 static bool has_room(const struct nbd_conn *c, const struct export *volume, uint64_t bytes)
 {
     const struct nbd_server *s = c->server;
@@ -243,7 +265,8 @@ static bool has_room(const struct nbd_conn *c, const struct export *volume, uint
     if (!c->parting && volume->held_up)
         return false;
     /* What small ones hold, who need not wait, is not waited for. */
-    return volume->payload_bytes <= s->n_connections * nbd_own_bytes(s) || s->payload_bytes + volume->payload_bytes + bytes <= s->payload_limit_bytes;
+    return volume->payload_bytes <= s->n_connections * nbd_own_bytes(s) ||
+           s->payload_bytes + volume->payload_bytes + bytes <= s->payload_limit_bytes;
 }
 
 bool nbd_admit(struct nbd_conn *c)
@@ -252,22 +275,26 @@ bool nbd_admit(struct nbd_conn *c)
     struct nbd_server *s = c->server;
     struct export *volume = nbd_volume_of(c->export);
     const struct nbd_header *h = &c->header;
-    /* What takes none waits for nobody: by a FLUSH other front ends find out whether this one lives. */
+    /* What takes none waits for nobody: by a FLUSH other front ends find out whether this one
+     * lives. */
     uint64_t charge = memory_of(h);
     if (charge > 0 && !has_room(c, volume, charge)) {
         if (!c->parting)
             return false;
-        if (h->type != NBD_CMD_WRITE) { /* a write's payload is here already, and bounded by the socket; what would be read need not be */
+        if (h->type != NBD_CMD_WRITE) { /* a write's payload is here already, and bounded by the
+                                           socket; what would be read need not be */
             c->state = NBD_REQUEST;
             s->requests++;
-            nbd_reply_error(c, h, NBD_ENOMEM, "no memory for what was asked before the client hung up");
+            nbd_reply_error(c, h, NBD_ENOMEM,
+                            "no memory for what was asked before the client hung up");
             return true;
         }
     }
     struct nbd_request *r = new_request(c, h);
     if (!r)
         return false;
-    if ((h->type == NBD_CMD_WRITE && !alloc_payload(c, r)) || (h->type == NBD_CMD_BLOCK_STATUS && !alloc_extents(c, r))) {
+    if ((h->type == NBD_CMD_WRITE && !alloc_payload(c, r)) ||
+        (h->type == NBD_CMD_BLOCK_STATUS && !alloc_extents(c, r))) {
         nbd_request_put(r);
         return false;
     }
@@ -350,7 +377,8 @@ static void refuse(struct nbd_conn *c, const struct nbd_header *h, uint32_t erro
     c->state = NBD_DRAIN;
 }
 
-/* What a standby had said when it was asked whether its client lives. An answer that took long is old, too. */
+/* What a standby had said when it was asked whether its client lives. An answer that took long is
+ * old, too. */
 static void on_doubted(struct nbd_conn *c, const struct nbd_header *h)
 {
     if (h->type != NBD_CMD_FLUSH || h->cookie != NBD_LIFE_COOKIE) {
@@ -380,8 +408,8 @@ static void on_request(struct nbd_conn *c, const struct nbd_header *h)
         refuse(c, h, error, why);
         return;
     }
-    /* "The client SHOULD NOT request a length of 0; ... the server SHOULD NOT disconnect": nothing is done,
-     * successfully. */
+    /* "The client SHOULD NOT request a length of 0; ... the server SHOULD NOT disconnect": nothing
+     * is done, successfully. */
     if (h->length == 0 && h->type != NBD_CMD_FLUSH) {
         c->server->requests++;
         nbd_reply_empty(c, h);
@@ -411,14 +439,15 @@ static size_t on_compact_header(struct nbd_conn *c, const uint8_t *data, size_t 
         .type = be16toh(w.type),
         .flags = be16toh(w.flags),
     };
-    /* "The only command where length represents payload length instead of effect length is NBD_CMD_WRITE". */
+    /* "The only command where length represents payload length instead of effect length is
+     * NBD_CMD_WRITE". */
     h.payload = h.type == NBD_CMD_WRITE ? (uint32_t)h.length : 0;
     on_request(c, &h);
     return sizeof w;
 }
 
-/* A payload that names the selected context says what the request is about, and is then done with. Any other stays, and
- * check() refuses it. */
+/* A payload that names the selected context says what the request is about, and is then done with.
+ * Any other stays, and check() refuses it. */
 static size_t take_status_payload(struct nbd_header *h, const uint8_t *data)
 {
     struct nbd_status_payload p;
@@ -449,15 +478,18 @@ static size_t on_extended_header(struct nbd_conn *c, const uint8_t *data, size_t
     };
     size_t used = sizeof w;
     if (h.flags & NBD_CMD_FLAG_PAYLOAD_LEN) {
-        /* "A server SHOULD initiate hard disconnect if a client sets the NBD_CMD_FLAG_PAYLOAD_LEN flag and uses a length
-         * larger than a server's advertised or default maximum payload length". */
+        /* "A server SHOULD initiate hard disconnect if a client sets the NBD_CMD_FLAG_PAYLOAD_LEN
+         * flag and uses a length larger than a server's advertised or default maximum payload
+         * length". */
         if (h.length > NBD_PAYLOAD_MAX) {
-            nbd_fail(c, "a payload of %llu bytes, the maximum is %u", (unsigned long long)h.length, NBD_PAYLOAD_MAX);
+            nbd_fail(c, "a payload of %llu bytes, the maximum is %u", (unsigned long long)h.length,
+                     NBD_PAYLOAD_MAX);
             return sizeof w;
         }
         h.payload = (uint32_t)h.length;
     }
-    if (h.type == NBD_CMD_BLOCK_STATUS && h.payload == sizeof(struct nbd_status_payload) && may_have_payload(c, h.type)) {
+    if (h.type == NBD_CMD_BLOCK_STATUS && h.payload == sizeof(struct nbd_status_payload) &&
+        may_have_payload(c, h.type)) {
         if (len < sizeof w + h.payload)
             return 0;
         used += take_status_payload(&h, data + sizeof w);
@@ -470,7 +502,8 @@ size_t nbd_transmit_data(struct nbd_conn *c, const uint8_t *data, size_t len)
 {
     switch (c->state) {
     case NBD_REQUEST:
-        return c->agreed.extended_headers ? on_extended_header(c, data, len) : on_compact_header(c, data, len);
+        return c->agreed.extended_headers ? on_extended_header(c, data, len)
+                                          : on_compact_header(c, data, len);
     case NBD_PAYLOAD:
         return on_payload(c, data, len);
     case NBD_DRAIN:

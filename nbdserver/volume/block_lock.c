@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Range locks of blocks: see block_lock.h. */
 #include "nbdserver/volume/block_lock.h"
 
@@ -28,7 +29,8 @@ static uint32_t count_overlapping(const struct list *head, const struct block_lo
     return n;
 }
 
-bool block_lock_acquire(struct block_locks *t, struct block_lock *l, uint64_t block, uint64_t nblocks, bool exclusive, void (*granted)(struct block_lock *l))
+bool block_lock_acquire(struct block_locks *t, struct block_lock *l, uint64_t block,
+                        uint64_t nblocks, bool exclusive, void (*granted)(struct block_lock *l))
 {
     assert(nblocks > 0);
     l->block = block;

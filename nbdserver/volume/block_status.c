@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Requests that want to know or to have at hand, and move no data: BLOCK_STATUS and CACHE.
  *
- * Both are questions to one replica under the watermark of a READ (nbdserver/volume/read.c). A replica tells of as much as it can in one
- * go, and the client asks on from there. */
+ * Both are questions to one replica under the watermark of a READ (nbdserver/volume/read.c). A
+ * replica tells of as much as it can in one go, and the client asks on from there. */
 #include "nbdserver/volume/volume_internal.h"
 
 /* More than that would drive out of a replica's memory what came first. */
@@ -35,7 +36,8 @@ static void take_block_status(struct export_request *r, const struct volume_read
     for (uint32_t i = 0; i < read->n_status_extents && at < end; i++) {
         block += read->extent[i].nblocks;
         uint64_t stop = block * BLOCK_SIZE < end ? block * BLOCK_SIZE : end;
-        to[r->n_status_extents++] = (struct export_extent){.length = stop - at, .flags = read->extent[i].flags};
+        to[r->n_status_extents++] =
+            (struct export_extent){.length = stop - at, .flags = read->extent[i].flags};
         at = stop;
     }
     assert(r->n_status_extents > 0);
@@ -53,8 +55,11 @@ void block_status_submit(struct volume *v, struct export_request *r)
 {
     struct volume_op *op = op_ask(v, r);
     uint64_t first = first_block(r), n = end_block(r) - first;
-    assert(r->most >= 1 && r->most <= STATUS_EXTENTS_PER_MESSAGE && r->data[0]->cap >= r->most * sizeof(struct export_extent));
-    volume_block_status_start(op->group, &op->read, first, n < UINT32_MAX ? (uint32_t)n : UINT32_MAX, r->most, block_status_done);
+    assert(r->most >= 1 && r->most <= STATUS_EXTENTS_PER_MESSAGE &&
+           r->data[0]->cap >= r->most * sizeof(struct export_extent));
+    volume_block_status_start(op->group, &op->read, first,
+                              n < UINT32_MAX ? (uint32_t)n : UINT32_MAX, r->most,
+                              block_status_done);
 }
 
 /* ---- CACHE ---- */

@@ -1,13 +1,17 @@
-/* Who the volume's replicas are: links to learners and to voters that the configuration does not name, and changes of the voters (docs/internals/resync.md
- * section 6) or of the size (docs/guide/resize.md).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Who the volume's replicas are: links to learners and to voters that the configuration does not
+ * name, and changes of the voters (docs/internals/resync.md section 6) or of the size
+ * (docs/guide/resize.md).
  *
  * What always holds:
- *  - the first n_configured links are the configuration's, for the life of the volume; the others come and go. Link i of the volume is link i of
- *    every proposer.
- *  - a link that is being taken away is in `removing` until its connection is gone; no proposer knows it any more then.
- *  - at most one change is asked for at a time. While it waits for the entries under way to be chosen, no write gets a slot; that is bounded by
- *    CHANGE_HOLD_NS.
- *  - voters are changed only by one who knows those in force: he names their membership's slot. Else the later of two commands would undo the earlier.
+ *  - the first n_configured links are the configuration's, for the life of the volume; the others
+ * come and go. Link i of the volume is link i of every proposer.
+ *  - a link that is being taken away is in `removing` until its connection is gone; no proposer
+ * knows it any more then.
+ *  - at most one change is asked for at a time. While it waits for the entries under way to be
+ * chosen, no write gets a slot; that is bounded by CHANGE_HOLD_NS.
+ *  - voters are changed only by one who knows those in force: he names their membership's slot.
+ * Else the later of two commands would undo the earlier.
  *  - `done` of a request is called once, never from inside the call that asked. */
 #include "nbdserver/volume/volume_internal.h"
 
@@ -16,19 +20,22 @@
 #include "base/util/mark.h"
 
 #define CHANGE_HOLD_NS (1000 * NS_PER_MS) /* writes wait at most this long for a change */
-#define CHANGE_TIMEOUT_NS (30 * NS_PER_S) /* after that the one who asked is told that it is not known how it ends */
+#define CHANGE_TIMEOUT_NS \
+    (30 * NS_PER_S) /* after that the one who asked is told that it is not known how it ends */
 
 /* ---- links ---- */
 
 uint32_t volume_find_link(const struct volume *v, const struct uuid *identity)
 {
     for (uint32_t i = 0; i < v->n_links; i++)
-        if (v->link[i].replica && !(v->removing >> i & 1) && uuid_equal(&v->link[i].replica->identity, identity))
+        if (v->link[i].replica && !(v->removing >> i & 1) &&
+            uuid_equal(&v->link[i].replica->identity, identity))
             return i;
     return VOLUME_LINKS_MAX;
 }
 
-static const struct replica_config *find_address(const struct volume *v, const struct uuid *identity)
+static const struct replica_config *find_address(const struct volume *v,
+                                                 const struct uuid *identity)
 {
     for (uint32_t i = 0; i < v->n_known; i++)
         if (uuid_equal(&v->known[i].identity, identity))
@@ -40,7 +47,8 @@ void volume_link_init(struct volume *v, uint32_t i, const struct replica_config 
 {
     v->health.link[i] = (struct link_progress){0};
     v->peer[i] = *replica;
-    replica_link_init(&v->link[i], v->reactor, &v->peer[i], &v->options.config->id, &volume_link_handler, v, i);
+    replica_link_init(&v->link[i], v->reactor, &v->peer[i], &v->options.config->id,
+                      &volume_link_handler, v, i);
     v->link[i].volume = v->name;
     v->link[i].tls = v->options.tls;
 }
@@ -63,7 +71,10 @@ static uint32_t make_link(struct volume *v, const struct uuid *identity, bool le
     if (learner)
         v->learners |= 1u << i;
     for (uint32_t k = 0; k < v->n_groups; k++)
-        volume_group_step(&v->group[k], (struct proposer_event){.type = PROPOSER_ADD_LINK, .link = i, .identity = *identity, .learner = v->learners >> i & 1});
+        volume_group_step(&v->group[k], (struct proposer_event){.type = PROPOSER_ADD_LINK,
+                                                                .link = i,
+                                                                .identity = *identity,
+                                                                .learner = v->learners >> i & 1});
     if (fresh)
         replica_link_start(&v->link[i], &v->proposer_id, v->frontend_name);
     return i;
@@ -73,7 +84,8 @@ static bool is_voter(const struct volume *v, const struct uuid *identity)
 {
     for (uint32_t i = 0; i < v->n_groups; i++) {
         const struct proposer *p = v->group[i].proposer;
-        if ((p->has_membership && membership_has_voter(&p->committed, identity)) || (p->has_uncommitted && membership_has_voter(&p->uncommitted, identity)))
+        if ((p->has_membership && membership_has_voter(&p->committed, identity)) ||
+            (p->has_uncommitted && membership_has_voter(&p->uncommitted, identity)))
             return true;
     }
     return false;
@@ -82,7 +94,8 @@ static bool is_voter(const struct volume *v, const struct uuid *identity)
 static void remove_link(struct volume *v, uint32_t i)
 {
     for (uint32_t k = 0; k < v->n_groups; k++) {
-        volume_group_step(&v->group[k], (struct proposer_event){.type = PROPOSER_REMOVE_LINK, .link = i});
+        volume_group_step(&v->group[k],
+                          (struct proposer_event){.type = PROPOSER_REMOVE_LINK, .link = i});
         read_link_down(&v->group[k], i);
     }
     v->removing |= 1u << i;
@@ -118,8 +131,9 @@ void members_link_wanted(struct volume *v)
             continue;
         }
         if (!uuid_equal(&v->said_missing, &wanted[i]))
-            log_warning("volume %s: replica %s votes and nobody knows where it is: add a [replica] section with this identity to the configuration", v->name,
-                        uuid_format(&wanted[i], text));
+            log_warning("volume %s: replica %s votes and nobody knows where it is: add a [replica] "
+                        "section with this identity to the configuration",
+                        v->name, uuid_format(&wanted[i], text));
         v->said_missing = wanted[i];
     }
 }
@@ -129,11 +143,14 @@ void members_begin(struct volume *v, struct volume_group *g)
 {
     for (uint32_t i = 0; i < v->n_links; i++)
         if (v->link[i].replica && !(v->removing >> i & 1))
-            volume_group_step(
-                g, (struct proposer_event){.type = PROPOSER_ADD_LINK, .link = i, .identity = v->link[i].replica->identity, .learner = v->learners >> i & 1});
+            volume_group_step(g, (struct proposer_event){.type = PROPOSER_ADD_LINK,
+                                                         .link = i,
+                                                         .identity = v->link[i].replica->identity,
+                                                         .learner = v->learners >> i & 1});
 }
 
-/* Where the address of this replica is kept, or is to be: when all places are taken, in that of one that neither votes nor has a link. */
+/* Where the address of this replica is kept, or is to be: when all places are taken, in that of one
+ * that neither votes nor has a link. */
 static uint32_t place_for_address(const struct volume *v, const struct uuid *identity)
 {
     for (uint32_t i = 0; i < v->n_known; i++)
@@ -142,12 +159,14 @@ static uint32_t place_for_address(const struct volume *v, const struct uuid *ide
     if (v->n_known < ARRAY_LEN(v->known))
         return v->n_known;
     uint32_t i = 0;
-    while (i < v->n_known && (is_voter(v, &v->known[i].identity) || volume_find_link(v, &v->known[i].identity) < VOLUME_LINKS_MAX))
+    while (i < v->n_known && (is_voter(v, &v->known[i].identity) ||
+                              volume_find_link(v, &v->known[i].identity) < VOLUME_LINKS_MAX))
         i++;
     return i;
 }
 
-int volume_learn_address(struct volume *v, const struct uuid *identity, const char *name, const char *address)
+int volume_learn_address(struct volume *v, const struct uuid *identity, const char *name,
+                         const char *address)
 {
     uint32_t i = place_for_address(v, identity);
     if (i == ARRAY_LEN(v->known) || uuid_is_zero(identity) || strlen(address) >= CONFIG_ADDRESS_MAX)
@@ -177,17 +196,21 @@ static void learners_vote(struct volume *v)
         if ((v->learners >> i & 1) && is_voter(v, &v->link[i].replica->identity)) {
             v->learners &= ~(1u << i);
             for (uint32_t k = 0; k < v->n_groups; k++)
-                volume_group_step(&v->group[k], (struct proposer_event){.type = PROPOSER_ADD_LINK, .link = i, .identity = v->link[i].replica->identity});
+                volume_group_step(&v->group[k], (struct proposer_event){
+                                                    .type = PROPOSER_ADD_LINK,
+                                                    .link = i,
+                                                    .identity = v->link[i].replica->identity});
         }
 }
 
-/* Who was voted out and does not answer is not tried for ever: what has been replaced often would fill all places. One that answers stays, and hears
- * of what became of it. */
+/* Who was voted out and does not answer is not tried for ever: what has been replaced often would
+ * fill all places. One that answers stays, and hears of what became of it. */
 static void forget_gone(struct volume *v)
 {
     for (uint32_t i = v->n_configured; i < v->n_links; i++) {
         bool here = v->link[i].replica && !(v->removing >> i & 1);
-        if (!here || (v->learners >> i & 1) || replica_link_is_up(&v->link[i]) || is_voter(v, &v->link[i].replica->identity))
+        if (!here || (v->learners >> i & 1) || replica_link_is_up(&v->link[i]) ||
+            is_voter(v, &v->link[i].replica->identity))
             continue;
         MARK("volume: a replica that was voted out and is gone is forgotten");
         remove_link(v, i);
@@ -208,7 +231,8 @@ static void change_end(struct volume *v, int err, const char *text)
     if (err == 0)
         log_info("volume %s: %s", v->name, c->text);
     else
-        log_warning("volume %s: %s not changed: %s", v->name, c->membership.n_voters ? "voters" : "size", c->text);
+        log_warning("volume %s: %s not changed: %s", v->name,
+                    c->membership.n_voters ? "voters" : "size", c->text);
     v->pump_again = true;
 }
 
@@ -229,8 +253,9 @@ static bool is_committed(const struct volume *v)
            membership_size(&p->committed, p->size_blocks) == membership_size(&m, p->size_blocks);
 }
 
-/* Committed, and known so to a majority of the new voters, who write that down at once: until then the old ones may be needed to find it out. A front
- * end without a lease may have been replaced, and by now all may be otherwise. */
+/* Committed, and known so to a majority of the new voters, who write that down at once: until then
+ * the old ones may be needed to find it out. A front end without a lease may have been replaced,
+ * and by now all may be otherwise. */
 static bool is_done(const struct volume *v)
 {
     const struct proposer *p = v->group[0].proposer;
@@ -256,7 +281,8 @@ static void propose(struct volume *v)
     int rc = group_propose(g, e);
     if (rc == 0) {
         c->state = CHANGE_PROPOSED;
-        log_info("volume %s: a change of its %s is proposed (slot %llu)", v->name, c->membership.n_voters ? "voters" : "size", (unsigned long long)e->slot);
+        log_info("volume %s: a change of its %s is proposed (slot %llu)", v->name,
+                 c->membership.n_voters ? "voters" : "size", (unsigned long long)e->slot);
     } else {
         entry_unref(e);
     }
@@ -268,7 +294,8 @@ uint64_t members_size_bytes(const struct volume *v)
 {
     const struct member_change *c = &v->change;
     uint64_t size = proposer_size_blocks(v->group[0].proposer), next = c->membership.size_blocks;
-    bool open = c->state == CHANGE_EMPTYING || c->state == CHANGE_WAITING || c->state == CHANGE_PROPOSED;
+    bool open =
+        c->state == CHANGE_EMPTYING || c->state == CHANGE_WAITING || c->state == CHANGE_PROPOSED;
     return (open && next != 0 && next < size ? next : size) * BLOCK_SIZE;
 }
 
@@ -278,7 +305,8 @@ static void on_trimmed(struct export_request *r)
     if (v->change.state != CHANGE_EMPTYING)
         return; /* members_fail was here first */
     if (r->error) {
-        change_end(v, -r->error, "what lies beyond its new end could not be trimmed; some of it may be");
+        change_end(v, -r->error,
+                   "what lies beyond its new end could not be trimmed; some of it may be");
         return;
     }
     v->change.state = CHANGE_WAITING;
@@ -286,28 +314,32 @@ static void on_trimmed(struct export_request *r)
     v->pump_again = true;
 }
 
-/* S4: a volume that grows again shows zeroes. Nobody comes beyond the new end any more; who is there already has to be done first, for what gets its
- * slot later would stay. */
+/* S4: a volume that grows again shows zeroes. Nobody comes beyond the new end any more; who is
+ * there already has to be done first, for what gets its slot later would stay. */
 static void empty_the_rest(struct volume *v)
 {
     struct member_change *c = &v->change;
-    uint64_t from = c->membership.size_blocks * BLOCK_SIZE, to = proposer_size_blocks(v->group[0].proposer) * BLOCK_SIZE;
+    uint64_t from = c->membership.size_blocks * BLOCK_SIZE,
+             to = proposer_size_blocks(v->group[0].proposer) * BLOCK_SIZE;
     if (c->trim.done || !v->export.attached || v->export.size_bytes > from)
         return;
     list_for_each(l, &v->requests) {
         const struct export_request *r = container_of(l, struct export_request, link);
-        if (r->offset + r->length <= from || (r->op != EXPORT_WRITE && r->op != EXPORT_TRIM && r->op != EXPORT_ZERO))
+        if (r->offset + r->length <= from ||
+            (r->op != EXPORT_WRITE && r->op != EXPORT_TRIM && r->op != EXPORT_ZERO))
             continue;
         MARK("volume: shrinking waits for requests beyond its new end");
         if (io_now(v->reactor) - c->since_ns > CHANGE_TIMEOUT_NS)
             change_end(v, -ETIMEDOUT, "writes beyond its new end are still waiting for replicas");
         return;
     }
-    c->trim = (struct export_request){.op = EXPORT_TRIM, .offset = from, .length = to - from, .done = on_trimmed, .user = v};
+    c->trim = (struct export_request){
+        .op = EXPORT_TRIM, .offset = from, .length = to - from, .done = on_trimmed, .user = v};
     v->export.submit(&v->export, &c->trim);
 }
 
-static int check_size(const struct volume *v, enum members_verb verb, struct member_change *c, const char **text)
+static int check_size(const struct volume *v, enum members_verb verb, struct member_change *c,
+                      const char **text)
 {
     const struct proposer *p = v->group[0].proposer;
     *text = "the volume is not being served";
@@ -317,7 +349,9 @@ static int check_size(const struct volume *v, enum members_verb verb, struct mem
     if (p->has_uncommitted)
         return -EBUSY;
     uint64_t now = membership_size(&p->committed, p->size_blocks);
-    *text = verb == MEMBERS_GROW ? "it is larger than that; to shrink it has to be asked for (--shrink)" : "it is smaller than that already";
+    *text = verb == MEMBERS_GROW
+                ? "it is larger than that; to shrink it has to be asked for (--shrink)"
+                : "it is smaller than that already";
     if (verb == MEMBERS_GROW ? c->membership.size_blocks < now : c->membership.size_blocks > now)
         return -EINVAL;
     if (c->membership.size_blocks < now)
@@ -351,14 +385,18 @@ void members_pump(struct volume *v)
     if (c->state == CHANGE_NONE || c->state == CHANGE_EMPTYING || c->state == CHANGE_TELLING)
         return;
     if (is_done(v)) {
-        static const char *const done[2][2] = {{"it has this size already", "it is resized"}, {"the voters are these already", "the voters are changed"}};
+        static const char *const done[2][2] = {
+            {"it has this size already", "it is resized"},
+            {"the voters are these already", "the voters are changed"}};
         change_end(v, 0, done[c->membership.n_voters > 0][c->state == CHANGE_PROPOSED]);
         return;
     }
     if (now - c->since_ns > CHANGE_TIMEOUT_NS) {
         change_end(v, -ETIMEDOUT,
-                   c->state == CHANGE_PROPOSED ? "the change is proposed and not committed yet: no majority of the old or of the new voters answers; it goes on"
-                                               : "the volume is not being served");
+                   c->state == CHANGE_PROPOSED
+                       ? "the change is proposed and not committed yet: no majority of the old or "
+                         "of the new voters answers; it goes on"
+                       : "the volume is not being served");
         return;
     }
     if (c->state == CHANGE_PROPOSED)
@@ -368,7 +406,9 @@ void members_pump(struct volume *v)
     const struct proposer *p = v->group[0].proposer;
     if (c->membership.n_voters && p->has_membership && p->committed.slot != c->membership.slot) {
         MARK("volume: voters are to be changed by one who does not know those in force");
-        change_end(v, -ESTALE, "the volume's voters or its size have changed since they were looked at: look again");
+        change_end(
+            v, -ESTALE,
+            "the volume's voters or its size have changed since they were looked at: look again");
         return;
     }
     struct membership m = wanted(v);
@@ -396,7 +436,9 @@ bool members_hold(const struct volume *v)
 void members_unplaced(struct volume *v)
 {
     if (v->change.state == CHANGE_PROPOSED)
-        change_end(v, -ECANCELED, "the front end had to attach anew, and the change was lost; nothing has changed");
+        change_end(
+            v, -ECANCELED,
+            "the front end had to attach anew, and the change was lost; nothing has changed");
 }
 
 void members_fail(struct volume *v, const char *text)
@@ -409,7 +451,9 @@ void members_fail(struct volume *v, const char *text)
 
 static const struct uuid *learner_of(const struct membership *m)
 {
-    return m->n_learners == 1 ? &m->learner[0] : m->n_learners == 0 && m->n_voters == 1 ? &m->voter[0] : NULL;
+    return m->n_learners == 1                       ? &m->learner[0]
+           : m->n_learners == 0 && m->n_voters == 1 ? &m->voter[0]
+                                                    : NULL;
 }
 
 static int stream_to(struct volume *v, const struct uuid *identity, const char **text)
@@ -444,11 +488,14 @@ static int stop_streaming(struct volume *v, const struct uuid *identity, const c
         return 0;
     }
     for (uint32_t k = 0; k < v->n_groups; k++)
-        volume_group_step(&v->group[k], (struct proposer_event){.type = PROPOSER_ADD_LINK, .link = i, .identity = *identity});
+        volume_group_step(
+            &v->group[k],
+            (struct proposer_event){.type = PROPOSER_ADD_LINK, .link = i, .identity = *identity});
     return 0;
 }
 
-int volume_members(struct volume *v, enum members_verb verb, const struct membership *m, void (*done)(void *user, int err, const char *text), void *user,
+int volume_members(struct volume *v, enum members_verb verb, const struct membership *m,
+                   void (*done)(void *user, int err, const char *text), void *user,
                    const char **text)
 {
     int rc = -EINVAL;
@@ -462,19 +509,27 @@ int volume_members(struct volume *v, enum members_verb verb, const struct member
     } else if (verb == MEMBERS_FORGET) {
         rc = stop_streaming(v, learner_of(m), text);
     } else if (verb >= MEMBERS_CHANGE && verb <= MEMBERS_SHRINK) {
-        struct member_change c = {.state = CHANGE_WAITING, .membership = *m, .since_ns = io_now(v->reactor), .why = "", .done = done, .user = user};
+        struct member_change c = {.state = CHANGE_WAITING,
+                                  .membership = *m,
+                                  .since_ns = io_now(v->reactor),
+                                  .why = "",
+                                  .done = done,
+                                  .user = user};
         c.membership.n_learners = 0;
         memset(c.membership.learner, 0, sizeof c.membership.learner);
-        *text =
-            v->change.state == CHANGE_EMPTYING ? "it is being made smaller, and what lies beyond its new end is trimmed first" : "another change is under way";
+        *text = v->change.state == CHANGE_EMPTYING
+                    ? "it is being made smaller, and what lies beyond its new end is trimmed first"
+                    : "another change is under way";
         if (v->change.state != CHANGE_NONE)
             return -EBUSY;
-        rc = verb == MEMBERS_CHANGE ? check_voters(&c.membership, text) : check_size(v, verb, &c, text);
+        rc = verb == MEMBERS_CHANGE ? check_voters(&c.membership, text)
+                                    : check_size(v, verb, &c, text);
         if (rc < 0)
             return rc;
         *text = "";
         v->change = c;
-        timer_set(v->reactor, &v->tick, io_now(v->reactor)); /* in a turn of its own: nobody is told from in here */
+        timer_set(v->reactor, &v->tick,
+                  io_now(v->reactor)); /* in a turn of its own: nobody is told from in here */
         return -EINPROGRESS;
     }
     volume_pump(v);

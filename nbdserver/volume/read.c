@@ -1,11 +1,16 @@
-/* Reads: when a replica is asked (which: nbdserver/volume/route.c), when another one too, and whether the answer is what was written.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Reads: when a replica is asked (which: nbdserver/volume/route.c), when another one too, and
+ * whether the answer is what was written.
  *
- * A read is issued when the proposer's leases allow it (P8) with the highest chosen slot as its watermark; it goes to one replica and, when that one
- * is late, to a second as well. The first good answer wins; a late one finds its attempt without a read and is dropped. An answer that is not good
- * (behind, damaged, refused, link lost) sends the read to a replica not tried yet; when all were tried it starts again a little later, for ever: only
- * when every replica says that the very same block is damaged there, or the operator's bound passes, it ends with EIO.
+ * A read is issued when the proposer's leases allow it (P8) with the highest chosen slot as its
+ * watermark; it goes to one replica and, when that one is late, to a second as well. The first good
+ * answer wins; a late one finds its attempt without a read and is dropped. An answer that is not
+ * good (behind, damaged, refused, link lost) sends the read to a replica not tried yet; when all
+ * were tried it starts again a little later, for ever: only when every replica says that the very
+ * same block is damaged there, or the operator's bound passes, it ends with EIO.
  *
- * Every block is checked against the CRC that the front end computed when it was written, here, after its last hop: whatever rotted on the way is caught. */
+ * Every block is checked against the CRC that the front end computed when it was written, here,
+ * after its last hop: whatever rotted on the way is caught. */
 #include "base/util/mark.h"
 #include "nbdserver/volume/volume_internal.h"
 
@@ -95,7 +100,8 @@ static void read_retry_later(struct volume_group *g, struct volume_read *r, uint
     assert(r->n_attempts == 0);
     uint64_t delay = r->retry_delay_ns ? r->retry_delay_ns : READ_RETRY_MIN_NS;
     r->retry_delay_ns = delay * 2 < READ_RETRY_MAX_NS ? delay * 2 : READ_RETRY_MAX_NS;
-    r->tried = r->bad = 0; /* repairs may have been made: only one round in which all say BAD means that nobody has it */
+    r->tried = r->bad = 0; /* repairs may have been made: only one round in which all say BAD means
+                              that nobody has it */
     MARK("volume: read retried later, all were tried");
     r->retry_at_ns = now + delay / 2 + volume_random(g->volume) % delay;
     g->read_retries++;
@@ -103,13 +109,15 @@ static void read_retry_later(struct volume_group *g, struct volume_read *r, uint
     read_timer_at(g, r->retry_at_ns);
 }
 
-static void read_send(struct volume_group *g, struct volume_read *r, uint32_t replica, uint64_t watermark, uint64_t now)
+static void read_send(struct volume_group *g, struct volume_read *r, uint32_t replica,
+                      uint64_t watermark, uint64_t now)
 {
     enum read_class class = route_class(r);
     const struct read_latency *l = &g->replica[replica].latency[class];
     uint64_t patience = l->mean_ns ? 3 * (l->mean_ns + 3 * l->deviation_ns) : READ_HEDGE_UNKNOWN_NS;
 
-    struct read_attempt *a = container_of(list_pop_front(&g->attempts_free), struct read_attempt, link);
+    struct read_attempt *a =
+        container_of(list_pop_front(&g->attempts_free), struct read_attempt, link);
     a->in_use = true;
     a->class = (uint8_t) class;
     a->read = r;
@@ -123,7 +131,10 @@ static void read_send(struct volume_group *g, struct volume_read *r, uint32_t re
     r->hedge_at_ns = now + max_u64(patience, READ_HEDGE_MIN_NS);
     read_timer_at(g, r->hedge_at_ns);
 
-    struct msg m = {.type = r->ask, .cookie = attempt_cookie(g, a), .group = g->id, .ballot = g->proposer->ballot};
+    struct msg m = {.type = r->ask,
+                    .cookie = attempt_cookie(g, a),
+                    .group = g->id,
+                    .ballot = g->proposer->ballot};
     m.target = g->volume->link[replica].replica->identity;
     m.u.read.block = range_block(r);
     m.u.read.nblocks = range_nblocks(r);
@@ -137,8 +148,8 @@ static bool group_can_read(struct volume_group *g, uint64_t now, uint64_t *water
     return g->proposer->state == PROPOSER_SERVING && proposer_can_read(g->proposer, now, watermark);
 }
 
-/* Answers are under way but there is nobody else to ask now. One of them may never come (a replica that hangs), so those that have answered are asked
- * again after a while. */
+/* Answers are under way but there is nobody else to ask now. One of them may never come (a replica
+ * that hangs), so those that have answered are asked again after a while. */
 static void read_ask_later(struct volume_group *g, struct volume_read *r, uint64_t now)
 {
     r->tried = 0;
@@ -162,7 +173,8 @@ static void read_try(struct volume_group *g, struct volume_read *r, uint64_t now
         }
         return;
     }
-    uint32_t replica = list_empty(&g->attempts_free) ? VOLUME_LINKS_MAX : route_choose(g, r, watermark, now);
+    uint32_t replica =
+        list_empty(&g->attempts_free) ? VOLUME_LINKS_MAX : route_choose(g, r, watermark, now);
     if (replica < VOLUME_LINKS_MAX) {
         if (r->n_attempts == 0)
             read_move(r, &g->reads_active);
@@ -174,9 +186,11 @@ static void read_try(struct volume_group *g, struct volume_read *r, uint64_t now
     }
 }
 
-static void read_begin(struct volume_group *g, struct volume_read *r, const struct volume_read *what)
+static void read_begin(struct volume_group *g, struct volume_read *r,
+                       const struct volume_read *what)
 {
-    assert(what->nblocks > 0 && (what->ask == MSG_BLOCK_STATUS || what->nblocks <= ENTRY_MAX_BLOCKS));
+    assert(what->nblocks > 0 &&
+           (what->ask == MSG_BLOCK_STATUS || what->nblocks <= ENTRY_MAX_BLOCKS));
     *r = *what;
     r->group = g;
     r->active = true;
@@ -187,19 +201,32 @@ static void read_begin(struct volume_group *g, struct volume_read *r, const stru
     read_try(g, r, io_now(g->volume->reactor));
 }
 
-void volume_read_start(struct volume_group *g, struct volume_read *r, uint64_t block, uint32_t nblocks, void (*done)(struct volume_read *, int))
+void volume_read_start(struct volume_group *g, struct volume_read *r, uint64_t block,
+                       uint32_t nblocks, void (*done)(struct volume_read *, int))
 {
-    read_begin(g, r, &(struct volume_read){.ask = MSG_READ, .block = block, .nblocks = nblocks, .done = done});
+    read_begin(
+        g, r,
+        &(struct volume_read){.ask = MSG_READ, .block = block, .nblocks = nblocks, .done = done});
 }
 
-void volume_cache_start(struct volume_group *g, struct volume_read *r, uint64_t block, uint32_t nblocks, void (*done)(struct volume_read *, int))
+void volume_cache_start(struct volume_group *g, struct volume_read *r, uint64_t block,
+                        uint32_t nblocks, void (*done)(struct volume_read *, int))
 {
-    read_begin(g, r, &(struct volume_read){.ask = MSG_CACHE, .block = block, .nblocks = nblocks, .done = done});
+    read_begin(
+        g, r,
+        &(struct volume_read){.ask = MSG_CACHE, .block = block, .nblocks = nblocks, .done = done});
 }
 
-void volume_block_status_start(struct volume_group *g, struct volume_read *r, uint64_t block, uint32_t nblocks, uint32_t most, void (*done)(struct volume_read *, int))
+void volume_block_status_start(struct volume_group *g, struct volume_read *r, uint64_t block,
+                               uint32_t nblocks, uint32_t most,
+                               void (*done)(struct volume_read *, int))
 {
-    read_begin(g, r, &(struct volume_read){.ask = MSG_BLOCK_STATUS, .block = block, .nblocks = nblocks, .most = most, .done = done});
+    read_begin(g, r,
+               &(struct volume_read){.ask = MSG_BLOCK_STATUS,
+                                     .block = block,
+                                     .nblocks = nblocks,
+                                     .most = most,
+                                     .done = done});
 }
 
 static void read_detach_all(struct volume_read *r)
@@ -238,7 +265,8 @@ static bool block_is_zero(const struct msg *m, uint32_t i)
     return m->u.data.zero[i / 64] >> (i % 64) & 1;
 }
 
-/* The wire has checked lengths and zero map. The index of the first block that is not what its CRC says, or -1. */
+/* The wire has checked lengths and zero map. The index of the first block that is not what its CRC
+ * says, or -1. */
 static int data_verify(const struct msg *m, const struct buf *payload)
 {
     const uint8_t *p = payload ? payload->data : NULL;
@@ -255,7 +283,8 @@ static int data_verify(const struct msg *m, const struct buf *payload)
     return -1;
 }
 
-/* The payload holds the blocks that are not zero, in order: each moves up to its place, the last one first, and zeroes fill the gaps. */
+/* The payload holds the blocks that are not zero, in order: each moves up to its place, the last
+ * one first, and zeroes fill the gaps. */
 static struct buf *data_expand(struct volume_group *g, const struct msg *m, struct buf *payload)
 {
     uint32_t n = m->u.data.nblocks, packed = m->u.data.payload_len / BLOCK_SIZE;
@@ -329,7 +358,8 @@ static bool read_bad(struct volume_group *g, struct volume_read *r, uint32_t rep
     }
     if (r->by_block || r->nblocks == 1) {
         MARK("volume: block damaged on every replica");
-        log_error("volume %s: block %llu is damaged on every replica: read error", g->volume->name, (unsigned long long)range_block(r));
+        log_error("volume %s: block %llu is damaged on every replica: read error", g->volume->name,
+                  (unsigned long long)range_block(r));
         read_end(r, EIO);
         return true;
     }
@@ -341,7 +371,8 @@ static bool read_bad(struct volume_group *g, struct volume_read *r, uint32_t rep
     return false;
 }
 
-struct buf *read_payload_buf(struct volume_group *g, uint32_t replica, const struct msg *m, uint32_t len)
+struct buf *read_payload_buf(struct volume_group *g, uint32_t replica, const struct msg *m,
+                             uint32_t len)
 {
     struct read_attempt *a = attempt_find(g, replica, m->cookie);
     if (!a || !a->read || a->read->ask != MSG_READ)
@@ -350,13 +381,16 @@ struct buf *read_payload_buf(struct volume_group *g, uint32_t replica, const str
     return len <= want ? buf_alloc_must(g->volume->reactor->arena, want) : NULL;
 }
 
-static void data_ok(struct volume_group *g, struct volume_read *r, uint32_t replica, const struct msg *m, struct buf *payload)
+static void data_ok(struct volume_group *g, struct volume_read *r, uint32_t replica,
+                    const struct msg *m, struct buf *payload)
 {
     int bad = data_verify(m, payload);
     if (bad >= 0) {
         MARK("volume: block does not match its checksum");
-        log_warning("volume %s: block %llu from %s does not match its checksum; asking another replica", g->volume->name,
-                    (unsigned long long)(m->u.data.block + (unsigned)bad), g->volume->link[replica].replica->name);
+        log_warning(
+            "volume %s: block %llu from %s does not match its checksum; asking another replica",
+            g->volume->name, (unsigned long long)(m->u.data.block + (unsigned)bad),
+            g->volume->link[replica].replica->name);
         if (!read_bad(g, r, replica))
             read_try(g, r, io_now(g->volume->reactor));
         return;
@@ -377,14 +411,20 @@ static const char *check_answer(const struct volume_read *r, const struct msg *m
         uint64_t n = 0;
         for (uint32_t i = 0; m->type == MSG_BLOCK_STATUS_REPLY && i < m->u.block_status.n; i++)
             n += m->u.block_status.extent[i].nblocks;
-        return n > 0 && n <= r->nblocks && m->u.block_status.n <= r->most && m->u.block_status.block == r->block ? NULL : "block status of another range than was asked for";
+        return n > 0 && n <= r->nblocks && m->u.block_status.n <= r->most &&
+                       m->u.block_status.block == r->block
+                   ? NULL
+                   : "block status of another range than was asked for";
     }
     if (m->type != MSG_DATA || m->u.data.status != (r->ask == MSG_CACHE ? DATA_CACHED : DATA_OK))
         return "an answer to another question";
-    return m->u.data.block == range_block(r) && m->u.data.nblocks == range_nblocks(r) ? NULL : "DATA for another range than was asked for";
+    return m->u.data.block == range_block(r) && m->u.data.nblocks == range_nblocks(r)
+               ? NULL
+               : "DATA for another range than was asked for";
 }
 
-static void answer_ok(struct volume_group *g, struct volume_read *r, uint32_t replica, const struct msg *m, struct buf *payload)
+static void answer_ok(struct volume_group *g, struct volume_read *r, uint32_t replica,
+                      const struct msg *m, struct buf *payload)
 {
     if (r->ask == MSG_READ) {
         data_ok(g, r, replica, m, payload);
@@ -402,12 +442,15 @@ static bool answer_bad(struct volume_group *g, struct volume_read *r, uint32_t r
 {
     MARK("volume: replica says that a block is damaged");
     if (r->retry_delay_ns == 0) /* later rounds say nothing new */
-        log_warning("volume %s: %s has a damaged block in %llu..%llu; asking another replica", g->volume->name, g->volume->link[replica].replica->name,
-                    (unsigned long long)range_block(r), (unsigned long long)(range_block(r) + range_nblocks(r) - 1));
+        log_warning("volume %s: %s has a damaged block in %llu..%llu; asking another replica",
+                    g->volume->name, g->volume->link[replica].replica->name,
+                    (unsigned long long)range_block(r),
+                    (unsigned long long)(range_block(r) + range_nblocks(r) - 1));
     return read_bad(g, r, replica);
 }
 
-const char *read_answer(struct volume_group *g, uint32_t replica, const struct msg *m, struct buf *payload)
+const char *read_answer(struct volume_group *g, uint32_t replica, const struct msg *m,
+                        struct buf *payload)
 {
     struct read_attempt *a = attempt_find(g, replica, m->cookie);
     if (!a)
@@ -415,7 +458,9 @@ const char *read_answer(struct volume_group *g, uint32_t replica, const struct m
     uint64_t now = io_now(g->volume->reactor);
     struct volume_read *r = a->read;
     bool refused = m->type == MSG_NACK;
-    uint32_t status = refused ? DATA_BEHIND : m->type == MSG_DATA ? m->u.data.status : m->u.block_status.status;
+    uint32_t status = refused               ? DATA_BEHIND
+                      : m->type == MSG_DATA ? m->u.data.status
+                                            : m->u.block_status.status;
     bool ok = status == DATA_OK || status == DATA_CACHED;
     if (ok) {
         const char *wrong = r ? check_answer(r, m) : NULL;
@@ -460,7 +505,8 @@ void read_link_down(struct volume_group *g, uint32_t replica)
 void read_pump(struct volume_group *g)
 {
     uint64_t now, watermark;
-    if (list_empty(&g->reads_waiting) || !group_can_read(g, now = io_now(g->volume->reactor), &watermark))
+    if (list_empty(&g->reads_waiting) ||
+        !group_can_read(g, now = io_now(g->volume->reactor), &watermark))
         return;
     struct list again;
     list_init(&again);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The front end's connection to one replica: see replica_link.h. */
 #include "nbdserver/volume/replica_link.h"
 
@@ -10,7 +11,8 @@
 
 static void link_connect(struct replica_link *l);
 
-/* Remembers why the link is down. The same reason again and again is one log line, not one a second. */
+/* Remembers why the link is down. The same reason again and again is one log line, not one a
+ * second. */
 PRINTF_LIKE(2, 3) static void link_problem(struct replica_link *l, const char *fmt, ...)
 {
     va_list ap;
@@ -18,7 +20,8 @@ PRINTF_LIKE(2, 3) static void link_problem(struct replica_link *l, const char *f
     vsnprintf(l->problem, sizeof l->problem, fmt, ap);
     va_end(ap);
     if (error_filter_admits(&l->log_filter, io_now(l->reactor), l->problem))
-        log_warning("volume %s: %s (%s): %s", l->volume, l->replica->name, l->replica->address, l->problem);
+        log_warning("volume %s: %s (%s): %s", l->volume, l->replica->name, l->replica->address,
+                    l->problem);
 }
 
 static void link_retry_later(struct replica_link *l)
@@ -28,7 +31,8 @@ static void link_retry_later(struct replica_link *l)
     uint64_t half = l->backoff_ns / 2;
     l->state = LINK_BACKOFF;
     timer_set(l->reactor, &l->timer, io_now(l->reactor) + half + random % (half + 1));
-    l->backoff_ns = l->backoff_ns * 2 < LINK_BACKOFF_MAX_NS ? l->backoff_ns * 2 : LINK_BACKOFF_MAX_NS;
+    l->backoff_ns =
+        l->backoff_ns * 2 < LINK_BACKOFF_MAX_NS ? l->backoff_ns * 2 : LINK_BACKOFF_MAX_NS;
 }
 
 static void link_stopped(struct replica_link *l)
@@ -72,10 +76,12 @@ static bool link_check_hello(struct replica_link *l, const struct msg *m)
     if (m->type != MSG_HELLO)
         link_problem(l, "it began with message %u instead of HELLO", m->type);
     else if (m->u.hello.version != WIRE_VERSION)
-        link_problem(l, "it speaks protocol version %u, this front end speaks %u", m->u.hello.version, WIRE_VERSION);
+        link_problem(l, "it speaks protocol version %u, this front end speaks %u",
+                     m->u.hello.version, WIRE_VERSION);
     else if (!uuid_equal(&m->u.hello.cluster, &l->cluster))
-        link_problem(l, "it belongs to cluster %s, not to %s; check the address in the configuration", uuid_format(&m->u.hello.cluster, have),
-                     uuid_format(&l->cluster, want));
+        link_problem(l,
+                     "it belongs to cluster %s, not to %s; check the address in the configuration",
+                     uuid_format(&m->u.hello.cluster, have), uuid_format(&l->cluster, want));
     else if (m->u.hello.role != ROLE_REPLICA)
         link_problem(l, "it is no replica; check the address in the configuration");
     else if (wire_check_identity(l->peer.conn->identity, m))
@@ -83,8 +89,11 @@ static bool link_check_hello(struct replica_link *l, const struct msg *m)
     else if (l->tls && strcmp(m->u.hello.name, l->replica->name) != 0)
         link_problem(l, "it is %.63s; check the address in the configuration", m->u.hello.name);
     else if (!uuid_equal(&m->u.hello.identity, &l->replica->identity))
-        link_problem(l, "its identity is %s, the configuration says %s: another replica or a new disk stands there; it is not used",
-                     uuid_format(&m->u.hello.identity, have), uuid_format(&l->replica->identity, want));
+        link_problem(l,
+                     "its identity is %s, the configuration says %s: another replica or a new disk "
+                     "stands there; it is not used",
+                     uuid_format(&m->u.hello.identity, have),
+                     uuid_format(&l->replica->identity, want));
     else
         return true;
     return false;
@@ -112,7 +121,8 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         l->connects++;
         l->problem[0] = 0;
         l->log_filter = (struct error_filter){0};
-        log_info("volume %s: connected to %s (%s)", l->volume, l->replica->name, l->peer.conn->peer);
+        log_info("volume %s: connected to %s (%s)", l->volume, l->replica->name,
+                 l->peer.conn->peer);
         l->handler->up(l);
     }
 }
@@ -138,7 +148,8 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
         else if (was_up)
             link_problem(l, "connection lost: %s", err ? strerror(-err) : "closed by the replica");
         else if (l->state == LINK_HELLO)
-            link_problem(l, "it ended the connection without a greeting (%s); its log says why", err ? strerror(-err) : "end of stream");
+            link_problem(l, "it ended the connection without a greeting (%s); its log says why",
+                         err ? strerror(-err) : "end of stream");
         else
             link_problem(l, "cannot connect: %s", error_text_connect(err));
     }
@@ -166,7 +177,8 @@ static void link_connect(struct replica_link *l)
     }
     if (l->tls)
         conn_start_tls(l->peer.conn, l->tls);
-    /* Blocks that a replica sends are verified where they are used, for another replica is asked for a bad one; a bad entry (VALUE) ends the connection. */
+    /* Blocks that a replica sends are verified where they are used, for another replica is asked
+     * for a bad one; a bad entry (VALUE) ends the connection. */
     l->peer.verify_payload = true;
     timer_set(l->reactor, &l->timer, io_now(l->reactor) + LINK_HELLO_TIMEOUT_NS);
 }
@@ -181,7 +193,8 @@ static void on_timer(struct timer *t)
     case LINK_CONNECTING:
     case LINK_HELLO:
         MARK("link: no answer in time");
-        link_problem(l, "cannot connect: %s", error_text_timeout(l->peer.conn, l->state == LINK_HELLO, l->tls));
+        link_problem(l, "cannot connect: %s",
+                     error_text_timeout(l->peer.conn, l->state == LINK_HELLO, l->tls));
         link_close(l);
         break;
     case LINK_UP: /* being stopped: it had its time to send the rest */
@@ -194,7 +207,8 @@ static void on_timer(struct timer *t)
     }
 }
 
-void replica_link_init(struct replica_link *l, struct reactor *r, const struct replica_config *replica, const struct uuid *cluster,
+void replica_link_init(struct replica_link *l, struct reactor *r,
+                       const struct replica_config *replica, const struct uuid *cluster,
                        const struct replica_link_handler *handler, void *user, uint32_t index)
 {
     memset(l, 0, sizeof *l);

@@ -1,8 +1,11 @@
-/* The health report of a volume session: which replicas make no progress, and why requests wait (docs/guide/health.md).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The health report of a volume session: which replicas make no progress, and why requests wait
+ * (docs/guide/health.md).
  *
- * A replica makes progress if it acknowledges each entry, and answers each probe, within REPORT_STALL_NS. Probes are large
- * messages. They find a broken path while the volume is idle, before a write depends on that path. Nothing here changes what
- * the session does; it only observes. */
+ * A replica makes progress if it acknowledges each entry, and answers each probe, within
+ * REPORT_STALL_NS. Probes are large messages. They find a broken path while the volume is idle,
+ * before a write depends on that path. Nothing here changes what the session does; it only
+ * observes. */
 #include "nbdserver/volume/volume_internal.h"
 
 #include <stdio.h>
@@ -16,7 +19,8 @@
 static void probe(struct volume *v, uint32_t i, uint64_t now)
 {
     struct link_progress *p = &v->health.link[i];
-    struct msg m = {.type = MSG_PROBE, .group = v->group[0].id, .target = v->link[i].replica->identity};
+    struct msg m = {
+        .type = MSG_PROBE, .group = v->group[0].id, .target = v->link[i].replica->identity};
     replica_link_send(&v->link[i], &m);
     p->probed_ns = now;
     p->connection_is_new = false;
@@ -60,7 +64,8 @@ static void watch_link(struct volume *v, uint32_t i, uint64_t overdue, uint64_t 
 {
     struct link_progress *p = &v->health.link[i];
     bool up = replica_link_is_up(&v->link[i]);
-    bool due = p->connection_is_new || (p->probes_unanswered == 0 && now - p->probed_ns >= PROBE_INTERVAL_NS);
+    bool due = p->connection_is_new ||
+               (p->probes_unanswered == 0 && now - p->probed_ns >= PROBE_INTERVAL_NS);
     if (p->unanswered_since_ns == 0 && !up)
         p->unanswered_since_ns = now;
     if (up && due)
@@ -74,7 +79,8 @@ static void watch_link(struct volume *v, uint32_t i, uint64_t overdue, uint64_t 
 }
 
 /* Returns false if the link's replica makes progress. */
-static bool describe_stall(const struct volume *v, uint32_t i, uint64_t now, struct report_stall *ret)
+static bool describe_stall(const struct volume *v, uint32_t i, uint64_t now,
+                           struct report_stall *ret)
 {
     const struct replica_link *l = &v->link[i];
     const struct link_progress *p = &v->health.link[i];
@@ -82,7 +88,8 @@ static bool describe_stall(const struct volume *v, uint32_t i, uint64_t now, str
     if (!silent && p->lagging_since_ns == 0)
         return false;
     const char *reason = "it does not acknowledge writes";
-    if (silent && p->probes_unanswered > 1) /* the HELLO of a new connection came through in between */
+    if (silent &&
+        p->probes_unanswered > 1) /* the HELLO of a new connection came through in between */
         reason = "small messages get through and large ones do not, which points to a wrong MTU";
     else if (!replica_link_is_up(l))
         reason = l->problem[0] ? l->problem : "it is not connected";
@@ -101,7 +108,8 @@ static bool is_voter(const struct volume *v, uint32_t i)
     const struct uuid *id = &v->link[i].replica->identity;
     if (!p->has_membership)
         return i < v->n_configured;
-    return membership_has_voter(&p->committed, id) || (p->has_uncommitted && membership_has_voter(&p->uncommitted, id));
+    return membership_has_voter(&p->committed, id) ||
+           (p->has_uncommitted && membership_has_voter(&p->uncommitted, id));
 }
 
 /* ---- causes ---- */
@@ -112,7 +120,8 @@ static const char *failure_cause(int error)
     case ENOSPC:
         return "no majority of the replicas has free space";
     case EIO:
-        return "no replica has an intact copy of a block, or the replicas did not answer within --fail-after";
+        return "no replica has an intact copy of a block, or the replicas did not answer within "
+               "--fail-after";
     default:
         return "the front end is out of memory";
     }
@@ -122,15 +131,19 @@ static const char *wait_cause(const struct volume *v, const struct volume_client
 {
     const struct volume_group *g = &v->group[0];
     if (list_empty(&v->requests))
-        return c->waits_for_memory ? "the front end's memory for requests is in use by other clients" : "the front end is busy";
+        return c->waits_for_memory
+                   ? "the front end's memory for requests is in use by other clients"
+                   : "the front end is busy";
     struct export_request *oldest = container_of(v->requests.next, struct export_request, link);
     if (request_reads_in_vain(oldest))
         return "no reachable replica has an intact copy of a requested block";
-    if (oldest->op == EXPORT_READ || oldest->op == EXPORT_BLOCK_STATUS || oldest->op == EXPORT_CACHE)
+    if (oldest->op == EXPORT_READ || oldest->op == EXPORT_BLOCK_STATUS ||
+        oldest->op == EXPORT_CACHE)
         return "the replicas do not answer reads";
     if (!list_empty(&g->inflight))
         return "no majority of the replicas acknowledges writes";
-    return list_empty(&g->queue) ? "the replicas do not answer reads" : "no majority of the replicas has room for new writes";
+    return list_empty(&g->queue) ? "the replicas do not answer reads"
+                                 : "no majority of the replicas has room for new writes";
 }
 
 static enum report_role role_of(const struct volume *v)
@@ -140,14 +153,17 @@ static enum report_role role_of(const struct volume *v)
     return v->export.refused ? REPORT_STANDBY : REPORT_WAITING;
 }
 
-static void describe_clients(const struct volume *v, const struct volume_clients *c, uint64_t now, struct report *ret)
+static void describe_clients(const struct volume *v, const struct volume_clients *c, uint64_t now,
+                             struct report *ret)
 {
     const char *cause = "";
     ret->n_clients = c->n_connected;
     ret->waiting_ns = c->oldest_ns != 0 && now > c->oldest_ns ? now - c->oldest_ns : 0;
-    ret->error = c->failed_ns != 0 && now - c->failed_ns < REPORT_FAILURE_NS ? (uint32_t)c->error : 0;
+    ret->error =
+        c->failed_ns != 0 && now - c->failed_ns < REPORT_FAILURE_NS ? (uint32_t)c->error : 0;
     ret->accept_error = (uint32_t)c->accept_error;
-    /* A relay does not update its copy of the state while the session stays attached, as it does when it loses its majority. */
+    /* A relay does not update its copy of the state while the session stays attached, as it does
+     * when it loses its majority. */
     if (ret->role != REPORT_SERVING)
         cause = v->export.attached ? v->export.state : c->export->state;
     else if (ret->waiting_ns >= REPORT_STALL_NS)
@@ -182,8 +198,9 @@ void report_link_up(struct volume *v, uint32_t i)
 {
     if (v->health.report.role == 0)
         return; /* the owner of this session does not report */
-    /* The probe follows the replica's first answer. Sent now, it would share a large packet with the report, and a path with a
-     * wrong MTU would drop both. Sent later, it would wait behind the entries that the replica has missed. */
+    /* The probe follows the replica's first answer. Sent now, it would share a large packet with
+     * the report, and a path with a wrong MTU would drop both. Sent later, it would wait behind the
+     * entries that the replica has missed. */
     send_report(v, i);
     v->health.link[i].connection_is_new = true;
 }
@@ -191,7 +208,8 @@ void report_link_up(struct volume *v, uint32_t i)
 void volume_report(struct volume *v, const struct volume_clients *clients)
 {
     struct report *r = &v->health.report;
-    uint64_t now = io_now(v->reactor), overdue = overdue_slot(&v->health, v->group[0].proposer, now);
+    uint64_t now = io_now(v->reactor),
+             overdue = overdue_slot(&v->health, v->group[0].proposer, now);
     *r = (struct report){.t_ns = now, .role = role_of(v)};
     describe_clients(v, clients, now, r);
     for (uint32_t i = 0; i < v->n_links; i++) {
@@ -209,6 +227,7 @@ void report_stopped(struct volume *v)
     struct report *r = &v->health.report;
     if (r->role == 0)
         return;
-    *r = (struct report){.t_ns = io_now(v->reactor), .role = REPORT_STOPPED, .n_clients = r->n_clients};
+    *r = (struct report){
+        .t_ns = io_now(v->reactor), .role = REPORT_STOPPED, .n_clients = r->n_clients};
     send_to_all(v);
 }

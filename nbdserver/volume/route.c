@@ -1,24 +1,33 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Which replica a read goes to (docs/internals/architecture.md, "The way of a read").
  *
- * Replicas keep small reads in their page caches. So each MiB has a *home* among them, and three hosts hold three times as much as one: the replica
- * with the highest hash of that MiB and its own identity (rendezvous hashing: Thaler and Ravishankar, 1998). Every front end finds the same homes, and
- * a replica that drops out moves none but its own. One that is much slower or busier than the others is nobody's home for so long.
+ * Replicas keep small reads in their page caches. So each MiB has a *home* among them, and three
+ * hosts hold three times as much as one: the replica with the highest hash of that MiB and its own
+ * identity (rendezvous hashing: Thaler and Ravishankar, 1998). Every front end finds the same
+ * homes, and a replica that drops out moves none but its own. One that is much slower or busier
+ * than the others is nobody's home for so long.
  *
- * What is not cached goes where it is expected to be answered first. So does everything if that is a replica in this process: it is there to save
- * the hop.
+ * What is not cached goes where it is expected to be answered first. So does everything if that is
+ * a replica in this process: it is there to save the hop.
  *
  * Nothing but speed depends on any of this: a replica that is behind the read says so. */
 #include "nbdserver/volume/volume_internal.h"
 
-#define HOME_SLOWER_MAX 2u          /* times the fastest replica's steady latency */
-#define HOME_PROBE_EVERY 251u       /* one read in so many goes to a slow home all the same: too few for the 99th percentile, and prime against strides */
-#define HOME_QUEUE_MORE 16u         /* reads under way, beyond twice another's: one MiB that everybody wants is served by all */
+#define HOME_SLOWER_MAX 2u /* times the fastest replica's steady latency */
+#define HOME_PROBE_EVERY                                                                           \
+    251u /* one read in so many goes to a slow home all the same: too few for the 99th percentile, \
+            and prime against strides */
+#define HOME_QUEUE_MORE                                                                           \
+    16u /* reads under way, beyond twice another's: one MiB that everybody wants is served by all \
+         */
 #define STEADY_ANSWERS 256u         /* a steady latency is the mean of about so many, ... */
 #define STEADY_NS (128 * NS_PER_MS) /* ... or of this time, where they are fewer */
 
 enum read_class route_class(const struct volume_read *r)
 {
-    return r->ask != MSG_READ ? READ_ASIDE : r->nblocks > READ_CACHED_MAX_BLOCKS ? READ_LARGE : READ_SMALL;
+    return r->ask != MSG_READ                    ? READ_ASIDE
+           : r->nblocks > READ_CACHED_MAX_BLOCKS ? READ_LARGE
+                                                 : READ_SMALL;
 }
 
 /* pause_ns: for so long before this read nothing was heard of the replica. */
@@ -39,7 +48,8 @@ void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns)
         uint64_t off = took_ns > l->mean_ns ? took_ns - l->mean_ns : l->mean_ns - took_ns;
         l->mean_ns = (l->mean_ns * 7 + took_ns) / 8;
         l->deviation_ns = (l->deviation_ns * 3 + off) / 4;
-        l->steady_ns = steady(l->steady_ns, max_u64(now - l->sampled_ns, took_ns) - took_ns, took_ns);
+        l->steady_ns =
+            steady(l->steady_ns, max_u64(now - l->sampled_ns, took_ns) - took_ns, took_ns);
     }
     l->sampled_ns = now;
 }
@@ -47,11 +57,14 @@ void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns)
 /* The age of the oldest read that it has not answered. */
 static uint64_t owing_ns(const struct read_replica *rr, uint64_t now)
 {
-    return list_empty(&rr->outstanding) ? 0 : now - container_of(rr->outstanding.next, struct read_attempt, link)->sent_ns;
+    return list_empty(&rr->outstanding)
+               ? 0
+               : now - container_of(rr->outstanding.next, struct read_attempt, link)->sent_ns;
 }
 
-/* What a read there is expected to take: the mean, halved for each second since it was measured (or a replica that was slow once would never be asked
- * again), but never much less than it is taking now. */
+/* What a read there is expected to take: the mean, halved for each second since it was measured (or
+ * a replica that was slow once would never be asked again), but never much less than it is taking
+ * now. */
 static uint64_t expected_ns(const struct read_replica *rr, enum read_class class, uint64_t now)
 {
     const struct read_latency *l = &rr->latency[class];
@@ -59,13 +72,16 @@ static uint64_t expected_ns(const struct read_replica *rr, enum read_class class
     return max_u64(max_u64(l->mean_ns >> (idle_s < 16 ? idle_s : 16), owing_ns(rr, now) / 2), 1000);
 }
 
-/* Who may be asked, as bits. Those that durably hold the watermark come first: the others may say BEHIND. */
-static uint32_t candidates(const struct volume_group *g, const struct volume_read *r, uint64_t watermark)
+/* Who may be asked, as bits. Those that durably hold the watermark come first: the others may say
+ * BEHIND. */
+static uint32_t candidates(const struct volume_group *g, const struct volume_read *r,
+                           uint64_t watermark)
 {
     uint32_t all = 0, holders = 0;
     for (uint32_t i = 0; i < g->volume->n_links; i++) {
         const struct proposer_replica *pr = &g->proposer->replica[i];
-        if (r->tried >> i & 1 || pr->stream != STREAM_OPEN || pr->needs_resync || !replica_link_is_up(&g->volume->link[i]) ||
+        if (r->tried >> i & 1 || pr->stream != STREAM_OPEN || pr->needs_resync ||
+            !replica_link_is_up(&g->volume->link[i]) ||
             g->replica[i].n_outstanding >= READ_PER_LINK_MAX)
             continue;
         all |= 1u << i;
@@ -75,7 +91,8 @@ static uint32_t candidates(const struct volume_group *g, const struct volume_rea
 }
 
 /* By latency times queue. */
-static uint32_t soonest(const struct volume_group *g, uint32_t among, enum read_class class, uint64_t now)
+static uint32_t soonest(const struct volume_group *g, uint32_t among, enum read_class class,
+                        uint64_t now)
 {
     uint32_t best = VOLUME_LINKS_MAX;
     uint64_t least = UINT64_MAX;
@@ -113,11 +130,13 @@ static uint64_t fastest_ns(const struct volume_group *g, uint32_t among)
 static uint32_t home(const struct volume_group *g, uint32_t among, uint64_t block, uint64_t now)
 {
     uint32_t best = VOLUME_LINKS_MAX;
-    uint64_t slow_ns = HOME_SLOWER_MAX * fastest_ns(g, among), stuck_ns = max_u64(2 * slow_ns, READ_HEDGE_MIN_NS);
+    uint64_t slow_ns = HOME_SLOWER_MAX * fastest_ns(g, among),
+             stuck_ns = max_u64(2 * slow_ns, READ_HEDGE_MIN_NS);
     bool probe = g->reads % HOME_PROBE_EVERY == 0;
     for (; among; among &= among - 1) {
         uint32_t i = (uint32_t)__builtin_ctz(among);
-        if ((g->replica[i].latency[READ_SMALL].steady_ns > slow_ns && !probe) || owing_ns(&g->replica[i], now) > stuck_ns)
+        if ((g->replica[i].latency[READ_SMALL].steady_ns > slow_ns && !probe) ||
+            owing_ns(&g->replica[i], now) > stuck_ns)
             continue;
         if (best == VOLUME_LINKS_MAX || weight(g, i, block) > weight(g, best, block))
             best = i;
@@ -125,7 +144,8 @@ static uint32_t home(const struct volume_group *g, uint32_t among, uint64_t bloc
     return best;
 }
 
-uint32_t route_choose(const struct volume_group *g, const struct volume_read *r, uint64_t watermark, uint64_t now)
+uint32_t route_choose(const struct volume_group *g, const struct volume_read *r, uint64_t watermark,
+                      uint64_t now)
 {
     /* What is to be cached belongs where the reads that follow will go. */
     enum read_class class = r->ask == MSG_CACHE ? READ_SMALL : route_class(r);
@@ -135,5 +155,8 @@ uint32_t route_choose(const struct volume_group *g, const struct volume_read *r,
     if (r->ask == MSG_READ && g->replica[first].latency[class].mean_ns == 0)
         return first; /* a home that is slow is known by the others: each is asked once */
     uint32_t at = home(g, among, r->block, now);
-    return at < VOLUME_LINKS_MAX && g->replica[at].n_outstanding < 2 * g->replica[first].n_outstanding + HOME_QUEUE_MORE ? at : first;
+    return at < VOLUME_LINKS_MAX && g->replica[at].n_outstanding <
+                                        2 * g->replica[first].n_outstanding + HOME_QUEUE_MORE
+               ? at
+               : first;
 }

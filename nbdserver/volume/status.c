@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The session's state as JSON, for operators (qbd status). */
 #include "base/util/utf8.h"
 #include "nbdserver/volume/volume_internal.h"
@@ -8,7 +9,8 @@
 /* How much is told: each one is the one before, and more. */
 enum detail { DETAIL_SESSION, DETAIL_REPLICAS, DETAIL_COUNTERS, DETAIL_TRACE, DETAIL_SAMPLES };
 
-/* Text grows in a buffer of fixed size; what does not fit makes `full`, and the whole is then told again in less detail, never cut. */
+/* Text grows in a buffer of fixed size; what does not fit makes `full`, and the whole is then told
+ * again in less detail, never cut. */
 struct json {
     char *buf;
     size_t len, cap;
@@ -28,7 +30,8 @@ PRINTF_LIKE(2, 3) static void put(struct json *j, const char *fmt, ...)
         j->len += (size_t)n;
 }
 
-/* What replicas said may be part of it, and is anything. A sequence that the string's end cuts short is none. */
+/* What replicas said may be part of it, and is anything. A sequence that the string's end cuts
+ * short is none. */
 static void put_string(struct json *j, const char *s)
 {
     put(j, "\"");
@@ -68,7 +71,8 @@ static void end_object(struct json *j)
 
 static const char *proposer_state_name(enum proposer_state s)
 {
-    static const char *const name[] = {"idle", "querying", "preparing", "recovering", "starting", "serving", "waiting", "fenced"};
+    static const char *const name[] = {"idle",     "querying", "preparing", "recovering",
+                                       "starting", "serving",  "waiting",   "fenced"};
     return name[s];
 }
 
@@ -80,7 +84,8 @@ static const char *stream_name(enum proposer_stream s)
 
 static const char *link_name(enum replica_link_state s)
 {
-    static const char *const name[] = {"stopped", "waiting", "connecting", "hello", "up", "closing"};
+    static const char *const name[] = {"stopped", "waiting", "connecting",
+                                       "hello",   "up",      "closing"};
     return name[s];
 }
 
@@ -124,8 +129,9 @@ static void put_acks(struct json *j, const struct write_trace *t, uint32_t link)
     put_u64(j, "traced_decided", t->decided[link]);
 }
 
-/* Sums over all sampled writes, and the newest ones: [slot, blocks, prepare, quorum, reply, {replica: acknowledged after}, when it was
- * placed], us, the last by this machine's clock; null: not yet. */
+/* Sums over all sampled writes, and the newest ones: [slot, blocks, prepare, quorum, reply,
+ * {replica: acknowledged after}, when it was placed], us, the last by this machine's clock; null:
+ * not yet. */
 static void put_trace(struct json *j, const struct volume *v)
 {
     const struct write_trace *t = &v->group[0].trace;
@@ -139,17 +145,19 @@ static void put_trace(struct json *j, const struct volume *v)
     uint64_t told = j->detail < DETAIL_SAMPLES ? 0 : t->n < TRACE_TOLD ? t->n : TRACE_TOLD;
     for (uint64_t i = t->n - told; i < t->n; i++) {
         const struct write_sample *s = &t->sample[i % TRACE_KEPT];
-        put(j, "%s[%llu,%u,%llu,", i > t->n - told ? "," : "", (unsigned long long)s->slot, s->nblocks,
-            (unsigned long long)us_between(s->arrived_ns, s->placed_ns));
+        put(j, "%s[%llu,%u,%llu,", i > t->n - told ? "," : "", (unsigned long long)s->slot,
+            s->nblocks, (unsigned long long)us_between(s->arrived_ns, s->placed_ns));
         if (s->replied_ns)
-            put(j, "%llu,%llu,{", (unsigned long long)us_between(s->placed_ns, s->chosen_ns), (unsigned long long)us_between(s->chosen_ns, s->replied_ns));
+            put(j, "%llu,%llu,{", (unsigned long long)us_between(s->placed_ns, s->chosen_ns),
+                (unsigned long long)us_between(s->chosen_ns, s->replied_ns));
         else
             put(j, "null,null,{");
         bool first = true;
         for (uint32_t k = 0; k < v->n_links; k++) {
             if (!v->link[k].replica || !s->acked_ns[k])
                 continue;
-            put(j, "%s\"%s\":%llu", first ? "" : ",", v->link[k].replica->name, (unsigned long long)us_between(s->placed_ns, s->acked_ns[k]));
+            put(j, "%s\"%s\":%llu", first ? "" : ",", v->link[k].replica->name,
+                (unsigned long long)us_between(s->placed_ns, s->acked_ns[k]));
             first = false;
         }
         put(j, "},%llu]", (unsigned long long)(s->placed_ns / 1000));
@@ -166,7 +174,8 @@ static void put_counters(struct json *j, const struct volume *v, uint32_t i)
     bool current = pr->stream == STREAM_OPEN;
     put_u64(j, "acked", pr->acked);
     put_u64(j, "applied", pr->applied);
-    put_u64(j, "lag", current && g->proposer->chosen > pr->received ? g->proposer->chosen - pr->received : 0);
+    put_u64(j, "lag",
+            current && g->proposer->chosen > pr->received ? g->proposer->chosen - pr->received : 0);
     put_u64(j, "free_slabs", pr->credits.slabs);
     put_u64(j, "unsent_bytes", replica_link_is_up(l) ? conn_unsent(l->peer.conn) : 0);
     put_u64(j, "connects", l->connects);
@@ -192,12 +201,13 @@ static void put_replica(struct json *j, const struct volume *v, uint32_t i)
     put_key_string(j, "link", link_name(l->state));
     put_key_string(j, "problem", l->problem);
     put_key_string(j, "stream", stream_name(pr->stream));
-    put(j, "\"needs_resync\":%s,\"voter\":%s,\"learner\":%s,\"retired\":%s,", json_bool(pr->needs_resync), json_bool(voter), json_bool(pr->learner && !voter),
+    put(j, "\"needs_resync\":%s,\"voter\":%s,\"learner\":%s,\"retired\":%s,",
+        json_bool(pr->needs_resync), json_bool(voter), json_bool(pr->learner && !voter),
         json_bool(pr->retired));
     if (pr->learner && !voter)
         put_key_string(j, "learner_state",
                        pr->stream == STREAM_DOWN   ? "away"
-                       : pr->needs_resync            ? "resyncing"
+                       : pr->needs_resync          ? "resyncing"
                        : pr->stream != STREAM_OPEN ? "catching up"
                                                    : "complete");
     if (j->detail >= DETAIL_COUNTERS)
@@ -231,13 +241,17 @@ static void put_volume(struct json *j, const struct volume *v)
     put_key_string(j, "name", v->name);
     put_u64(j, "size_bytes", v->export.size_bytes);
     put_u64(j, "group", g->id);
-    put_key_string(j, "state", v->export.attached ? "attached" : v->export.refused ? "held" : "waiting");
+    put_key_string(j, "state",
+                   v->export.attached  ? "attached"
+                   : v->export.refused ? "held"
+                                       : "waiting");
     put_key_string(j, "sentence", v->export.state);
     put_key_string(j, "proposer_state", proposer_state_name(p->state));
     put_key_string(j, "proposer", uuid_format(&v->proposer_id, id));
     put_u64(j, "round", p->ballot.round);
     put_key_string(j, "holder", v->export.attached ? v->frontend_name : held ? v->held_by : "");
-    put_u64(j, "holder_ms", held && v->held_until_ns > now ? (v->held_until_ns - now) / NS_PER_MS : 0);
+    put_u64(j, "holder_ms",
+            held && v->held_until_ns > now ? (v->held_until_ns - now) / NS_PER_MS : 0);
     put_u64(j, "session_slot", p->session_slot);
     put_u64(j, "chosen", p->chosen);
     put_u64(j, "in_flight", p->next > p->chosen ? p->next - 1 - p->chosen : 0);

@@ -1,9 +1,13 @@
-/* Where writes spend their time, as far as the front end sees it: one write in TRACE_EVERY, by its slot.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Where writes spend their time, as far as the front end sees it: one write in TRACE_EVERY, by its
+ * slot.
  *
- * Both ends of a stream look at the same slots, so a tool can put a write together from what the front end and the replicas say of it (qbd trace).
- * The clock is read for sampled writes alone, which is why this may always run.
+ * Both ends of a stream look at the same slots, so a tool can put a write together from what the
+ * front end and the replicas say of it (qbd trace). The clock is read for sampled writes alone,
+ * which is why this may always run.
  *
- * What always holds: samples are in ascending order of slots; everything about one is told once, or never when the ring went over it. */
+ * What always holds: samples are in ascending order of slots; everything about one is told once, or
+ * never when the ring went over it. */
 #include "nbdserver/volume/volume_internal.h"
 
 static void part_add(struct trace_part *p, uint64_t from_ns, uint64_t to_ns)

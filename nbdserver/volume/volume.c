@@ -1,8 +1,11 @@
-/* A volume session: its life, its proposers' steps, its links; see volume_internal.h for how the parts go together.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A volume session: its life, its proposers' steps, its links; see volume_internal.h for how the
+ * parts go together.
  *
- * What the volume promises here: requests wait while no majority can be reached (or fail after the operator's bound), go on by themselves when the
- * same session gets its ballot back, and all fail when another front end had the volume meanwhile (P7): then this object begins a new session under a
- * new proposer id, to which nothing of the old one belongs. */
+ * What the volume promises here: requests wait while no majority can be reached (or fail after the
+ * operator's bound), go on by themselves when the same session gets its ballot back, and all fail
+ * when another front end had the volume meanwhile (P7): then this object begins a new session under
+ * a new proposer id, to which nothing of the old one belongs. */
 #include "nbdserver/volume/volume_internal.h"
 
 #include <stdarg.h>
@@ -13,9 +16,12 @@
 
 #define RETAIN_DEFAULT_BYTES (UINT64_C(64) << 20)
 #define LEASE_DEFAULT_MS 2000u
-#define HELD_GRACE_NS (200 * NS_PER_MS) /* a holder is asked about anew about when its lease ends: the answer may take this long */
+#define HELD_GRACE_NS                                                                           \
+    (200 * NS_PER_MS) /* a holder is asked about anew about when its lease ends: the answer may \
+                         take this long */
 #define LINK_SILENT_LEASES 5u
-#define LINK_SILENT_STANDBY_NS (10 * NS_PER_S) /* while not serving: replicas are asked every second or two */
+#define LINK_SILENT_STANDBY_NS \
+    (10 * NS_PER_S) /* while not serving: replicas are asked every second or two */
 #define ATTACH_TIMEOUT_NS (2000 * NS_PER_MS)
 
 static void session_begin(struct volume *v);
@@ -108,7 +114,8 @@ void request_done(struct export_request *r, struct volume *v)
 /* Who was told of a larger volume, or whose request was on its way when it shrank. */
 static bool is_beyond_end(const struct volume *v, const struct export_request *r)
 {
-    return r != &v->change.trim && (r->length > v->export.size_bytes || r->offset > v->export.size_bytes - r->length);
+    return r != &v->change.trim &&
+           (r->length > v->export.size_bytes || r->offset > v->export.size_bytes - r->length);
 }
 
 static void volume_submit(struct export *x, struct export_request *r)
@@ -133,8 +140,9 @@ static void volume_submit(struct export *x, struct export_request *r)
         cache_submit(v, r);
     else if (r->op != EXPORT_FLUSH)
         write_submit(v, r);
-    /* A FLUSH covers the writes that were answered before it. These were chosen before they were answered, hence are on stable storage at a majority:
-     * nothing is left to do, and it waits for nobody. FUA, for the same reason, asks for nothing. */
+    /* A FLUSH covers the writes that were answered before it. These were chosen before they were
+     * answered, hence are on stable storage at a majority: nothing is left to do, and it waits for
+     * nobody. FUA, for the same reason, asks for nothing. */
     if (--r->pending == 0)
         request_done(r, v);
     volume_pump(v);
@@ -151,11 +159,13 @@ static void fail_all(struct volume *v, int error)
             while (!list_empty(rest[k]))
                 op_finish(v, container_of(rest[k]->next, struct volume_op, link), error);
         assert(list_empty(&g->queue) && list_empty(&g->granted) && block_locks_empty(&g->locks));
-        assert(list_empty(&g->reads_active) && list_empty(&g->reads_retry) && list_empty(&g->reads_waiting));
+        assert(list_empty(&g->reads_active) && list_empty(&g->reads_retry) &&
+               list_empty(&g->reads_waiting));
     }
 }
 
-/* Can anybody be answered now? A lease held by a quorum says that one answered within the last seconds. */
+/* Can anybody be answered now? A lease held by a quorum says that one answered within the last
+ * seconds. */
 static bool volume_has_majority(const struct volume *v)
 {
     uint64_t watermark, now = io_now(v->reactor);
@@ -167,7 +177,8 @@ static bool volume_has_majority(const struct volume *v)
     return true;
 }
 
-/* P11, also for what waits for a block that nobody gives, or for a lock of one: that may last for ever. */
+/* P11, also for what waits for a block that nobody gives, or for a lock of one: that may last for
+ * ever. */
 static void drop_abandoned(struct volume *v)
 {
     list_for_each_safe(p, &v->requests) {
@@ -195,7 +206,8 @@ static bool writes_in_vain(const struct volume *v, const struct export_request *
     if (r->op != EXPORT_WRITE && r->op != EXPORT_ZERO && r->op != EXPORT_TRIM)
         return false;
     for (uint32_t i = 0; i < v->n_groups; i++)
-        if (!list_empty(&v->group[i].inflight) && now - v->group[i].chosen_ns >= v->options.fail_after_ns)
+        if (!list_empty(&v->group[i].inflight) &&
+            now - v->group[i].chosen_ns >= v->options.fail_after_ns)
             return true;
     return false;
 }
@@ -273,11 +285,12 @@ static void volume_note_holder(struct volume *v, const struct proposer *p, uint6
     if (v->held_since_ns == 0)
         v->held_since_ns = now;
     v->held_until_ns = p->holder_until_ns;
-    snprintf(v->held_by, sizeof v->held_by, "%.*s", (int)sizeof p->holder_name - 1, p->holder_name[0] ? p->holder_name : "another front end");
+    snprintf(v->held_by, sizeof v->held_by, "%.*s", (int)sizeof p->holder_name - 1,
+             p->holder_name[0] ? p->holder_name : "another front end");
 }
 
-/* Returns whether clients wait in vain: another live front end has the volume. One of the own name is a former life of this one (names are unique),
- * which will not renew its lease. */
+/* Returns whether clients wait in vain: another live front end has the volume. One of the own name
+ * is a former life of this one (names are unique), which will not renew its lease. */
 static bool volume_say(struct volume *v, const struct proposer *p)
 {
     uint64_t now = io_now(v->reactor);
@@ -292,17 +305,24 @@ static bool volume_say(struct volume *v, const struct proposer *p)
         say(v, "volume %s serves", v->name);
     } else if (v->held_since_ns != 0) {
         uint64_t tenths = v->held_until_ns > now ? (v->held_until_ns - now) / (NS_PER_S / 10) : 0;
-        say(v, "volume %s is held by %s; its lease ends in %llu.%llu s", v->name, v->held_by, (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
-        /* Replicas that were restarted know no name: until the lease is seen to be renewed, it may be that of a former life. */
-        return p->holder_name[0] ? strcmp(v->held_by, v->frontend_name) != 0 : v->held_until_ns - v->held_since_ns > 2 * v->lease_ns;
-    } else if ((unsigned)__builtin_popcount(v->unknown_at & ((1u << v->n_configured) - 1)) >= v->n_configured / 2 + 1) {
+        say(v, "volume %s is held by %s; its lease ends in %llu.%llu s", v->name, v->held_by,
+            (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
+        /* Replicas that were restarted know no name: until the lease is seen to be renewed, it may
+         * be that of a former life. */
+        return p->holder_name[0] ? strcmp(v->held_by, v->frontend_name) != 0
+                                 : v->held_until_ns - v->held_since_ns > 2 * v->lease_ns;
+    } else if ((unsigned)__builtin_popcount(v->unknown_at & ((1u << v->n_configured) - 1)) >=
+               v->n_configured / 2 + 1) {
         v->absent = true;
-        say(v, "volume %s does not exist on its replicas, or most have lost it: see qbd status. If it is new: qbd volume create --cluster FILE %s", v->name,
-            v->name);
+        say(v,
+            "volume %s does not exist on its replicas, or most have lost it: see qbd status. If it "
+            "is new: qbd volume create --cluster FILE %s",
+            v->name, v->name);
     } else if (links_up(v) < v->n_configured / 2 + 1) {
         problem = first_problem(v, &name);
-        say(v, "volume %s waits for a majority of its replicas: %u of %u are connected%s%s%s%s", v->name, links_up(v), v->n_configured, problem ? "; " : "",
-            name, problem ? ": " : "", problem ? problem : "");
+        say(v, "volume %s waits for a majority of its replicas: %u of %u are connected%s%s%s%s",
+            v->name, links_up(v), v->n_configured, problem ? "; " : "", name, problem ? ": " : "",
+            problem ? problem : "");
     } else {
         say(v, "volume %s is being attached", v->name);
     }
@@ -313,15 +333,18 @@ static void volume_serves(struct volume *v)
 {
     v->export.size_bytes = members_size_bytes(v);
     if (v->export.size_bytes != v->config->size_bytes)
-        log_warning("volume %s: its size is %llu bytes, not %llu as the configuration says", v->name, (unsigned long long)v->export.size_bytes,
+        log_warning("volume %s: its size is %llu bytes, not %llu as the configuration says",
+                    v->name, (unsigned long long)v->export.size_bytes,
                     (unsigned long long)v->config->size_bytes);
-    log_info("volume %s: %s (session start at slot %llu)", v->name, v->served ? "serves again" : "attached",
+    log_info("volume %s: %s (session start at slot %llu)", v->name,
+             v->served ? "serves again" : "attached",
              (unsigned long long)v->group[0].proposer->session_slot);
     v->served = true;
     v->warned_of[0] = 0;
 }
 
-/* One line when the majority goes, one when it is back. Before it was there, export.state says what is awaited. */
+/* One line when the majority goes, one when it is back. Before it was there, export.state says what
+ * is awaited. */
 static void volume_note_majority(struct volume *v, const struct proposer *laggard)
 {
     bool has = volume_has_majority(v), lost = v->has_majority && !has;
@@ -337,11 +360,13 @@ static void volume_note_majority(struct volume *v, const struct proposer *laggar
     } else if (has && v->majority_lost_ns != 0) {
         uint64_t tenths = (now - v->majority_lost_ns) / (NS_PER_S / 10);
         v->majority_lost_ns = 0;
-        log_info("volume %s serves again after %llu.%llu s", v->name, (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
+        log_info("volume %s serves again after %llu.%llu s", v->name,
+                 (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
     }
 }
 
-/* Attached only while serving: a client that comes in between waits in its handshake. Those that are there wait with their requests. */
+/* Attached only while serving: a client that comes in between waits in its handshake. Those that
+ * are there wait with their requests. */
 static void volume_update_state(struct volume *v)
 {
     const struct proposer *laggard = volume_laggard(v);
@@ -365,7 +390,8 @@ static void volume_update_state(struct volume *v)
 /* Who stands by hears of another size from the replicas. */
 static void volume_update_size(struct volume *v)
 {
-    uint64_t size = v->export.size_bytes, told = v->group[0].proposer->committed.size_blocks * BLOCK_SIZE;
+    uint64_t size = v->export.size_bytes,
+             told = v->group[0].proposer->committed.size_blocks * BLOCK_SIZE;
     if (v->export.attached)
         size = members_size_bytes(v);
     else if (!v->served && told != 0)
@@ -373,7 +399,8 @@ static void volume_update_size(struct volume *v)
     if (size == v->export.size_bytes)
         return;
     v->export.size_bytes = size;
-    log_info("volume %s: its size is %llu bytes now", v->name, (unsigned long long)v->export.size_bytes);
+    log_info("volume %s: its size is %llu bytes now", v->name,
+             (unsigned long long)v->export.size_bytes);
     v->pump_again = true; /* what waits for it goes on */
     if (v->cb.on_state)
         v->cb.on_state(v->cb.user, v);
@@ -384,8 +411,9 @@ static void volume_update_size(struct volume *v)
 static void volume_fence(struct volume *v)
 {
     MARK("volume: fenced");
-    log_error("volume %s: another front end%s%s has taken it over; requests under way fail, connections are closed, and this one waits to attach anew", v->name,
-              v->held_since_ns ? ", " : "", v->held_since_ns ? v->held_by : "");
+    log_error("volume %s: another front end%s%s has taken it over; requests under way fail, "
+              "connections are closed, and this one waits to attach anew",
+              v->name, v->held_since_ns ? ", " : "", v->held_since_ns ? v->held_by : "");
     v->fencing = true;
     v->export.attached = false;
     members_fail(v, "another front end has taken the volume over: ask that one");
@@ -395,17 +423,21 @@ static void volume_fence(struct volume *v)
         v->cb.on_fenced(v->cb.user, v);
     fail_all(v, ESHUTDOWN); /* nothing that came in meanwhile gets into the next session */
     for (uint32_t i = 0; i < v->n_groups; i++)
-        volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_DETACH}); /* it gives its entries back */
+        volume_group_step(
+            &v->group[i],
+            (struct proposer_event){.type = PROPOSER_DETACH}); /* it gives its entries back */
     session_begin(v);
     v->fencing = false;
 }
 
-/* The proposer knows that it is fenced when it has seen its successor's session start, which takes a Prepare, which the successor's lease forbids for
- * as long as it lives. But who renews a lease for longer than one lease serves; waiting for its end would only keep the clients of a lost session
- * hanging. */
+/* The proposer knows that it is fenced when it has seen its successor's session start, which takes
+ * a Prepare, which the successor's lease forbids for as long as it lives. But who renews a lease
+ * for longer than one lease serves; waiting for its end would only keep the clients of a lost
+ * session hanging. */
 static bool volume_is_taken_over(const struct volume *v)
 {
-    return v->served && v->held_since_ns != 0 && io_now(v->reactor) - v->held_since_ns > v->lease_ns + v->beat_ns;
+    return v->served && v->held_since_ns != 0 &&
+           io_now(v->reactor) - v->held_since_ns > v->lease_ns + v->beat_ns;
 }
 
 static bool volume_is_fenced(const struct volume *v)
@@ -445,7 +477,8 @@ static void group_pump(struct volume_group *g)
     if (g->want_session)
         group_give_session_entry(g);
     if (g->proposer->state == PROPOSER_FENCED)
-        return; /* before any op is taken for chosen: what was chosen after the fence may be another's */
+        return; /* before any op is taken for chosen: what was chosen after the fence may be
+                   another's */
     write_chosen(g);
     members_pump(v);
     if (!members_hold(v))
@@ -489,7 +522,8 @@ static void link_up(struct replica_link *l)
     struct volume *v = l->user;
     report_link_up(v, l->index);
     for (uint32_t i = 0; i < v->n_groups; i++)
-        volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_LINK_UP, .link = l->index});
+        volume_group_step(&v->group[i],
+                          (struct proposer_event){.type = PROPOSER_LINK_UP, .link = l->index});
     volume_pump(v);
 }
 
@@ -499,7 +533,8 @@ static void link_down(struct replica_link *l)
     v->unknown_at &= ~(1u << l->index);
     for (uint32_t i = 0; i < v->n_groups; i++) {
         if (!v->fencing)
-            volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_LINK_DOWN, .link = l->index});
+            volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_LINK_DOWN,
+                                                                    .link = l->index});
         read_link_down(&v->group[i], l->index);
     }
     volume_pump(v);
@@ -534,13 +569,16 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
     case MSG_BLOCK_STATUS_REPLY:
         wrong = read_answer(g, l->index, m, payload);
         break;
-    case MSG_NACK: /* of a READ, perhaps: the read goes elsewhere; the proposer learns of the higher ballot either way */
-        volume_group_step(g, (struct proposer_event){.type = PROPOSER_MSG, .link = l->index, .msg = m});
+    case MSG_NACK: /* of a READ, perhaps: the read goes elsewhere; the proposer learns of the higher
+                      ballot either way */
+        volume_group_step(
+            g, (struct proposer_event){.type = PROPOSER_MSG, .link = l->index, .msg = m});
         wrong = read_answer(g, l->index, m, NULL);
         break;
     case MSG_ACCEPTED:
         trace_acked(g, l->index, m->u.accepted.through);
-        volume_group_step(g, (struct proposer_event){.type = PROPOSER_MSG, .link = l->index, .msg = m});
+        volume_group_step(
+            g, (struct proposer_event){.type = PROPOSER_MSG, .link = l->index, .msg = m});
         break;
     case MSG_QUERY_ACK:
     case MSG_PROMISE:
@@ -548,7 +586,8 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
     case MSG_OPENED:
     case MSG_MISMATCH:
     case MSG_BEAT_ACK:
-        volume_group_step(g, (struct proposer_event){.type = PROPOSER_MSG, .link = l->index, .msg = m});
+        volume_group_step(
+            g, (struct proposer_event){.type = PROPOSER_MSG, .link = l->index, .msg = m});
         break;
     default:
         wrong = "it sent a message that no replica sends to a front end";
@@ -586,17 +625,21 @@ const struct replica_link_handler volume_link_handler = {
 
 /* ---- time ---- */
 
-/* Every replica is sent beats, or asked who holds the volume, and answers. One that says nothing for so long may be gone without a word (a power cut
- * leaves a half-open connection): a new connection finds out, and the old one's unsent bytes and unanswered reads are let go. */
+/* Every replica is sent beats, or asked who holds the volume, and answers. One that says nothing
+ * for so long may be gone without a word (a power cut leaves a half-open connection): a new
+ * connection finds out, and the old one's unsent bytes and unanswered reads are let go. */
 static void drop_silent_links(struct volume *v, bool serving)
 {
     uint64_t now = io_now(v->reactor), most = LINK_SILENT_LEASES * v->lease_ns;
     if (!serving && most < LINK_SILENT_STANDBY_NS)
         most = LINK_SILENT_STANDBY_NS;
     for (uint32_t i = 0; i < v->n_links && now - v->awake_ns > most; i++)
-        if (v->link[i].replica && replica_link_is_up(&v->link[i]) && now - v->link[i].heard_ns > most) {
+        if (v->link[i].replica && replica_link_is_up(&v->link[i]) &&
+            now - v->link[i].heard_ns > most) {
             MARK("volume: silent link dropped");
-            replica_link_drop(&v->link[i], "no sign of life (its host or daemon hangs, or the network drops packets)");
+            replica_link_drop(
+                &v->link[i],
+                "no sign of life (its host or daemon hangs, or the network drops packets)");
         }
 }
 
@@ -607,7 +650,8 @@ static void on_tick(struct timer *t)
     uint64_t now = io_now(v->reactor);
     if (now - v->ticked_ns > v->lease_ns) {
         MARK("volume: it slept");
-        v->awake_ns = now; /* what came meanwhile has not been read yet: nobody was silent, and no request was in vain for so long */
+        v->awake_ns = now; /* what came meanwhile has not been read yet: nobody was silent, and no
+                              request was in vain for so long */
     }
     v->ticked_ns = now;
     for (uint32_t i = 0; i < v->n_groups; i++) {
@@ -655,8 +699,8 @@ static void group_begin(struct volume_group *g)
     volume_group_step(g, (struct proposer_event){.type = PROPOSER_ATTACH});
 }
 
-/* A new proposer id: nothing of an earlier session is ever taken for this one's (protocol.md "Ballot"). The links say it in their HELLO, so they are
- * made anew. */
+/* A new proposer id: nothing of an earlier session is ever taken for this one's (protocol.md
+ * "Ballot"). The links say it in their HELLO, so they are made anew. */
 static void session_begin(struct volume *v)
 {
     bool first = v->sessions++ == 0;
@@ -692,13 +736,16 @@ static int group_init(struct volume_group *g, struct volume *v, uint64_t id)
     g->id = id;
     g->sink.fn = on_effect;
     g->ring_slots = ring_slots_for(v->options.retain_bytes);
-    g->ring = malloc(g->ring_slots * sizeof *g->ring); /* proposer_init() sets both to nothing, at each session's begin */
+    g->ring =
+        malloc(g->ring_slots *
+               sizeof *g->ring); /* proposer_init() sets both to nothing, at each session's begin */
     g->proposer = malloc(sizeof *g->proposer);
     g->attempts = calloc(READ_ATTEMPTS_MAX, sizeof *g->attempts);
     if (!g->ring || !g->proposer || !g->attempts)
         return -ENOMEM;
     block_locks_init(&g->locks);
-    struct list *const lists[] = {&g->granted, &g->queue, &g->unplaced, &g->inflight, &g->reads_waiting, &g->reads_retry, &g->reads_active};
+    struct list *const lists[] = {&g->granted,       &g->queue,       &g->unplaced,    &g->inflight,
+                                  &g->reads_waiting, &g->reads_retry, &g->reads_active};
     for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
         list_init(lists[i]);
     g->read_timer.fn = read_timer_fn;
@@ -707,7 +754,8 @@ static int group_init(struct volume_group *g, struct volume *v, uint64_t id)
     return 0;
 }
 
-static void volume_init(struct volume *v, struct reactor *r, const struct volume_options *o, const struct volume_callbacks *cb, const struct volume_config *vc)
+static void volume_init(struct volume *v, struct reactor *r, const struct volume_options *o,
+                        const struct volume_callbacks *cb, const struct volume_config *vc)
 {
     char id[37];
     v->reactor = r;
@@ -726,7 +774,8 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
     list_init(&v->requests);
     list_init(&v->ops_free);
     v->export.name = v->name;
-    snprintf(v->description, sizeof v->description, "qbd %s %s", uuid_format(&o->config->id, id), v->name);
+    snprintf(v->description, sizeof v->description, "qbd %s %s", uuid_format(&o->config->id, id),
+             v->name);
     v->export.description = v->description; /* qbd attach knows it again */
     v->export.size_bytes = vc->size_bytes;
     v->export.read_only = vc->read_only;
@@ -737,12 +786,14 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
         volume_link_init(v, i, &o->config->replicas[vc->replica[i]]);
 }
 
-int volume_open(struct reactor *r, const struct volume_options *o, const struct volume_callbacks *cb, struct volume **ret)
+int volume_open(struct reactor *r, const struct volume_options *o,
+                const struct volume_callbacks *cb, struct volume **ret)
 {
     const struct volume_config *vc = config_find_volume(o->config, o->volume_name);
     if (!vc)
         return -ENOENT;
-    if (vc->n_replicas == 0 || vc->n_replicas > MEMBERS_MAX || vc->size_bytes == 0 || vc->size_bytes % BLOCK_SIZE != 0)
+    if (vc->n_replicas == 0 || vc->n_replicas > MEMBERS_MAX || vc->size_bytes == 0 ||
+        vc->size_bytes % BLOCK_SIZE != 0)
         return -EINVAL;
     struct volume *v = calloc(1, sizeof *v);
     if (!v)
@@ -796,8 +847,9 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
             replica_link_stop(&v->link[i]);
 }
 
-/* After volume_close() is done; or when the reactor is dead and no callback will ever come again (a simulated crash): then requests under way are
- * forgotten, and what buffers they hold goes with the reactor's arena. */
+/* After volume_close() is done; or when the reactor is dead and no callback will ever come again (a
+ * simulated crash): then requests under way are forgotten, and what buffers they hold goes with the
+ * reactor's arena. */
 void volume_free(struct volume *v)
 {
     if (!v)

@@ -1,9 +1,13 @@
-/* Writes: how a request becomes entries, and how these get their slots in an order that makes sub-block writes whole.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Writes: how a request becomes entries, and how these get their slots in an order that makes
+ * sub-block writes whole.
  *
- * Whole blocks go into entries as they are: the payload is shared with the client's request, the CRC of each block is computed here, once. The ends
- * of a request that cover a block in part are read-modify-write under an exclusive lock of that block: all earlier writes of the block are chosen
- * before it is read (so the read sees them: its watermark is not lower), and no later one gets a slot before the merged block is in the queue. From
- * there on the order of slots does the rest, so the lock becomes a shared one. */
+ * Whole blocks go into entries as they are: the payload is shared with the client's request, the
+ * CRC of each block is computed here, once. The ends of a request that cover a block in part are
+ * read-modify-write under an exclusive lock of that block: all earlier writes of the block are
+ * chosen before it is read (so the read sees them: its watermark is not lower), and no later one
+ * gets a slot before the merged block is in the queue. From there on the order of slots does the
+ * rest, so the lock becomes a shared one. */
 #include "nbdserver/volume/volume_internal.h"
 
 #include <stdlib.h>
@@ -15,8 +19,8 @@
 #define OPS_AT_ONCE 64
 #define RANGE_OPS_MAX 64u /* of one TRIM or ZERO: 4 GiB */
 
-/* An op of the request; its memory comes from the volume's pool, which grows to the most that were ever under way (the NBD side bounds that by its
- * payload limit). */
+/* An op of the request; its memory comes from the volume's pool, which grows to the most that were
+ * ever under way (the NBD side bounds that by its payload limit). */
 struct volume_op *op_new(struct volume *v, struct volume_group *g, struct export_request *r)
 {
     if (list_empty(&v->ops_free)) {
@@ -155,13 +159,15 @@ static void op_granted(struct block_lock *lock)
 static void op_begin(struct volume_op *op)
 {
     op->state = OP_LOCK;
-    if (block_lock_acquire(&op->group->locks, &op->lock, op->block, op->nblocks, op->sub_block, op_granted))
+    if (block_lock_acquire(&op->group->locks, &op->lock, op->block, op->nblocks, op->sub_block,
+                           op_granted))
         op_locked(op);
 }
 
 /* ---- cutting requests ---- */
 
-static struct volume_op *op_for(struct volume *v, struct export_request *r, enum entry_kind kind, uint64_t block, uint32_t nblocks)
+static struct volume_op *op_for(struct volume *v, struct export_request *r, enum entry_kind kind,
+                                uint64_t block, uint32_t nblocks)
 {
     /* With stripes, this is where a block finds its group. */
     struct volume_op *op = op_new(v, &v->group[0], r);
@@ -172,7 +178,8 @@ static struct volume_op *op_for(struct volume *v, struct export_request *r, enum
 }
 
 /* Part of one block, [at, end); data NULL: zeroes. */
-static void cut_sub_block(struct volume *v, struct export_request *r, uint64_t at, uint64_t end, const uint8_t *data)
+static void cut_sub_block(struct volume *v, struct export_request *r, uint64_t at, uint64_t end,
+                          const uint8_t *data)
 {
     struct volume_op *op = op_for(v, r, ENTRY_WRITE, at / BLOCK_SIZE, 1);
     op->sub_block = true;
@@ -201,8 +208,10 @@ static void range_go_on(struct volume *v, struct export_request *r)
         range_next(v, r);
 }
 
-/* TRIM and ZERO of whole blocks. Terabytes take many entries: not all at once, or everybody else would wait behind them. */
-static void cut_range(struct volume *v, struct export_request *r, enum entry_kind kind, uint64_t block, uint64_t nblocks)
+/* TRIM and ZERO of whole blocks. Terabytes take many entries: not all at once, or everybody else
+ * would wait behind them. */
+static void cut_range(struct volume *v, struct export_request *r, enum entry_kind kind,
+                      uint64_t block, uint64_t nblocks)
 {
     struct request_state *s = request_state(r);
     s->kind = kind;
@@ -215,7 +224,8 @@ static void cut_range(struct volume *v, struct export_request *r, enum entry_kin
 static void cut_zeroes(struct volume *v, struct export_request *r)
 {
     uint64_t at = r->offset, end = r->offset + r->length;
-    uint64_t first = (at + BLOCK_SIZE - 1) / BLOCK_SIZE, last = end / BLOCK_SIZE; /* whole blocks: [first, last) */
+    uint64_t first = (at + BLOCK_SIZE - 1) / BLOCK_SIZE,
+             last = end / BLOCK_SIZE; /* whole blocks: [first, last) */
     if (r->op == EXPORT_TRIM) {
         /* A hint: the parts of blocks at its ends keep their bytes. */
         if (first < last)
@@ -246,7 +256,8 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
     }
     uint32_t whole = (uint32_t)((end - at) / BLOCK_SIZE);
     if (whole > 0) {
-        assert(whole <= ENTRY_MAX_BLOCKS && (uintptr_t)data % BLOCK_SIZE == 0); /* export.h's rule of pieces */
+        assert(whole <= ENTRY_MAX_BLOCKS &&
+               (uintptr_t)data % BLOCK_SIZE == 0); /* export.h's rule of pieces */
         struct volume_op *op = op_for(v, r, ENTRY_WRITE, at / BLOCK_SIZE, whole);
         op->payload = buf_ref(buf);
         op->payload_off = (uint32_t)(data - buf->data);
@@ -277,7 +288,8 @@ void write_submit(struct volume *v, struct export_request *r)
 /* False when memory is short: later. */
 static bool op_make_entry(struct volume_op *op)
 {
-    struct entry *e = entry_new(op->group->volume->reactor->arena, op->kind, op->block, op->nblocks, op->payload, op->payload_off);
+    struct entry *e = entry_new(op->group->volume->reactor->arena, op->kind, op->block, op->nblocks,
+                                op->payload, op->payload_off);
     if (!e)
         return false;
     op->payload = NULL; /* the entry's now */
@@ -298,7 +310,8 @@ static bool op_place(struct volume_group *g, struct volume_op *op)
 {
     struct volume *v = g->volume;
     struct export_request *r = op->request;
-    if (!r) { /* unplaced, and answered with an error meanwhile: it never was and never will be in the log */
+    if (!r) { /* unplaced, and answered with an error meanwhile: it never was and never will be in
+                 the log */
         MARK("volume: unplaced write was answered with an error meanwhile");
         op_finish(v, op, 0);
         return true;
@@ -314,7 +327,8 @@ static bool op_place(struct volume_group *g, struct volume_op *op)
     case 0:
         op->state = OP_INFLIGHT;
         op->slot = op->entry->slot;
-        assert(list_empty(&g->inflight) || container_of(g->inflight.prev, struct volume_op, link)->slot < op->slot);
+        assert(list_empty(&g->inflight) ||
+               container_of(g->inflight.prev, struct volume_op, link)->slot < op->slot);
         list_remove(&op->link);
         list_push_back(&g->inflight, &op->link);
         trace_placed(g, op);
@@ -324,7 +338,9 @@ static bool op_place(struct volume_group *g, struct volume_op *op)
     case -ENOSPC: /* P10: answered before a slot is assigned */
         MARK("volume: no space");
         if (!g->no_space)
-            log_error("volume %s: no space: fewer than a majority of its replicas have room; writes fail until space is given back (TRIM) or added", v->name);
+            log_error("volume %s: no space: fewer than a majority of its replicas have room; "
+                      "writes fail until space is given back (TRIM) or added",
+                      v->name);
         g->no_space = true;
         request_refuse(v, r, ENOSPC);
         return true;

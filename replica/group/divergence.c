@@ -1,10 +1,15 @@
-/* Detects committed logs that contradict each other (protocol.md D1 to D3). Paxos rules this out unless a replica forgets what it has acknowledged, as
- * it does when its directory is restored from a copy. Each side may then hold acknowledged writes that the other lacks, so only an operator may choose.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Detects committed logs that contradict each other (protocol.md D1 to D3). Paxos rules this out
+ * unless a replica forgets what it has acknowledged, as it does when its directory is restored from
+ * a copy. Each side may then hold acknowledged writes that the other lacks, so only an operator may
+ * choose.
  *
  * What always holds:
  *  - only committed positions are compared, so a contradiction is never reported without proof;
- *  - no entry, listing, block or checksum passes between two voters that are known to contradict each other;
- *  - a replica that can no longer be part of a majority stops voting, and stays so until `qbd recover` makes it the only voter. */
+ *  - no entry, listing, block or checksum passes between two voters that are known to contradict
+ * each other;
+ *  - a replica that can no longer be part of a majority stops voting, and stays so until `qbd
+ * recover` makes it the only voter. */
 #include "replica/replica_internal.h"
 
 #include <stdio.h>
@@ -12,12 +17,15 @@
 #include "base/util/mark.h"
 #include "replica/group/problem.h"
 
-/* Most contradictions show in the first request between the two sides. The periodic comparison is for replicas that have nothing to ask each other. */
+/* Most contradictions show in the first request between the two sides. The periodic comparison is
+ * for replicas that have nothing to ask each other. */
 #define COMPARE_INTERVAL_NS (10 * NS_PER_S)
 #define COMPARE_UNRESOLVED_NS NS_PER_S
 
-static const char advice[] = "Acknowledged writes may be missing on each side. Decide which side to keep, then replace the other side's replicas with "
-                             "qbd rebuild --lost, or use qbd recover (docs/guide/disaster-recovery.md, \"Diverged replicas\").";
+static const char advice[] = "Acknowledged writes may be missing on each side. Decide which side "
+                             "to keep, then replace the other side's replicas with "
+                             "qbd rebuild --lost, or use qbd recover "
+                             "(docs/guide/disaster-recovery.md, \"Diverged replicas\").";
 
 /* ---- the record ---- */
 
@@ -34,8 +42,10 @@ static unsigned find_peer(const struct divergence_record *d, const struct uuid *
     return i;
 }
 
-/* The stored record without `except` (may be NULL) and without replicas that no longer vote: a rebuild or a recovery has settled those. */
-static struct divergence_record current_record(const struct replica_group *g, const struct uuid *except)
+/* The stored record without `except` (may be NULL) and without replicas that no longer vote: a
+ * rebuild or a recovery has settled those. */
+static struct divergence_record current_record(const struct replica_group *g,
+                                               const struct uuid *except)
 {
     const struct divergence_record *stored = store_divergence(g->replica->store, g->id);
     struct divergence_record d = {0};
@@ -93,18 +103,23 @@ static const char *name_of(const struct replica *r, const struct uuid *identity,
 
 #define DESCRIPTION_BYTES (MEMBERS_MAX * (NAME_MAX_BYTES + 2) + 400)
 
-static void describe(const struct replica_group *g, const struct divergence_record *d, char text[DESCRIPTION_BYTES])
+static void describe(const struct replica_group *g, const struct divergence_record *d,
+                     char text[DESCRIPTION_BYTES])
 {
     char names[MEMBERS_MAX * (NAME_MAX_BYTES + 2)] = "", id[37];
     size_t used = 0;
     for (unsigned i = 0; i < d->n_peers; i++)
-        used += (size_t)snprintf(names + used, sizeof names - used, "%s%s", i ? ", " : "", name_of(g->replica, &d->peer[i], id));
-    const char *consequence = d->outvoted                   ? "this replica keeps its data unchanged, and no longer votes or serves"
-                              : divergence_is_unresolved(g) ? "no data is exchanged between the two sides"
-                                                            : "the other side no longer votes, and the volume lacks the writes that only that side holds";
+        used += (size_t)snprintf(names + used, sizeof names - used, "%s%s", i ? ", " : "",
+                                 name_of(g->replica, &d->peer[i], id));
+    const char *consequence =
+        d->outvoted ? "this replica keeps its data unchanged, and no longer votes or serves"
+        : divergence_is_unresolved(g) ? "no data is exchanged between the two sides"
+                                      : "the other side no longer votes, and the volume lacks the "
+                                        "writes that only that side holds";
     snprintf(text, DESCRIPTION_BYTES,
-             "its committed log contradicts the log of %s at slot %llu, probably because a replica's directory was restored from an older copy; %s", names,
-             (unsigned long long)d->slot, consequence);
+             "its committed log contradicts the log of %s at slot %llu, probably because a "
+             "replica's directory was restored from an older copy; %s",
+             names, (unsigned long long)d->slot, consequence);
 }
 
 static void log_record(const struct replica_group *g, const struct divergence_record *d)
@@ -123,7 +138,9 @@ void divergence_report(const struct replica_group *g, json_t *problems)
         describe(g, &d, text);
         problem_add(problems, "log_diverged", advice, "%s", text);
     } else if (g->divergence.frontend_slot != 0) {
-        problem_add(problems, "log_diverged", advice, "its committed log contradicts the front end's log at slot %llu; no other replica has confirmed this yet",
+        problem_add(problems, "log_diverged", advice,
+                    "its committed log contradicts the front end's log at slot %llu; no other "
+                    "replica has confirmed this yet",
                     (unsigned long long)g->divergence.frontend_slot);
     }
 }
@@ -136,10 +153,13 @@ static void committed_history(const struct replica_group *g, struct log_history 
     const struct acceptor *a = &g->acceptor;
     uint64_t applied = store_applied(g->replica->store, g->id);
     *ret = *store_history(g->replica->store, g->id);
-    for (uint32_t i = 0; applied < a->commit && i < a->log.n && a->log.run[i].first <= a->commit; i++) {
+    for (uint32_t i = 0; applied < a->commit && i < a->log.n && a->log.run[i].first <= a->commit;
+         i++) {
         const struct run *run = &a->log.run[i];
         log_history_add(ret, &(struct log_pos){.slot = run->first, .e = run->e});
-        log_history_add(ret, &(struct log_pos){.slot = run->last < a->commit ? run->last : a->commit, .e = run->e});
+        log_history_add(
+            ret,
+            &(struct log_pos){.slot = run->last < a->commit ? run->last : a->commit, .e = run->e});
     }
 }
 
@@ -154,7 +174,10 @@ static void send_history(struct replica_group *g, struct wire_peer *to, const st
 {
     struct log_history own;
     committed_history(g, &own);
-    struct msg m = {.type = MSG_HISTORY, .group = g->id, .target = *target, .u.history = {.outvoted = divergence_is_outvoted(g), .log = &own}};
+    struct msg m = {.type = MSG_HISTORY,
+                    .group = g->id,
+                    .target = *target,
+                    .u.history = {.outvoted = divergence_is_outvoted(g), .log = &own}};
     wire_peer_send(to, &m);
 }
 
@@ -166,7 +189,8 @@ void divergence_ask(struct replica_group *g, struct peer *p)
 
 void divergence_peer_changed(struct replica_group *g, struct peer *p)
 {
-    if (p->state == PEER_UP && (g->divergence.unasked >> p->index & 1) && (!p->group || p->group == g))
+    if (p->state == PEER_UP && (g->divergence.unasked >> p->index & 1) &&
+        (!p->group || p->group == g))
         divergence_ask(g, p);
 }
 
@@ -183,7 +207,8 @@ static void on_timer(struct timer *t)
     if (g->acceptor.lease_until_ns <= io_now(g->replica->reactor))
         g->divergence.frontend_slot = 0; /* That front end has gone. */
     if (save_record(g, &d) && d.n_peers == 0)
-        log_info("group %llu: no voter contradicts this replica's log any more", (unsigned long long)g->id);
+        log_info("group %llu: no voter contradicts this replica's log any more",
+                 (unsigned long long)g->id);
     for (uint32_t i = 0; i < g->replica->n_peers && acceptor_is_voter(&g->acceptor); i++) {
         if (!is_voter(g, &g->replica->peers[i].config.identity))
             continue;
@@ -194,7 +219,9 @@ static void on_timer(struct timer *t)
         else
             peer_want(p);
     }
-    compare_in(g, divergence_is_unresolved(g) || g->divergence.frontend_slot != 0 ? COMPARE_UNRESOLVED_NS : COMPARE_INTERVAL_NS);
+    compare_in(g, divergence_is_unresolved(g) || g->divergence.frontend_slot != 0
+                      ? COMPARE_UNRESOLVED_NS
+                      : COMPARE_INTERVAL_NS);
 }
 
 /* Nothing that is already under way may change the log from here on. */
@@ -204,15 +231,19 @@ static void stop_voting(struct replica_group *g)
     list_for_each(l, &g->replica->connections)
         backlog_drop(container_of(l, struct connection, link), g);
     if (g->acceptor.stream != ACCEPTOR_NO_LINK)
-        replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = g->acceptor.stream});
+        replica_step(
+            g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = g->acceptor.stream});
     catchup_stop(g);
 }
 
-/* Only voters are recorded. A learner or a former voter may hold a log that `qbd recover` gave up, which is no fault (docs/internals/resync.md section 3). */
-static void note_conflict(struct replica_group *g, const struct uuid *identity, uint64_t slot, bool peer_outvoted)
+/* Only voters are recorded. A learner or a former voter may hold a log that `qbd recover` gave up,
+ * which is no fault (docs/internals/resync.md section 3). */
+static void note_conflict(struct replica_group *g, const struct uuid *identity, uint64_t slot,
+                          bool peer_outvoted)
 {
     const struct membership *voters = &g->acceptor.committed;
-    if (!acceptor_is_voter(&g->acceptor) || !is_voter(g, identity) || uuid_equal(identity, &g->acceptor.identity))
+    if (!acceptor_is_voter(&g->acceptor) || !is_voter(g, identity) ||
+        uuid_equal(identity, &g->acceptor.identity))
         return;
     struct divergence_record d = current_record(g, NULL);
     bool was_outvoted = d.outvoted;
@@ -228,7 +259,8 @@ static void note_conflict(struct replica_group *g, const struct uuid *identity, 
     log_record(g, &d);
     if (d.outvoted && !was_outvoted)
         stop_voting(g);
-    compare_in(g, 0); /* The other voters decide which side has a majority, and they need to know the result. */
+    compare_in(g, 0); /* The other voters decide which side has a majority, and they need to know
+                         the result. */
 }
 
 static void compare_with(struct replica_group *g, const struct uuid *identity, const struct msg *m)
@@ -277,13 +309,15 @@ static const struct log_pos *committed_position(const struct msg *m)
     }
 }
 
-/* A front end may have taken its position from either side, so its word never stops a replica. It only makes the replicas compare their logs. */
+/* A front end may have taken its position from either side, so its word never stops a replica. It
+ * only makes the replicas compare their logs. */
 static void check_beat(struct replica_group *g, const struct msg *m)
 {
     uint64_t slot = acceptor_is_voter(&g->acceptor) ? conflict_at(g, &m->u.beat.commit) : 0;
     if (slot != 0 && g->divergence.frontend_slot == 0) {
         MARK("divergence: a front end contradicts the own log");
-        log_error("group %llu: DIVERGED: its committed log contradicts the front end's log at slot %llu; comparing it with the other replicas",
+        log_error("group %llu: DIVERGED: its committed log contradicts the front end's log at slot "
+                  "%llu; comparing it with the other replicas",
                   (unsigned long long)g->id, (unsigned long long)slot);
         compare_in(g, 0);
     }

@@ -1,7 +1,10 @@
-/* How long a batch takes the own WAL, now and when it has little to do: what copies and scrubs go easy on, here and at their donors.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* How long a batch takes the own WAL, now and when it has little to do: what copies and scrubs go
+ * easy on, here and at their donors.
  *
- * The quiet value is the lowest that was seen, and forgets: it rises by a sixty-fourth a second, so that a disk that became slower for good is not
- * taken for a busy one. While no client asks for anything there is nobody to be disturbed: the few batches that a copy's own checkpoints make are
+ * The quiet value is the lowest that was seen, and forgets: it rises by a sixty-fourth a second, so
+ * that a disk that became slower for good is not taken for a busy one. While no client asks for
+ * anything there is nobody to be disturbed: the few batches that a copy's own checkpoints make are
  * slow beside its data, and that is no reason to hold it back. */
 #include "replica/replica_internal.h"
 

@@ -1,8 +1,9 @@
-/* Outgoing connections to other replicas, made when there is something to ask (catch-up, repair). Replicas elect nobody: these carry requests for
- * committed entries and blocks only.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Outgoing connections to other replicas, made when there is something to ask (catch-up, repair).
+ * Replicas elect nobody: these carry requests for committed entries and blocks only.
  *
- * There is one for all groups. A replica whose groups live in several shards says so in its HELLO (HELLO_SHARDS): to such a one each group has a
- * connection of its own. */
+ * There is one for all groups. A replica whose groups live in several shards says so in its HELLO
+ * (HELLO_SHARDS): to such a one each group has a connection of its own. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -31,7 +32,11 @@ static struct peer *own_peer(struct replica_group *g, struct peer *p)
             log_error("out of memory for a connection to %s; exiting", p->config.name);
             abort();
         }
-        **own = (struct peer){.replica = p->replica, .index = p->index, .group = g, .config = p->config, .timeout.fn = p->timeout.fn};
+        **own = (struct peer){.replica = p->replica,
+                              .index = p->index,
+                              .group = g,
+                              .config = p->config,
+                              .timeout.fn = p->timeout.fn};
     }
     return *own;
 }
@@ -68,7 +73,8 @@ static const char *check_hello(const struct peer *p, const struct msg *m)
     if (!uuid_equal(&m->u.hello.cluster, &p->replica->superblock.cluster))
         return "it belongs to another cluster; check the address in the configuration";
     if (!uuid_equal(&m->u.hello.identity, &p->config.identity))
-        return "its identity is not the one in the configuration: another daemon or a newly formatted disk answers there";
+        return "its identity is not the one in the configuration: another daemon or a newly "
+               "formatted disk answers there";
     const char *wrong = wire_check_identity(p->wire.conn->identity, m);
     if (p->replica->tls && !wrong && strcmp(m->u.hello.name, p->config.name) != 0)
         return "another replica answers there";
@@ -132,7 +138,8 @@ static void note_closed(struct peer *p, int err, const char *reason)
     else if (p->state == PEER_UP)
         peer_set_problem(p, "connection lost: %s", how);
     else if (p->established)
-        peer_set_problem(p, "it ended the connection without a greeting (%s); its log says why", how);
+        peer_set_problem(p, "it ended the connection without a greeting (%s); its log says why",
+                         how);
     else
         peer_set_problem(p, "cannot connect: %s", error_text_connect(err));
 }
@@ -149,13 +156,15 @@ static void on_closed(struct wire_peer *w, int err, const char *reason)
         peer_changed(p);
 }
 
-static const struct wire_handler handler = {.on_open = on_open, .on_msg = on_msg, .on_closed = on_closed};
+static const struct wire_handler handler = {
+    .on_open = on_open, .on_msg = on_msg, .on_closed = on_closed};
 
 static void on_timeout(struct timer *t)
 {
     struct peer *p = container_of(t, struct peer, timeout);
     if (!p->wire.closing)
-        peer_set_problem(p, "cannot connect: %s", error_text_timeout(p->wire.conn, p->established, p->replica->tls));
+        peer_set_problem(p, "cannot connect: %s",
+                         error_text_timeout(p->wire.conn, p->established, p->replica->tls));
     wire_peer_close(&p->wire); /* on_closed follows */
 }
 
@@ -185,12 +194,14 @@ void peers_init(struct replica *r)
         const struct replica_config *c = &r->config->replicas[i];
         if (uuid_equal(&c->identity, &r->superblock.identity))
             continue;
-        r->peers[r->n_peers] = (struct peer){.replica = r, .index = r->n_peers, .config = *c, .timeout.fn = on_timeout};
+        r->peers[r->n_peers] = (struct peer){
+            .replica = r, .index = r->n_peers, .config = *c, .timeout.fn = on_timeout};
         r->n_peers++;
     }
 }
 
-int peers_learn(struct replica *r, const struct uuid *identity, const char *name, const char *address)
+int peers_learn(struct replica *r, const struct uuid *identity, const char *name,
+                const char *address)
 {
     if (uuid_equal(identity, &r->superblock.identity))
         return 0;
@@ -202,7 +213,10 @@ int peers_learn(struct replica *r, const struct uuid *identity, const char *name
         return ENOSPC;
     if (!p) {
         p = &r->peers[r->n_peers];
-        *p = (struct peer){.replica = r, .index = r->n_peers++, .config.identity = *identity, .timeout.fn = on_timeout};
+        *p = (struct peer){.replica = r,
+                           .index = r->n_peers++,
+                           .config.identity = *identity,
+                           .timeout.fn = on_timeout};
     }
     if (strcmp(p->config.address, address) != 0)
         log_info("%s lives at %s", name, address); /* a connection that stands is left to its end */

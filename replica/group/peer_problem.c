@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Why other replicas do not help this one: the lines in the log, and the problems in the status.
  *
- * A fault of the connection is kept in struct peer. An answer that is of no use concerns one volume and is kept in struct replica_group.
- * Nothing here influences which peer is asked. */
+ * A fault of the connection is kept in struct peer. An answer that is of no use concerns one volume
+ * and is kept in struct replica_group. Nothing here influences which peer is asked. */
 #include "replica/replica_internal.h"
 
 #include <stdarg.h>
@@ -12,7 +13,8 @@
 /* Longer than a peer takes to restart, and long enough to have tried each peer. */
 #define STALLED_NS (10 * NS_PER_S)
 
-/* A sharded peer has a connection for each volume. They share one filter, so that a fault is logged once for all of them. */
+/* A sharded peer has a connection for each volume. They share one filter, so that a fault is logged
+ * once for all of them. */
 static struct peer *common_peer(struct peer *p)
 {
     return &p->replica->peers[p->index];
@@ -34,7 +36,8 @@ void peer_set_problem(struct peer *p, const char *fmt, ...)
 void peer_timed_out(struct peer *p)
 {
     if (p->state == PEER_UP)
-        peer_set_problem(p, "it is connected but does not answer requests (its disk or daemon hangs, or the network drops large packets)");
+        peer_set_problem(p, "it is connected but does not answer requests (its disk or daemon "
+                            "hangs, or the network drops large packets)");
 }
 
 static const char *source_obstacle(uint32_t status)
@@ -59,7 +62,8 @@ static const char *catchup_obstacle(const struct replica_group *g, const struct 
         return "it has no newer log entries";
     if (m->u.catchup_end.status != CATCHUP_OK)
         return "its log does not match the log of this replica";
-    return m->u.catchup_end.through.slot > g->acceptor.commit ? NULL : "it cannot read the next log entry";
+    return m->u.catchup_end.through.slot > g->acceptor.commit ? NULL
+                                                              : "it cannot read the next log entry";
 }
 
 static const char *blocks_obstacle(const struct msg *m)
@@ -92,7 +96,8 @@ void peer_note_answer(struct peer *p, struct replica_group *g, const struct msg 
         return;
     switch (m->type) {
     case MSG_NACK:
-        note_obstacle(g, p, m->u.holder.unknown ? "it does not have this volume" : "its log has diverged");
+        note_obstacle(
+            g, p, m->u.holder.unknown ? "it does not have this volume" : "its log has diverged");
         break;
     case MSG_CATCHUP_ENTRY:
         note_obstacle(g, p, NULL);
@@ -121,7 +126,8 @@ static const char *obstacle_of(const struct replica_group *g, uint32_t index)
     return p->problem[0] ? p->problem : g->peer_obstacle[index];
 }
 
-/* Lists each other voter with the reason why it does not help. Returns false if some voter may help, because then the peers are not the cause. */
+/* Lists each other voter with the reason why it does not help. Returns false if some voter may
+ * help, because then the peers are not the cause. */
 static bool list_obstacles(const struct replica_group *g, char *text, size_t size)
 {
     const struct replica *r = g->replica;
@@ -134,10 +140,13 @@ static bool list_obstacles(const struct replica_group *g, char *text, size_t siz
         if (!obstacle_of(g, i))
             return false;
         unknown--;
-        n += (size_t)snprintf(text + n, size - n, "%s%s (%s): %s", n ? "; " : "", c->name, c->address, obstacle_of(g, i));
+        n += (size_t)snprintf(text + n, size - n, "%s%s (%s): %s", n ? "; " : "", c->name,
+                              c->address, obstacle_of(g, i));
     }
     if (unknown > 0 && n < size)
-        n += (size_t)snprintf(text + n, size - n, "%sits configuration has no address for %u of the voters", n ? "; " : "", unknown);
+        n += (size_t)snprintf(text + n, size - n,
+                              "%sits configuration has no address for %u of the voters",
+                              n ? "; " : "", unknown);
     return n > 0;
 }
 
@@ -154,17 +163,22 @@ static uint64_t oldest_repair_ns(const struct replica_group *g)
 
 void peer_add_problems(const struct replica_group *g, json_t *problems)
 {
-    static const char advice[] = "Start the named replicas, or remove the cause given for them. Replicas must be able to connect to each other. "
+    static const char advice[] = "Start the named replicas, or remove the cause given for them. "
+                                 "Replicas must be able to connect to each other. "
                                  "This replica then continues by itself.";
     char peers[MEMBERS_MAX * (sizeof(struct replica_config) + PEER_PROBLEM_BYTES)];
     uint64_t now = io_now(g->replica->reactor);
-    if (now < g->peer_helped_ns + STALLED_NS || g->state == GROUP_RETIRED || !list_obstacles(g, peers, sizeof peers))
+    if (now < g->peer_helped_ns + STALLED_NS || g->state == GROUP_RETIRED ||
+        !list_obstacles(g, peers, sizeof peers))
         return;
     bool lasting = now - g->state_since_ns >= STALLED_NS;
     if (lasting && g->state == GROUP_BEHIND)
-        problem_add(problems, "catchup_stalled", advice, "cannot catch up from any peer: %s", peers);
+        problem_add(problems, "catchup_stalled", advice, "cannot catch up from any peer: %s",
+                    peers);
     if (lasting && (g->state == GROUP_NEEDS_RESYNC || g->state == GROUP_RESYNCING))
-        problem_add(problems, "resync_stalled", advice, "cannot resync the volume from any peer: %s", peers);
+        problem_add(problems, "resync_stalled", advice,
+                    "cannot resync the volume from any peer: %s", peers);
     if (now >= STALLED_NS && oldest_repair_ns(g) <= now - STALLED_NS)
-        problem_add(problems, "repair_stalled", advice, "cannot repair damaged blocks from any peer: %s", peers);
+        problem_add(problems, "repair_stalled", advice,
+                    "cannot repair damaged blocks from any peer: %s", peers);
 }

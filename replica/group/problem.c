@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "replica/group/problem.h"
 
 #include <stdarg.h>
@@ -14,5 +15,7 @@ void problem_add(json_t *problems, const char *code, const char *advice, const c
     va_start(ap, fmt);
     vsnprintf(message, sizeof message, fmt, ap);
     va_end(ap);
-    json_array_append_new(problems, json_pack("{s:s, s:o, s:o}", "code", code, "message", json_lossy_string(message), "advice", json_lossy_string(advice)));
+    json_array_append_new(problems, json_pack("{s:s, s:o, s:o}", "code", code, "message",
+                                              json_lossy_string(message), "advice",
+                                              json_lossy_string(advice)));
 }

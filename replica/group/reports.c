@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The newest health report of each front end of a volume: see reports.h. */
 #include "replica/group/reports.h"
 
@@ -33,8 +34,10 @@ void reports_free(struct reports *all)
     all->n = 0;
 }
 
-/* A restarted front end takes the place of its predecessor. But two running ones may share a name, because the default is the host's name. */
-static struct frontend_report *find(struct reports *all, const struct report_sender *from, uint64_t now_ns)
+/* A restarted front end takes the place of its predecessor. But two running ones may share a name,
+ * because the default is the host's name. */
+static struct frontend_report *find(struct reports *all, const struct report_sender *from,
+                                    uint64_t now_ns)
 {
     struct frontend_report *predecessor = NULL;
     list_for_each(l, &all->frontends) {
@@ -66,7 +69,8 @@ static struct frontend_report *add(struct reports *all, const char *name)
     return f;
 }
 
-void reports_take(struct reports *all, const struct report_sender *from, const struct msg *m, uint64_t now_ns)
+void reports_take(struct reports *all, const struct report_sender *from, const struct msg *m,
+                  uint64_t now_ns)
 {
     struct frontend_report *f = find(all, from, now_ns);
     if (!f)
@@ -77,12 +81,14 @@ void reports_take(struct reports *all, const struct report_sender *from, const s
     if (f->made_ns != 0 && uuid_equal(&f->identity, from->identity)) {
         if (m->u.report->t_ns < f->report.t_ns)
             return; /* it was delayed on an older connection */
-        /* A report that waited behind other messages is old when it arrives. The sender's clock says how much later it was
-         * made than the previous one, and that clock runs at most 1/64 slower than this one. */
+        /* A report that waited behind other messages is old when it arrives. The sender's clock
+         * says how much later it was made than the previous one, and that clock runs at most 1/64
+         * slower than this one. */
         uint64_t elapsed = m->u.report->t_ns - f->report.t_ns;
         if (elapsed < now_ns - f->made_ns && f->made_ns + elapsed + elapsed / 32 < now_ns)
             made_ns = f->made_ns + elapsed + elapsed / 32;
-        /* The clock of a paused virtual machine stands still. Without this bound, its reports would look old for 32 times the pause. */
+        /* The clock of a paused virtual machine stands still. Without this bound, its reports would
+         * look old for 32 times the pause. */
         if (made_ns < from->not_before_ns)
             made_ns = from->not_before_ns;
     }
@@ -112,18 +118,27 @@ static json_t *ms_json(uint64_t ns)
 
 static json_t *report_json(const struct frontend_report *f, uint64_t now_ns)
 {
-    static const char *const role[] = {[REPORT_SERVING] = "serving", [REPORT_STANDBY] = "standby", [REPORT_WAITING] = "waiting", [REPORT_STOPPED] = "stopped"};
+    static const char *const role[] = {[REPORT_SERVING] = "serving",
+                                       [REPORT_STANDBY] = "standby",
+                                       [REPORT_WAITING] = "waiting",
+                                       [REPORT_STOPPED] = "stopped"};
     const struct report *r = &f->report;
     json_t *stalled = json_array();
     for (uint32_t i = 0; i < r->n_stalls; i++) {
         char id[37];
-        json_array_append_new(stalled, json_pack("{s:s, s:o, s:o}", "replica", uuid_format(&r->stall[i].replica, id), "for_ms", ms_json(r->stall[i].for_ns),
-                                                 "reason", json_lossy_string(r->stall[i].reason)));
+        json_array_append_new(stalled, json_pack("{s:s, s:o, s:o}", "replica",
+                                                 uuid_format(&r->stall[i].replica, id), "for_ms",
+                                                 ms_json(r->stall[i].for_ns), "reason",
+                                                 json_lossy_string(r->stall[i].reason)));
     }
-    json_t *o = json_pack("{s:s, s:s, s:b, s:o, s:I, s:I, s:o, s:I, s:o, s:o}", "name", f->name, "role", role[r->role], "connected", f->connected, "age_ms",
-                          ms_json(now_ns - f->made_ns), "round", (json_int_t)f->round, "clients", (json_int_t)r->n_clients, "waiting_ms",
-                          ms_json(r->waiting_ns), "error", (json_int_t)r->error, "cause", json_lossy_string(r->cause), "stalled", stalled);
-    uint32_t process; /* tells front ends of one name apart; the whole identity would take too much room in the status */
+    json_t *o =
+        json_pack("{s:s, s:s, s:b, s:o, s:I, s:I, s:o, s:I, s:o, s:o}", "name", f->name, "role",
+                  role[r->role], "connected", f->connected, "age_ms", ms_json(now_ns - f->made_ns),
+                  "round", (json_int_t)f->round, "clients", (json_int_t)r->n_clients, "waiting_ms",
+                  ms_json(r->waiting_ns), "error", (json_int_t)r->error, "cause",
+                  json_lossy_string(r->cause), "stalled", stalled);
+    uint32_t process; /* tells front ends of one name apart; the whole identity would take too much
+                         room in the status */
     memcpy(&process, f->identity.b, sizeof process);
     json_object_set_new(o, "process", json_integer(process));
     if (r->accept_error)
@@ -141,10 +156,13 @@ static bool has_role(json_t *report, const char *role)
     return strcmp(json_string_value(json_object_get(report, "role")), role) == 0;
 }
 
-/* A front end that does not serve has no effect on the verdict unless its own clients are in trouble. */
+/* A front end that does not serve has no effect on the verdict unless its own clients are in
+ * trouble. */
 static bool affects_clients(json_t *report)
 {
-    return has_role(report, "serving") || json_integer_value(json_object_get(report, "waiting_ms")) >= (json_int_t)(REPORT_STALL_NS / NS_PER_MS) ||
+    return has_role(report, "serving") ||
+           json_integer_value(json_object_get(report, "waiting_ms")) >=
+               (json_int_t)(REPORT_STALL_NS / NS_PER_MS) ||
            has_number(report, "error") || has_number(report, "accept_error");
 }
 
@@ -164,7 +182,8 @@ void reports_keep_essential(json_t *reports)
     bool kept_other = false;
     for (size_t k = 0; k < json_array_size(reports);) {
         json_t *report = json_array_get(reports, k);
-        bool serves = has_role(report, "serving") && json_is_true(json_object_get(report, "connected"));
+        bool serves =
+            has_role(report, "serving") && json_is_true(json_object_get(report, "connected"));
         json_array_foreach(json_object_get(report, "stalled"), i, stall)
             json_object_del(stall, "reason");
         if (serves || (!kept_other && (affects_clients(report) || json_array_size(reports) == 1))) {
@@ -180,6 +199,7 @@ json_t *reports_json(const struct reports *all, uint64_t now_ns)
 {
     json_t *frontends = json_array();
     list_for_each(l, &all->frontends)
-        json_array_append_new(frontends, report_json(container_of(l, struct frontend_report, link), now_ns));
+        json_array_append_new(frontends,
+                              report_json(container_of(l, struct frontend_report, link), now_ns));
     return frontends;
 }

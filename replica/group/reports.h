@@ -1,4 +1,6 @@
-/* The newest health report of each front end of a volume, kept for the replica's status (docs/guide/health.md). */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The newest health report of each front end of a volume, kept for the replica's status
+ * (docs/guide/health.md). */
 #ifndef QBD_REPLICA_GROUP_REPORTS_H
 #define QBD_REPLICA_GROUP_REPORTS_H
 
@@ -15,20 +17,25 @@ struct reports {
 /* Identifies the connection that a report arrived on. */
 struct report_sender {
     const char *name;
-    const struct uuid *identity; /* changes when the front end restarts, and its clock may change with it */
+    const struct uuid
+        *identity; /* changes when the front end restarts, and its clock may change with it */
     uint32_t connection;
-    uint64_t not_before_ns; /* the report was certainly made after this time of the replica's clock; 0: not known */
+    uint64_t not_before_ns; /* the report was certainly made after this time of the replica's clock;
+                               0: not known */
 };
 
 void reports_init(struct reports *all);
 void reports_free(struct reports *all);
-/* Copies the REPORT `m`. If many front ends have reported, the one that has been silent longest is forgotten. */
-void reports_take(struct reports *all, const struct report_sender *from, const struct msg *m, uint64_t now_ns);
+/* Copies the REPORT `m`. If many front ends have reported, the one that has been silent longest is
+ * forgotten. */
+void reports_take(struct reports *all, const struct report_sender *from, const struct msg *m,
+                  uint64_t now_ns);
 void reports_disconnected(struct reports *all, uint32_t connection);
 /* Returns an array with one object for each front end. The caller owns the reference. */
 struct json_t *reports_json(const struct reports *all, uint64_t now_ns);
-/* These two shorten such an array when the status is too large. The first removes the stalls that front ends see while they do not serve.
- * The second keeps only the front ends that serve and the newest other one whose clients are in trouble, and removes the reasons of stalls. */
+/* These two shorten such an array when the status is too large. The first removes the stalls that
+ * front ends see while they do not serve. The second keeps only the front ends that serve and the
+ * newest other one whose clients are in trouble, and removes the reasons of stalls. */
 void reports_drop_stalls_of_others(struct json_t *reports);
 void reports_keep_essential(struct json_t *reports);
 

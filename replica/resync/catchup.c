@@ -1,10 +1,13 @@
-/* Catch-up from a peer's log (protocol.md A7), piece by piece: ask for what follows the own commit, hand each piece to the acceptor, ask on until
- * nothing more comes.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Catch-up from a peer's log (protocol.md A7), piece by piece: ask for what follows the own commit,
+ * hand each piece to the acceptor, ask on until nothing more comes.
  *
- * A piece ends at an entry that is committed at the donor, so each is an A7 of its own. States: IDLE; CONNECTING (a peer's connection is being made);
- * RECEIVING (a request is under way); BLOCKED (the store has no room; catchup_continue goes on); PAUSING (nobody could help; tried again after a
- * while); HELD (a jump is being made). When every other voter said that its log no longer reaches back, or those that can be asked did and the others
- * had their time, this replica needs a resync (replica/resync/resync.c). */
+ * A piece ends at an entry that is committed at the donor, so each is an A7 of its own. States:
+ * IDLE; CONNECTING (a peer's connection is being made); RECEIVING (a request is under way); BLOCKED
+ * (the store has no room; catchup_continue goes on); PAUSING (nobody could help; tried again after
+ * a while); HELD (a jump is being made). When every other voter said that its log no longer reaches
+ * back, or those that can be asked did and the others had their time, this replica needs a resync
+ * (replica/resync/resync.c). */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -50,7 +53,8 @@ static void forget_round(struct catchup *c)
     c->best_commit = 0;
 }
 
-/* A piece must fit what wal_room() leaves out: the room is not looked at again while it is being taken. */
+/* A piece must fit what wal_room() leaves out: the room is not looked at again while it is being
+ * taken. */
 static uint64_t piece_bytes(const struct replica *r)
 {
     uint64_t most = r->superblock.wal_bytes / 4;
@@ -73,7 +77,8 @@ static void ask(struct replica_group *g)
     wait_for_answer(g);
 }
 
-/* Every other voter has no log that reaches back; or those who could be asked have not, they and this one are a majority, and the others had their time. */
+/* Every other voter has no log that reaches back; or those who could be asked have not, they and
+ * this one are a majority, and the others had their time. */
 static bool must_resync(struct replica_group *g)
 {
     const struct catchup *c = &g->catchup;
@@ -81,18 +86,22 @@ static bool must_resync(struct replica_group *g)
     if (c->too_old == 0 || divergence_is_unresolved(g))
         return false;
     for (uint32_t i = 0; i < g->replica->n_peers; i++) {
-        bool votes = membership_has_voter(&g->acceptor.committed, &g->replica->peers[i].config.identity);
+        bool votes =
+            membership_has_voter(&g->acceptor.committed, &g->replica->peers[i].config.identity);
         voters += votes;
         too_old += votes && (c->too_old & UINT32_C(1) << i);
     }
     if (too_old == voters && too_old + 1 >= g->acceptor.committed.n_voters)
         return true;
-    /* Who copies anyway need not wait: else one that is started again and again would never come to its next jump. */
-    bool decided = g->resync.phase == RESYNC_WAITING || g->resync.phase == RESYNC_FILLING || io_now(g->replica->reactor) - c->too_old_ns >= CATCHUP_DECIDE_NS;
+    /* Who copies anyway need not wait: else one that is started again and again would never come to
+     * its next jump. */
+    bool decided = g->resync.phase == RESYNC_WAITING || g->resync.phase == RESYNC_FILLING ||
+                   io_now(g->replica->reactor) - c->too_old_ns >= CATCHUP_DECIDE_NS;
     return decided && asked + 1 >= membership_majority(&g->acceptor.committed);
 }
 
-/* Most of the voters that it knows of have been replaced: whoever votes now, it has to find, or they miss its vote. */
+/* Most of the voters that it knows of have been replaced: whoever votes now, it has to find, or
+ * they miss its vote. */
 static bool is_cut_off(const struct replica_group *g)
 {
     const struct membership *m = &g->acceptor.committed;
@@ -110,15 +119,20 @@ static bool looks_around(const struct replica_group *g)
 static void pause_or_give_up(struct replica_group *g)
 {
     struct catchup *c = &g->catchup;
-    /* Whoever is no further than this replica has a log that reaches back to it, though it can't say so of a slot that it does not know to be committed. */
-    bool ahead = g->resync.phase == RESYNC_WAITING && c->behind != 0 && c->too_old == 0 && !is_cut_off(g);
+    /* Whoever is no further than this replica has a log that reaches back to it, though it can't
+     * say so of a slot that it does not know to be committed. */
+    bool ahead =
+        g->resync.phase == RESYNC_WAITING && c->behind != 0 && c->too_old == 0 && !is_cut_off(g);
     MARK_IF(ahead, "catchup: needs a resync, and is ahead of who answers");
     bool met = (c->target.slot > 0 || ahead) && c->target.slot <= g->acceptor.commit;
     if (met || ahead) {
-        resync_log_suffices(g); /* what others may have besides comes by the stream, or they are there again and tell */
+        resync_log_suffices(g); /* what others may have besides comes by the stream, or they are
+                                   there again and tell */
         c->too_old_ns = 0;
     }
-    if (met || (c->target.slot == 0 && g->resync.phase != RESYNC_WAITING && !looks_around(g))) { /* the stream has brought it meanwhile, or nothing was missing */
+    if (met ||
+        (c->target.slot == 0 && g->resync.phase != RESYNC_WAITING &&
+         !looks_around(g))) { /* the stream has brought it meanwhile, or nothing was missing */
         MARK("catchup: the stream brought it meanwhile");
         c->anybody = false;
         become_idle(g);
@@ -129,8 +143,9 @@ static void pause_or_give_up(struct replica_group *g)
     c->cookie = 0;
     c->failed_peers = 0;
     if (must_resync(g)) {
-        log_error("group %llu: behind at slot %llu, and no peer's log reaches back that far: needs resync", (unsigned long long)g->id,
-                  (unsigned long long)g->acceptor.commit);
+        log_error("group %llu: behind at slot %llu, and no peer's log reaches back that far: needs "
+                  "resync",
+                  (unsigned long long)g->id, (unsigned long long)g->acceptor.commit);
         resync_wanted(g);
         if (c->state == CATCHUP_HELD)
             return;
@@ -144,7 +159,8 @@ static void pause_or_give_up(struct replica_group *g)
 
 static void try_next_peer(struct replica_group *g);
 
-/* It may be gone for good: nobody goes by what it said of its log any more, or those who are left would wait for it. */
+/* It may be gone for good: nobody goes by what it said of its log any more, or those who are left
+ * would wait for it. */
 static void forget_peer(struct catchup *c, const struct peer *p)
 {
     MARK_IF(c->too_old & UINT32_C(1) << p->index, "catchup: whose log does not reach back is gone");
@@ -196,8 +212,8 @@ static void peer_is_silent(struct replica_group *g)
     peer_failed(g);
 }
 
-/* A donor has one line for all groups, and gives no log while much else stands in it. A volume may not serve without this replica until it has caught
- * up: copies have time. */
+/* A donor has one line for all groups, and gives no log while much else stands in it. A volume may
+ * not serve without this replica until it has caught up: copies have time. */
 static void make_resyncs_yield(struct replica_group *g, uint64_t waited_ns)
 {
     MARK("catchup: resyncs make way for a log");
@@ -210,13 +226,15 @@ static void on_timer(struct timer *t)
     struct replica_group *g = container_of(t, struct replica_group, catchup.timer);
     struct catchup *c = &g->catchup;
     uint64_t waited_ns = io_now(g->replica->reactor) - c->heard_ns;
-    if (c->state == CATCHUP_PAUSING && c->target.slot <= g->acceptor.commit && g->resync.phase == RESYNC_NONE && !looks_around(g))
+    if (c->state == CATCHUP_PAUSING && c->target.slot <= g->acceptor.commit &&
+        g->resync.phase == RESYNC_NONE && !looks_around(g))
         become_idle(g); /* it came back into the stream by itself */
     else if (c->state == CATCHUP_PAUSING)
         try_next_peer(g);
     else if (c->state == CATCHUP_RECEIVING && waited_ns < CATCHUP_TIMEOUT_NS)
         make_resyncs_yield(g, waited_ns);
-    else if (c->state == CATCHUP_RECEIVING && io_now(g->replica->reactor) - c->peer->gave_log_ns < CATCHUP_TIMEOUT_NS) {
+    else if (c->state == CATCHUP_RECEIVING &&
+             io_now(g->replica->reactor) - c->peer->gave_log_ns < CATCHUP_TIMEOUT_NS) {
         MARK("catchup: a source gives another group's log first");
         set_timer(g, CATCHUP_TIMEOUT_NS);
     } else if (c->state == CATCHUP_CONNECTING || c->state == CATCHUP_RECEIVING) {
@@ -229,7 +247,8 @@ static void on_timer(struct timer *t)
 void catchup_init(struct replica_group *g)
 {
     g->catchup.timer.fn = on_timer;
-    g->catchup.next_peer = g->replica->superblock.identity.b[0]; /* not everybody asks the same peer first */
+    g->catchup.next_peer =
+        g->replica->superblock.identity.b[0]; /* not everybody asks the same peer first */
 }
 
 void catchup_wanted(struct replica_group *g, const struct log_pos *target)
@@ -250,7 +269,8 @@ void catchup_peer_changed(struct replica_group *g, struct peer *p)
         return;
     if (p->state == PEER_UP && c->state == CATCHUP_CONNECTING)
         ask(g);
-    else if (p->state == PEER_DOWN && (c->state == CATCHUP_CONNECTING || c->state == CATCHUP_RECEIVING))
+    else if (p->state == PEER_DOWN &&
+             (c->state == CATCHUP_CONNECTING || c->state == CATCHUP_RECEIVING))
         peer_is_silent(g);
 }
 
@@ -266,8 +286,10 @@ static void take_entry(struct replica_group *g, const struct msg *m)
 {
     struct catchup *c = &g->catchup;
     struct entry *e = m->u.catchup_entry.entry;
-    if (e->group != g->id || e->slot != c->from.slot + 1 + c->n_entries || c->n_entries == CATCHUP_PIECE_ENTRIES) {
-        log_warning("group %llu: %s sent an entry out of order; dropping it as a source for now", (unsigned long long)g->id, c->peer->config.name);
+    if (e->group != g->id || e->slot != c->from.slot + 1 + c->n_entries ||
+        c->n_entries == CATCHUP_PIECE_ENTRIES) {
+        log_warning("group %llu: %s sent an entry out of order; dropping it as a source for now",
+                    (unsigned long long)g->id, c->peer->config.name);
         wire_peer_close(&c->peer->wire); /* peer_failed follows */
         return;
     }
@@ -288,13 +310,15 @@ static bool has_tail(const struct replica_group *g)
     return paxos_log_last(&g->acceptor.log).slot > g->acceptor.commit;
 }
 
-/* How much of the piece can be taken now. The log may be full of what only this piece tells to be chosen: what is held already needs no room, and of
- * a tail that was not chosen one entry cuts off the rest. */
+/* How much of the piece can be taken now. The log may be full of what only this piece tells to be
+ * chosen: what is held already needs no room, and of a tail that was not chosen one entry cuts off
+ * the rest. */
 static uint32_t fitting(const struct replica_group *g)
 {
     const struct catchup *c = &g->catchup;
     const struct store *store = g->replica->store;
-    if (store_has_room(store)) /* nobody looked at this replica's credit for space: what write-back would find no slabs for is asked for again */
+    if (store_has_room(store)) /* nobody looked at this replica's credit for space: what write-back
+                                  would find no slabs for is asked for again */
         return store_can_take(store, c->entries, c->n_entries);
     uint32_t n = 0;
     while (n < c->n_entries && acceptor_holds(&g->acceptor, c->entries[n]))
@@ -308,17 +332,20 @@ static void take_piece(struct replica_group *g, const struct msg *m)
     struct catchup *c = &g->catchup;
     struct replica *r = g->replica;
     const struct entry *last = c->entries[c->n_entries - 1];
-    if (m->u.catchup_end.through.slot != last->slot || !ballot_equal(&m->u.catchup_end.through.e, &last->e)) {
+    if (m->u.catchup_end.through.slot != last->slot ||
+        !ballot_equal(&m->u.catchup_end.through.e, &last->e)) {
         wire_peer_close(&c->peer->wire);
         return;
     }
     uint32_t n = fitting(g);
-    if (n == 0 && !store_has_room(r->store) && !has_tail(g)) { /* there was when it was asked for; another group may have used it */
+    if (n == 0 && !store_has_room(r->store) &&
+        !has_tail(g)) { /* there was when it was asked for; another group may have used it */
         MARK("catchup: no room for the piece");
         block(g);
         return;
     }
-    if (n == 0) { /* nobody says when there is reserve again; and the own tail may be what fills the log, which only this cuts off */
+    if (n == 0) { /* nobody says when there is reserve again; and the own tail may be what fills the
+                     log, which only this cuts off */
         MARK("catchup: no space for a single entry");
         drop_piece(c);
         c->state = CATCHUP_PAUSING;
@@ -377,7 +404,8 @@ static void on_end(struct replica_group *g, const struct msg *m)
     }
     if (m->u.catchup_end.status == CATCHUP_TOO_OLD) {
         MARK("catchup: a peer's log does not reach back");
-        struct acceptor_event ev = {.type = ACCEPTOR_CAUGHT_UP, .through = m->u.catchup_end.through};
+        struct acceptor_event ev = {.type = ACCEPTOR_CAUGHT_UP,
+                                    .through = m->u.catchup_end.through};
         uint64_t before = g->acceptor.commit;
         replica_step(g, &ev);
         if (g->acceptor.commit > before) {
@@ -388,15 +416,18 @@ static void on_end(struct replica_group *g, const struct msg *m)
         note_too_old(g, m);
     }
     c->asked |= UINT32_C(1) << c->peer->index;
-    if (m->u.catchup_end.status != CATCHUP_TOO_OLD && m->u.catchup_end.commit.slot <= g->acceptor.commit &&
+    if (m->u.catchup_end.status != CATCHUP_TOO_OLD &&
+        m->u.catchup_end.commit.slot <= g->acceptor.commit &&
         membership_has_voter(&g->acceptor.committed, &c->peer->config.identity))
         c->behind |= UINT32_C(1) << c->peer->index;
     if (m->u.catchup_end.status == CATCHUP_OK && m->u.catchup_end.commit.slot > c->target.slot)
         c->target = m->u.catchup_end.commit; /* it has more, and could not give it now */
-    if (m->u.catchup_end.status == CATCHUP_OK && g->acceptor.commit >= c->target.slot && !is_cut_off(g)) {
+    if (m->u.catchup_end.status == CATCHUP_OK && g->acceptor.commit >= c->target.slot &&
+        !is_cut_off(g)) {
         MARK_IF(c->total_entries, "catchup: caught up from peers");
         if (c->total_entries)
-            log_info("group %llu: caught up through slot %llu (%llu entries from peers)", (unsigned long long)g->id, (unsigned long long)g->acceptor.commit,
+            log_info("group %llu: caught up through slot %llu (%llu entries from peers)",
+                     (unsigned long long)g->id, (unsigned long long)g->acceptor.commit,
                      (unsigned long long)c->total_entries);
         c->total_entries = 0;
         c->anybody = false;

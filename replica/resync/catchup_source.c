@@ -1,7 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Giving a peer what its log lacks (protocol.md A7): the other end of catchup.c.
  *
- * What always holds: a connection takes one piece at a time, of one group. Requests for other groups wait for their turn, and
- * none is left without an answer: whoever asks takes silence for a replica that can't help. */
+ * What always holds: a connection takes one piece at a time, of one group. Requests for other
+ * groups wait for their turn, and none is left without an answer: whoever asks takes silence for a
+ * replica that can't help. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -11,7 +13,8 @@
 
 #define TRANSFER_LOOK_NS NS_PER_MS /* whether those that wait may begin */
 
-/* So many values are asked of the store ahead of the one that is due: the disk answers many reads in the time of one. */
+/* So many values are asked of the store ahead of the one that is due: the disk answers many reads
+ * in the time of one. */
 #define TRANSFER_AHEAD 32u
 
 struct served_value {
@@ -38,12 +41,16 @@ struct transfer {
     struct served_value value[TRANSFER_AHEAD]; /* at slot % TRANSFER_AHEAD, sent < slot <= asked */
 };
 
-static void transfer_end(struct transfer *d, struct replica_group *g, struct connection *s, enum catchup_status status)
+static void transfer_end(struct transfer *d, struct replica_group *g, struct connection *s,
+                         enum catchup_status status)
 {
     d->ended = true;
     if (!s)
         return;
-    struct msg m = {.type = MSG_CATCHUP_END, .cookie = d->cookie, .group = d->group, .u.catchup_end = {.status = status, .through = d->sent}};
+    struct msg m = {.type = MSG_CATCHUP_END,
+                    .cookie = d->cookie,
+                    .group = d->group,
+                    .u.catchup_end = {.status = status, .through = d->sent}};
     if (g)
         m.u.catchup_end.commit = acceptor_commit_pos(&g->acceptor);
     wire_peer_send(&s->peer, &m);
@@ -53,7 +60,10 @@ static void transfer_end(struct transfer *d, struct replica_group *g, struct con
 static void send_value(struct transfer *d, struct connection *s, struct served_value *v)
 {
     struct entry *e = v->entry;
-    struct msg m = {.type = MSG_CATCHUP_ENTRY, .cookie = d->cookie, .group = d->group, .u.catchup_entry.entry = e};
+    struct msg m = {.type = MSG_CATCHUP_ENTRY,
+                    .cookie = d->cookie,
+                    .group = d->group,
+                    .u.catchup_entry.entry = e};
     wire_peer_send(&s->peer, &m);
     d->sent = (struct log_pos){.slot = e->slot, .e = e->e};
     d->bytes += entry_payload_bytes(e) + BLOCK_SIZE / 8;
@@ -63,15 +73,18 @@ static void send_value(struct transfer *d, struct connection *s, struct served_v
     entry_unref(e);
 }
 
-/* The value that is due is lost here, or was overwritten meanwhile: what was sent so far is a piece of its own. */
+/* The value that is due is lost here, or was overwritten meanwhile: what was sent so far is a piece
+ * of its own. */
 static void cut_short(struct transfer *d, struct replica_group *g, struct connection *s, int err)
 {
     struct log_pos due = {.slot = d->sent.slot + 1};
-    /* What was applied and rots in the log is in place all the same: as good as overwritten. Other errors pass, or are of what is not applied yet. */
+    /* What was applied and rots in the log is in place all the same: as good as overwritten. Other
+     * errors pass, or are of what is not applied yet. */
     bool rotten = err == -EIO && due.slot <= store_applied(d->replica->store, d->group);
     MARK("catchup: source can't give a value");
     MARK_IF(rotten, "catchup: source's next value rotted");
-    if (d->n > 0 || (err != -ESTALE && !rotten) || !paxos_log_at(&g->acceptor.log, due.slot, &due.e)) {
+    if (d->n > 0 || (err != -ESTALE && !rotten) ||
+        !paxos_log_at(&g->acceptor.log, due.slot, &due.e)) {
         transfer_end(d, g, s, CATCHUP_OK);
         return;
     }
@@ -85,11 +98,14 @@ static bool piece_is_whole(const struct transfer *d)
     return d->sent.slot >= d->through || d->bytes >= d->max_bytes || d->n >= CATCHUP_PIECE_ENTRIES;
 }
 
-/* The values ahead are taken to be as large as those before them: little is read for nothing, and they take no more memory than a piece. */
+/* The values ahead are taken to be as large as those before them: little is read for nothing, and
+ * they take no more memory than a piece. */
 static bool may_ask(const struct transfer *d)
 {
-    uint64_t ahead = d->asked - d->sent.slot, most = d->n < TRANSFER_AHEAD ? d->n + 1 : TRANSFER_AHEAD;
-    return d->asked < d->through && ahead < most && d->n + ahead < CATCHUP_PIECE_ENTRIES && (ahead == 0 || d->bytes + ahead * (d->bytes / d->n) < d->max_bytes);
+    uint64_t ahead = d->asked - d->sent.slot,
+             most = d->n < TRANSFER_AHEAD ? d->n + 1 : TRANSFER_AHEAD;
+    return d->asked < d->through && ahead < most && d->n + ahead < CATCHUP_PIECE_ENTRIES &&
+           (ahead == 0 || d->bytes + ahead * (d->bytes / d->n) < d->max_bytes);
 }
 
 static void transfer_run(struct transfer *d);
@@ -143,7 +159,8 @@ static void transfer_run(struct transfer *d)
 }
 
 /* Whether the log here goes on from `from`. TOO_OLD: only from *ret_base, later. */
-static enum catchup_status can_follow(const struct replica_group *g, const struct log_pos *from, struct log_pos *ret_base)
+static enum catchup_status can_follow(const struct replica_group *g, const struct log_pos *from,
+                                      struct log_pos *ret_base)
 {
     const struct paxos_log *log = &g->acceptor.log;
     if (g->acceptor.needs_resync || from->slot > g->acceptor.commit) {
@@ -176,7 +193,8 @@ static void begin_waiting(struct replica *r)
     list_for_each_safe(l, &r->transfers) {
         struct transfer *d = container_of(l, struct transfer, link);
         struct connection *s = replica_find_connection(r, d->connection);
-        if (s && (s->takes_log || (s->peer.conn && conn_unsent(s->peer.conn) > CATCHUP_PIECE_BYTES)))
+        if (s &&
+            (s->takes_log || (s->peer.conn && conn_unsent(s->peer.conn) > CATCHUP_PIECE_BYTES)))
             continue;
         list_remove(l);
         if (s)
@@ -206,7 +224,8 @@ static struct transfer *waiting(struct replica *r, uint32_t connection, uint64_t
 void serve_log(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = g->replica;
-    struct transfer *d = waiting(r, s->id, g->id); /* who asks again has given up what it asked before */
+    struct transfer *d =
+        waiting(r, s->id, g->id); /* who asks again has given up what it asked before */
     if (!d && !(d = calloc(1, sizeof *d)))
         return; /* the requester's timer asks again */
     if (!d->replica)
@@ -216,7 +235,8 @@ void serve_log(struct connection *s, struct replica_group *g, const struct msg *
     d->connection = s->id;
     d->cookie = m->cookie;
     d->sent = m->u.catchup.from;
-    d->max_bytes = m->u.catchup.max_bytes < CATCHUP_PIECE_BYTES ? m->u.catchup.max_bytes : CATCHUP_PIECE_BYTES;
+    d->max_bytes =
+        m->u.catchup.max_bytes < CATCHUP_PIECE_BYTES ? m->u.catchup.max_bytes : CATCHUP_PIECE_BYTES;
     begin_waiting(r);
 }
 

@@ -1,9 +1,12 @@
-/* One request for an image of unknown blocks: who is asked, what becomes of the answer (docs/internals/resync.md section 4).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* One request for an image of unknown blocks: who is asked, what becomes of the answer
+ * (docs/internals/resync.md section 4).
  *
  * What always holds:
- *  - a request is in the store's hands (begun) or waits for room there; what was asked and is not here yet is counted for its donor;
- *  - a block is given up only when everybody who can be asked said that it is damaged there, at or after the jump; it is called lost only when every
- *    other voter of every known membership did. */
+ *  - a request is in the store's hands (begun) or waits for room there; what was asked and is not
+ * here yet is counted for its donor;
+ *  - a block is given up only when everybody who can be asked said that it is damaged there, at or
+ * after the jump; it is called lost only when every other voter of every known membership did. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -12,7 +15,8 @@
 #include "base/util/mark.h"
 
 #define EXHAUSTED_NS (5 * NS_PER_S) /* so long somebody may come back who has the block */
-static_assert(RESYNC_HOPELESS_NS >= EXHAUSTED_NS + RESYNC_ANSWER_NS, "else there is hope again before anything is given up");
+static_assert(RESYNC_HOPELESS_NS >= EXHAUSTED_NS + RESYNC_ANSWER_NS,
+              "else there is hope again before anything is given up");
 
 static bool any(const uint64_t *map)
 {
@@ -130,7 +134,8 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
     bool hope = false, asked = false;
     unsigned n = peers_of_group(g);
     for (unsigned i = 0; i < n; i++) {
-        struct peer *p = peer_of_group(g, (unsigned)((i + g->replica->next_cookie) % n)); /* of equals, another one each time */
+        struct peer *p = peer_of_group(g, (unsigned)((i + g->replica->next_cookie) %
+                                                     n)); /* of equals, another one each time */
         unsigned k = p->index;
         peer_want(p);
         if (said_all_bad(rq, k)) {
@@ -138,7 +143,8 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
             continue;
         }
         hope |= p->state == PEER_UP && now >= g->resync.hopeless_until_ns[k];
-        if (p->state != PEER_UP || now < g->resync.avoid_until_ns[k] || g->resync.asked_bytes[k] >= RESYNC_PER_SOURCE_BYTES)
+        if (p->state != PEER_UP || now < g->resync.avoid_until_ns[k] ||
+            g->resync.asked_bytes[k] >= RESYNC_PER_SOURCE_BYTES)
             continue;
         if (!best || g->resync.asked_bytes[k] < g->resync.asked_bytes[best->index])
             best = p;
@@ -147,7 +153,8 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
     return best;
 }
 
-/* Every other voter of the committed and of any other known membership said so; one that the configuration does not name cannot have. */
+/* Every other voter of the committed and of any other known membership said so; one that the
+ * configuration does not name cannot have. */
 static bool all_voters_said(const struct resync_request *rq, uint32_t block)
 {
     const struct acceptor *a = &rq->group->acceptor;
@@ -157,7 +164,8 @@ static bool all_voters_said(const struct resync_request *rq, uint32_t block)
         for (unsigned v = 0; v < m->n_voters; v++) {
             bool said = uuid_equal(&m->voter[v], &a->identity);
             for (uint32_t i = 0; !said && i < r->n_peers; i++)
-                said = uuid_equal(&m->voter[v], &r->peers[i].config.identity) && get(rq->said_bad[i], block);
+                said = uuid_equal(&m->voter[v], &r->peers[i].config.identity) &&
+                       get(rq->said_bad[i], block);
             if (!said)
                 return false;
         }
@@ -165,7 +173,8 @@ static bool all_voters_said(const struct resync_request *rq, uint32_t block)
     return true;
 }
 
-/* Nobody has what is wanted: it becomes damage that is known, block by block, and holds up nothing. */
+/* Nobody has what is wanted: it becomes damage that is known, block by block, and holds up nothing.
+ */
 static void settle(struct resync_request *rq)
 {
     struct replica_group *g = rq->group;
@@ -190,8 +199,10 @@ static void settle(struct resync_request *rq)
     }
     MARK_IF(n_lost > 0, "resync: blocks are lost, no voter has them");
     MARK_IF(n > n_lost, "resync: blocks are unrecoverable, nobody who can be asked has them");
-    log_error("group %llu: %u blocks from block %llu on are damaged at every replica that can be asked%s", (unsigned long long)g->id, n,
-              (unsigned long long)c->block, n_lost ? "; those that no voter has are lost: reads of them fail" : "");
+    log_error(
+        "group %llu: %u blocks from block %llu on are damaged at every replica that can be asked%s",
+        (unsigned long long)g->id, n, (unsigned long long)c->block,
+        n_lost ? "; those that no voter has are lost: reads of them fail" : "");
     c->buf = NULL;
     c->buf_off = 0;
     c->blocks_slot = rq->newer && rq->said_at > st.resync_start ? rq->said_at : st.resync_start;
@@ -232,11 +243,12 @@ void resync_blocks_ask(struct resync_request *rq)
     rq->cookie = r->next_cookie++;
     rq->asked_ns = now;
     g->resync.asked_bytes[p->index] += (uint64_t)rq->c.nblocks * BLOCK_SIZE;
-    struct msg m = {.type = MSG_BLOCKS,
-                    .cookie = rq->cookie,
-                    .group = g->id,
-                    .target = p->config.identity,
-                    .u.blocks = {.at = g->acceptor.log.base, .block = rq->c.block, .nblocks = rq->c.nblocks}};
+    struct msg m = {
+        .type = MSG_BLOCKS,
+        .cookie = rq->cookie,
+        .group = g->id,
+        .target = p->config.identity,
+        .u.blocks = {.at = g->acceptor.log.base, .block = rq->c.block, .nblocks = rq->c.nblocks}};
     MARK_IF(rq->newer, "resync: asks for a newer block range");
     if (!rq->newer || !replica_applied_pos(g, &m.u.blocks.at))
         resync_confirm(g, &m.u.blocks.at);
@@ -263,7 +275,9 @@ static void on_installed(struct store_resync *c)
 {
     struct resync_request *rq = c->user;
     struct replica_group *g = rq->group;
-    bool wrong = c->err == -ERANGE; /* too old, or not what its checksums say: not asked of the same at once */
+    bool wrong =
+        c->err ==
+        -ERANGE; /* too old, or not what its checksums say: not asked of the same at once */
     rq->begun = false;
     if (c->err == 0) {
         memset(rq->want, 0, sizeof rq->want);
@@ -275,11 +289,13 @@ static void on_installed(struct store_resync *c)
             wrong |= !get(c->bad, i);
             if (rq->peer && get(c->bad, i)) {
                 set(rq->said_bad[rq->peer->index], at);
-                rq->said_at = rq->said_at == 0 || c->blocks_slot < rq->said_at ? c->blocks_slot : rq->said_at;
+                rq->said_at =
+                    rq->said_at == 0 || c->blocks_slot < rq->said_at ? c->blocks_slot : rq->said_at;
             }
         }
     }
-    bool done = g->resync.phase != RESYNC_FILLING || g->replica->closing || (c->err == 0 && !any(rq->want)) || (c->err && c->err != -ERANGE);
+    bool done = g->resync.phase != RESYNC_FILLING || g->replica->closing ||
+                (c->err == 0 && !any(rq->want)) || (c->err && c->err != -ERANGE);
     if (done) {
         no_more_asked(rq);
         request_free(rq);
@@ -289,7 +305,8 @@ static void on_installed(struct store_resync *c)
     }
     MARK_IF(c->err == 0, "resync: blocks of a block range could not be used");
     MARK_IF(c->err == -ERANGE, "resync: a block range from before the resync start");
-    if (wrong && (!rq->newer || !rq->peer)) { /* what was said of older images says nothing of damage that was found since */
+    if (wrong && (!rq->newer || !rq->peer)) { /* what was said of older images says nothing of
+                                                 damage that was found since */
         MARK_IF(rq->said_at > 0, "resync: damaged at sources, as of before the damage here");
         memset(rq->said_bad, 0, sizeof rq->said_bad);
         rq->said_at = 0;
@@ -307,9 +324,12 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
     struct replica_group *g = rq->group;
     struct store_resync *c = &rq->c;
     const struct log_pos *at = &m->u.blocks_reply.at;
-    pace_observe(&g->replica->pace, m->u.blocks_reply.wal_ns, m->u.blocks_reply.wal_quiet_ns, io_now(g->replica->reactor));
+    pace_observe(&g->replica->pace, m->u.blocks_reply.wal_ns, m->u.blocks_reply.wal_quiet_ns,
+                 io_now(g->replica->reactor));
     if (m->u.blocks_reply.wal_ns > 0)
-        store_note_client(g->replica->store); /* they read there, and here is what they share a disk or a line with */
+        store_note_client(
+            g->replica
+                ->store); /* they read there, and here is what they share a disk or a line with */
     g->resync.source_ns = m->u.blocks_reply.wal_ns;
     c->blocks_slot = at->slot;
     c->changed_at = m->u.blocks_reply.changed_at;
@@ -319,7 +339,8 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
     memcpy(c->zero, m->u.blocks_reply.zero, sizeof c->zero);
     memset(c->lost, 0, sizeof c->lost);
     memset(c->give_up, 0, sizeof c->give_up);
-    for (unsigned i = 0; i < CHUNK_BLOCKS / 64; i++) /* lost there: others say so as well, or have it */
+    for (unsigned i = 0; i < CHUNK_BLOCKS / 64;
+         i++) /* lost there: others say so as well, or have it */
         c->bad[i] = m->u.blocks_reply.bad[i] | m->u.blocks_reply.lost[i];
     for (uint32_t i = 0; i < c->nblocks; i++)
         g->replica->n_bytes_copied += get(c->bad, i) || get(c->zero, i) ? 0 : BLOCK_SIZE;
@@ -334,17 +355,22 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
 
 void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct buf *payload)
 {
-    static const uint64_t avoid_ns[] = {[SOURCE_BEHIND] = RESYNC_BEHIND_NS, [SOURCE_INCOMPLETE] = RESYNC_INCOMPLETE_NS, [SOURCE_BUSY] = RESYNC_BEHIND_NS};
+    static const uint64_t avoid_ns[] = {[SOURCE_BEHIND] = RESYNC_BEHIND_NS,
+                                        [SOURCE_INCOMPLETE] = RESYNC_INCOMPLETE_NS,
+                                        [SOURCE_BUSY] = RESYNC_BEHIND_NS};
     struct replica_group *g = rq->group;
     if (m->type != MSG_BLOCKS_REPLY) { /* it does not have the volume */
-        g->resync.hopeless_until_ns[rq->peer->index] = io_now(g->replica->reactor) + RESYNC_HOPELESS_NS;
+        g->resync.hopeless_until_ns[rq->peer->index] =
+            io_now(g->replica->reactor) + RESYNC_HOPELESS_NS;
         resync_blocks_failed(rq, RESYNC_INCOMPLETE_NS);
     } else if (m->u.blocks_reply.status != SOURCE_OK) {
         MARK("resync: a source that can't give a block range");
         if (m->u.blocks_reply.status == SOURCE_INCOMPLETE)
-            g->resync.hopeless_until_ns[rq->peer->index] = io_now(g->replica->reactor) + RESYNC_HOPELESS_NS;
+            g->resync.hopeless_until_ns[rq->peer->index] =
+                io_now(g->replica->reactor) + RESYNC_HOPELESS_NS;
         resync_blocks_failed(rq, avoid_ns[m->u.blocks_reply.status]);
-    } else if (m->u.blocks_reply.block != rq->c.block || m->u.blocks_reply.nblocks != rq->c.nblocks) {
+    } else if (m->u.blocks_reply.block != rq->c.block ||
+               m->u.blocks_reply.nblocks != rq->c.nblocks) {
         wire_peer_close(&rq->peer->wire); /* resync_fill_peer_changed follows */
     } else {
         take(rq, m, payload);

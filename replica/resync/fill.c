@@ -1,9 +1,11 @@
-/* The copier: verdicts on the marked regions first, then images of what is unknown, in order of address, from all complete peers at once
- * (docs/internals/resync.md section 4).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The copier: verdicts on the marked regions first, then images of what is unknown, in order of
+ * address, from all complete peers at once (docs/internals/resync.md section 4).
  *
- * Two walks over the unknown chunks. The first asks one question per region and takes over what did not change. The second asks for images as room
- * and pace allow, and begins anew until nothing is unknown. All that is durable of it is in the store: after a restart both begin again, with less to
- * do. */
+ * Two walks over the unknown chunks. The first asks one question per region and takes over what did
+ * not change. The second asks for images as room and pace allow, and begins anew until nothing is
+ * unknown. All that is durable of it is in the store: after a restart both begin again, with less
+ * to do. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -18,8 +20,8 @@ void resync_avoid(struct replica_group *g, const struct peer *p, uint64_t ns)
     g->resync.avoid_until_ns[p->index] = io_now(g->replica->reactor) + ns;
 }
 
-/* The newest position that this replica knows to be committed and that is no later than it must be: donors at it or above can help. They may have
- * forgotten that it is. */
+/* The newest position that this replica knows to be committed and that is no later than it must be:
+ * donors at it or above can help. They may have forgotten that it is. */
 void resync_confirm(const struct replica_group *g, struct log_pos *ret)
 {
     struct store_resync_state st;
@@ -120,8 +122,11 @@ static void on_taken(void *user, uint64_t accepted)
 static void on_delta(struct replica_group *g, const struct msg *m)
 {
     struct resync *c = &g->resync;
-    static const uint64_t avoid_ns[] = {[SOURCE_BEHIND] = RESYNC_BEHIND_NS, [SOURCE_INCOMPLETE] = RESYNC_INCOMPLETE_NS, [SOURCE_BUSY] = RESYNC_BEHIND_NS};
-    if (m->type != MSG_CHUNKS_REPLY || m->u.chunks_reply.status != SOURCE_OK || m->u.chunks_reply.region != c->delta.region) {
+    static const uint64_t avoid_ns[] = {[SOURCE_BEHIND] = RESYNC_BEHIND_NS,
+                                        [SOURCE_INCOMPLETE] = RESYNC_INCOMPLETE_NS,
+                                        [SOURCE_BUSY] = RESYNC_BEHIND_NS};
+    if (m->type != MSG_CHUNKS_REPLY || m->u.chunks_reply.status != SOURCE_OK ||
+        m->u.chunks_reply.region != c->delta.region) {
         bool told = m->type == MSG_CHUNKS_REPLY && m->u.chunks_reply.status != SOURCE_OK;
         delta_failed(g, told ? avoid_ns[m->u.chunks_reply.status] : RESYNC_INCOMPLETE_NS);
         return;
@@ -130,7 +135,8 @@ static void on_delta(struct replica_group *g, const struct msg *m)
     store_resync_state(g->replica->store, g->id, &st);
     c->delta.state = DELTA_TAKEN;
     c->delta.cookie = 0;
-    store_chunks_unchanged(g->replica->store, g->id, c->delta.region, ~m->u.chunks_reply.changed, st.since, m->u.chunks_reply.at.slot, on_taken, g);
+    store_chunks_unchanged(g->replica->store, g->id, c->delta.region, ~m->u.chunks_reply.changed,
+                           st.since, m->u.chunks_reply.at.slot, on_taken, g);
 }
 
 /* ---- the walk ---- */
@@ -150,22 +156,26 @@ static bool may_ask(struct replica_group *g)
 {
     struct resync *c = &g->resync;
     struct replica *r = g->replica;
-    /* Not while it is being brought forward. That nobody can is no reason to wait: what is known to be chosen may be in logs that do not know it,
-     * until this replica counts again. */
+    /* Not while it is being brought forward. That nobody can is no reason to wait: what is known to
+     * be chosen may be in logs that do not know it, until this replica counts again. */
     bool waits = g->catchup.state == CATCHUP_IDLE || g->catchup.state == CATCHUP_PAUSING;
-    MARK_IF(g->catchup.state == CATCHUP_PAUSING && g->catchup.target.slot > g->acceptor.commit, "resync: continues while catch-up is paused");
+    MARK_IF(g->catchup.state == CATCHUP_PAUSING && g->catchup.target.slot > g->acceptor.commit,
+            "resync: continues while catch-up is paused");
     bool behind = !waits && g->catchup.target.slot > g->acceptor.commit;
-    unsigned most = pace_is_gentle(&r->pace, io_now(r->reactor)) ? RESYNC_GENTLE_REQUESTS : RESYNC_REQUESTS_MAX;
+    unsigned most =
+        pace_is_gentle(&r->pace, io_now(r->reactor)) ? RESYNC_GENTLE_REQUESTS : RESYNC_REQUESTS_MAX;
     return c->n_requests < most && !behind && pace_allows(&r->pace, io_now(r->reactor));
 }
 
-/* What of the chunk that was found is asked for next, from the cursor on: all that is unknown, or a little when clients are there. Sets the cursor
- * behind it; returns how many blocks it spans. */
+/* What of the chunk that was found is asked for next, from the cursor on: all that is unknown, or a
+ * little when clients are there. Sets the cursor behind it; returns how many blocks it spans. */
 static uint32_t choose_blocks(struct replica_group *g)
 {
     struct resync *c = &g->resync;
     struct store_stale *u = &c->stale;
-    uint32_t most = pace_is_gentle(&g->replica->pace, io_now(g->replica->reactor)) ? RESYNC_GENTLE_BLOCKS : CHUNK_BLOCKS;
+    uint32_t most = pace_is_gentle(&g->replica->pace, io_now(g->replica->reactor))
+                        ? RESYNC_GENTLE_BLOCKS
+                        : CHUNK_BLOCKS;
     uint32_t first = c->cursor > u->block ? (uint32_t)(c->cursor - u->block) : 0, end;
     while (first < u->nblocks && !(u->want[first / 64] >> (first % 64) & 1))
         first++;
@@ -177,7 +187,8 @@ static uint32_t choose_blocks(struct replica_group *g)
     return end - first;
 }
 
-/* The store takes no more: what it has must be written back, and nobody may do that soon but this. */
+/* The store takes no more: what it has must be written back, and nobody may do that soon but this.
+ */
 static void write_back(struct replica_group *g)
 {
     struct store_stats st;
@@ -227,7 +238,8 @@ static bool took(struct replica_group *g)
     return true;
 }
 
-/* A round is over: what it asked for comes in, is written back, and then there is nothing unknown, or another round. */
+/* A round is over: what it asked for comes in, is written back, and then there is nothing unknown,
+ * or another round. */
 static void rest(struct replica_group *g)
 {
     struct resync *c = &g->resync;
@@ -288,7 +300,8 @@ static void count(struct replica_group *g, uint64_t now)
         return;
     struct store_resync_state st;
     store_resync_state(g->replica->store, g->id, &st);
-    uint64_t bytes = st.resynced_bytes > c->counted_bytes ? st.resynced_bytes - c->counted_bytes : 0;
+    uint64_t bytes =
+        st.resynced_bytes > c->counted_bytes ? st.resynced_bytes - c->counted_bytes : 0;
     uint64_t rate = (uint64_t)((unsigned __int128)bytes * NS_PER_S / (now - c->counted_ns));
     c->rate = c->rate ? (3 * c->rate + rate) / 4 : rate;
     c->counted_ns = now;
@@ -314,16 +327,20 @@ void resync_fill_tick(struct replica_group *g)
             c->hopeless_until_ns[rq->peer->index] = now + RESYNC_HOPELESS_NS;
             resync_blocks_failed(rq, RESYNC_INCOMPLETE_NS);
         }
-        /* Who gave it may be gone, and nobody else may know that the log is committed that far before this replica counts again: then what the others
-         * have must do. The walk finds the blocks again. */
-        if (rq->state == RESYNC_INSTALLING && rq->c.blocks_slot > store_applied(r->store, g->id) && now - rq->asked_ns >= RESYNC_AHEAD_NS) {
+        /* Who gave it may be gone, and nobody else may know that the log is committed that far
+         * before this replica counts again: then what the others have must do. The walk finds the
+         * blocks again. */
+        if (rq->state == RESYNC_INSTALLING && rq->c.blocks_slot > store_applied(r->store, g->id) &&
+            now - rq->asked_ns >= RESYNC_AHEAD_NS) {
             MARK("resync: a block range from too far ahead is given up");
             resync_blocks_abandon(rq);
             continue;
         }
-        if (rq->state == RESYNC_TO_ASK && !rq->begun && gentle && rq->c.nblocks > RESYNC_GENTLE_BLOCKS) {
+        if (rq->state == RESYNC_TO_ASK && !rq->begun && gentle &&
+            rq->c.nblocks > RESYNC_GENTLE_BLOCKS) {
             MARK("resync: a large request makes way for clients");
-            resync_blocks_abandon(rq); /* the walk finds it again, and asks for it in small pieces */
+            resync_blocks_abandon(
+                rq); /* the walk finds it again, and asks for it in small pieces */
             continue;
         }
         if (rq->state == RESYNC_TO_ASK)
@@ -363,7 +380,8 @@ void resync_fill_peer_changed(struct replica_group *g, struct peer *p)
     resync_fill_soon(g);
 }
 
-void resync_fill_on_msg(struct replica_group *g, struct peer *p, const struct msg *m, struct buf *payload)
+void resync_fill_on_msg(struct replica_group *g, struct peer *p, const struct msg *m,
+                        struct buf *payload)
 {
     struct resync *c = &g->resync;
     if (c->delta.state == DELTA_ASKED && c->delta.peer == p && c->delta.cookie == m->cookie) {

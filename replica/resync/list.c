@@ -1,7 +1,10 @@
-/* The listing of a donor's regions, as of one position: what a jump goes by (docs/internals/resync.md section 3).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The listing of a donor's regions, as of one position: what a jump goes by
+ * (docs/internals/resync.md section 3).
  *
- * A donor answers in one turn, in as many messages as it takes; one that can't, or whose answer is not usable, is followed by the next voter. When
- * all were asked in vain, catch-up is asked again whether a jump is needed at all. */
+ * A donor answers in one turn, in as many messages as it takes; one that can't, or whose answer is
+ * not usable, is followed by the next voter. When all were asked in vain, catch-up is asked again
+ * whether a jump is needed at all. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -9,9 +12,11 @@
 
 #include "base/util/mark.h"
 
-static_assert(sizeof(struct store_region) == sizeof(struct listed_region), "a region is listed alike by the store and on the wire");
+static_assert(sizeof(struct store_region) == sizeof(struct listed_region),
+              "a region is listed alike by the store and on the wire");
 static_assert(offsetof(struct store_region, present) == offsetof(struct listed_region, present) &&
-                  offsetof(struct store_region, changed_at) == offsetof(struct listed_region, changed_at),
+                  offsetof(struct store_region, changed_at) ==
+                      offsetof(struct listed_region, changed_at),
               "a region is listed alike by the store and on the wire");
 
 void resync_list_drop(struct replica_group *g)
@@ -30,8 +35,11 @@ static void ask(struct replica_group *g)
     c->n_listing = 0;
     c->at = (struct log_pos){0};
     c->cookie = g->replica->next_cookie++;
-    struct msg m = {
-        .type = MSG_REGIONS, .cookie = c->cookie, .group = g->id, .target = c->source->config.identity, .u.regions.at = acceptor_commit_pos(&g->acceptor)};
+    struct msg m = {.type = MSG_REGIONS,
+                    .cookie = c->cookie,
+                    .group = g->id,
+                    .target = c->source->config.identity,
+                    .u.regions.at = acceptor_commit_pos(&g->acceptor)};
     wire_peer_send(&c->source->wire, &m);
     resync_set_timer(g, RESYNC_ANSWER_NS);
 }
@@ -117,18 +125,23 @@ static void listed(struct replica_group *g, const struct msg *m)
     struct resync *c = &g->resync;
     c->at = m->u.regions_reply.at;
     c->membership = m->u.regions_reply.membership;
-    if (c->at.slot <= g->acceptor.commit || c->at.slot > UINT64_MAX - 2 || c->membership.slot > c->at.slot) {
+    if (c->at.slot <= g->acceptor.commit || c->at.slot > UINT64_MAX - 2 ||
+        c->membership.slot > c->at.slot) {
         MARK("resync: a source that is not ahead");
         try_next(g);
         return;
     }
-    /* A learner is named by no membership: it takes what it is given until it votes. So does a former voter that is to vote again, whether it has
-     * heard of its retirement or not. */
-    MARK_IF(c->invited && acceptor_is_voter(&g->acceptor) && !membership_has_voter(&c->membership, &g->acceptor.identity), "resync: a former voter is a learner");
-    if (!c->invited && acceptor_is_voter(&g->acceptor) && !membership_has_voter(&c->membership, &g->acceptor.identity)) {
+    /* A learner is named by no membership: it takes what it is given until it votes. So does a
+     * former voter that is to vote again, whether it has heard of its retirement or not. */
+    MARK_IF(c->invited && acceptor_is_voter(&g->acceptor) &&
+                !membership_has_voter(&c->membership, &g->acceptor.identity),
+            "resync: a former voter is a learner");
+    if (!c->invited && acceptor_is_voter(&g->acceptor) &&
+        !membership_has_voter(&c->membership, &g->acceptor.identity)) {
         MARK_IF(!c->retired, "resync: retired, the membership names it no more");
         if (!c->retired)
-            log_error("group %llu: this replica is no member any more: it is not resynced", (unsigned long long)g->id);
+            log_error("group %llu: this replica is no member any more: it is not resynced",
+                      (unsigned long long)g->id);
         c->retired = true;
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;

@@ -1,10 +1,14 @@
-/* From "needs resync" to "complete": the course of a copy (docs/internals/resync.md sections 3 and 4).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* From "needs resync" to "complete": the course of a copy (docs/internals/resync.md sections 3 and
+ * 4).
  *
  * What always holds:
- *  - the acceptor says "needs resync" from when that is durable until the checkpoint that says otherwise is;
- *  - from the listing's last page to the jump nothing is applied, from the jump until it is durable nothing is persisted for the group but promises:
- *    Opens are held back, catch-up is not under way;
- *  - catch-up decides that a jump is needed (resync_wanted) and that logs suffice (resync_log_suffices); a copy under way never waits for a stream. */
+ *  - the acceptor says "needs resync" from when that is durable until the checkpoint that says
+ * otherwise is;
+ *  - from the listing's last page to the jump nothing is applied, from the jump until it is durable
+ * nothing is persisted for the group but promises: Opens are held back, catch-up is not under way;
+ *  - catch-up decides that a jump is needed (resync_wanted) and that logs suffice
+ * (resync_log_suffices); a copy under way never waits for a stream. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -71,7 +75,8 @@ static void let_in_held(struct replica_group *g)
     while ((l = list_pop_front(&g->resync.held))) {
         struct held_open *h = container_of(l, struct held_open, link);
         if (replica_find_connection(g->replica, h->connection)) {
-            struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = h->connection, .msg = &h->msg};
+            struct acceptor_event ev = {
+                .type = ACCEPTOR_MSG, .link = h->connection, .msg = &h->msg};
             replica_step(g, &ev);
         }
         free(h);
@@ -174,15 +179,17 @@ static void on_resync_started(void *user)
         return;
     assert(g->resync.phase == RESYNC_BEGINNING);
     MARK("resync: started");
-    log_info("group %llu: continues at slot %llu, what changed before it is resynced from peers", id_of(g), (unsigned long long)g->acceptor.commit);
+    log_info("group %llu: continues at slot %llu, what changed before it is resynced from peers",
+             id_of(g), (unsigned long long)g->acceptor.commit);
     resync_fill_begin(g);
     let_in_held(g);
     catchup_release(g, 0);
 }
 
-/* Whoever lived through an operator's recovery (docs/internals/resync.md section 10) elsewhere may have applied entries that were given up with others' disks, under
- * slots that were used again. A voter of then is not invited before it is formatted; but a learner is on no list. That the voters are not those that it
- * knows is all that it can see of it. */
+/* Whoever lived through an operator's recovery (docs/internals/resync.md section 10) elsewhere may
+ * have applied entries that were given up with others' disks, under slots that were used again. A
+ * voter of then is not invited before it is formatted; but a learner is on no list. That the voters
+ * are not those that it knows is all that it can see of it. */
 static bool is_history_doubtful(const struct replica_group *g)
 {
     const struct membership *own = &g->acceptor.committed, *now = &g->resync.membership;
@@ -198,12 +205,16 @@ static void resync_start(struct replica_group *g)
         resync_give_way(g, 0);
         return;
     }
-    if (divergence_is_unresolved(g)) { /* D2: the donor may be on the other side even if it has no proof of that itself. */
+    if (divergence_is_unresolved(g)) { /* D2: the donor may be on the other side even if it has no
+                                          proof of that itself. */
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;
     }
-    struct store_resync_start j = {
-        .to = c->at, .membership = c->membership, .keep_log = paxos_log_holds(&g->acceptor.log, &c->at), .listing = c->listing, .n = c->n_listing};
+    struct store_resync_start j = {.to = c->at,
+                                   .membership = c->membership,
+                                   .keep_log = paxos_log_holds(&g->acceptor.log, &c->at),
+                                   .listing = c->listing,
+                                   .n = c->n_listing};
     j.anew = !j.keep_log && is_history_doubtful(g);
     MARK_IF(j.anew, "resync: of what may be another history nothing is kept");
     int err = store_resync_start_check(r->store, g->id, &j);
@@ -212,8 +223,9 @@ static void resync_start(struct replica_group *g)
         return;
     }
     if (err) {
-        c->refused =
-            err == -ENOSPC ? "what a resync would mark does not fit into this disk's region table: it needs a larger one" : "the source's listing can't be used";
+        c->refused = err == -ENOSPC ? "what a resync would mark does not fit into this disk's "
+                                      "region table: it needs a larger one"
+                                    : "the source's listing can't be used";
         log_error("group %llu: cannot be resynced: %s", id_of(g), c->refused);
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;
@@ -222,7 +234,8 @@ static void resync_start(struct replica_group *g)
     MARK_IF(!j.keep_log, "resync: starts, the log is emptied");
     c->refused = NULL;
     c->phase = RESYNC_BEGINNING;
-    struct acceptor_event ev = {.type = ACCEPTOR_RESYNC_START, .to = c->at, .membership = &c->membership};
+    struct acceptor_event ev = {
+        .type = ACCEPTOR_RESYNC_START, .to = c->at, .membership = &c->membership};
     replica_step(g, &ev);
     store_resync_start(r->store, g->id, &j, on_resync_started, g);
     resync_list_drop(g);
@@ -276,7 +289,8 @@ void resync_filled(struct replica_group *g)
     store_resync_complete(g->replica->store, g->id, on_complete, g);
 }
 
-/* A stream may be open meanwhile, and while it brings anything nothing is drained. But it may bring all that the jump is for. */
+/* A stream may be open meanwhile, and while it brings anything nothing is drained. But it may bring
+ * all that the jump is for. */
 static void look_at_drain(struct replica_group *g)
 {
     uint64_t to = g->resync.phase == RESYNC_DRAINING ? g->catchup.target.slot : g->resync.at.slot;
@@ -339,7 +353,8 @@ void resync_peer_changed(struct replica_group *g, struct peer *p)
         resync_fill_peer_changed(g, p);
 }
 
-void resync_on_msg(struct replica_group *g, struct peer *p, const struct msg *m, struct buf *payload)
+void resync_on_msg(struct replica_group *g, struct peer *p, const struct msg *m,
+                   struct buf *payload)
 {
     if (g->resync.phase == RESYNC_LISTING)
         resync_list_on_msg(g, p, m);

@@ -1,4 +1,6 @@
-/* How a group of this replica becomes complete again when no peer's log reaches back to it (docs/internals/resync.md): the state of that, and of the copier.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* How a group of this replica becomes complete again when no peer's log reaches back to it
+ * (docs/internals/resync.md): the state of that, and of the copier.
  *
  * - replica/resync/resync.c: from "needs resync" to the jump, and from the last block to "complete"
  * - replica/resync/list.c: the source's listing
@@ -17,12 +19,15 @@
 #define RESYNC_GENTLE_REQUESTS 2u
 #define RESYNC_GENTLE_BLOCKS 16u
 #define RESYNC_TICK_NS (50 * NS_PER_MS)
-#define RESYNC_ANSWER_NS (5 * NS_PER_S)    /* who does not answer for so long is not waited for */
-#define RESYNC_AHEAD_NS (10 * NS_PER_S)    /* how long an image from further ahead than the own log reaches is kept */
-#define RESYNC_BEHIND_NS (200 * NS_PER_MS) /* a donor that can't help now is left alone for so long */
+#define RESYNC_ANSWER_NS (5 * NS_PER_S) /* who does not answer for so long is not waited for */
+#define RESYNC_AHEAD_NS \
+    (10 * NS_PER_S) /* how long an image from further ahead than the own log reaches is kept */
+#define RESYNC_BEHIND_NS \
+    (200 * NS_PER_MS) /* a donor that can't help now is left alone for so long */
 #define RESYNC_INCOMPLETE_NS (2 * NS_PER_S)
-#define RESYNC_HOPELESS_NS (10 * NS_PER_S) /* who needs a resync itself, or hangs, is not counted on for so long */
-#define RESYNC_REFUSED_NS (30 * NS_PER_S)  /* before a jump that does not fit is tried again */
+#define RESYNC_HOPELESS_NS \
+    (10 * NS_PER_S) /* who needs a resync itself, or hangs, is not counted on for so long */
+#define RESYNC_REFUSED_NS (30 * NS_PER_S) /* before a jump that does not fit is tried again */
 
 struct peer;
 struct replica_group;
@@ -34,7 +39,7 @@ enum resync_phase {
     RESYNC_DRAINING, /* before the listing */
     RESYNC_LISTING,
     RESYNC_REDRAINING, /* nothing may be in the overlay at the jump */
-    RESYNC_BEGINNING,    /* until the jump is durable, everything above it is held back */
+    RESYNC_BEGINNING,  /* until the jump is durable, everything above it is held back */
     RESYNC_FILLING,    /* verdicts, then images */
     RESYNC_COMPLETING,
     RESYNC_UNMARKING, /* the logs suffice: that is being made durable */
@@ -49,9 +54,11 @@ struct resync_request {
     struct store_resync c;
     uint64_t chunk; /* first block; the maps below count from it */
     uint64_t want[CHUNK_BLOCKS / 64];
-    uint64_t said_bad[CONFIG_REPLICAS_MAX][CHUNK_BLOCKS / 64]; /* by the peer's index: damaged there at or after the jump */
-    uint64_t said_at;                                          /* the lowest slot of the images that said so; 0: none did */
-    bool newer;                                                /* an image was older than damage that was found here since: one of the own position is needed */
+    uint64_t said_bad[CONFIG_REPLICAS_MAX][CHUNK_BLOCKS / 64]; /* by the peer's index: damaged there
+                                                                  at or after the jump */
+    uint64_t said_at; /* the lowest slot of the images that said so; 0: none did */
+    bool newer; /* an image was older than damage that was found here since: one of the own position
+                   is needed */
     struct peer *peer;
     uint64_t cookie, asked_ns;
     uint64_t exhausted_ns; /* since then nobody is left to be asked; 0: somebody is */
@@ -59,9 +66,10 @@ struct resync_request {
 
 struct resync {
     enum resync_phase phase;
-    bool wanted_again;   /* catch-up found while something was being made durable that the logs do not reach */
-    bool retired;        /* a donor's membership does not name this replica any more */
-    bool invited;        /* CREATE named it as a learner: it is copied to although it was voted out */
+    bool wanted_again; /* catch-up found while something was being made durable that the logs do not
+                          reach */
+    bool retired;      /* a donor's membership does not name this replica any more */
+    bool invited;      /* CREATE named it as a learner: it is copied to although it was voted out */
     const char *refused; /* why no jump is possible; NULL: nothing is in its way */
     uint64_t since_ns;   /* when it was found to need a copy */
     struct timer timer;
@@ -79,8 +87,9 @@ struct resync {
     enum { RESYNC_DELTAS, RESYNC_BLOCKS } pass;
     uint64_t cursor, next_cursor;
     struct store_stale stale;
-    bool walking, in_walk, walked; /* the store looks for the next; ... its call has not returned; ... but its answer came */
-    bool walk_abandoned;                    /* ... of a walk that was given up */
+    bool walking, in_walk, walked; /* the store looks for the next; ... its call has not returned;
+                                      ... but its answer came */
+    bool walk_abandoned;           /* ... of a walk that was given up */
     bool round_over;               /* the walk came to the end */
     uint64_t checkpoints;          /* done when the last round ended */
     struct {
@@ -94,8 +103,10 @@ struct resync {
     unsigned n_requests;
     uint64_t asked_bytes[CONFIG_REPLICAS_MAX]; /* by the peer's index */
     uint64_t avoid_until_ns[CONFIG_REPLICAS_MAX];
-    uint64_t hopeless_until_ns[CONFIG_REPLICAS_MAX]; /* it said that it needs a resync itself, or hangs: nobody waits for what it may have later */
-    uint64_t ahead_ns;                               /* since when an image waits for slots that are not here; 0: none does */
+    uint64_t
+        hopeless_until_ns[CONFIG_REPLICAS_MAX]; /* it said that it needs a resync itself, or hangs:
+                                                   nobody waits for what it may have later */
+    uint64_t ahead_ns; /* since when an image waits for slots that are not here; 0: none does */
     struct log_pos ahead;
     /* for status */
     uint64_t counted_ns, counted_bytes, rate, source_ns;
@@ -105,7 +116,8 @@ struct resync {
 struct pace {
     uint64_t floor, ceiling; /* bytes a second */
     uint64_t rate;
-    int64_t allowance; /* bytes that may be asked for now; below zero: some were asked for in advance */
+    int64_t
+        allowance; /* bytes that may be asked for now; below zero: some were asked for in advance */
     uint64_t at_ns, adjusted_ns;
     uint64_t gentle_until_ns; /* clients were seen, here or at a donor, or catch-up waits */
     bool gentle;              /* as of the last adjustment */

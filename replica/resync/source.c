@@ -1,7 +1,9 @@
-/* What a replica tells others of its store, for copies and repairs (docs/internals/resync.md): which regions there are, what changed in them, images of
- * blocks; each as of its applied slot.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What a replica tells others of its store, for copies and repairs (docs/internals/resync.md):
+ * which regions there are, what changed in them, images of blocks; each as of its applied slot.
  *
- * What always holds: nothing is told while this replica needs a resync itself, and nothing as of an earlier position than the request names. */
+ * What always holds: nothing is told while this replica needs a resync itself, and nothing as of an
+ * earlier position than the request names. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -9,8 +11,9 @@
 
 #include "base/util/mark.h"
 
-/* Position `at` is committed: the requester applied it or heard so from a donor. Where the own log holds it the own commit rises to it, as after a
- * power cut nobody else may be there to announce it; else the peers have to bring it. */
+/* Position `at` is committed: the requester applied it or heard so from a donor. Where the own log
+ * holds it the own commit rises to it, as after a power cut nobody else may be there to announce
+ * it; else the peers have to bring it. */
 static enum source_status source_reach(struct replica_group *g, const struct log_pos *at)
 {
     struct replica *r = g->replica;
@@ -33,24 +36,33 @@ static enum source_status source_reach(struct replica_group *g, const struct log
 
 /* ---- listings ---- */
 
-static void refuse_listing(struct connection *s, const struct replica_group *g, const struct msg *m, enum source_status status)
+static void refuse_listing(struct connection *s, const struct replica_group *g, const struct msg *m,
+                           enum source_status status)
 {
-    wire_peer_send(&s->peer, &(struct msg){.type = MSG_REGIONS_REPLY, .cookie = m->cookie, .group = g->id, .u.regions_reply.status = status});
+    wire_peer_send(&s->peer, &(struct msg){.type = MSG_REGIONS_REPLY,
+                                           .cookie = m->cookie,
+                                           .group = g->id,
+                                           .u.regions_reply.status = status});
 }
 
 /* All of it in this turn: it is of one position. */
-static void send_listing(struct connection *s, struct replica_group *g, const struct msg *m, const struct log_pos *at)
+static void send_listing(struct connection *s, struct replica_group *g, const struct msg *m,
+                         const struct log_pos *at)
 {
-    struct buf *b = buf_alloc_must(g->replica->reactor->arena, REGIONS_PER_MESSAGE * sizeof(struct store_region));
+    struct buf *b = buf_alloc_must(g->replica->reactor->arena,
+                                   REGIONS_PER_MESSAGE * sizeof(struct store_region));
     struct store_region *page = (void *)b->data;
     uint32_t from = 0, n;
     do {
         n = store_list_regions(g->replica->store, g->id, from, page, REGIONS_PER_MESSAGE);
-        struct msg reply = {
-            .type = MSG_REGIONS_REPLY,
-            .cookie = m->cookie,
-            .group = g->id,
-            .u.regions_reply = {.n = n, .more = n == REGIONS_PER_MESSAGE, .at = *at, .membership = g->acceptor.committed, .region = (const void *)page}};
+        struct msg reply = {.type = MSG_REGIONS_REPLY,
+                            .cookie = m->cookie,
+                            .group = g->id,
+                            .u.regions_reply = {.n = n,
+                                                .more = n == REGIONS_PER_MESSAGE,
+                                                .at = *at,
+                                                .membership = g->acceptor.committed,
+                                                .region = (const void *)page}};
         wire_peer_send(&s->peer, &reply);
         from = n > 0 ? page[n - 1].region + 1 : 0;
     } while (n == REGIONS_PER_MESSAGE);
@@ -61,8 +73,10 @@ void serve_regions(struct connection *s, struct replica_group *g, const struct m
 {
     struct log_pos at;
     enum source_status status = source_reach(g, &m->u.regions.at);
-    if (status == SOURCE_OK && (!replica_applied_pos(g, &at) || g->acceptor.committed.slot > at.slot))
-        status = SOURCE_BUSY; /* the membership at the applied slot is not known any more; soon it is this one */
+    if (status == SOURCE_OK &&
+        (!replica_applied_pos(g, &at) || g->acceptor.committed.slot > at.slot))
+        status = SOURCE_BUSY; /* the membership at the applied slot is not known any more; soon it
+                                 is this one */
     if (status != SOURCE_OK)
         refuse_listing(s, g, m, status);
     else
@@ -86,7 +100,10 @@ static void on_chunks(struct store_chunks *c)
     struct msg m = {.type = MSG_CHUNKS_REPLY,
                     .cookie = d->cookie,
                     .group = c->group,
-                    .u.chunks_reply = {.region = c->region, .at.slot = c->applied, .changed = ~c->unchanged, .changed_at = c->changed_at}};
+                    .u.chunks_reply = {.region = c->region,
+                                       .at.slot = c->applied,
+                                       .changed = ~c->unchanged,
+                                       .changed_at = c->changed_at}};
     bool ok = g && !c->err && paxos_log_at(&g->acceptor.log, c->applied, &m.u.chunks_reply.at.e);
     if (!ok)
         m.u.chunks_reply.status = c->err == -EAGAIN ? SOURCE_INCOMPLETE : SOURCE_BUSY;
@@ -103,14 +120,18 @@ void serve_chunks(struct connection *s, struct replica_group *g, const struct ms
         struct msg no = {.type = MSG_CHUNKS_REPLY,
                          .cookie = m->cookie,
                          .group = g->id,
-                         .u.chunks_reply = {.status = status == SOURCE_OK ? SOURCE_BUSY : status, .region = m->u.chunks.region}};
+                         .u.chunks_reply = {.status = status == SOURCE_OK ? SOURCE_BUSY : status,
+                                            .region = m->u.chunks.region}};
         wire_peer_send(&s->peer, &no);
         return;
     }
     *d = (struct served_chunks){.replica = g->replica,
-                                 .connection = s->id,
-                                 .cookie = m->cookie,
-                                 .chunks = {.group = g->id, .since = m->u.chunks.since, .region = m->u.chunks.region, .fn = on_chunks}};
+                                .connection = s->id,
+                                .cookie = m->cookie,
+                                .chunks = {.group = g->id,
+                                           .since = m->u.chunks.since,
+                                           .region = m->u.chunks.region,
+                                           .fn = on_chunks}};
     store_chunks_changed(g->replica->store, &d->chunks);
 }
 
@@ -124,9 +145,13 @@ struct served_blocks {
     struct store_read read;
 };
 
-static void refuse_blocks(struct connection *s, uint64_t group, uint64_t cookie, uint64_t block, uint32_t nblocks, enum source_status status)
+static void refuse_blocks(struct connection *s, uint64_t group, uint64_t cookie, uint64_t block,
+                          uint32_t nblocks, enum source_status status)
 {
-    struct msg m = {.type = MSG_BLOCKS_REPLY, .cookie = cookie, .group = group, .u.blocks_reply = {.status = status, .nblocks = nblocks, .block = block}};
+    struct msg m = {.type = MSG_BLOCKS_REPLY,
+                    .cookie = cookie,
+                    .group = group,
+                    .u.blocks_reply = {.status = status, .nblocks = nblocks, .block = block}};
     wire_peer_send(&s->peer, &m);
 }
 
@@ -146,7 +171,8 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
             r->crc[i] = 0;
     unsigned n = serve_payload(s, r, skip, segs, &bytes);
     struct log_pos at = {.slot = r->applied};
-    if (!paxos_log_at(&g->acceptor.log, at.slot, &at.e)) { /* its log was emptied meanwhile: this is another one's image */
+    if (!paxos_log_at(&g->acceptor.log, at.slot,
+                      &at.e)) { /* its log was emptied meanwhile: this is another one's image */
         refuse_blocks(s, d->group, d->cookie, r->block, r->nblocks, SOURCE_BUSY);
         return;
     }
@@ -154,17 +180,17 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
                     .cookie = d->cookie,
                     .group = d->group,
                     .u.blocks_reply = {.status = SOURCE_OK,
-                                      .nblocks = r->nblocks,
-                                      .block = r->block,
-                                      .at = at,
-                                      .changed_at = r->changed_at,
-                                      .wal_ns = latency_of_clients(d->replica),
-                                      .wal_quiet_ns = d->replica->latency.quiet_ns,
-                                      .crc = r->crc,
-                                      .zero = r->zero,
-                                      .bad = r->bad,
-                                      .lost = r->lost,
-                                      .payload_len = bytes}};
+                                       .nblocks = r->nblocks,
+                                       .block = r->block,
+                                       .at = at,
+                                       .changed_at = r->changed_at,
+                                       .wal_ns = latency_of_clients(d->replica),
+                                       .wal_quiet_ns = d->replica->latency.quiet_ns,
+                                       .crc = r->crc,
+                                       .zero = r->zero,
+                                       .bad = r->bad,
+                                       .lost = r->lost,
+                                       .payload_len = bytes}};
     d->replica->n_blocks_served++;
     if (s->peer.conn)
         wire_send(s->peer.conn, &m, segs, n);
@@ -193,11 +219,16 @@ void serve_blocks(struct connection *s, struct replica_group *g, const struct ms
     enum source_status status = source_reach(g, &m->u.blocks.at);
     struct served_blocks *d = status == SOURCE_OK ? calloc(1, sizeof *d) : NULL;
     if (!d) {
-        refuse_blocks(s, g->id, m->cookie, block, nblocks, status == SOURCE_OK ? SOURCE_BUSY : status);
+        refuse_blocks(s, g->id, m->cookie, block, nblocks,
+                      status == SOURCE_OK ? SOURCE_BUSY : status);
         return;
     }
     *d = (struct served_blocks){
-        .replica = r, .group = g->id, .connection = s->id, .cookie = m->cookie, .read = {.group = g->id, .block = block, .nblocks = nblocks, .fn = on_blocks_read}};
+        .replica = r,
+        .group = g->id,
+        .connection = s->id,
+        .cookie = m->cookie,
+        .read = {.group = g->id, .block = block, .nblocks = nblocks, .fn = on_blocks_read}};
     answers_begin(s, nblocks);
     store_read(r->store, &d->read);
 }

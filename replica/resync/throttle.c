@@ -1,11 +1,15 @@
-/* How fast copies may be: at the operator's ceiling while no client is there to notice, else a rate between floor and ceiling that gives way to them.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* How fast copies may be: at the operator's ceiling while no client is there to notice, else a rate
+ * between floor and ceiling that gives way to them.
  *
- * What always holds: floor <= rate <= ceiling; over any time the bytes taken are at most rate x time, and what one request more was. */
+ * What always holds: floor <= rate <= ceiling; over any time the bytes taken are at most rate x
+ * time, and what one request more was. */
 #include "replica/resync/resync.h"
 
 #define PACE_ADJUST_NS (250 * NS_PER_MS)
-#define PACE_BURST_NS (100 * NS_PER_MS)      /* what was not used for longer is gone */
-#define PACE_GENTLE_BURST_NS (4 * NS_PER_MS) /* ... while clients are there: evenly, not in bursts */
+#define PACE_BURST_NS (100 * NS_PER_MS) /* what was not used for longer is gone */
+#define PACE_GENTLE_BURST_NS \
+    (4 * NS_PER_MS) /* ... while clients are there: evenly, not in bursts */
 #define PACE_FLOOR_DEFAULT (UINT64_C(16) << 20)
 #define PACE_CEILING_DEFAULT (UINT64_C(1) << 30)
 
@@ -16,8 +20,10 @@ static uint64_t bytes_in(uint64_t rate, uint64_t ns)
 
 void pace_init(struct pace *p, uint64_t floor, uint64_t ceiling, uint64_t now_ns)
 {
-    *p =
-        (struct pace){.floor = floor ? floor : PACE_FLOOR_DEFAULT, .ceiling = ceiling ? ceiling : PACE_CEILING_DEFAULT, .at_ns = now_ns, .adjusted_ns = now_ns};
+    *p = (struct pace){.floor = floor ? floor : PACE_FLOOR_DEFAULT,
+                       .ceiling = ceiling ? ceiling : PACE_CEILING_DEFAULT,
+                       .at_ns = now_ns,
+                       .adjusted_ns = now_ns};
     if (p->ceiling < p->floor)
         p->ceiling = p->floor;
     p->rate = p->ceiling;

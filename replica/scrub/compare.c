@@ -1,9 +1,13 @@
-/* The scrub's comparison of a region with the peers: digests of chunks, then checksums of the blocks of those that differ (docs/internals/resync.md section 9).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The scrub's comparison of a region with the peers: digests of chunks, then checksums of the
+ * blocks of those that differ (docs/internals/resync.md section 9).
  *
  * What always holds:
- *  - two replicas' chunks are compared only when there is a slot at which both were what they told: the intervals from changed_at to applied meet.
+ *  - two replicas' chunks are compared only when there is a slot at which both were what they told:
+ * the intervals from changed_at to applied meet.
  *  - the own side is taken last, in the turn that compares: what follows from it is true now.
- *  - a block's content is right when more than half of the committed membership's voters have it; who does not answer has another. */
+ *  - a block's content is right when more than half of the committed membership's voters have it;
+ * who does not answer has another. */
 #include "replica/scrub/scrub_internal.h"
 
 #include <errno.h>
@@ -26,15 +30,19 @@ static bool meet(uint64_t changed_a, uint64_t applied_a, uint64_t changed_b, uin
 static void ask(struct scrub *sc, struct scrub_answer *a)
 {
     struct replica *r = sc->replica;
-    struct msg m = {
-        .type = sc->state == SCRUB_DIGESTS ? MSG_DIGESTS : MSG_CRCS, .cookie = r->next_cookie++, .group = sc->group, .target = a->peer->config.identity};
+    struct msg m = {.type = sc->state == SCRUB_DIGESTS ? MSG_DIGESTS : MSG_CRCS,
+                    .cookie = r->next_cookie++,
+                    .group = sc->group,
+                    .target = a->peer->config.identity};
     if (sc->state == SCRUB_DIGESTS)
         m.u.digests.region = sc->region;
     else
         m.u.crcs.block = (uint64_t)sc->region * REGION_BLOCKS + sc->chunk * CHUNK_BLOCKS;
     a->cookie = m.cookie;
     struct replica_group *g = scrub_group(sc);
-    if (g && sc->state == SCRUB_CRCS) /* Data that differs because the logs differ must not be repaired (D2). */
+    if (g &&
+        sc->state ==
+            SCRUB_CRCS) /* Data that differs because the logs differ must not be repaired (D2). */
         divergence_ask(g, a->peer);
     wire_peer_send(&a->peer->wire, &m);
 }
@@ -178,7 +186,8 @@ static struct verdict judge(const struct scrub *sc, const struct replica_group *
     v.differing = n - 1;
     for (unsigned k = 0; k < n; k++)
         if (2 * votes[k] > g->acceptor.committed.n_voters)
-            v = (struct verdict){.votes = votes[k], .differing = n - 1, .crc = value[k], .decided = true};
+            v = (struct verdict){
+                .votes = votes[k], .differing = n - 1, .crc = value[k], .decided = true};
     return v;
 }
 
@@ -190,20 +199,25 @@ static void judge_block(struct scrub *sc, const struct replica_group *g, uint32_
         return;
     if (v.decided && v.crc == sc->crcs.crc[i]) {
         sc->now.odd_peer_blocks++;
-        log_warning("group %llu: block %llu: another replica holds other data than the majority; its own scrub repairs it", (unsigned long long)sc->group,
-                    (unsigned long long)block);
+        log_warning("group %llu: block %llu: another replica holds other data than the majority; "
+                    "its own scrub repairs it",
+                    (unsigned long long)sc->group, (unsigned long long)block);
         return;
     }
     if (v.decided && store_mark_divergent(sc->replica->store, sc->group, block, v.crc)) {
-        log_error("group %llu: block %llu is not what %u of %u replicas hold, though its checksum is right; repairing it from them",
-                  (unsigned long long)sc->group, (unsigned long long)block, v.votes, g->acceptor.committed.n_voters);
+        log_error("group %llu: block %llu is not what %u of %u replicas hold, though its checksum "
+                  "is right; repairing it from them",
+                  (unsigned long long)sc->group, (unsigned long long)block, v.votes,
+                  g->acceptor.committed.n_voters);
         sc->now.divergent_blocks++;
         scrub_list_add(&sc->now.found, sc->group, block, 1, false);
         return;
     }
     MARK_IF(!v.decided, "scrub: replicas differ and nobody has a majority");
-    log_error("group %llu: block %llu differs between replicas, and %s; nothing is changed", (unsigned long long)sc->group, (unsigned long long)block,
-              v.decided ? "what stands here is about to be written back: the next pass repairs it" : "no majority says which one is right");
+    log_error("group %llu: block %llu differs between replicas, and %s; nothing is changed",
+              (unsigned long long)sc->group, (unsigned long long)block,
+              v.decided ? "what stands here is about to be written back: the next pass repairs it"
+                        : "no majority says which one is right");
     scrub_list_add(&sc->now.undecided, sc->group, block, 1, false);
 }
 
@@ -250,11 +264,15 @@ static void take_own_side(struct scrub *sc)
         sc->answer[i].cookie = 0; /* what comes later is dropped */
     sc->busy = true;
     if (sc->state == SCRUB_DIGESTS) {
-        sc->digest = (struct store_digest){.group = sc->group, .region = sc->region, .fn = on_own_digest, .user = sc};
+        sc->digest = (struct store_digest){
+            .group = sc->group, .region = sc->region, .fn = on_own_digest, .user = sc};
         store_digest(sc->replica->store, &sc->digest);
     } else {
-        sc->crcs =
-            (struct store_crcs){.group = sc->group, .block = (uint64_t)sc->region * REGION_BLOCKS + sc->chunk * CHUNK_BLOCKS, .fn = on_own_crcs, .user = sc};
+        sc->crcs = (struct store_crcs){.group = sc->group,
+                                       .block = (uint64_t)sc->region * REGION_BLOCKS +
+                                                sc->chunk * CHUNK_BLOCKS,
+                                       .fn = on_own_crcs,
+                                       .user = sc};
         store_crcs(sc->replica->store, &sc->crcs);
     }
 }
@@ -312,14 +330,16 @@ void scrub_on_answer(struct peer *p, const struct msg *m)
     if (!a || a->cookie == 0 || a->cookie != m->cookie)
         return;
     a->cookie = 0;
-    if (m->type == MSG_DIGESTS_REPLY && sc->state == SCRUB_DIGESTS && m->u.digests_reply.status == SOURCE_OK && m->u.digests_reply.region == sc->region) {
+    if (m->type == MSG_DIGESTS_REPLY && sc->state == SCRUB_DIGESTS &&
+        m->u.digests_reply.status == SOURCE_OK && m->u.digests_reply.region == sc->region) {
         a->here = true;
         a->applied = m->u.digests_reply.applied;
         a->comparable = m->u.digests_reply.comparable;
         memcpy(a->chunk, m->u.digests_reply.chunk, sizeof a->chunk);
         if (m->u.digests_reply.next < sc->next_region)
             sc->next_region = m->u.digests_reply.next;
-    } else if (m->type == MSG_CRCS_REPLY && sc->state == SCRUB_CRCS && m->u.crcs_reply.status == SOURCE_OK) {
+    } else if (m->type == MSG_CRCS_REPLY && sc->state == SCRUB_CRCS &&
+               m->u.crcs_reply.status == SOURCE_OK) {
         a->here = true;
         a->applied = m->u.crcs_reply.applied;
         a->changed_at = m->u.crcs_reply.changed_at;
@@ -359,12 +379,15 @@ static void on_asked_digest(struct store_digest *d)
 {
     struct digest_request *q = d->user;
     struct connection *s = replica_find_connection(q->replica, q->connection);
-    struct msg m = {
-        .type = MSG_DIGESTS_REPLY,
-        .cookie = q->cookie,
-        .group = d->group,
-        .u.digests_reply = {
-            .status = source_status_of(d->err), .region = d->region, .applied = d->applied, .comparable = d->comparable, .next = d->next, .chunk = d->chunk}};
+    struct msg m = {.type = MSG_DIGESTS_REPLY,
+                    .cookie = q->cookie,
+                    .group = d->group,
+                    .u.digests_reply = {.status = source_status_of(d->err),
+                                        .region = d->region,
+                                        .applied = d->applied,
+                                        .comparable = d->comparable,
+                                        .next = d->next,
+                                        .chunk = d->chunk}};
     if (s)
         wire_peer_send(&s->peer, &m);
     free(q);
@@ -375,7 +398,8 @@ void scrub_serve_digests(struct connection *s, struct replica_group *g, const st
     struct digest_request *q = request_new(s, m);
     if (!q)
         return;
-    q->digest = (struct store_digest){.group = g->id, .region = m->u.digests.region, .fn = on_asked_digest, .user = q};
+    q->digest = (struct store_digest){
+        .group = g->id, .region = m->u.digests.region, .fn = on_asked_digest, .user = q};
     store_digest(s->replica->store, &q->digest);
 }
 
@@ -383,12 +407,15 @@ static void on_asked_crcs(struct store_crcs *c)
 {
     struct digest_request *q = c->user;
     struct connection *s = replica_find_connection(q->replica, q->connection);
-    struct msg m = {
-        .type = MSG_CRCS_REPLY,
-        .cookie = q->cookie,
-        .group = c->group,
-        .u.crcs_reply = {
-            .status = source_status_of(c->err), .nblocks = CHUNK_BLOCKS, .block = c->block, .applied = c->applied, .changed_at = c->changed_at, .crc = c->crc}};
+    struct msg m = {.type = MSG_CRCS_REPLY,
+                    .cookie = q->cookie,
+                    .group = c->group,
+                    .u.crcs_reply = {.status = source_status_of(c->err),
+                                     .nblocks = CHUNK_BLOCKS,
+                                     .block = c->block,
+                                     .applied = c->applied,
+                                     .changed_at = c->changed_at,
+                                     .crc = c->crc}};
     if (s)
         wire_peer_send(&s->peer, &m);
     free(q);
@@ -399,6 +426,7 @@ void scrub_serve_crcs(struct connection *s, struct replica_group *g, const struc
     struct digest_request *q = request_new(s, m);
     if (!q)
         return;
-    q->crcs = (struct store_crcs){.group = g->id, .block = m->u.crcs.block, .fn = on_asked_crcs, .user = q};
+    q->crcs = (struct store_crcs){
+        .group = g->id, .block = m->u.crcs.block, .fn = on_asked_crcs, .user = q};
     store_crcs(s->replica->store, &q->crcs);
 }

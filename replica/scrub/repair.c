@@ -1,8 +1,10 @@
-/* Repair of damaged blocks from peers (store.md §2 "Errors"): read an image of the block elsewhere, hand it to the store, which installs it exactly
- * (store_repair).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Repair of damaged blocks from peers (store.md §2 "Errors"): read an image of the block elsewhere,
+ * hand it to the store, which installs it exactly (store_repair).
  *
- * Repairs are few; they are kept in a list and retried until a peer has an intact image or the block was overwritten.
- * What nobody can help one volume with is not in the way of others: there is room for theirs. */
+ * Repairs are few; they are kept in a list and retried until a peer has an intact image or the
+ * block was overwritten. What nobody can help one volume with is not in the way of others: there is
+ * room for theirs. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -35,7 +37,8 @@ static void repair_free(struct repair *rp)
     free(rp);
 }
 
-static bool is_known(const struct replica *r, const struct replica_group *g, uint64_t block, uint32_t nblocks)
+static bool is_known(const struct replica *r, const struct replica_group *g, uint64_t block,
+                     uint32_t nblocks)
 {
     list_for_each(l, &r->repairs) {
         const struct repair *rp = container_of(l, struct repair, link);
@@ -63,14 +66,17 @@ void repair_wanted(struct replica_group *g, uint64_t block, uint32_t nblocks)
             r->n_repairs++;
             g->n_repairs++;
             any = true;
-            log_error("group %llu: blocks %llu..%llu are damaged on this disk; repairing them from a peer", (unsigned long long)g->id,
-                      (unsigned long long)block, (unsigned long long)(block + n - 1));
+            log_error("group %llu: blocks %llu..%llu are damaged on this disk; repairing them from "
+                      "a peer",
+                      (unsigned long long)g->id, (unsigned long long)block,
+                      (unsigned long long)(block + n - 1));
         }
         block += n;
         nblocks -= n;
     }
     if (any)
-        timer_set(r->reactor, &r->repair_timer, io_now(r->reactor)); /* soon, not inside the store's call */
+        timer_set(r->reactor, &r->repair_timer,
+                  io_now(r->reactor)); /* soon, not inside the store's call */
 }
 
 static void ask(struct repair *rp, struct peer *p)
@@ -79,8 +85,11 @@ static void ask(struct repair *rp, struct peer *p)
     rp->peer = p;
     rp->cookie = r->next_cookie++;
     rp->asked_ns = io_now(r->reactor);
-    struct msg m = {
-        .type = MSG_BLOCKS, .cookie = rp->cookie, .group = rp->group->id, .target = p->config.identity, .u.blocks = {.block = rp->block, .nblocks = rp->nblocks}};
+    struct msg m = {.type = MSG_BLOCKS,
+                    .cookie = rp->cookie,
+                    .group = rp->group->id,
+                    .target = p->config.identity,
+                    .u.blocks = {.block = rp->block, .nblocks = rp->nblocks}};
     if (!replica_applied_pos(rp->group, &m.u.blocks.at)) {
         rp->cookie = 0; /* the log says no more what stands there; the timer asks again */
         return;
@@ -88,7 +97,8 @@ static void ask(struct repair *rp, struct peer *p)
     wire_peer_send(&p->wire, &m);
 }
 
-/* The store keeps an image of a later slot until that is applied here. The stream brings it, or the peers do. */
+/* The store keeps an image of a later slot until that is applied here. The stream brings it, or the
+ * peers do. */
 static void look_ahead(struct repair *rp)
 {
     struct replica_group *g = rp->group;
@@ -161,11 +171,12 @@ static void on_installed(void *user, int err)
     if (err == 0) {
         r->n_repaired++;
         MARK("repair: block repaired from a peer");
-        log_info("group %llu: block %llu repaired from %s", (unsigned long long)rp->group->id, (unsigned long long)in->block,
-                 rp->peer ? rp->peer->config.name : "a peer");
+        log_info("group %llu: block %llu repaired from %s", (unsigned long long)rp->group->id,
+                 (unsigned long long)in->block, rp->peer ? rp->peer->config.name : "a peer");
     }
     free(in);
-    /* -ESTALE: an entry has overwritten it, which healed it. Other errors (the image was too old, or damaged): the range is asked for again. */
+    /* -ESTALE: an entry has overwritten it, which healed it. Other errors (the image was too old,
+     * or damaged): the range is asked for again. */
     MARK_IF(err == -ESTALE, "repair: overwritten meanwhile");
     MARK_IF(err != 0 && err != -ESTALE, "repair: block range not usable");
     rp->unfinished |= err != 0 && err != -ESTALE;
@@ -200,7 +211,8 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
             break;
         *in = (struct install){.repair = rp, .block = rp->block + i};
         rp->open++;
-        store_repair(r->store, rp->group->id, in->block, m->u.blocks_reply.at.slot, data, m->u.blocks_reply.crc[i], on_installed, in);
+        store_repair(r->store, rp->group->id, in->block, m->u.blocks_reply.at.slot, data,
+                     m->u.blocks_reply.crc[i], on_installed, in);
     }
     install_over(rp);
 }
@@ -211,7 +223,8 @@ void repair_on_answer(struct peer *p, const struct msg *m, struct buf *payload)
         struct repair *rp = container_of(l, struct repair, link);
         if (rp->cookie == 0 || rp->cookie != m->cookie || rp->peer != p)
             continue;
-        bool answers = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.block == rp->block && m->u.blocks_reply.nblocks == rp->nblocks;
+        bool answers = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.block == rp->block &&
+                       m->u.blocks_reply.nblocks == rp->nblocks;
         if (answers && m->u.blocks_reply.status == SOURCE_OK)
             install(rp, m, payload);
         else

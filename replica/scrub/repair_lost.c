@@ -1,5 +1,7 @@
-/* When a damaged block is lost (docs/internals/resync.md sections 4 and 9): every other voter of every known membership said several times that it has not got
- * it intact, of images no older than the damage's discovery here. Nothing less will do: one that is away may have it. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* When a damaged block is lost (docs/internals/resync.md sections 4 and 9): every other voter of
+ * every known membership said several times that it has not got it intact, of images no older than
+ * the damage's discovery here. Nothing less will do: one that is away may have it. */
 #include "replica/replica_internal.h"
 
 #include "base/util/mark.h"
@@ -30,7 +32,8 @@ void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m)
     }
 }
 
-static bool all_deny(const struct repair *rp, const struct membership *members, uint32_t i, uint64_t *at)
+static bool all_deny(const struct repair *rp, const struct membership *members, uint32_t i,
+                     uint64_t *at)
 {
     const struct uuid *self = &rp->group->replica->superblock.identity;
     unsigned others = 0;
@@ -53,12 +56,14 @@ bool repair_is_lost(struct repair *rp, uint32_t i)
 {
     struct replica_group *g = rp->group;
     uint64_t at = UINT64_MAX;
-    if (!all_deny(rp, &g->acceptor.committed, i, &at) || (g->acceptor.has_uncommitted && !all_deny(rp, &g->acceptor.uncommitted, i, &at)))
+    if (!all_deny(rp, &g->acceptor.committed, i, &at) ||
+        (g->acceptor.has_uncommitted && !all_deny(rp, &g->acceptor.uncommitted, i, &at)))
         return false;
     if (!store_lose(g->replica->store, g->id, rp->block + i, at))
         return false;
     g->replica->n_lost_blocks++;
-    log_error("group %llu: block %llu is damaged on every replica: it is lost, reads of it fail until it is written again", (unsigned long long)g->id,
-              (unsigned long long)(rp->block + i));
+    log_error("group %llu: block %llu is damaged on every replica: it is lost, reads of it fail "
+              "until it is written again",
+              (unsigned long long)g->id, (unsigned long long)(rp->block + i));
     return true;
 }

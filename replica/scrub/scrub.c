@@ -1,7 +1,10 @@
-/* The scrub of a replica: passes over all that it holds, in the background and when an operator asks (docs/internals/resync.md section 9).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The scrub of a replica: passes over all that it holds, in the background and when an operator
+ * asks (docs/internals/resync.md section 9).
  *
- * What always holds: one step of the store is in flight; the next one is begun by the timer, when the rate allows; a pass asked for begins at the
- * beginning and takes the place of one in the background. What is found is repaired by the ordinary ways: this only finds, waits and counts. */
+ * What always holds: one step of the store is in flight; the next one is begun by the timer, when
+ * the rate allows; a pass asked for begins at the beginning and takes the place of one in the
+ * background. What is found is repaired by the ordinary ways: this only finds, waits and counts. */
 #include "replica/scrub/scrub_internal.h"
 
 #include <errno.h>
@@ -31,14 +34,16 @@ bool scrub_step_ended(struct scrub *sc)
     return false;
 }
 
-void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t block, uint32_t nblocks, bool lost)
+void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t block, uint32_t nblocks,
+                    bool lost)
 {
     struct scrub_range *last = l->n > 0 ? &l->range[l->n - 1] : NULL;
     l->blocks += nblocks;
     if (last && last->group == group && last->block + last->nblocks == block && last->lost == lost)
         last->nblocks += nblocks;
     else if (l->n < SCRUB_FINDINGS_MAX)
-        l->range[l->n++] = (struct scrub_range){.group = group, .block = block, .nblocks = nblocks, .lost = lost};
+        l->range[l->n++] =
+            (struct scrub_range){.group = group, .block = block, .nblocks = nblocks, .lost = lost};
 }
 
 struct replica_group *scrub_group(struct scrub *sc)
@@ -54,13 +59,15 @@ static uint64_t full_rate(const struct scrub *sc)
         return SCRUB_RATE_NOW;
     struct store_stats st;
     store_get_stats(sc->replica->store, &st);
-    uint64_t weekly = (st.slabs_total - st.slabs_free) * SLAB_BYTES / SCRUB_WEEK_S, rate = sc->background_rate;
+    uint64_t weekly = (st.slabs_total - st.slabs_free) * SLAB_BYTES / SCRUB_WEEK_S,
+             rate = sc->background_rate;
     if (rate == 0)
         rate = SCRUB_RATE_NOW / 128; /* asked for, where none is made in the background */
     return rate > weekly ? rate : weekly;
 }
 
-/* The next step is due when this one's bytes are paid for, at a rate that the foreground's latency bears. */
+/* The next step is due when this one's bytes are paid for, at a rate that the foreground's latency
+ * bears. */
 static void pay(struct scrub *sc, uint64_t bytes)
 {
     struct replica *r = sc->replica;
@@ -149,7 +156,9 @@ static void group_over(struct scrub *sc, bool whole)
 
 void scrub_region_over(struct scrub *sc)
 {
-    uint32_t own = sc->region == UINT32_MAX ? UINT32_MAX : store_next_region(sc->replica->store, sc->group, sc->region + 1);
+    uint32_t own = sc->region == UINT32_MAX
+                       ? UINT32_MAX
+                       : store_next_region(sc->replica->store, sc->group, sc->region + 1);
     uint32_t next = own < sc->next_region ? own : sc->next_region;
     const struct replica_group *g = scrub_group(sc);
     if (!g || next == UINT32_MAX) {
@@ -173,8 +182,10 @@ static uint64_t next_id(struct scrub *sc)
 static void begin_pass(struct scrub *sc)
 {
     bool asked = sc->asked.id != 0;
-    sc->now = (struct scrub_report){
-        .id = asked ? sc->asked.id : next_id(sc), .asked = asked, .full_rate = asked && sc->asked.full_rate, .only = asked ? sc->asked.group : 0};
+    sc->now = (struct scrub_report){.id = asked ? sc->asked.id : next_id(sc),
+                                    .asked = asked,
+                                    .full_rate = asked && sc->asked.full_rate,
+                                    .only = asked ? sc->asked.group : 0};
     sc->asked.id = 0;
     list_for_each(l, &sc->replica->groups) {
         const struct replica_group *g = container_of(l, struct replica_group, link);
@@ -196,10 +207,12 @@ static void say_findings(const struct scrub_report *rep)
     uint64_t found = rep->bad_blocks + rep->lost_blocks + rep->divergent_blocks;
     if (found + rep->rewritten_pages + rep->undecided.blocks == 0)
         return;
-    log_warning(
-        "scrub: %llu blocks were damaged, lost or unlike the other replicas', %llu of them still are; %llu pages of metadata written anew; %llu blocks differ "
-        "between replicas without a majority",
-        (unsigned long long)found, (unsigned long long)rep->found.blocks, (unsigned long long)rep->rewritten_pages, (unsigned long long)rep->undecided.blocks);
+    log_warning("scrub: %llu blocks were damaged, lost or unlike the other replicas', %llu of them "
+                "still are; %llu pages of metadata written anew; %llu blocks differ "
+                "between replicas without a majority",
+                (unsigned long long)found, (unsigned long long)rep->found.blocks,
+                (unsigned long long)rep->rewritten_pages,
+                (unsigned long long)rep->undecided.blocks);
 }
 
 static void end_pass(struct scrub *sc)
@@ -209,7 +222,8 @@ static void end_pass(struct scrub *sc)
     sc->last = sc->now;
     say_findings(&sc->last);
     MARK("scrub: a pass is over");
-    MARK_IF(sc->last.bad_blocks > 0 && sc->last.found.blocks == 0, "scrub: all that was found is repaired");
+    MARK_IF(sc->last.bad_blocks > 0 && sc->last.found.blocks == 0,
+            "scrub: all that was found is repaired");
     sc->state = SCRUB_IDLE;
     sc->next_pass_ns = now_ns(sc) + sc->interval_ns;
 }
@@ -238,7 +252,9 @@ static void on_meta(struct store_scrub_meta *m)
         return;
     sc->now.rewritten_pages += m->n_bad;
     if (m->n_bad > 0)
-        log_warning("scrub: %u copies of the superblock or pages of the checkpoint were damaged on this disk; they are written anew from memory", m->n_bad);
+        log_warning("scrub: %u copies of the superblock or pages of the checkpoint were damaged on "
+                    "this disk; they are written anew from memory",
+                    m->n_bad);
     if (m->err && !next_group(sc))
         begin_settling(sc);
     pay(sc, m->read_bytes);
@@ -255,8 +271,10 @@ static void note_found(struct scrub *sc, const struct store_scrub *c)
         MARK_IF(lost, "scrub: a block that no replica has");
     }
     if (c->leaf_rewritten)
-        log_warning("group %llu: the map of blocks %llu to %llu was damaged on this disk; it is written anew from memory", (unsigned long long)c->group,
-                    (unsigned long long)c->leaf_block, (unsigned long long)(c->leaf_block + LEAF_BLOCKS - 1));
+        log_warning("group %llu: the map of blocks %llu to %llu was damaged on this disk; it is "
+                    "written anew from memory",
+                    (unsigned long long)c->group, (unsigned long long)c->leaf_block,
+                    (unsigned long long)(c->leaf_block + LEAF_BLOCKS - 1));
     sc->now.rewritten_pages += c->leaf_rewritten;
 }
 
@@ -305,7 +323,8 @@ static void recheck(struct scrub *sc)
     if (next->nblocks == 0)
         *next = sc->now.found.range[sc->next_recheck++];
     uint32_t n = next->nblocks < ENTRY_MAX_BLOCKS ? next->nblocks : ENTRY_MAX_BLOCKS;
-    sc->read = (struct store_read){.group = next->group, .block = next->block, .nblocks = n, .fn = on_reread, .user = sc};
+    sc->read = (struct store_read){
+        .group = next->group, .block = next->block, .nblocks = n, .fn = on_reread, .user = sc};
     next->block += n;
     next->nblocks -= n;
     sc->busy = true;
@@ -328,7 +347,8 @@ static void settle(struct scrub *sc)
     recheck(sc);
 }
 
-/* Repairs are few at a time: what is found beyond them would have to wait for the next pass. A peer that does not come does not hold up this one for ever. */
+/* Repairs are few at a time: what is found beyond them would have to wait for the next pass. A peer
+ * that does not come does not hold up this one for ever. */
 static bool stalls(struct scrub *sc)
 {
     if (sc->replica->n_repairs < REPAIRS_MAX / 4) {
@@ -404,7 +424,8 @@ bool scrub_init(struct replica *r, uint64_t bytes_per_s, uint64_t interval_ns)
 void scrub_start(struct replica *r)
 {
     struct scrub *sc = r->scrub;
-    sc->next_pass_ns = now_ns(sc) + (sc->interval_ns < SCRUB_START_NS ? sc->interval_ns : SCRUB_START_NS);
+    sc->next_pass_ns =
+        now_ns(sc) + (sc->interval_ns < SCRUB_START_NS ? sc->interval_ns : SCRUB_START_NS);
     wait_for_pass(sc);
 }
 
@@ -435,7 +456,8 @@ void scrub_order(struct replica *r, uint64_t id, uint64_t group, bool full_rate)
 
 void scrub_answer_request(struct connection *s, const struct msg *m, uint64_t id)
 {
-    struct msg done = {.type = MSG_DONE, .cookie = m->cookie, .group = m->group, .u.done.error = id ? 0 : ENOENT};
+    struct msg done = {
+        .type = MSG_DONE, .cookie = m->cookie, .group = m->group, .u.done.error = id ? 0 : ENOENT};
     if (id)
         snprintf(done.u.done.text, sizeof done.u.done.text, "%llu", (unsigned long long)id);
     else

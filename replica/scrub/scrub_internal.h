@@ -1,4 +1,6 @@
-/* What the scrub's files share (docs/internals/resync.md section 9): scrub.c goes over everything, replica/scrub/compare.c asks the peers, replica/scrub/status.c tells. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the scrub's files share (docs/internals/resync.md section 9): scrub.c goes over everything,
+ * replica/scrub/compare.c asks the peers, replica/scrub/status.c tells. */
 #ifndef QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 #define QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 
@@ -13,10 +15,12 @@
 #define SCRUB_ANSWER_NS (2 * NS_PER_S)
 #define SCRUB_AGAIN_NS (200 * NS_PER_MS)
 #define SCRUB_CONNECT_NS (30 * NS_PER_S) /* a peer that is gone is tried this often */
-#define SCRUB_SETTLE_NS (20 * NS_PER_S)  /* how long repairs may take before what is still bad counts as unrepaired */
-#define SCRUB_ASKS 3u                    /* of chunks whose slots did not meet */
-#define SCRUB_FINDINGS_MAX 1024u         /* ranges that are kept; the rest is counted, and not looked at again */
-#define SCRUB_NAMED_MAX 64u              /* in status */
+#define SCRUB_SETTLE_NS \
+    (20 * NS_PER_S)   /* how long repairs may take before what is still bad counts as unrepaired */
+#define SCRUB_ASKS 3u /* of chunks whose slots did not meet */
+#define SCRUB_FINDINGS_MAX \
+    1024u                   /* ranges that are kept; the rest is counted, and not looked at again */
+#define SCRUB_NAMED_MAX 64u /* in status */
 
 struct scrub_range {
     uint64_t group, block;
@@ -58,7 +62,15 @@ struct scrub_answer {
 struct scrub {
     struct replica *replica;
     struct timer timer;
-    enum scrub_state { SCRUB_IDLE, SCRUB_META, SCRUB_VERIFY, SCRUB_DIGESTS, SCRUB_CRCS, SCRUB_SETTLE, SCRUB_RECHECK } state;
+    enum scrub_state {
+        SCRUB_IDLE,
+        SCRUB_META,
+        SCRUB_VERIFY,
+        SCRUB_DIGESTS,
+        SCRUB_CRCS,
+        SCRUB_SETTLE,
+        SCRUB_RECHECK
+    } state;
     bool busy; /* the store works on a step */
     uint64_t last_id;
     struct scrub_report now, last; /* last.id 0: none since the start */
@@ -96,7 +108,8 @@ struct scrub {
 void scrub_schedule(struct scrub *sc, uint64_t at_ns);
 /* At the top of each of the store's callbacks: the step is over. False: so is the replica. */
 MUST_USE bool scrub_step_ended(struct scrub *sc);
-void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t block, uint32_t nblocks, bool lost);
+void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t block, uint32_t nblocks,
+                    bool lost);
 void scrub_region_over(struct scrub *sc);
 struct replica_group *scrub_group(struct scrub *sc);
 

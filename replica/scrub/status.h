@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The scrub's part of the status. */
 #ifndef QBD_REPLICA_SCRUB_STATUS_H
 #define QBD_REPLICA_SCRUB_STATUS_H

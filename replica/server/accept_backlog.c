@@ -1,17 +1,24 @@
-/* ACCEPTs that come while there is no room for their entries: kept in memory, in order, so that beats, reads and promises on the same connection go on.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* ACCEPTs that come while there is no room for their entries: kept in memory, in order, so that
+ * beats, reads and promises on the same connection go on.
  *
  * What always holds:
- *  - what a session brought is stepped in the order in which it came: once one of its ACCEPTs is held, so are all that follow;
- *  - a new OPEN of a group drops what the session held of it: the proposer sends everything above the match again;
+ *  - what a session brought is stepped in the order in which it came: once one of its ACCEPTs is
+ * held, so are all that follow;
+ *  - a new OPEN of a group drops what the session held of it: the proposer sends everything above
+ * the match again;
  *  - what a held ACCEPT says is committed counts at once: the log may be full of just that;
- *  - a session that holds too much is not read from at all, as the last resort. One that holds nothing always is. */
+ *  - a session that holds too much is not read from at all, as the last resort. One that holds
+ * nothing always is. */
 #include "replica/replica_internal.h"
 
 #include <stdlib.h>
 
 #include "base/util/mark.h"
 
-#define CONNECTION_BACKLOG_MAX (UINT64_C(24) << 20) /* what the front end of one volume may have in flight, and a half more */
+#define CONNECTION_BACKLOG_MAX                                                                   \
+    (UINT64_C(24) << 20) /* what the front end of one volume may have in flight, and a half more \
+                          */
 
 struct backlog_entry {
     struct list link;
@@ -33,22 +40,27 @@ static void forget(struct connection *s, struct backlog_entry *h)
     free(h);
 }
 
-/* Of an eighth of the memory a session may hold as much as it leaves free: those that bring little go on beside those that bring much. */
+/* Of an eighth of the memory a session may hold as much as it leaves free: those that bring little
+ * go on beside those that bring much. */
 bool backlog_is_full(const struct connection *s)
 {
     uint64_t most = arena_limit_bytes(s->replica->reactor->arena) / 8;
-    return s->held_bytes > 0 && (s->held_bytes >= CONNECTION_BACKLOG_MAX || s->held_bytes + s->replica->held_bytes >= most);
+    return s->held_bytes > 0 && (s->held_bytes >= CONNECTION_BACKLOG_MAX ||
+                                 s->held_bytes + s->replica->held_bytes >= most);
 }
 
-/* What need not wait until a checkpoint has made room for data. A take-over may be what the checkpoints wait for: what it brings until it is
- * complete, its session start (or new voters) and before that what an earlier session proposed, uses the log's reserve, as far as that goes. And
+/* What need not wait until a checkpoint has made room for data. A take-over may be what the
+ * checkpoints wait for: what it brings until it is complete, its session start (or new voters) and
+ * before that what an earlier session proposed, uses the log's reserve, as far as that goes. And
  * trims take no slabs: where no more can be made, they give some back. */
 static bool goes_on(const struct connection *s, const struct replica_group *g, const struct msg *m)
 {
     const struct entry *e = m->u.accept.entry;
     const struct store *store = s->replica->store;
     bool of_a_start = e->nblocks == 0 || !ballot_equal(&e->e, &m->ballot);
-    return acceptor_has_room(&g->acceptor) && ((of_a_start && store_has_reserve(store, e)) || (e->kind != ENTRY_WRITE && store_has_room_without_slabs(store)));
+    return acceptor_has_room(&g->acceptor) &&
+           ((of_a_start && store_has_reserve(store, e)) ||
+            (e->kind != ENTRY_WRITE && store_has_room_without_slabs(store)));
 }
 
 bool backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m)
@@ -98,7 +110,8 @@ static bool release_one(struct connection *s)
     return true;
 }
 
-/* In turn: of replicas that let in different volumes each would wait for the other's, whose commits alone make room. */
+/* In turn: of replicas that let in different volumes each would wait for the other's, whose commits
+ * alone make room. */
 void backlog_release(struct replica *r)
 {
     for (uint32_t idle = 0; r->held_bytes > 0 && idle < r->n_connections; idle++) {

@@ -1,7 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Incoming connections: the greeting, and which part of the replica each message is for.
  *
- * What always holds: nothing but HELLO is taken from a stranger; a message meant for another identity ends the connection (protocol.md "Messages");
- * an unknown group is NACKed with `unknown`, never answered as an empty log. */
+ * What always holds: nothing but HELLO is taken from a stranger; a message meant for another
+ * identity ends the connection (protocol.md "Messages"); an unknown group is NACKed with `unknown`,
+ * never answered as an empty log. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -59,7 +61,10 @@ void connection_pause(struct connection *s)
 void connection_hello(const struct replica *r, struct msg *m)
 {
     *m = (struct msg){.type = MSG_HELLO,
-                      .u.hello = {.version = WIRE_VERSION, .role = ROLE_REPLICA, .cluster = r->superblock.cluster, .identity = r->superblock.identity}};
+                      .u.hello = {.version = WIRE_VERSION,
+                                  .role = ROLE_REPLICA,
+                                  .cluster = r->superblock.cluster,
+                                  .identity = r->superblock.identity}};
     m->u.hello.features = r->shards ? HELLO_SHARDS : 0;
     memcpy(m->u.hello.name, r->superblock.name, sizeof m->u.hello.name);
 }
@@ -80,11 +85,14 @@ static void refuse(struct connection *s, const char *why)
     wire_peer_refuse(&s->peer, "%s: %s", s->replica->superblock.name, why);
 }
 
-/* This refusal is not logged: front ends retry all the time, and their lines would bury the error that explains it. */
+/* This refusal is not logged: front ends retry all the time, and their lines would bury the error
+ * that explains it. */
 static void refuse_without_storage(struct connection *s)
 {
     s->replica->n_refused++;
-    wire_peer_refuse(&s->peer, "%s has lost its storage and does not vote; qbd status says what to do", s->replica->superblock.name);
+    wire_peer_refuse(&s->peer,
+                     "%s has lost its storage and does not vote; qbd status says what to do",
+                     s->replica->superblock.name);
 }
 
 /* Closing also discards the answers that are queued or wait for the disk. */
@@ -102,7 +110,8 @@ void connection_close_frontends(struct replica *r)
 /* Whether the sender relies on this replica to remember the message after a restart. */
 static bool needs_storage(const struct msg *m)
 {
-    return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT || m->type == MSG_BEAT ||
+    return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_PREPARE ||
+           m->type == MSG_OPEN || m->type == MSG_ACCEPT || m->type == MSG_BEAT ||
            m->type == MSG_FORCE;
 }
 
@@ -144,7 +153,11 @@ static void on_hello(struct connection *s, const struct msg *m)
 
 static void nack_unknown(struct connection *s, const struct msg *m)
 {
-    struct msg nack = {.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .ballot = m->ballot, .u.holder = {.unknown = 1}};
+    struct msg nack = {.type = MSG_NACK,
+                       .cookie = m->cookie,
+                       .group = m->group,
+                       .ballot = m->ballot,
+                       .u.holder = {.unknown = 1}};
     wire_peer_send(&s->peer, &nack);
 }
 
@@ -158,10 +171,12 @@ static void keep_codes_only(json_t *problems)
     }
 }
 
-/* What goes first when all of it does not fit one message. At last nobody may conclude that a volume is not here. */
+/* What goes first when all of it does not fit one message. At last nobody may conclude that a
+ * volume is not here. */
 static bool shorten(json_t *status, unsigned step)
 {
-    json_t *groups = json_object_get(status, "groups"), *scrub = json_object_get(status, "scrub"), *group;
+    json_t *groups = json_object_get(status, "groups"), *scrub = json_object_get(status, "scrub"),
+           *group;
     size_t i;
     if (step == 0) {
         json_array_foreach(groups, i, group)
@@ -198,7 +213,9 @@ void connection_send_status(struct connection *s, uint64_t cookie, json_t *statu
     }
     if (!json)
         return;
-    struct msg answer = {.type = MSG_STATUS_REPLY, .cookie = cookie, .u.status_reply = {.json = json, .len = (uint32_t)strlen(json)}};
+    struct msg answer = {.type = MSG_STATUS_REPLY,
+                         .cookie = cookie,
+                         .u.status_reply = {.json = json, .len = (uint32_t)strlen(json)}};
     wire_peer_send(&s->peer, &answer);
     free(json);
 }
@@ -226,7 +243,8 @@ static void on_fetched(void *user, struct entry *e, int err)
     struct connection *s = replica_find_connection(f->replica, f->connection);
     if (s) {
         /* Values are named by (slot, e): another entry at that slot is not what was asked for. */
-        bool found = e && e->slot == f->answer.u.value.at.slot && ballot_equal(&e->e, &f->answer.u.value.at.e);
+        bool found = e && e->slot == f->answer.u.value.at.slot &&
+                     ballot_equal(&e->e, &f->answer.u.value.at.e);
         f->answer.u.value.found = found;
         f->answer.u.value.entry = found ? e : NULL;
         wire_peer_send(&s->peer, &f->answer);
@@ -243,19 +261,27 @@ static void on_fetch(struct connection *s, struct replica_group *g, const struct
         return; /* the proposer asks again */
     f->replica = s->replica;
     f->connection = s->id;
-    f->answer = (struct msg){.type = MSG_VALUE, .cookie = m->cookie, .group = m->group, .ballot = m->ballot, .u.value.at = m->u.fetch.at};
+    f->answer = (struct msg){.type = MSG_VALUE,
+                             .cookie = m->cookie,
+                             .group = m->group,
+                             .ballot = m->ballot,
+                             .u.value.at = m->u.fetch.at};
     store_value(s->replica->store, g->id, m->u.fetch.at.slot, on_fetched, f);
 }
 
-/* What a stream brought while no slab was left is dropped with it, and would come again each time that the front end opens another one; one that
- * brought no such thing may come: trims make room, and a volume that nobody can hold gets none. Likewise each higher ballot takes a page of the log,
- * and starts that fail are followed by others. Refused, the front end asks again now and then, and everything else goes on. */
+/* What a stream brought while no slab was left is dropped with it, and would come again each time
+ * that the front end opens another one; one that brought no such thing may come: trims make room,
+ * and a volume that nobody can hold gets none. Likewise each higher ballot takes a page of the log,
+ * and starts that fail are followed by others. Refused, the front end asks again now and then, and
+ * everything else goes on. */
 static bool refuse_full(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     const struct store *store = s->replica->store;
     int c = ballot_compare(&m->ballot, &g->acceptor.promised);
-    bool no_slab = m->type == MSG_OPEN && c >= 0 && store_is_full(store) && ballot_equal(&m->ballot, &g->backlog_full);
-    bool no_page = (m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT) && c > 0 && !store_can_promise(store);
+    bool no_slab = m->type == MSG_OPEN && c >= 0 && store_is_full(store) &&
+                   ballot_equal(&m->ballot, &g->backlog_full);
+    bool no_page = (m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT) &&
+                   c > 0 && !store_can_promise(store);
     if (!no_slab && !no_page)
         return false;
     MARK_IF(no_slab, "connection: stream refused, no slab is left");
@@ -306,9 +332,11 @@ void connection_send_address_done(struct connection *s, uint64_t cookie, int err
 {
     struct msg done = {.type = MSG_DONE, .cookie = cookie, .u.done.error = err};
     if (done.u.done.error)
-        snprintf(done.u.done.text, sizeof done.u.done.text, "%s",
-                 done.u.done.error == EPERM ? "only a tool says where replicas live"
-                                            : "it knows too many replicas already; restart it with a shorter configuration");
+        snprintf(
+            done.u.done.text, sizeof done.u.done.text, "%s",
+            done.u.done.error == EPERM
+                ? "only a tool says where replicas live"
+                : "it knows too many replicas already; restart it with a shorter configuration");
     wire_peer_send(&s->peer, &done);
 }
 
@@ -319,7 +347,9 @@ static void on_address(struct connection *s, const struct msg *m)
     else if (s->replica->shards)
         shards_address(s, m);
     else
-        connection_send_address_done(s, m->cookie, peers_learn(s->replica, &m->u.address.identity, m->u.address.name, m->u.address.address));
+        connection_send_address_done(s, m->cookie,
+                                     peers_learn(s->replica, &m->u.address.identity,
+                                                 m->u.address.name, m->u.address.address));
 }
 
 static void on_probe(struct connection *s, const struct msg *m)
@@ -335,7 +365,10 @@ static void on_probe(struct connection *s, const struct msg *m)
 static void on_report(struct connection *s, const struct msg *m)
 {
     struct replica_group *g = replica_find_group(s->replica, m->group);
-    struct report_sender from = {.name = s->name, .identity = &s->identity, .connection = s->id, .not_before_ns = s->not_before_ns};
+    struct report_sender from = {.name = s->name,
+                                 .identity = &s->identity,
+                                 .connection = s->id,
+                                 .not_before_ns = s->not_before_ns};
     if (s->role != ROLE_FRONTEND)
         refuse(s, "only a front end may send a health report");
     else if (g)
@@ -359,7 +392,8 @@ static void dispatch(struct connection *s, const struct msg *m)
         return;
     }
     if (!is_for_us(s, m)) {
-        refuse(s, "a message was meant for another identity: the disk behind this name is not the one that the sender knows");
+        refuse(s, "a message was meant for another identity: the disk behind this name is not the "
+                  "one that the sender knows");
         return;
     }
     if (r->storage.lost && (s->role == ROLE_FRONTEND || needs_storage(m))) {
@@ -395,7 +429,11 @@ static void dispatch(struct connection *s, const struct msg *m)
         return;
     }
     if (!divergence_admits_request(s, g, m)) {
-        wire_peer_send(&s->peer, &(struct msg){.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .target = m->ballot.proposer, .ballot = m->ballot});
+        wire_peer_send(&s->peer, &(struct msg){.type = MSG_NACK,
+                                               .cookie = m->cookie,
+                                               .group = m->group,
+                                               .target = m->ballot.proposer,
+                                               .ballot = m->ballot});
         return;
     }
     switch (m->type) {
@@ -466,11 +504,14 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
     if (s->pending_conn.dropped) {
         s->replica->n_refused++;
         if (is_new_failure(s->replica, "", "no HELLO"))
-            log_warning("a connection was closed that did not say HELLO, or did not take its refusal, in time, or there were too many such");
+            log_warning("a connection was closed that did not say HELLO, or did not take its "
+                        "refusal, in time, or there were too many such");
     } else if (reason && is_new_failure(s->replica, s->name, reason))
-        log_warning("%s (%s): connection ended: %s", s->name[0] ? s->name : "a peer", s->address, reason);
+        log_warning("%s (%s): connection ended: %s", s->name[0] ? s->name : "a peer", s->address,
+                    reason);
     else
-        log_debug("%s: connection ended (%s)", s->name[0] ? s->name : "a peer", err ? strerror(-err) : "end of stream");
+        log_debug("%s: connection ended (%s)", s->name[0] ? s->name : "a peer",
+                  err ? strerror(-err) : "end of stream");
     leave(s);
     free(s);
 }
@@ -485,7 +526,8 @@ static bool arrive(struct connection *s, struct replica *r)
     if (!room) {
         r->n_refused++;
         if (is_new_failure(r, s->name, "too many connections"))
-            log_warning("closed the connection of %s: shard %u has %u already", s->name, r->shard, r->n_connections - 1);
+            log_warning("closed the connection of %s: shard %u has %u already", s->name, r->shard,
+                        r->n_connections - 1);
     }
     if (!room || r->closing)
         wire_peer_close(&s->peer);
@@ -499,12 +541,14 @@ static void on_moved(struct wire_peer *p)
     (void)arrive(s, s->replica);
 }
 
-/* A connection is where the group of its last message is. Front ends and replicas have one for each group, so theirs move once. */
+/* A connection is where the group of its last message is. Front ends and replicas have one for each
+ * group, so theirs move once. */
 static bool on_header(struct wire_peer *p, const struct wire_header *h)
 {
     struct connection *s = p->user;
     struct replica *r = s->replica;
-    if (!s->greeted || s->foreign || (h->group == s->group && h->group != 0 && h->type < MSG_CREATE))
+    if (!s->greeted || s->foreign ||
+        (h->group == s->group && h->group != 0 && h->type < MSG_CREATE))
         return true;
     s->leaving = false;
     struct replica *home;
@@ -529,7 +573,8 @@ static bool on_header(struct wire_peer *p, const struct wire_header *h)
 }
 
 static const struct wire_handler handler = {.on_msg = on_msg, .on_closed = on_closed};
-static const struct wire_handler shard_handler = {.on_header = on_header, .on_msg = on_msg, .on_closed = on_closed};
+static const struct wire_handler shard_handler = {
+    .on_header = on_header, .on_msg = on_msg, .on_closed = on_closed};
 
 void connection_accept(struct listener *l, struct conn *c)
 {

@@ -1,5 +1,7 @@
-/* A replica that has lost durable state, or whose disk failed again and again (store.md §2 "Lost state", "Errors"). A restart would not help, so it
- * stays up to report the reason. It never votes. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica that has lost durable state, or whose disk failed again and again (store.md §2 "Lost
+ * state", "Errors"). A restart would not help, so it stays up to report the reason. It never votes.
+ */
 #include "replica/replica_internal.h"
 
 #include <jansson.h>
@@ -24,14 +26,18 @@ struct failed_connection {
 static void send_status(struct failed_connection *s, const struct msg *m)
 {
     char identity[37], cluster[37];
-    json_t *o = json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:s, s:[]}", "name", s->failed->superblock.name, "role", "replica", "identity",
-                          uuid_format(&s->failed->superblock.identity, identity), "cluster", uuid_format(&s->failed->superblock.cluster, cluster), "version",
-                          QBD_VERSION, "pid", s->failed->pid, "state", "failed", "reason", s->failed->why, "groups");
+    json_t *o = json_pack(
+        "{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:s, s:[]}", "name", s->failed->superblock.name,
+        "role", "replica", "identity", uuid_format(&s->failed->superblock.identity, identity),
+        "cluster", uuid_format(&s->failed->superblock.cluster, cluster), "version", QBD_VERSION,
+        "pid", s->failed->pid, "state", "failed", "reason", s->failed->why, "groups");
     char *text = json_dumps(o, JSON_COMPACT);
     json_decref(o);
     if (!text)
         return;
-    struct msg answer = {.type = MSG_STATUS_REPLY, .cookie = m->cookie, .u.status_reply = {.json = text, .len = (uint32_t)strlen(text)}};
+    struct msg answer = {.type = MSG_STATUS_REPLY,
+                         .cookie = m->cookie,
+                         .u.status_reply = {.json = text, .len = (uint32_t)strlen(text)}};
     wire_peer_send(&s->peer, &answer);
     free(text);
 }
@@ -45,13 +51,16 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         send_status(s, m);
         return;
     }
-    if (m->type != MSG_HELLO || m->u.hello.role != ROLE_TOOL || wire_check_identity(p->conn->identity, m)) {
+    if (m->type != MSG_HELLO || m->u.hello.role != ROLE_TOOL ||
+        wire_check_identity(p->conn->identity, m)) {
         wire_peer_refuse(p, "%s has failed: %s", s->failed->superblock.name, s->failed->why);
         return;
     }
-    struct msg hello = {
-        .type = MSG_HELLO,
-        .u.hello = {.version = WIRE_VERSION, .role = ROLE_REPLICA, .cluster = s->failed->superblock.cluster, .identity = s->failed->superblock.identity}};
+    struct msg hello = {.type = MSG_HELLO,
+                        .u.hello = {.version = WIRE_VERSION,
+                                    .role = ROLE_REPLICA,
+                                    .cluster = s->failed->superblock.cluster,
+                                    .identity = s->failed->superblock.identity}};
     memcpy(hello.u.hello.name, s->failed->superblock.name, sizeof hello.u.hello.name);
     wire_peer_send(p, &hello);
     s->greeted = true;
@@ -78,9 +87,11 @@ static void on_accept(struct listener *l, struct conn *c)
         conn_start_tls(c, s->failed->tls);
 }
 
-int replica_open_failed(struct reactor *r, const struct superblock *sb, const char *listen_address, struct tls *tls, int pid, const char *why)
+int replica_open_failed(struct reactor *r, const struct superblock *sb, const char *listen_address,
+                        struct tls *tls, int pid, const char *why)
 {
-    struct buf *b = buf_alloc_must(r->arena, sizeof(struct failed)); /* lives as long as the reactor */
+    struct buf *b =
+        buf_alloc_must(r->arena, sizeof(struct failed)); /* lives as long as the reactor */
     struct failed *f = (void *)b->data;
     *f = (struct failed){.superblock = *sb, .why = why, .pid = pid, .tls = tls};
     pending_conns_init(&f->pending_conns, r);

@@ -1,5 +1,7 @@
-/* What front ends want to know of the blocks, at an applied slot at or above the watermark (P8). READ: an image with the checksums that
- * the front end gave them. CACHE: the same, kept here. BLOCK_STATUS: what takes room, and what is zero. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What front ends want to know of the blocks, at an applied slot at or above the watermark (P8).
+ * READ: an image with the checksums that the front end gave them. CACHE: the same, kept here.
+ * BLOCK_STATUS: what takes room, and what is zero. */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -9,15 +11,22 @@
 
 #define UNSENT_LITTLE (64u << 10)
 
-static void answer_status(struct connection *s, const struct pending_read *p, enum data_status status)
+static void answer_status(struct connection *s, const struct pending_read *p,
+                          enum data_status status)
 {
     if (p->type == MSG_BLOCK_STATUS) {
-        struct msg m = {.type = MSG_BLOCK_STATUS_REPLY, .cookie = p->cookie, .group = p->group->id, .u.block_status = {.status = DATA_BEHIND, .block = p->read.block}};
+        struct msg m = {.type = MSG_BLOCK_STATUS_REPLY,
+                        .cookie = p->cookie,
+                        .group = p->group->id,
+                        .u.block_status = {.status = DATA_BEHIND, .block = p->read.block}};
         wire_peer_send(&s->peer, &m);
         return;
     }
     struct msg m = {
-        .type = MSG_DATA, .cookie = p->cookie, .group = p->group->id, .u.data = {.status = status, .nblocks = p->read.nblocks, .block = p->read.block}};
+        .type = MSG_DATA,
+        .cookie = p->cookie,
+        .group = p->group->id,
+        .u.data = {.status = status, .nblocks = p->read.nblocks, .block = p->read.block}};
     wire_peer_send(&s->peer, &m);
 }
 
@@ -34,10 +43,13 @@ static bool bit(const uint64_t *map, uint32_t i)
     return map[i / 64] >> (i % 64) & 1;
 }
 
-/* A buffer lives until its last byte was sent: of one that holds little else than zeroes a slow connection keeps only the rest. */
-static unsigned keep_little(const struct connection *s, struct store_read *r, struct segment *segs, unsigned n, uint32_t bytes)
+/* A buffer lives until its last byte was sent: of one that holds little else than zeroes a slow
+ * connection keeps only the rest. */
+static unsigned keep_little(const struct connection *s, struct store_read *r, struct segment *segs,
+                            unsigned n, uint32_t bytes)
 {
-    if (bytes == 0 || bytes > r->buf->cap / 2 || !s->peer.conn || conn_unsent(s->peer.conn) < UNSENT_LITTLE)
+    if (bytes == 0 || bytes > r->buf->cap / 2 || !s->peer.conn ||
+        conn_unsent(s->peer.conn) < UNSENT_LITTLE)
         return n;
     struct buf *b = buf_alloc_must(s->replica->reactor->arena, bytes);
     uint32_t at = 0;
@@ -49,7 +61,8 @@ static unsigned keep_little(const struct connection *s, struct store_read *r, st
     return 1;
 }
 
-unsigned serve_payload(const struct connection *s, struct store_read *r, const uint64_t *skip, struct segment *segs, uint32_t *ret_bytes)
+unsigned serve_payload(const struct connection *s, struct store_read *r, const uint64_t *skip,
+                       struct segment *segs, uint32_t *ret_bytes)
 {
     unsigned n = 0;
     *ret_bytes = 0;
@@ -59,7 +72,8 @@ unsigned serve_payload(const struct connection *s, struct store_read *r, const u
         if (i > 0 && n > 0 && !bit(skip, i - 1))
             segs[n - 1].len += BLOCK_SIZE;
         else
-            segs[n++] = (struct segment){.buf = r->buf, .ptr = r->buf->data + (size_t)i * BLOCK_SIZE, .len = BLOCK_SIZE};
+            segs[n++] = (struct segment){
+                .buf = r->buf, .ptr = r->buf->data + (size_t)i * BLOCK_SIZE, .len = BLOCK_SIZE};
         *ret_bytes += BLOCK_SIZE;
     }
     return keep_little(s, r, segs, n, *ret_bytes);
@@ -71,18 +85,25 @@ static void answer_data(struct connection *s, struct pending_read *p)
     struct segment segs[ENTRY_MAX_BLOCKS / 2 + 1];
     uint32_t bytes;
     unsigned n = serve_payload(s, r, r->zero, segs, &bytes);
-    struct msg m = {
-        .type = MSG_DATA,
-        .cookie = p->cookie,
-        .group = p->group->id,
-        .u.data = {.status = DATA_OK, .nblocks = r->nblocks, .block = r->block, .applied = r->applied, .crc = r->crc, .zero = r->zero, .payload_len = bytes}};
+    struct msg m = {.type = MSG_DATA,
+                    .cookie = p->cookie,
+                    .group = p->group->id,
+                    .u.data = {.status = DATA_OK,
+                               .nblocks = r->nblocks,
+                               .block = r->block,
+                               .applied = r->applied,
+                               .crc = r->crc,
+                               .zero = r->zero,
+                               .payload_len = bytes}};
     if (s->peer.conn)
         wire_send(s->peer.conn, &m, segs, n);
 }
 
-/* A read was checked against the ballot when it arrived. A higher ballot since then does no harm to the answer's freshness, but the image could hold
- * a successor's entries that the asking front end's clients must not see mixed with older ones (A8 "Reads with a ballot < promised are refused"):
- * they are sent back. A replica that promised the successor nothing may have those entries as well, from its peers. */
+/* A read was checked against the ballot when it arrived. A higher ballot since then does no harm to
+ * the answer's freshness, but the image could hold a successor's entries that the asking front
+ * end's clients must not see mixed with older ones (A8 "Reads with a ballot < promised are
+ * refused"): they are sent back. A replica that promised the successor nothing may have those
+ * entries as well, from its peers. */
 static bool is_superseded(const struct pending_read *p)
 {
     const struct acceptor *a = &p->group->acceptor;
@@ -116,7 +137,8 @@ static void on_read(struct store_read *r)
         bool damaged = any_bit(r->bad) || any_bit(r->lost);
         MARK_IF(damaged, "read: damaged here");
         MARK_IF(r->err && !damaged, "read: not possible now");
-        if (is_superseded(p) || (r->err && !damaged)) /* short of memory, say: when all are, nothing is damaged */
+        if (is_superseded(p) ||
+            (r->err && !damaged)) /* short of memory, say: when all are, nothing is damaged */
             answer_status(s, p, DATA_BEHIND);
         else if (damaged)
             answer_status(s, p, DATA_BAD);
@@ -137,12 +159,17 @@ struct pending_block_status {
     struct status_extent extent[];
 };
 
-static void answer_block_status(struct connection *s, const struct pending_read *p, const struct store_block_status *x)
+static void answer_block_status(struct connection *s, const struct pending_read *p,
+                                const struct store_block_status *x)
 {
     struct msg m = {.type = MSG_BLOCK_STATUS_REPLY,
                     .cookie = p->cookie,
                     .group = p->group->id,
-                    .u.block_status = {.status = DATA_OK, .n = x->n, .block = x->block, .applied = x->applied, .extent = x->extent}};
+                    .u.block_status = {.status = DATA_OK,
+                                       .n = x->n,
+                                       .block = x->block,
+                                       .applied = x->applied,
+                                       .extent = x->extent}};
     wire_peer_send(&s->peer, &m);
 }
 
@@ -170,7 +197,12 @@ static void start_block_status(struct pending_read *p)
         return;
     }
     e->pending = p;
-    e->x = (struct store_block_status){.group = p->group->id, .block = p->read.block, .nblocks = p->read.nblocks, .most = p->most, .extent = e->extent, .fn = on_block_status};
+    e->x = (struct store_block_status){.group = p->group->id,
+                                       .block = p->read.block,
+                                       .nblocks = p->read.nblocks,
+                                       .most = p->most,
+                                       .extent = e->extent,
+                                       .fn = on_block_status};
     store_block_status(p->group->replica->store, &e->x);
 }
 
@@ -198,11 +230,13 @@ void serve_free_spares(struct replica *r)
     r->n_spare_reads = 0;
 }
 
-static struct pending_read *pending_new(struct connection *s, struct replica_group *g, const struct msg *m)
+static struct pending_read *pending_new(struct connection *s, struct replica_group *g,
+                                        const struct msg *m)
 {
     struct replica *r = g->replica;
     struct list *spare = list_pop_front(&r->spare_reads);
-    struct pending_read *p = spare ? container_of(spare, struct pending_read, link) : malloc(sizeof *p);
+    struct pending_read *p =
+        spare ? container_of(spare, struct pending_read, link) : malloc(sizeof *p);
     if (!p)
         return NULL;
     r->n_spare_reads -= spare != NULL;
@@ -220,9 +254,13 @@ static struct pending_read *pending_new(struct connection *s, struct replica_gro
     return p;
 }
 
-static void refuse_status(struct connection *s, struct replica_group *g, const struct msg *m, enum data_status status)
+static void refuse_status(struct connection *s, struct replica_group *g, const struct msg *m,
+                          enum data_status status)
 {
-    struct pending_read p = {.group = g, .type = m->type, .cookie = m->cookie, .read = {.block = m->u.read.block, .nblocks = m->u.read.nblocks}};
+    struct pending_read p = {.group = g,
+                             .type = m->type,
+                             .cookie = m->cookie,
+                             .read = {.block = m->u.read.block, .nblocks = m->u.read.nblocks}};
     answer_status(s, &p, status);
 }
 
@@ -230,7 +268,8 @@ void serve_read(struct connection *s, struct replica_group *g, const struct msg 
 {
     struct replica *r = g->replica;
     assert(r->effects.n == 0);
-    enum acceptor_read_verdict v = acceptor_read(&g->acceptor, io_iteration_now(r->reactor), s->id, m, &r->effects);
+    enum acceptor_read_verdict v =
+        acceptor_read(&g->acceptor, io_iteration_now(r->reactor), s->id, m, &r->effects);
     replica_run_effects(g);
     if (v == ACCEPTOR_READ_NACK)
         return;

@@ -1,16 +1,19 @@
-/* Answers that a connection does not take. Whoever asks for much and reads nothing, or died without a word, costs the
- * others no memory.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Answers that a connection does not take. Whoever asks for much and reads nothing, or died without
+ * a word, costs the others no memory.
  *
- * What always holds: a session owes what it was answered and has not taken, and what is being read for it. One that
- * owes more than its share is not read from until it owes less; one that takes nothing for ANSWERS_PATIENCE_NS is
- * closed. Those that owe little are left alone while there is memory; when it is short they are looked at like the
- * others, since many of them have much together, and so is who began an entry and does not go on. */
+ * What always holds: a session owes what it was answered and has not taken, and what is being read
+ * for it. One that owes more than its share is not read from until it owes less; one that takes
+ * nothing for ANSWERS_PATIENCE_NS is closed. Those that owe little are left alone while there is
+ * memory; when it is short they are looked at like the others, since many of them have much
+ * together, and so is who began an entry and does not go on. */
 #include "replica/replica_internal.h"
 
 #include "base/util/mark.h"
 
-#define REPLY_BACKLOG_HIGH_WATERMARK (UINT64_C(8) << 20)  /* nobody looks, ... */
-#define REPLY_BACKLOG_LOW_WATERMARK (UINT64_C(64) << 10) /* ... and nobody does even when memory is short */
+#define REPLY_BACKLOG_HIGH_WATERMARK (UINT64_C(8) << 20) /* nobody looks, ... */
+#define REPLY_BACKLOG_LOW_WATERMARK \
+    (UINT64_C(64) << 10) /* ... and nobody does even when memory is short */
 #define ANSWERS_PATIENCE_NS (30 * NS_PER_S)
 #define ANSWERS_CHECK_NS (100 * NS_PER_MS)
 
@@ -25,7 +28,8 @@ static int64_t taken(const struct connection *s)
     return (int64_t)(s->peer.conn->queued_bytes - conn_unsent(s->peer.conn));
 }
 
-/* Before the store holds back writes for it (store_has_room), and long before reads find no buffer. */
+/* Before the store holds back writes for it (store_has_room), and long before reads find no buffer.
+ */
 static bool memory_is_short(const struct replica *r)
 {
     const struct arena *a = r->reactor->arena;
@@ -110,7 +114,8 @@ static void watch_many(struct replica *r)
 {
     list_for_each(l, &r->connections) {
         struct connection *s = container_of(l, struct connection, link);
-        if (reply_backlog_bytes(s) > REPLY_BACKLOG_LOW_WATERMARK || wire_peer_awaits_payload(&s->peer))
+        if (reply_backlog_bytes(s) > REPLY_BACKLOG_LOW_WATERMARK ||
+            wire_peer_awaits_payload(&s->peer))
             watch(s);
     }
 }
@@ -136,8 +141,9 @@ static void on_timer(struct timer *t)
         struct connection *s = container_of(l, struct connection, reply_backlog);
         const char *why = had_its_time(s, now, is_short);
         if (why) {
-            log_warning("%s %s for %llu s, %llu KiB of answers wait for it: connection closed", s->name, why,
-                        (unsigned long long)(ANSWERS_PATIENCE_NS / NS_PER_S), (unsigned long long)reply_backlog_bytes(s) >> 10);
+            log_warning("%s %s for %llu s, %llu KiB of answers wait for it: connection closed",
+                        s->name, why, (unsigned long long)(ANSWERS_PATIENCE_NS / NS_PER_S),
+                        (unsigned long long)reply_backlog_bytes(s) >> 10);
             list_remove(l);
             wire_peer_close(&s->peer);
             continue;

@@ -1,11 +1,14 @@
-/* Where entries spend their time in a replica: one in TRACE_EVERY, by its slot, the same ones that front ends look at (nbdserver/volume/trace.c).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Where entries spend their time in a replica: one in TRACE_EVERY, by its slot, the same ones that
+ * front ends look at (nbdserver/volume/trace.c).
  *
- *   receive   from the beginning of the loop turn that took it from its connection: checksums, the acceptor's step, into the log's open batch
- *   wait      until its batch is written: others are, or the turn goes on with other things
- *   disk      the write, durable
- *   answer    until the acknowledgement is queued
+ *   receive   from the beginning of the loop turn that took it from its connection: checksums, the
+ * acceptor's step, into the log's open batch wait      until its batch is written: others are, or
+ * the turn goes on with other things disk      the write, durable answer    until the
+ * acknowledgement is queued
  *
- * What always holds: samples are in ascending order of slots, and of each the four parts follow one another. */
+ * What always holds: samples are in ascending order of slots, and of each the four parts follow one
+ * another. */
 #include "replica/replica_internal.h"
 
 static struct accept_sample *sample_at(struct accept_trace *t, uint64_t i)
@@ -39,7 +42,8 @@ void trace_durable(struct replica_group *g, uint64_t durable_ns)
     struct store_stats st;
     if (t->n - t->durable > TRACE_KEPT)
         t->durable = t->n - TRACE_KEPT;
-    for (; t->durable < t->n && sample_at(t, t->durable)->slot <= g->acceptor.durable; t->durable++) {
+    for (; t->durable < t->n && sample_at(t, t->durable)->slot <= g->acceptor.durable;
+         t->durable++) {
         struct accept_sample *s = sample_at(t, t->durable);
         if (now == 0) {
             store_get_stats(g->replica->store, &st);

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 add_library(qbd_replica_store STATIC
   block_status.c datadir.c mkfs.c open.c read.c replay.c store.c
   disk/salvage.c disk/superblock.c disk/superblock_writer.c

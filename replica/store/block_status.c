@@ -1,12 +1,15 @@
-/* Spans: which blocks take room and which read as zeroes, told from the overlay and the leaves (store.h).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Spans: which blocks take room and which read as zeroes, told from the overlay and the leaves
+ * (store.h).
  *
  * What always holds:
- *  - a block that is told to be zero reads as zeroes at that moment: whatever a read would not answer with zeroes is told
- *    as data, and so is what is damaged or unknown.
- *  - what the overlay holds is told as write-back will leave it, so the answer does not depend on when a checkpoint is made,
- *    and replicas of equal slots agree but for damage.
- *  - one call does a bounded amount of work. The first leaf is awaited alone, then twice as many each time: who wants one
- *    span waits for few leaves, who wants all of them does not wait for each. */
+ *  - a block that is told to be zero reads as zeroes at that moment: whatever a read would not
+ * answer with zeroes is told as data, and so is what is damaged or unknown.
+ *  - what the overlay holds is told as write-back will leave it, so the answer does not depend on
+ * when a checkpoint is made, and replicas of equal slots agree but for damage.
+ *  - one call does a bounded amount of work. The first leaf is awaited alone, then twice as many
+ * each time: who wants one span waits for few leaves, who wants all of them does not wait for each.
+ */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -14,7 +17,8 @@
 
 #include "base/util/mark.h"
 
-/* What one call does at most: 128 leaves (256 MiB) where there is something, 4096 regions (256 GiB) where nothing ever was. */
+/* What one call does at most: 128 leaves (256 MiB) where there is something, 4096 regions (256 GiB)
+ * where nothing ever was. */
 #define WORK_MAX 4096u
 #define WORK_OF_LEAF 32u
 
@@ -64,7 +68,8 @@ struct slab_state {
     bool mapped;
 };
 
-static struct slab_state on_disk(const struct region *r, unsigned l, unsigned i, const struct leaf *p)
+static struct slab_state on_disk(const struct region *r, unsigned l, unsigned i,
+                                 const struct leaf *p)
 {
     struct slab_state st = {.zero = 0xffff};
     const struct bad_leaf *found = bad_leaf(r, l);
@@ -84,8 +89,11 @@ static struct slab_state on_disk(const struct region *r, unsigned l, unsigned i,
 static void write_back_over(struct slab_state *st, const struct oleaf *o, unsigned i)
 {
     const struct oref *ref = o->ref ? o->ref[i] : NULL;
-    uint16_t zeros = slab_bits((const uint8_t *)o->zero, i), trims = slab_bits((const uint8_t *)o->trim, i), losts = slab_bits((const uint8_t *)o->lost, i),
-             data = (uint16_t)((o->slab && o->slab[i] ? o->slab[i]->mask : 0) | (ref ? ref->mask : 0));
+    uint16_t zeros = slab_bits((const uint8_t *)o->zero, i),
+             trims = slab_bits((const uint8_t *)o->trim, i),
+             losts = slab_bits((const uint8_t *)o->lost, i),
+             data =
+                 (uint16_t)((o->slab && o->slab[i] ? o->slab[i]->mask : 0) | (ref ? ref->mask : 0));
     st->mapped |= data || ref;
     st->zero = (uint16_t)((st->zero & ~data) | zeros);
     st->open = (uint16_t)((st->open & ~(data | zeros)) | losts);
@@ -168,7 +176,8 @@ static bool tell_leaf(struct listing *k)
     if (!k->leaf[l].wait.leaf && is_there(k->region, l) && !get_leaves(k, l))
         return false;
     const struct leaf *p = k->leaf[l].wait.leaf ? k->leaf[l].wait.leaf->page : NULL;
-    for (unsigned i = k->at % LEAF_BLOCKS / SLAB_BLOCKS; i < LEAF_SLABS && k->at < k->end && !k->full; i++)
+    for (unsigned i = k->at % LEAF_BLOCKS / SLAB_BLOCKS;
+         i < LEAF_SLABS && k->at < k->end && !k->full; i++)
         tell_slab(k, l, i, p);
     k->work += p ? WORK_OF_LEAF : 1;
     release(k, l);
@@ -221,7 +230,8 @@ void store_block_status(struct store *s, struct store_block_status *x)
         return;
     }
     struct listing *k = store_calloc(1, sizeof *k);
-    *k = (struct listing){.store = s, .group = g, .x = x, .at = x->block, .end = x->block + x->nblocks, .ahead = 1};
+    *k = (struct listing){
+        .store = s, .group = g, .x = x, .at = x->block, .end = x->block + x->nblocks, .ahead = 1};
     for (unsigned l = 0; l < REGION_LEAVES; l++)
         k->leaf[l] = (struct listed_leaf){.wait.fn = on_leaf, .listing = k};
     list_push_back(&s->readings, &k->link);

@@ -1,4 +1,6 @@
-/* The data directory of a replica on the host: making it, opening it, refusing one that is somebody else's. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The data directory of a replica on the host: making it, opening it, refusing one that is somebody
+ * else's. */
 #include "replica/store/datadir.h"
 
 #include <errno.h>
@@ -18,9 +20,13 @@
 #include "replica/store/disk/salvage.h"
 #include "replica/store/disk/superblock.h"
 
-#define LOCK_WAIT_MS 10000u                 /* a killed daemon's I/O may still be landing; the lock is free when it has */
-#define META_PAGES 8192u                    /* 64 MiB of meta: 4 TiB of slabs, in 4.8 TiB of regions that were ever written to */
-#define SHARD_BYTES_MAX (UINT64_C(4) << 40) /* what META_PAGES are for: with a larger bitmap fewer regions could be written to */
+#define LOCK_WAIT_MS \
+    10000u /* a killed daemon's I/O may still be landing; the lock is free when it has */
+#define META_PAGES \
+    8192u /* 64 MiB of meta: 4 TiB of slabs, in 4.8 TiB of regions that were ever written to */
+#define SHARD_BYTES_MAX \
+    (UINT64_C(4)        \
+     << 40) /* what META_PAGES are for: with a larger bitmap fewer regions could be written to */
 #define EXTENTS_MAX 65536u
 #define WAL_BLANK_BYTES (4u << 20)
 
@@ -54,7 +60,8 @@ static void on_read(struct salvage *s)
     container_of(s, struct reading, salvage)->reactor->stopping = true;
 }
 
-/* Runs the reactor for this one read: nothing else lives in it yet. Returns 0, or -errno if no page could be read. */
+/* Runs the reactor for this one read: nothing else lives in it yet. Returns 0, or -errno if no page
+ * could be read. */
 static int read_at(struct dev *dev, uint64_t off, struct buf *to, uint32_t len)
 {
     struct reading rd = {.reactor = dev->reactor};
@@ -67,13 +74,16 @@ static int read_at(struct dev *dev, uint64_t off, struct buf *to, uint32_t len)
     return !err && rd.salvage.n_damaged == len / BLOCK_SIZE ? -EIO : err;
 }
 
-/* What another version made, in any copy: however little of the rest makes sense, it is not ours to overwrite. */
+/* What another version made, in any copy: however little of the rest makes sense, it is not ours to
+ * overwrite. */
 static bool is_foreign(const void *image)
 {
     struct superblock s;
     for (uint32_t i = 0; i < SUPERBLOCK_COPIES; i++) {
         memcpy(&s, (const uint8_t *)image + (size_t)i * SUPERBLOCK_STRIDE, sizeof s);
-        if (s.magic == SUPERBLOCK_MAGIC && (s.version != DISK_VERSION || (s.features_incompat & ~FEATURES_INCOMPAT) || s.features_ro_compat))
+        if (s.magic == SUPERBLOCK_MAGIC &&
+            (s.version != DISK_VERSION || (s.features_incompat & ~FEATURES_INCOMPAT) ||
+             s.features_ro_compat))
             return true;
     }
     return false;
@@ -107,7 +117,8 @@ static int wal_is_blank(struct dir *dir, const char *name)
         return err == -ENOENT ? 1 : err;
     struct buf *b = buf_alloc_must(dir->reactor->arena, BLOCK_SIZE);
     int blank = 1;
-    for (uint64_t off = 0; blank == 1 && off < WAL_BLANK_BYTES && off < dev->size_bytes; off += BLOCK_SIZE) {
+    for (uint64_t off = 0; blank == 1 && off < WAL_BLANK_BYTES && off < dev->size_bytes;
+         off += BLOCK_SIZE) {
         err = read_at(dev, off, b, BLOCK_SIZE);
         if (err)
             blank = err;
@@ -120,8 +131,9 @@ static int wal_is_blank(struct dir *dir, const char *name)
     return blank;
 }
 
-/* Whether nothing was ever written to any WAL: format leaves them zero, a replica's first act is to write their beginning (and each lap writes that
- * again; a batch is shorter than what is looked at). Without it there is no data, whatever else is there. -errno: it can't be told. */
+/* Whether nothing was ever written to any WAL: format leaves them zero, a replica's first act is to
+ * write their beginning (and each lap writes that again; a batch is shorter than what is looked
+ * at). Without it there is no data, whatever else is there. -errno: it can't be told. */
 static int is_blank(struct dir *dir)
 {
     char name[24];
@@ -189,7 +201,9 @@ static void on_created(struct io_op *op)
         f->extent[f->at] = f->create.dev;
         d->n_extents = 1;
     } else {
-        *(f->step == FORMAT_WAL ? &d->wal : f->step == FORMAT_META ? &d->meta : &d->superblock) = f->create.dev;
+        *(f->step == FORMAT_WAL    ? &d->wal
+          : f->step == FORMAT_META ? &d->meta
+                                   : &d->superblock) = f->create.dev;
     }
     next_file(f);
     if (f->step == FORMAT_CHECKPOINT)
@@ -214,10 +228,12 @@ static void format_step(struct format *f)
         create(f, shard_name("wal", f->at, n, name), f->sb.wal_bytes);
         return;
     case FORMAT_META:
-        create(f, shard_name("meta", f->at, n, name), (2 + 2 * (uint64_t)f->sb.meta_pages) * BLOCK_SIZE);
+        create(f, shard_name("meta", f->at, n, name),
+               (2 + 2 * (uint64_t)f->sb.meta_pages) * BLOCK_SIZE);
         return;
     case FORMAT_EXTENT:
-        create(f, extent_name(shard_name("extents", f->at, n, name), 0, extent), f->sb.extent_bytes);
+        create(f, extent_name(shard_name("extents", f->at, n, name), 0, extent),
+               f->sb.extent_bytes);
         return;
     case FORMAT_SUPERBLOCK:
         create(f, "superblock", SUPERBLOCK_BYTES);
@@ -244,16 +260,19 @@ static int check_geometry(const struct datadir_geometry *g, char why[256])
         return -EINVAL;
     }
     if (g->capacity_bytes && g->capacity_bytes / (g->shards ? g->shards : 1) < g->extent_bytes) {
-        snprintf(why, 256, "the capacity must be at least one extent%s", g->shards > 1 ? " for each shard" : "");
+        snprintf(why, 256, "the capacity must be at least one extent%s",
+                 g->shards > 1 ? " for each shard" : "");
         return -EINVAL;
     }
     if (g->capacity_bytes / (g->shards ? g->shards : 1) > SHARD_BYTES_MAX) {
         uint64_t shards = (g->capacity_bytes + SHARD_BYTES_MAX - 1) / SHARD_BYTES_MAX;
         if (shards > SHARDS_MAX)
-            snprintf(why, 256, "the capacity must be at most %u TiB: %u shards of %u TiB", (unsigned)(SHARDS_MAX * (SHARD_BYTES_MAX >> 40)), SHARDS_MAX,
+            snprintf(why, 256, "the capacity must be at most %u TiB: %u shards of %u TiB",
+                     (unsigned)(SHARDS_MAX * (SHARD_BYTES_MAX >> 40)), SHARDS_MAX,
                      (unsigned)(SHARD_BYTES_MAX >> 40));
         else
-            snprintf(why, 256, "a shard holds at most %u TiB: this capacity takes --shards %u", (unsigned)(SHARD_BYTES_MAX >> 40), (unsigned)shards);
+            snprintf(why, 256, "a shard holds at most %u TiB: this capacity takes --shards %u",
+                     (unsigned)(SHARD_BYTES_MAX >> 40), (unsigned)shards);
         return -EINVAL;
     }
     return 0;
@@ -261,11 +280,13 @@ static int check_geometry(const struct datadir_geometry *g, char why[256])
 
 static int held(const char *path, int err, char why[256])
 {
-    snprintf(why, 256, "%s: %s", path, err == -EWOULDBLOCK ? "a running daemon holds it" : error_text_dev_open(err));
+    snprintf(why, 256, "%s: %s", path,
+             err == -EWOULDBLOCK ? "a running daemon holds it" : error_text_dev_open(err));
     return err;
 }
 
-/* 0 when there is nothing, or only what an interrupted format left: no superblock that can be used, and a WAL that nothing was ever written to. */
+/* 0 when there is nothing, or only what an interrupted format left: no superblock that can be used,
+ * and a WAL that nothing was ever written to. */
 static int check_vacant(struct dir *dir, const char *path, char why[256])
 {
     struct dev *dev;
@@ -281,14 +302,20 @@ static int check_vacant(struct dir *dir, const char *path, char why[256])
     }
     if (!text) {
         char id[37];
-        snprintf(why, 256, "%s holds the data of %s (identity %s) already; remove the directory to destroy them", path, sb.name, uuid_format(&sb.identity, id));
+        snprintf(
+            why, 256,
+            "%s holds the data of %s (identity %s) already; remove the directory to destroy them",
+            path, sb.name, uuid_format(&sb.identity, id));
         return -EEXIST;
     }
     int blank = is_blank(dir);
     if (blank < 0)
         return held(path, blank, why);
     if (!blank || foreign) {
-        snprintf(why, 256, "%s holds data, though not by its superblock (%s); remove the directory to destroy them", path, text);
+        snprintf(why, 256,
+                 "%s holds data, though not by its superblock (%s); remove the directory to "
+                 "destroy them",
+                 path, text);
         return -EEXIST;
     }
     return 0;
@@ -301,14 +328,16 @@ static int remove_file(const char *path, const char *name, char why[256])
     if (unlink(file) == 0 || errno == ENOENT)
         return 0;
     int err = -errno;
-    snprintf(why, 256, "can't remove %s/%s, which an interrupted format left: %s", path, name, error_text(err));
+    snprintf(why, 256, "can't remove %s/%s, which an interrupted format left: %s", path, name,
+             error_text(err));
     return err;
 }
 
 static int remove_shard(const char *path, unsigned shard, unsigned n_shards, char why[256])
 {
     char name[24], extent[32];
-    int err = remove_file(path, extent_name(shard_name("extents", shard, n_shards, name), 0, extent), why);
+    int err = remove_file(
+        path, extent_name(shard_name("extents", shard, n_shards, name), 0, extent), why);
     if (!err)
         err = remove_file(path, shard_name("meta", shard, n_shards, name), why);
     return err ? err : remove_file(path, shard_name("wal", shard, n_shards, name), why);
@@ -334,7 +363,8 @@ static void close_shard(struct store_devices *d)
         uring_dev_close(devs[i]);
 }
 
-static int format_locked(struct format *f, const char *path, const struct datadir_geometry *g, char why[256])
+static int format_locked(struct format *f, const char *path, const struct datadir_geometry *g,
+                         char why[256])
 {
     int err = check_vacant(f->dir, path, why);
     if (!err)
@@ -361,12 +391,14 @@ static int format_locked(struct format *f, const char *path, const struct datadi
     if (!err)
         err = f->err;
     if (err)
-        snprintf(why, 256, "formatting %s failed at %s: %s", path, f->what, f->create.why ? f->create.why : error_text(err));
+        snprintf(why, 256, "formatting %s failed at %s: %s", path, f->what,
+                 f->create.why ? f->create.why : error_text(err));
     return err;
 }
 
-int datadir_format(struct reactor *r, const char *path, const struct uuid *cluster, const struct uuid *identity, const char *name,
-                   const struct datadir_geometry *g, char why[256])
+int datadir_format(struct reactor *r, const char *path, const struct uuid *cluster,
+                   const struct uuid *identity, const char *name, const struct datadir_geometry *g,
+                   char why[256])
 {
     int err = check_geometry(g, why);
     if (err)
@@ -387,7 +419,8 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
     int lock = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (lock < 0 || flock(lock, LOCK_EX | LOCK_NB) < 0) {
         err = -errno;
-        snprintf(why, 256, "%s: %s", path, err == -EWOULDBLOCK ? "it is being formatted already" : error_text(err));
+        snprintf(why, 256, "%s: %s", path,
+                 err == -EWOULDBLOCK ? "it is being formatted already" : error_text(err));
     } else {
         err = format_locked(&f, path, g, why);
     }
@@ -401,11 +434,13 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
 
 /* ---- open ---- */
 
-static int open_dev(struct dir *d, const char *path, const char *name, struct dev **ret, char why[256])
+static int open_dev(struct dir *d, const char *path, const char *name, struct dev **ret,
+                    char why[256])
 {
     int err = uring_dev_open(d, name, 0, ret);
     if (err == -EWOULDBLOCK) {
-        log_info("waiting up to %u s for the lock of %s: another daemon, or its last I/O, holds it", LOCK_WAIT_MS / 1000, path);
+        log_info("waiting up to %u s for the lock of %s: another daemon, or its last I/O, holds it",
+                 LOCK_WAIT_MS / 1000, path);
         err = uring_dev_open(d, name, LOCK_WAIT_MS, ret);
     }
     if (err == -EWOULDBLOCK)
@@ -417,21 +452,25 @@ static int open_dev(struct dir *d, const char *path, const char *name, struct de
     return err;
 }
 
-static int check_owner(const struct superblock *sb, const char *path, const struct uuid *cluster, const char *name, char why[256])
+static int check_owner(const struct superblock *sb, const char *path, const struct uuid *cluster,
+                       const char *name, char why[256])
 {
     char id[37];
     if (!uuid_equal(&sb->cluster, cluster)) {
-        snprintf(why, 256, "%s belongs to another cluster (%s)", path, uuid_format(&sb->cluster, id));
+        snprintf(why, 256, "%s belongs to another cluster (%s)", path,
+                 uuid_format(&sb->cluster, id));
         return -EPERM;
     }
     if (strcmp(sb->name, name) != 0) {
-        snprintf(why, 256, "%s belongs to another replica: it is %s's, not %s's", path, sb->name, name);
+        snprintf(why, 256, "%s belongs to another replica: it is %s's, not %s's", path, sb->name,
+                 name);
         return -EPERM;
     }
     return 0;
 }
 
-static int open_extents(struct store_devices *d, const struct superblock *sb, const char *path, char why[256])
+static int open_extents(struct store_devices *d, const struct superblock *sb, const char *path,
+                        char why[256])
 {
     char name[32];
     if (sb->n_extents == 0 || sb->n_extents > EXTENTS_MAX) {
@@ -470,7 +509,8 @@ static int open_shard(struct datadir *data, unsigned shard, const char *path, ch
         err = open_dev(d->dir, path, shard_name("meta", shard, n, meta), &d->meta, why);
     if (err)
         return err;
-    if (d->wal->size_bytes < sb.wal_bytes || d->meta->size_bytes < (2 + 2 * (uint64_t)sb.meta_pages) * BLOCK_SIZE) {
+    if (d->wal->size_bytes < sb.wal_bytes ||
+        d->meta->size_bytes < (2 + 2 * (uint64_t)sb.meta_pages) * BLOCK_SIZE) {
         snprintf(why, 256, "%s: %s or %s is shorter than the superblock says", path, wal, meta);
         return -EBADMSG;
     }
@@ -483,7 +523,9 @@ static void open_cached(struct datadir *d, const char *path)
     for (unsigned k = 0; k < d->superblock.shard_count; k++)
         for (uint32_t i = 0; i < d->shard[k].n_extents; i++)
             if (!uring_dev_open_cached(d->shard[k].dir, d->shard[k].extents[i])) {
-                log_warning("%s: too few file descriptors: reads bypass the page cache from %s on (raise LimitNOFILE=)", path, d->shard[k].extents[i]->name);
+                log_warning("%s: too few file descriptors: reads bypass the page cache from %s on "
+                            "(raise LimitNOFILE=)",
+                            path, d->shard[k].extents[i]->name);
                 return;
             }
 }
@@ -500,17 +542,22 @@ static int open_superblock(struct datadir *d, const char *path, char why[256])
         return 0;
     if (text)
         snprintf(why, 256, "%s: superblock: %s", path, text);
-    /* An interrupted format leaves no superblock; but neither does one that was lost, over whose data nobody should be told to format. */
+    /* An interrupted format leaves no superblock; but neither does one that was lost, over whose
+     * data nobody should be told to format. */
     int blank = foreign ? -1 : is_blank(first->dir);
     if (blank == 1)
-        snprintf(why, 256, "%s is not formatted (%s): mount its file system if that is missing, else run qbd-replica format", path,
-                 text ? text : "or that was interrupted");
+        snprintf(why, 256,
+                 "%s is not formatted (%s): mount its file system if that is missing, else run "
+                 "qbd-replica format",
+                 path, text ? text : "or that was interrupted");
     if (blank == 0)
-        snprintf(why + strlen(why), 256 - strlen(why), "; state lost, does not vote: replace the disk (qbd rebuild --lost)");
+        snprintf(why + strlen(why), 256 - strlen(why),
+                 "; state lost, does not vote: replace the disk (qbd rebuild --lost)");
     return err ? err : -EBADMSG;
 }
 
-static int open_dir(struct datadir *d, unsigned shard, struct reactor *r, const char *path, char why[256])
+static int open_dir(struct datadir *d, unsigned shard, struct reactor *r, const char *path,
+                    char why[256])
 {
     int err = uring_dir_open(r, path, &d->shard[shard].dir);
     if (err)
@@ -518,7 +565,8 @@ static int open_dir(struct datadir *d, unsigned shard, struct reactor *r, const 
     return err;
 }
 
-/* The kernel refuses writes beyond the limit even inside an existing file. The daemon would fail later, and blame the disk. */
+/* The kernel refuses writes beyond the limit even inside an existing file. The daemon would fail
+ * later, and blame the disk. */
 static int check_file_size_limit(const struct superblock *sb, const char *path, char why[256])
 {
     struct rlimit limit;
@@ -527,13 +575,15 @@ static int check_file_size_limit(const struct superblock *sb, const char *path, 
     largest = largest < sb->extent_bytes ? sb->extent_bytes : largest;
     if (getrlimit(RLIMIT_FSIZE, &limit) < 0 || limit.rlim_cur >= largest)
         return 0;
-    snprintf(why, 256, "%s has files of %llu bytes, but this process may only write the first %llu; raise the limit (ulimit -f, LimitFSIZE= in the unit)", path,
-             (unsigned long long)largest, (unsigned long long)limit.rlim_cur);
+    snprintf(why, 256,
+             "%s has files of %llu bytes, but this process may only write the first %llu; raise "
+             "the limit (ulimit -f, LimitFSIZE= in the unit)",
+             path, (unsigned long long)largest, (unsigned long long)limit.rlim_cur);
     return -EFBIG;
 }
 
-int datadir_open(struct reactor *const *reactors, unsigned n, const char *path, const struct uuid *cluster, const char *name, struct datadir *ret,
-                 char why[256])
+int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
+                 const struct uuid *cluster, const char *name, struct datadir *ret, char why[256])
 {
     struct datadir d = {0};
     int err = open_dir(&d, 0, reactors[0], path, why);
@@ -565,7 +615,8 @@ static bool is_on_ram_disk(const char *path)
     if (stat(path, &st) < 0)
         return false;
     snprintf(link, sizeof link, "/sys/dev/block/%u:%u", major(st.st_dev), minor(st.st_dev));
-    return readlink(link, target, sizeof target - 1) > 0 && (strstr(target, "/virtual/block/zram") || strstr(target, "/virtual/block/ram"));
+    return readlink(link, target, sizeof target - 1) > 0 &&
+           (strstr(target, "/virtual/block/zram") || strstr(target, "/virtual/block/ram"));
 }
 
 const char *datadir_volatile_warning(const char *path)
@@ -575,9 +626,11 @@ const char *datadir_volatile_warning(const char *path)
         return NULL;
     uint32_t type = (uint32_t)fs.f_type;
     if (type == TMPFS_MAGIC || type == RAMFS_MAGIC || is_on_ram_disk(path))
-        return "is in memory (tmpfs, ramfs or a RAM disk): the replica's data does not survive a reboot; use ext4 or xfs on a disk, except for tests";
+        return "is in memory (tmpfs, ramfs or a RAM disk): the replica's data does not survive a "
+               "reboot; use ext4 or xfs on a disk, except for tests";
     if (type == OVERLAYFS_SUPER_MAGIC)
-        return "is on an overlay file system: in a container or a live system the replica's data is deleted with it; use ext4 or xfs on a disk, except for tests";
+        return "is on an overlay file system: in a container or a live system the replica's data "
+               "is deleted with it; use ext4 or xfs on a disk, except for tests";
     return NULL;
 }
 

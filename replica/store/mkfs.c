@@ -1,5 +1,6 @@
-/* A new data directory's meta: every logical page once (so that later each page that is read was written, and a page of
- * zeroes is rot), then the root, then the superblock says "complete". */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A new data directory's meta: every logical page once (so that later each page that is read was
+ * written, and a page of zeroes is rot), then the root, then the superblock says "complete". */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -42,7 +43,9 @@ static void on_root(struct io_op *op)
         return;
     }
     f->sb.complete = 1;
-    f->sb.features_incompat |= FEATURE_INCOMPAT_WRITE_REF | (f->sb.shard_count > 1 ? FEATURE_INCOMPAT_SHARDS | FEATURE_INCOMPAT_SHARD_SALT : 0);
+    f->sb.features_incompat |=
+        FEATURE_INCOMPAT_WRITE_REF |
+        (f->sb.shard_count > 1 ? FEATURE_INCOMPAT_SHARDS | FEATURE_INCOMPAT_SHARD_SALT : 0);
     f->sb.generation++;
     superblock_seal(&f->sb);
     superblock_write(f->devices.superblock, &f->sb, on_superblock, f);
@@ -60,7 +63,8 @@ static void on_flushed(struct io_op *op)
     memcpy(f->buffer, &f->root, sizeof f->root);
     f->iov = (struct iovec){f->buffer, BLOCK_SIZE};
     f->op.fn = on_root;
-    dev_write(f->devices.meta, &f->iov, 1, (f->root.checkpoint & 1) * BLOCK_SIZE, IO_DURABLE, &f->op);
+    dev_write(f->devices.meta, &f->iov, 1, (f->root.checkpoint & 1) * BLOCK_SIZE, IO_DURABLE,
+              &f->op);
 }
 
 static void write_pages(struct formatting *f);
@@ -87,7 +91,9 @@ static void write_pages(struct formatting *f)
     memset(f->buffer, 0, 2 * (size_t)n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
         uint32_t page = f->page + i;
-        enum meta_kind kind = page < GROUPS_MAX ? META_GROUP : page < f->root.regions_page0 ? META_BITMAP : META_REGIONS;
+        enum meta_kind kind = page < GROUPS_MAX              ? META_GROUP
+                              : page < f->root.regions_page0 ? META_BITMAP
+                                                             : META_REGIONS;
         struct meta_header *h = (void *)(f->buffer + 2 * (size_t)i * BLOCK_SIZE);
         page_seal(h, kind, f->root.checkpoint, 0, page);
         f->meta_crc[page] = h->crc;
@@ -99,17 +105,21 @@ static void write_pages(struct formatting *f)
     dev_write(f->devices.meta, &f->iov, 1, off, 0, &f->op);
 }
 
-/* The bitmap must cover all slabs that there may ever be, the region table all regions that are ever written to. */
+/* The bitmap must cover all slabs that there may ever be, the region table all regions that are
+ * ever written to. */
 static bool layout(const struct superblock *sb, struct root *r)
 {
-    if (sb->meta_pages < GROUPS_MAX + 2 || sb->meta_pages > META_PAGES_MAX || !sb->extent_bytes || sb->extent_bytes % SLAB_BYTES)
+    if (sb->meta_pages < GROUPS_MAX + 2 || sb->meta_pages > META_PAGES_MAX || !sb->extent_bytes ||
+        sb->extent_bytes % SLAB_BYTES)
         return false;
     uint32_t rest = sb->meta_pages - GROUPS_MAX;
     uint64_t slabs_per_extent = sb->extent_bytes / SLAB_BYTES;
     uint64_t extents = sb->capacity_bytes / sb->extent_bytes;
     if (extents < sb->n_extents)
         extents = sb->n_extents;
-    uint64_t bitmap = sb->capacity_bytes ? (extents * slabs_per_extent + BITMAP_BITS - 1) / BITMAP_BITS : rest / 4;
+    uint64_t bitmap = sb->capacity_bytes
+                          ? (extents * slabs_per_extent + BITMAP_BITS - 1) / BITMAP_BITS
+                          : rest / 4;
     if (bitmap == 0)
         bitmap = 1;
     if (bitmap >= rest || bitmap * BITMAP_BITS < sb->n_extents * slabs_per_extent)
@@ -121,7 +131,8 @@ static bool layout(const struct superblock *sb, struct root *r)
     return true;
 }
 
-void store_format(struct reactor *r, const struct store_devices *d, const struct superblock *sb, void (*done)(void *user, int err), void *user)
+void store_format(struct reactor *r, const struct store_devices *d, const struct superblock *sb,
+                  void (*done)(void *user, int err), void *user)
 {
     struct formatting *f = store_calloc(1, sizeof *f);
     f->devices = *d;
@@ -131,7 +142,8 @@ void store_format(struct reactor *r, const struct store_devices *d, const struct
     f->buffer = aligned_alloc(BLOCK_SIZE, 2 * CHUNK_PAGES * BLOCK_SIZE);
     if (!f->buffer)
         error_out_of_memory();
-    f->root = (struct root){.checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = sb->identity, .shard = d->shard};
+    f->root = (struct root){
+        .checkpoint = 1, .tail_seq = 1, .redo_seq = 1, .identity = sb->identity, .shard = d->shard};
     struct superblock own;
     superblock_of_shard(sb, d->shard, &own);
     if (!layout(&own, &f->root) || d->meta->size_bytes < meta_place(sb->meta_pages, 0)) {

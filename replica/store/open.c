@@ -1,9 +1,11 @@
-/* From disk to memory: roots, group pages, bitmap, regions (store.md §2 "Recovery" step 1). Then replica/store/replay.c takes
- * the WAL.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* From disk to memory: roots, group pages, bitmap, regions (store.md §2 "Recovery" step 1). Then
+ * replica/store/replay.c takes the WAL.
  *
- * Everything read here was written by somebody's disk: it is checked before it is used, and what is damaged is refused
- * with its name. A replica that does not know what it promised, or which slabs are whose, must not guess: it is made
- * anew from its peers. (Damaged leaves and data are another matter: those are repaired block by block.) */
+ * Everything read here was written by somebody's disk: it is checked before it is used, and what is
+ * damaged is refused with its name. A replica that does not know what it promised, or which slabs
+ * are whose, must not guess: it is made anew from its peers. (Damaged leaves and data are another
+ * matter: those are repaired block by block.) */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -35,7 +37,8 @@ static uint32_t page_crc(const void *page, size_t crc_at)
     return crc32c_extend(crc, p + crc_at + 4, BLOCK_SIZE - crc_at - 4);
 }
 
-void page_seal(struct meta_header *h, enum meta_kind kind, uint64_t checkpoint, uint64_t group, uint64_t number)
+void page_seal(struct meta_header *h, enum meta_kind kind, uint64_t checkpoint, uint64_t group,
+               uint64_t number)
 {
     h->magic = META_MAGIC + (uint64_t)kind;
     h->version = DISK_VERSION;
@@ -45,10 +48,12 @@ void page_seal(struct meta_header *h, enum meta_kind kind, uint64_t checkpoint, 
     h->crc = page_crc(h, offsetof(struct meta_header, crc));
 }
 
-bool page_ok(const struct meta_header *h, enum meta_kind kind, uint64_t group, uint64_t number, uint64_t checkpoint)
+bool page_ok(const struct meta_header *h, enum meta_kind kind, uint64_t group, uint64_t number,
+             uint64_t checkpoint)
 {
-    return h->magic == META_MAGIC + (uint64_t)kind && h->version == DISK_VERSION && h->crc == page_crc(h, offsetof(struct meta_header, crc)) &&
-           h->group == group && h->number == number && h->checkpoint > 0 && h->checkpoint <= checkpoint;
+    return h->magic == META_MAGIC + (uint64_t)kind && h->version == DISK_VERSION &&
+           h->crc == page_crc(h, offsetof(struct meta_header, crc)) && h->group == group &&
+           h->number == number && h->checkpoint > 0 && h->checkpoint <= checkpoint;
 }
 
 void root_seal(struct root *r)
@@ -60,7 +65,9 @@ void root_seal(struct root *r)
 
 static bool root_ok(const struct root *r, unsigned place)
 {
-    return r->magic == META_MAGIC + META_ROOT && r->crc == page_crc(r, offsetof(struct root, crc)) && (r->checkpoint & 1) == place && r->checkpoint > 0;
+    return r->magic == META_MAGIC + META_ROOT &&
+           r->crc == page_crc(r, offsetof(struct root, crc)) && (r->checkpoint & 1) == place &&
+           r->checkpoint > 0;
 }
 
 static const char *root_problem(const struct store *s, const struct root *r)
@@ -68,10 +75,12 @@ static const char *root_problem(const struct store *s, const struct root *r)
     uint64_t pages = s->sb.meta_pages;
     if (r->version != DISK_VERSION)
         return "its format version is unknown";
-    if (r->bitmap_page0 < GROUPS_MAX || r->n_bitmap_pages == 0 || r->n_region_pages == 0 || r->regions_page0 != r->bitmap_page0 + r->n_bitmap_pages ||
+    if (r->bitmap_page0 < GROUPS_MAX || r->n_bitmap_pages == 0 || r->n_region_pages == 0 ||
+        r->regions_page0 != r->bitmap_page0 + r->n_bitmap_pages ||
         (uint64_t)r->regions_page0 + r->n_region_pages > pages || r->n_groups > GROUPS_MAX)
         return "its layout is impossible";
-    if (r->tail_lsn > r->redo_lsn || r->tail_lsn % BLOCK_SIZE || r->redo_lsn % BLOCK_SIZE || r->tail_seq == 0)
+    if (r->tail_lsn > r->redo_lsn || r->tail_lsn % BLOCK_SIZE || r->redo_lsn % BLOCK_SIZE ||
+        r->tail_seq == 0)
         return "its WAL positions are impossible";
     if (!uuid_is_zero(&r->identity) && !uuid_equal(&r->identity, &s->sb.identity))
         return "the file belongs to another replica";
@@ -95,7 +104,8 @@ void opening_done(struct store *s, int err, const char *fmt, ...)
     s->cb.on_ready(s->cb.user, err, err ? o->why : NULL);
 }
 
-/* Of what can't be read, the place that is not in force is not missed, and the other one is damaged. */
+/* Of what can't be read, the place that is not in force is not missed, and the other one is
+ * damaged. */
 static void read_at(struct opening *o, uint64_t off, uint64_t len, void (*fn)(struct salvage *v))
 {
     salvage_read(&o->salvage, o->store->meta, off, o->buffer, len, fn);
@@ -113,10 +123,13 @@ static const char *take_group(struct store *s, uint32_t page, const struct group
     if (p->group == 0)
         return NULL;
     bool no_slot = p->applied.slot > UINT64_MAX / 2; /* the next ones must be numbers, too */
-    if (store_group(s, p->group) || !membership_ok(&p->committed) || p->floor.slot > p->applied.slot || p->n_tail > GROUP_TAIL_RUNS ||
-        p->resync_start > p->applied.slot || no_slot || !log_history_is_valid(&p->history) || p->divergence.n_peers > MEMBERS_MAX)
+    if (store_group(s, p->group) || !membership_ok(&p->committed) ||
+        p->floor.slot > p->applied.slot || p->n_tail > GROUP_TAIL_RUNS ||
+        p->resync_start > p->applied.slot || no_slot || !log_history_is_valid(&p->history) ||
+        p->divergence.n_peers > MEMBERS_MAX)
         return "holds impossible values";
-    struct wal_group wg = {.group = p->group, .size_blocks = p->size_blocks, .membership = p->committed};
+    struct wal_group wg = {
+        .group = p->group, .size_blocks = p->size_blocks, .membership = p->committed};
     struct group *g = store_group_new(s, &wg, page);
     g->promised = p->promised;
     g->max_lease_ns = p->max_lease_ns;
@@ -127,7 +140,8 @@ static const char *take_group(struct store *s, uint32_t page, const struct group
     g->divergence = p->divergence;
     g->since = p->since;
     g->resync_start = p->resync_start;
-    g->scrub = (struct store_scrub_place){.next = p->scrub_next, .passes = p->scrub_passes, .done_at = p->scrub_done_at};
+    g->scrub = (struct store_scrub_place){
+        .next = p->scrub_next, .passes = p->scrub_passes, .done_at = p->scrub_done_at};
     g->blocks_floor = p->applied.slot;
     replay_seed(s, g, p);
     s->opening->n_groups++;
@@ -142,15 +156,16 @@ static const char *take_regions(struct store *s, uint32_t index, const struct re
             continue;
         struct group *g = store_group(s, from->group);
         uint32_t at = index * REGIONS_PER_PAGE + i;
-        if (!g && from->present == 0) { /* of a group created since the checkpoint's position: the WAL creates it again,
-                                           and the region with it */
+        if (!g && from->present == 0) { /* of a group created since the checkpoint's position: the
+                                           WAL creates it again, and the region with it */
             bit_set(s->meta_dirty, s->root->regions_page0 + index);
             continue;
         }
         if (!g)
             return "names a group that is not there";
         for (unsigned k = 0; k < ARRAY_LEN(from->leaf_slab); k++) {
-            uint32_t slab = from->leaf_slab[k], leaves = from->present >> (k * LEAVES_PER_SLAB) & 0xff;
+            uint32_t slab = from->leaf_slab[k],
+                     leaves = from->present >> (k * LEAVES_PER_SLAB) & 0xff;
             if (slab == SLAB_NONE ? leaves != 0 : slab >= s->slabs_total || !bit_get(s->used, slab))
                 return "names a slab that is not in use";
         }
@@ -163,7 +178,8 @@ static const char *take_regions(struct store *s, uint32_t index, const struct re
     return NULL;
 }
 
-/* An extent is used only after the superblock counts it. With an older superblock the store would create that extent again, over its data. */
+/* An extent is used only after the superblock counts it. With an older superblock the store would
+ * create that extent again, over its data. */
 static bool uses_uncounted_slabs(const struct store *s)
 {
     uint64_t end = (uint64_t)s->root->n_bitmap_pages * BITMAP_BITS;
@@ -180,7 +196,9 @@ static const char *take_page(struct store *s, uint32_t page, const uint8_t *p)
 {
     const struct root *r = s->root;
     const struct meta_header *h = (const void *)p;
-    enum meta_kind kind = page < GROUPS_MAX ? META_GROUP : page < r->regions_page0 ? META_BITMAP : META_REGIONS;
+    enum meta_kind kind = page < GROUPS_MAX         ? META_GROUP
+                          : page < r->regions_page0 ? META_BITMAP
+                                                    : META_REGIONS;
     if (!page_ok(h, kind, 0, page, r->checkpoint))
         return "is damaged";
     s->meta_crc[page] = h->crc;
@@ -193,7 +211,9 @@ static const char *take_page(struct store *s, uint32_t page, const uint8_t *p)
     if (page + 1 < r->regions_page0)
         return NULL;
     slabs_count(s);
-    return uses_uncounted_slabs(s) ? "uses extent files that the superblock does not count, so the superblock is older than meta" : NULL;
+    return uses_uncounted_slabs(s) ? "uses extent files that the superblock does not count, so the "
+                                     "superblock is older than meta"
+                                   : NULL;
 }
 
 static void read_pages(struct opening *o);
@@ -203,16 +223,21 @@ static void on_pages(struct salvage *v)
     struct opening *o = container_of(v, struct opening, salvage);
     struct store *s = o->store;
     if (v->err) {
-        opening_done(s, v->err, "meta: the checkpoint can't be read: %s; if this lasts, replace the disk (qbd rebuild --lost)", strerror(-v->err));
+        opening_done(s, v->err,
+                     "meta: the checkpoint can't be read: %s; if this lasts, replace the disk (qbd "
+                     "rebuild --lost)",
+                     strerror(-v->err));
         return;
     }
     for (uint32_t i = 0; i < CHUNK_PAGES && o->page + i < s->n_meta_pages; i++) {
         uint32_t page = o->page + i;
         if (page >= GROUPS_MAX && page < s->root->bitmap_page0)
             continue;
-        const char *why = take_page(s, page, o->buffer + (2 * (size_t)i + bit_get(s->root->place, page)) * BLOCK_SIZE);
+        const char *why = take_page(
+            s, page, o->buffer + (2 * (size_t)i + bit_get(s->root->place, page)) * BLOCK_SIZE);
         if (why) {
-            opening_done(s, -EBADMSG, "meta: page %u of checkpoint %llu %s", page, (unsigned long long)s->root->checkpoint, why);
+            opening_done(s, -EBADMSG, "meta: page %u of checkpoint %llu %s", page,
+                         (unsigned long long)s->root->checkpoint, why);
             return;
         }
     }
@@ -225,10 +250,12 @@ static void read_pages(struct opening *o)
     struct store *s = o->store;
     if (o->page >= s->n_meta_pages) {
         if (crc32c(s->meta_crc, s->n_meta_pages * sizeof s->meta_crc[0]) != s->root->meta_crc)
-            opening_done(s, -EBADMSG, "meta: a page of checkpoint %llu was never written to its place", (unsigned long long)s->root->checkpoint);
+            opening_done(s, -EBADMSG,
+                         "meta: a page of checkpoint %llu was never written to its place",
+                         (unsigned long long)s->root->checkpoint);
         else if (o->n_groups != s->root->n_groups)
-            opening_done(s, -EBADMSG, "meta: checkpoint %llu has %u groups instead of %u", (unsigned long long)s->root->checkpoint, o->n_groups,
-                         s->root->n_groups);
+            opening_done(s, -EBADMSG, "meta: checkpoint %llu has %u groups instead of %u",
+                         (unsigned long long)s->root->checkpoint, o->n_groups, s->root->n_groups);
         else
             replay_begin(s);
         return;
@@ -241,9 +268,9 @@ static void read_pages(struct opening *o)
 
 /* ---- roots ---- */
 
-/* In force: the valid one with the higher number. When the newer one rotted, the older one is as good as long as
- * everything since is in the WAL; otherwise the WAL's recovery refuses, or pages of a later checkpoint than the root's
- * are found and refused. */
+/* In force: the valid one with the higher number. When the newer one rotted, the older one is as
+ * good as long as everything since is in the WAL; otherwise the WAL's recovery refuses, or pages of
+ * a later checkpoint than the root's are found and refused. */
 static void on_roots(struct salvage *v)
 {
     struct opening *o = container_of(v, struct opening, salvage);
@@ -271,14 +298,16 @@ static void on_roots(struct salvage *v)
     read_pages(o);
 }
 
-/* What is read of the superblock and of a root may be a write of a killed predecessor that is not durable yet. Built upon like that it would be gone
- * with the next power cut, and what was built would refer to an extent that is not counted, or to a checkpoint that never was (store.md §2
+/* What is read of the superblock and of a root may be a write of a killed predecessor that is not
+ * durable yet. Built upon like that it would be gone with the next power cut, and what was built
+ * would refer to an extent that is not counted, or to a checkpoint that never was (store.md §2
  * "Recovery", step 4). */
 static void on_meta_flushed(struct io_op *op)
 {
     struct opening *o = container_of(op, struct opening, op);
     if (op->result < 0)
-        opening_done(o->store, (int)op->result, "meta: flushing it failed: %s", strerror((int)-op->result));
+        opening_done(o->store, (int)op->result, "meta: flushing it failed: %s",
+                     strerror((int)-op->result));
     else
         read_at(o, 0, 2 * BLOCK_SIZE, on_roots);
 }

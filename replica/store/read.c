@@ -1,15 +1,18 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Reads: the image at the group's applied slot (store.md §3).
  *
- * A read first gets the leaves that it needs into the cache, then takes everything at one instant: blocks of the
- * overlay are copied, for the others place and checksum are taken and the disk is read. What stands on disk for them
- * can't change before the read is over: a block that write-back overwrites is in the frozen overlay, and write-back
- * begins only when all reads from before the freeze are over (read_epoch); a slab that is freed is not used anew before
- * the checkpoint after that.
+ * A read first gets the leaves that it needs into the cache, then takes everything at one instant:
+ * blocks of the overlay are copied, for the others place and checksum are taken and the disk is
+ * read. What stands on disk for them can't change before the read is over: a block that write-back
+ * overwrites is in the frozen overlay, and write-back begins only when all reads from before the
+ * freeze are over (read_epoch); a slab that is freed is not used anew before the checkpoint after
+ * that.
  *
- * Small reads of clients go through the host's page cache (docs/internals/store.md §3). What does not fit its checksum there is read
- * once more from the disk, whose word counts.
+ * Small reads of clients go through the host's page cache (docs/internals/store.md §3). What does
+ * not fit its checksum there is read once more from the disk, whose word counts.
  *
- * Zero blocks between others in one slab are read along and not looked at: one operation instead of many. */
+ * Zero blocks between others in one slab are read along and not looked at: one operation instead of
+ * many. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -53,8 +56,10 @@ struct reading {
     uint32_t n_fragments;
     struct fragment *fragment;
     struct fragment one;
-    uint64_t stale[ENTRY_MAX_BLOCKS / 64]; /* bad because of a jump: the copy fetches them, nobody else need be told */
-    uint64_t place[ENTRY_MAX_BLOCKS];        /* on disk, also of a zero block that has room there; UINT64_MAX: not read from there. Not zeroed, and last */
+    uint64_t stale[ENTRY_MAX_BLOCKS /
+                   64]; /* bad because of a jump: the copy fetches them, nobody else need be told */
+    uint64_t place[ENTRY_MAX_BLOCKS]; /* on disk, also of a zero block that has room there;
+                                         UINT64_MAX: not read from there. Not zeroed, and last */
 };
 static_assert(ENTRY_MAX_BLOCKS <= LEAF_BLOCKS, "a read touches at most two leaves");
 
@@ -81,7 +86,8 @@ static bool is_superseded(const struct reading *rd, const struct part *pt, uint3
 {
     const struct opage *page;
     uint64_t block = rd->r->block + i;
-    return rd->place[i] != UINT64_MAX && overlay_find(rd->store, pt->region, block, &page) == OVERLAY_REF &&
+    return rd->place[i] != UINT64_MAX &&
+           overlay_find(rd->store, pt->region, block, &page) == OVERLAY_REF &&
            overlay_find_ref(rd->store, pt->region, block)->slab != rd->place[i] / SLAB_BLOCKS;
 }
 
@@ -127,14 +133,16 @@ static void read_fragment(struct fragment *f)
     uint32_t i = f->first + (f->single ? f->at : 0), n = f->single ? 1 : f->n;
     uint64_t place = f->place + (f->single ? f->at : 0);
     f->iov = (struct iovec){rd->r->buf->data + (size_t)i * BLOCK_SIZE, (size_t)n * BLOCK_SIZE};
-    (f->cached ? dev_read_cached : dev_read)(slab_dev(s, place / SLAB_BLOCKS), &f->iov, 1,
-                                             slab_offset(s, place / SLAB_BLOCKS) + place % SLAB_BLOCKS * BLOCK_SIZE, &f->op);
+    (f->cached ? dev_read_cached : dev_read)(
+        slab_dev(s, place / SLAB_BLOCKS), &f->iov, 1,
+        slab_offset(s, place / SLAB_BLOCKS) + place % SLAB_BLOCKS * BLOCK_SIZE, &f->op);
 }
 
 static void verify(struct store_read *r, uint32_t first, uint32_t n, bool failed)
 {
     for (uint32_t i = first; i < first + n; i++)
-        if (!bit_get(r->zero, i) && (failed || crc32c(r->buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) != r->crc[i]))
+        if (!bit_get(r->zero, i) &&
+            (failed || crc32c(r->buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) != r->crc[i]))
             bit_set(r->bad, i);
 }
 
@@ -142,7 +150,8 @@ static bool is_intact(const struct fragment *f)
 {
     const struct store_read *r = f->reading->r;
     for (uint32_t i = f->first; i < f->first + f->n; i++)
-        if (!bit_get(r->zero, i) && crc32c(r->buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) != r->crc[i])
+        if (!bit_get(r->zero, i) &&
+            crc32c(r->buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) != r->crc[i])
             return false;
     return true;
 }
@@ -198,14 +207,18 @@ static bool extends(const struct reading *rd, uint32_t first, uint32_t i)
 {
     const struct store *s = rd->store;
     uint64_t a = rd->place[first], b = rd->place[i];
-    return b == a + (i - first) && b / SLAB_BLOCKS / s->slabs_per_extent == a / SLAB_BLOCKS / s->slabs_per_extent;
+    return b == a + (i - first) &&
+           b / SLAB_BLOCKS / s->slabs_per_extent == a / SLAB_BLOCKS / s->slabs_per_extent;
 }
 
-/* How long the run is that begins with block i: contiguous in the read and on disk, ending with a block that is wanted. */
+/* How long the run is that begins with block i: contiguous in the read and on disk, ending with a
+ * block that is wanted. */
 static uint32_t run_length(const struct reading *rd, uint32_t i)
 {
     uint32_t n = rd->r->nblocks, k = 1;
-    for (uint32_t j = 1; i + j < n && j - k <= READ_GAP_BLOCKS && rd->place[i + j] != UINT64_MAX && extends(rd, i, i + j); j++)
+    for (uint32_t j = 1; i + j < n && j - k <= READ_GAP_BLOCKS && rd->place[i + j] != UINT64_MAX &&
+                         extends(rd, i, i + j);
+         j++)
         if (!bit_get(rd->r->zero, i + j))
             k = j + 1;
     return k;
@@ -215,7 +228,8 @@ static uint32_t run_length(const struct reading *rd, uint32_t i)
 static uint32_t each_run(struct reading *rd, bool set)
 {
     uint32_t n = rd->r->nblocks, count = 0;
-    bool cached = rd->r->for_client && (n <= READ_CACHED_MAX_BLOCKS || rd->r->to_cache) && !rd->store->options.direct_reads;
+    bool cached = rd->r->for_client && (n <= READ_CACHED_MAX_BLOCKS || rd->r->to_cache) &&
+                  !rd->store->options.direct_reads;
     for (uint32_t i = 0; i < n;) {
         if (rd->place[i] == UINT64_MAX || bit_get(rd->r->zero, i)) {
             i++;
@@ -223,7 +237,12 @@ static uint32_t each_run(struct reading *rd, bool set)
         }
         uint32_t k = run_length(rd, i);
         if (set)
-            rd->fragment[count] = (struct fragment){.op.fn = on_read, .reading = rd, .first = i, .n = k, .place = rd->place[i], .cached = cached};
+            rd->fragment[count] = (struct fragment){.op.fn = on_read,
+                                                    .reading = rd,
+                                                    .first = i,
+                                                    .n = k,
+                                                    .place = rd->place[i],
+                                                    .cached = cached};
         count++;
         i += k;
     }
@@ -238,7 +257,8 @@ static void read_disk(struct reading *rd)
         finish(rd);
         return;
     }
-    rd->fragment = rd->n_fragments == 1 ? &rd->one : store_calloc(rd->n_fragments, sizeof *rd->fragment);
+    rd->fragment =
+        rd->n_fragments == 1 ? &rd->one : store_calloc(rd->n_fragments, sizeof *rd->fragment);
     each_run(rd, true);
     rd->epoch = reads_begin(s);
     rd->pending = rd->n_fragments;
@@ -258,14 +278,16 @@ static void take_stale(struct reading *rd, uint32_t i)
     bit_set(rd->stale, i);
 }
 
-static void take_from_leaf(struct reading *rd, const struct part *pt, const struct leaf *leaf, uint32_t i)
+static void take_from_leaf(struct reading *rd, const struct part *pt, const struct leaf *leaf,
+                           uint32_t i)
 {
     struct store_read *r = rd->r;
     unsigned b = (r->block + i) % LEAF_BLOCKS;
     uint32_t slab = leaf->slab[b / SLAB_BLOCKS];
     const struct bad_leaf *found = bad_leaf(pt->region, pt->leaf);
     bool copied = leaf_stale(pt->region, pt->leaf) && !(found && bit_get(found->bits, b));
-    if (chunk_stale(pt->region, pt->leaf, b / CHUNK_BLOCKS, leaf) || (copied && bit_get(leaf->bad, b))) {
+    if (chunk_stale(pt->region, pt->leaf, b / CHUNK_BLOCKS, leaf) ||
+        (copied && bit_get(leaf->bad, b))) {
         take_stale(rd, i);
     } else if (bit_get(leaf->lost, b)) {
         bit_set(r->lost, i);
@@ -282,7 +304,8 @@ static void take_from_leaf(struct reading *rd, const struct part *pt, const stru
     }
 }
 
-/* The instant at which the image is taken: nothing else runs between the first and the last block. */
+/* The instant at which the image is taken: nothing else runs between the first and the last block.
+ */
 static void take(struct reading *rd)
 {
     struct store_read *r = rd->r;
@@ -293,14 +316,17 @@ static void take(struct reading *rd)
         for (uint32_t i = pt->first; i < pt->first + pt->n; i++) {
             const struct opage *page;
             unsigned c = (unsigned)((r->block + i) % LEAF_BLOCKS / CHUNK_BLOCKS);
-            enum overlay_state st = pt->region ? overlay_find(rd->store, pt->region, r->block + i, &page) : OVERLAY_NONE;
+            enum overlay_state st = pt->region
+                                        ? overlay_find(rd->store, pt->region, r->block + i, &page)
+                                        : OVERLAY_NONE;
             rd->place[i] = UINT64_MAX;
             if (pt->region && (i == pt->first || (r->block + i) % CHUNK_BLOCKS == 0)) {
                 uint64_t at = chunk_changed_at(pt->region, pt->leaf, c, leaf);
                 r->changed_at = at > r->changed_at ? at : r->changed_at;
             }
             if (st == OVERLAY_PAGE) {
-                memcpy(r->buf->data + (size_t)i * BLOCK_SIZE, page->buf->data + page->off, BLOCK_SIZE);
+                memcpy(r->buf->data + (size_t)i * BLOCK_SIZE, page->buf->data + page->off,
+                       BLOCK_SIZE);
                 r->crc[i] = page->crc;
             } else if (st == OVERLAY_REF) {
                 const struct oref *ref = overlay_find_ref(rd->store, pt->region, r->block + i);
@@ -310,7 +336,8 @@ static void take(struct reading *rd)
                 bit_set(r->lost, i);
             } else if (st == OVERLAY_ZERO) {
                 take_zero(r, i);
-            } else if (pt->region && block_divergent(pt->region, pt->leaf, (r->block + i) % LEAF_BLOCKS)) {
+            } else if (pt->region &&
+                       block_divergent(pt->region, pt->leaf, (r->block + i) % LEAF_BLOCKS)) {
                 bit_set(r->bad, i);
             } else if (leaf) {
                 take_from_leaf(rd, pt, leaf, i);
@@ -329,7 +356,8 @@ static void take(struct reading *rd)
 
 static bool needs_leaf(const struct reading *rd, const struct part *pt)
 {
-    if (!pt->region || pt->have || (!leaf_present(pt->region, pt->leaf) && !pt->region->cached[pt->leaf]))
+    if (!pt->region || pt->have ||
+        (!leaf_present(pt->region, pt->leaf) && !pt->region->cached[pt->leaf]))
         return false;
     const struct opage *page;
     for (uint32_t i = pt->first; i < pt->first + pt->n; i++)
@@ -344,9 +372,11 @@ static void get_leaves(struct reading *rd)
 {
     for (unsigned p = 0; p < rd->n_parts; p++) {
         struct part *pt = &rd->part[p];
-        /* Asked anew after each wait: what the overlay held may be on disk now, a region may have come to be. */
+        /* Asked anew after each wait: what the overlay held may be on disk now, a region may have
+         * come to be. */
         if (!pt->region)
-            pt->region = region_find(rd->store, rd->group, (rd->r->block + pt->first) / REGION_BLOCKS);
+            pt->region =
+                region_find(rd->store, rd->group, (rd->r->block + pt->first) / REGION_BLOCKS);
         if (!needs_leaf(rd, pt))
             continue;
         rd->waiting_part = p;
@@ -378,7 +408,8 @@ void store_read(struct store *s, struct store_read *r)
         r->err = -ENOENT;
     else if (s->dead)
         r->err = -EIO;
-    else if (r->nblocks == 0 || r->nblocks > ENTRY_MAX_BLOCKS || r->block > GROUP_BLOCKS_MAX - r->nblocks)
+    else if (r->nblocks == 0 || r->nblocks > ENTRY_MAX_BLOCKS ||
+             r->block > GROUP_BLOCKS_MAX - r->nblocks)
         r->err = -EINVAL;
     else if (!(r->buf = buf_alloc(s->reactor->arena, (size_t)r->nblocks * BLOCK_SIZE)))
         r->err = -ENOMEM;
@@ -397,7 +428,8 @@ void store_read(struct store *s, struct store_read *r)
         uint32_t n = (uint32_t)(LEAF_BLOCKS - block % LEAF_BLOCKS);
         if (n > r->nblocks - i)
             n = r->nblocks - i;
-        rd->part[rd->n_parts++] = (struct part){.leaf = block % REGION_BLOCKS / LEAF_BLOCKS, .first = i, .n = n};
+        rd->part[rd->n_parts++] =
+            (struct part){.leaf = block % REGION_BLOCKS / LEAF_BLOCKS, .first = i, .n = n};
         i += n;
     }
     get_leaves(rd);

@@ -1,13 +1,15 @@
-/* Replay of the WAL at start (store.md §2 "Recovery"; ST1, ST2): from the state of the checkpoint, in log order, to
- * what is known here and how far it is applied.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Replay of the WAL at start (store.md §2 "Recovery"; ST1, ST2): from the state of the checkpoint,
+ * in log order, to what is known here and how far it is applied.
  *
- * The WAL is told from its tail on, which is older than the checkpoint: entries at or below the checkpoint's applied
- * slot only say where values for peers are. What the checkpoint named as accepted above its applied slot stands as LOST
- * until the WAL gives the value, so that rot can never shorten the log silently. What is older than the checkpoint, and
- * not named there, was cut, whether the WAL still says so or not.
+ * The WAL is told from its tail on, which is older than the checkpoint: entries at or below the
+ * checkpoint's applied slot only say where values for peers are. What the checkpoint named as
+ * accepted above its applied slot stands as LOST until the WAL gives the value, so that rot can
+ * never shorten the log silently. What is older than the checkpoint, and not named there, was cut,
+ * whether the WAL still says so or not.
  *
- * Gaps may show up on the way (a batch before the tail held what a later cut removed); at the end there must be none
- * above the applied slot. */
+ * Gaps may show up on the way (a batch before the tail held what a later cut removed); at the end
+ * there must be none above the applied slot. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -46,7 +48,8 @@ static void set_lost(struct group *g, uint64_t slot, const struct ballot *e)
     uint32_t b = ballot_index(g, e);
     if (!i || (i->state == SLOT_VALUE && i->ballot == b && !i->ref))
         return; /* (slot, e) names one value, and it was seen elsewhere */
-    /* A reference whose value came again, for all that is known as its slabs could not be written: it counts no more. */
+    /* A reference whose value came again, for all that is known as its slabs could not be written:
+     * it counts no more. */
     MARK_IF(i->state == SLOT_VALUE && i->ballot == b, "replay: what replaced a reference is lost");
     MARK_IF(i->state == SLOT_VALUE, "replay: LOST replaces a value");
     large_forget(g, slot, i);
@@ -68,8 +71,8 @@ static void seed_tail(struct group *g, uint64_t from)
     }
 }
 
-/* What the checkpoint named stands all the same after a cut that is older: it came in the place of what was cut. Its
- * batch may have rotted at the log's end. */
+/* What the checkpoint named stands all the same after a cut that is older: it came in the place of
+ * what was cut. Its batch may have rotted at the log's end. */
 static void replay_cut(struct store *s, struct group *g, uint64_t slot)
 {
     log_cut(g, slot);
@@ -140,9 +143,11 @@ static void on_cut(void *user, uint64_t group, uint64_t slot)
         replay_cut(user, g, slot);
 }
 
-/* An entry from before the checkpoint, above its applied slot, that it does not name: it was cut. Its CUT may stand in
- * a batch that rotted at the log's end, and where a jump emptied the log nothing else comes in its place. */
-static bool is_dead(const struct store *s, const struct group *g, uint64_t slot, const struct ballot *e)
+/* An entry from before the checkpoint, above its applied slot, that it does not name: it was cut.
+ * Its CUT may stand in a batch that rotted at the log's end, and where a jump emptied the log
+ * nothing else comes in its place. */
+static bool is_dead(const struct store *s, const struct group *g, uint64_t slot,
+                    const struct ballot *e)
 {
     if (!wal_replay_is_covered(s->wal) || slot <= g->page_applied.slot)
         return false;
@@ -176,7 +181,8 @@ static void note_ref(struct store *s, struct group *g, const struct entry *e, co
     kept_add(s, g, e->slot, ref);
 }
 
-static void on_entry(void *user, struct entry *e, struct wal_place place, const uint32_t *slab, bool refill)
+static void on_entry(void *user, struct entry *e, struct wal_place place, const uint32_t *slab,
+                     bool refill)
 {
     struct store *s = user;
     struct group *g = store_group(s, e->group);
@@ -201,7 +207,8 @@ static void on_entry(void *user, struct entry *e, struct wal_place place, const 
         apply_what_can_be(s, g);
 }
 
-static void on_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, uint64_t last, const struct ballot *e)
+static void on_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, uint64_t last,
+                    const struct ballot *e)
 {
     struct group *g = store_group(user, group);
     if (!g)
@@ -213,7 +220,8 @@ static void on_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, ui
             set_lost(g, slot, e);
 }
 
-/* What is committed at this place of the log is final: applying it now lets overwritten pages go at once. */
+/* What is committed at this place of the log is final: applying it now lets overwritten pages go at
+ * once. */
 static void on_commit(void *user, uint64_t group, uint64_t slot)
 {
     struct group *g = store_group(user, group);
@@ -224,8 +232,8 @@ static void on_commit(void *user, uint64_t group, uint64_t slot)
     apply_what_can_be(user, g);
 }
 
-/* One from before the checkpoint is in it: the copy that it asked for may be complete by now, and a later word may have
- * rotted. */
+/* One from before the checkpoint is in it: the copy that it asked for may be complete by now, and a
+ * later word may have rotted. */
 static void on_needs_resync(void *user, const struct wal_needs_resync *n)
 {
     struct store *s = user;
@@ -238,8 +246,8 @@ static void on_needs_resync(void *user, const struct wal_needs_resync *n)
 
 /* ---- the end ---- */
 
-/* Does the log lead to what the checkpoint applied last? Where batches rotted at its end it may lead to what they had
- * cut, which was never chosen. */
+/* Does the log lead to what the checkpoint applied last? Where batches rotted at its end it may
+ * lead to what they had cut, which was never chosen. */
 static bool leads_to_applied(struct group *g)
 {
     const struct log_pos *applied = &g->page_applied;
@@ -249,8 +257,8 @@ static bool leads_to_applied(struct group *g)
     return i && i->state != SLOT_NONE && ballot_equal(&g->ballots[i->ballot], &applied->e);
 }
 
-/* Below the checkpoint's applied slot the extents have everything: a value that is gone only means that peers can't get
- * it here. The floor rises above it. */
+/* Below the checkpoint's applied slot the extents have everything: a value that is gone only means
+ * that peers can't get it here. The floor rises above it. */
 static void settle_floor(struct group *g)
 {
     uint64_t floor = g->log.base.slot, applied = g->page_applied.slot;
@@ -304,14 +312,16 @@ static const char *settle_log(struct group *g)
     }
     /* A membership whose value was lost: the checkpoint may know it. */
     const struct membership *m = &g->page_uncommitted;
-    if (m->n_voters && !g->uncommitted.n_voters && m->slot > g->applied && m->slot <= g->last && log_slot(g, m->slot)->state == SLOT_LOST)
+    if (m->n_voters && !g->uncommitted.n_voters && m->slot > g->applied && m->slot <= g->last &&
+        log_slot(g, m->slot)->state == SLOT_LOST)
         g->uncommitted = *m;
     if (g->n_lost > LOST_MAX)
         return "has lost more values than can be named";
     return g->last < g->applied ? "ends before what was applied" : NULL;
 }
 
-/* P9: a membership is proposed when the one before it is committed. That it was need not be on disk: the one behind it says so. */
+/* P9: a membership is proposed when the one before it is committed. That it was need not be on
+ * disk: the one behind it says so. */
 static void tell_memberships(const struct store *s, struct group *g, struct store_group_state *st)
 {
     const struct uuid *self = &s->sb.identity;
@@ -331,7 +341,8 @@ static void tell_group(struct store *s, struct group *g)
 {
     uint64_t *lost = store_calloc(LOST_MAX, sizeof *lost);
     uint32_t n = 0;
-    for (uint64_t slot = g->log.base.slot + 1; slot <= g->last && n < LOST_MAX && g->n_lost > 0; slot++)
+    for (uint64_t slot = g->log.base.slot + 1; slot <= g->last && n < LOST_MAX && g->n_lost > 0;
+         slot++)
         if (log_slot(g, slot)->state == SLOT_LOST)
             lost[n++] = slot;
     struct store_group_state st = {
@@ -353,7 +364,8 @@ static void tell_group(struct store *s, struct group *g)
     free(lost);
 }
 
-/* Slabs that large writes took, and that the map in force knows nothing of: from here on they are in use, unless nobody names them any more. */
+/* Slabs that large writes took, and that the map in force knows nothing of: from here on they are
+ * in use, unless nobody names them any more. */
 static bool claim_refs(struct store *s)
 {
     list_for_each(n, &s->overlay_regions[s->gen]) {
@@ -391,7 +403,8 @@ static void settle(struct store *s)
         const char *problem = settle_log(g);
         if (problem) {
             MARK("replay: refused, the log makes no sense");
-            opening_done(s, -EBADMSG, "wal: the log of group %llu %s", (unsigned long long)g->id, problem);
+            opening_done(s, -EBADMSG, "wal: the log of group %llu %s", (unsigned long long)g->id,
+                         problem);
             return;
         }
     }
@@ -413,7 +426,8 @@ static void settle(struct store *s)
     opening_done(s, 0, NULL);
 }
 
-/* ---- what waits for its commit and went to disk once: its value comes into memory, or it is lost ---- */
+/* ---- what waits for its commit and went to disk once: its value comes into memory, or it is lost
+ * ---- */
 
 static void fill_refs(struct store *s);
 
@@ -441,8 +455,8 @@ static void fill_refs(struct store *s)
         struct group *g = s->groups[s->fill_page];
         if (!g)
             continue;
-        /* What is committed, and waits for something lost before it, is as good as what is applied: newer blocks may
-         * stand in its slabs. */
+        /* What is committed, and waits for something lost before it, is as good as what is applied:
+         * newer blocks may stand in its slabs. */
         if (s->fill_slot <= store_committed(g))
             s->fill_slot = store_committed(g) + 1;
         for (; s->fill_slot <= g->last; s->fill_slot++) {
@@ -468,11 +482,13 @@ static void on_done(void *user, int err, const char *why)
         return;
     if (s->replay_unknown) {
         MARK("replay: refused, creation of a group lost");
-        opening_done(s, -EBADMSG, "wal: it has entries of group %llu, whose creation is lost", (unsigned long long)s->replay_unknown);
+        opening_done(s, -EBADMSG, "wal: it has entries of group %llu, whose creation is lost",
+                     (unsigned long long)s->replay_unknown);
         return;
     }
-    /* Rot of the newest batches can end the WAL before redo: what they held below the checkpoint's position is in the
-     * checkpoint, entries above `applied` by name. And what was written there since may lie across redo. */
+    /* Rot of the newest batches can end the WAL before redo: what they held below the checkpoint's
+     * position is in the checkpoint, entries above `applied` by name. And what was written there
+     * since may lie across redo. */
     if (s->root->redo_lsn > wal_head_lsn(s->wal))
         s->root->redo_lsn = wal_head_lsn(s->wal);
     s->root->redo_lsn = wal_position_at(s->wal, s->root->redo_lsn).lsn;

@@ -1,5 +1,7 @@
-/* The store's face: groups, persistence in the order of the acceptor's effects, durability, apply, values, room and
- * credits. See store.h for what it promises, store_internal.h for who does what. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The store's face: groups, persistence in the order of the acceptor's effects, durability, apply,
+ * values, room and credits. See store.h for what it promises, store_internal.h for who does what.
+ */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -95,7 +97,8 @@ static uint64_t token_for(struct store *s, struct group *g, uint64_t seq)
         s->fifo_cap = cap;
     }
     uint64_t token = store_next_token(s);
-    s->fifo[s->fifo_tail++ & (s->fifo_cap - 1)] = (struct token_record){.token = token, .seq = seq, .group = g};
+    s->fifo[s->fifo_tail++ & (s->fifo_cap - 1)] =
+        (struct token_record){.token = token, .seq = seq, .group = g};
     return token;
 }
 
@@ -118,7 +121,8 @@ void store_wal_durable(void *user, uint64_t token)
     if (token <= s->durable_token)
         return;
     s->durable_token = token;
-    while (s->fifo_head < s->fifo_tail && s->fifo[s->fifo_head & (s->fifo_cap - 1)].token <= token) {
+    while (s->fifo_head < s->fifo_tail &&
+           s->fifo[s->fifo_head & (s->fifo_cap - 1)].token <= token) {
         const struct token_record *t = &s->fifo[s->fifo_head++ & (s->fifo_cap - 1)];
         t->group->durable_seq = t->seq;
         if (!t->group->durable_reported) {
@@ -180,7 +184,8 @@ void store_create_group(struct store *s, const struct wal_group *wg, uint64_t se
     store_publish(s);
 }
 
-void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns, uint64_t seq)
+void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns,
+                   uint64_t seq)
 {
     struct group *g = store_group(s, group);
     if (s->dead)
@@ -225,8 +230,9 @@ static void log_membership(struct store *s, struct group *g)
     g->membership_token = s->token;
 }
 
-/* How far the group is known to be committed goes to the log with the entries now and then, not only at checkpoints: after
- * a restart of everybody, a front end has to hold all that lies above the highest commit that somebody still knows. */
+/* How far the group is known to be committed goes to the log with the entries now and then, not
+ * only at checkpoints: after a restart of everybody, a front end has to hold all that lies above
+ * the highest commit that somebody still knows. */
 static void log_commit(struct store *s, struct group *g)
 {
     if (g->applied >= g->commit_logged + COMMIT_EVERY_SLOTS)
@@ -239,7 +245,8 @@ void store_append(struct store *s, struct entry *e, uint64_t seq)
     if (s->dead)
         return;
     assert(g && e->slot == g->last + 1);
-    assert(g->resync_starting == RESYNC_START_NONE); /* docs/internals/resync.md section 3: held back until the jump is durable */
+    assert(g->resync_starting == RESYNC_START_NONE); /* docs/internals/resync.md section 3: held
+                                                        back until the jump is durable */
     log_commit(s, g);
     log_extend(g, e->slot);
     *log_slot(g, e->slot) = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
@@ -262,7 +269,8 @@ void store_refill(struct store *s, struct entry *e, uint64_t seq)
     struct ballot named;
     if (s->dead)
         return;
-    assert(g && e->slot > g->applied && paxos_log_at(&g->log, e->slot, &named) && ballot_equal(&named, &e->e));
+    assert(g && e->slot > g->applied && paxos_log_at(&g->log, e->slot, &named) &&
+           ballot_equal(&named, &e->e));
     struct slot_info *i = log_slot(g, e->slot);
     assert(i->state == SLOT_LOST && g->resync_starting == RESYNC_START_NONE);
     g->n_lost--;
@@ -273,7 +281,8 @@ void store_refill(struct store *s, struct entry *e, uint64_t seq)
     touch_group(s, g);
 }
 
-void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(void *user, int err), void *user)
+void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(void *user, int err),
+                        void *user)
 {
     struct group *g = store_group(s, group);
     if (s->dead)
@@ -313,7 +322,8 @@ static void apply_membership(struct store *s, struct group *g, const struct entr
         memset(&g->uncommitted, 0, sizeof g->uncommitted);
 }
 
-/* A6: in slot order, only what is committed and locally durable (the caller's word), all of it in memory. */
+/* A6: in slot order, only what is committed and locally durable (the caller's word), all of it in
+ * memory. */
 void store_apply(struct store *s, struct group *g, uint64_t through)
 {
     while (g->applied < through && !s->dead) {
@@ -347,7 +357,8 @@ void store_commit(struct store *s, uint64_t group, uint64_t slot)
     uint64_t membership = g->committed.slot;
     store_apply(s, g, slot);
     if (g->committed.slot != membership && !s->dead)
-        log_membership(s, g); /* at once: a voter that is replaced may be gone, and only a commit replaces it (docs/internals/resync.md section 6) */
+        log_membership(s, g); /* at once: a voter that is replaced may be gone, and only a commit
+                                 replaces it (docs/internals/resync.md section 6) */
     store_touch(s);
     if (s->told_full)
         store_schedule_kick(s); /* the next cycle gives back what it took of the log */
@@ -358,7 +369,9 @@ void store_commit(struct store *s, uint64_t group, uint64_t slot)
 uint64_t store_durable_membership(const struct store *s, uint64_t group)
 {
     const struct group *g = store_group(s, group);
-    return g && g->resync_starting == RESYNC_START_NONE && g->membership_token <= s->durable_token ? g->committed.slot : 0;
+    return g && g->resync_starting == RESYNC_START_NONE && g->membership_token <= s->durable_token
+               ? g->committed.slot
+               : 0;
 }
 
 uint64_t store_applied(const struct store *s, uint64_t group)
@@ -408,7 +421,8 @@ static void on_value(void *user, struct entry *e, int err)
     free(v);
 }
 
-void store_value(struct store *s, uint64_t group, uint64_t slot, void (*fn)(void *user, struct entry *e, int err), void *user)
+void store_value(struct store *s, uint64_t group, uint64_t slot,
+                 void (*fn)(void *user, struct entry *e, int err), void *user)
 {
     struct group *g = store_group(s, group);
     struct ballot e;
@@ -458,8 +472,10 @@ bool store_log_is_full(const struct store *s)
 
 bool store_has_reserve(const struct store *s, const struct entry *e)
 {
-    uint64_t bytes = e->nblocks > 0 ? entry_payload_bytes(e) + WAL_ENTRY_OVERHEAD : 0; /* leaves a place for one without data */
-    return s->ready && !s->dead && wal_room(s->wal) >= wal_margin(s) / 2 + bytes && has_slots(s) && (e->nblocks == 0 || !slabs_are_out(s));
+    uint64_t bytes = e->nblocks > 0 ? entry_payload_bytes(e) + WAL_ENTRY_OVERHEAD
+                                    : 0; /* leaves a place for one without data */
+    return s->ready && !s->dead && wal_room(s->wal) >= wal_margin(s) / 2 + bytes && has_slots(s) &&
+           (e->nblocks == 0 || !slabs_are_out(s));
 }
 
 /* So much is enough for a checkpoint to copy forward what is in its way: a batch at a time. */
@@ -491,7 +507,8 @@ bool store_has_room(const struct store *s)
     bool room = has_room(s);
     if (!room && !s->told_full) {
         struct store *own = (struct store *)(uintptr_t)s;
-        own->told_full = own->kick_set = true; /* notes for checkpoint_wanted and store_publish, no change of state */
+        own->told_full = own->kick_set =
+            true; /* notes for checkpoint_wanted and store_publish, no change of state */
     }
     return room;
 }
@@ -505,8 +522,10 @@ void store_publish(struct store *s)
 {
     if (!s->ready || s->dead)
         return;
-    /* While more can be made, or are given back with the next root, nobody is told that it is full: unless they would not help. */
-    uint8_t growing = slabs_would_help(s) && (s->growing || slabs_can_grow(s) || (slabs_are_low(s) && slabs_returning(s) > 0));
+    /* While more can be made, or are given back with the next root, nobody is told that it is full:
+     * unless they would not help. */
+    uint8_t growing = slabs_would_help(s) && (s->growing || slabs_can_grow(s) ||
+                                              (slabs_are_low(s) && slabs_returning(s) > 0));
     bool all = !s->credits_published || growing != s->growing_told;
     if (s->told_full && has_room(s)) {
         s->told_full = false;
@@ -520,8 +539,10 @@ void store_publish(struct store *s)
         if (!g)
             continue;
         uint64_t limit = g->log.base.slot + STORE_SLOTS_MAX - STORE_SLOTS_MARGIN;
-        uint64_t slabs = slabs_share(s, g, parts), old = g->slabs_told, step = old / 64; /* what is plentiful needn't be exact */
-        if (!all && limit == g->slot_limit && (slabs == 0) == (old == 0) && slabs <= old + step && slabs + step >= old)
+        uint64_t slabs = slabs_share(s, g, parts), old = g->slabs_told,
+                 step = old / 64; /* what is plentiful needn't be exact */
+        if (!all && limit == g->slot_limit && (slabs == 0) == (old == 0) && slabs <= old + step &&
+            slabs + step >= old)
             continue;
         g->slot_limit = limit;
         g->slabs_told = slabs;
@@ -536,9 +557,11 @@ static void idle(struct timer *t)
     s->idle_set = false;
     if (s->dead || !store_dirty(s))
         return;
-    /* Not idle, but others wait for slabs that a checkpoint would give back, or say that it does not. */
+    /* Not idle, but others wait for slabs that a checkpoint would give back, or say that it does
+     * not. */
     bool awaited = slabs_are_low(s) && slabs_returning(s) > 0;
-    MARK_IF(awaited && s->idle_mutations != s->mutations, "store: checkpoint for the slabs that others wait for");
+    MARK_IF(awaited && s->idle_mutations != s->mutations,
+            "store: checkpoint for the slabs that others wait for");
     if (s->idle_mutations == s->mutations || awaited) {
         store_checkpoint(s);
         return;
@@ -567,7 +590,8 @@ void store_schedule_kick(struct store *s)
 
 static void try_close(struct store *s)
 {
-    if (!s->closing || s->checkpoint.state != CHECKPOINT_IDLE || s->growing || !list_empty(&s->readings) || !list_empty(&s->large_writes) ||
+    if (!s->closing || s->checkpoint.state != CHECKPOINT_IDLE || s->growing ||
+        !list_empty(&s->readings) || !list_empty(&s->large_writes) ||
         !list_empty(&s->value_reads) || s->probing)
         return;
     if (s->ready && !s->dead && store_dirty(s)) {
@@ -596,7 +620,8 @@ static void turn(struct iteration_hook *h)
         resync_start_poll(s);
         if (tails_are_long(s))
             tails_count(s);
-        if (s->checkpoint.state == CHECKPOINT_IDLE && (s->checkpoint.again || checkpoint_wanted(s, true)) && !slabs_must_grow(s))
+        if (s->checkpoint.state == CHECKPOINT_IDLE &&
+            (s->checkpoint.again || checkpoint_wanted(s, true)) && !slabs_must_grow(s))
             checkpoint_start(s);
         store_publish(s);
         wal_kick(s->wal); /* its own hook ran before this one */
@@ -638,13 +663,14 @@ struct dev **store_list_devs(const struct store *s, uint32_t *ret_n)
     return devs;
 }
 
-int store_open(struct reactor *r, const struct store_devices *d, const struct superblock *sb, const struct store_options *o, const struct store_callbacks *cb,
-               struct store **ret)
+int store_open(struct reactor *r, const struct store_devices *d, const struct superblock *sb,
+               const struct store_options *o, const struct store_callbacks *cb, struct store **ret)
 {
     struct superblock own;
     superblock_of_shard(sb, d->shard, &own);
-    if (d->n_extents < own.n_extents || sb->meta_pages <= GROUPS_MAX || sb->meta_pages > META_PAGES_MAX ||
-        d->meta->size_bytes < meta_place(sb->meta_pages, 0) || sb->extent_bytes == 0 || sb->extent_bytes % SLAB_BYTES)
+    if (d->n_extents < own.n_extents || sb->meta_pages <= GROUPS_MAX ||
+        sb->meta_pages > META_PAGES_MAX || d->meta->size_bytes < meta_place(sb->meta_pages, 0) ||
+        sb->extent_bytes == 0 || sb->extent_bytes % SLAB_BYTES)
         return -EINVAL;
     struct store *s = store_calloc(1, sizeof *s);
     s->reactor = r;
@@ -694,7 +720,10 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     list_init(&s->overlay_regions[0]);
     list_init(&s->overlay_regions[1]);
     s->idle_timer.fn = idle;
-    struct wal_callbacks wcb = {.on_durable = store_wal_durable, .on_placed = store_wal_placed, .on_error = store_wal_error, .user = s};
+    struct wal_callbacks wcb = {.on_durable = store_wal_durable,
+                                .on_placed = store_wal_placed,
+                                .on_error = store_wal_error,
+                                .user = s};
     s->wal = wal_new(r, d->wal, own.salt, &wcb);
     if (!s->wal)
         error_out_of_memory();

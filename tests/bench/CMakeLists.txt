@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # Measurements are run by hand (docs/guide/performance.md); here only that they still run, and that a replica's death stalls nobody.
 if(NOT LIBNBD_FOUND)
   return()

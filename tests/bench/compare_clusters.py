@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """Other replicated systems for tests/bench/compare, each with three copies on this machine and reached through qemu-nbd, where Debian's packages for them are installed:
 GlusterFS (glusterfs-server, qemu-block-extra) and Ceph RBD (ceph-mon, ceph-osd, ceph-common, qemu-block-extra).
 

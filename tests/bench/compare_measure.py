@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """One measurement: fio (or qbd bench) against one server, and what the server's processes and the disk did meanwhile."""
 import json
 import os

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """What tests/bench/compare found, for people: tables, the targets, plots (gnuplot)."""
 import collections
 import os

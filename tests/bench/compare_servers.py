@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """The servers that tests/bench/compare measures: each starts what it needs under a directory, names its export's URIs and its processes, and ends what it started.
 
 What a server's writes need to be durable when fio counts them is its `flush`: nothing for qbd, whose answer says so; a flush after each write for the others."""

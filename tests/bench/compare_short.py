@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """Rows in rounds of a quarter second: for ratios that a machine with slow minutes cannot give in a few long rounds.
 
 All servers are stopped (SIGSTOP) but the one whose round it is, and that one runs only while its load does. So what a server has put off, its write-back, waits for its own

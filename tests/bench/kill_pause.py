@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Killing any one replica under a QD1 write load: how much longer than before does a client wait? (Aim: not 50 ms more.)
 
 Prints the figures for each replica, and a JSON line. As a test it only fails on a stall (2 s): how busy the machine is must not decide it."""

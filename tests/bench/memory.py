@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """All daemons' memory through QBD_MINUTES (60) of mixed load: 4 KiB 70/30 at depth 32 all the time, large writes (whole slabs, and not) and reads in sequence for some seconds every now and then, connections that come and go. Aims: a front end within 64 MiB
 and its payload window (128 MiB unless told otherwise), a replica within 128 MiB and its caches (overlay and leaves), flat.
 

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """What writes notice of ONE slow replica of three: stopped by SIGSTOP, or with a log that takes 50 times as long (qbd-replica --inject wal-slow=50). Aim: p50, p99 and throughput within 1.2 times of before.
 
 Before and after alternate, QBD_ROUNDS (20) times QBD_SECONDS (1) each behind a warm-up; a stop lasts four times as long, since what waits for the replica grows, in a quarter as many rounds. A ratio is the median of the rounds' own. QD1 and QD32 of 4 KiB random writes by qbd bench. The stopped replica is let go on and is up to date again before the next round begins. Prints the figures and

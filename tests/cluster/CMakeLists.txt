@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # Real daemons on this machine. Each test has its own directory and ports, so tests run side by side.
 if(NOT LIBNBD_FOUND)
   message(STATUS "libnbd is missing: no cluster tests")

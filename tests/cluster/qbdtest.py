@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """A local cluster of real daemons for a test, a write load on it, and waiting for events with a limit.
 
 Every test starts what it needs under a directory of its own, and ends what it started by pid, whatever happens. Environment:

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """qbd bench against real daemons: what it refuses, what it reports, and its proof: everything is killed in the middle of a load and every acknowledged write is there; what is not there, it finds."""
 import json
 import os

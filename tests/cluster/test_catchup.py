@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A replica that was down during 100 MiB of writes catches up from its peers, and then serves with another one down."""
 from qbdtest import MIB, main, require, say, verify
 

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """All that tests/nbd/check_clients.py asks of the NBD side, of a real volume: at the front end that holds it, and through one that stands by. And what only a real one
 can show: a name of any UTF-8, what CACHE does, and a volume that is only read."""
 import errno

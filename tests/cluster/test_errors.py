@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Real daemons name the true cause of a failure: each row of a table provokes one, and gives the words that the operator must see."""
 import os
 import resource

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """fio over NBD with verification (4k random writes, crc32c) passes while every replica is killed and restarted in turn. QBD_FIO_SIZE: how much it writes (64M)."""
 import os
 

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Full disks, for real: on a small file system writes end with ENOSPC (P10) and nobody dies or hangs; what was there stays readable, and TRIM makes room again.
 
 One replica's disk smaller than the others': it falls behind and says so; with another replica dead its lack of room is ENOSPC, and the dead one's room of yesterday

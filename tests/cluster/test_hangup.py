@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Clients that hang up with requests in flight, and send them again or something else instead, over another connection.
 
 Once the old connection's requests have settled, none of them may take effect any more: not one that waited for a lock, for space or for its turn when its client went (protocol.md P11)."""

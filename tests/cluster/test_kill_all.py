@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """kill -9 of all four processes at once under write load, `qbd local start` again: every acknowledged write is there. QBD_ROUNDS times in a row (5; the acceptance run takes 50).
 
 In every other round the load survives and goes on by itself against the restarted cluster; in the others it ends with its requests unanswered."""

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Each daemon in turn, then all together, is killed with SIGKILL during a write load and restarted at once; every acknowledged byte is there.
 
 A replica's death must not be seen by the client at all: no connection lost, no error."""

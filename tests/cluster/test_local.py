@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """The contract of `qbd local`: exit statuses, one line of reason, files, processes."""
 import json
 import os

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A replica whose files show a loss of durable state stays up without voting, gives the reason, and can be replaced as the reason says."""
 import os
 

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """What people do to a volume's voters at the wrong moment or with the wrong file: the front end restarts while a disk is rebuilt, two replicas are added at once, commands are given with an old
 configuration, a lost disk comes back under its old identity."""
 import os

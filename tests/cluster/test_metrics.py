@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """qbd metrics, with real daemons and over real HTTP: what it says when all is well and when replicas are killed, frozen, wiped, rebuilt and rot; that every page is valid; that nothing a daemon does holds it up."""
 import http.client
 import json

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A replica that was away longer than its peers' logs reach back copies what changed from them by itself, while the volume serves; until it holds everything it counts for nothing. Then it stands in for a
 replica that dies. It transfers no more than twice what changed, counted in chunks of 1 MiB."""
 import time

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A replica misses 100 MiB of random 4 KiB writes to a 100 GiB thin volume, some of them to chunks full of data. What it copies when it is back depends on what changed, not on the volume: at most twice what the changed
 chunks of 1 MiB hold. Afterwards it holds what its peers hold: the scrub compares them, and it stands in for one that dies."""
 import random

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Daemons keep serving while their stderr, their TLS credentials and the service manager's socket all block."""
 import fcntl
 import os

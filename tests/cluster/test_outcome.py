@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A command that fails names the true cause, says whether anything was changed, and gives a command that is safe to repeat."""
 import os
 import resource

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """SIGSTOP of any one replica stalls nobody; of two makes requests wait, and they complete when one resumes; nothing is lost.
 
 A stopped process is the worst case of a slow one: its sockets stay open and take what is sent until they are full."""

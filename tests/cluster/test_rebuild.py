@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A lost disk is replaced while the volume serves a verified load: wipe a replica, `qbd rebuild` onto a fresh one, then lose another original one; nothing is lost.
 
 QBD_ROUNDS rounds on one cluster (2). In every round but the first the target, its donors, the front end and the command itself are killed at random moments and

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A guest's disk while its front end is stopped in order and started again, as for an upgrade: qemu connects again, and no request ends with an error or is lost."""
 import os
 import signal

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Two of three disks are lost: the volume refuses to serve and says why, nothing on the survivor is touched; `qbd recover` makes what it holds the volume, only when told so in so many words; then
 it gets company again. And all replicas killed, one disk lost: what the others hold is served, and the lost one rebuilt."""
 import time

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A volume grows and shrinks under a verified load, with daemons and the command itself killed in the middle. New connections see its size, old ones go on, and what was cut off is zero when it comes back."""
 import os
 import subprocess

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Blocks rot on disks while the volume is written to. qbd scrub finds all of them, by address; what another replica has comes back, what none has is an error of reads of that block alone until it is written again; replicas that scrub by
 themselves find the same."""
 import errno

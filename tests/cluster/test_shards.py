@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Replicas of two shards on two threads, with volumes in both: under load of all volumes a replica is killed and catches up, another one loses its disk and is rebuilt
 onto one of three shards, everything dies at once; every byte is verified."""
 import json

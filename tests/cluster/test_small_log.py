@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """The smallest log that format takes, and more in flight than fits: a log full of entries whose commit has not been announced must not hold back the announcement.
 
 A deep queue of large writes, once as it comes and once with all replicas stopped for a moment while it is full. Nobody may give up a connection over it, and it must all complete."""

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """The storage of running replicas disappears. They stop voting and say so, and the manual's rescue of two deleted directories loses nothing."""
 import json
 import os

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A front end of two threads with volumes on both: clients of all of them write while replicas and the front end itself are killed, and the status is of all."""
 import json
 import os

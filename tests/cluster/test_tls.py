@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A cluster that says everything over TLS: replicas and a front end are killed under a write load, certificates are renewed meanwhile, every command of
 qbd works, and nobody is answered whom the cluster's authority did not sign for what he says he is."""
 import json

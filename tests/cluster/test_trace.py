@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """qbd trace, with real daemons: it adds up, it names the member whose disk is slow and the one that does not answer, and it needs a reply from nobody but the front end."""
 import json
 import os

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """One writer at a time: a second front end does not hold the volume while the first lives, takes over when it is killed, and also when it merely stops. Meanwhile it serves
 clients through the first.
 

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Daemons that root starts with --user serve as that user, in every thread, with no way back."""
 import glob
 import os

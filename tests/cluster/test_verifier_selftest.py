@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """The load generator itself can fail: against qemu-nbd on a plain file it accepts a faithful server, and finds one flipped byte, a lost write, a stale sector (which is also what a ghost looks like)."""
 import os
 import subprocess

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A lost disk is a new identity: a wiped replica comes up under its old name, and does not vote. Data directories of others, held ones and unknown ones are refused with the reason."""
 import os
 import time

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # One program a fuzzer. With the preset `fuzz` libFuzzer runs it; otherwise replay.c does: its corpus, and some inputs made from that. docs/internals/testing.md "Fuzzers".
 if(NOT TARGET nbd_harness)
   return() # without cmocka: they use the unit tests' harnesses

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/fuzz/frames.h"
 
 #include "base/util/crc32c.h"
@@ -104,7 +105,8 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
     t->closed = true;
 }
 
-static const struct wire_handler handler = {.on_open = on_open, .on_msg = on_msg, .on_closed = on_closed};
+static const struct wire_handler handler = {
+    .on_open = on_open, .on_msg = on_msg, .on_closed = on_closed};
 
 int talker_connect(struct talker *t, struct reactor *r, const char *address)
 {
@@ -122,16 +124,29 @@ void talker_accept(struct talker *t, struct conn *c)
 }
 
 static const uint16_t asked_by[] = {
-    [MSG_QUERY_ACK] = MSG_QUERY,     [MSG_PROMISE] = MSG_PREPARE,       [MSG_NACK] = MSG_PREPARE,          [MSG_VALUE] = MSG_FETCH,
-    [MSG_OPENED] = MSG_OPEN,         [MSG_MISMATCH] = MSG_OPEN,         [MSG_ACCEPTED] = MSG_ACCEPT,       [MSG_BEAT_ACK] = MSG_BEAT,
-    [MSG_DATA] = MSG_READ,           [MSG_CATCHUP_ENTRY] = MSG_CATCHUP, [MSG_CATCHUP_END] = MSG_CATCHUP,   [MSG_REGIONS_REPLY] = MSG_REGIONS,
-    [MSG_CHUNKS_REPLY] = MSG_CHUNKS, [MSG_BLOCKS_REPLY] = MSG_BLOCKS,     [MSG_DIGESTS_REPLY] = MSG_DIGESTS, [MSG_CRCS_REPLY] = MSG_CRCS,
+    [MSG_QUERY_ACK] = MSG_QUERY,
+    [MSG_PROMISE] = MSG_PREPARE,
+    [MSG_NACK] = MSG_PREPARE,
+    [MSG_VALUE] = MSG_FETCH,
+    [MSG_OPENED] = MSG_OPEN,
+    [MSG_MISMATCH] = MSG_OPEN,
+    [MSG_ACCEPTED] = MSG_ACCEPT,
+    [MSG_BEAT_ACK] = MSG_BEAT,
+    [MSG_DATA] = MSG_READ,
+    [MSG_CATCHUP_ENTRY] = MSG_CATCHUP,
+    [MSG_CATCHUP_END] = MSG_CATCHUP,
+    [MSG_REGIONS_REPLY] = MSG_REGIONS,
+    [MSG_CHUNKS_REPLY] = MSG_CHUNKS,
+    [MSG_BLOCKS_REPLY] = MSG_BLOCKS,
+    [MSG_DIGESTS_REPLY] = MSG_DIGESTS,
+    [MSG_CRCS_REPLY] = MSG_CRCS,
 };
 
 void talker_answer(const struct talker *t, struct frame *f)
 {
     struct wire_header *h = &f->header;
-    const struct msg *asked = h->type < ARRAY_LEN(asked_by) && asked_by[h->type] ? &t->last[asked_by[h->type]] : NULL;
+    const struct msg *asked =
+        h->type < ARRAY_LEN(asked_by) && asked_by[h->type] ? &t->last[asked_by[h->type]] : NULL;
     if (!asked || !asked->type || f->flags & (FRAME_UNASKED | FRAME_AS_IT_IS))
         return;
     h->cookie = asked->cookie;

@@ -1,8 +1,10 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Frames in inputs, and connections that say them.
  *
- * An input is frames as they stand on the wire (base/proto/wire.h), without their payloads: those are made up, and the
- * checksums of header, body and blocks are made right, so that what is behind the checksums is reached. The header's
- * field `flags`, which is 0 on the wire, says how a frame is meant. */
+ * An input is frames as they stand on the wire (base/proto/wire.h), without their payloads: those
+ * are made up, and the checksums of header, body and blocks are made right, so that what is behind
+ * the checksums is reached. The header's field `flags`, which is 0 on the wire, says how a frame is
+ * meant. */
 #ifndef QBD_TESTS_FUZZ_FRAMES_H
 #define QBD_TESTS_FUZZ_FRAMES_H
 
@@ -12,13 +14,14 @@
 #define FRAME_LINKS 4u
 
 enum frame_flag {
-    FRAME_LINK = 3,      /* which connection */
-    FRAME_AS_IT_IS = 4,  /* the checksums of header and body stay */
-    FRAME_OLD_CRCS = 8,  /* those of the blocks stay */
-    FRAME_CUT_OFF = 16,  /* the connection ends within the frame */
-    FRAME_UNASKED = 32,  /* talker_answer() leaves it as it is */
-    FRAME_FLAGS = 64,    /* the field is sent, too */
-    FRAME_WAIT = 0xff00, /* how long nothing is said before it: 0, or 2^n times 100 us, at most 200 ms */
+    FRAME_LINK = 3,     /* which connection */
+    FRAME_AS_IT_IS = 4, /* the checksums of header and body stay */
+    FRAME_OLD_CRCS = 8, /* those of the blocks stay */
+    FRAME_CUT_OFF = 16, /* the connection ends within the frame */
+    FRAME_UNASKED = 32, /* talker_answer() leaves it as it is */
+    FRAME_FLAGS = 64,   /* the field is sent, too */
+    FRAME_WAIT =
+        0xff00, /* how long nothing is said before it: 0, or 2^n times 100 us, at most 200 ms */
 };
 
 struct frame {
@@ -33,11 +36,12 @@ bool frame_next(struct input *in, struct frame *ret);
 void frame_seal(struct frame *f);
 uint64_t frame_wait_ns(const struct frame *f);
 
-/* A connection that says frames, and hears what is answered: each must be a frame that can be decoded. */
+/* A connection that says frames, and hears what is answered: each must be a frame that can be
+ * decoded. */
 struct talker {
     struct wire_peer peer;
     bool open, closed, refused;
-    struct msg last[128];                                 /* the last one of each type; what it points to is gone */
+    struct msg last[128]; /* the last one of each type; what it points to is gone */
     void (*heard)(struct talker *t, const struct msg *m); /* may be NULL */
     void *user;
 };
@@ -45,8 +49,8 @@ struct talker {
 MUST_USE int talker_connect(struct talker *t, struct reactor *r, const char *address);
 void talker_accept(struct talker *t, struct conn *c);
 void talker_say(struct talker *t, const struct frame *f);
-/* Makes an answer the one to what was last asked for by such a message: recorded cookies and ballots are another
- * session's. */
+/* Makes an answer the one to what was last asked for by such a message: recorded cookies and
+ * ballots are another session's. */
 void talker_answer(const struct talker *t, struct frame *f);
 
 #endif

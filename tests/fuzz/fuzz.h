@@ -1,8 +1,10 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* What the fuzzers share (docs/internals/testing.md "Fuzzers").
  *
- * A fuzzer is one file with one LLVMFuzzerTestOneInput. It keeps nothing from one input to the next but what is the
- * same for all, so that an input that fails fails again by itself, and it has no process, no real disk, and (but for
- * fuzz_tls) no real clock. What must hold is said with MUST, or is an assertion of the product. */
+ * A fuzzer is one file with one LLVMFuzzerTestOneInput. It keeps nothing from one input to the next
+ * but what is the same for all, so that an input that fails fails again by itself, and it has no
+ * process, no real disk, and (but for fuzz_tls) no real clock. What must hold is said with MUST, or
+ * is an assertion of the product. */
 #ifndef QBD_TESTS_FUZZ_FUZZ_H
 #define QBD_TESTS_FUZZ_FUZZ_H
 

@@ -1,5 +1,6 @@
-/* The configuration file: it is refused with the line that is wrong, or understood; what was understood, written down
- * again as qbd local does, is understood in the same way. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The configuration file: it is refused with the line that is wrong, or understood; what was
+ * understood, written down again as qbd local does, is understood in the same way. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>

@@ -1,8 +1,9 @@
-/* A front end whose replicas answer what the input says: three connections, one to each, while clients read and
- * write.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A front end whose replicas answer what the input says: three connections, one to each, while
+ * clients read and write.
  *
- * Whatever the answers are, each request is answered once, no write succeeds that fewer than two replicas said they
- * have, and nothing of the volume is left when it is closed. */
+ * Whatever the answers are, each request is answered once, no write succeeds that fewer than two
+ * replicas said they have, and nothing of the volume is left when it is closed. */
 #include "tests/fuzz/frames.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
@@ -45,7 +46,8 @@ static void begin(struct world *w)
     w->replicas = sim_reactor_new(w->rig->world, "replicas", UINT64_C(256) << 20);
     for (unsigned i = 0; i < REPLICAS; i++) {
         w->talker[i].user = w;
-        MUST(io_listen(sim_reactor_io(w->replicas), w->rig->config.replicas[i].address, on_accept, w, &w->listener[i]) == 0);
+        MUST(io_listen(sim_reactor_io(w->replicas), w->rig->config.replicas[i].address, on_accept,
+                       w, &w->listener[i]) == 0);
     }
     rig_start_frontend(w->rig, 0, 0);
     sim_run_for(w->rig->world, NS_PER_MS);
@@ -57,11 +59,14 @@ static void ask(struct world *w)
     static const struct {
         enum export_op op;
         uint32_t offset, length;
-    } cycle[] = {{EXPORT_WRITE, 0, 4096},           {EXPORT_READ, 0, 4096}, {EXPORT_WRITE, 5000, 100}, {EXPORT_READ, 4096, 8192}, {EXPORT_TRIM, 8192, 4096},
-                 {EXPORT_WRITE, EDGE - 4096, 8192}, {EXPORT_FLUSH, 0, 0},   {EXPORT_ZERO, 100, 9000}};
+    } cycle[] = {{EXPORT_WRITE, 0, 4096},   {EXPORT_READ, 0, 4096},
+                 {EXPORT_WRITE, 5000, 100}, {EXPORT_READ, 4096, 8192},
+                 {EXPORT_TRIM, 8192, 4096}, {EXPORT_WRITE, EDGE - 4096, 8192},
+                 {EXPORT_FLUSH, 0, 0},      {EXPORT_ZERO, 100, 9000}};
     while (w->rig->open < OPEN_MAX && w->rig->frontend[0].export->attached) {
         unsigned i = w->n_requests++ % ARRAY_LEN(cycle);
-        submit(&w->rig->frontend[0], cycle[i].op, cycle[i].offset, cycle[i].length, NULL, (uint8_t)w->n_requests, 0);
+        submit(&w->rig->frontend[0], cycle[i].op, cycle[i].offset, cycle[i].length, NULL,
+               (uint8_t)w->n_requests, 0);
     }
 }
 

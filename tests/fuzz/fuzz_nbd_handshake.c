@@ -1,5 +1,6 @@
-/* The NBD handshake: the input is all that a client sends. Each option that came whole gets exactly one final reply,
- * in order, until the client enters transmission or the connection ends. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The NBD handshake: the input is all that a client sends. Each option that came whole gets exactly
+ * one final reply, in order, until the client enters transmission or the connection ends. */
 #include "tests/fuzz/nbd.h"
 
 struct replies {
@@ -12,7 +13,8 @@ static bool take_reply_header(struct replies *in, struct nbd_option_reply *ret)
     if (in->left < sizeof *ret)
         return false;
     memcpy(ret, in->p, sizeof *ret);
-    *ret = (struct nbd_option_reply){be64toh(ret->magic), be32toh(ret->option), be32toh(ret->type), be32toh(ret->length)};
+    *ret = (struct nbd_option_reply){be64toh(ret->magic), be32toh(ret->option), be32toh(ret->type),
+                                     be32toh(ret->length)};
     MUST(ret->magic == NBD_REPLY_MAGIC);
     MUST(ret->length <= 64u << 10);
     if (in->left - sizeof *ret < ret->length)
@@ -63,7 +65,8 @@ static void check(const struct client *c, const uint8_t *sent, size_t len)
             MUST(c->gone);
             return;
         }
-        if (type == NBD_REP_ACK && (option == NBD_OPT_GO || option == NBD_OPT_ABORT || option == NBD_OPT_STARTTLS))
+        if (type == NBD_REP_ACK &&
+            (option == NBD_OPT_GO || option == NBD_OPT_ABORT || option == NBD_OPT_STARTTLS))
             return;
     }
     MUST(in.left == 0); /* nothing is said that was not asked for */

@@ -1,6 +1,7 @@
-/* NBD requests, with headers of either kind: the input is how the client entered transmission, and all that it sends then. Each request that came
- * whole gets exactly one reply; what is read is what the writes before it left; a plain request within the export
- * succeeds. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* NBD requests, with headers of either kind: the input is how the client entered transmission, and
+ * all that it sends then. Each request that came whole gets exactly one reply; what is read is what
+ * the writes before it left; a plain request within the export succeeds. */
 #include "tests/fuzz/nbd.h"
 
 struct session {
@@ -23,7 +24,8 @@ static bool parse_compact(const uint8_t *p, struct request *ret)
 {
     struct nbd_request_header h;
     memcpy(&h, p, sizeof h);
-    *ret = (struct request){be16toh(h.type), be16toh(h.flags), h.cookie, be64toh(h.offset), be32toh(h.length), sizeof h, 0};
+    *ret = (struct request){be16toh(h.type),   be16toh(h.flags), h.cookie, be64toh(h.offset),
+                            be32toh(h.length), sizeof h,         0};
     if (ret->type == NBD_CMD_WRITE)
         ret->payload = ret->length;
     return be32toh(h.magic) == NBD_REQUEST_MAGIC;
@@ -34,10 +36,12 @@ static bool parse_extended(const uint8_t *p, size_t len, struct request *ret)
     struct nbd_extended_request h;
     struct nbd_status_payload about;
     memcpy(&h, p, sizeof h);
-    *ret = (struct request){be16toh(h.type), be16toh(h.flags), h.cookie, be64toh(h.offset), be64toh(h.length), sizeof h, 0};
+    *ret = (struct request){be16toh(h.type),   be16toh(h.flags), h.cookie, be64toh(h.offset),
+                            be64toh(h.length), sizeof h,         0};
     if (ret->flags & NBD_CMD_FLAG_PAYLOAD_LEN)
         ret->payload = ret->length;
-    if (ret->type == NBD_CMD_BLOCK_STATUS && ret->payload == sizeof about && len >= sizeof h + sizeof about) {
+    if (ret->type == NBD_CMD_BLOCK_STATUS && ret->payload == sizeof about &&
+        len >= sizeof h + sizeof about) {
         memcpy(&about, p + sizeof h, sizeof about);
         ret->length = be64toh(about.length);
     }
@@ -45,9 +49,11 @@ static bool parse_extended(const uint8_t *p, size_t len, struct request *ret)
 }
 
 /* The length of the request that begins at p; 0: it is not whole; SIZE_MAX: it is none. */
-static size_t request_bytes(const struct session *s, const uint8_t *p, size_t len, struct request *ret)
+static size_t request_bytes(const struct session *s, const uint8_t *p, size_t len,
+                            struct request *ret)
 {
-    if (len < (s->c.extended ? sizeof(struct nbd_extended_request) : sizeof(struct nbd_request_header)))
+    if (len <
+        (s->c.extended ? sizeof(struct nbd_extended_request) : sizeof(struct nbd_request_header)))
         return 0;
     if (!(s->c.extended ? parse_extended(p, len, ret) : parse_compact(p, ret)))
         return SIZE_MAX;
@@ -58,9 +64,12 @@ static void check_reply(struct session *s, const struct request *q, const uint8_
 {
     static uint8_t got[SMALL_BYTES];
     bool inside = q->length <= SMALL_BYTES && q->offset <= SMALL_BYTES - q->length;
-    bool writes = q->type == NBD_CMD_WRITE || q->type == NBD_CMD_TRIM || q->type == NBD_CMD_WRITE_ZEROES;
-    bool plain = q->flags == (s->c.extended && q->type == NBD_CMD_WRITE ? NBD_CMD_FLAG_PAYLOAD_LEN : 0);
-    struct reply_seen r = take_reply(&s->c, s->structured, q->type, q->flags, q->offset, q->length, got);
+    bool writes =
+        q->type == NBD_CMD_WRITE || q->type == NBD_CMD_TRIM || q->type == NBD_CMD_WRITE_ZEROES;
+    bool plain =
+        q->flags == (s->c.extended && q->type == NBD_CMD_WRITE ? NBD_CMD_FLAG_PAYLOAD_LEN : 0);
+    struct reply_seen r =
+        take_reply(&s->c, s->structured, q->type, q->flags, q->offset, q->length, got);
     MUST(r.cookie == q->cookie);
     if ((q->type == NBD_CMD_READ || writes) && plain && inside)
         MUST(r.error == (writes && s->disk->x.read_only ? NBD_EPERM : 0));
@@ -107,7 +116,8 @@ static void enter(struct session *s)
     client_go(&s->c, s->disk->x.name);
 }
 
-/* The first byte: structured replies (1), a read-only export (2), bytes come in pieces of 16 (4), extended headers (8), block status (16). */
+/* The first byte: structured replies (1), a read-only export (2), bytes come in pieces of 16 (4),
+ * extended headers (8), block status (16). */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static struct session s;

@@ -1,5 +1,6 @@
-/* The front end's socket for operators, with a volume behind it that serves: four connections. (A replica hears its
- * operators on the one address that it has: fuzz_replica.)
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The front end's socket for operators, with a volume behind it that serves: four connections. (A
+ * replica hears its operators on the one address that it has: fuzz_replica.)
  *
  * It answers by the rules, the volume goes on serving, and in the end nothing is left. */
 #include "nbdserver/service.h"
@@ -37,7 +38,10 @@ static void begin(struct world *w)
     w->rig = rig_new(1);
     w->frontend = sim_reactor_new(w->rig->world, "frontend-1", UINT64_C(1) << 30);
     w->operators = sim_reactor_new(w->rig->world, "operators", UINT64_C(1) << 28);
-    struct service_options o = {.config = &w->rig->config, .name = "frontend-1", .pid = 4711, .payload_limit_bytes = 64u << 20};
+    struct service_options o = {.config = &w->rig->config,
+                                .name = "frontend-1",
+                                .pid = 4711,
+                                .payload_limit_bytes = 64u << 20};
     struct service_callbacks cb = {.on_stopped = on_stopped, .user = w};
     service_init(&w->service, sim_reactor_io(w->frontend), &o, &cb);
     MUST(service_add_volume(&w->service, "vol0") == 0);

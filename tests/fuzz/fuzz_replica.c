@@ -1,8 +1,9 @@
-/* A replica: what front ends, tools and other replicas say to it (connections 0 and 1), and what other replicas
- * answer when it asks them (2 and 3).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica: what front ends, tools and other replicas say to it (connections 0 and 1), and what
+ * other replicas answer when it asks them (2 and 3).
  *
- * Whatever that is, it answers by the rules, its memory stays bounded and is given back, its log can be recovered,
- * and no promise that it gave is forgotten. */
+ * Whatever that is, it answers by the rules, its memory stays bounded and is given back, its log
+ * can be recovered, and no promise that it gave is forgotten. */
 #include "tests/fuzz/frames.h"
 #include "tests/lib/replica/replica_harness.h"
 
@@ -64,7 +65,8 @@ static void begin(struct world *w)
     for (unsigned i = 0; i < FRAME_LINKS; i++)
         w->talker[i] = (struct talker){.user = w, .heard = heard};
     for (unsigned i = 0; i < 2; i++)
-        MUST(io_listen(sim_reactor_io(rr->others), rr->config.replicas[i + 1].address, on_accept, w, &w->listener[i]) == 0);
+        MUST(io_listen(sim_reactor_io(rr->others), rr->config.replicas[i + 1].address, on_accept, w,
+                       &w->listener[i]) == 0);
 }
 
 static void say(struct world *w, struct frame *f)
@@ -73,7 +75,8 @@ static void say(struct world *w, struct frame *f)
     struct talker *t = &w->talker[link];
     rr_run(w->rr, frame_wait_ns(f));
     if (link < 2 && !t->peer.conn) {
-        MUST(talker_connect(t, sim_reactor_io(w->rr->others), w->rr->config.replicas[0].address) == 0);
+        MUST(talker_connect(t, sim_reactor_io(w->rr->others), w->rr->config.replicas[0].address) ==
+             0);
         rr_run(w->rr, NS_PER_MS);
     }
     if (!t->peer.conn)

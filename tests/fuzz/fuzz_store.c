@@ -1,8 +1,11 @@
-/* Opening a store whose pages are damaged: superblock, roots, groups, bitmap, regions, leaves, data. The input says
- * which bytes of which page changed, and whether the page's checksums were made right afterwards.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Opening a store whose pages are damaged: superblock, roots, groups, bitmap, regions, leaves,
+ * data. The input says which bytes of which page changed, and whether the page's checksums were
+ * made right afterwards.
  *
- * It is refused with a sentence, or it opens; then a block is what was written, or is called bad. Where checksums
- * were made right what is read is anybody's guess, but reading and closing go well. */
+ * It is refused with a sentence, or it opens; then a block is what was written, or is called bad.
+ * Where checksums were made right what is read is anybody's guess, but reading and closing go well.
+ */
 #include "tests/fuzz/fuzz.h"
 #include "tests/lib/store/store_harness.h"
 
@@ -115,8 +118,13 @@ static void forge_root(struct copy *c)
 static void forge_meta_page(struct copy *c, uint64_t off, uint32_t page, uint8_t *p)
 {
     struct meta_header *h = (void *)p;
-    enum meta_kind kind = page < GROUPS_MAX ? META_GROUP : page < good.root.regions_page0 ? META_BITMAP : META_REGIONS;
-    page_seal(h, kind, h->checkpoint && h->checkpoint <= good.root.checkpoint ? h->checkpoint : good.root.checkpoint, 0, page);
+    enum meta_kind kind = page < GROUPS_MAX                ? META_GROUP
+                          : page < good.root.regions_page0 ? META_BITMAP
+                                                           : META_REGIONS;
+    page_seal(h, kind,
+              h->checkpoint && h->checkpoint <= good.root.checkpoint ? h->checkpoint
+                                                                     : good.root.checkpoint,
+              0, page);
     sim_disk_poke(disk_of(c, "meta"), off, p, BLOCK_SIZE);
     forge_root(c);
 }
@@ -149,7 +157,9 @@ static void edit(struct copy *c, struct input *in)
     static _Alignas(8) uint8_t p[BLOCK_SIZE];
     uint8_t what = input_byte(in), which = input_byte(in);
     bool forge = what & 0x80;
-    uint32_t page = what % KINDS == GROUP ? 0 : what % KINDS == BITMAP ? good.root.bitmap_page0 : good.root.regions_page0;
+    uint32_t page = what % KINDS == GROUP    ? 0
+                    : what % KINDS == BITMAP ? good.root.bitmap_page0
+                                             : good.root.regions_page0;
     struct sim_disk *d = disk_of(c, "meta");
     uint64_t off = place_of(page);
     if (what % KINDS == SUPERBLOCK) {
@@ -159,7 +169,8 @@ static void edit(struct copy *c, struct input *in)
         off = which % 2 * BLOCK_SIZE;
     } else if (what % KINDS >= LEAF) {
         d = disk_of(c, sim_disk_name(good.leaf[which % good.n_leaves].disk));
-        off = what % KINDS == LEAF ? good.leaf[which % good.n_leaves].off : which * (uint64_t)BLOCK_SIZE;
+        off = what % KINDS == LEAF ? good.leaf[which % good.n_leaves].off
+                                   : which * (uint64_t)BLOCK_SIZE;
     }
     sim_disk_peek(d, off, p, sizeof p);
     change(in, p);
@@ -232,15 +243,18 @@ static bool is_closed(void *user)
     return c->closed || c->dead;
 }
 
-/* As the daemon does it: no device of another size than the superblock says, all extents that it counts. */
+/* As the daemon does it: no device of another size than the superblock says, all extents that it
+ * counts. */
 static bool open_devices(struct copy *c, struct store_devices *d)
 {
     static struct dev *extents[EXTENTS];
     struct dev **dev[] = {&d->superblock, &d->wal, &d->meta};
     static const char *const names[] = {"superblock", "wal", "meta"};
-    if (c->sb.n_extents != EXTENTS || c->sb.extent_bytes != good.t.extent_bytes || c->sb.wal_bytes != good.t.wal_bytes || c->sb.meta_pages != good.t.meta_pages)
+    if (c->sb.n_extents != EXTENTS || c->sb.extent_bytes != good.t.extent_bytes ||
+        c->sb.wal_bytes != good.t.wal_bytes || c->sb.meta_pages != good.t.meta_pages)
         return false;
-    *d = (struct store_devices){.dir = sim_dir_open(c->sim, c->dir), .extents = extents, .n_extents = EXTENTS};
+    *d = (struct store_devices){
+        .dir = sim_dir_open(c->sim, c->dir), .extents = extents, .n_extents = EXTENTS};
     for (unsigned i = 0; i < ARRAY_LEN(dev); i++)
         MUST(sim_dev_open(c->sim, disk_of(c, names[i]), dev[i]) == 0);
     for (unsigned i = 0; i < EXTENTS; i++) {
@@ -279,8 +293,10 @@ static void check_block(const struct store_read *r, uint32_t i)
 static void read_all(struct copy *c)
 {
     for (uint64_t block = 0; block < GROUP_BLOCKS; block += ENTRY_MAX_BLOCKS) {
-        uint32_t n = GROUP_BLOCKS - block < ENTRY_MAX_BLOCKS ? (uint32_t)(GROUP_BLOCKS - block) : ENTRY_MAX_BLOCKS;
-        struct reading x = {.r = {.group = good.t.group[0].id, .block = block, .nblocks = n, .fn = on_read}};
+        uint32_t n = GROUP_BLOCKS - block < ENTRY_MAX_BLOCKS ? (uint32_t)(GROUP_BLOCKS - block)
+                                                             : ENTRY_MAX_BLOCKS;
+        struct reading x = {
+            .r = {.group = good.t.group[0].id, .block = block, .nblocks = n, .fn = on_read}};
         store_read(c->store, &x.r);
         MUST(sim_run_until(c->world, has_read, &x, 60 * NS_PER_S));
         for (uint32_t i = 0; i < n && !c->forged && x.r.buf && x.r.applied == good.applied; i++)
@@ -307,7 +323,8 @@ static void use(struct copy *c)
     sim_on_crash(c->sim, on_crash, c);
     if (why || !open_devices(c, &d))
         return;
-    struct store_callbacks cb = {on_group, on_ready, on_number, on_number, on_number, on_credits, NULL, on_bad, on_fatal, c};
+    struct store_callbacks cb = {on_group,   on_ready, on_number, on_number, on_number,
+                                 on_credits, NULL,     on_bad,    on_fatal,  c};
     struct store_options o = {.overlay_bytes = 8u << 20, .leaf_cache_bytes = 16u << 10};
     if (store_open(sim_reactor_io(c->sim), &d, &c->sb, &o, &cb, &c->store))
         return;
@@ -316,7 +333,8 @@ static void use(struct copy *c)
         return;
     MUST(c->forged || c->last.slot >= good.applied); /* the log itself is whole */
     if (c->last.slot > 0 && !c->needs_resync)
-        store_commit(c->store, good.t.group[0].id, c->last.slot < good.applied ? c->last.slot : good.applied);
+        store_commit(c->store, good.t.group[0].id,
+                     c->last.slot < good.applied ? c->last.slot : good.applied);
     sim_run_for(c->world, NS_PER_MS);
     read_all(c);
     store_close(c->store, on_closed, c);

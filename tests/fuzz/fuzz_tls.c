@@ -1,11 +1,14 @@
-/* The hand-over to TLS, and the records behind it: an NBD server that requires TLS, on the real reactor (the simulator has no TLS), with
- * both ends of the connection within it.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The hand-over to TLS, and the records behind it: an NBD server that requires TLS, on the real
+ * reactor (the simulator has no TLS), with both ends of the connection within it.
  *
- * An input's first byte says who the client is (enum client), and in which pieces its bytes come. The rest is, of a stranger, all that it
- * says. One with a key asks for STARTTLS and shakes hands; the rest are steps: a byte for what (enum step), one for how long, and so many.
+ * An input's first byte says who the client is (enum client), and in which pieces its bytes come.
+ * The rest is, of a stranger, all that it says. One with a key asks for STARTTLS and shakes hands;
+ * the rest are steps: a byte for what (enum step), one for how long, and so many.
  *
- * No request of a stranger reaches the export, nor any behind something that was not sealed as it should be. All that the server says
- * behind the handshake can be opened by OpenSSL. Nothing stays when the client has gone. */
+ * No request of a stranger reaches the export, nor any behind something that was not sealed as it
+ * should be. All that the server says behind the handshake can be opened by OpenSSL. Nothing stays
+ * when the client has gone. */
 #include <openssl/err.h>
 #include <openssl/ssl.h>
 #include <sys/mman.h>
@@ -22,7 +25,15 @@
 #define QUIET_ITERATIONS 6 /* after so many in which nothing moved, nothing will */
 
 enum client { STRANGER, KEY_AES, KEY_CHACHA, KEY_TLS_1_2, CLIENTS };
-enum step { STEP_DATA, STEP_PADDED_DATA, STEP_LONG_DATA, STEP_KEY_UPDATE, STEP_SPOILT, STEP_UNSEALED, STEPS };
+enum step {
+    STEP_DATA,
+    STEP_PADDED_DATA,
+    STEP_LONG_DATA,
+    STEP_KEY_UPDATE,
+    STEP_SPOILT,
+    STEP_UNSEALED,
+    STEPS
+};
 
 /* The same for all inputs. */
 static struct reactor *reactor;
@@ -55,7 +66,8 @@ static void on_accept(struct listener *l, struct conn *c)
     nbd_server_accept(&server, c);
 }
 
-static unsigned give_key(SSL *ssl, const char *hint, char *name, unsigned name_max, unsigned char *key, unsigned key_max)
+static unsigned give_key(SSL *ssl, const char *hint, char *name, unsigned name_max,
+                         unsigned char *key, unsigned key_max)
 {
     snprintf(name, name_max, "fuzz");
     memset(key, 0xab, 16);
@@ -71,7 +83,8 @@ static void set_up(void)
     MUST(dprintf(fd, "fuzz:abababababababababababababababab\n") > 0);
     snprintf(keys, sizeof keys, "/proc/self/fd/%d", fd);
     log_open("fuzz_tls", LOG_ERROR);
-    MUST(uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 256u << 20}, &reactor, &why) == 0);
+    MUST(uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 256u << 20}, &reactor,
+                           &why) == 0);
     reactor->stopping = true; /* each run is one turn */
     nbd_server_init(&server, reactor);
     server.exports = (struct export_list){.export = exports, .n = 1, .default_export = "memory"};
@@ -98,7 +111,10 @@ static void say(struct session *s, const uint8_t *bytes, size_t len)
 {
     size_t piece = s->piece + len / 64;
     for (size_t at = 0; at < len && s->conn; at += piece) {
-        conn_send(s->conn, &(struct segment){NULL, bytes + at, (uint32_t)(len - at < piece ? len - at : piece)}, 1);
+        conn_send(
+            s->conn,
+            &(struct segment){NULL, bytes + at, (uint32_t)(len - at < piece ? len - at : piece)},
+            1);
         MUST(uring_reactor_run(reactor) == 0);
     }
     settle(s);
@@ -117,7 +133,8 @@ static void shake_hands(struct session *s, enum client who)
 {
     static const char starttls[] = "\0\0\0\3IHAVEOPT\0\0\0\5\0\0\0\0";
     uint8_t plain[sizeof(struct nbd_greeting) + sizeof(struct nbd_option_reply)];
-    MUST(SSL_set_ciphersuites(s->ssl, who == KEY_AES ? "TLS_AES_128_GCM_SHA256" : "TLS_CHACHA20_POLY1305_SHA256"));
+    MUST(SSL_set_ciphersuites(s->ssl, who == KEY_AES ? "TLS_AES_128_GCM_SHA256"
+                                                     : "TLS_CHACHA20_POLY1305_SHA256"));
     SSL_set_max_proto_version(s->ssl, who == KEY_TLS_1_2 ? TLS1_2_VERSION : TLS1_3_VERSION);
     BIO_write(SSL_get_wbio(s->ssl), starttls, sizeof starttls - 1);
     SSL_connect(s->ssl);
@@ -129,7 +146,8 @@ static void shake_hands(struct session *s, enum client who)
 }
 
 /* Encrypts `content` (at least one byte of it) and returns the length of the records. */
-static size_t seal(struct session *s, uint8_t *record, size_t room, const uint8_t *content, size_t len)
+static size_t seal(struct session *s, uint8_t *record, size_t room, const uint8_t *content,
+                   size_t len)
 {
     MUST(SSL_write(s->ssl, content, len ? (int)len : 1) > 0);
     return (size_t)BIO_read(SSL_get_wbio(s->ssl), record, (int)room);
@@ -155,7 +173,8 @@ static void take_step(struct session *s, struct input *in)
         break;
     case STEP_KEY_UPDATE:
         if (SSL_version(s->ssl) == TLS1_3_VERSION)
-            MUST(SSL_key_update(s->ssl, how & 1 ? SSL_KEY_UPDATE_REQUESTED : SSL_KEY_UPDATE_NOT_REQUESTED));
+            MUST(SSL_key_update(s->ssl,
+                                how & 1 ? SSL_KEY_UPDATE_REQUESTED : SSL_KEY_UPDATE_NOT_REQUESTED));
         len = seal(s, record, sizeof record, content, len);
         break;
     case STEP_SPOILT:
@@ -189,7 +208,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         set_up();
     struct input in = {data, size};
     uint8_t first = input_byte(&in);
-    struct session s = {.piece = first / CLIENTS ? first / CLIENTS : 1u << 20, .ssl = SSL_new(context)};
+    struct session s = {.piece = first / CLIENTS ? first / CLIENTS : 1u << 20,
+                        .ssl = SSL_new(context)};
     SSL_set_bio(s.ssl, BIO_new(BIO_s_mem()), BIO_new(BIO_s_mem()));
     memory_export_init(&disk, reactor, "memory", 200000);
     MUST(io_connect(reactor, listener->address, &handler, &s, &s.conn) == 0);
@@ -205,7 +225,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (s.conn)
         conn_close(s.conn);
     settle(&s);
-    MUST(!s.conn && server.n_connections == 0 && server.requests_out == 0 && arena_used_bytes(reactor->arena) == 0);
+    MUST(!s.conn && server.n_connections == 0 && server.requests_out == 0 &&
+         arena_used_bytes(reactor->arena) == 0);
     memory_export_free(&disk);
     SSL_free(s.ssl);
     return 0;

@@ -1,8 +1,9 @@
-/* Recovery from a damaged log. The input says what became of the bytes of a log that was written by the product:
- * overwritten, zeroed, taken from elsewhere.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Recovery from a damaged log. The input says what became of the bytes of a log that was written by
+ * the product: overwritten, zeroed, taken from elsewhere.
  *
- * Recovery refuses with a sentence, or goes on: then it replays nothing that was never appended, and the next
- * recovery finds the same. */
+ * Recovery refuses with a sentence, or goes on: then it replays nothing that was never appended,
+ * and the next recovery finds the same. */
 #include "tests/fuzz/fuzz.h"
 #include "tests/lib/store/wal_recovery.h"
 
@@ -45,7 +46,8 @@ static void edit(const struct rotten *x, uint8_t *image, struct input *in)
 static bool same_entry(const struct rec *a, const struct rec *b)
 {
     return a->type == WAL_ENTRY && a->group == b->group && a->slot == b->slot && a->e == b->e &&
-           (b->type == REC_LOST || (a->id == b->id && a->blocks == b->blocks && a->kind == b->kind));
+           (b->type == REC_LOST ||
+            (a->id == b->id && a->blocks == b->blocks && a->kind == b->kind));
 }
 
 static void check_was_appended(const struct wal_test *t, const struct rec *r)

@@ -1,11 +1,13 @@
-/* Messages: whatever a frame holds, it is refused with a sentence or understood; what was understood is encoded to
- * the same bytes again. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Messages: whatever a frame holds, it is refused with a sentence or understood; what was
+ * understood is encoded to the same bytes again. */
 #include "tests/fuzz/frames.h"
 
 #define ARENA_BYTES (UINT64_C(8) << 20)
 
 /* From memory of exactly the body's size, so that the sanitizer sees every step beyond it. */
-static const char *decode(struct arena *a, const struct frame *f, struct msg *ret, uint8_t **ret_memory)
+static const char *decode(struct arena *a, const struct frame *f, struct msg *ret,
+                          uint8_t **ret_memory)
 {
     *ret_memory = malloc(f->header.body_len);
     MUST(*ret_memory || !f->header.body_len);

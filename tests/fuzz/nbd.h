@@ -1,4 +1,6 @@
-/* An NBD server for the fuzzers: that of the unit tests, with exports so small that no request takes long. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* An NBD server for the fuzzers: that of the unit tests, with exports so small that no request
+ * takes long. */
 #ifndef QBD_TESTS_FUZZ_NBD_H
 #define QBD_TESTS_FUZZ_NBD_H
 

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """What real NBD clients say to a server, as inputs for fuzz_nbd_handshake, fuzz_nbd_transmit and fuzz_tls:   record_nbd.py SERVER DIR
 
 A proxy stands between tests/nbd/check_clients.py and the server. Of each connection the first bytes are kept; a session's requests begin where the first request's magic stands."""

@@ -1,5 +1,6 @@
-/* main() of a fuzzer where there is no libFuzzer: every file of its corpus, then a number of inputs made from them,
- * always the same ones.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* main() of a fuzzer where there is no libFuzzer: every file of its corpus, then a number of inputs
+ * made from them, always the same ones.
  *
  * fuzz_NAME [--mutants N] FILE|DIRECTORY ... */
 #include <dirent.h>
@@ -72,7 +73,8 @@ static void load(const char *path)
 
 static void change_some(void)
 {
-    static const uint32_t words[] = {0, 1, 0x7f, 0x80, 0xff, 0x1000, 0xffff, 0x7fffffff, 0x80000000, 0xffffffff};
+    static const uint32_t words[] = {0,      1,      0x7f,       0x80,       0xff,
+                                     0x1000, 0xffff, 0x7fffffff, 0x80000000, 0xffffffff};
     uint8_t *at = mutant + draw(mutant_len);
     size_t left = (size_t)(mutant + mutant_len - at), n = 1 + draw(draw(2) ? 8 : 200);
     const struct sample *other = &samples[draw(n_samples)];

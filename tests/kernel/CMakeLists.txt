@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # A real kernel's nbd driver, in a virtual machine.
 # kernel_test(NAME SCRIPT [ARGUMENT ...])
 function(kernel_test name script)

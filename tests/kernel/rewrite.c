@@ -1,7 +1,9 @@
-/* Writes a few blocks of a device over and over, each with a number that grows, and reads every write back: one that
- * was sent twice and comes late the second time puts an older number there.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Writes a few blocks of a device over and over, each with a number that grows, and reads every
+ * write back: one that was sent twice and comes late the second time puts an older number there.
  *
- *   rewrite DEVICE     until SIGTERM; exit status 1 when a block does not hold what was written to it last */
+ *   rewrite DEVICE     until SIGTERM; exit status 1 when a block does not hold what was written to
+ * it last */
 #include <err.h>
 #include <fcntl.h>
 #include <pthread.h>
@@ -39,8 +41,8 @@ static void *write_one_block(void *number)
             err(1, "reading block %lld", (long long)at / BLOCK);
         for (unsigned i = 0; i < BLOCK / sizeof n; i++)
             if (block[i] != n)
-                errx(1, "block %lld holds write %llu after write %llu was acknowledged", (long long)at / BLOCK, (unsigned long long)block[i],
-                     (unsigned long long)n);
+                errx(1, "block %lld holds write %llu after write %llu was acknowledged",
+                     (long long)at / BLOCK, (unsigned long long)block[i], (unsigned long long)n);
     }
     free(block);
     return (void *)(uintptr_t)n;

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """qbd attach with a real Linux kernel: of two front ends the one that holds the volume is killed under a verifying fio load on /dev/nbd0. No error reaches fio, the
 pause is about the lease, nothing is lost. A holder that merely stops and wakes up again does none of the requests that the kernel has sent elsewhere meanwhile.
 

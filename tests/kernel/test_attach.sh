@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=sh
 # Runs in the guest: qbd attach keeps a block device alive while the host kills the front ends that serve it. FIO comes from the host.
 start_agent() {

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=sh
 # Runs in the guest: a volume as a block device with ext4 on it, while the host kills replicas. PORT, EXPORT, FILES and nbd-client's OPTIONS come from the host.
 attach() {

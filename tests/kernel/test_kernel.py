@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """A real Linux kernel's nbd driver attaches the volume over TCP: mkfs.ext4, mount, files with checksums, kill -9 of replicas while writing, umount, fsck clean, attach again, compare.
 
 --tls: the same with a front end and a cluster that want TLS (nbd-client passes the kernel's bytes through a process of its own).

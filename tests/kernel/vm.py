@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """A throw-away virtual machine with a real Linux kernel and its nbd driver, for machines whose own kernel has none.
 
 The kernel is Debian's cloud image, downloaded and unpacked (nothing is installed) into a cache directory; the root file system is an initramfs of busybox, the nbd driver and

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # Harnesses that several unit tests and fuzzers share.
 
 # harness(NAME SOURCES... USES LIBRARIES...)

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # Checks of the source tree. Each script explains its rule in its first lines.
 
 # lint(NAME ARGUMENTS...): runs the script check_NAME as the test lint/NAME.

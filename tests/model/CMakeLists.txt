@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # The protocol's core as a Promela model (docs/internals/testing.md, "The model"). It says nothing about the build, so it is searched once: with what ships.
 if(QBD_SANITIZE)
   return()

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # Mutants are deliberate bugs that the simulator and the consensus unit tests must find (README.md).
 add_test(NAME mutants/stale COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/run --stale)
 set_tests_properties(mutants/stale PROPERTIES LABELS lint TIMEOUT 120)

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """Reads the *.mutants files and applies their edits to C source text. README.md has the format."""
 import dataclasses
 import functools

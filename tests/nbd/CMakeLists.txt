@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # Real NBD clients against the NBD side alone (an export in memory, on the io_uring reactor). One test per check and kind of socket: a client that is missing is a SKIP of its own.
 add_executable(nbd_memory_server nbd_memory_server.c memory_export.c)
 target_link_libraries(nbd_memory_server PRIVATE qbd_nbdserver)

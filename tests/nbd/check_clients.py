@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Real NBD clients against an export: libnbd, nbdinfo, nbdcopy, qemu-img, qemu-io, fio.
 
     check_clients.py --uri URI [CHECK ...]             against whatever serves URI (its contents are destroyed)

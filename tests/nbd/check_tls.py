@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """Real NBD clients over TLS: libnbd, nbdinfo, nbdcopy, qemu-img, and Python's ssl module for what no client does.
 
     check_tls.py --server NBD_MEMORY_SERVER --qbd QBD [CHECK ...]

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/nbd/memory_export.h"
 
 #include <stdio.h>
@@ -16,7 +17,8 @@
 /* hole: whole blocks give their memory back. */
 static void zero_range(struct memory_export *m, uint64_t off, uint64_t len, bool hole)
 {
-    uint64_t from = (off + BLOCK_SIZE - 1) & ~(uint64_t)(BLOCK_SIZE - 1), to = (off + len) & ~(uint64_t)(BLOCK_SIZE - 1);
+    uint64_t from = (off + BLOCK_SIZE - 1) & ~(uint64_t)(BLOCK_SIZE - 1),
+             to = (off + len) & ~(uint64_t)(BLOCK_SIZE - 1);
     if (from >= to || !hole) {
         memset(m->bytes + off, 0, len);
         return;
@@ -42,7 +44,9 @@ static void execute_read(struct memory_export *m, struct export_request *r)
     uint64_t at = r->offset;
     r->n_pieces = export_cut(r->offset, (uint32_t)r->length, r->data_off, r->data_len);
     for (uint32_t i = 0; i < r->n_pieces; i++) {
-        r->data[i] = buf_alloc_must(m->reactor->arena, (r->data_off[i] + r->data_len[i] + BLOCK_SIZE - 1) & ~(BLOCK_SIZE - 1));
+        r->data[i] =
+            buf_alloc_must(m->reactor->arena,
+                           (r->data_off[i] + r->data_len[i] + BLOCK_SIZE - 1) & ~(BLOCK_SIZE - 1));
         read_bytes(m, at, r->data[i]->data + r->data_off[i], r->data_len[i]);
         if (all_zero(r->data[i]->data + r->data_off[i], r->data_len[i])) {
             buf_unref(r->data[i]);
@@ -53,7 +57,8 @@ static void execute_read(struct memory_export *m, struct export_request *r)
 }
 
 /* What is at `at`, and where that ends: at the end of a block, or of a hole. */
-static uint64_t extent_at(const struct memory_export *m, uint64_t at, uint64_t end, uint64_t *ret_flags)
+static uint64_t extent_at(const struct memory_export *m, uint64_t at, uint64_t end,
+                          uint64_t *ret_flags)
 {
     uint8_t block[BLOCK_SIZE];
     off_t data = lseek(m->fd, (off_t)at, SEEK_DATA);
@@ -145,20 +150,22 @@ static void on_timer(struct timer *t)
         timer_set(m->reactor, &m->timer, io_now(m->reactor) + draw(m, m->max_delay_ns));
 }
 
-/* export.h: offsets and lengths are checked by the NBD side; a WRITE's pieces are cut as export_cut says, a 4
- * KiB-aligned volume offset at a 4 KiB-aligned address. */
+/* export.h: offsets and lengths are checked by the NBD side; a WRITE's pieces are cut as export_cut
+ * says, a 4 KiB-aligned volume offset at a 4 KiB-aligned address. */
 static void check(const struct memory_export *m, const struct export_request *r)
 {
     MUST(r->done && !r->abandoned && r->error == 0);
     MUST(r->op == EXPORT_FLUSH || r->length > 0);
     MUST(r->length <= m->x.size_bytes && r->offset <= m->x.size_bytes - r->length);
-    MUST(!m->x.read_only || (r->op != EXPORT_WRITE && r->op != EXPORT_TRIM && r->op != EXPORT_ZERO));
+    MUST(!m->x.read_only ||
+         (r->op != EXPORT_WRITE && r->op != EXPORT_TRIM && r->op != EXPORT_ZERO));
     MUST((r->flags & ~(EXPORT_FUA | EXPORT_NO_HOLE)) == 0);
     MUST(r->op == EXPORT_ZERO || !(r->flags & EXPORT_NO_HOLE));
     if (r->op == EXPORT_READ || r->op == EXPORT_WRITE)
         MUST(r->length <= 32u << 20);
     if (r->op == EXPORT_BLOCK_STATUS) {
-        MUST(r->n_pieces == 1 && r->most > 0 && r->data[0]->cap >= r->most * sizeof(struct export_extent));
+        MUST(r->n_pieces == 1 && r->most > 0 &&
+             r->data[0]->cap >= r->most * sizeof(struct export_extent));
         return;
     }
     if (r->op != EXPORT_WRITE) {
@@ -169,8 +176,10 @@ static void check(const struct memory_export *m, const struct export_request *r)
     for (uint32_t i = 0; i < r->n_pieces; i++, at += r->data_len[i - 1]) {
         uintptr_t p = (uintptr_t)r->data[i]->data + r->data_off[i];
         MUST(p % BLOCK_SIZE == at % BLOCK_SIZE);
-        MUST(r->data_len[i] > 0 && at / ENTRY_MAX_BYTES == (at + r->data_len[i] - 1) / ENTRY_MAX_BYTES);
-        MUST(((r->data_off[i] + r->data_len[i] + BLOCK_SIZE - 1) & ~(BLOCK_SIZE - 1)) <= r->data[i]->cap);
+        MUST(r->data_len[i] > 0 &&
+             at / ENTRY_MAX_BYTES == (at + r->data_len[i] - 1) / ENTRY_MAX_BYTES);
+        MUST(((r->data_off[i] + r->data_len[i] + BLOCK_SIZE - 1) & ~(BLOCK_SIZE - 1)) <=
+             r->data[i]->cap);
         sum += r->data_len[i];
     }
     MUST(sum == r->length);
@@ -196,7 +205,8 @@ static void submit(struct export *x, struct export_request *r)
         timer_set(m->reactor, &m->timer, io_now(m->reactor) + draw(m, m->max_delay_ns));
 }
 
-void memory_export_init(struct memory_export *m, struct reactor *r, const char *name, uint64_t size_bytes)
+void memory_export_init(struct memory_export *m, struct reactor *r, const char *name,
+                        uint64_t size_bytes)
 {
     memset(m, 0, sizeof *m);
     m->x.name = name;

@@ -1,5 +1,6 @@
-/* An export in memory, for tests of the NBD side: it holds submit() to export.h's rules, and completes requests at
- * once, when told to, or in random order after random delays. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* An export in memory, for tests of the NBD side: it holds submit() to export.h's rules, and
+ * completes requests at once, when told to, or in random order after random delays. */
 #ifndef QBD_TESTS_NBD_MEMORY_EXPORT_H
 #define QBD_TESTS_NBD_MEMORY_EXPORT_H
 
@@ -34,7 +35,8 @@ struct memory_export {
     } last;
 };
 
-void memory_export_init(struct memory_export *m, struct reactor *r, const char *name, uint64_t size_bytes);
+void memory_export_init(struct memory_export *m, struct reactor *r, const char *name,
+                        uint64_t size_bytes);
 void memory_export_free(struct memory_export *m);
 /* Executes and completes the index-th of the held requests (0: the oldest). */
 void memory_export_complete(struct memory_export *m, uint32_t index);

@@ -1,10 +1,13 @@
-/* An NBD server whose exports live in memory: the NBD side alone, on the real event loop, for real clients to try.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* An NBD server whose exports live in memory: the NBD side alone, on the real event loop, for real
+ * clients to try.
  *
  *   nbd_memory_server LISTEN SIZE_BYTES [MAX_DELAY_US [on|required CERTIFICATES [PSK_FILE]]]
  *
- * LISTEN as in base/io/io.h (unix:PATH, HOST:PORT). Exports: "memory" (the default; requests complete in random order
- * after up to MAX_DELAY_US), "other" (the same, smaller) and "readonly". Prints "ready ADDRESS" when it serves; SIGTERM
- * ends it when all requests under way are answered. With TLS "readonly" is for the certificate CN=app-1,OU=client and the key "backup" alone. */
+ * LISTEN as in base/io/io.h (unix:PATH, HOST:PORT). Exports: "memory" (the default; requests
+ * complete in random order after up to MAX_DELAY_US), "other" (the same, smaller) and "readonly".
+ * Prints "ready ADDRESS" when it serves; SIGTERM ends it when all requests under way are answered.
+ * With TLS "readonly" is for the certificate CN=app-1,OU=client and the key "backup" alone. */
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,7 +30,8 @@ static void on_accept(struct listener *l, struct conn *c)
     nbd_server_accept(&server, c);
 }
 
-/* Requests of clients that went away may still be under way in the exports when the last connection is gone: they are waited for, up to a limit. */
+/* Requests of clients that went away may still be under way in the exports when the last connection
+ * is gone: they are waited for, up to a limit. */
 #define SETTLE_NS (5 * NS_PER_S)
 static uint64_t settle_until_ns;
 static struct timer settle_timer;
@@ -71,7 +75,8 @@ static void make_exports(struct reactor *r, uint64_t size_bytes, uint64_t max_de
     exports[2].x.read_only = true;
     exports[2].x.description = "what nobody may change";
     memset(exports[2].bytes + 4096, 0x5a, 4096);
-    server.exports = (struct export_list){.export = list, .n = N_EXPORTS, .default_export = "memory"};
+    server.exports =
+        (struct export_list){.export = list, .n = N_EXPORTS, .default_export = "memory"};
 }
 
 static int start_tls(int argc, char **argv)
@@ -123,9 +128,13 @@ int main(int argc, char **argv)
     fflush(stdout);
     uring_reactor_run(r);
     /* What the clients left behind must have come back. */
-    int leak = server.n_connections == 0 && (server.requests_out > 0 || server.payload_bytes > 0 || arena_used_bytes(r->arena) > 0);
+    int leak = server.n_connections == 0 && (server.requests_out > 0 || server.payload_bytes > 0 ||
+                                             arena_used_bytes(r->arena) > 0);
     if (leak)
-        fprintf(stderr, "nbd_memory_server: left over: %u requests, %llu bytes of payload, %llu of the arena\n", server.requests_out,
-                (unsigned long long)server.payload_bytes, (unsigned long long)arena_used_bytes(r->arena));
+        fprintf(
+            stderr,
+            "nbd_memory_server: left over: %u requests, %llu bytes of payload, %llu of the arena\n",
+            server.requests_out, (unsigned long long)server.payload_bytes,
+            (unsigned long long)arena_used_bytes(r->arena));
     return leak;
 }

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # The simulated implementation of the I/O boundary. Unit tests use it too.
 add_library(qbd_sim STATIC
   world/cache.c world/conn.c world/dev.c world/disk.c world/msg_queue.c world/net.c

@@ -1,7 +1,10 @@
-/* Processes that run seeds one after the other. A run that ends its process (a failed assertion, a signal) is a failed seed; the others go on in a new one.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Processes that run seeds one after the other. A run that ends its process (a failed assertion, a
+ * signal) is a failed seed; the others go on in a new one.
  *
- * What always holds: which seeds are run does not depend on the number of processes, nor does what each finds. The clock is asked for what people are
- * told only, and by an interval timer, for a run that does not end. */
+ * What always holds: which seeds are run does not depend on the number of processes, nor does what
+ * each finds. The clock is asked for what people are told only, and by an interval timer, for a run
+ * that does not end. */
 #include "tests/sim/campaign.h"
 
 #include <errno.h>
@@ -18,7 +21,8 @@
 #include "tests/sim/world/simio.h"
 
 #define JOBS_MAX 64u
-#define RUNS_PER_PROCESS 1000u /* the memory of a process's first runs is what the kernel has to make */
+#define RUNS_PER_PROCESS \
+    1000u /* the memory of a process's first runs is what the kernel has to make */
 #define RUN_TAKES_AT_MOST_S 600u
 #define SAID_MAX 4000u
 
@@ -34,7 +38,8 @@ struct board {
 
 extern void __gcov_dump(void) __attribute__((weak));
 
-/* A forked process ends: nothing that its parent registered runs, but what it covered is counted (the coverage build). */
+/* A forked process ends: nothing that its parent registered runs, but what it covered is counted
+ * (the coverage build). */
 static _Noreturn void leave(void)
 {
     fflush(stdout);
@@ -45,7 +50,8 @@ static _Noreturn void leave(void)
 
 static void *shared(size_t bytes)
 {
-    void *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    void *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE,
+                   -1, 0);
     if (p == MAP_FAILED) {
         perror("mmap");
         exit(2);
@@ -67,10 +73,14 @@ uint64_t campaign_seed(const struct campaign *h, uint64_t i)
 
 void campaign_print_result(uint64_t seed, const struct run_result *r)
 {
-    printf("seed %llu: %s%s hash %016llx, %.3f s simulated, %llu writes, %llu reads, %llu lost, %llu sessions, %llu fenced, %llu restarts, longest wait %.3f s",
-           (unsigned long long)seed, r->failed ? "FAILED: " : "ok", r->failed ? r->why : ",", (unsigned long long)r->hash, (double)r->simulated_ns / 1e9,
-           (unsigned long long)r->writes, (unsigned long long)r->reads, (unsigned long long)r->lost_requests, (unsigned long long)r->attached,
-           (unsigned long long)r->fenced, (unsigned long long)r->restarts, (double)r->longest_wait_ns / 1e9);
+    printf("seed %llu: %s%s hash %016llx, %.3f s simulated, %llu writes, %llu reads, %llu lost, "
+           "%llu sessions, %llu fenced, %llu restarts, longest wait %.3f s",
+           (unsigned long long)seed, r->failed ? "FAILED: " : "ok", r->failed ? r->why : ",",
+           (unsigned long long)r->hash, (double)r->simulated_ns / 1e9,
+           (unsigned long long)r->writes, (unsigned long long)r->reads,
+           (unsigned long long)r->lost_requests, (unsigned long long)r->attached,
+           (unsigned long long)r->fenced, (unsigned long long)r->restarts,
+           (double)r->longest_wait_ns / 1e9);
     for (unsigned i = 0; i < FAULT_KINDS; i++)
         if (r->faults[i])
             printf(", %llu x %s", (unsigned long long)r->faults[i], fault_name(i));
@@ -116,7 +126,9 @@ static void describe_end(int status, FILE *said, char *why, size_t cap)
     put_back(said, text, sizeof text);
     if (WIFSIGNALED(status))
         snprintf(why, cap, "ended by signal %d (%s): %.400s", WTERMSIG(status),
-                 WTERMSIG(status) == SIGPROF ? "it did not end by itself" : strsignal(WTERMSIG(status)), text);
+                 WTERMSIG(status) == SIGPROF ? "it did not end by itself"
+                                             : strsignal(WTERMSIG(status)),
+                 text);
     else
         snprintf(why, cap, "ended with status %d: %.400s", WEXITSTATUS(status), text);
 }
@@ -181,7 +193,8 @@ static bool reached_all_marks(const struct campaign *h)
 
 static bool is_over(const struct campaign *h, const struct board *b)
 {
-    if (__atomic_load_n(&b->next, __ATOMIC_RELAXED) >= h->n || __atomic_load_n(&b->reached, __ATOMIC_RELAXED))
+    if (__atomic_load_n(&b->next, __ATOMIC_RELAXED) >= h->n ||
+        __atomic_load_n(&b->reached, __ATOMIC_RELAXED))
         return true;
     return !h->keep_going && __atomic_load_n(&b->n_failed, __ATOMIC_RELAXED) >= CAMPAIGN_FAILED_MAX;
 }
@@ -215,7 +228,8 @@ static void work(const struct campaign *h, struct board *b, struct stats *stats,
     leave();
 }
 
-static void after_end(const struct campaign *h, struct board *b, unsigned job, int status, FILE *said)
+static void after_end(const struct campaign *h, struct board *b, unsigned job, int status,
+                      FILE *said)
 {
     uint64_t i = b->running[job];
     b->running[job] = 0;
@@ -240,12 +254,14 @@ static double seconds_since(const struct timespec *from)
     return (double)(now.tv_sec - from->tv_sec) + (double)(now.tv_nsec - from->tv_nsec) / 1e9;
 }
 
-static void progress(const struct campaign *h, const struct board *b, const struct stats *stats, const struct timespec *began)
+static void progress(const struct campaign *h, const struct board *b, const struct stats *stats,
+                     const struct timespec *began)
 {
     double s = seconds_since(began);
     uint64_t done = stats_seeds(stats);
-    fprintf(stderr, "\r%llu of %llu seeds, %llu failed, %.1f simulated hours, %.1f a second  ", (unsigned long long)done, (unsigned long long)h->n,
-            (unsigned long long)b->n_failed, (double)stats_simulated_ns(stats) / 3.6e12, s > 0 ? (double)done / s : 0.0);
+    fprintf(stderr, "\r%llu of %llu seeds, %llu failed, %.1f simulated hours, %.1f a second  ",
+            (unsigned long long)done, (unsigned long long)h->n, (unsigned long long)b->n_failed,
+            (double)stats_simulated_ns(stats) / 3.6e12, s > 0 ? (double)done / s : 0.0);
 }
 
 static void wait_a_second(const sigset_t *child)
@@ -255,7 +271,8 @@ static void wait_a_second(const sigset_t *child)
 }
 
 /* Keeps `jobs` processes at work until there is none left. */
-static void supervise(const struct campaign *h, struct board *b, struct stats *stats, const struct timespec *began)
+static void supervise(const struct campaign *h, struct board *b, struct stats *stats,
+                      const struct timespec *began)
 {
     pid_t pid[JOBS_MAX] = {0};
     FILE *said[JOBS_MAX];
@@ -290,7 +307,8 @@ static void supervise(const struct campaign *h, struct board *b, struct stats *s
     sigprocmask(SIG_UNBLOCK, &child, NULL);
 }
 
-static void print_end(const struct campaign *h, const struct board *b, const struct stats *stats, double seconds)
+static void print_end(const struct campaign *h, const struct board *b, const struct stats *stats,
+                      double seconds)
 {
     stats_print_totals(stats, seconds);
     if (b->n_failed == 0) {
@@ -300,7 +318,9 @@ static void print_end(const struct campaign *h, const struct board *b, const str
     printf("%llu FAILED:", (unsigned long long)b->n_failed);
     for (uint64_t i = 0; i < b->n_failed && i < CAMPAIGN_FAILED_MAX; i++)
         printf(" %llu", (unsigned long long)b->failed[i]);
-    printf("%s\n", !b->reached && b->next < h->n ? " (and gave up)" : b->n_failed > CAMPAIGN_FAILED_MAX ? " ..." : "");
+    printf("%s\n", !b->reached && b->next < h->n       ? " (and gave up)"
+                   : b->n_failed > CAMPAIGN_FAILED_MAX ? " ..."
+                                                       : "");
 }
 
 uint64_t campaign_run(const struct campaign *h, struct stats *stats)
@@ -312,12 +332,14 @@ uint64_t campaign_run(const struct campaign *h, struct stats *stats)
     clock_gettime(CLOCK_MONOTONIC, &began);
     supervise(h, b, stats, &began);
     for (uint64_t i = 0; h->hashes && i < h->n; i++)
-        printf("%llu %016llx\n", (unsigned long long)campaign_seed(h, i), (unsigned long long)b->hash[i]);
+        printf("%llu %016llx\n", (unsigned long long)campaign_seed(h, i),
+               (unsigned long long)b->hash[i]);
     if (!h->hashes)
         print_end(h, b, stats, seconds_since(&began));
     uint64_t failed = b->n_failed;
     if (h->n_reach > 0 && !b->reached) {
-        printf("FAILED: no seed reaches the required marks; try a larger range or another scenario\n");
+        printf(
+            "FAILED: no seed reaches the required marks; try a larger range or another scenario\n");
         failed++;
     }
     munmap(b, bytes);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Many runs, in several processes side by side. */
 #ifndef QBD_TESTS_SIM_CAMPAIGN_H
 #define QBD_TESTS_SIM_CAMPAIGN_H
@@ -17,7 +18,8 @@ struct campaign {
     bool verbose;    /* a line for each seed */
     bool hashes;     /* "seed hash" for each, in order, and nothing else */
     bool keep_going; /* beyond CAMPAIGN_FAILED_MAX failing seeds */
-    /* Names of coverage marks. Stop after the first run that reaches them all, and count one failure if no run does. */
+    /* Names of coverage marks. Stop after the first run that reaches them all, and count one
+     * failure if no run does. */
     const char *reach[CAMPAIGN_REACH_MAX];
     unsigned n_reach;
 };

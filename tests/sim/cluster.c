@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/sim/cluster.h"
 
 #include <errno.h>
@@ -43,25 +44,28 @@ static struct dev *open_disk(struct sim_reactor *r, struct sim_dir *dir, const c
     return dev;
 }
 
-/* Each shard has a directory of its own here, with the names of a replica that has but one: checkers look at the group's. */
+/* Each shard has a directory of its own here, with the names of a replica that has but one:
+ * checkers look at the group's. */
 static struct sim_dir *dir_of(const struct node *n, unsigned shard)
 {
     return shard == n->shard ? n->dir : n->idle_dir;
 }
 
-static void open_devices(struct node *n, struct sim_reactor *r, unsigned shard, const struct superblock *all, struct store_devices *ret)
+static void open_devices(struct node *n, struct sim_reactor *r, unsigned shard,
+                         const struct superblock *all, struct store_devices *ret)
 {
     static struct dev *extents[4096];
     struct superblock sb;
     struct sim_dir *dir = dir_of(n, shard);
     superblock_of_shard(all, shard, &sb);
-    *ret = (struct store_devices){.shard = shard,
-                                  .dir = sim_dir_open(r, dir),
-                                  .superblock = shard == 0 ? open_disk(r, n->dir, "superblock") : NULL,
-                                  .wal = open_disk(r, dir, "wal"),
-                                  .meta = open_disk(r, dir, "meta"),
-                                  .extents = extents,
-                                  .n_extents = sb.n_extents};
+    *ret =
+        (struct store_devices){.shard = shard,
+                               .dir = sim_dir_open(r, dir),
+                               .superblock = shard == 0 ? open_disk(r, n->dir, "superblock") : NULL,
+                               .wal = open_disk(r, dir, "wal"),
+                               .meta = open_disk(r, dir, "meta"),
+                               .extents = extents,
+                               .n_extents = sb.n_extents};
     for (uint32_t i = 0; i < sb.n_extents; i++) {
         char name[32];
         snprintf(name, sizeof name, "extents/%05u", i);
@@ -140,7 +144,8 @@ static void format_shards(struct node *n, const struct superblock *sb)
     store_format(sim_reactor_io(n->reactor), &d, sb, on_second_formatted, f);
 }
 
-/* In an empty directory. Of two shards the founders' second one gets the group, as there is an idle one in the first. */
+/* In an empty directory. Of two shards the founders' second one gets the group, as there is an idle
+ * one in the first. */
 static void format_begin(struct node *n, const struct uuid *identity)
 {
     struct cluster *c = n->cluster;
@@ -185,7 +190,8 @@ void cluster_new_disk(struct node *n)
     assert(n->absent && !n->formatting && !n->reactor);
     n->absent = false;
     n->replaced = true;
-    make_uuid(&identity, n->disks == 0 ? 0xd1 + n->index : 0xe1 + n->index + 0x100 * (n->disks - 1), n->cluster->seed);
+    make_uuid(&identity, n->disks == 0 ? 0xd1 + n->index : 0xe1 + n->index + 0x100 * (n->disks - 1),
+              n->cluster->seed);
     format_begin(n, &identity);
 }
 
@@ -197,7 +203,8 @@ bool cluster_votes(const struct membership *m, const struct node *n)
 struct node *cluster_node_of(struct cluster *c, const struct uuid *identity)
 {
     for (unsigned i = 0; i < c->n_nodes; i++)
-        if (c->node[i].disks > 0 && !c->node[i].absent && uuid_equal(&c->node[i].identity, identity))
+        if (c->node[i].disks > 0 && !c->node[i].absent &&
+            uuid_equal(&c->node[i].identity, identity))
             return &c->node[i];
     return NULL;
 }
@@ -208,7 +215,8 @@ static void failed(struct node *n, bool refused, int err, const char *what)
 {
     struct cluster *c = n->cluster;
     if (!c->on_node_failed || !c->on_node_failed(c->user, n, refused, err, what))
-        cluster_fail(c, "%s: %s: %s: %s", n->host, refused ? "can't serve after its restart" : "fatal", what, strerror(-err));
+        cluster_fail(c, "%s: %s: %s: %s", n->host,
+                     refused ? "can't serve after its restart" : "fatal", what, strerror(-err));
 }
 
 static void on_ready(void *user, int err, const char *why)
@@ -227,7 +235,8 @@ static void on_fatal(void *user, int err, const char *what)
 }
 
 /* Each shard on a reactor of its own. */
-static int open_shards(struct node *n, struct replica_options *o, const struct replica_callbacks *cb)
+static int open_shards(struct node *n, struct replica_options *o,
+                       const struct replica_callbacks *cb)
 {
     struct sim_reactor *r[2] = {n->reactor, sim_reactor_another(n->reactor, NODE_ARENA_BYTES)};
     int err = 0;
@@ -365,7 +374,8 @@ static bool frontend_free(struct frontend *f)
     return true;
 }
 
-/* The process exits. What it has not given back by then it has leaked (unless its drain was cut short). */
+/* The process exits. What it has not given back by then it has leaked (unless its drain was cut
+ * short). */
 static void frontend_exit(void *user)
 {
     struct frontend *f = user;
@@ -415,7 +425,8 @@ static void start_forced_out(void *user)
         cluster_start_frontend(f);
 }
 
-/* While a take-over is forced for one front end, no other one may run: the operator has sworn it. A replica that is paused may not have read that yet. */
+/* While a take-over is forced for one front end, no other one may run: the operator has sworn it. A
+ * replica that is paused may not have read that yet. */
 static bool is_forced_out(struct frontend *f)
 {
     struct cluster *c = f->cluster;
@@ -440,7 +451,8 @@ static struct service *new_service(struct frontend *f, struct sim_reactor *r)
                                 .retain_bytes = c->sizes.retain_bytes,
                                 .inflight_bytes = c->sizes.inflight_bytes,
                                 .fail_after_ns = c->fail_after_ns};
-    struct service_callbacks cb = {.on_state = on_state, .on_fenced = on_fenced, .on_stopped = on_stopped, .user = f};
+    struct service_callbacks cb = {
+        .on_state = on_state, .on_fenced = on_fenced, .on_stopped = on_stopped, .user = f};
     struct service *s = calloc(1, sizeof *s);
     assert(s);
     service_init(s, sim_reactor_io(r), &o, &cb);
@@ -458,7 +470,10 @@ static void add_idle_volume(struct cluster_config *cfg)
     snprintf(r->name, sizeof r->name, "nobody");
     snprintf(r->address, sizeof r->address, "unix:nobody");
     make_uuid(&r->identity, 0xffff, 1);
-    *v = (struct volume_config){.group = SIM_GROUP + 1, .size_bytes = SIM_MIB, .n_replicas = 1, .replica = {cfg->n_replicas++}};
+    *v = (struct volume_config){.group = SIM_GROUP + 1,
+                                .size_bytes = SIM_MIB,
+                                .n_replicas = 1,
+                                .replica = {cfg->n_replicas++}};
     snprintf(v->name, sizeof v->name, "idle");
 }
 
@@ -536,26 +551,33 @@ struct frontend *cluster_serving(struct cluster *c, uint64_t random)
     return NULL;
 }
 
-/* Mostly ample; small ones make clients wait for memory, and for each other. The arena as main.c has it. */
+/* Mostly ample; small ones make clients wait for memory, and for each other. The arena as main.c
+ * has it. */
 static void draw_limits(struct cluster *c)
 {
     struct sim_world *w = c->world;
     bool small = sim_chance(w, 6);
-    c->limits.payload_bytes = small ? sim_draw(w, (struct sim_range){2 * SIM_MIB, 4 * SIM_MIB}) : 64 * SIM_MIB;
+    c->limits.payload_bytes =
+        small ? sim_draw(w, (struct sim_range){2 * SIM_MIB, 4 * SIM_MIB}) : 64 * SIM_MIB;
     c->limits.arena_bytes = 4 * c->limits.payload_bytes + c->sizes.retain_bytes;
-    c->limits.unsent_bytes = sim_chance(w, 6) ? sim_draw(w, (struct sim_range){SIM_KIB, 100 * SIM_KIB}) : 64 * SIM_MIB;
+    c->limits.unsent_bytes =
+        sim_chance(w, 6) ? sim_draw(w, (struct sim_range){SIM_KIB, 100 * SIM_KIB}) : 64 * SIM_MIB;
     c->limits.in_flight = sim_chance(w, 6) ? (uint32_t)sim_draw(w, (struct sim_range){1, 8}) : 1024;
     c->limits.attach_wait_ns = sim_draw(w, (struct sim_range){1, 100}) * (NS_PER_S * 3 / 10);
-    c->fail_after_ns = sim_chance(w, 12) ? sim_draw(w, (struct sim_range){50, 3000}) * NS_PER_MS : 0;
+    c->fail_after_ns =
+        sim_chance(w, 12) ? sim_draw(w, (struct sim_range){50, 3000}) * NS_PER_MS : 0;
 }
 
 /* ---- the cluster ---- */
 
-/* Front ends take over from each other within a run only where leases are short against its faults, and it is take-overs that make logs diverge. */
+/* Front ends take over from each other within a run only where leases are short against its faults,
+ * and it is take-overs that make logs diverge. */
 static uint32_t draw_lease_ms(struct cluster *c)
 {
     uint64_t shape = sim_draw(c->world, (struct sim_range){0, 9});
-    return (uint32_t)sim_draw(c->world, shape < 6 ? (struct sim_range){20, 150} : shape < 9 ? (struct sim_range){150, 1000} : (struct sim_range){2000, 2000});
+    return (uint32_t)sim_draw(c->world, shape < 6   ? (struct sim_range){20, 150}
+                                        : shape < 9 ? (struct sim_range){150, 1000}
+                                                    : (struct sim_range){2000, 2000});
 }
 
 static void make_config(struct cluster *c)
@@ -592,16 +614,22 @@ struct creator {
 static void creator_open(struct wire_peer *p)
 {
     struct creator *cr = p->user;
-    struct msg m = {.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = cr->cluster->config.id}};
+    struct msg m = {
+        .type = MSG_HELLO,
+        .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = cr->cluster->config.id}};
     strcpy(m.u.hello.name, "creator");
     wire_peer_send(p, &m);
 }
 
-/* A group that nobody uses, of this replica alone: it is in the first shard, so that the next one comes into the second. */
+/* A group that nobody uses, of this replica alone: it is in the first shard, so that the next one
+ * comes into the second. */
 static void create_idle(struct wire_peer *p, const struct uuid *identity)
 {
     struct msg m = {
-        .type = MSG_CREATE, .group = SIM_GROUP + 1, .target = *identity, .u.create = {.size_blocks = 1, .membership = {.n_voters = 1, .voter = {*identity}}}};
+        .type = MSG_CREATE,
+        .group = SIM_GROUP + 1,
+        .target = *identity,
+        .u.create = {.size_blocks = 1, .membership = {.n_voters = 1, .voter = {*identity}}}};
     wire_peer_send(p, &m);
 }
 
@@ -613,8 +641,10 @@ static void creator_msg(struct wire_peer *p, const struct msg *m, struct buf *pa
     (void)payload;
     if (m->type == MSG_HELLO && c->sizes.threads) {
         create_idle(p, &c->config.replicas[i].identity);
-    } else if (m->type == MSG_HELLO || (m->type == MSG_CREATED && m->group != SIM_GROUP && m->u.created.error == 0)) {
-        struct msg create = {.type = MSG_CREATE, .group = SIM_GROUP, .target = c->config.replicas[i].identity};
+    } else if (m->type == MSG_HELLO ||
+               (m->type == MSG_CREATED && m->group != SIM_GROUP && m->u.created.error == 0)) {
+        struct msg create = {
+            .type = MSG_CREATE, .group = SIM_GROUP, .target = c->config.replicas[i].identity};
         create.u.create.size_blocks = cluster_created_bytes(c) / BLOCK_SIZE;
         create.u.create.membership.n_voters = SIM_REPLICAS;
         for (unsigned k = 0; k < SIM_REPLICAS; k++)
@@ -634,7 +664,8 @@ static void creator_closed(struct wire_peer *p, int err, const char *reason)
     (void)reason;
 }
 
-static const struct wire_handler creator_handler = {.on_open = creator_open, .on_msg = creator_msg, .on_closed = creator_closed};
+static const struct wire_handler creator_handler = {
+    .on_open = creator_open, .on_msg = creator_msg, .on_closed = creator_closed};
 
 static bool all_created(void *user)
 {
@@ -646,7 +677,8 @@ static void create_group(struct cluster *c)
     struct sim_reactor *r = sim_reactor_new(c->world, "tool", 16 * SIM_MIB);
     struct creator cr = {.cluster = c};
     for (unsigned i = 0; i < SIM_REPLICAS; i++) {
-        int err = wire_peer_connect(&cr.peer[i], sim_reactor_io(r), c->config.replicas[i].address, &creator_handler, &cr);
+        int err = wire_peer_connect(&cr.peer[i], sim_reactor_io(r), c->config.replicas[i].address,
+                                    &creator_handler, &cr);
         assert(err == 0);
     }
     if (!sim_run_until(c->world, all_created, &cr, 60 * NS_PER_S))
@@ -717,7 +749,8 @@ void cluster_free(struct cluster *c)
 
 static bool takes_part(const struct node *n)
 {
-    return n->ready && !n->refused && cluster_votes(&n->cluster->members, n) && replica_find_group(n->replica, SIM_GROUP);
+    return n->ready && !n->refused && cluster_votes(&n->cluster->members, n) &&
+           replica_find_group(n->replica, SIM_GROUP);
 }
 
 static bool is_complete(const struct node *n)
@@ -725,7 +758,8 @@ static bool is_complete(const struct node *n)
     return takes_part(n) && !replica_find_group(n->replica, SIM_GROUP)->acceptor.needs_resync;
 }
 
-/* The best log that is left is what the next session goes on with (P2): the voters that it proposes have a say then, and they may be more than are left. */
+/* The best log that is left is what the next session goes on with (P2): the voters that it proposes
+ * have a say then, and they may be more than are left. */
 static const struct membership *proposed_voters(const struct cluster *c)
 {
     const struct acceptor *best = NULL;
@@ -733,7 +767,8 @@ static const struct membership *proposed_voters(const struct cluster *c)
         if (!takes_part(&c->node[i]))
             continue;
         const struct acceptor *a = &replica_find_group(c->node[i].replica, SIM_GROUP)->acceptor;
-        struct log_pos last = paxos_log_last(&a->log), best_last = best ? paxos_log_last(&best->log) : last;
+        struct log_pos last = paxos_log_last(&a->log),
+                       best_last = best ? paxos_log_last(&best->log) : last;
         if (!best || log_pos_compare(&last, &best_last) > 0)
             best = a;
     }
@@ -745,7 +780,8 @@ static bool has_majority(const struct cluster *c, const struct membership *m)
     unsigned n = 0;
     for (unsigned i = 0; i < c->n_nodes; i++) {
         const struct node *x = &c->node[i];
-        n += x->ready && !x->refused && membership_has_voter(m, &x->identity) && replica_find_group(x->replica, SIM_GROUP);
+        n += x->ready && !x->refused && membership_has_voter(m, &x->identity) &&
+             replica_find_group(x->replica, SIM_GROUP);
     }
     return n >= membership_majority(m);
 }
@@ -771,12 +807,15 @@ bool cluster_is_level(struct cluster *c)
         if ((!n->ready && !n->refused) || (n->ready && n->replica->storage.lost))
             return false;
         if (n->replaced && n->ready && replica_find_group(n->replica, SIM_GROUP))
-            cluster_fail(c, "%s is a new disk and takes part in a group that it was never made a member of", n->host);
+            cluster_fail(
+                c, "%s is a new disk and takes part in a group that it was never made a member of",
+                n->host);
         if (!takes_part(n))
             continue;
         struct replica_group *g = replica_find_group(n->replica, SIM_GROUP);
         uint64_t a = store_applied(n->replica->store, SIM_GROUP);
-        if (g->acceptor.needs_resync || a != g->acceptor.commit || paxos_log_last(&g->acceptor.log).slot != a || (level > 0 && a != applied))
+        if (g->acceptor.needs_resync || a != g->acceptor.commit ||
+            paxos_log_last(&g->acceptor.log).slot != a || (level > 0 && a != applied))
             return false;
         applied = a;
         level++;
@@ -793,13 +832,20 @@ void cluster_describe(struct cluster *c, char *to, size_t cap)
         if (nd->absent)
             continue;
         if (!g) {
-            n += (size_t)snprintf(to + n, cap - n, "[%s %s] ", nd->host, nd->refused ? "refuses its disk" : nd->ready ? "is a new disk" : "is down");
+            n += (size_t)snprintf(to + n, cap - n, "[%s %s] ", nd->host,
+                                  nd->refused ? "refuses its disk"
+                                  : nd->ready ? "is a new disk"
+                                              : "is down");
             continue;
         }
-        n += (size_t)snprintf(to + n, cap - n, "[%s%s floor %llu applied %llu commit %llu last %llu%s catch-up %d] ", nd->host,
-                              cluster_votes(&c->members, nd) ? "" : " (no voter)", (unsigned long long)g->acceptor.log.base.slot,
-                              (unsigned long long)store_applied(nd->replica->store, SIM_GROUP), (unsigned long long)g->acceptor.commit,
-                              (unsigned long long)paxos_log_last(&g->acceptor.log).slot, g->acceptor.needs_resync ? " needs resync" : "", (int)g->catchup.state);
+        n += (size_t)snprintf(
+            to + n, cap - n, "[%s%s floor %llu applied %llu commit %llu last %llu%s catch-up %d] ",
+            nd->host, cluster_votes(&c->members, nd) ? "" : " (no voter)",
+            (unsigned long long)g->acceptor.log.base.slot,
+            (unsigned long long)store_applied(nd->replica->store, SIM_GROUP),
+            (unsigned long long)g->acceptor.commit,
+            (unsigned long long)paxos_log_last(&g->acceptor.log).slot,
+            g->acceptor.needs_resync ? " needs resync" : "", (int)g->catchup.state);
     }
 }
 
@@ -819,11 +865,13 @@ static bool image_done(void *user)
 }
 
 /* What rotted is repaired from peers once it is read, within a minute. */
-static const char *read_image(struct cluster *c, struct node *n, uint64_t block, uint32_t nblocks, struct image *im)
+static const char *read_image(struct cluster *c, struct node *n, uint64_t block, uint32_t nblocks,
+                              struct image *im)
 {
     static char text[160];
     for (unsigned tries = 0; tries < 60; tries++) {
-        *im = (struct image){.read = {.group = SIM_GROUP, .block = block, .nblocks = nblocks, .fn = on_blocks}};
+        *im = (struct image){
+            .read = {.group = SIM_GROUP, .block = block, .nblocks = nblocks, .fn = on_blocks}};
         store_read(n->replica->store, &im->read);
         if (!sim_run_until(c->world, image_done, im, 60 * NS_PER_S))
             return "a store did not answer a read within a minute";
@@ -837,18 +885,21 @@ static const char *read_image(struct cluster *c, struct node *n, uint64_t block,
     }
     if (!im->read.err)
         return NULL;
-    snprintf(text, sizeof text, "%s could not read blocks %llu + %u: %s", n->host, (unsigned long long)block, nblocks, strerror(-im->read.err));
+    snprintf(text, sizeof text, "%s could not read blocks %llu + %u: %s", n->host,
+             (unsigned long long)block, nblocks, strerror(-im->read.err));
     return text;
 }
 
-static bool differs(const struct store_read *a, const struct store_read *b, uint32_t i, uint32_t *crc_a, uint32_t *crc_b)
+static bool differs(const struct store_read *a, const struct store_read *b, uint32_t i,
+                    uint32_t *crc_a, uint32_t *crc_b)
 {
     *crc_a = a->zero[i / 64] >> (i % 64) & 1 ? CRC32C_ZERO_BLOCK : a->crc[i];
     *crc_b = b->zero[i / 64] >> (i % 64) & 1 ? CRC32C_ZERO_BLOCK : b->crc[i];
     return *crc_a != *crc_b;
 }
 
-/* One range of all replicas that take part, against the first of them. ret_moved: a session began meanwhile, so that they were not read at one slot. */
+/* One range of all replicas that take part, against the first of them. ret_moved: a session began
+ * meanwhile, so that they were not read at one slot. */
 static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, bool *ret_moved)
 {
     static char text[160];
@@ -870,8 +921,12 @@ static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, 
         *ret_moved |= a->applied != b->applied;
         for (uint32_t k = 0; k < n && !wrong && !*ret_moved; k++)
             if (differs(a, b, k, &crc_a, &crc_b)) {
-                snprintf(text, sizeof text, "block %llu: replica %d has %08x at slot %llu, replica %u has %08x at slot %llu", (unsigned long long)(block + k),
-                         first + 1, crc_a, (unsigned long long)a->applied, i + 1, crc_b, (unsigned long long)b->applied);
+                snprintf(text, sizeof text,
+                         "block %llu: replica %d has %08x at slot %llu, replica %u has %08x at "
+                         "slot %llu",
+                         (unsigned long long)(block + k), first + 1, crc_a,
+                         (unsigned long long)a->applied, i + 1, crc_b,
+                         (unsigned long long)b->applied);
                 wrong = text;
             }
     }
@@ -895,10 +950,14 @@ const char *cluster_compare_replicas(struct cluster *c)
     unsigned tries = 0;
     for (uint64_t block = 0; block < n_blocks && !wrong;) {
         bool moved = false;
-        wrong = compare_range(c, block, n_blocks - block < ENTRY_MAX_BLOCKS ? (uint32_t)(n_blocks - block) : ENTRY_MAX_BLOCKS, &moved);
+        wrong = compare_range(c, block,
+                              n_blocks - block < ENTRY_MAX_BLOCKS ? (uint32_t)(n_blocks - block)
+                                                                  : ENTRY_MAX_BLOCKS,
+                              &moved);
         if (!moved)
             block += ENTRY_MAX_BLOCKS;
-        else if (++tries == COMPARE_TRIES || !sim_run_until(c->world, stays_level, c, 60 * NS_PER_S))
+        else if (++tries == COMPARE_TRIES ||
+                 !sim_run_until(c->world, stays_level, c, 60 * NS_PER_S))
             wrong = "they do not stay at one slot although nobody writes";
     }
     return wrong;

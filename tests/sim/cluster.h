@@ -1,7 +1,10 @@
-/* A whole cluster in one world: replicas with their disks, front ends, faults. The object code is the daemons'; only main() and the kernel are missing.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A whole cluster in one world: replicas with their disks, front ends, faults. The object code is
+ * the daemons'; only main() and the kernel are missing.
  *
- * What always holds: the first SIM_REPLICAS nodes found the group. The others are spares: machines without a disk until somebody puts one in. A disk
- * that is formatted has an identity that no other disk ever had. `config` is the configuration file: processes read it when they start. */
+ * What always holds: the first SIM_REPLICAS nodes found the group. The others are spares: machines
+ * without a disk until somebody puts one in. A disk that is formatted has an identity that no other
+ * disk ever had. `config` is the configuration file: processes read it when they start. */
 #ifndef QBD_TESTS_SIM_CLUSTER_H
 #define QBD_TESTS_SIM_CLUSTER_H
 
@@ -13,24 +16,28 @@
 #define SIM_REPLICAS 3 /* found the group */
 #define SIM_NODES 5    /* with spares */
 #define SIM_FRONTENDS 2
-#define SIM_SESSIONS 3 /* with the one that an operator's tool starts for a volume that nobody has */
+#define SIM_SESSIONS \
+    3 /* with the one that an operator's tool starts for a volume that nobody has */
 #define SIM_GROUP 1
-#define STORAGE_NOTICED_NS (3 * NS_PER_S) /* a replica may vote for this long after its storage has gone */
+#define STORAGE_NOTICED_NS \
+    (3 * NS_PER_S) /* a replica may vote for this long after its storage has gone */
 #define SIM_KIB (UINT64_C(1) << 10)
 #define SIM_MIB (UINT64_C(1) << 20)
 
 struct cluster;
 
-/* How large a cluster is: small ones reach in little work what large ones need much for (a lap of the WAL, a checkpoint, a log that no longer reaches back). */
+/* How large a cluster is: small ones reach in little work what large ones need much for (a lap of
+ * the WAL, a checkpoint, a log that no longer reaches back). */
 struct cluster_sizes {
     uint64_t volume_bytes, wal_bytes, extent_bytes;
-    uint64_t created_bytes;                                       /* the volume's size at first; 0: volume_bytes, which it may grow to */
+    uint64_t created_bytes; /* the volume's size at first; 0: volume_bytes, which it may grow to */
     uint64_t overlay_bytes, leaf_cache_bytes, checkpoint_idle_ns; /* store_options */
     uint64_t retain_bytes, inflight_bytes;                        /* of front ends */
     uint64_t scrub_bytes_per_s, scrub_interval_ns;                /* 0: replicas do not scrub */
-    uint64_t resync_ceiling_bytes_per_s;                            /* 0: the daemon's own */
+    uint64_t resync_ceiling_bytes_per_s;                          /* 0: the daemon's own */
     uint32_t lease_ms;                                            /* 0: drawn */
-    /* front ends and replicas have two reactors, and the volume is the second's; but on a disk that came later */
+    /* front ends and replicas have two reactors, and the volume is the second's; but on a disk that
+     * came later */
     bool threads;
     bool spares; /* there are SIM_NODES machines, and voters may change */
 };
@@ -47,15 +54,17 @@ struct node {
     unsigned shard;              /* its number */
     struct shards shards;
     bool ready, paused;
-    bool formatting;              /* its reactor makes a data directory anew */
-    bool replaced;                /* its disk is a new one since the group was founded, and nobody has asked it to take part */
-    bool absent;                  /* it has no disk */
-    unsigned disks;               /* it has had so many */
+    bool formatting; /* its reactor makes a data directory anew */
+    bool replaced;  /* its disk is a new one since the group was founded, and nobody has asked it to
+                       take part */
+    bool absent;    /* it has no disk */
+    unsigned disks; /* it has had so many */
     struct uuid identity;         /* of the one that it has */
     struct cluster_config config; /* as its process read it */
     bool refused;                 /* it does not serve with this disk any more */
-    bool io_failed;               /* some operation on its disks failed: it may have set slabs aside for good */
-    uint64_t storage_gone_ns;     /* since when its process has been running without its storage; 0: the storage is there */
+    bool io_failed; /* some operation on its disks failed: it may have set slabs aside for good */
+    uint64_t storage_gone_ns; /* since when its process has been running without its storage; 0: the
+                                 storage is there */
     bool restart_planned;
     unsigned starts;
 };
@@ -68,11 +77,12 @@ struct frontend {
     struct sim_reactor *reactor;       /* NULL: down */
     struct sim_reactor *first_reactor; /* of the process */
     struct service *service;           /* that has the volume, on `reactor` */
-    struct service *first_service;     /* that accepts clients and operators: the same, or on another reactor of the process */
-    struct thread_pool pool;                  /* of both */
-    struct volume *volume;             /* the service's */
-    struct cluster_config config;      /* as its process read it */
-    bool kept_down;                    /* an operator does not want it to run */
+    struct service *first_service; /* that accepts clients and operators: the same, or on another
+                                      reactor of the process */
+    struct thread_pool pool;       /* of both */
+    struct volume *volume;         /* the service's */
+    struct cluster_config config;  /* as its process read it */
+    bool kept_down;                /* an operator does not want it to run */
     unsigned starts;
     unsigned fenced;  /* times, of all its processes */
     uint32_t session; /* 0: not attached since its start or fencing */
@@ -90,10 +100,12 @@ struct cluster {
     struct frontend frontend[SIM_SESSIONS];
     struct membership members; /* as the chosen log has it: the checkers keep it */
     struct membership founders;
-    uint64_t said_done; /* the slot of the voters of whom `qbd rebuild` said last that they are in force */
+    uint64_t said_done; /* the slot of the voters of whom `qbd rebuild` said last that they are in
+                           force */
     uint32_t n_sessions;
     struct cluster_sizes sizes;
-    bool beyond;        /* damage may hit more than a minority: replicas may forget what they acknowledged, and then differ */
+    bool beyond; /* damage may hit more than a minority: replicas may forget what they acknowledged,
+                    and then differ */
     const char *broken; /* what must not happen, happened */
     char broken_text[512];
     /* of front ends */
@@ -104,18 +116,21 @@ struct cluster {
     uint64_t fail_after_ns;  /* without a majority requests fail after this; 0: they wait */
     struct frontend *forced; /* an operator swears that no other front end runs, until then */
     uint64_t forced_until_ns;
-    /* called when a session of this number begins to serve, ended (fenced, stopped or dead), when a front end that was told to stop has */
+    /* called when a session of this number begins to serve, ended (fenced, stopped or dead), when a
+     * front end that was told to stop has */
     void (*on_session)(void *user, uint32_t session, const struct ballot *ballot);
     void (*on_session_ended)(void *user, uint32_t session);
     /* a front end hands over the first message with new voters; from inside its turn */
     void (*on_voters_proposed)(void *user, const char *host);
     void (*on_frontend_stopped)(void *user, struct frontend *f);
-    /* A replica ended by itself, at its start (refused) or later. True: that was to be expected, and is taken care of. */
+    /* A replica ended by itself, at its start (refused) or later. True: that was to be expected,
+     * and is taken care of. */
     bool (*on_node_failed)(void *user, struct node *n, bool refused, int err, const char *what);
     void *user;
     /* how often what was done */
     struct {
-        uint64_t kills, power_cuts, restarts, frontend_kills, frontend_stops, fenced, attached, pauses, cuts, resets, rot, fatal;
+        uint64_t kills, power_cuts, restarts, frontend_kills, frontend_stops, fenced, attached,
+            pauses, cuts, resets, rot, fatal;
     } count;
 };
 
@@ -125,7 +140,8 @@ void cluster_free(struct cluster *c);
 
 void cluster_start_node(struct node *n);
 void cluster_crash_node(struct node *n, enum sim_crash how);
-/* Ends the fault of tests/sim/faults/storage.c. A crash does so too: the operator brings the files back before the next start. */
+/* Ends the fault of tests/sim/faults/storage.c. A crash does so too: the operator brings the files
+ * back before the next start. */
 void cluster_restore_storage(struct node *n);
 /* The disk is lost: the replica's process ends. */
 void cluster_lose_disk(struct node *n);
@@ -133,7 +149,8 @@ void cluster_lose_disk(struct node *n);
 void cluster_new_disk(struct node *n);
 /* In these voters a replica with this disk has a vote. */
 bool cluster_votes(const struct membership *m, const struct node *n);
-struct node *cluster_node_of(struct cluster *c, const struct uuid *identity); /* NULL: that disk is gone */
+struct node *cluster_node_of(struct cluster *c,
+                             const struct uuid *identity); /* NULL: that disk is gone */
 /* A majority has usable disks, and one of them is complete. */
 bool cluster_can_recover(struct cluster *c);
 void cluster_start_frontend(struct frontend *f);

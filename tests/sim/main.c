@@ -1,9 +1,12 @@
-/* qbd-sim: a whole cluster in one deterministic process. One seed, one history. See docs/internals/testing.md.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd-sim: a whole cluster in one deterministic process. One seed, one history. See
+ * docs/internals/testing.md.
  *
  *   qbd-sim --seed N [--trace] [--log] [--faults]            replays one run
  *   qbd-sim --seed N --shrink                                makes its schedule of faults small
- *   qbd-sim --seeds A..B [--jobs J] [--stats]                campaigns; prints each failing seed; exit status 1 when there is one
- *   qbd-sim --commit HASH --fresh N [--jobs J] [--stats]     the same with N seeds that follow from a commit */
+ *   qbd-sim --seeds A..B [--jobs J] [--stats]                campaigns; prints each failing seed;
+ * exit status 1 when there is one qbd-sim --commit HASH --fresh N [--jobs J] [--stats]     the same
+ * with N seeds that follow from a commit */
 #include <argp.h>
 #include <ctype.h>
 #include <stdio.h>
@@ -40,8 +43,10 @@ enum {
 static const struct argp_option options[] = {
     {NULL, 0, NULL, 0, "One run:", 1},
     {"seed", 's', "N", 0, "Run this seed, and say what happened", 1},
-    {"trace", 't', NULL, 0, "Print who sent what to whom, what became durable, what was chosen, faults and requests", 1},
-    {"events", KEY_EVENTS, NULL, 0, "The same with every event of the simulator: turns, disk operations, arriving bytes", 1},
+    {"trace", 't', NULL, 0,
+     "Print who sent what to whom, what became durable, what was chosen, faults and requests", 1},
+    {"events", KEY_EVENTS, NULL, 0,
+     "The same with every event of the simulator: turns, disk operations, arriving bytes", 1},
     {"log", 'l', NULL, 0, "Print the daemons' log lines", 1},
     {"faults", 'f', NULL, 0, "Print each fault: when, its number, what", 1},
     {"shrink", KEY_SHRINK, NULL, 0, "Find a small schedule of faults with which it still fails", 1},
@@ -54,18 +59,27 @@ static const struct argp_option options[] = {
     {"commit", KEY_COMMIT, "HASH", 0, "Run seeds that follow from a commit's hash", 2},
     {"fresh", KEY_FRESH, "N", 0, "So many (default 2000)", 2},
     {"jobs", 'j', "J", 0, "Processes side by side (default 1)", 2},
-    {"stats", KEY_STATS, NULL, 0, "Print how often each kind of fault and each coverage mark was reached, and which never", 2},
+    {"stats", KEY_STATS, NULL, 0,
+     "Print how often each kind of fault and each coverage mark was reached, and which never", 2},
     {"reach", KEY_REACH, "MARK", 0,
-     "Stop after the first seed that reaches this coverage mark, and fail if no seed does. Repeat it to require several marks in one run", 2},
+     "Stop after the first seed that reaches this coverage mark, and fail if no seed does. Repeat "
+     "it to require several marks in one run",
+     2},
     {"verbose", 'v', NULL, 0, "Print a line for each seed", 2},
-    {"hash", KEY_HASH, NULL, 0, "Print each seed with the hash of its history, in order, and nothing else", 2},
+    {"hash", KEY_HASH, NULL, 0,
+     "Print each seed with the hash of its history, in order, and nothing else", 2},
     {"keep-going", KEY_KEEP_GOING, NULL, 0, "Do not give up after a hundred failing seeds", 2},
     {NULL, 0, NULL, 0, "Both:", 3},
-    {"beyond", KEY_BEYOND, NULL, 0, "Damage more than replication can survive: refusals are demanded, silence is not", 3},
-    {"storms", KEY_STORMS, NULL, 0, "No faults but storms of take-overs, as a quarter of all seeds has it", 3},
-    {"threads", KEY_THREADS, NULL, 0, "Front ends have two threads, and clients' connections go from one to the other", 3},
+    {"beyond", KEY_BEYOND, NULL, 0,
+     "Damage more than replication can survive: refusals are demanded, silence is not", 3},
+    {"storms", KEY_STORMS, NULL, 0,
+     "No faults but storms of take-overs, as a quarter of all seeds has it", 3},
+    {"threads", KEY_THREADS, NULL, 0,
+     "Front ends have two threads, and clients' connections go from one to the other", 3},
     {"scenario", KEY_SCENARIO, "NAME", 0,
-     "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, tails, scrub, resync, members, resize, lost or restore", 3},
+     "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, "
+     "tails, scrub, resync, members, resize, lost or restore",
+     3},
     {0},
 };
 
@@ -86,12 +100,14 @@ static void parse_range(struct arguments *a, const char *arg, struct argp_state 
     a->many = true;
 }
 
-static uint64_t parse_number(const char *arg, uint64_t min, uint64_t max, const char *what, struct argp_state *state)
+static uint64_t parse_number(const char *arg, uint64_t min, uint64_t max, const char *what,
+                             struct argp_state *state)
 {
     char *end;
     uint64_t x = strtoull(arg, &end, 0);
     if (end == arg || *end || x < min || x > max)
-        argp_error(state, "%s takes a number from %llu to %llu", what, (unsigned long long)min, (unsigned long long)max);
+        argp_error(state, "%s takes a number from %llu to %llu", what, (unsigned long long)min,
+                   (unsigned long long)max);
     return x;
 }
 
@@ -107,7 +123,8 @@ static void parse_commit(struct arguments *a, const char *arg, struct argp_state
     a->campaign.fresh = a->many = a->has_commit = true;
 }
 
-static void parse_schedule(struct arguments *a, const char *arg, bool only, struct argp_state *state)
+static void parse_schedule(struct arguments *a, const char *arg, bool only,
+                           struct argp_state *state)
 {
     if (!schedule_parse(arg, a->skip))
         argp_error(state, "a list of faults is like 3,7-12, up to %u", SCHEDULE_MAX - 1);
@@ -216,7 +233,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     }
 }
 
-static const struct argp argp = {.options = options, .parser = parse, .doc = "Simulates a qbd cluster with faults, deterministically."};
+static const struct argp argp = {.options = options,
+                                 .parser = parse,
+                                 .doc = "Simulates a qbd cluster with faults, deterministically."};
 
 static int run_one(const struct arguments *a)
 {

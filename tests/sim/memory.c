@@ -1,9 +1,12 @@
-/* malloc() for runs: pieces of one region, in size classes, whose freed pieces are used again first.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* malloc() for runs: pieces of one region, in size classes, whose freed pieces are used again
+ * first.
  *
- * Why: a run crashes processes without taking them down, so what they held must go with the run; and asking the kernel for memory over and over takes
- * longer than the run itself.
+ * Why: a run crashes processes without taking them down, so what they held must go with the run;
+ * and asking the kernel for memory over and over takes longer than the run itself.
  *
- * What always holds: outside of begin and end, and for pointers from outside of the region, libc's own functions do the work. One thread. */
+ * What always holds: outside of begin and end, and for pointers from outside of the region, libc's
+ * own functions do the work. One thread. */
 #include "tests/sim/memory.h"
 
 #include <assert.h>
@@ -191,10 +194,12 @@ void memory_begin(void)
 {
     assert(!region.active);
     if (!region.base) {
-        void *p = mmap(NULL, REGION_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+        void *p = mmap(NULL, REGION_BYTES, PROT_READ | PROT_WRITE,
+                       MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
         if (p == MAP_FAILED)
             abort();
-        (void)madvise(p, REGION_BYTES, MADV_HUGEPAGE); /* a run goes through some ten MiB, a little everywhere */
+        (void)madvise(p, REGION_BYTES,
+                      MADV_HUGEPAGE); /* a run goes through some ten MiB, a little everywhere */
         region.base = p;
     }
     region.active = true;

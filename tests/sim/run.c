@@ -1,4 +1,6 @@
-/* The course of one run: set up, faults and requests, then everything must complete, and the checkers judge. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The course of one run: set up, faults and requests, then everything must complete, and the
+ * checkers judge. */
 #include "tests/sim/run.h"
 
 #include <stdio.h>
@@ -70,31 +72,35 @@ static void judge_liveness(struct trial *r)
     char how[300];
     if (!sim_run_until(r->world, all_idle, r, LIVENESS_NS)) {
         cluster_describe(c, how, sizeof how);
-        cluster_fail(c, "liveness: a request was not answered %llu s after the last fault: %s", (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
+        cluster_fail(c, "liveness: a request was not answered %llu s after the last fault: %s",
+                     (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
         return;
     }
     if (!sim_run_until(r->world, voters_are_changed, r, LIVENESS_NS)) {
         cluster_describe(c, how, sizeof how);
-        cluster_fail(c, "liveness: the voters are not changed %llu s after the last fault: %s %s", (unsigned long long)(LIVENESS_NS / NS_PER_S),
-                     members_describe(r), how);
+        cluster_fail(c, "liveness: the voters are not changed %llu s after the last fault: %s %s",
+                     (unsigned long long)(LIVENESS_NS / NS_PER_S), members_describe(r), how);
         return;
     }
     if (!sim_run_until(r->world, is_resized, r, LIVENESS_NS)) {
         cluster_describe(c, how, sizeof how);
-        cluster_fail(c, "liveness: the volume has not got its size %llu s after the last fault: %s", (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
+        cluster_fail(c, "liveness: the volume has not got its size %llu s after the last fault: %s",
+                     (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
         return;
     }
     workload_read_all(r);
     if (!sim_run_until(r->world, all_read, r, LIVENESS_NS)) {
         cluster_describe(c, how, sizeof how);
-        cluster_fail(c, "liveness: the volume can't be read %llu s after the last fault: %s", (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
+        cluster_fail(c, "liveness: the volume can't be read %llu s after the last fault: %s",
+                     (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
         return;
     }
     if (c->broken)
         return;
     if (!sim_run_until(r->world, is_level, r, LIVENESS_NS)) {
         cluster_describe(c, how, sizeof how);
-        cluster_fail(c, "liveness: the replicas are not level %llu s after the last fault: %s", (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
+        cluster_fail(c, "liveness: the replicas are not level %llu s after the last fault: %s",
+                     (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
         return;
     }
     status_finish(r);
@@ -122,8 +128,10 @@ static void finish(struct trial *r)
         try_to_read_all(r);
     else
         judge_liveness(r);
-    if (r->cluster->broken && !cluster_can_recover(r->cluster) && strncmp(r->cluster->broken, "liveness:", 9) == 0) {
-        /* Damage at more than a minority, or what the last complete one had is lost: nobody can help. */
+    if (r->cluster->broken && !cluster_can_recover(r->cluster) &&
+        strncmp(r->cluster->broken, "liveness:", 9) == 0) {
+        /* Damage at more than a minority, or what the last complete one had is lost: nobody can
+         * help. */
         r->cluster->broken = NULL;
         r->unavailable = true;
     }
@@ -178,14 +186,18 @@ static void fill_result(struct trial *r, struct run_result *ret)
     }
 }
 
-/* What bounds sizes from below: an entry is at most an eighth of the WAL with its descriptor, and what two front ends have in flight must
- * fit beside its reserves, or a full WAL would hold back the messages that announce commits. */
+/* What bounds sizes from below: an entry is at most an eighth of the WAL with its descriptor, and
+ * what two front ends have in flight must fit beside its reserves, or a full WAL would hold back
+ * the messages that announce commits. */
 static void draw_small(struct trial *r, struct scale *s)
 {
     struct cluster_sizes *z = &s->sizes;
     z->volume_bytes = draw(r, 1, 2) * SIM_MIB;
     z->wal_bytes = draw(r, 0, 7) == 0 ? 8 * SIM_MIB : SIM_MIB << draw(r, 1, 2);
-    z->extent_bytes = 8 * SIM_MIB << draw(r, 0, 1); /* a rotten leaf loses its 32 slabs, which only the reserve can replace at once */
+    z->extent_bytes =
+        8 * SIM_MIB << draw(
+            r, 0,
+            1); /* a rotten leaf loses its 32 slabs, which only the reserve can replace at once */
     z->overlay_bytes = 128 * SIM_KIB << draw(r, 0, 4);
     z->leaf_cache_bytes = 64 * SIM_KIB << draw(r, 0, 3);
     z->checkpoint_idle_ns = draw(r, 100, 2000) * NS_PER_MS;
@@ -201,7 +213,9 @@ static void draw_large(struct trial *r, struct scale *s)
     struct cluster_sizes *z = &s->sizes;
     s->large = true;
     z->volume_bytes = 8 * SIM_MIB;
-    z->wal_bytes = draw(r, 0, 3) == 0 ? 128 * SIM_MIB : 24 * SIM_MIB; /* in a short one logs do not reach back far */
+    z->wal_bytes = draw(r, 0, 3) == 0
+                       ? 128 * SIM_MIB
+                       : 24 * SIM_MIB; /* in a short one logs do not reach back far */
     z->extent_bytes = 16 * SIM_MIB;
     z->overlay_bytes = 4 * SIM_MIB;
     z->leaf_cache_bytes = SIM_MIB;

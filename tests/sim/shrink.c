@@ -1,8 +1,9 @@
-/* Delta debugging (ddmin, after Zeller and Hildebrandt) over the indices of a failing run's faults; before and after it a shorter run with fewer
- * clients is tried.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Delta debugging (ddmin, after Zeller and Hildebrandt) over the indices of a failing run's faults;
+ * before and after it a shorter run with fewer clients is tried.
  *
- * What always holds: the kept set fails in the same way as the whole (the same words in front of the first number). Each attempt runs in a process of
- * its own. */
+ * What always holds: the kept set fails in the same way as the whole (the same words in front of
+ * the first number). Each attempt runs in a process of its own. */
 #include "tests/sim/shrink.h"
 
 #include <stdio.h>
@@ -89,7 +90,8 @@ static bool try_part(struct shrinking *s, uint32_t from, uint32_t len, bool comp
 static bool try_parts(struct shrinking *s, uint32_t parts, bool complement)
 {
     for (uint32_t k = 0; k < parts; k++) {
-        uint32_t from = (uint32_t)((uint64_t)s->n * k / parts), to = (uint32_t)((uint64_t)s->n * (k + 1) / parts);
+        uint32_t from = (uint32_t)((uint64_t)s->n * k / parts),
+                 to = (uint32_t)((uint64_t)s->n * (k + 1) / parts);
         if (to > from && try_part(s, from, to - from, complement))
             return true;
     }
@@ -118,7 +120,8 @@ static void ddmin(struct shrinking *s)
 
 static void shorten(struct shrinking *s, uint64_t drawn_ns)
 {
-    for (uint64_t ns = (s->o.fault_ns ? s->o.fault_ns : drawn_ns) / 2; ns >= 10 * NS_PER_MS; ns /= 2) {
+    for (uint64_t ns = (s->o.fault_ns ? s->o.fault_ns : drawn_ns) / 2; ns >= 10 * NS_PER_MS;
+         ns /= 2) {
         struct run_options o = s->o;
         o.fault_ns = ns;
         if (!fails(s, &o))
@@ -173,7 +176,8 @@ bool shrink(const struct run_options *o)
     }
     memcpy(s.why, r.why, sizeof s.why);
     campaign_print_result(o->seed, &r);
-    /* A run that ended its process did not say how many faults there were: all that there may be, then. */
+    /* A run that ended its process did not say how many faults there were: all that there may be,
+     * then. */
     uint32_t planned = r.n_planned ? r.n_planned : 4096;
     assert(planned <= SCHEDULE_MAX);
     s.keep = malloc((planned + 1) * sizeof *s.keep);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Sums over all runs, printed for people. */
 #include "tests/sim/stats.h"
 
@@ -93,9 +94,12 @@ void stats_print_totals(const struct stats *s, double seconds)
     uint64_t faults = 0;
     for (unsigned i = 0; i < FAULT_KINDS; i++)
         faults += s->fault[i].times;
-    printf("%llu seeds in %.0f s (%.1f a second), %.2f simulated hours, %llu faults, %llu writes, %llu reads, %llu requests lost, %llu sessions, %llu fenced\n",
-           (unsigned long long)s->seeds, seconds, seconds > 0 ? (double)s->seeds / seconds : 0.0, (double)s->simulated_ns / 3.6e12, (unsigned long long)faults,
-           (unsigned long long)s->writes, (unsigned long long)s->reads, (unsigned long long)s->lost_requests, (unsigned long long)s->attached,
+    printf("%llu seeds in %.0f s (%.1f a second), %.2f simulated hours, %llu faults, %llu writes, "
+           "%llu reads, %llu requests lost, %llu sessions, %llu fenced\n",
+           (unsigned long long)s->seeds, seconds, seconds > 0 ? (double)s->seeds / seconds : 0.0,
+           (double)s->simulated_ns / 3.6e12, (unsigned long long)faults,
+           (unsigned long long)s->writes, (unsigned long long)s->reads,
+           (unsigned long long)s->lost_requests, (unsigned long long)s->attached,
            (unsigned long long)s->fenced);
 }
 
@@ -111,7 +115,8 @@ static int by_name(const void *a, const void *b)
 
 static void print_line(const struct line *l)
 {
-    printf("%14llu %10llu  %s\n", (unsigned long long)l->sum.times, (unsigned long long)l->sum.runs, l->name);
+    printf("%14llu %10llu  %s\n", (unsigned long long)l->sum.times, (unsigned long long)l->sum.runs,
+           l->name);
 }
 
 /* Marks in the order of their names; those of one name are one (of their runs the most counts). */

@@ -1,5 +1,7 @@
-/* What is told comes from three places: the simulator's events, messages at the moment when they are handed over, and the states of replicas and
- * front ends, which are compared with what they were before each message and after each event.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What is told comes from three places: the simulator's events, messages at the moment when they
+ * are handed over, and the states of replicas and front ends, which are compared with what they
+ * were before each message and after each event.
  *
  * What always holds: telling changes nothing; the history is the same with and without. */
 #include "tests/sim/trace.h"
@@ -110,7 +112,8 @@ static const char *entry_text(const struct trace *t, const struct entry *e)
     static char text[160];
     if (!e)
         return "no entry";
-    int n = snprintf(text, sizeof text, "slot %llu of %s: %s", LLU(e->slot), ballot_text(t, &e->e), kinds[e->kind <= ENTRY_MEMBER ? e->kind : 0]);
+    int n = snprintf(text, sizeof text, "slot %llu of %s: %s", LLU(e->slot), ballot_text(t, &e->e),
+                     kinds[e->kind <= ENTRY_MEMBER ? e->kind : 0]);
     if (e->nblocks)
         snprintf(text + n, sizeof text - (size_t)n, " blocks %llu+%u", LLU(e->block), e->nblocks);
     return text;
@@ -128,13 +131,15 @@ static const char *pos_text(const struct trace *t, const struct log_pos *at)
     return to;
 }
 
-static const char *log_text(const struct trace *t, uint32_t n_runs, const struct run *runs, uint32_t n_lost, const uint64_t *lost)
+static const char *log_text(const struct trace *t, uint32_t n_runs, const struct run *runs,
+                            uint32_t n_lost, const uint64_t *lost)
 {
     static char text[400];
     size_t n = 0;
     text[0] = 0;
     for (uint32_t i = n_runs > 4 ? n_runs - 4 : 0; i < n_runs && n < sizeof text; i++)
-        n += (size_t)snprintf(text + n, sizeof text - n, " %llu-%llu:%s", LLU(runs[i].first), LLU(runs[i].last), ballot_text(t, &runs[i].e));
+        n += (size_t)snprintf(text + n, sizeof text - n, " %llu-%llu:%s", LLU(runs[i].first),
+                              LLU(runs[i].last), ballot_text(t, &runs[i].e));
     if (n_lost && n < sizeof text)
         snprintf(text + n, sizeof text - n, " (%u LOST from %llu)", n_lost, LLU(lost[0]));
     return text;
@@ -151,7 +156,8 @@ static const char *holder_text(const struct trace *t, const struct msg *m)
         snprintf(text, sizeof text, "promised %s, free", ballot_text(t, &m->u.holder.promised));
         return text;
     }
-    snprintf(text, sizeof text, "promised %s, held by %s for %.3f s", ballot_text(t, &m->u.holder.promised), proposer_name(t, &m->u.holder.holder),
+    snprintf(text, sizeof text, "promised %s, held by %s for %.3f s",
+             ballot_text(t, &m->u.holder.promised), proposer_name(t, &m->u.holder.holder),
              (double)m->u.holder.remaining_ns / 1e9);
     return text;
 }
@@ -167,11 +173,14 @@ static void describe_phase_1(const struct trace *t, const struct msg *m, char *t
         snprintf(to, cap, "wants a lease of %.3f s", (double)m->u.prepare.lease_ns / 1e9);
         break;
     case MSG_PROMISE:
-        snprintf(to, cap, "lease %.3f s, base %llu, commit %llu, log%s%s", (double)m->u.promise.lease_ns / 1e9, LLU(m->u.promise.base.slot),
-                 LLU(m->u.promise.commit.slot), log_text(t, m->u.promise.n_runs, m->u.promise.runs, m->u.promise.n_lost, m->u.promise.lost),
+        snprintf(to, cap, "lease %.3f s, base %llu, commit %llu, log%s%s",
+                 (double)m->u.promise.lease_ns / 1e9, LLU(m->u.promise.base.slot),
+                 LLU(m->u.promise.commit.slot),
+                 log_text(t, m->u.promise.n_runs, m->u.promise.runs, m->u.promise.n_lost,
+                          m->u.promise.lost),
                  m->u.promise.needs_resync ? ", needs resync"
-                 : m->u.promise.retired  ? ", retired"
-                                         : "");
+                 : m->u.promise.retired    ? ", retired"
+                                           : "");
         break;
     case MSG_FETCH:
         snprintf(to, cap, "%s", pos_text(t, &m->u.fetch.at));
@@ -191,24 +200,32 @@ static void describe_phase_2(const struct trace *t, const struct msg *m, char *t
         snprintf(to, cap, "at %s", pos_text(t, &m->u.open.at));
         break;
     case MSG_OPENED:
-        snprintf(to, cap, "at slot %llu%s", LLU(m->u.opened.m), m->u.opened.needs_resync ? ", needs resync" : "");
+        snprintf(to, cap, "at slot %llu%s", LLU(m->u.opened.m),
+                 m->u.opened.needs_resync ? ", needs resync" : "");
         break;
     case MSG_MISMATCH:
-        snprintf(to, cap, "base %llu, commit %llu, log%s", LLU(m->u.mismatch.base.slot), LLU(m->u.mismatch.commit.slot),
-                 log_text(t, m->u.mismatch.n_runs, m->u.mismatch.runs, m->u.mismatch.n_lost, m->u.mismatch.lost));
+        snprintf(to, cap, "base %llu, commit %llu, log%s", LLU(m->u.mismatch.base.slot),
+                 LLU(m->u.mismatch.commit.slot),
+                 log_text(t, m->u.mismatch.n_runs, m->u.mismatch.runs, m->u.mismatch.n_lost,
+                          m->u.mismatch.lost));
         break;
     case MSG_ACCEPT:
-        snprintf(to, cap, "%s, commit %llu", entry_text(t, m->u.accept.entry), LLU(m->u.accept.commit));
+        snprintf(to, cap, "%s, commit %llu", entry_text(t, m->u.accept.entry),
+                 LLU(m->u.accept.commit));
         break;
     case MSG_ACCEPTED:
-        snprintf(to, cap, "through slot %llu%s", LLU(m->u.accepted.through), m->u.accepted.needs_resync ? ", needs resync" : "");
+        snprintf(to, cap, "through slot %llu%s", LLU(m->u.accepted.through),
+                 m->u.accepted.needs_resync ? ", needs resync" : "");
         break;
     case MSG_BEAT:
         snprintf(to, cap, "commit %s", pos_text(t, &m->u.beat.commit));
         break;
     case MSG_BEAT_ACK:
-        snprintf(to, cap, "lease %.3f s, commit %llu, applied %llu, last %llu%s%s", (double)m->u.beat_ack.lease_ns / 1e9, LLU(m->u.beat_ack.commit),
-                 LLU(m->u.beat_ack.applied), LLU(m->u.beat_ack.last), m->u.beat_ack.needs_resync ? ", needs resync" : "", m->u.beat_ack.retired ? ", retired" : "");
+        snprintf(to, cap, "lease %.3f s, commit %llu, applied %llu, last %llu%s%s",
+                 (double)m->u.beat_ack.lease_ns / 1e9, LLU(m->u.beat_ack.commit),
+                 LLU(m->u.beat_ack.applied), LLU(m->u.beat_ack.last),
+                 m->u.beat_ack.needs_resync ? ", needs resync" : "",
+                 m->u.beat_ack.retired ? ", retired" : "");
         break;
     case MSG_FORCE:
         snprintf(to, cap, "for %.3f s", (double)m->u.force.expiry_ns / 1e9);
@@ -226,22 +243,30 @@ static void describe_resync(const struct trace *t, const struct msg *m, char *to
         snprintf(to, cap, "at %s", pos_text(t, &m->u.regions.at));
         break;
     case MSG_REGIONS_REPLY:
-        snprintf(to, cap, "%u at %s%s%s", m->u.regions_reply.n, pos_text(t, &m->u.regions_reply.at), m->u.regions_reply.more ? ", and more" : "",
-                 m->u.regions_reply.status < ARRAY_LEN(status) ? status[m->u.regions_reply.status] : "?");
+        snprintf(to, cap, "%u at %s%s%s", m->u.regions_reply.n, pos_text(t, &m->u.regions_reply.at),
+                 m->u.regions_reply.more ? ", and more" : "",
+                 m->u.regions_reply.status < ARRAY_LEN(status) ? status[m->u.regions_reply.status]
+                                                               : "?");
         break;
     case MSG_CHUNKS:
-        snprintf(to, cap, "region %u at %s, since %llu", m->u.chunks.region, pos_text(t, &m->u.chunks.at), LLU(m->u.chunks.since));
+        snprintf(to, cap, "region %u at %s, since %llu", m->u.chunks.region,
+                 pos_text(t, &m->u.chunks.at), LLU(m->u.chunks.since));
         break;
     case MSG_CHUNKS_REPLY:
-        snprintf(to, cap, "region %u at %s, changed %016llx%s", m->u.chunks_reply.region, pos_text(t, &m->u.chunks_reply.at), LLU(m->u.chunks_reply.changed),
-                 m->u.chunks_reply.status < ARRAY_LEN(status) ? status[m->u.chunks_reply.status] : "?");
+        snprintf(to, cap, "region %u at %s, changed %016llx%s", m->u.chunks_reply.region,
+                 pos_text(t, &m->u.chunks_reply.at), LLU(m->u.chunks_reply.changed),
+                 m->u.chunks_reply.status < ARRAY_LEN(status) ? status[m->u.chunks_reply.status]
+                                                              : "?");
         break;
     case MSG_BLOCKS:
-        snprintf(to, cap, "blocks %llu+%u at %s", LLU(m->u.blocks.block), m->u.blocks.nblocks, pos_text(t, &m->u.blocks.at));
+        snprintf(to, cap, "blocks %llu+%u at %s", LLU(m->u.blocks.block), m->u.blocks.nblocks,
+                 pos_text(t, &m->u.blocks.at));
         break;
     case MSG_BLOCKS_REPLY:
-        snprintf(to, cap, "blocks %llu+%u at %s%s", LLU(m->u.blocks_reply.block), m->u.blocks_reply.nblocks, pos_text(t, &m->u.blocks_reply.at),
-                 m->u.blocks_reply.status < ARRAY_LEN(status) ? status[m->u.blocks_reply.status] : "?");
+        snprintf(to, cap, "blocks %llu+%u at %s%s", LLU(m->u.blocks_reply.block),
+                 m->u.blocks_reply.nblocks, pos_text(t, &m->u.blocks_reply.at),
+                 m->u.blocks_reply.status < ARRAY_LEN(status) ? status[m->u.blocks_reply.status]
+                                                              : "?");
         break;
     default:
         break;
@@ -250,7 +275,9 @@ static void describe_resync(const struct trace *t, const struct msg *m, char *to
 
 static void describe_rest(const struct trace *t, const struct msg *m, char *to, size_t cap)
 {
-    static const char *const status[] = {"", "BEHIND", "BAD", "?", "CACHED"}, *const catchup[] = {"", ", TOO OLD", ", UNMATCHED"};
+    static const char *const status[] = {"", "BEHIND", "BAD", "?", "CACHED"}, *const catchup[] = {
+                                                                                  "", ", TOO OLD",
+                                                                                  ", UNMATCHED"};
     switch (m->type) {
     case MSG_HELLO:
         snprintf(to, cap, "from %.*s", (int)sizeof m->u.hello.name, m->u.hello.name);
@@ -259,16 +286,19 @@ static void describe_rest(const struct trace *t, const struct msg *m, char *to, 
         snprintf(to, cap, "%.*s", (int)sizeof m->u.refused.reason, m->u.refused.reason);
         break;
     case MSG_BLOCK_STATUS_REPLY:
-        snprintf(to, cap, "%u extents from block %llu on, as of slot %llu%s", m->u.block_status.n, LLU(m->u.block_status.block), LLU(m->u.block_status.applied),
+        snprintf(to, cap, "%u extents from block %llu on, as of slot %llu%s", m->u.block_status.n,
+                 LLU(m->u.block_status.block), LLU(m->u.block_status.applied),
                  m->u.block_status.status ? ": BEHIND" : "");
         break;
     case MSG_READ:
     case MSG_CACHE:
     case MSG_BLOCK_STATUS:
-        snprintf(to, cap, "blocks %llu+%u at slot %llu", LLU(m->u.read.block), m->u.read.nblocks, LLU(m->u.read.watermark));
+        snprintf(to, cap, "blocks %llu+%u at slot %llu", LLU(m->u.read.block), m->u.read.nblocks,
+                 LLU(m->u.read.watermark));
         break;
     case MSG_DATA:
-        snprintf(to, cap, "blocks %llu+%u as of slot %llu%s%s", LLU(m->u.data.block), m->u.data.nblocks, LLU(m->u.data.applied), m->u.data.status ? ": " : "",
+        snprintf(to, cap, "blocks %llu+%u as of slot %llu%s%s", LLU(m->u.data.block),
+                 m->u.data.nblocks, LLU(m->u.data.applied), m->u.data.status ? ": " : "",
                  m->u.data.status < ARRAY_LEN(status) ? status[m->u.data.status] : "?");
         break;
     case MSG_CATCHUP:
@@ -278,8 +308,10 @@ static void describe_rest(const struct trace *t, const struct msg *m, char *to, 
         snprintf(to, cap, "%s", entry_text(t, m->u.catchup_entry.entry));
         break;
     case MSG_CATCHUP_END:
-        snprintf(to, cap, "through slot %llu, commit %llu%s", LLU(m->u.catchup_end.through.slot), LLU(m->u.catchup_end.commit.slot),
-                 m->u.catchup_end.status < ARRAY_LEN(catchup) ? catchup[m->u.catchup_end.status] : "?");
+        snprintf(to, cap, "through slot %llu, commit %llu%s", LLU(m->u.catchup_end.through.slot),
+                 LLU(m->u.catchup_end.commit.slot),
+                 m->u.catchup_end.status < ARRAY_LEN(catchup) ? catchup[m->u.catchup_end.status]
+                                                              : "?");
         break;
     case MSG_REGIONS:
     case MSG_REGIONS_REPLY:
@@ -310,7 +342,8 @@ static bool gather(const struct segment *segs, unsigned n, uint8_t *to, size_t c
     return have >= sizeof *h && !wire_check_header(h) && have >= sizeof *h + h->body_len;
 }
 
-static void on_sent(void *user, const char *from, const char *to, const struct segment *segs, unsigned n)
+static void on_sent(void *user, const char *from, const char *to, const struct segment *segs,
+                    unsigned n)
 {
     struct trace *t = user;
     static _Alignas(8) uint8_t frame[sizeof(struct wire_header) + WIRE_BODY_MAX];
@@ -320,7 +353,8 @@ static void on_sent(void *user, const char *from, const char *to, const struct s
         for (unsigned i = 0; i < n; i++)
             bytes += segs[i].len;
         if (t->raw)
-            say(t, "%s -> %s  %llu bytes that are no message between qbd's daemons", from, to, LLU(bytes));
+            say(t, "%s -> %s  %llu bytes that are no message between qbd's daemons", from, to,
+                LLU(bytes));
         return;
     }
     const struct wire_header *h = (const void *)frame;
@@ -338,7 +372,8 @@ static void on_sent(void *user, const char *from, const char *to, const struct s
         describe_rest(t, &m, what, sizeof what);
     const char *name = wire_type_name(m.type);
     if (m.ballot.round)
-        say(t, "%s -> %s  %s [%s]%s%s", from, to, name ? name : "?", ballot_text(t, &m.ballot), what[0] ? " " : "", what);
+        say(t, "%s -> %s  %s [%s]%s%s", from, to, name ? name : "?", ballot_text(t, &m.ballot),
+            what[0] ? " " : "", what);
     else
         say(t, "%s -> %s  %s%s%s", from, to, name ? name : "?", what[0] ? " " : "", what);
     entry_unref(wire_msg_entry(&m));
@@ -348,13 +383,15 @@ static void on_sent(void *user, const char *from, const char *to, const struct s
 
 static void look_at_replica(struct trace *t, unsigned i)
 {
-    static const char *const catchup[] = {"is not behind", "connects to a peer to catch up", "catches up from a peer", "can't catch up, it has no room",
-                                          "waits before it tries to catch up again"};
+    static const char *const catchup[] = {
+        "is not behind", "connects to a peer to catch up", "catches up from a peer",
+        "can't catch up, it has no room", "waits before it tries to catch up again"};
     const struct node *n = &t->run->cluster->node[i];
     struct replica_seen *seen = &t->replica[i];
     if (seen->replica != n->replica)
         *seen = (struct replica_seen){.replica = n->replica};
-    struct replica_group *g = n->ready && n->replica ? replica_find_group(n->replica, SIM_GROUP) : NULL;
+    struct replica_group *g =
+        n->ready && n->replica ? replica_find_group(n->replica, SIM_GROUP) : NULL;
     if (!g)
         return;
     const struct acceptor *a = &g->acceptor;
@@ -372,12 +409,15 @@ static void look_at_replica(struct trace *t, unsigned i)
                                .needs_resync = a->needs_resync,
                                .catchup = (int)g->catchup.state};
     if (!seen->ready)
-        say(t, "%s: serves; promised %s, log %llu..%llu, commit %llu, checkpoint %llu", n->host, ballot_text(t, &now.promised), LLU(a->log.base.slot + 1),
-            LLU(now.last), LLU(now.commit), LLU(now.checkpoint));
+        say(t, "%s: serves; promised %s, log %llu..%llu, commit %llu, checkpoint %llu", n->host,
+            ballot_text(t, &now.promised), LLU(a->log.base.slot + 1), LLU(now.last),
+            LLU(now.commit), LLU(now.checkpoint));
     else if (!ballot_equal(&seen->promised, &now.promised))
-        say(t, "%s: promises %s (it was %s)", n->host, ballot_text(t, &now.promised), ballot_text(t, &seen->promised));
+        say(t, "%s: promises %s (it was %s)", n->host, ballot_text(t, &now.promised),
+            ballot_text(t, &seen->promised));
     if (seen->ready && now.last < seen->last)
-        say(t, "%s: cuts its log behind slot %llu (it ended at %llu)", n->host, LLU(now.last), LLU(seen->last));
+        say(t, "%s: cuts its log behind slot %llu (it ended at %llu)", n->host, LLU(now.last),
+            LLU(seen->last));
     if (seen->ready && now.durable != seen->durable)
         say(t, "%s: slots through %llu are durable", n->host, LLU(now.durable));
     if (seen->ready && now.commit != seen->commit)
@@ -395,8 +435,14 @@ static void look_at_replica(struct trace *t, unsigned i)
 
 static void look_at_frontend(struct trace *t, unsigned i)
 {
-    static const char *const states[] = {"is idle", "asks who holds the volume",   "prepares", "recovers the log", "starts its session",
-                                         "serves",  "waits before it tries again", "is FENCED"};
+    static const char *const states[] = {"is idle",
+                                         "asks who holds the volume",
+                                         "prepares",
+                                         "recovers the log",
+                                         "starts its session",
+                                         "serves",
+                                         "waits before it tries again",
+                                         "is FENCED"};
     const struct frontend *f = &t->run->cluster->frontend[i];
     struct frontend_seen *seen = &t->frontend[i];
     if (seen->volume != f->volume)
@@ -407,13 +453,15 @@ static void look_at_frontend(struct trace *t, unsigned i)
     meet_proposer(t, i, &p->params.id);
     if (p->state != seen->state || !ballot_equal(&p->ballot, &seen->ballot)) {
         if (p->state == PROPOSER_SERVING)
-            say(t, "%s: serves under %s, its session began at slot %llu", f->host, ballot_text(t, &p->ballot), LLU(p->session_slot));
+            say(t, "%s: serves under %s, its session began at slot %llu", f->host,
+                ballot_text(t, &p->ballot), LLU(p->session_slot));
         else
             say(t, "%s: %s, ballot %s", f->host, states[p->state], ballot_text(t, &p->ballot));
     }
     if (p->chosen != seen->chosen && p->state == PROPOSER_SERVING)
         say(t, "%s: slots through %llu are chosen", f->host, LLU(p->chosen));
-    *seen = (struct frontend_seen){.volume = f->volume, .state = p->state, .ballot = p->ballot, .chosen = p->chosen};
+    *seen = (struct frontend_seen){
+        .volume = f->volume, .state = p->state, .ballot = p->ballot, .chosen = p->chosen};
 }
 
 void trace_look(struct trace *t)
@@ -459,7 +507,8 @@ void trace_request(struct trace *t, const struct request *q, enum trace_request 
     char text[120];
     int n = snprintf(text, sizeof text, "%s", command_name(q->io.type));
     if (q->io.length)
-        n += snprintf(text + n, sizeof text - (size_t)n, " %u bytes at %llu", q->io.length, LLU(q->io.offset));
+        n += snprintf(text + n, sizeof text - (size_t)n, " %u bytes at %llu", q->io.length,
+                      LLU(q->io.offset));
     if (q->write)
         snprintf(text + n, sizeof text - (size_t)n, " (write number %u)", q->write);
     const char *client = l->host->name, *frontend = l->frontend ? l->frontend->host : "?";
@@ -467,18 +516,21 @@ void trace_request(struct trace *t, const struct request *q, enum trace_request 
     if (what == TRACE_ASKED)
         say(t, "%s/%u -> %s  %s", client, lane, frontend, text);
     else if (what == TRACE_ANSWERED)
-        say(t, "%s -> %s/%u  %s: %s", frontend, client, lane, text, q->io.error ? strerror((int)q->io.error) : "done");
+        say(t, "%s -> %s/%u  %s: %s", frontend, client, lane, text,
+            q->io.error ? strerror((int)q->io.error) : "done");
     else
         say(t, "%s/%u: %s is lost with its connection to %s", client, lane, text, frontend);
 }
 
 /* ---- beginning and end ---- */
 
-/* The simulator's own: only what happens to processes, disks and connections, unless all is wanted. */
+/* The simulator's own: only what happens to processes, disks and connections, unless all is wanted.
+ */
 static void on_event(void *user, uint64_t now_ns, unsigned kind, const char *text)
 {
     struct trace *t = user;
-    bool important = kind == 4 || kind == 5 || (kind >= 20 && kind < 30) || (kind >= 60 && kind <= 72) || (kind >= 80 && kind < 90);
+    bool important = kind == 4 || kind == 5 || (kind >= 20 && kind < 30) ||
+                     (kind >= 60 && kind <= 72) || (kind >= 80 && kind < 90);
     (void)now_ns;
     if (t->raw || important)
         say(t, "%s", text);

@@ -1,5 +1,6 @@
-/* A run told to people: who sent what to whom, what became durable and what was chosen, what happened to processes, connections and disks, what
- * clients asked and what they were answered. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A run told to people: who sent what to whom, what became durable and what was chosen, what
+ * happened to processes, connections and disks, what clients asked and what they were answered. */
 #ifndef QBD_TESTS_SIM_TRACE_H
 #define QBD_TESTS_SIM_TRACE_H
 
@@ -9,7 +10,8 @@ struct trial;
 struct request;
 struct trace;
 
-/* NULL when nothing is to be told; all others take that. raw: the simulator's own events as well. */
+/* NULL when nothing is to be told; all others take that. raw: the simulator's own events as well.
+ */
 struct trace *trace_new(struct trial *r, const struct run_options *o);
 void trace_free(struct trace *t);
 /* Tells what has changed in replicas and front ends since the last look. */

@@ -1,4 +1,6 @@
-/* One run's state, shared by its parts: run.c (the course of a run), workload.c (clients), faults.c (what goes wrong). */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* One run's state, shared by its parts: run.c (the course of a run), workload.c (clients), faults.c
+ * (what goes wrong). */
 #ifndef QBD_TESTS_SIM_TRIAL_H
 #define QBD_TESTS_SIM_TRIAL_H
 
@@ -39,11 +41,13 @@ struct trial {
     struct resizes *resizes; /* NULL: nor does the size */
     struct status_check *status;
     unsigned n_tools;
-    uint32_t n_clients; /* connections that ask; may be made smaller between workload_draw() and workload_start() */
+    uint32_t n_clients; /* connections that ask; may be made smaller between workload_draw() and
+                           workload_start() */
     uint32_t n_cells;
     bool faults_over, reading_all;
-    bool unavailable;       /* liveness can't be asked for: see run_result */
-    bool may_be_full;       /* some replica's disk is full, or was until a moment ago: ENOSPC is an answer */
+    bool unavailable; /* liveness can't be asked for: see run_result */
+    bool may_be_full; /* some replica's disk is full, or was until a moment ago: ENOSPC is an answer
+                       */
     bool may_be_unreadable; /* more than replication can survive was damaged: EIO is an answer */
     uint64_t longest_wait_ns, lost;
 };

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # Assigns every test to one tier of tools/check, as the label tier-quick, tier-full or tier-nightly.
 #
 # The first row that matches a test's name applies; * matches any text. The next three columns give

@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 # The folders mirror the source tree. Each FOLDER/test_NAME.c is one cmocka program, and the test
 # unit/FOLDER/test_NAME. Shared harnesses are in tests/lib.
 

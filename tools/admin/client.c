@@ -1,5 +1,6 @@
-/* Blocking clients of the daemons' two protocols. Everything received is untrusted: frames go through wire_check_header
- * and wire_decode, NBD replies are bounded here. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Blocking clients of the daemons' two protocols. Everything received is untrusted: frames go
+ * through wire_check_header and wire_decode, NBD replies are bounded here. */
 #include "tools/admin/client.h"
 
 #include "base/daemon/config.h"
@@ -51,9 +52,11 @@ static int client_recv(struct client *c, struct msg *ret, struct why *why)
     return 0;
 }
 
-int client_open(struct client *c, const char *address, const struct uuid *cluster, const struct uuid *target, unsigned timeout_ms, struct why *why)
+int client_open(struct client *c, const char *address, const struct uuid *cluster,
+                const struct uuid *target, unsigned timeout_ms, struct why *why)
 {
-    *c = (struct client){.target = *target, .timeout_ms = timeout_ms, .until_ms = now_ms() + timeout_ms};
+    *c = (struct client){
+        .target = *target, .timeout_ms = timeout_ms, .until_ms = now_ms() + timeout_ms};
     struct tls_identity who;
     char id[37];
     if (stream_open(&c->stream, address, c->until_ms, why) < 0)
@@ -79,15 +82,17 @@ int client_open(struct client *c, const char *address, const struct uuid *cluste
     if (wrong)
         err = because(why, "who answers at %s is not to be believed: %s", address, wrong);
     if (!err && !uuid_is_zero(target) && !uuid_equal(&answer.u.hello.identity, target))
-        err = because(why, "another disk answers at %s than the configuration says (%.63s, identity %s)", address, answer.u.hello.name,
-                      uuid_format(&answer.u.hello.identity, id));
+        err = because(why,
+                      "another disk answers at %s than the configuration says (%.63s, identity %s)",
+                      address, answer.u.hello.name, uuid_format(&answer.u.hello.identity, id));
     if (err)
         client_close(c);
     return err;
 }
 
 /* Within what is left of the time. */
-static int call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret, struct why *why)
+static int call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
+                struct why *why)
 {
     if (client_send(c, m, why) < 0)
         return -1;
@@ -98,7 +103,8 @@ static int call(struct client *c, const struct msg *m, enum msg_type answer, str
     return 0;
 }
 
-int client_call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret, struct why *why)
+int client_call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
+                struct why *why)
 {
     c->until_ms = now_ms() + c->timeout_ms;
     return call(c, m, answer, ret, why);
@@ -112,7 +118,8 @@ void client_close(struct client *c)
         arena_free(c->arena);
 }
 
-json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target, unsigned timeout_ms, struct why *why)
+json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
+                      unsigned timeout_ms, struct why *why)
 {
     struct client c;
     if (client_open(&c, address, cluster, target, timeout_ms, why) < 0)
@@ -145,7 +152,9 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 #define NBD_INFO_DESCRIPTION 2u
 #define NBD_REP_ERROR 0x80000000u
 #define NBD_REP_ERR_TLS_REQD (NBD_REP_ERROR + 5)
-#define NBD_HOLDER "@holder" /* behind a volume's name: nobody but who holds it serves that (docs/guide/failover.md) */
+#define NBD_HOLDER                                                           \
+    "@holder" /* behind a volume's name: nobody but who holds it serves that \
+                 (docs/guide/failover.md) */
 #define NBD_FLAG_FIXED_NEWSTYLE 1u
 
 struct nbd_reply {
@@ -159,13 +168,16 @@ struct nbd_info_export {
     uint16_t flags;
 } __attribute__((packed));
 
-static int send_option(struct stream *s, uint32_t option, const void *data, uint32_t len, uint64_t until_ms, struct why *why)
+static int send_option(struct stream *s, uint32_t option, const void *data, uint32_t len,
+                       uint64_t until_ms, struct why *why)
 {
     struct {
         uint64_t magic;
         uint32_t option, len;
     } __attribute__((packed)) head = {htobe64(NBD_OPT_MAGIC), htobe32(option), htobe32(len)};
-    return stream_send(s, &head, sizeof head, until_ms, why) < 0 ? -1 : stream_send(s, data, len, until_ms, why);
+    return stream_send(s, &head, sizeof head, until_ms, why) < 0
+               ? -1
+               : stream_send(s, data, len, until_ms, why);
 }
 
 static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
@@ -183,7 +195,8 @@ static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
     }
 }
 
-/* The option's final reply: 0, or -1 with the server's words. ret: what was told of the export, if anything. */
+/* The option's final reply: 0, or -1 with the server's words. ret: what was told of the export, if
+ * anything. */
 static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret, struct why *why)
 {
     for (;;) {
@@ -202,7 +215,8 @@ static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret,
         if (type == NBD_REP_ACK)
             return 0;
         if (type == NBD_REP_ERR_TLS_REQD && stream_has_tls())
-            return because(why, "%s, and the kernel has it over TCP alone, not over a unix socket", text);
+            return because(why, "%s, and the kernel has it over TCP alone, not over a unix socket",
+                           text);
         if (type & NBD_REP_ERROR && len)
             return because(why, "%s", text);
         if (type & NBD_REP_ERROR)
@@ -218,14 +232,16 @@ static int nbd_begin(struct stream *s, uint64_t until_ms, struct why *why)
     } __attribute__((packed)) greeting;
     if (stream_recv(s, &greeting, sizeof greeting, until_ms, why) < 0)
         return -1;
-    if (be64toh(greeting.magic) != NBD_MAGIC || be64toh(greeting.option_magic) != NBD_OPT_MAGIC || !(be16toh(greeting.flags) & NBD_FLAG_FIXED_NEWSTYLE))
+    if (be64toh(greeting.magic) != NBD_MAGIC || be64toh(greeting.option_magic) != NBD_OPT_MAGIC ||
+        !(be16toh(greeting.flags) & NBD_FLAG_FIXED_NEWSTYLE))
         return because(why, "what answers there is no NBD server of today");
     uint32_t client_flags = htobe32(NBD_FLAG_FIXED_NEWSTYLE); /* GO is never padded */
     return stream_send(s, &client_flags, sizeof client_flags, until_ms, why);
 }
 
 /* An option that there is no going on without. As take_ack. */
-static int nbd_agree(struct stream *s, uint32_t option, const void *data, uint32_t len, uint64_t until_ms, struct nbd_export *ret, struct why *why)
+static int nbd_agree(struct stream *s, uint32_t option, const void *data, uint32_t len,
+                     uint64_t until_ms, struct nbd_export *ret, struct why *why)
 {
     struct why unsaid;
     if (send_option(s, option, data, len, until_ms, why) < 0)
@@ -236,10 +252,12 @@ static int nbd_agree(struct stream *s, uint32_t option, const void *data, uint32
     return -1;
 }
 
-static int nbd_go(struct stream *s, const char *volume, uint64_t until_ms, struct nbd_export *ret, struct why *why)
+static int nbd_go(struct stream *s, const char *volume, uint64_t until_ms, struct nbd_export *ret,
+                  struct why *why)
 {
     char name[NAME_MAX_BYTES + sizeof NBD_HOLDER];
-    uint32_t name_len = (uint32_t)snprintf(name, sizeof name, "%s" NBD_HOLDER, volume), be_name_len = htobe32(name_len);
+    uint32_t name_len = (uint32_t)snprintf(name, sizeof name, "%s" NBD_HOLDER, volume),
+             be_name_len = htobe32(name_len);
     uint8_t go[4 + sizeof name + 4], *p = go;
     struct nbd_export told = {0};
     p = mempcpy(p, &be_name_len, 4);
@@ -254,11 +272,13 @@ static int nbd_go(struct stream *s, const char *volume, uint64_t until_ms, struc
 }
 
 /* A connection on which requests may follow, of this process or of the kernel's nbd driver. */
-static int nbd_connect(struct stream *s, const char *address, const char *volume, bool for_kernel, unsigned timeout_ms, struct nbd_export *ret, struct why *why)
+static int nbd_connect(struct stream *s, const char *address, const char *volume, bool for_kernel,
+                       unsigned timeout_ms, struct nbd_export *ret, struct why *why)
 {
     assert(strlen(volume) < NAME_MAX_BYTES);
     uint64_t until_ms = now_ms() + timeout_ms;
-    /* The kernel speaks TLS over TCP alone. What is said on a unix socket does not leave the machine. */
+    /* The kernel speaks TLS over TCP alone. What is said on a unix socket does not leave the
+     * machine. */
     bool secure = stream_has_tls() && !(for_kernel && strncmp(address, "unix:", 5) == 0);
     if (stream_open(s, address, until_ms, why) < 0)
         return -1;
@@ -266,7 +286,8 @@ static int nbd_connect(struct stream *s, const char *address, const char *volume
     if (!err && secure)
         err = nbd_agree(s, NBD_OPT_STARTTLS, NULL, 0, until_ms, ret, why);
     if (!err && secure)
-        err = for_kernel ? stream_secure_in_kernel(s, until_ms, why) : stream_secure(s, until_ms, NULL, why);
+        err = for_kernel ? stream_secure_in_kernel(s, until_ms, why)
+                         : stream_secure(s, until_ms, NULL, why);
     if (!err)
         err = nbd_go(s, volume, until_ms, ret, why);
     if (err)
@@ -274,7 +295,8 @@ static int nbd_connect(struct stream *s, const char *address, const char *volume
     return err;
 }
 
-int nbd_open(const char *address, const char *volume, unsigned timeout_ms, struct nbd_export *ret, struct why *why)
+int nbd_open(const char *address, const char *volume, unsigned timeout_ms, struct nbd_export *ret,
+             struct why *why)
 {
     struct timeval none = {0};
     struct stream s;
@@ -290,7 +312,8 @@ static const struct {
     uint16_t flags, type;
     uint64_t cookie, offset;
     uint32_t len;
-} __attribute__((packed)) nbd_goodbye = {.magic = 0x13956025, .type = 0x0200}; /* NBD_CMD_DISC, big-endian */
+} __attribute__((packed))
+nbd_goodbye = {.magic = 0x13956025, .type = 0x0200}; /* NBD_CMD_DISC, big-endian */
 static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "as written down here");
 
 void nbd_leave(int fd)
@@ -317,7 +340,8 @@ static void percent_encode(const char *s, char *buf, size_t cap)
     size_t n = 0;
     for (; *s && n + 4 < cap; s++) {
         unsigned char c = (unsigned char)*s;
-        if ((c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || strchr("/-._~", c))
+        if ((c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') ||
+            strchr("/-._~", c))
             buf[n++] = (char)c;
         else
             n += (size_t)snprintf(buf + n, cap - n, "%%%02X", c);
@@ -325,7 +349,8 @@ static void percent_encode(const char *s, char *buf, size_t cap)
     buf[n] = '\0';
 }
 
-void nbd_uri(const char *address, const char *export, const char *certificates, char *buf, size_t cap)
+void nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
+             size_t cap)
 {
     char name[3 * NAME_MAX_BYTES + 4], path[3 * 128 + 4], dir[3 * CONFIG_TLS_MAX_BYTES] = "";
     const char *tls = certificates ? "s" : "", *query = certificates ? "tls-certificates=" : "";
@@ -334,14 +359,17 @@ void nbd_uri(const char *address, const char *export, const char *certificates, 
     percent_encode(export, name, sizeof name);
     if (strncmp(address, "unix:", 5) == 0) {
         percent_encode(address + 5, path, sizeof path);
-        snprintf(buf, cap, "nbd%s+unix:///%s?socket=%s%s%s%s", tls, name, path, certificates ? "&" : "", query, dir);
+        snprintf(buf, cap, "nbd%s+unix:///%s?socket=%s%s%s%s", tls, name, path,
+                 certificates ? "&" : "", query, dir);
     } else {
-        snprintf(buf, cap, "nbd%s://%s/%s%s%s%s", tls, address, name, certificates ? "?" : "", query, dir);
+        snprintf(buf, cap, "nbd%s://%s/%s%s%s%s", tls, address, name, certificates ? "?" : "",
+                 query, dir);
     }
 }
 
-/* None that outgoing connections get (from 32768 on). While the front end is down its port stays free so, and a client that
- * tries it again and again never gets that very port as its own, and reaches itself. */
+/* None that outgoing connections get (from 32768 on). While the front end is down its port stays
+ * free so, and a client that tries it again and again never gets that very port as its own, and
+ * reaches itself. */
 #define PORT_FIRST 10809
 #define PORTS 20000
 #define PORT_TRIES 100u
@@ -359,7 +387,8 @@ int nbd_choose_port(char *address, size_t cap, struct why *why)
     int gai = getaddrinfo(host, "0", &hints, &found);
     if (gai)
         return because(why, "cannot resolve %s: %s", address, stream_resolve_error(gai));
-    struct sockaddr_in *a = (struct sockaddr_in *)found->ai_addr; /* IPv6 has the port in the same place */
+    struct sockaddr_in *a =
+        (struct sockaddr_in *)found->ai_addr; /* IPv6 has the port in the same place */
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0), err = -1;
     for (unsigned i = 0; fd >= 0 && i < PORT_TRIES && err < 0; i++) {
         struct uuid random;

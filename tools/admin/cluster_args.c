@@ -1,4 +1,6 @@
-/* Which cluster a command is about: the options, what is wrong with them, and loading its configuration. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Which cluster a command is about: the options, what is wrong with them, and loading its
+ * configuration. */
 #include "tools/admin/cluster_args.h"
 
 #include "tools/admin/client.h"
@@ -19,7 +21,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case 'c':
         w->file = arg;
         return 0;
-    case ARGP_KEY_END: /* argp asks the children first: nothing else of the command line counts before this does */
+    case ARGP_KEY_END: /* argp asks the children first: nothing else of the command line counts
+                          before this does */
         if (!w->dir == !w->file || !*(w->dir ? w->dir : w->file))
             usage_error(state, "say which cluster: --dir DIR or --cluster FILE");
         return 0;
@@ -31,7 +34,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {.options = options, .parser = parse};
 const struct argp_child which_cluster_children[] = {{&argp, 0, NULL, 0}, {0}};
 
-error_t which_cluster_parse(int key, const char *arg, struct argp_state *state, struct which_cluster *which)
+error_t which_cluster_parse(int key, const char *arg, struct argp_state *state,
+                            struct which_cluster *which)
 {
     switch (key) {
     case ARGP_KEY_INIT:

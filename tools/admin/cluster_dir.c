@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The directory of a local cluster. */
 #include "tools/admin/cluster_dir.h"
 
@@ -22,10 +23,12 @@
 #define SOCKET_PATH_BYTES 108 /* sun_path of a unix socket */
 #define LOCK_WAIT_MS 60000
 
-struct cluster_path cluster_path(const struct cluster_dir *d, const char *folder, const char *name, const char *suffix)
+struct cluster_path cluster_path(const struct cluster_dir *d, const char *folder, const char *name,
+                                 const char *suffix)
 {
     struct cluster_path p;
-    snprintf(p.s, sizeof p.s, "%s%s%s%s%s%s", d->dir, *folder ? "/" : "", folder, *name ? "/" : "", name, suffix);
+    snprintf(p.s, sizeof p.s, "%s%s%s%s%s%s", d->dir, *folder ? "/" : "", folder, *name ? "/" : "",
+             name, suffix);
     return p;
 }
 
@@ -42,20 +45,24 @@ int cluster_dir_locate(struct cluster_dir *d, const char *dir, bool *ret_exists,
     if (realpath(dir, d->dir)) {
         struct cluster_path local = cluster_path(d, "", "local.json", "");
         *ret_exists = access(local.s, F_OK) == 0;
-        return *ret_exists || errno == ENOENT ? 0 : because(why, "cannot access %s: %s", local.s, strerror(errno));
+        return *ret_exists || errno == ENOENT
+                   ? 0
+                   : because(why, "cannot access %s: %s", local.s, strerror(errno));
     }
     if (errno != ENOENT)
         return because(why, "%s: %s", dir, strerror(errno));
     *ret_exists = false;
     if (!getcwd(cwd, sizeof cwd))
         return because(why, "cannot tell the current directory: %s", strerror(errno));
-    int n = *dir == '/' ? snprintf(d->dir, sizeof d->dir, "%s", dir) : snprintf(d->dir, sizeof d->dir, "%s/%s", cwd, dir);
+    int n = *dir == '/' ? snprintf(d->dir, sizeof d->dir, "%s", dir)
+                        : snprintf(d->dir, sizeof d->dir, "%s/%s", cwd, dir);
     if (n >= (int)sizeof d->dir - 64)
         return because(why, "the path %.100s… is too long", dir);
     return 0;
 }
 
-/* A socket's address must fit sun_path, and a configuration file's value ends at a blank or a comment sign. */
+/* A socket's address must fit sun_path, and a configuration file's value ends at a blank or a
+ * comment sign. */
 static bool run_path_is_plain(const char *run)
 {
     if (strlen(run) + SOCKET_NAME_ROOM > SOCKET_PATH_BYTES)
@@ -82,13 +89,18 @@ static int check_place(const struct cluster_dir *d, struct why *why)
 {
     char link[CONFIG_ADDRESS_MAX];
     run_link_name(d, link, sizeof link);
-    const char *end = strrchr(link, '-'), *has = strrchr(d->run, '-'); /* what is before may differ from user to user */
+    const char *end = strrchr(link, '-'),
+               *has = strrchr(d->run, '-'); /* what is before may differ from user to user */
     if (strcmp(d->run, cluster_path(d, "run", "", "").s) == 0 || (has && strcmp(has, end) == 0))
         return 0;
     struct stat there, here; /* the same directory by another path */
-    if (stat(d->run, &there) == 0 && stat(cluster_path(d, "run", "", "").s, &here) == 0 && there.st_dev == here.st_dev && there.st_ino == here.st_ino)
+    if (stat(d->run, &there) == 0 && stat(cluster_path(d, "run", "", "").s, &here) == 0 &&
+        there.st_dev == here.st_dev && there.st_ino == here.st_ino)
         return 0;
-    return because(why, "%s was copied or moved from where it was made, and works only there (its sockets are in %s)", d->dir, d->run);
+    return because(why,
+                   "%s was copied or moved from where it was made, and works only there (its "
+                   "sockets are in %s)",
+                   d->dir, d->run);
 }
 
 static int make_run_link(const struct cluster_dir *d, const char *to, struct why *why)
@@ -101,7 +113,10 @@ static int make_run_link(const struct cluster_dir *d, const char *to, struct why
         return because(why, "cannot make the link %s: %s", d->run, strerror(errno));
     ssize_t n = readlink(d->run, now, sizeof now - 1);
     if (lstat(d->run, &st) < 0 || n < 0)
-        return because(why, "%s is in the way: a link to %s is needed there because that path is too long for sockets", d->run, to);
+        return because(why,
+                       "%s is in the way: a link to %s is needed there because that path is too "
+                       "long for sockets",
+                       d->run, to);
     now[n] = '\0';
     if (st.st_uid != geteuid() || strcmp(now, to) != 0)
         return because(why, "%s is in the way: it belongs to something else", d->run);
@@ -115,10 +130,12 @@ int cluster_dir_check_owner(const struct cluster_dir *d, struct why *why)
         return errno == ENOENT ? 0 : because(why, "%s: %s", d->dir, strerror(errno));
     if (st.st_uid != 0 && st.st_uid != geteuid())
         return because(why,
-                       "%s belongs to another user (uid %u): run this as that user, say another --dir, or make it yours (chown) if you trust what is in it",
+                       "%s belongs to another user (uid %u): run this as that user, say another "
+                       "--dir, or make it yours (chown) if you trust what is in it",
                        d->dir, (unsigned)st.st_uid);
     if (st.st_mode & S_IWOTH || (st.st_mode & S_IWGRP && st.st_gid != getegid()))
-        return because(why, "other users may write into %s: chmod go-w it, or say another --dir", d->dir);
+        return because(why, "other users may write into %s: chmod go-w it, or say another --dir",
+                       d->dir);
     return 0;
 }
 
@@ -140,7 +157,8 @@ int cluster_dir_prepare(struct cluster_dir *d, struct why *why)
     struct cluster_path run = cluster_path(d, "run", "", "");
     if (!*d->run) {
         if (run_path_is_plain(run.s))
-            memcpy(d->run, run.s, strlen(run.s) + 1); /* a plain one is short enough for a socket's address */
+            memcpy(d->run, run.s,
+                   strlen(run.s) + 1); /* a plain one is short enough for a socket's address */
         else
             run_link_name(d, d->run, sizeof d->run);
     }
@@ -159,10 +177,12 @@ static bool is_empty_folder(const char *path)
     return n <= 2;
 }
 
-/* With a lock of ours, logs and a half-written configuration are ours, too; data never are without their local.json. */
+/* With a lock of ours, logs and a half-written configuration are ours, too; data never are without
+ * their local.json. */
 static bool is_ours(const struct cluster_dir *d, const char *name)
 {
-    static const char *const locked[] = {"lock", "logs", "run", "pki", "cluster.conf", "cluster.conf.new", "local.json.new"};
+    static const char *const locked[] = {
+        "lock", "logs", "run", "pki", "cluster.conf", "cluster.conf.new", "local.json.new"};
     static const char *const folders[] = {"run", "logs", "data"};
     for (size_t i = 0; i < ARRAY_LEN(folders); i++)
         if (strcmp(name, folders[i]) == 0 && is_empty_folder(cluster_path(d, folders[i], "", "").s))
@@ -180,7 +200,8 @@ int cluster_dir_check_vacant(const struct cluster_dir *d, struct why *why)
         return errno == ENOENT ? 0 : because(why, "%s: %s", d->dir, strerror(errno));
     bool vacant = true;
     for (const struct dirent *e = readdir(dir); e && vacant; e = readdir(dir))
-        vacant = strcmp(e->d_name, ".") == 0 || strcmp(e->d_name, "..") == 0 || is_ours(d, e->d_name);
+        vacant =
+            strcmp(e->d_name, ".") == 0 || strcmp(e->d_name, "..") == 0 || is_ours(d, e->d_name);
     closedir(dir);
     /* Another start may be founding it at this moment. */
     if (vacant || access(cluster_path(d, "", "local.json", "").s, F_OK) == 0)
@@ -191,7 +212,8 @@ int cluster_dir_check_vacant(const struct cluster_dir *d, struct why *why)
 void cluster_dir_unlink_run(const struct cluster_dir *d)
 {
     struct stat st;
-    if (strcmp(d->run, cluster_path(d, "run", "", "").s) != 0 && lstat(d->run, &st) == 0 && S_ISLNK(st.st_mode))
+    if (strcmp(d->run, cluster_path(d, "run", "", "").s) != 0 && lstat(d->run, &st) == 0 &&
+        S_ISLNK(st.st_mode))
         unlink(d->run);
 }
 
@@ -206,7 +228,8 @@ int cluster_dir_lock(const struct cluster_dir *d, struct why *why)
         bool held = errno == EWOULDBLOCK || errno == EINTR;
         if (!held || now_ms() > until) {
             if (held)
-                because(why, "another qbd command has held the lock %s for %d s", p.s, LOCK_WAIT_MS / 1000);
+                because(why, "another qbd command has held the lock %s for %d s", p.s,
+                        LOCK_WAIT_MS / 1000);
             else
                 because(why, "cannot lock %s: %s", p.s, strerror(errno));
             close(fd);
@@ -231,14 +254,16 @@ static bool take_text(json_t *o, const char *key, char *to, size_t cap)
 
 static bool local_from_json(struct cluster_dir *d, json_t *o)
 {
-    if (json_integer_value(json_object_get(o, "format")) != LOCAL_FORMAT || !take_text(o, "run", d->run, sizeof d->run))
+    if (json_integer_value(json_object_get(o, "format")) != LOCAL_FORMAT ||
+        !take_text(o, "run", d->run, sizeof d->run))
         return false;
     d->wal_size_bytes = (uint64_t)json_integer_value(json_object_get(o, "wal_size"));
     d->extent_size_bytes = (uint64_t)json_integer_value(json_object_get(o, "extent_size"));
     json_t *threads = json_object_get(o, "threads"); /* older ones have none */
     d->threads = threads ? (uint32_t)json_integer_value(threads) : 1;
     d->created = json_is_true(json_object_get(o, "created"));
-    json_t *members = json_object_get(o, "founding_members"), *frontends = json_object_get(o, "nbdservers");
+    json_t *members = json_object_get(o, "founding_members"),
+           *frontends = json_object_get(o, "nbdservers");
     if (json_array_size(members) > MEMBERS_MAX || json_array_size(frontends) > FRONTENDS_MAX)
         return false;
     d->founding.n_voters = (uint8_t)json_array_size(members);
@@ -250,7 +275,8 @@ static bool local_from_json(struct cluster_dir *d, json_t *o)
     for (size_t i = 0; i < json_array_size(frontends); i++) {
         struct local_frontend *f = &d->frontends[d->n_frontends++];
         json_t *of = json_array_get(frontends, i);
-        if (!take_text(of, "name", f->name, sizeof f->name) || !take_text(of, "volume", f->volume, sizeof f->volume) ||
+        if (!take_text(of, "name", f->name, sizeof f->name) ||
+            !take_text(of, "volume", f->volume, sizeof f->volume) ||
             !take_text(of, "listen", f->listen, sizeof f->listen))
             return false;
     }
@@ -259,11 +285,13 @@ static bool local_from_json(struct cluster_dir *d, json_t *o)
 
 int cluster_dir_load(struct cluster_dir *d, struct why *why)
 {
-    struct cluster_path local = cluster_path(d, "", "local.json", ""), conf = cluster_path(d, "", "cluster.conf", "");
+    struct cluster_path local = cluster_path(d, "", "local.json", ""),
+                        conf = cluster_path(d, "", "cluster.conf", "");
     json_error_t e;
     FILE *f = fopen(local.s, "re");
     if (!f)
-        return errno == ENOENT ? because(why, "%s holds no local cluster", d->dir) : because(why, "cannot open %s: %s", local.s, strerror(errno));
+        return errno == ENOENT ? because(why, "%s holds no local cluster", d->dir)
+                               : because(why, "cannot open %s: %s", local.s, strerror(errno));
     json_t *o = json_loadf(f, 0, &e);
     if (!o)
         because(why, "cannot read %s: %s", local.s, ferror(f) ? strerror(errno) : e.text);
@@ -291,11 +319,13 @@ static int save_local(const struct cluster_dir *d)
         json_array_append_new(members, json_string(uuid_format(&d->founding.voter[i], id)));
     for (uint32_t i = 0; i < d->n_frontends; i++) {
         const struct local_frontend *f = &d->frontends[i];
-        json_array_append_new(frontends, json_pack("{s:s, s:s, s:s}", "name", f->name, "volume", f->volume, "listen", f->listen));
+        json_array_append_new(frontends, json_pack("{s:s, s:s, s:s}", "name", f->name, "volume",
+                                                   f->volume, "listen", f->listen));
     }
-    json_t *o =
-        json_pack("{s:i, s:s, s:I, s:I, s:i, s:b, s:o, s:o}", "format", LOCAL_FORMAT, "run", d->run, "wal_size", (json_int_t)d->wal_size_bytes, "extent_size",
-                  (json_int_t)d->extent_size_bytes, "threads", (int)d->threads, "created", d->created, "founding_members", members, "nbdservers", frontends);
+    json_t *o = json_pack("{s:i, s:s, s:I, s:I, s:i, s:b, s:o, s:o}", "format", LOCAL_FORMAT, "run",
+                          d->run, "wal_size", (json_int_t)d->wal_size_bytes, "extent_size",
+                          (json_int_t)d->extent_size_bytes, "threads", (int)d->threads, "created",
+                          d->created, "founding_members", members, "nbdservers", frontends);
     char *text = o ? json_dumps(o, JSON_INDENT(2)) : NULL;
     int err = text ? file_replace(cluster_path(d, "", "local.json", "").s, text) : -ENOMEM;
     free(text);
@@ -303,12 +333,13 @@ static int save_local(const struct cluster_dir *d)
     return err;
 }
 
-/* What qbd local starts is named as it is now, the front ends that somebody else wrote into the file as they stand
- * there. False: there is no room. */
+/* What qbd local starts is named as it is now, the front ends that somebody else wrote into the
+ * file as they stand there. False: there is no room. */
 static bool name_frontends(const struct cluster_dir *d, struct cluster_config *c)
 {
     for (uint32_t i = 0; i < d->n_frontends; i++) {
-        struct frontend_config *f = (struct frontend_config *)config_find_frontend(c, d->frontends[i].name);
+        struct frontend_config *f =
+            (struct frontend_config *)config_find_frontend(c, d->frontends[i].name);
         if (!f && c->n_frontends == CONFIG_FRONTENDS_MAX)
             return false;
         if (!f)
@@ -328,7 +359,8 @@ static int save_conf(const struct cluster_dir *d, const struct cluster_config *c
         return -ENOMEM;
     fprintf(f, "# Written by qbd local.\n");
     config_print(f, c, d->dir);
-    int err = fclose(f) == 0 ? file_replace(cluster_path(d, "", "cluster.conf", "").s, text) : -ENOMEM;
+    int err =
+        fclose(f) == 0 ? file_replace(cluster_path(d, "", "cluster.conf", "").s, text) : -ENOMEM;
     free(text);
     return err;
 }
@@ -339,7 +371,8 @@ int cluster_dir_save(const struct cluster_dir *d, struct why *why)
     static struct cluster_config c;
     c = d->conf;
     if (!name_frontends(d, &c))
-        return because(why, "%s/cluster.conf has more than %d front ends: remove some", d->dir, CONFIG_FRONTENDS_MAX);
+        return because(why, "%s/cluster.conf has more than %d front ends: remove some", d->dir,
+                       CONFIG_FRONTENDS_MAX);
     int err = save_conf(d, &c);
     if (err)
         return because(why, "cannot write %s/cluster.conf: %s", d->dir, strerror(-err));
@@ -351,9 +384,11 @@ bool cluster_replica_formatted(const struct cluster_dir *d, const char *replica)
 {
     struct stat st;
     /* A mount point cannot be removed, so qbd local wipe leaves it empty. */
-    if (access(cluster_path(d, "data", replica, ".wiped").s, F_OK) == 0 && is_empty_folder(cluster_path(d, "data", replica, "").s))
+    if (access(cluster_path(d, "data", replica, ".wiped").s, F_OK) == 0 &&
+        is_empty_folder(cluster_path(d, "data", replica, "").s))
         return false;
-    /* A link to a disk that is not mounted, or a path that cannot be examined, is not a lost disk. The daemon reports the error. */
+    /* A link to a disk that is not mounted, or a path that cannot be examined, is not a lost disk.
+     * The daemon reports the error. */
     return lstat(cluster_path(d, "data", replica, "").s, &st) == 0 || errno != ENOENT;
 }
 
@@ -363,12 +398,14 @@ int cluster_check_data(const struct cluster_dir *d, struct why *why)
     uint32_t missing = 0;
     for (uint32_t i = 0; i < v->n_replicas; i++) {
         const char *name = d->conf.replicas[v->replica[i]].name;
-        missing += !cluster_replica_formatted(d, name) && access(cluster_path(d, "data", name, ".wiped").s, F_OK) < 0;
+        missing += !cluster_replica_formatted(d, name) &&
+                   access(cluster_path(d, "data", name, ".wiped").s, F_OK) < 0;
     }
     if (!d->created || v->n_replicas - missing > v->n_replicas / 2)
         return 0;
     return because(why,
-                   "%u of %u replicas of %s have no data: is %s/data mounted? (If they are lost for ever, say so of "
+                   "%u of %u replicas of %s have no data: is %s/data mounted? (If they are lost "
+                   "for ever, say so of "
                    "each: qbd local wipe NAME)",
                    missing, v->n_replicas, v->name, d->dir);
 }
@@ -389,16 +426,19 @@ struct process cluster_process(const struct cluster_dir *d, const char *componen
 int cluster_check_processes(const struct cluster_dir *d, struct why *why)
 {
     for (uint32_t i = 0; i < d->conf.n_replicas + d->n_frontends; i++) {
-        const char *name = i < d->conf.n_replicas ? d->conf.replicas[i].name : d->frontends[i - d->conf.n_replicas].name;
+        const char *name = i < d->conf.n_replicas ? d->conf.replicas[i].name
+                                                  : d->frontends[i - d->conf.n_replicas].name;
         int error = cluster_process(d, name).error;
         if (error)
-            return because(why, "cannot tell whether %s runs, because %s or /proc cannot be read: %s", name, cluster_path(d, "run", name, ".pid").s,
-                           strerror(error));
+            return because(why,
+                           "cannot tell whether %s runs, because %s or /proc cannot be read: %s",
+                           name, cluster_path(d, "run", name, ".pid").s, strerror(error));
     }
     return 0;
 }
 
-void cluster_socket_address(const struct cluster_dir *d, const char *name, const char *suffix, char ret[CONFIG_ADDRESS_MAX])
+void cluster_socket_address(const struct cluster_dir *d, const char *name, const char *suffix,
+                            char ret[CONFIG_ADDRESS_MAX])
 {
     char text[PATH_MAX];
     int n = snprintf(text, sizeof text, "unix:%s/%s.%s", d->run, name, suffix);
@@ -418,7 +458,8 @@ int cluster_add_replica(struct cluster_dir *d, struct replica_config **ret, stru
     return 0;
 }
 
-int cluster_add_frontend(struct cluster_dir *d, const char *volume, bool tls, struct local_frontend **ret, struct why *why)
+int cluster_add_frontend(struct cluster_dir *d, const char *volume, bool tls,
+                         struct local_frontend **ret, struct why *why)
 {
     if (d->n_frontends == FRONTENDS_MAX)
         return because(why, "a local cluster has at most %d nbdservers", FRONTENDS_MAX);
@@ -430,6 +471,7 @@ int cluster_add_frontend(struct cluster_dir *d, const char *volume, bool tls, st
         cluster_socket_address(d, f->name, "nbd", f->listen);
         return 0;
     }
-    snprintf(f->listen, sizeof f->listen, "127.0.0.1:0"); /* the kernel has no TLS over unix sockets: docs/guide/attach.md */
+    snprintf(f->listen, sizeof f->listen,
+             "127.0.0.1:0"); /* the kernel has no TLS over unix sockets: docs/guide/attach.md */
     return nbd_choose_port(f->listen, sizeof f->listen, why);
 }

@@ -1,6 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The cluster's certificate authority: see pki.h.
  *
- * What always holds: a private key is never readable by others than its owner, not for a moment; a file is there whole or not at all. */
+ * What always holds: a private key is never readable by others than its owner, not for a moment; a
+ * file is there whole or not at all. */
 #include "tools/admin/pki.h"
 
 #include <errno.h>
@@ -36,7 +38,8 @@ const struct pki_kind *pki_find_kind(const char *unit)
 static int openssl_because(struct why *why, const char *what)
 {
     unsigned long error = ERR_peek_error();
-    const char *reason = ERR_SYSTEM_ERROR(error) ? strerror(ERR_GET_REASON(error)) : ERR_reason_error_string(error);
+    const char *reason =
+        ERR_SYSTEM_ERROR(error) ? strerror(ERR_GET_REASON(error)) : ERR_reason_error_string(error);
     ERR_clear_error();
     return because(why, "%s: %s", what, reason ? reason : "OpenSSL failed");
 }
@@ -44,7 +47,8 @@ static int openssl_because(struct why *why, const char *what)
 /* ---- files ---- */
 
 struct pem_path {
-    char s[PATH_MAX + 32]; /* a path that is too long stays too long, so the kernel reports ENAMETOOLONG */
+    char s[PATH_MAX +
+           32]; /* a path that is too long stays too long, so the kernel reports ENAMETOOLONG */
 };
 
 static struct pem_path pem_path(const char *dir, const char *name)
@@ -54,7 +58,8 @@ static struct pem_path pem_path(const char *dir, const char *name)
     return p;
 }
 
-/* Root renews what a daemon's own user has to read: files belong to whom their directory belongs to. */
+/* Root renews what a daemon's own user has to read: files belong to whom their directory belongs
+ * to. */
 static bool give_to_owner(int fd, const char *dir)
 {
     struct stat st;
@@ -62,7 +67,8 @@ static bool give_to_owner(int fd, const char *dir)
 }
 
 /* Writes what `put` prints, beside its place first. */
-static int write_pem(const char *dir, const char *name, int (*put)(FILE *f, void *what), void *what, mode_t mode, struct why *why)
+static int write_pem(const char *dir, const char *name, int (*put)(FILE *f, void *what), void *what,
+                     mode_t mode, struct why *why)
 {
     struct pem_path path = pem_path(dir, name), new = pem_path(dir, name);
     strcat(new.s, ".new");
@@ -75,7 +81,8 @@ static int write_pem(const char *dir, const char *name, int (*put)(FILE *f, void
     if (!f)
         err = because(why, "cannot write %s: %s", path.s, strerror(errno));
     else if (!give_to_owner(fd, dir))
-        err = because(why, "cannot give %s to the owner of its directory: %s", path.s, strerror(errno));
+        err = because(why, "cannot give %s to the owner of its directory: %s", path.s,
+                      strerror(errno));
     else if (!put(f, what))
         err = openssl_because(why, path.s);
     else if (fflush(f) != 0 || fsync(fd) < 0)
@@ -101,7 +108,9 @@ static int put_certificate(FILE *f, void *x)
 
 static int make_directory(const char *dir, struct why *why)
 {
-    return mkdir(dir, 0700) == 0 || errno == EEXIST ? 0 : because(why, "cannot make %s: %s", dir, strerror(errno));
+    return mkdir(dir, 0700) == 0 || errno == EEXIST
+               ? 0
+               : because(why, "cannot make %s: %s", dir, strerror(errno));
 }
 
 static int sync_directory(const char *dir, struct why *why)
@@ -142,16 +151,21 @@ static bool set_serial(X509 *x)
 static bool set_subject(X509 *x, const char *unit, const char *name)
 {
     X509_NAME *subject = X509_get_subject_name(x);
-    return X509_NAME_add_entry_by_txt(subject, "OU", MBSTRING_UTF8, (const unsigned char *)unit, -1, -1, 0) &&
-           X509_NAME_add_entry_by_txt(subject, "CN", MBSTRING_UTF8, (const unsigned char *)name, -1, -1, 0);
+    return X509_NAME_add_entry_by_txt(subject, "OU", MBSTRING_UTF8, (const unsigned char *)unit, -1,
+                                      -1, 0) &&
+           X509_NAME_add_entry_by_txt(subject, "CN", MBSTRING_UTF8, (const unsigned char *)name, -1,
+                                      -1, 0);
 }
 
 /* A certificate without extensions and signature, or NULL. */
-static X509 *new_certificate(EVP_PKEY *key, const char *unit, const char *name, const X509_NAME *issuer, int days)
+static X509 *new_certificate(EVP_PKEY *key, const char *unit, const char *name,
+                             const X509_NAME *issuer, int days)
 {
     X509 *x = X509_new();
-    if (x && X509_set_version(x, X509_VERSION_3) && set_serial(x) && X509_set_pubkey(x, key) && set_subject(x, unit, name) &&
-        X509_set_issuer_name(x, issuer ? issuer : X509_get_subject_name(x)) && X509_gmtime_adj(X509_getm_notBefore(x), days < 0 ? 2 * days * DAY_S : -SKEW_S) &&
+    if (x && X509_set_version(x, X509_VERSION_3) && set_serial(x) && X509_set_pubkey(x, key) &&
+        set_subject(x, unit, name) &&
+        X509_set_issuer_name(x, issuer ? issuer : X509_get_subject_name(x)) &&
+        X509_gmtime_adj(X509_getm_notBefore(x), days < 0 ? 2 * days * DAY_S : -SKEW_S) &&
         X509_gmtime_adj(X509_getm_notAfter(x), days * DAY_S))
         return x;
     X509_free(x);
@@ -163,18 +177,24 @@ int pki_init(const char *dir, int days, struct why *why)
     if (make_directory(dir, why) < 0)
         return -1;
     if (access(pem_path(dir, "ca-key").s, F_OK) == 0)
-        return because(why, "%s has an authority already; a new one would make all its certificates worthless (remove ca-key.pem if that is meant)", dir);
+        return because(why,
+                       "%s has an authority already; a new one would make all its certificates "
+                       "worthless (remove ca-key.pem if that is meant)",
+                       dir);
     if (errno != ENOENT)
         return because(why, "cannot tell whether %s has an authority: %s", dir, strerror(errno));
     EVP_PKEY *key = EVP_EC_gen("P-256");
     X509 *x = key ? new_certificate(key, "authority", "qbd cluster", NULL, days) : NULL;
     int err = -1;
     if (!x || !add_extension(x, x, NID_basic_constraints, "critical,CA:TRUE,pathlen:0") ||
-        !add_extension(x, x, NID_key_usage, "critical,keyCertSign,cRLSign") || !add_extension(x, x, NID_subject_key_identifier, "hash") ||
+        !add_extension(x, x, NID_key_usage, "critical,keyCertSign,cRLSign") ||
+        !add_extension(x, x, NID_subject_key_identifier, "hash") ||
         !X509_sign(x, key, EVP_sha256()))
         openssl_because(why, "cannot make an authority");
-    else if (write_pem(dir, "ca-cert", put_certificate, x, 0644, why) < 0 || write_pem(dir, "ca-key", put_key, key, 0600, why) < 0)
-        why_append(why, "no authority was made"); /* the key comes last, and only the key keeps the command from being repeated */
+    else if (write_pem(dir, "ca-cert", put_certificate, x, 0644, why) < 0 ||
+             write_pem(dir, "ca-key", put_key, key, 0600, why) < 0)
+        why_append(why, "no authority was made"); /* the key comes last, and only the key keeps the
+                                                     command from being repeated */
     else
         err = sync_directory(dir, why);
     X509_free(x);
@@ -193,9 +213,11 @@ static int load_authority(const char *dir, struct authority *ret, struct why *wh
     struct pem_path key = pem_path(dir, "ca-key"), certificate = pem_path(dir, "ca-cert");
     FILE *k = fopen(key.s, "re"), *c = k ? fopen(certificate.s, "re") : NULL;
     int err = errno;
-    *ret = (struct authority){k ? PEM_read_PrivateKey(k, NULL, NULL, NULL) : NULL, c ? PEM_read_X509(c, NULL, NULL, NULL) : NULL};
+    *ret = (struct authority){k ? PEM_read_PrivateKey(k, NULL, NULL, NULL) : NULL,
+                              c ? PEM_read_X509(c, NULL, NULL, NULL) : NULL};
     if (!k || !c)
-        because(why, "%s: %s%s", k ? certificate.s : key.s, strerror(err), !k && err == ENOENT ? " (qbd pki init makes an authority)" : "");
+        because(why, "%s: %s%s", k ? certificate.s : key.s, strerror(err),
+                !k && err == ENOENT ? " (qbd pki init makes an authority)" : "");
     else if (!ret->key || !ret->certificate)
         openssl_because(why, ret->key ? certificate.s : key.s);
     if (k)
@@ -214,10 +236,12 @@ static int host_names(const struct pki_request *r, char *text, size_t cap, struc
     size_t n = 0;
     for (unsigned i = 0; i < r->n_hosts; i++) {
         const char *h = r->host[i];
-        if (!*h || h[strspn(h, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.:*-")])
+        if (!*h ||
+            h[strspn(h, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.:*-")])
             return because(why, "'%s' is neither a host's name nor an address", h);
         bool is_address = strchr(h, ':') || !h[strspn(h, "0123456789.")];
-        n += (size_t)snprintf(text + n, cap - n, "%s%s:%s", i ? "," : "", is_address ? "IP" : "DNS", h);
+        n += (size_t)snprintf(text + n, cap - n, "%s%s:%s", i ? "," : "", is_address ? "IP" : "DNS",
+                              h);
         if (n >= cap)
             return because(why, "too many names of hosts");
     }
@@ -231,36 +255,50 @@ static bool end_with(X509 *x, const X509 *ca)
     return ASN1_TIME_compare(X509_get0_notAfter(x), end) <= 0 || X509_set1_notAfter(x, end);
 }
 
-static X509 *sign(const struct authority *ca, EVP_PKEY *key, const struct pki_request *r, struct why *why)
+static X509 *sign(const struct authority *ca, EVP_PKEY *key, const struct pki_request *r,
+                  struct why *why)
 {
     char hosts[4096] = "";
     if (host_names(r, hosts, sizeof hosts, why) < 0)
         return NULL;
     if (X509_cmp_current_time(X509_get0_notAfter(ca->certificate)) < 0) {
-        because(why, "the authority has ended, and nobody believes what it signs: make another one (see docs/guide/tls.md)");
+        because(why, "the authority has ended, and nobody believes what it signs: make another one "
+                     "(see docs/guide/tls.md)");
         return NULL;
     }
-    X509 *x = new_certificate(key, r->kind->unit, r->name, X509_get_subject_name(ca->certificate), r->days);
-    if (x && end_with(x, ca->certificate) && add_extension(x, ca->certificate, NID_basic_constraints, "critical,CA:FALSE") &&
+    X509 *x = new_certificate(key, r->kind->unit, r->name, X509_get_subject_name(ca->certificate),
+                              r->days);
+    if (x && end_with(x, ca->certificate) &&
+        add_extension(x, ca->certificate, NID_basic_constraints, "critical,CA:FALSE") &&
         add_extension(x, ca->certificate, NID_key_usage, "critical,digitalSignature") &&
-        add_extension(x, ca->certificate, NID_ext_key_usage, r->kind->server ? "serverAuth,clientAuth" : "clientAuth") &&
+        add_extension(x, ca->certificate, NID_ext_key_usage,
+                      r->kind->server ? "serverAuth,clientAuth" : "clientAuth") &&
         add_extension(x, ca->certificate, NID_authority_key_identifier, "keyid") &&
-        (!hosts[0] || add_extension(x, ca->certificate, NID_subject_alt_name, hosts)) && X509_sign(x, ca->key, EVP_sha256()))
+        (!hosts[0] || add_extension(x, ca->certificate, NID_subject_alt_name, hosts)) &&
+        X509_sign(x, ca->key, EVP_sha256()))
         return x;
     X509_free(x);
     openssl_because(why, "cannot make a certificate");
     return NULL;
 }
 
-/* As qemu, libnbd and nbdkit name them; a party that stands on both ends has the same certificate for both. */
-static int write_party(const char *dir, const struct authority *ca, EVP_PKEY *key, X509 *x, bool server, struct why *why)
+/* As qemu, libnbd and nbdkit name them; a party that stands on both ends has the same certificate
+ * for both. */
+static int write_party(const char *dir, const struct authority *ca, EVP_PKEY *key, X509 *x,
+                       bool server, struct why *why)
 {
-    if (make_directory(dir, why) < 0 || write_pem(dir, "ca-cert", put_certificate, ca->certificate, 0644, why) < 0)
+    if (make_directory(dir, why) < 0 ||
+        write_pem(dir, "ca-cert", put_certificate, ca->certificate, 0644, why) < 0)
         return -1;
-    if ((server && (write_pem(dir, "server-key", put_key, key, 0600, why) < 0 || write_pem(dir, "server-cert", put_certificate, x, 0644, why) < 0)) ||
-        write_pem(dir, "client-key", put_key, key, 0600, why) < 0 || write_pem(dir, "client-cert", put_certificate, x, 0644, why) < 0 ||
+    if ((server && (write_pem(dir, "server-key", put_key, key, 0600, why) < 0 ||
+                    write_pem(dir, "server-cert", put_certificate, x, 0644, why) < 0)) ||
+        write_pem(dir, "client-key", put_key, key, 0600, why) < 0 ||
+        write_pem(dir, "client-cert", put_certificate, x, 0644, why) < 0 ||
         sync_directory(dir, why) < 0)
-        return why_append(why, "the keys and certificates in %s may not match now. Give the same command again before they are used", dir);
+        return why_append(why,
+                          "the keys and certificates in %s may not match now. Give the same "
+                          "command again before they are used",
+                          dir);
     return 0;
 }
 

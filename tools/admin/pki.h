@@ -1,4 +1,6 @@
-/* The cluster's own certificate authority (docs/guide/tls.md): a directory with its key, and one below it for each party that it has signed. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The cluster's own certificate authority (docs/guide/tls.md): a directory with its key, and one
+ * below it for each party that it has signed. */
 #ifndef QBD_TOOLS_ADMIN_PKI_H
 #define QBD_TOOLS_ADMIN_PKI_H
 

@@ -1,4 +1,6 @@
-/* qbd rebuild and qbd volume resize: which cluster, and writing down who votes in it now, and how large its volumes are. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd rebuild and qbd volume resize: which cluster, and writing down who votes in it now, and how
+ * large its volumes are. */
 #include "tools/admin/rebuild.h"
 
 #include "base/util/log.h"
@@ -9,14 +11,16 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-void rebuild_take_frontend(struct rebuild_frontends *f, const char *address, const struct argp_state *state)
+void rebuild_take_frontend(struct rebuild_frontends *f, const char *address,
+                           const struct argp_state *state)
 {
     if (f->n == FRONTENDS_MAX)
         usage_error(state, "--frontend: at most %d", FRONTENDS_MAX);
     f->address[f->n++] = address;
 }
 
-int rebuild_load(struct rebuild *b, const struct which_cluster *which, const struct rebuild_frontends *said, struct why *why)
+int rebuild_load(struct rebuild *b, const struct which_cluster *which,
+                 const struct rebuild_frontends *said, struct why *why)
 {
     static struct cluster_dir d;
     if (which_cluster_load(which, &d, why) < 0)
@@ -25,7 +29,9 @@ int rebuild_load(struct rebuild *b, const struct which_cluster *which, const str
     for (unsigned i = 0; i < said->n; i++)
         snprintf(b->frontend[b->n_frontends++], CONFIG_ADDRESS_MAX, "%s", said->address[i]);
     if (which->file)
-        return realpath(which->file, b->conf_path.s) ? 0 : because(why, "cannot resolve the path %s: %s", which->file, strerror(errno));
+        return realpath(which->file, b->conf_path.s)
+                   ? 0
+                   : because(why, "cannot resolve the path %s: %s", which->file, strerror(errno));
     if (cluster_dir_prepare(&d, why) < 0)
         return -1;
     b->local = &d;
@@ -35,14 +41,16 @@ int rebuild_load(struct rebuild *b, const struct which_cluster *which, const str
     return 0;
 }
 
-/* A resize and a rebuild may end at the same time: what each of them saw when it began is not what is in force now. */
+/* A resize and a rebuild may end at the same time: what each of them saw when it began is not what
+ * is in force now. */
 static int look_again(struct rebuild *b, struct why *why)
 {
     rebuild_look(b);
     return rebuild_read_membership(b, why);
 }
 
-/* Under the directory's lock, into what is there now: another command may have added a component meanwhile. Who writes last has looked last. */
+/* Under the directory's lock, into what is there now: another command may have added a component
+ * meanwhile. Who writes last has looked last. */
 static int record_local(struct rebuild *b, struct why *why)
 {
     struct cluster_dir *d = b->local;
@@ -78,7 +86,8 @@ int rebuild_record(struct rebuild *b, struct why *why)
     char id[37];
     if (b->local)
         return record_local(b, why);
-    if (look_again(b, why) < 0 || voters_in_config(&b->conf, b->volume->name, &b->members, replica, why) < 0)
+    if (look_again(b, why) < 0 ||
+        voters_in_config(&b->conf, b->volume->name, &b->members, replica, why) < 0)
         return -1;
     uint64_t size = b->size_blocks * BLOCK_SIZE;
     bool same = b->volume->n_replicas == b->members.n_voters;
@@ -90,9 +99,12 @@ int rebuild_record(struct rebuild *b, struct why *why)
     }
     if (same && b->volume->size_bytes == size && !b->joining)
         return 0;
-    printf("%s: this belongs into %s, and into the configuration on every other machine:\n", b->volume->name, b->conf_path.s);
-    if (b->joining) /* even when it is in this file: under an old name it has a new identity, which others have not */
-        printf("\n[replica %s]\nidentity = %s\naddress = %s\n", b->joining->name, uuid_format(&b->joining->identity, id), b->joining->address);
+    printf("%s: this belongs into %s, and into the configuration on every other machine:\n",
+           b->volume->name, b->conf_path.s);
+    if (b->joining) /* even when it is in this file: under an old name it has a new identity, which
+                       others have not */
+        printf("\n[replica %s]\nidentity = %s\naddress = %s\n", b->joining->name,
+               uuid_format(&b->joining->identity, id), b->joining->address);
     printf("\n[volume %s]\nreplicas =", b->volume->name);
     for (unsigned i = 0; i < b->members.n_voters; i++)
         printf(" %s", b->conf.replicas[replica[i]].name);

@@ -1,4 +1,6 @@
-/* qbd rebuild: what the daemons say of a volume's voters, and what follows from it: who leaves, who joins, whether that is safe. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd rebuild: what the daemons say of a volume's voters, and what follows from it: who leaves, who
+ * joins, whether that is safe. */
 #include "tools/admin/rebuild.h"
 
 #include "base/util/log.h"
@@ -21,13 +23,16 @@ int rebuild_read_membership(struct rebuild *b, struct why *why)
     json_t *best = NULL;
     for (uint32_t i = 0; i < b->conf.n_replicas; i++) {
         json_t *g = b->view[i].group;
-        if (g && json_is_array(json_object_get(g, "voters")) && (!best || json_number_or(g, "membership_slot", 0) > json_number_or(best, "membership_slot", 0)))
+        if (g && json_is_array(json_object_get(g, "voters")) &&
+            (!best ||
+             json_number_or(g, "membership_slot", 0) > json_number_or(best, "membership_slot", 0)))
             best = g;
     }
     if (!best) {
         for (uint32_t i = 0; i < b->conf.n_replicas; i++)
             if (!b->view[i].status && b->view[i].why.text[0])
-                return because(why, "no replica tells of volume %s; %s: %s", b->volume->name, b->conf.replicas[i].name, b->view[i].why.text);
+                return because(why, "no replica tells of volume %s; %s: %s", b->volume->name,
+                               b->conf.replicas[i].name, b->view[i].why.text);
         return because(why, "no replica that answers has volume %s", b->volume->name);
     }
     memset(&b->members, 0, sizeof b->members);
@@ -37,20 +42,24 @@ int rebuild_read_membership(struct rebuild *b, struct why *why)
     json_t *voter;
     json_array_foreach(json_object_get(best, "voters"), k, voter) {
         const char *id = json_string_value(voter);
-        if (b->members.n_voters == MEMBERS_MAX || !id || uuid_parse(id, &b->members.voter[b->members.n_voters]) < 0)
-            return because(why, "volume %s: a replica tells a membership that cannot be", b->volume->name);
+        if (b->members.n_voters == MEMBERS_MAX || !id ||
+            uuid_parse(id, &b->members.voter[b->members.n_voters]) < 0)
+            return because(why, "volume %s: a replica tells a membership that cannot be",
+                           b->volume->name);
         b->members.n_voters++;
     }
     return 0;
 }
 
-/* What one replica knows to be committed may go with it: only when a majority of the new voters know it is it found out again, whoever else is lost. */
+/* What one replica knows to be committed may go with it: only when a majority of the new voters
+ * know it is it found out again, whoever else is lost. */
 bool rebuild_voters_know(struct rebuild *b)
 {
     unsigned n = 0;
     for (unsigned i = 0; i < b->members.n_voters; i++) {
         struct replica_view *r = rebuild_view_of(b, &b->members.voter[i]);
-        n += r && r->group && (uint64_t)json_number_or(r->group, "membership_durable_slot", 0) >= b->members.slot;
+        n += r && r->group &&
+             (uint64_t)json_number_or(r->group, "membership_durable_slot", 0) >= b->members.slot;
     }
     return n >= b->members.n_voters / 2u + 1;
 }
@@ -68,7 +77,8 @@ int rebuild_check_majority(struct rebuild *b, struct why *why)
                             : r->process.error ? strerror(r->process.error)
                                                : "its process is stopped or paused";
         size_t used = strlen(missing);
-        snprintf(missing + used, sizeof missing - used, "%s%s: %.120s", n_missing++ ? ", " : "", r->config->name, cause);
+        snprintf(missing + used, sizeof missing - used, "%s%s: %.120s", n_missing++ ? ", " : "",
+                 r->config->name, cause);
     }
     if (n_voters - n_missing > n_voters / 2)
         return 0;
@@ -79,7 +89,8 @@ bool rebuild_change_is_pending(const struct rebuild *b)
 {
     for (uint32_t i = 0; i < b->conf.n_replicas; i++) {
         json_t *g = b->view[i].group;
-        if (json_object_get(g, "uncommitted_voters") && (uint64_t)json_number_or(g, "membership_slot", 0) == b->members.slot)
+        if (json_object_get(g, "uncommitted_voters") &&
+            (uint64_t)json_number_or(g, "membership_slot", 0) == b->members.slot)
             return true;
     }
     return false;
@@ -113,7 +124,8 @@ unsigned rebuild_complete_voters(struct rebuild *b, const struct uuid *except)
         struct replica_view *r = rebuild_view_of(b, &b->members.voter[i]);
         if (r && replica_view_diverged(r))
             continue;
-        if (r && r->group && !(except && uuid_equal(except, &b->members.voter[i])) && json_is_true(json_object_get(r->group, "complete")))
+        if (r && r->group && !(except && uuid_equal(except, &b->members.voter[i])) &&
+            json_is_true(json_object_get(r->group, "complete")))
             n++;
     }
     return n;
@@ -138,7 +150,8 @@ static bool is_elsewhere(const struct rebuild *b, const char *name)
     return elsewhere;
 }
 
-/* A fresh disk under the old name has another identity: then the one voter that the configuration does not name is meant (but see check_unknown). */
+/* A fresh disk under the old name has another identity: then the one voter that the configuration
+ * does not name is meant (but see check_unknown). */
 int rebuild_find_leaving(struct rebuild *b, const char *name, struct why *why)
 {
     struct replica_view *r = rebuild_view_named(b, name);
@@ -160,14 +173,15 @@ int rebuild_find_leaving(struct rebuild *b, const char *name, struct why *why)
     if (unknown == 1)
         return 0;
     if (unknown)
-        return because(
-            why,
-            "%s has a new identity, and %u of %s's voters are not in the configuration: say the lost one's identity instead (qbd status --json tells the voters)",
-            name, unknown, b->volume->name);
+        return because(why,
+                       "%s has a new identity, and %u of %s's voters are not in the configuration: "
+                       "say the lost one's identity instead (qbd status --json tells the voters)",
+                       name, unknown, b->volume->name);
     return because(why, "%s is no voter of %s: there is nothing to rebuild", name, b->volume->name);
 }
 
-/* Who leaves is a voter that the configuration does not name: lost, or well and the file old. `name` is a name or its identity; with a name it was guessed. */
+/* Who leaves is a voter that the configuration does not name: lost, or well and the file old.
+ * `name` is a name or its identity; with a name it was guessed. */
 static int check_unknown(struct rebuild *b, const char *name, bool live, struct why *why)
 {
     char id[37];
@@ -178,12 +192,14 @@ static int check_unknown(struct rebuild *b, const char *name, bool live, struct 
     uuid_format(&b->leaving, id);
     if (link == REBUILD_LINK_UP && !live)
         return because(why,
-                       "%s is the voter of %s that %s does not name, and it is alive: is that an old file? Add --live if this replica is meant nevertheless",
+                       "%s is the voter of %s that %s does not name, and it is alive: is that an "
+                       "old file? Add --live if this replica is meant nevertheless",
                        id, b->volume->name, b->conf_path.s);
     if (link == REBUILD_LINK_UNKNOWN && r && !replica_view_is_fresh(r))
-        return because(
-            why, "%s has another identity in %s than the voter %s, and no front end can say whether that one is alive. If it is meant, say its identity: %s",
-            name, b->conf_path.s, id, id);
+        return because(why,
+                       "%s has another identity in %s than the voter %s, and no front end can say "
+                       "whether that one is alive. If it is meant, say its identity: %s",
+                       name, b->conf_path.s, id, id);
     return 0;
 }
 
@@ -192,16 +208,22 @@ static int check_lost(struct rebuild *b, const struct rebuild_arguments *a, stru
 {
     const struct replica_view *old = rebuild_view_of(b, &b->leaving);
     char id[37];
-    if (a->live || !old || !old->group || replica_view_diverged(old) || replica_view_has_problem(old, "storage_lost") ||
+    if (a->live || !old || !old->group || replica_view_diverged(old) ||
+        replica_view_has_problem(old, "storage_lost") ||
         !json_is_true(json_object_get(old->group, "complete")))
         return 0;
     for (unsigned i = 0; i < b->members.n_voters; i++) {
         const struct replica_view *r = rebuild_view_of(b, &b->members.voter[i]);
         if (!r || !r->group || !json_is_true(json_object_get(r->group, "complete")))
-            return because(why, "%s is alive and holds all of %s; %s does not: is that the lost one? Add --live if %s is to be replaced nevertheless",
-                           old->config->name, b->volume->name, rebuild_name_of(b, &b->members.voter[i], id), old->config->name);
+            return because(why,
+                           "%s is alive and holds all of %s; %s does not: is that the lost one? "
+                           "Add --live if %s is to be replaced nevertheless",
+                           old->config->name, b->volume->name,
+                           rebuild_name_of(b, &b->members.voter[i], id), old->config->name);
     }
-    return because(why, "%s is alive and holds all of %s: add --live if it is to be replaced nevertheless", old->config->name, b->volume->name);
+    return because(
+        why, "%s is alive and holds all of %s: add --live if it is to be replaced nevertheless",
+        old->config->name, b->volume->name);
 }
 
 static int nobody_joins(struct rebuild *b, const char *lost, struct why *why)
@@ -215,17 +237,22 @@ static int nobody_joins(struct rebuild *b, const char *lost, struct why *why)
             advise_command(why, b->local, "local add replica");
         return -1;
     }
-    return because(why, "no replica is there to take the place of %s%s%s: format a new disk, write its identity and address into %s, and start its daemon",
+    return because(why,
+                   "no replica is there to take the place of %s%s%s: format a new disk, write its "
+                   "identity and address into %s, and start its daemon",
                    lost, r && r->why.text[0] ? ": " : "", r ? r->why.text : "", b->conf_path.s);
 }
 
-/* Who has the entry that voted it out has all before it as well. Who missed it was only away, or has another history, that of before a recovery: a
- * copy would bring what has changed since, and leave the rest. A learner is of another history for sure when it had something else agreed on in place
- * of the entry that says who votes. */
+/* Who has the entry that voted it out has all before it as well. Who missed it was only away, or
+ * has another history, that of before a recovery: a copy would bring what has changed since, and
+ * leave the rest. A learner is of another history for sure when it had something else agreed on in
+ * place of the entry that says who votes. */
 static bool may_be_of_another_history(const struct rebuild *b, const struct replica_view *r)
 {
-    uint64_t commit = (uint64_t)json_number_or(r->group, "commit", 0), knows = (uint64_t)json_number_or(r->group, "membership_slot", 0);
-    return r->group && (replica_view_votes(r) || (commit >= b->members.slot && knows < b->members.slot));
+    uint64_t commit = (uint64_t)json_number_or(r->group, "commit", 0),
+             knows = (uint64_t)json_number_or(r->group, "membership_slot", 0);
+    return r->group &&
+           (replica_view_votes(r) || (commit >= b->members.slot && knows < b->members.slot));
 }
 
 static int check_history(struct rebuild *b, const struct replica_view *r, struct why *why)
@@ -234,16 +261,25 @@ static int check_history(struct rebuild *b, const struct replica_view *r, struct
     if (!may_be_of_another_history(b, r))
         return 0;
     if (!rebuild_voters_know(b)) /* until then its vote may be needed to find out who votes */
-        return because(why, "%s missed that the voters of %s changed, and no majority of them knows it yet: try again in a while", name, b->volume->name);
-    because(why, "%s has old data of %s, maybe of another history: it missed that the voters changed. ", name, b->volume->name);
+        return because(why,
+                       "%s missed that the voters of %s changed, and no majority of them knows it "
+                       "yet: try again in a while",
+                       name, b->volume->name);
+    because(why,
+            "%s has old data of %s, maybe of another history: it missed that the voters changed. ",
+            name, b->volume->name);
     size_t len = strlen(why->text), left = sizeof why->text - len;
     if (json_array_size(json_object_get(r->status, "groups")) > 1)
         snprintf(why->text + len, left,
-                 "Let another replica join: this one holds other volumes as well, and can be formatted anew only when it votes for none of them");
+                 "Let another replica join: this one holds other volumes as well, and can be "
+                 "formatted anew only when it votes for none of them");
     else if (b->local)
-        snprintf(why->text + len, left, "Format it anew: qbd local kill %s, wipe %s, restart %s", name, name, name);
+        snprintf(why->text + len, left, "Format it anew: qbd local kill %s, wipe %s, restart %s",
+                 name, name, name);
     else
-        snprintf(why->text + len, left, "Format it anew: end its daemon, remove its directory, qbd-replica format, and write the new identity into %s",
+        snprintf(why->text + len, left,
+                 "Format it anew: end its daemon, remove its directory, qbd-replica format, and "
+                 "write the new identity into %s",
                  b->conf_path.s);
     return -1;
 }
@@ -253,8 +289,8 @@ static bool is_spare(const struct rebuild *b, const struct replica_view *r)
     return r->status && !is_member(b, &r->config->identity) && replica_view_is_fresh(r);
 }
 
-/* The replica that joins: named, or the fresh disk under the lost one's name, or the only one that has nothing of the volume. One that voted before
- * has to be named. */
+/* The replica that joins: named, or the fresh disk under the lost one's name, or the only one that
+ * has nothing of the volume. One that voted before has to be named. */
 static int find_joining(struct rebuild *b, const char *name, const char *lost, struct why *why)
 {
     struct replica_view *r = name ? rebuild_view_named(b, name) : NULL;
@@ -271,7 +307,8 @@ static int find_joining(struct rebuild *b, const char *name, const char *lost, s
             continue;
         for (uint32_t k = i + 1; k < b->conf.n_replicas; k++)
             if (is_spare(b, &b->view[k]))
-                return because(why, "%s and %s could both take the place of %s: say --onto", c->config->name, b->view[k].config->name, lost);
+                return because(why, "%s and %s could both take the place of %s: say --onto",
+                               c->config->name, b->view[k].config->name, lost);
         r = c;
     }
     if (!r)
@@ -279,9 +316,13 @@ static int find_joining(struct rebuild *b, const char *name, const char *lost, s
     if (is_member(b, &r->config->identity))
         return because(why, "%s votes for %s already", r->config->name, b->volume->name);
     if (!r->status)
-        return because(why, "%s does not answer: %s", r->config->name, r->why.text[0] ? r->why.text : replica_view_state(r, b->local));
+        return because(why, "%s does not answer: %s", r->config->name,
+                       r->why.text[0] ? r->why.text : replica_view_state(r, b->local));
     if (strcmp(replica_view_state(r, b->local), "failed") == 0)
-        return because(why, "%s has failed and cannot be resynced (its log says why): give it an empty disk first, or name another replica", r->config->name);
+        return because(why,
+                       "%s has failed and cannot be resynced (its log says why): give it an empty "
+                       "disk first, or name another replica",
+                       r->config->name);
     if (check_history(b, r, why) < 0)
         return -1;
     b->joining = r->config;
@@ -290,12 +331,14 @@ static int find_joining(struct rebuild *b, const char *name, const char *lost, s
 
 static int check_majority(struct rebuild *b, struct why *why)
 {
-    unsigned n = b->members.n_voters, majority = n / 2 + 1, complete = rebuild_complete_voters(b, NULL);
+    unsigned n = b->members.n_voters, majority = n / 2 + 1,
+             complete = rebuild_complete_voters(b, NULL);
     if (complete >= majority)
         return 0;
     return because(
         why,
-        "%u of the %u voters of %s are there and hold all its data, fewer than a majority (%u): bring back another one first, or see qbd status if they are lost; nothing was changed",
+        "%u of the %u voters of %s are there and hold all its data, fewer than a majority (%u): "
+        "bring back another one first, or see qbd status if they are lost; nothing was changed",
         complete, n, b->volume->name, majority);
 }
 
@@ -303,15 +346,17 @@ static int check_majority(struct rebuild *b, struct why *why)
 static int check_safe(struct rebuild *b, struct why *why)
 {
     unsigned n = b->members.n_voters;
-    bool leaves = membership_has_voter(&b->members, &b->leaving), joins = b->joining && !is_member(b, &b->joining->identity);
+    bool leaves = membership_has_voter(&b->members, &b->leaving),
+         joins = b->joining && !is_member(b, &b->joining->identity);
     struct replica_view *old = leaves ? rebuild_view_of(b, &b->leaving) : NULL;
     if (leaves && !b->joining) {
         if (n == 1)
             return because(why, "%s has no other voter", b->volume->name);
         unsigned left = rebuild_complete_voters(b, &b->leaving);
         if (left < (n - 1) / 2 + 1)
-            return because(why, "without %s only %u of %u voters of %s would hold its data: no majority", old ? old->config->name : "it", left, n - 1,
-                           b->volume->name);
+            return because(why,
+                           "without %s only %u of %u voters of %s would hold its data: no majority",
+                           old ? old->config->name : "it", left, n - 1, b->volume->name);
     }
     if (!leaves && joins && n == MEMBERS_MAX)
         return because(why, "%s has %u voters, the most that there can be", b->volume->name, n);
@@ -344,7 +389,8 @@ static void list_voters(struct rebuild *b, const struct membership *m, char *lin
     char id[37];
     size_t len = 0;
     for (unsigned i = 0; i < m->n_voters && len < cap; i++)
-        len += (size_t)snprintf(line + len, cap - len, "%s%s", i ? ", " : "", rebuild_name_of(b, &m->voter[i], id));
+        len += (size_t)snprintf(line + len, cap - len, "%s%s", i ? ", " : "",
+                                rebuild_name_of(b, &m->voter[i], id));
 }
 
 void rebuild_say_done(struct rebuild *b, const struct rebuild_arguments *a)
@@ -354,9 +400,13 @@ void rebuild_say_done(struct rebuild *b, const struct rebuild_arguments *a)
     const struct replica_view *r = leaving ? rebuild_view_named(b, leaving) : NULL;
     list_voters(b, &b->members, line, sizeof line);
     if (r && is_member(b, &r->config->identity))
-        rebuild_note(b, "%s: done already: %s votes and holds everything; add --live if it is to be replaced although it is well", b->volume->name, leaving);
+        rebuild_note(b,
+                     "%s: done already: %s votes and holds everything; add --live if it is to be "
+                     "replaced although it is well",
+                     b->volume->name, leaving);
     else if (leaving)
-        rebuild_note(b, "%s: done already: %s has no vote; voters: %s", b->volume->name, leaving, line);
+        rebuild_note(b, "%s: done already: %s has no vote; voters: %s", b->volume->name, leaving,
+                     line);
     else
         rebuild_note(b, "%s: done already; voters: %s", b->volume->name, line);
 }
@@ -364,18 +414,21 @@ void rebuild_say_done(struct rebuild *b, const struct rebuild_arguments *a)
 void rebuild_say_plan(struct rebuild *b)
 {
     char id[37], line[256];
-    unsigned complete = rebuild_complete_voters(b, uuid_is_zero(&b->leaving) ? NULL : &b->leaving), n = b->members.n_voters, majority = n / 2 + 1;
+    unsigned complete = rebuild_complete_voters(b, uuid_is_zero(&b->leaving) ? NULL : &b->leaving),
+             n = b->members.n_voters, majority = n / 2 + 1;
     list_voters(b, &b->target, line, sizeof line);
     if (!uuid_is_zero(&b->leaving)) {
         const struct replica_view *old = rebuild_view_of(b, &b->leaving);
-        rebuild_note(b, "%s: %s (%s) %s", b->volume->name, old ? old->config->name : "a lost disk", uuid_format(&b->leaving, id),
-                     b->joining ? "is replaced" : "is taken out");
+        rebuild_note(b, "%s: %s (%s) %s", b->volume->name, old ? old->config->name : "a lost disk",
+                     uuid_format(&b->leaving, id), b->joining ? "is replaced" : "is taken out");
     }
     if (b->joining)
-        rebuild_note(b, "%s: %s gets a complete copy, then a vote", b->volume->name, b->joining->name);
+        rebuild_note(b, "%s: %s gets a complete copy, then a vote", b->volume->name,
+                     b->joining->name);
     rebuild_note(b, "%s: voters afterwards: %s", b->volume->name, line);
-    rebuild_note(b, "%s: until then %u of %u voters hold everything; %u more may fail without a pause", b->volume->name, complete, n,
-                 complete > majority ? complete - majority : 0);
+    rebuild_note(b,
+                 "%s: until then %u of %u voters hold everything; %u more may fail without a pause",
+                 b->volume->name, complete, n, complete > majority ? complete - majority : 0);
 }
 
 int rebuild_plan(struct rebuild *b, const struct rebuild_arguments *a, struct why *why)
@@ -387,7 +440,8 @@ int rebuild_plan(struct rebuild *b, const struct rebuild_arguments *a, struct wh
         return -1;
     memset(&b->leaving, 0, sizeof b->leaving);
     b->joining = NULL;
-    if ((leaving && (rebuild_find_leaving(b, leaving, why) < 0 || check_unknown(b, leaving, a->live, why) < 0)) ||
+    if ((leaving && (rebuild_find_leaving(b, leaving, why) < 0 ||
+                     check_unknown(b, leaving, a->live, why) < 0)) ||
         (a->add && voters_in_config(&b->conf, b->volume->name, &b->members, voters, why) < 0))
         return -1;
     if (a->lost && check_lost(b, a, why) < 0)
@@ -397,7 +451,8 @@ int rebuild_plan(struct rebuild *b, const struct rebuild_arguments *a, struct wh
     return rebuild_aim(b, why);
 }
 
-/* By its name or its identity. A voter that the configuration does not name may be what is meant; and the founders took nobody's place. */
+/* By its name or its identity. A voter that the configuration does not name may be what is meant;
+ * and the founders took nobody's place. */
 static bool votes_no_more(struct rebuild *b, const char *name)
 {
     const struct replica_view *r = rebuild_view_named(b, name);
@@ -420,13 +475,16 @@ bool rebuild_is_done(struct rebuild *b, const struct rebuild_arguments *a)
     if (rebuild_read_membership(b, &ignored) < 0)
         return false;
     const char *joins = a->add ? a->add : a->onto;
-    const struct replica_view *old = a->lost ? rebuild_view_named(b, a->lost) : NULL, *taker = joins ? rebuild_view_named(b, joins) : NULL;
+    const struct replica_view *old = a->lost ? rebuild_view_named(b, a->lost) : NULL,
+                              *taker = joins ? rebuild_view_named(b, joins) : NULL;
     if (joins && !(taker && is_member(b, &taker->config->identity)))
         return false;
     if (a->add || votes_no_more(b, a->lost ? a->lost : a->remove))
         return true;
-    /* Its fresh disk under the old name has taken its place: it votes and holds everything, and nobody else is missing. */
+    /* Its fresh disk under the old name has taken its place: it votes and holds everything, and
+     * nobody else is missing. */
     bool founders = b->members.slot == 0; /* nobody was ever replaced */
-    return old && (!taker || taker == old) && !a->live && !founders && is_member(b, &old->config->identity) &&
+    return old && (!taker || taker == old) && !a->live && !founders &&
+           is_member(b, &old->config->identity) &&
            rebuild_complete_voters(b, NULL) == b->members.n_voters;
 }

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* qbd rebuild: what a person sees while data is copied, and being interrupted. */
 #include "tools/common/outcome.h"
 #include "tools/admin/rebuild.h"
@@ -71,9 +72,11 @@ void rebuild_show(struct rebuild *b, const struct resync_progress *p)
         put_time(eta, sizeof eta, p->eta_s);
         if (p->latency_us >= 0)
             snprintf(latency, sizeof latency, ", log %" PRId64 " us", p->latency_us);
-        snprintf(line, sizeof line, "%s [%s] %s of %s, %s/s, %s left%s", b->joining->name, bar, done, all, rate, eta, latency);
+        snprintf(line, sizeof line, "%s [%s] %s of %s, %s/s, %s left%s", b->joining->name, bar,
+                 done, all, rate, eta, latency);
     }
-    fprintf(stderr, "\r%-*.*s", PROGRESS_WIDTH, PROGRESS_WIDTH, line); /* what is longer than a terminal is cut */
+    fprintf(stderr, "\r%-*.*s", PROGRESS_WIDTH, PROGRESS_WIDTH,
+            line); /* what is longer than a terminal is cut */
     fflush(stderr);
     b->bar_shown = true;
 }

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* qbd rebuild: the process that holds a volume which nobody has attached, while it is rebuilt. */
 #include "tools/admin/rebuild.h"
 
@@ -21,9 +22,13 @@ int rebuild_session_start(struct rebuild *b, char ret_status[CONFIG_ADDRESS_MAX]
     }
     snprintf(ret_status, CONFIG_ADDRESS_MAX, "unix:%s/status", b->session_dir);
     snprintf(log, sizeof log, "%s/log", b->session_dir);
-    const char *argv[] = {program, "--config", b->conf_path.s, "--volume", b->volume->name, "--name", TOOL_FRONTEND_NAME, "--tls-as",
-                          "qbd",   "--status", ret_status,     NULL};
-    struct process_start s = {.cwd = "/", .log = log, .argv = (char *const *)argv, .dies_with_us = true}; /* else it would hold the volume for ever */
+    const char *argv[] = {program,         "--config", b->conf_path.s,     "--volume",
+                          b->volume->name, "--name",   TOOL_FRONTEND_NAME, "--tls-as",
+                          "qbd",           "--status", ret_status,         NULL};
+    struct process_start s = {.cwd = "/",
+                              .log = log,
+                              .argv = (char *const *)argv,
+                              .dies_with_us = true}; /* else it would hold the volume for ever */
     b->session_log_start = process_log_size(log);
     b->session = process_start(&s, why);
     return b->session < 0 ? -1 : 0;
@@ -61,7 +66,8 @@ void rebuild_session_end(struct rebuild *b, bool failed)
     unlink(path);
     snprintf(path, sizeof path, "%s/log", b->session_dir);
     if (failed) {
-        rebuild_note(b, "%s: what the front end of this command said is in %s", b->volume->name, path);
+        rebuild_note(b, "%s: what the front end of this command said is in %s", b->volume->name,
+                     path);
     } else {
         unlink(path);
         rmdir(b->session_dir);

@@ -1,4 +1,6 @@
-/* Blocking connections: see stream.h. Sockets never block by themselves, so that what is under way ends with its time, whatever the other end does. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Blocking connections: see stream.h. Sockets never block by themselves, so that what is under way
+ * ends with its time, whatever the other end does. */
 #include "tools/admin/stream.h"
 
 #include "base/daemon/config.h"
@@ -49,14 +51,17 @@ static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
 {
     struct sockaddr_un a = {.sun_family = AF_UNIX};
     if (strlen(path) >= sizeof a.sun_path)
-        return because(why, "the socket path %s is too long (%zu bytes at most)", path, sizeof a.sun_path - 1);
+        return because(why, "the socket path %s is too long (%zu bytes at most)", path,
+                       sizeof a.sun_path - 1);
     memcpy(a.sun_path, path, strlen(path) + 1);
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return because(why, "cannot make a socket: %s", strerror(errno));
     limit_connect(fd, until_ms);
     if (connect(fd, (struct sockaddr *)&a, sizeof a) < 0) {
-        because(why, "cannot connect to %s: %s", path, errno == EAGAIN ? "timed out, because the daemon does not accept connections" : strerror(errno));
+        because(why, "cannot connect to %s: %s", path,
+                errno == EAGAIN ? "timed out, because the daemon does not accept connections"
+                                : strerror(errno));
         close(fd);
         return -1;
     }
@@ -96,12 +101,15 @@ static int connect_tcp(const char *address, uint64_t until_ms, struct why *why)
         }
     }
     freeaddrinfo(found);
-    return fd >= 0 ? fd : because(why, "cannot connect to %s: %s", address, strerror(last == EINPROGRESS ? ETIMEDOUT : last));
+    return fd >= 0 ? fd
+                   : because(why, "cannot connect to %s: %s", address,
+                             strerror(last == EINPROGRESS ? ETIMEDOUT : last));
 }
 
 static int connect_to(const char *address, uint64_t until_ms, struct why *why)
 {
-    return strncmp(address, "unix:", 5) == 0 ? connect_unix(address + 5, until_ms, why) : connect_tcp(address, until_ms, why);
+    return strncmp(address, "unix:", 5) == 0 ? connect_unix(address + 5, until_ms, why)
+                                             : connect_tcp(address, until_ms, why);
 }
 
 /* 0 when the socket is ready, -1 when the time is over or poll fails. */
@@ -117,14 +125,18 @@ static int wait_ready(int fd, short events, uint64_t until_ms, struct why *why)
     if (n < 0 && errno != EINTR)
         return because(why, "cannot wait for the daemon: %s", strerror(errno));
     /* The limit holds even if more data is there, because a peer may send for ever. */
-    return because(why, "%s", interrupted ? "interrupted" : events == POLLIN ? "no answer in time" : "the daemon did not take the request in time");
+    return because(why, "%s",
+                   interrupted        ? "interrupted"
+                   : events == POLLIN ? "no answer in time"
+                                      : "the daemon did not take the request in time");
 }
 
 /* ---- the command's credentials ---- */
 
 static char credentials_dir[CONFIG_TLS_MAX_BYTES + 8];
-static struct tls *credentials;                                      /* read once */
-static pthread_mutex_t credentials_lock = PTHREAD_MUTEX_INITIALIZER; /* several replicas are asked at once */
+static struct tls *credentials; /* read once */
+static pthread_mutex_t credentials_lock =
+    PTHREAD_MUTEX_INITIALIZER; /* several replicas are asked at once */
 
 void stream_use_tls(const char *dir)
 {
@@ -146,14 +158,19 @@ bool stream_has_tls(void)
 
 static int read_credentials(struct tls **ret, char text[TLS_WHY_MAX])
 {
-    return tls_new(&(struct tls_options){.certificates = credentials_dir, .cluster = true, .connects_alone = true}, ret, text);
+    return tls_new(&(struct tls_options){.certificates = credentials_dir,
+                                         .cluster = true,
+                                         .connects_alone = true},
+                   ret, text);
 }
 
 static SSL *new_session(struct why *why)
 {
     char text[TLS_WHY_MAX] = "out of memory";
     pthread_mutex_lock(&credentials_lock);
-    SSL *ssl = credentials || read_credentials(&credentials, text) == 0 ? tls_session(credentials, false) : NULL;
+    SSL *ssl = credentials || read_credentials(&credentials, text) == 0
+                   ? tls_session(credentials, false)
+                   : NULL;
     pthread_mutex_unlock(&credentials_lock);
     if (!ssl)
         because(why, "no TLS for this command: %s", text);
@@ -205,11 +222,13 @@ static int wait_for_tls(struct stream *s, int r, uint64_t until_ms, struct why *
         return wait_ready(s->fd, what == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, until_ms, why);
     if (what == SSL_ERROR_SYSCALL && socket_errno != 0) {
         bool closed = socket_errno == ECONNRESET || socket_errno == EPIPE;
-        return because(why, "%s%s: %s", closed ? "the daemon closed the connection" : "the connection failed",
-                       SSL_is_init_finished(s->ssl) ? "" : " where TLS begins", strerror(socket_errno));
+        return because(
+            why, "%s%s: %s", closed ? "the daemon closed the connection" : "the connection failed",
+            SSL_is_init_finished(s->ssl) ? "" : " where TLS begins", strerror(socket_errno));
     }
     if (what == SSL_ERROR_ZERO_RETURN || (what == SSL_ERROR_SYSCALL && ERR_peek_error() == 0))
-        return because(why, "the daemon closed the connection%s", SSL_is_init_finished(s->ssl) ? "" : " where TLS begins");
+        return because(why, "the daemon closed the connection%s",
+                       SSL_is_init_finished(s->ssl) ? "" : " where TLS begins");
     tls_session_why(s->ssl, text, sizeof text);
     return because(why, "%s", text);
 }
@@ -242,7 +261,9 @@ static int give_keys(struct stream *s, const struct tls_secrets *secrets, struct
     int err = tls_kernel_give(s->fd, secrets);
     if (err == -ENOENT)
         return because(why, "the kernel's TLS is not there: modprobe tls loads it");
-    return err ? because(why, "the kernel does not take the connection's TLS over: %s", strerror(-err)) : 0;
+    return err ? because(why, "the kernel does not take the connection's TLS over: %s",
+                         strerror(-err))
+               : 0;
 }
 
 int stream_secure_in_kernel(struct stream *s, uint64_t until_ms, struct why *why)
@@ -252,7 +273,8 @@ int stream_secure_in_kernel(struct stream *s, uint64_t until_ms, struct why *why
     s->ssl = new_session(why);
     if (!s->ssl)
         return -1;
-    if (SSL_set_ciphersuites(s->ssl, TLS_KERNEL_SUITE) != 1 || !tls_session_want_secrets(s->ssl, &secrets))
+    if (SSL_set_ciphersuites(s->ssl, TLS_KERNEL_SUITE) != 1 ||
+        !tls_session_want_secrets(s->ssl, &secrets))
         return because(why, "OpenSSL does not offer what the kernel's TLS needs");
     int err = shake_hands(s, until_ms, why) < 0 ? -1 : give_keys(s, &secrets, why);
     explicit_bzero(&secrets, sizeof secrets);
@@ -260,10 +282,13 @@ int stream_secure_in_kernel(struct stream *s, uint64_t until_ms, struct why *why
     s->ssl = NULL;
     if (err < 0)
         return -1;
-    return ioctl(s->fd, FIONBIO, &off) < 0 ? because(why, "cannot prepare a socket: %s", strerror(errno)) : 0;
+    return ioctl(s->fd, FIONBIO, &off) < 0
+               ? because(why, "cannot prepare a socket: %s", strerror(errno))
+               : 0;
 }
 
-static int send_sealed(struct stream *s, const char *p, size_t n, uint64_t until_ms, struct why *why)
+static int send_sealed(struct stream *s, const char *p, size_t n, uint64_t until_ms,
+                       struct why *why)
 {
     size_t sent;
     while (n && (ERR_clear_error(), !SSL_write_ex(s->ssl, p, n, &sent)))
@@ -314,7 +339,8 @@ int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct w
         ssize_t r = recv(s->fd, c, n, MSG_DONTWAIT);
         if (r < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
-        if (r < 0 && errno == EIO) /* the kernel's TLS: a record that is no data is a refusal, or the end */
+        if (r < 0 &&
+            errno == EIO) /* the kernel's TLS: a record that is no data is a refusal, or the end */
             return because(why, "the daemon ended TLS; its log says why");
         if (r < 0)
             return because(why, "cannot receive: %s", strerror(errno));

@@ -1,5 +1,7 @@
-/* What daemons say of themselves, looked at as replicas and volumes: who is how far, who holds what, what redundancy is left. For qbd status, qbd
- * rebuild and qbd recover; the simulator runs it as well.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What daemons say of themselves, looked at as replicas and volumes: who is how far, who holds
+ * what, what redundancy is left. For qbd status, qbd rebuild and qbd recover; the simulator runs it
+ * as well.
  *
  * What always holds: a key that a daemon does not send is left out, never guessed. */
 #include "tools/admin/view.h"
@@ -25,7 +27,8 @@ const char *json_text_or(json_t *o, const char *key, const char *otherwise)
     return s ? s : otherwise;
 }
 
-void replica_view_take(struct replica_view *r, const struct cluster_config *conf, const struct replica_config *config, const struct cluster_dir *d,
+void replica_view_take(struct replica_view *r, const struct cluster_config *conf,
+                       const struct replica_config *config, const struct cluster_dir *d,
                        uint64_t group)
 {
     memset(r, 0, sizeof *r);
@@ -38,7 +41,8 @@ void replica_view_take(struct replica_view *r, const struct cluster_config *conf
         if (r->process.state != PROCESS_RUNNING)
             return;
     }
-    r->status = client_status(config->address, &conf->id, &config->identity, ASK_TIMEOUT_MS, &r->why);
+    r->status =
+        client_status(config->address, &conf->id, &config->identity, ASK_TIMEOUT_MS, &r->why);
     replica_view_select(r, group);
 }
 
@@ -70,7 +74,8 @@ static bool lists(json_t *members, const struct uuid *identity)
     return false;
 }
 
-/* The membership in force is the one in the group's own log; a replica that does not tell it is believed. */
+/* The membership in force is the one in the group's own log; a replica that does not tell it is
+ * believed. */
 bool replica_view_votes(const struct replica_view *r)
 {
     json_t *voters = json_object_get(r->group, "voters");
@@ -86,7 +91,9 @@ static bool is_no_member(const struct replica_view *r)
 const char *replica_view_state(const struct replica_view *r, const struct cluster_dir *d)
 {
     if (d && r->process.state == PROCESS_GONE)
-        return cluster_replica_formatted(d, r->config->name) ? "stopped" : d->created ? "lost its data" : "not formatted";
+        return cluster_replica_formatted(d, r->config->name) ? "stopped"
+               : d->created                                  ? "lost its data"
+                                                             : "not formatted";
     if (r->process.state == PROCESS_PAUSED)
         return "paused";
     if (!r->status)
@@ -94,7 +101,8 @@ const char *replica_view_state(const struct replica_view *r, const struct cluste
     const char *whole = json_text_or(r->status, "state", "up");
     if (strcmp(whole, "up") != 0)
         return whole;
-    bool member = replica_view_votes(r) || lists(json_object_get(r->group, "learners"), &r->config->identity);
+    bool member =
+        replica_view_votes(r) || lists(json_object_get(r->group, "learners"), &r->config->identity);
     return member ? json_text_or(r->group, "state", "up") : "not a member";
 }
 
@@ -113,7 +121,9 @@ void size_describe(uint64_t bytes, char *buf, size_t cap)
 void replica_view_describe(const struct replica_view *r, const char *state, char *buf, size_t cap)
 {
     json_t *resync = json_object_get(r->group, "resync");
-    int64_t done = json_number_or(resync, "done_bytes", 0), left = json_number_or(resync, "left_bytes", 0), rate = json_number_or(resync, "rate_bytes_per_s", 0),
+    int64_t done = json_number_or(resync, "done_bytes", 0),
+            left = json_number_or(resync, "left_bytes", 0),
+            rate = json_number_or(resync, "rate_bytes_per_s", 0),
             eta = json_number_or(resync, "eta_s", -1);
     const char *refused = json_text_or(resync, "refused", "");
     char left_text[32], rate_text[32];
@@ -128,14 +138,16 @@ void replica_view_describe(const struct replica_view *r, const char *state, char
         return;
     size_describe((uint64_t)left, left_text, sizeof left_text);
     size_describe((uint64_t)rate, rate_text, sizeof rate_text);
-    used += snprintf(buf + used, cap - (size_t)used, ", %" PRId64 " %%, at most %s left", done * 100 / (done + left), left_text);
+    used += snprintf(buf + used, cap - (size_t)used, ", %" PRId64 " %%, at most %s left",
+                     done * 100 / (done + left), left_text);
     if (rate > 0 && eta >= 0 && (size_t)used < cap)
         snprintf(buf + used, cap - (size_t)used, " at %s/s: %" PRId64 " s", rate_text, eta);
 }
 
 bool replica_view_up_to_date(const struct replica_view *r)
 {
-    return replica_view_votes(r) && strcmp(json_text_or(r->status, "state", "up"), "up") == 0 && strcmp(json_text_or(r->group, "state", ""), "up to date") == 0;
+    return replica_view_votes(r) && strcmp(json_text_or(r->status, "state", "up"), "up") == 0 &&
+           strcmp(json_text_or(r->group, "state", ""), "up to date") == 0;
 }
 
 bool replica_view_streams(const struct replica_view *r)
@@ -166,7 +178,8 @@ int64_t replica_view_behind(const struct replica_view *r, uint64_t commit)
     return (uint64_t)position >= commit ? 0 : (int64_t)(commit - (uint64_t)position);
 }
 
-/* The holder is whom the newest ballot belongs to; its lease, the longest that any replica granted it. */
+/* The holder is whom the newest ballot belongs to; its lease, the longest that any replica granted
+ * it. */
 static void see_holder(struct volume_view *v, const struct replica_view *r, uint64_t *round)
 {
     json_t *holder = json_object_get(r->group, "holder");
@@ -196,7 +209,8 @@ static void see_group(struct volume_view *v, const struct replica_view *r)
     if (commit > v->commit || !v->next_voters)
         v->next_voters = json_object_get(r->group, "uncommitted_voters");
     v->commit = commit;
-    v->size_bytes = (uint64_t)json_number_or(r->group, "size_bytes", (int64_t)v->config->size_bytes);
+    v->size_bytes =
+        (uint64_t)json_number_or(r->group, "size_bytes", (int64_t)v->config->size_bytes);
     if (json_array_size(voters) > 0) {
         v->voters = voters;
         v->n_voters = (uint32_t)json_array_size(voters);
@@ -209,13 +223,17 @@ static bool is_stranger(const struct volume_view *v, const struct replica_view *
     return v->voters && !lists(v->voters, &r->config->identity);
 }
 
-/* One that needs a resync gets it by itself; one that has retired is no proof of a loss: its successor may be well. */
+/* One that needs a resync gets it by itself; one that has retired is no proof of a loss: its
+ * successor may be well. */
 bool replica_view_is_fresh(const struct replica_view *r)
 {
     if (r->status)
-        return is_no_member(r) || (strcmp(json_text_or(r->status, "state", "up"), "up") == 0 && !replica_view_votes(r) &&
-                                   strcmp(json_text_or(r->group, "state", ""), "not a member") != 0);
-    return r->local && r->local->created && r->process.state == PROCESS_GONE && !cluster_replica_formatted(r->local, r->config->name);
+        return is_no_member(r) ||
+               (strcmp(json_text_or(r->status, "state", "up"), "up") == 0 &&
+                !replica_view_votes(r) &&
+                strcmp(json_text_or(r->group, "state", ""), "not a member") != 0);
+    return r->local && r->local->created && r->process.state == PROCESS_GONE &&
+           !cluster_replica_formatted(r->local, r->config->name);
 }
 
 static bool lists_code(json_t *problems, const char *code)
@@ -230,7 +248,8 @@ static bool lists_code(json_t *problems, const char *code)
 
 bool replica_view_has_problem(const struct replica_view *r, const char *code)
 {
-    return lists_code(json_object_get(r->status, "problems"), code) || lists_code(json_object_get(r->group, "problems"), code);
+    return lists_code(json_object_get(r->status, "problems"), code) ||
+           lists_code(json_object_get(r->group, "problems"), code);
 }
 
 bool replica_view_is_listed(const struct replica_view *r, json_t *identities)
@@ -240,11 +259,13 @@ bool replica_view_is_listed(const struct replica_view *r, json_t *identities)
 
 bool frontend_is_live(json_t *report)
 {
-    return json_is_true(json_object_get(report, "connected")) && json_number_or(report, "age_ms", INT64_MAX) < (int64_t)(REPORT_FRESH_NS / NS_PER_MS) &&
+    return json_is_true(json_object_get(report, "connected")) &&
+           json_number_or(report, "age_ms", INT64_MAX) < (int64_t)(REPORT_FRESH_NS / NS_PER_MS) &&
            strcmp(json_text_or(report, "role", ""), "stopped") != 0;
 }
 
-/* The replicas are asked one after the other, so the ages of one report differ a little among them. */
+/* The replicas are asked one after the other, so the ages of one report differ a little among them.
+ */
 static bool is_better_report(json_t *a, json_t *b)
 {
     if (frontend_is_live(a) != frontend_is_live(b))
@@ -252,12 +273,14 @@ static bool is_better_report(json_t *a, json_t *b)
     return json_number_or(a, "age_ms", INT64_MAX) < json_number_or(b, "age_ms", INT64_MAX);
 }
 
-/* Reports under one name come from one front end and its predecessors, unless two different processes are both live. */
+/* Reports under one name come from one front end and its predecessors, unless two different
+ * processes are both live. */
 static bool is_same_frontend(json_t *a, json_t *b)
 {
     if (strcmp(json_text_or(a, "name", ""), json_text_or(b, "name", "")) != 0)
         return false;
-    return !frontend_is_live(a) || !frontend_is_live(b) || json_number_or(a, "process", 0) == json_number_or(b, "process", 0);
+    return !frontend_is_live(a) || !frontend_is_live(b) ||
+           json_number_or(a, "process", 0) == json_number_or(b, "process", 0);
 }
 
 static void see_frontends(struct volume_view *v, const struct replica_view *r)
@@ -297,8 +320,8 @@ json_t *frontend_stall(json_t *report, const struct replica_view *r)
     return NULL;
 }
 
-/* While somebody streams, who takes no part in it does not count; while nobody does, holding all that any replica
- * knows to be chosen is enough. */
+/* While somebody streams, who takes no part in it does not count; while nobody does, holding all
+ * that any replica knows to be chosen is enough. */
 bool volume_view_counts(const struct volume_view *v, const struct replica_view *r)
 {
     if (!replica_view_up_to_date(r) || is_stranger(v, r))
@@ -308,9 +331,13 @@ bool volume_view_counts(const struct volume_view *v, const struct replica_view *
     return v->streams ? replica_view_streams(r) : replica_view_behind(r, v->commit) <= 0;
 }
 
-void volume_view_take(struct volume_view *v, const struct volume_config *config, struct replica_view *replicas)
+void volume_view_take(struct volume_view *v, const struct volume_config *config,
+                      struct replica_view *replicas)
 {
-    *v = (struct volume_view){.config = config, .holder = "", .size_bytes = config->size_bytes, .n_voters = config->n_replicas};
+    *v = (struct volume_view){.config = config,
+                              .holder = "",
+                              .size_bytes = config->size_bytes,
+                              .n_voters = config->n_replicas};
     uint64_t round = 0;
     uint32_t n_named = 0, n_fresh = 0, n_asked = 0;
     bool created = false;
@@ -324,10 +351,12 @@ void volume_view_take(struct volume_view *v, const struct volume_config *config,
         v->streams |= replica_view_streams(r);
         v->n_answering += r->status != NULL;
         v->n_silent += !r->status && (!r->local || r->process.state == PROCESS_RUNNING);
-        n_asked += r->status && (is_no_member(r) || strcmp(json_text_or(r->status, "state", "up"), "up") == 0);
+        n_asked += r->status &&
+                   (is_no_member(r) || strcmp(json_text_or(r->status, "state", "up"), "up") == 0);
         created |= r->local && r->local->created;
     }
-    for (uint32_t i = 0; i < config->n_replicas && !v->exists; i++) /* a diverged log is used only if there is no other */
+    for (uint32_t i = 0; i < config->n_replicas && !v->exists;
+         i++) /* a diverged log is used only if there is no other */
         see_group(v, &replicas[config->replica[i]]);
     find_serving(v);
     for (uint32_t i = 0; i < config->n_replicas; i++) {
@@ -359,7 +388,8 @@ const char *volume_view_state(const struct volume_view *v, const struct replica_
         return "behind";
     const char *state = replica_view_state(r, r->local);
     bool empty = !r->group && v->exists && strcmp(state, "not a member") == 0;
-    return empty ? "not a member: needs rebuild" : state; /* the volume is there, and this disk has nothing of it */
+    return empty ? "not a member: needs rebuild"
+                 : state; /* the volume is there, and this disk has nothing of it */
 }
 
 void advise_command(struct why *text, const struct cluster_dir *d, const char *fmt, ...)
@@ -370,7 +400,8 @@ void advise_command(struct why *text, const struct cluster_dir *d, const char *f
     va_start(ap, fmt);
     vsnprintf(command.text, sizeof command.text, fmt, ap);
     va_end(ap);
-    snprintf(text->text + len, sizeof text->text - len, "%s`qbd %.500s %s %.400s`", len && text->text[len - 1] == '`' ? ", then " : "", command.text,
+    snprintf(text->text + len, sizeof text->text - len, "%s`qbd %.500s %s %.400s`",
+             len && text->text[len - 1] == '`' ? ", then " : "", command.text,
              d ? "--dir" : "--cluster", shell_word(d ? d->dir : "FILE").s);
 }
 
@@ -380,8 +411,10 @@ void advise_replacement(struct why *text, const struct replica_view *r)
     const char *name = r->config->name;
     size_t len = strlen(text->text);
     bool has_old_disk = !replica_view_is_fresh(r);
-    snprintf(text->text + len, sizeof text->text - len, "%srun ", !d && has_old_disk ? "stop its daemon, format and start an empty disk, and " : "");
-    if (d && replica_view_has_problem(r, "storage_lost")) { /* its daemon may hold the only copy of its files, so it keeps running */
+    snprintf(text->text + len, sizeof text->text - len, "%srun ",
+             !d && has_old_disk ? "stop its daemon, format and start an empty disk, and " : "");
+    if (d && replica_view_has_problem(r, "storage_lost")) { /* its daemon may hold the only copy of
+                                                               its files, so it keeps running */
         advise_command(text, d, "local add replica");
     } else if (d) {
         if (has_old_disk && r->process.state != PROCESS_GONE)
@@ -394,17 +427,20 @@ void advise_replacement(struct why *text, const struct replica_view *r)
     advise_command(text, d, "rebuild --lost %s", name);
 }
 
-/* One that is missing is most likely a disk that was replaced when it had just been given its vote. */
-int voters_in_config(const struct cluster_config *conf, const char *volume, const struct membership *m, uint32_t ret[MEMBERS_MAX], struct why *why)
+/* One that is missing is most likely a disk that was replaced when it had just been given its vote.
+ */
+int voters_in_config(const struct cluster_config *conf, const char *volume,
+                     const struct membership *m, uint32_t ret[MEMBERS_MAX], struct why *why)
 {
     char id[37];
     for (unsigned i = 0; i < m->n_voters; i++) {
         const struct replica_config *r = config_find_identity(conf, &m->voter[i]);
         if (!r)
-            return because(
-                why,
-                "%s votes with a replica that the configuration does not have (%s): add it there; or, if its disk is gone, replace it (qbd rebuild --lost %s) or take it out (--remove)",
-                volume, uuid_format(&m->voter[i], id), id);
+            return because(why,
+                           "%s votes with a replica that the configuration does not have (%s): add "
+                           "it there; or, if its disk is gone, replace it (qbd rebuild --lost %s) "
+                           "or take it out (--remove)",
+                           volume, uuid_format(&m->voter[i], id), id);
         ret[i] = (uint32_t)(r - conf->replicas);
     }
     return 0;

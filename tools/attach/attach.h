@@ -1,4 +1,6 @@
-/* The agent that keeps a block device of this machine's kernel connected to front ends (docs/guide/attach.md). */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The agent that keeps a block device of this machine's kernel connected to front ends
+ * (docs/guide/attach.md). */
 #ifndef QBD_TOOLS_ATTACH_ATTACH_H
 #define QBD_TOOLS_ATTACH_ATTACH_H
 
@@ -6,7 +8,8 @@
 #include "tools/admin/client.h"
 #include "tools/attach/netlink.h"
 
-#define ATTACH_SERVERS_MAX (2 * CONFIG_FRONTENDS_MAX) /* those of the configuration, and those that were named */
+#define ATTACH_SERVERS_MAX \
+    (2 * CONFIG_FRONTENDS_MAX) /* those of the configuration, and those that were named */
 
 struct agent {
     /* the caller's */
@@ -23,16 +26,17 @@ struct agent {
     uint64_t died_ms;                   /* since when connections are dead; 0: none is. Of those: */
     unsigned replaced;                  /* how many of them are */
     uint64_t back_ms;                   /* since when all are there again */
-    bool searched;                      /* the front end that had them did not give new ones at once */
-    bool named;                         /* the kernel keeps the backend's name (Linux 5.14 and newer) */
-    struct nbd_work work;               /* when all connections were there last */
-    uint64_t moved_ms;                  /* when a request was answered last, or none was under way */
-    uint64_t said_ms;                   /* when it last said that it waits */
-    uint64_t size_bytes;                /* the volume's, as the last connection told; the device's is setup.size_bytes */
+    bool searched;        /* the front end that had them did not give new ones at once */
+    bool named;           /* the kernel keeps the backend's name (Linux 5.14 and newer) */
+    struct nbd_work work; /* when all connections were there last */
+    uint64_t moved_ms;    /* when a request was answered last, or none was under way */
+    uint64_t said_ms;     /* when it last said that it waits */
+    uint64_t size_bytes;  /* the volume's, as the last connection told; the device's is
+                             setup.size_bytes */
 };
 
-/* Attaches the device, or goes on with one that is attached to this volume already. Returns when it is detached or a
- * signal asks for the end: 0, or -1. */
+/* Attaches the device, or goes on with one that is attached to this volume already. Returns when it
+ * is detached or a signal asks for the end: 0, or -1. */
 MUST_USE int agent_run(struct agent *a, struct why *why);
 
 /* Who looks after the device; 0: nobody. */

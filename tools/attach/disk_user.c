@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Who has a disk open: /proc/PID/fd of every process. */
 #include "tools/attach/disk_user.h"
 
@@ -33,7 +34,8 @@ static bool has_open(const char *pid, const char *disk)
     if (!fds)
         return false; /* it has ended */
     for (const struct dirent *e = readdir(fds); e && !found; e = readdir(fds))
-        found = fstatat(dirfd(fds), e->d_name, &st, 0) == 0 && S_ISBLK(st.st_mode) && is_of_disk(st.st_rdev, disk);
+        found = fstatat(dirfd(fds), e->d_name, &st, 0) == 0 && S_ISBLK(st.st_mode) &&
+                is_of_disk(st.st_rdev, disk);
     closedir(fds);
     return found;
 }
@@ -54,7 +56,8 @@ bool disk_user_find(const char *disk, struct disk_user *ret)
 {
     DIR *processes = opendir("/proc");
     bool found = false;
-    for (const struct dirent *e = processes ? readdir(processes) : NULL; e && !found; e = readdir(processes)) {
+    for (const struct dirent *e = processes ? readdir(processes) : NULL; e && !found;
+         e = readdir(processes)) {
         ret->pid = (pid_t)atoi(e->d_name); /* 0: no process */
         found = ret->pid > 0 && ret->pid != getpid() && has_open(e->d_name, disk);
     }

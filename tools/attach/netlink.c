@@ -1,4 +1,6 @@
-/* Driving the kernel's nbd devices: see tools/attach/netlink.h. libmnl cuts and builds the messages. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Driving the kernel's nbd devices: see tools/attach/netlink.h. libmnl cuts and builds the
+ * messages. */
 #include "tools/attach/netlink.h"
 
 #include <errno.h>
@@ -12,14 +14,16 @@
 #include <sys/time.h>
 #include <unistd.h>
 
-/* A message to or from the kernel: NBD_LINKS_MAX sockets take 16 bytes each, and there is little else. */
+/* A message to or from the kernel: NBD_LINKS_MAX sockets take 16 bytes each, and there is little
+ * else. */
 struct message {
     _Alignas(struct nlmsghdr) char b[8192];
 };
 
 /* ---- calls ---- */
 
-static struct nlmsghdr *begin(struct nbd_driver *d, struct message *m, uint16_t type, uint8_t command, uint8_t version)
+static struct nlmsghdr *begin(struct nbd_driver *d, struct message *m, uint16_t type,
+                              uint8_t command, uint8_t version)
 {
     struct nlmsghdr *h = mnl_nlmsg_put_header(m->b);
     h->nlmsg_type = type;
@@ -31,7 +35,8 @@ static struct nlmsghdr *begin(struct nbd_driver *d, struct message *m, uint16_t 
     return h;
 }
 
-/* Sends it and hands its answers to on_answer (NULL: they tell nothing new) until the kernel says how it went. */
+/* Sends it and hands its answers to on_answer (NULL: they tell nothing new) until the kernel says
+ * how it went. */
 static int call(struct nbd_driver *d, const struct nlmsghdr *h, mnl_cb_t on_answer, void *user)
 {
     struct message m;
@@ -43,7 +48,8 @@ static int call(struct nbd_driver *d, const struct nlmsghdr *h, mnl_cb_t on_answ
             continue; /* the answer comes all the same */
         if (n < 0)
             return -errno;
-        int rc = mnl_cb_run(m.b, (size_t)n, d->sequence, mnl_socket_get_portid(d->calls), on_answer, user);
+        int rc = mnl_cb_run(m.b, (size_t)n, d->sequence, mnl_socket_get_portid(d->calls), on_answer,
+                            user);
         if (rc < 0)
             return -errno;
         if (rc == MNL_CB_STOP)
@@ -66,9 +72,11 @@ static int on_group(const struct nlattr *a, void *user)
     bool ours = false;
     mnl_attr_for_each_nested(of, a)
     {
-        if (mnl_attr_get_type(of) == CTRL_ATTR_MCAST_GRP_ID && mnl_attr_validate(of, MNL_TYPE_U32) == 0)
+        if (mnl_attr_get_type(of) == CTRL_ATTR_MCAST_GRP_ID &&
+            mnl_attr_validate(of, MNL_TYPE_U32) == 0)
             id = mnl_attr_get_u32(of);
-        if (mnl_attr_get_type(of) == CTRL_ATTR_MCAST_GRP_NAME && mnl_attr_validate(of, MNL_TYPE_NUL_STRING) == 0)
+        if (mnl_attr_get_type(of) == CTRL_ATTR_MCAST_GRP_NAME &&
+            mnl_attr_validate(of, MNL_TYPE_NUL_STRING) == 0)
             ours = strcmp(mnl_attr_get_str(of), NBD_GENL_MCAST_GROUP_NAME) == 0;
     }
     if (ours)
@@ -114,14 +122,16 @@ int nbd_driver_open(struct nbd_driver *d, struct why *why)
         rc = find_family(d, &f);
     if (rc == 0)
         rc = open_socket(&d->events);
-    if (rc == 0 && mnl_socket_setsockopt(d->events, NETLINK_ADD_MEMBERSHIP, &f.group, sizeof f.group) < 0)
+    if (rc == 0 &&
+        mnl_socket_setsockopt(d->events, NETLINK_ADD_MEMBERSHIP, &f.group, sizeof f.group) < 0)
         rc = -errno;
     d->family = f.id;
     if (rc == 0)
         return 0;
     nbd_driver_close(d);
-    return rc == -ENOENT ? because(why, "the kernel's nbd driver is not there: modprobe nbd loads it")
-                         : because(why, "cannot talk to the kernel's nbd driver: %s", strerror(-rc));
+    return rc == -ENOENT
+               ? because(why, "the kernel's nbd driver is not there: modprobe nbd loads it")
+               : because(why, "cannot talk to the kernel's nbd driver: %s", strerror(-rc));
 }
 
 void nbd_driver_close(struct nbd_driver *d)
@@ -134,7 +144,8 @@ void nbd_driver_close(struct nbd_driver *d)
 
 /* ---- devices ---- */
 
-static struct nlmsghdr *begin_device(struct nbd_driver *d, struct message *m, uint8_t command, uint32_t index)
+static struct nlmsghdr *begin_device(struct nbd_driver *d, struct message *m, uint8_t command,
+                                     uint32_t index)
 {
     struct nlmsghdr *h = begin(d, m, d->family, command, NBD_GENL_VERSION);
     mnl_attr_put_u32(h, NBD_ATTR_INDEX, index);
@@ -184,8 +195,8 @@ int nbd_driver_offer(struct nbd_driver *d, const struct nbd_setup *s, int fd)
     int rc = reconfigure(d, s, &fd);
     if (rc < 0)
         return rc;
-    /* The driver says success also when it had no use for the socket. One that it took has the requests' timeout as its
-     * own for sending. */
+    /* The driver says success also when it had no use for the socket. One that it took has the
+     * requests' timeout as its own for sending. */
     if (getsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &limit, &len) < 0)
         return -errno;
     return limit.tv_sec != 0 || limit.tv_usec != 0;
@@ -237,7 +248,8 @@ static int on_event(const struct nlmsghdr *h, void *user)
     const struct nlattr *a;
     if (mnl_nlmsg_get_payload_len(h) < sizeof *g || g->cmd != NBD_CMD_LINK_DEAD)
         return MNL_CB_OK;
-    mnl_attr_for_each(a, h, sizeof *g) if (mnl_attr_get_type(a) == NBD_ATTR_INDEX && mnl_attr_validate(a, MNL_TYPE_U32) == 0) of->n +=
+    mnl_attr_for_each(a, h, sizeof *g) if (mnl_attr_get_type(a) == NBD_ATTR_INDEX &&
+                                           mnl_attr_validate(a, MNL_TYPE_U32) == 0) of->n +=
         mnl_attr_get_u32(a) == of->index;
     return MNL_CB_OK;
 }
@@ -248,7 +260,8 @@ int nbd_driver_wait(struct nbd_driver *d, uint32_t index, unsigned timeout_ms)
     struct deaths deaths = {.index = index};
     struct pollfd p = {.fd = mnl_socket_get_fd(d->events), .events = POLLIN};
     for (int n = poll(&p, 1, (int)timeout_ms); n != 0; n = poll(&p, 1, 0)) {
-        if (n < 0 && errno != EINTR && errno != ENOMEM) /* the agent must outlast a shortage of memory */
+        if (n < 0 && errno != EINTR &&
+            errno != ENOMEM) /* the agent must outlast a shortage of memory */
             return -errno;
         if (n < 0)
             break;
@@ -265,7 +278,8 @@ int nbd_driver_wait(struct nbd_driver *d, uint32_t index, unsigned timeout_ms)
 
 /* ---- sysfs ---- */
 
-/* Not by the command STATUS: it counts a device that somebody merely has open, as udev does now and then. */
+/* Not by the command STATUS: it counts a device that somebody merely has open, as udev does now and
+ * then. */
 bool nbd_device_is_attached(uint32_t index)
 {
     char path[64];
@@ -292,8 +306,8 @@ bool nbd_device_is_void(uint32_t index)
     return nbd_device_is_attached(index) && read_number(index, "size") == 0;
 }
 
-/* As the kernel's Documentation/block/stat.rst has it: how many requests, merged, of sectors, milliseconds. Reads begin
- * at 0, writes at 4, discards at 11; 8 is how many are under way. */
+/* As the kernel's Documentation/block/stat.rst has it: how many requests, merged, of sectors,
+ * milliseconds. Reads begin at 0, writes at 4, discards at 11; 8 is how many are under way. */
 struct nbd_work nbd_device_work(uint32_t index)
 {
     char path[64];
@@ -304,7 +318,8 @@ struct nbd_work nbd_device_work(uint32_t index)
         i++;
     if (f)
         fclose(f);
-    return (struct nbd_work){.requests = v[0] + v[4] + v[11], .took_ms = v[3] + v[7] + v[14], .under_way = v[8]};
+    return (struct nbd_work){
+        .requests = v[0] + v[4] + v[11], .took_ms = v[3] + v[7] + v[14], .under_way = v[8]};
 }
 
 uint64_t nbd_device_timeout_s(uint32_t index)

@@ -1,4 +1,6 @@
-/* qbd bench: a load generator for NBD exports, and the proof that what was acknowledged is there (docs/guide/bench.md).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd bench: a load generator for NBD exports, and the proof that what was acknowledged is there
+ * (docs/guide/bench.md).
  *
  * tools/qbd/bench.c   the command line, and the consent to destroy
  * tools/bench/run.c       the load: connections, requests in flight, what they took
@@ -50,8 +52,9 @@ struct bench_result {
     uint64_t unanswered; /* requests that the end of the run no longer waited for */
     uint64_t reconnects, hangups;
     double began_at;                          /* Unix time in seconds */
-    uint32_t timeline_us[BENCH_TIMELINE_MAX]; /* the longest latency of the requests that completed in each step */
-    uint64_t verified_reads;                  /* segments read and compared while the load ran (--verify) */
+    uint32_t timeline_us[BENCH_TIMELINE_MAX]; /* the longest latency of the requests that completed
+                                                 in each step */
+    uint64_t verified_reads; /* segments read and compared while the load ran (--verify) */
     bool interrupted;
     char error[WHY_MAX]; /* what ended it early; empty: nothing did */
 };
@@ -69,21 +72,24 @@ struct bench_export {
     bool read_only, can_flush, can_fua;
 };
 
-/* tools/bench/run.c. The journal (NULL without --verify) is the caller's. 0, or -1 when it could not begin; a run that ended
- * badly is 0 with ret->error set. */
-MUST_USE int bench_run(const struct bench_options *o, struct journal *j, struct bench_result *ret, struct why *why);
+/* tools/bench/run.c. The journal (NULL without --verify) is the caller's. 0, or -1 when it could
+ * not begin; a run that ended badly is 0 with ret->error set. */
+MUST_USE int bench_run(const struct bench_options *o, struct journal *j, struct bench_result *ret,
+                       struct why *why);
 
 /* tools/bench/verify.c */
 MUST_USE int bench_look(const struct bench_options *o, struct bench_export *ret, struct why *why);
 /* What is on it, in words, for someone who is about to lose it. */
 MUST_USE int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct why *why);
-/* Reads back what the journal names. 0 when all is there; 1 when it is not (and says what on stderr); -1. */
+/* Reads back what the journal names. 0 when all is there; 1 when it is not (and says what on
+ * stderr); -1. */
 MUST_USE int bench_check(const struct bench_options *o, struct why *why);
 
 /* tools/bench/report.c */
 void bench_show_second(const struct bench_options *o, const struct bench_second *s);
 void bench_hide_second(const struct bench_options *o);
-MUST_USE int bench_report(const struct bench_options *o, const struct bench_result *r, struct why *why);
+MUST_USE int bench_report(const struct bench_options *o, const struct bench_result *r,
+                          struct why *why);
 /* "4 KiB", "1.5 GiB" */
 const char *bench_size(uint64_t bytes, char buf[32]);
 

@@ -1,10 +1,11 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Durations by bucket: see histogram.h. */
 #include "tools/bench/histogram.h"
 
 static_assert(HISTOGRAM_STEPS == 1u << 6, "the arithmetic below knows it as six bits");
 
-/* Below 2 * STEPS each value has a bucket of its own. Above, `shift` bits are dropped so that STEPS to 2 * STEPS - 1
- * remain; each shift has STEPS buckets. */
+/* Below 2 * STEPS each value has a bucket of its own. Above, `shift` bits are dropped so that STEPS
+ * to 2 * STEPS - 1 remain; each shift has STEPS buckets. */
 static uint32_t shift_of(uint64_t value)
 {
     return value < 2 * HISTOGRAM_STEPS ? 0 : 63 - (uint32_t)__builtin_clzll(value) - 6;
@@ -84,7 +85,8 @@ double histogram_mean(const struct histogram *h)
 uint64_t histogram_between(const struct histogram *h, uint64_t from, uint64_t to)
 {
     uint64_t n = 0;
-    for (uint32_t i = histogram_bucket(from); i < HISTOGRAM_BUCKETS && histogram_bucket_first(i) < to; i++)
+    for (uint32_t i = histogram_bucket(from);
+         i < HISTOGRAM_BUCKETS && histogram_bucket_first(i) < to; i++)
         if (histogram_bucket_first(i) >= from)
             n += h->bucket[i];
     return n;

@@ -1,5 +1,7 @@
-/* A histogram of durations, log-linear: each power of two is cut into HISTOGRAM_STEPS equal buckets, so that every
- * value is known to within 1/HISTOGRAM_STEPS of itself, from nanoseconds to hours, in a few KiB and a few instructions.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A histogram of durations, log-linear: each power of two is cut into HISTOGRAM_STEPS equal
+ * buckets, so that every value is known to within 1/HISTOGRAM_STEPS of itself, from nanoseconds to
+ * hours, in a few KiB and a few instructions.
  *
  * What always holds: the buckets' counts add up to n; min, max and sum are exact. */
 #ifndef QBD_TOOLS_BENCH_HISTOGRAM_H
@@ -7,8 +9,9 @@
 
 #include "base/util/types.h"
 
-#define HISTOGRAM_STEPS 64u    /* 1.6 % */
-#define HISTOGRAM_BITS_MAX 44u /* 2^44 ns: almost five hours; what is longer counts in the last bucket */
+#define HISTOGRAM_STEPS 64u /* 1.6 % */
+#define HISTOGRAM_BITS_MAX \
+    44u /* 2^44 ns: almost five hours; what is longer counts in the last bucket */
 #define HISTOGRAM_BUCKETS (2 * HISTOGRAM_STEPS + (HISTOGRAM_BITS_MAX - 7) * HISTOGRAM_STEPS)
 
 struct histogram {
@@ -23,12 +26,12 @@ uint64_t histogram_bucket_last(uint32_t bucket);
 
 void histogram_add(struct histogram *h, uint64_t value);
 void histogram_merge(struct histogram *to, const struct histogram *from);
-/* The value that `percent` of all are not above: the end of the bucket in which that one is, never beyond max. 0 when
- * there are none. */
+/* The value that `percent` of all are not above: the end of the bucket in which that one is, never
+ * beyond max. 0 when there are none. */
 uint64_t histogram_percentile(const struct histogram *h, double percent);
 double histogram_mean(const struct histogram *h);
-/* How many are at least `from` and less than `to`. Both should be a bucket's first value; a bucket counts as a whole by
- * its first value. */
+/* How many are at least `from` and less than `to`. Both should be a bucket's first value; a bucket
+ * counts as a whole by its first value. */
 uint64_t histogram_between(const struct histogram *h, uint64_t from, uint64_t to);
 
 #endif

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The journal of a verifying run and the stamps in its blocks: see tools/bench/journal.h. */
 #include "tools/bench/journal.h"
 
@@ -14,10 +15,12 @@
 
 #define MAGIC "qbdbench"
 #define VERSION 2u
-#define SEARCH_MAX 100000u                       /* how many writes a message looks back to name stale data */
+#define SEARCH_MAX 100000u /* how many writes a message looks back to name stale data */
 #define STAMP_MAGIC UINT64_C(0x706d617473646271) /* "qbdstamp" */
 
-static_assert(sizeof(struct journal_header) == 4048 && offsetof(struct journal_header, acked) == 72 && offsetof(struct journal_header, connects) == 48,
+static_assert(sizeof(struct journal_header) == 4048 &&
+                  offsetof(struct journal_header, acked) == 72 &&
+                  offsetof(struct journal_header, connects) == 48,
               "a file's format");
 #define HEADER_BYTES 4096u
 
@@ -52,11 +55,16 @@ static size_t bytes_of(const struct journal_header *h)
     return HEADER_BYTES + journal_segments(h, h->size) * sizeof(struct journal_entry);
 }
 
-int journal_create(struct journal *j, const char *path, const struct journal_header *h, struct why *why)
+int journal_create(struct journal *j, const char *path, const struct journal_header *h,
+                   struct why *why)
 {
-    *j = (struct journal){.fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0644), .same_boot = true};
+    *j = (struct journal){.fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0644),
+                          .same_boot = true};
     if (j->fd < 0 && errno == EEXIST)
-        return because(why, "%s exists: it is what an earlier run left for --check; name another file or remove it", path);
+        return because(
+            why,
+            "%s exists: it is what an earlier run left for --check; name another file or remove it",
+            path);
     if (j->fd < 0)
         return because(why, "cannot make %s: %s", path, strerror(errno));
     /* Room is taken at once: a store into a mapped hole of a full file system kills the process. */
@@ -82,9 +90,10 @@ int journal_create(struct journal *j, const char *path, const struct journal_hea
 
 static bool header_is_sane(const struct journal_header *h, uint64_t file_bytes)
 {
-    return memcmp(h->magic, MAGIC, sizeof h->magic) == 0 && h->version == VERSION && h->size > 0 && h->size % BLOCK_SIZE == 0 && h->offset % BLOCK_SIZE == 0 &&
-           h->size <= h->volume_bytes && h->offset <= h->volume_bytes - h->size && file_bytes == bytes_of(h) && memchr(h->uri, 0, sizeof h->uri) &&
-           memchr(h->boot_id, 0, sizeof h->boot_id);
+    return memcmp(h->magic, MAGIC, sizeof h->magic) == 0 && h->version == VERSION && h->size > 0 &&
+           h->size % BLOCK_SIZE == 0 && h->offset % BLOCK_SIZE == 0 && h->size <= h->volume_bytes &&
+           h->offset <= h->volume_bytes - h->size && file_bytes == bytes_of(h) &&
+           memchr(h->uri, 0, sizeof h->uri) && memchr(h->boot_id, 0, sizeof h->boot_id);
 }
 
 int journal_open(struct journal *j, const char *path, struct why *why)
@@ -111,7 +120,10 @@ int journal_open(struct journal *j, const char *path, struct why *why)
     j->same_boot = strcmp(boot_id, j->h->boot_id) == 0;
     if (!j->same_boot && j->h->unaligned) {
         journal_close(j);
-        return because(why, "%s may be incomplete: it records an unaligned workload, and this machine has restarted since", path);
+        return because(why,
+                       "%s may be incomplete: it records an unaligned workload, and this machine "
+                       "has restarted since",
+                       path);
     }
     return 0;
 }
@@ -137,7 +149,8 @@ uint64_t journal_address(const struct journal *j, uint64_t segment)
     if (!j->h->unaligned)
         return j->h->offset + segment * BLOCK_SIZE;
     uint64_t block = segment / JOURNAL_SEGMENTS_PER_BLOCK, x = mix(j->h->run + block);
-    /* The second segment is short, often a single byte. Half of the last segments begin at a sector border. */
+    /* The second segment is short, often a single byte. Half of the last segments begin at a sector
+     * border. */
     uint64_t border[JOURNAL_SEGMENTS_PER_BLOCK] = {0, 1 + x % 1024};
     border[2] = border[1] + 1 + (x >> 10) % (1u << (x >> 20) % 11);
     border[3] = x >> 63 ? 2560 + (x >> 40) % 3 * 512 : 2049 + (x >> 40) % 2047;
@@ -152,7 +165,8 @@ unsigned journal_pending(const struct journal *j, uint64_t segment)
     return n;
 }
 
-/* The stores here and in resolve() are ordered, so that a kill between two of them never forbids correct contents. */
+/* The stores here and in resolve() are ordered, so that a kill between two of them never forbids
+ * correct contents. */
 uint64_t journal_issue(struct journal *j, uint64_t first, uint64_t n, bool zeroes)
 {
     assert(first + n <= journal_segments(j->h, j->h->size));
@@ -198,7 +212,8 @@ void stamp_fill(uint8_t *block, uint64_t run, uint64_t address, uint64_t seq)
     struct stamp_format s = {.magic = STAMP_MAGIC, .run = run, .address = address, .seq = seq};
     uint64_t x = run ^ address * UINT64_C(0x9e3779b97f4a7c15) ^ seq * UINT64_C(0xbf58476d1ce4e5b9);
     memcpy(block, &s, sizeof s);
-    for (size_t i = sizeof s; i < BLOCK_SIZE; i += sizeof x) { /* what no layer can compress or take for another's */
+    for (size_t i = sizeof s; i < BLOCK_SIZE;
+         i += sizeof x) { /* what no layer can compress or take for another's */
         x ^= x << 13;
         x ^= x >> 7;
         x ^= x << 17;
@@ -223,7 +238,9 @@ struct stamp_read stamp_look(const uint8_t *block, uint64_t run, uint64_t addres
     s.crc = 0;
     if (crc32c_extend(crc32c(&s, sizeof s), block + sizeof s, BLOCK_SIZE - sizeof s) != crc)
         return (struct stamp_read){.kind = STAMP_NONE};
-    enum stamp kind = s.run != run ? STAMP_OTHER_RUN : s.address != address ? STAMP_MISPLACED : STAMP_OF_RUN;
+    enum stamp kind = s.run != run           ? STAMP_OTHER_RUN
+                      : s.address != address ? STAMP_MISPLACED
+                                             : STAMP_OF_RUN;
     return (struct stamp_read){.kind = kind, .seq = s.seq, .address = s.address};
 }
 
@@ -249,7 +266,8 @@ static void describe(const struct stamp_read *s, char *buf, size_t cap)
 
 /* ---- checking ---- */
 
-void journal_fill(const struct journal *j, uint64_t seq, uint64_t address, uint8_t *to, uint64_t len)
+void journal_fill(const struct journal *j, uint64_t seq, uint64_t address, uint8_t *to,
+                  uint64_t len)
 {
     uint8_t block[BLOCK_SIZE];
     if (seq == JOURNAL_ZEROES) {
@@ -260,7 +278,8 @@ void journal_fill(const struct journal *j, uint64_t seq, uint64_t address, uint8
         uint64_t skip = address % BLOCK_SIZE;
         n = BLOCK_SIZE - skip < len ? BLOCK_SIZE - skip : len;
         stamp_fill(block, j->h->run, address - skip, seq);
-        if (j->h->unaligned) /* scramble the stamp, so that even the first byte differs from write to write */
+        if (j->h->unaligned) /* scramble the stamp, so that even the first byte differs from write
+                                to write */
             for (size_t i = 0; i < sizeof(struct stamp_format); i++)
                 block[i] ^= block[i + sizeof(struct stamp_format)];
         memcpy(to, block + skip, n);
@@ -292,7 +311,8 @@ static struct stamp_read identify(const struct journal *j, uint64_t segment, con
 static bool allows_unrecorded(const struct journal *j, uint64_t segment, const uint8_t *data)
 {
     const struct journal_entry *e = &j->entry[segment];
-    bool unknown = e->acked == 0 && !j->h->zeroed; /* it may still hold the data from before the run */
+    bool unknown =
+        e->acked == 0 && !j->h->zeroed; /* it may still hold the data from before the run */
     if (j->h->unaligned)
         return unknown;
     struct stamp_read s = identify(j, segment, data);
@@ -328,6 +348,7 @@ bool journal_check(struct journal *j, uint64_t segment, const uint8_t *data, cha
     else if (acked == JOURNAL_ZEROES)
         snprintf(buf, cap, "zeroes are expected%s, and it holds %s", later, got);
     else
-        snprintf(buf, cap, "write %" PRIu64 " was acknowledged%s, and it holds %s", acked, later, got);
+        snprintf(buf, cap, "write %" PRIu64 " was acknowledged%s, and it holds %s", acked, later,
+                 got);
     return false;
 }

@@ -1,17 +1,22 @@
-/* The journal of `qbd bench --verify`: a file that records which contents each byte of a range may have.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The journal of `qbd bench --verify`: a file that records which contents each byte of a range may
+ * have.
  *
- * The range is divided into segments. A segment is a 4 KiB block. In an unaligned journal it is one of four parts of a
- * block, whose borders differ from block to block. Requests cover whole segments. The data of a write follows from the
- * run, the address and the write's sequence number (the stamp), so the journal stores only sequence numbers.
+ * The range is divided into segments. A segment is a 4 KiB block. In an unaligned journal it is one
+ * of four parts of a block, whose borders differ from block to block. Requests cover whole
+ * segments. The data of a write follows from the run, the address and the write's sequence number
+ * (the stamp), so the journal stores only sequence numbers.
  *
- * The file is mapped shared, so it is complete when the process is killed. Only a failure of the machine that runs the
- * load can lose the newest entries; journal_sync() prevents that.
+ * The file is mapped shared, so it is complete when the process is killed. Only a failure of the
+ * machine that runs the load can lose the newest entries; journal_sync() prevents that.
  *
  * Invariants:
  *   - A segment has at most one request in flight.
- *   - A write is recorded as pending before it is sent. It stays pending if its reply never arrives.
+ *   - A write is recorded as pending before it is sent. It stays pending if its reply never
+ * arrives.
  *   - A segment must hold the last acknowledged write, or a pending write that was issued after it.
- *   - In an unaligned journal a read resolves the pending writes: the segment must keep the contents that were read. */
+ *   - In an unaligned journal a read resolves the pending writes: the segment must keep the
+ * contents that were read. */
 #ifndef QBD_TOOLS_BENCH_JOURNAL_H
 #define QBD_TOOLS_BENCH_JOURNAL_H
 
@@ -51,24 +56,28 @@ struct journal {
 };
 
 /* A new file; one that is there already is an error. 0 or -1. */
-MUST_USE int journal_create(struct journal *j, const char *path, const struct journal_header *h, struct why *why);
+MUST_USE int journal_create(struct journal *j, const char *path, const struct journal_header *h,
+                            struct why *why);
 MUST_USE int journal_open(struct journal *j, const char *path, struct why *why);
 void journal_close(struct journal *j);
 
 /* The number of segments in `bytes`, which is a multiple of BLOCK_SIZE. */
 uint64_t journal_segments(const struct journal_header *h, uint64_t bytes);
-/* The volume address at which a segment begins. The segment after the last gives the end of the range. */
+/* The volume address at which a segment begins. The segment after the last gives the end of the
+ * range. */
 uint64_t journal_address(const struct journal *j, uint64_t segment);
 unsigned journal_pending(const struct journal *j, uint64_t segment);
-/* Records a write that is about to be sent, and returns its sequence number. Each of the n segments must have fewer
- * than JOURNAL_PENDING_MAX pending writes. */
+/* Records a write that is about to be sent, and returns its sequence number. Each of the n segments
+ * must have fewer than JOURNAL_PENDING_MAX pending writes. */
 uint64_t journal_issue(struct journal *j, uint64_t first, uint64_t n, bool zeroes);
 void journal_ack(struct journal *j, uint64_t first, uint64_t n, uint64_t seq);
 /* Produces the `len` bytes that write `seq` puts at `address`. */
-void journal_fill(const struct journal *j, uint64_t seq, uint64_t address, uint8_t *to, uint64_t len);
+void journal_fill(const struct journal *j, uint64_t seq, uint64_t address, uint8_t *to,
+                  uint64_t len);
 /* Whether the segment, as read from the volume, holds the data of write `seq`. */
 bool journal_holds(const struct journal *j, uint64_t segment, const uint8_t *data, uint64_t seq);
-/* Checks a segment that was read from the volume. On failure, describes the fault in buf unless cap is 0. */
+/* Checks a segment that was read from the volume. On failure, describes the fault in buf unless cap
+ * is 0. */
 bool journal_check(struct journal *j, uint64_t segment, const uint8_t *data, char *buf, size_t cap);
 MUST_USE int journal_sync(struct journal *j, struct why *why);
 

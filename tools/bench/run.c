@@ -1,11 +1,13 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The load: connections by libnbd, each with `depth` requests under way, in one thread.
  *
- * Latency is what a client waits: from the moment at which a request was due (with --rate: by its timetable, so that a
- * server that stalls is charged for what could not be sent meanwhile) until its answer, its flush included.
+ * Latency is what a client waits: from the moment at which a request was due (with --rate: by its
+ * timetable, so that a server that stalls is charged for what could not be sent meanwhile) until
+ * its answer, its flush included.
  *
- * What always holds: a slot has at most one request under way; libnbd's callbacks only note what came and when (they
- * may not call libnbd), and everything follows in the loop. With --verify no two requests of one segment are under way
- * at once. */
+ * What always holds: a slot has at most one request under way; libnbd's callbacks only note what
+ * came and when (they may not call libnbd), and everything follows in the loop. With --verify no
+ * two requests of one segment are under way at once. */
 #include "tools/bench/bench.h"
 
 #include <errno.h>
@@ -19,23 +21,28 @@
 
 #define CONNECT_LIMIT_NS (10 * NS_PER_S)
 #define RETRY_NS (NS_PER_S / 100)
-/* A running server may still find requests in the socket of a client that hung up. Their segments rest this long. */
+/* A running server may still find requests in the socket of a client that hung up. Their segments
+ * rest this long. */
 #define SETTLE_NS (2 * NS_PER_S)
 #define ZEROES_PERCENT 4 /* of the writes of the unaligned workload */
 #define FUA_PERCENT 10
 #define DRAIN_LIMIT_NS (30 * NS_PER_S)
-#define TRIES 64 /* at finding by chance a position that nothing is under way at; then one after the other */
+#define TRIES                                                                                    \
+    64 /* at finding by chance a position that nothing is under way at; then one after the other \
+        */
 
 struct bench;
 
 struct slot {
     struct bench *b;
-    unsigned home, connection; /* the connection whose idle list it belongs to; the connection of its request */
-    enum bench_kind kind;      /* of the request under way: BENCH_FLUSH is the second half of a write */
+    unsigned home, connection; /* the connection whose idle list it belongs to; the connection of
+                                  its request */
+    enum bench_kind kind; /* of the request under way: BENCH_FLUSH is the second half of a write */
     bool busy, answered;
     int error;
     uint64_t address, len;
-    uint64_t first, n, seq; /* segments of the journal, and the write's sequence number (--verify) */
+    uint64_t first, n,
+        seq; /* segments of the journal, and the write's sequence number (--verify) */
     uint32_t flags;
     uint64_t resume_ns; /* when a lost request is sent again or abandoned; 0: it is not lost */
     uint64_t due_ns, flush_ns, answered_ns;
@@ -58,7 +65,8 @@ struct bench {
     uint64_t begin_ns, end_ns, last_answer_ns, tick_ns, next_due_ns, hangup_ns;
     unsigned n_waiting; /* slots with a resume_ns */
     uint64_t n_positions, cursor, issued, in_flight, rng;
-    uint64_t n_spent; /* positions with a write that was never answered, and may come about at any time: never written again (--verify) */
+    uint64_t n_spent; /* positions with a write that was never answered, and may come about at any
+                         time: never written again (--verify) */
     bool stopping;
     uint64_t stop_ns;
     struct connection c[BENCH_CONNECTIONS_MAX];
@@ -119,11 +127,13 @@ static bool chance(struct bench *b, unsigned percent)
     return rnd(b) % 100 < percent;
 }
 
-/* Reserves the slot's segments, if they are free. Only the unaligned workload overwrites an unanswered write. */
+/* Reserves the slot's segments, if they are free. Only the unaligned workload overwrites an
+ * unanswered write. */
 static bool reserve(struct bench *b, const struct slot *s, bool write)
 {
     for (uint64_t i = s->first; i < s->first + s->n; i++)
-        if (b->busy[i] || (write && journal_pending(b->j, i) >= (b->o->unaligned ? JOURNAL_PENDING_MAX : 1)))
+        if (b->busy[i] ||
+            (write && journal_pending(b->j, i) >= (b->o->unaligned ? JOURNAL_PENDING_MAX : 1)))
             return false;
     memset(b->busy + s->first, 1, s->n);
     return true;
@@ -154,7 +164,8 @@ static bool choose_aligned(struct bench *b, struct slot *s, bool write)
 /* Half of the requests are short, and a quarter cover whole blocks. */
 static bool choose_unaligned(struct bench *b, struct slot *s, bool write)
 {
-    uint64_t total = journal_segments(b->j->h, b->o->size), most = journal_segments(b->j->h, b->o->block_bytes);
+    uint64_t total = journal_segments(b->j->h, b->o->size),
+             most = journal_segments(b->j->h, b->o->block_bytes);
     uint64_t few = 4 * JOURNAL_SEGMENTS_PER_BLOCK;
     for (unsigned i = 0; i < TRIES; i++) {
         uint64_t unit = chance(b, 25) ? JOURNAL_SEGMENTS_PER_BLOCK : 1;
@@ -234,7 +245,8 @@ static void send_request(struct bench *b, struct slot *s)
     else if (s->kind == BENCH_READ)
         cookie = nbd_aio_pread(nbd, s->buf, s->len, s->address, done, 0);
     else if (s->seq == JOURNAL_ZEROES)
-        cookie = nbd_aio_zero(nbd, s->len, s->address, done, s->flags | (chance(b, 50) ? LIBNBD_CMD_FLAG_NO_HOLE : 0));
+        cookie = nbd_aio_zero(nbd, s->len, s->address, done,
+                              s->flags | (chance(b, 50) ? LIBNBD_CMD_FLAG_NO_HOLE : 0));
     else
         cookie = nbd_aio_pwrite(nbd, s->buf, s->len, s->address, done, s->flags);
     if (cookie >= 0 || s->answered)
@@ -259,7 +271,8 @@ static void check_read(struct bench *b, const struct slot *s)
     }
 }
 
-static void count(struct bench *b, enum bench_kind kind, uint64_t from_ns, uint64_t to_ns, uint64_t bytes)
+static void count(struct bench *b, enum bench_kind kind, uint64_t from_ns, uint64_t to_ns,
+                  uint64_t bytes)
 {
     struct bench_side *side = &b->r->side[kind];
     uint64_t took = to_ns > from_ns ? to_ns - from_ns : 0;
@@ -267,7 +280,8 @@ static void count(struct bench *b, enum bench_kind kind, uint64_t from_ns, uint6
     side->bytes += bytes;
     if (kind == BENCH_FLUSH)
         return;
-    uint64_t step = (to_ns - b->begin_ns) / (BENCH_TIMELINE_STEP_MS * NS_PER_S / 1000), us = took / 1000;
+    uint64_t step = (to_ns - b->begin_ns) / (BENCH_TIMELINE_STEP_MS * NS_PER_S / 1000),
+             us = took / 1000;
     if (step < BENCH_TIMELINE_MAX && us > b->r->timeline_us[step])
         b->r->timeline_us[step] = us < UINT32_MAX ? (uint32_t)us : UINT32_MAX;
     histogram_add(&b->second, took);
@@ -300,8 +314,10 @@ static void take_answer(struct bench *b, struct slot *s)
     static const char *const name[] = {"a read", "a write", "a flush"};
     struct connection *c = &b->c[s->connection];
     if (s->error) {
-        if (c->lost || !c->nbd || nbd_aio_is_dead(c->nbd) || nbd_aio_is_closed(c->nbd) || s->error == ENOTCONN || s->error == ESHUTDOWN ||
-            (b->o->unaligned && s->error == EIO)) { /* a fenced front end replies EIO, and the outcome is unknown */
+        if (c->lost || !c->nbd || nbd_aio_is_dead(c->nbd) || nbd_aio_is_closed(c->nbd) ||
+            s->error == ENOTCONN || s->error == ESHUTDOWN ||
+            (b->o->unaligned &&
+             s->error == EIO)) { /* a fenced front end replies EIO, and the outcome is unknown */
             b->r->lost++;
             if (b->o->unaligned) {
                 s->resume_ns = now_ns() + (c->hanging_up ? SETTLE_NS : 0);
@@ -310,7 +326,8 @@ static void take_answer(struct bench *b, struct slot *s)
             }
             b->n_spent += b->j && s->kind != BENCH_READ;
         } else {
-            fail(b, "%s of %llu bytes at byte %llu failed: %s", name[s->kind], (unsigned long long)s->len, (unsigned long long)s->address, strerror(s->error));
+            fail(b, "%s of %llu bytes at byte %llu failed: %s", name[s->kind],
+                 (unsigned long long)s->len, (unsigned long long)s->address, strerror(s->error));
         }
         make_idle(b, s);
         return;
@@ -369,7 +386,8 @@ static void connection_drop(struct bench *b, struct connection *c)
     if (c->nbd)
         nbd_close(c->nbd);
     c->nbd = NULL;
-    /* libnbd completes the requests of a dead connection, but not those of a live connection that is closed. */
+    /* libnbd completes the requests of a dead connection, but not those of a live connection that
+     * is closed. */
     for (size_t i = 0; i < (size_t)b->o->connections * b->o->depth; i++) {
         struct slot *s = &b->slots[i];
         if (s->busy && !s->answered && &b->c[s->connection] == c)
@@ -421,7 +439,9 @@ static void connection_step(struct bench *b, struct connection *c)
         if (b->j)
             b->j->h->connects++;
         c->ready = true;
-    } else if (!c->ready && now_ns() - c->since_ns > (b->o->reconnect_s > 0 ? (uint64_t)(b->o->reconnect_s * 1e9) : CONNECT_LIMIT_NS)) {
+    } else if (!c->ready &&
+               now_ns() - c->since_ns > (b->o->reconnect_s > 0 ? (uint64_t)(b->o->reconnect_s * 1e9)
+                                                               : CONNECT_LIMIT_NS)) {
         snprintf(c->why, sizeof c->why, "the server took the connection and says nothing");
         connection_drop(b, c);
     }
@@ -452,7 +472,9 @@ static void poll_connections(struct bench *b, uint64_t timeout_ns)
             continue;
         unsigned dir = nbd_aio_get_direction(c->nbd);
         fds[n] =
-            (struct pollfd){.fd = fd, .events = (short)((dir & LIBNBD_AIO_DIRECTION_READ ? POLLIN : 0) | (dir & LIBNBD_AIO_DIRECTION_WRITE ? POLLOUT : 0))};
+            (struct pollfd){.fd = fd,
+                            .events = (short)((dir & LIBNBD_AIO_DIRECTION_READ ? POLLIN : 0) |
+                                              (dir & LIBNBD_AIO_DIRECTION_WRITE ? POLLOUT : 0))};
         which[n++] = c;
     }
     if (ppoll(fds, n, &ts, NULL) < 0)
@@ -472,7 +494,8 @@ static bool issue_one(struct bench *b, struct connection *c, uint64_t now)
     if (!s || (b->o->ops && b->issued >= b->o->ops) || (b->o->rate > 0 && now < b->next_due_ns))
         return false;
     if (write && b->n_spent == b->n_positions) {
-        fail(b, "each place has a write that was never answered, as connections were lost so often: take a larger --size");
+        fail(b, "each place has a write that was never answered, as connections were lost so "
+                "often: take a larger --size");
         return false;
     }
     if (!(b->o->unaligned ? choose_unaligned(b, s, write) : choose_aligned(b, s, write)))
@@ -488,8 +511,10 @@ static bool issue_one(struct bench *b, struct connection *c, uint64_t now)
     b->issued++;
     if (write) {
         if (b->j)
-            s->seq = journal_issue(b->j, s->first, s->n, b->o->unaligned && chance(b, ZEROES_PERCENT));
-        s->flags = b->o->fua || (b->o->unaligned && chance(b, FUA_PERCENT)) ? LIBNBD_CMD_FLAG_FUA : 0;
+            s->seq =
+                journal_issue(b->j, s->first, s->n, b->o->unaligned && chance(b, ZEROES_PERCENT));
+        s->flags =
+            b->o->fua || (b->o->unaligned && chance(b, FUA_PERCENT)) ? LIBNBD_CMD_FLAG_FUA : 0;
         fill_buffer(b, s);
         if (b->o->rate == 0)
             s->due_ns = now_ns(); /* making up the contents is not the server's time */
@@ -561,7 +586,8 @@ static void tick(struct bench *b, uint64_t now)
         b->tick_ns += NS_PER_S;
 }
 
-/* Until something is to be done that no answer brings. What is due already and could not be sent waits for answers. */
+/* Until something is to be done that no answer brings. What is due already and could not be sent
+ * waits for answers. */
 static uint64_t timeout_ns(const struct bench *b, uint64_t now)
 {
     uint64_t until = b->tick_ns;
@@ -612,7 +638,8 @@ static int connect_all(struct bench *b, struct why *why)
         }
         if (n < b->o->connections)
             poll_connections(b, NS_PER_S / 20);
-        if (asked_to_stop || (b->o->reconnect_s == 0 && now_ns() - begin > CONNECT_LIMIT_NS + NS_PER_S))
+        if (asked_to_stop ||
+            (b->o->reconnect_s == 0 && now_ns() - begin > CONNECT_LIMIT_NS + NS_PER_S))
             fail(b, asked_to_stop ? "interrupted" : "not all connections came about within 10 s");
     }
     return b->stopping ? because(why, "%s", b->r->error) : 0;
@@ -621,21 +648,26 @@ static int connect_all(struct bench *b, struct why *why)
 static int prepare(struct bench *b, struct why *why)
 {
     const struct bench_options *o = b->o;
-    size_t n = (size_t)o->connections * o->depth, stride = (o->block_bytes + BLOCK_SIZE - 1) / BLOCK_SIZE * BLOCK_SIZE;
+    size_t n = (size_t)o->connections * o->depth,
+           stride = (o->block_bytes + BLOCK_SIZE - 1) / BLOCK_SIZE * BLOCK_SIZE;
     b->n_positions = o->size / o->block_bytes;
     b->slots = calloc(n, sizeof *b->slots);
     b->buffers = aligned_alloc(BLOCK_SIZE, n * stride);
     b->busy = b->j ? calloc(journal_segments(b->j->h, o->size), 1) : NULL;
     if (!b->slots || !b->buffers || (b->j && !b->busy))
-        return because(why, "out of memory: %zu requests of %llu bytes", n, (unsigned long long)o->block_bytes);
+        return because(why, "out of memory: %zu requests of %llu bytes", n,
+                       (unsigned long long)o->block_bytes);
     for (size_t i = 0; i + 8 <= n * stride; i += 8) {
         uint64_t x = rnd(b);
         memcpy(b->buffers + i, &x, 8);
     }
     for (size_t i = 0; i < n; i++) {
         struct connection *c = &b->c[i % o->connections];
-        b->slots[i] = (struct slot){
-            .b = b, .home = (unsigned)(i % o->connections), .connection = (unsigned)(i % o->connections), .buf = b->buffers + i * stride, .next = c->idle};
+        b->slots[i] = (struct slot){.b = b,
+                                    .home = (unsigned)(i % o->connections),
+                                    .connection = (unsigned)(i % o->connections),
+                                    .buf = b->buffers + i * stride,
+                                    .next = c->idle};
         c->idle = &b->slots[i];
     }
     return 0;
@@ -664,7 +696,8 @@ static void run(struct bench *b)
     b->r->seconds = (double)(b->last_answer_ns - b->begin_ns) / 1e9;
 }
 
-int bench_run(const struct bench_options *o, struct journal *j, struct bench_result *ret, struct why *why)
+int bench_run(const struct bench_options *o, struct journal *j, struct bench_result *ret,
+              struct why *why)
 {
     struct bench *b = calloc(1, sizeof *b);
     if (!b)

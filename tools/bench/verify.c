@@ -1,4 +1,6 @@
-/* Looking at an export before a load destroys it, and reading back afterwards what the journal says must be there. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Looking at an export before a load destroys it, and reading back afterwards what the journal says
+ * must be there. */
 #include "tools/bench/bench.h"
 
 #include <errno.h>
@@ -15,7 +17,8 @@
 #define FAILURES_SHOWN 20u
 
 /* Returns a connected handle, or NULL. Failed attempts are repeated for --reconnect seconds. */
-static struct nbd_handle *open_export(const struct bench_options *o, const char *uri, struct bench_export *e, struct why *why)
+static struct nbd_handle *open_export(const struct bench_options *o, const char *uri,
+                                      struct bench_export *e, struct why *why)
 {
     struct nbd_handle *nbd;
     for (time_t begin = time(NULL);; usleep(20000)) {
@@ -83,7 +86,8 @@ static const struct {
 static const char *recognize(const uint8_t *head, uint64_t len)
 {
     for (size_t i = 0; i < ARRAY_LEN(signatures); i++)
-        if (signatures[i].at + signatures[i].len <= len && memcmp(head + signatures[i].at, signatures[i].bytes, signatures[i].len) == 0)
+        if (signatures[i].at + signatures[i].len <= len &&
+            memcmp(head + signatures[i].at, signatures[i].bytes, signatures[i].len) == 0)
             return signatures[i].what;
     return NULL;
 }
@@ -114,9 +118,12 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
         used += !all_zero(head, BLOCK_SIZE);
     }
     if (!err) {
-        int n = snprintf(buf, cap, "%s of %.64s, bytes %" PRIu64 " to %" PRIu64, bench_size(o->size, size), o->volume_name, o->offset, o->offset + o->size - 1);
+        int n =
+            snprintf(buf, cap, "%s of %.64s, bytes %" PRIu64 " to %" PRIu64,
+                     bench_size(o->size, size), o->volume_name, o->offset, o->offset + o->size - 1);
         if (asked)
-            n += snprintf(buf + n, cap - (size_t)n, "; of %u blocks looked at there %u hold data", asked, used);
+            n += snprintf(buf + n, cap - (size_t)n, "; of %u blocks looked at there %u hold data",
+                          asked, used);
         if (found)
             snprintf(buf + n, cap - (size_t)n, "; the volume begins with %s", found);
     }
@@ -168,7 +175,8 @@ static int check_range(struct check *c, struct nbd_handle *nbd, struct why *why)
     for (uint64_t at = 0; !err && at < h->size; at += PIECE_BYTES) {
         uint64_t n = h->size - at < PIECE_BYTES ? h->size - at : PIECE_BYTES;
         if (nbd_pread(nbd, buf, n, h->offset + at, 0) < 0)
-            err = because(why, "cannot read %" PRIu64 " bytes at byte %" PRIu64 ": %s", n, h->offset + at, nbd_get_error());
+            err = because(why, "cannot read %" PRIu64 " bytes at byte %" PRIu64 ": %s", n,
+                          h->offset + at, nbd_get_error());
         for (uint64_t i = 0; !err && i < n; i += BLOCK_SIZE)
             check_block(c, (at + i) / BLOCK_SIZE, buf + i);
     }
@@ -179,19 +187,27 @@ static int check_range(struct check *c, struct nbd_handle *nbd, struct why *why)
 static void report_check(const struct bench_options *o, const struct check *c)
 {
     if (o->json) {
-        printf("{\"good\": %s, \"acknowledged_writes\": %" PRIu64 ", \"segments_acknowledged\": %" PRIu64 ", \"segments_unanswered\": %" PRIu64
-               ", \"unanswered_found\": %" PRIu64 ", \"blocks_read\": %" PRIu64 ", \"blocks_wrong\": %" PRIu64 "}\n",
-               c->wrong ? "false" : "true", c->j->h->acked, c->acked, c->uncertain, c->appeared, c->blocks, c->wrong);
+        printf("{\"good\": %s, \"acknowledged_writes\": %" PRIu64
+               ", \"segments_acknowledged\": %" PRIu64 ", \"segments_unanswered\": %" PRIu64
+               ", \"unanswered_found\": %" PRIu64 ", \"blocks_read\": %" PRIu64
+               ", \"blocks_wrong\": %" PRIu64 "}\n",
+               c->wrong ? "false" : "true", c->j->h->acked, c->acked, c->uncertain, c->appeared,
+               c->blocks, c->wrong);
         return;
     }
     char read[32];
-    printf("%s: %" PRIu64 " writes were acknowledged; %s read back.\n", c->wrong ? "WRONG" : "good", c->j->h->acked, bench_size(c->blocks * BLOCK_SIZE, read));
+    printf("%s: %" PRIu64 " writes were acknowledged; %s read back.\n", c->wrong ? "WRONG" : "good",
+           c->j->h->acked, bench_size(c->blocks * BLOCK_SIZE, read));
     if (c->uncertain)
-        printf("%" PRIu64 " segments have an unanswered write, and %" PRIu64 " of them hold its data. Both outcomes are correct.\n", c->uncertain, c->appeared);
+        printf("%" PRIu64 " segments have an unanswered write, and %" PRIu64
+               " of them hold its data. Both outcomes are correct.\n",
+               c->uncertain, c->appeared);
     if (!c->j->same_boot)
-        printf("This machine was restarted since: what the journal had not on disk by then is not judged.\n");
+        printf("This machine was restarted since: what the journal had not on disk by then is not "
+               "judged.\n");
     if (c->wrong)
-        printf("%" PRIu64 " blocks are not what they must be%s.\n", c->wrong, c->wrong > FAILURES_SHOWN ? "; the first ones are named above" : "");
+        printf("%" PRIu64 " blocks are not what they must be%s.\n", c->wrong,
+               c->wrong > FAILURES_SHOWN ? "; the first ones are named above" : "");
 }
 
 int bench_check(const struct bench_options *o, struct why *why)
@@ -204,7 +220,9 @@ int bench_check(const struct bench_options *o, struct why *why)
     struct nbd_handle *nbd = open_export(o, o->uri ? o->uri : j.h->uri, &e, why);
     int err = nbd ? 0 : -1;
     if (!err && e.size < j.h->offset + j.h->size)
-        err = because(why, "the volume has %" PRIu64 " bytes; the one that %s is about had %" PRIu64, e.size, o->journal_path, j.h->volume_bytes);
+        err =
+            because(why, "the volume has %" PRIu64 " bytes; the one that %s is about had %" PRIu64,
+                    e.size, o->journal_path, j.h->volume_bytes);
     if (!err)
         err = check_range(&c, nbd, why);
     if (!err) {

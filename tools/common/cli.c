@@ -1,5 +1,6 @@
-/* What every sub-command of qbd shares. Tools are ordinary blocking programs: they read the clock and the disk
- * themselves. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What every sub-command of qbd shares. Tools are ordinary blocking programs: they read the clock
+ * and the disk themselves. */
 #include "tools/common/cli.h"
 
 #include <errno.h>
@@ -34,7 +35,8 @@ int why_append(struct why *why, const char *fmt, ...)
     return because(why, "%s; %s", cause.text, clause.text);
 }
 
-/* getopt says its one line itself; the stream is where argp would add another. Without it argp does not exit, either. */
+/* getopt says its one line itself; the stream is where argp would add another. Without it argp does
+ * not exit, either. */
 void arguments_quiet(struct argp_state *state)
 {
     state->err_stream = NULL;
@@ -72,7 +74,8 @@ void random_uuid(struct uuid *ret)
         if (n > 0)
             got += (size_t)n;
         else if (errno != EINTR) {
-            fprintf(stderr, "qbd: cannot get random numbers from the kernel: %s\n", strerror(errno));
+            fprintf(stderr, "qbd: cannot get random numbers from the kernel: %s\n",
+                    strerror(errno));
             exit(1);
         }
     }

@@ -1,4 +1,6 @@
-/* What every sub-command of qbd shares: how it fails, how it reads the clock, small file helpers. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What every sub-command of qbd shares: how it fails, how it reads the clock, small file helpers.
+ */
 #ifndef QBD_TOOLS_COMMON_CLI_H
 #define QBD_TOOLS_COMMON_CLI_H
 
@@ -18,11 +20,12 @@ int because(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
 /* Adds "; " and a clause to the text that a failed call has set. Returns -1. */
 int why_append(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
 
-/* argp_parse, but a wrong command line costs one line and exit status 1 like every other failure. The parser calls
- * arguments_quiet at ARGP_KEY_INIT, and usage_error for what it finds itself. */
+/* argp_parse, but a wrong command line costs one line and exit status 1 like every other failure.
+ * The parser calls arguments_quiet at ARGP_KEY_INIT, and usage_error for what it finds itself. */
 void parse_arguments(const struct argp *argp, int argc, char **argv, void *input);
 void arguments_quiet(struct argp_state *state);
-void usage_error(const struct argp_state *state, const char *fmt, ...) __attribute__((format(printf, 2, 3), noreturn));
+void usage_error(const struct argp_state *state, const char *fmt, ...)
+    __attribute__((format(printf, 2, 3), noreturn));
 
 /* The end of a command: its exit status, and when it failed (err is not 0) its one line. */
 int command_end(const char *name, int err, const struct why *why);

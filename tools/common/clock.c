@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The clock of tools, which wait. Apart, because the simulator has another one for them. */
 #include "tools/common/cli.h"
 

@@ -1,4 +1,6 @@
-/* Tells the operator the outcome of a command that is ended by a signal, or whose output cannot be written. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Tells the operator the outcome of a command that is ended by a signal, or whose output cannot be
+ * written. */
 #include "tools/common/outcome.h"
 
 #include <errno.h>
@@ -53,14 +55,18 @@ void outcome_check_stdout(int exit_status, void *unused)
 {
     if (outcome_flush_stdout())
         return;
-    fprintf(stderr, "qbd: cannot write to standard output: %s%s\n", stdout_errno ? strerror(stdout_errno) : "an earlier write failed",
-            exit_status == 0 ? "; only the output is lost, and any change that the command made is in effect" : "");
+    fprintf(stderr, "qbd: cannot write to standard output: %s%s\n",
+            stdout_errno ? strerror(stdout_errno) : "an earlier write failed",
+            exit_status == 0
+                ? "; only the output is lost, and any change that the command made is in effect"
+                : "");
     _exit(exit_status ? exit_status : 1);
 }
 
 struct shell_word shell_word(const char *text)
 {
-    static const char plain[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789/._-+:,@";
+    static const char plain[] =
+        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789/._-+:,@";
     struct shell_word word;
     bool quote = !*text || text[strspn(text, plain)];
     char *to = stpcpy(word.s, quote ? "'" : "");

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Daemons of a local cluster as processes. */
 #include "tools/common/process.h"
 
@@ -15,7 +16,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* Sets errno when it fails, as read_boot_id and read_stat do. ENODATA means that the content is missing or malformed. */
+/* Sets errno when it fails, as read_boot_id and read_stat do. ENODATA means that the content is
+ * missing or malformed. */
 static bool read_text(const char *path, char *buf, size_t cap)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
@@ -39,8 +41,8 @@ static bool read_boot_id(char id[64])
     return true;
 }
 
-/* State letter and start time from /proc/PID/stat. The command's name in it may hold anything, so fields count from the
- * LAST parenthesis. */
+/* State letter and start time from /proc/PID/stat. The command's name in it may hold anything, so
+ * fields count from the LAST parenthesis. */
 static bool read_stat(pid_t pid, char *ret_state, uint64_t *ret_start_ticks)
 {
     char path[64], text[1024];
@@ -87,10 +89,14 @@ struct process process_find(const char *pid_file)
         return (struct process){.state = PROCESS_GONE, .error = error_unless_gone()};
     if (start_now != start || state == 'Z' || state == 'X')
         return gone;
-    return (struct process){.state = state == 'T' || state == 't' ? PROCESS_PAUSED : PROCESS_RUNNING, .pid = pid, .start_ticks = start};
+    return (struct process){.state =
+                                state == 'T' || state == 't' ? PROCESS_PAUSED : PROCESS_RUNNING,
+                            .pid = pid,
+                            .start_ticks = start};
 }
 
-/* The step at which a child failed before exec. The strings exist before the fork, so the pointers are valid in the parent too. */
+/* The step at which a child failed before exec. The strings exist before the fork, so the pointers
+ * are valid in the parent too. */
 struct start_failure {
     const char *action, *object;
     int error;
@@ -101,13 +107,17 @@ static struct start_failure failed_to(const char *action, const char *object)
     return (struct start_failure){.action = action, .object = object, .error = errno};
 }
 
-/* In the child, before exec: the parent may die at any moment, so the daemon writes its own pid file. Sets errno when it fails. */
+/* In the child, before exec: the parent may die at any moment, so the daemon writes its own pid
+ * file. Sets errno when it fails. */
 static bool write_pid_file(const char *path, uint64_t start_ticks, const char *boot_id)
 {
     char new[PATH_MAX];
     snprintf(new, sizeof new, "%s.new", path);
     int fd = open(new, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644); /* closed by exec or exit */
-    return fd >= 0 && dprintf(fd, "%d %llu %s\n", (int)getpid(), (unsigned long long)start_ticks, boot_id) > 0 && rename(new, path) == 0;
+    return fd >= 0 &&
+           dprintf(fd, "%d %llu %s\n", (int)getpid(), (unsigned long long)start_ticks, boot_id) >
+               0 &&
+           rename(new, path) == 0;
 }
 
 /* Returns only if the program could not be started. */
@@ -117,7 +127,8 @@ static struct start_failure become(const struct process_start *s, pid_t parent)
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
     signal(SIGPIPE, SIG_DFL);
-    unsetenv("JOURNAL_STREAM"); /* the daemon logs to a file, even if this command logs to the journal */
+    unsetenv(
+        "JOURNAL_STREAM"); /* the daemon logs to a file, even if this command logs to the journal */
     if (setsid() < 0)
         return failed_to("create", "a session");
     if (chdir(s->cwd) < 0)
@@ -128,7 +139,8 @@ static struct start_failure become(const struct process_start *s, pid_t parent)
     int log = open(s->log, O_WRONLY | O_CREAT | O_APPEND, 0644);
     if (log < 0)
         return failed_to("open", s->log);
-    if (dup2(null, STDIN_FILENO) < 0 || dup2(s->discard_stdout ? null : log, STDOUT_FILENO) < 0 || dup2(log, STDERR_FILENO) < 0)
+    if (dup2(null, STDIN_FILENO) < 0 || dup2(s->discard_stdout ? null : log, STDOUT_FILENO) < 0 ||
+        dup2(log, STDERR_FILENO) < 0)
         return failed_to("redirect output to", s->log);
     char state, boot_id[64];
     uint64_t start_ticks;
@@ -161,9 +173,11 @@ pid_t process_start(const struct process_start *s, struct why *why)
     if (pid < 0)
         because(why, "cannot start %s: cannot fork: %s", s->argv[0], strerror(errno));
     close(report[1]);
-    if (pid > 0 && TEMP_FAILURE_RETRY(read(report[0], &failure, sizeof failure)) == sizeof failure) {
+    if (pid > 0 &&
+        TEMP_FAILURE_RETRY(read(report[0], &failure, sizeof failure)) == sizeof failure) {
         waitpid(pid, NULL, 0);
-        pid = because(why, "cannot start %s: cannot %s %s: %s", s->argv[0], failure.action, failure.object, strerror(failure.error));
+        pid = because(why, "cannot start %s: cannot %s %s: %s", s->argv[0], failure.action,
+                      failure.object, strerror(failure.error));
     }
     close(report[0]);
     return pid;
@@ -201,7 +215,8 @@ static FILE *open_log(const char *log, off_t log_start)
     return f;
 }
 
-/* Matches "TIME NAME LEVEL: TEXT" (base/util/log.c) and "PROGRAM: LEVEL: TEXT". Returns the line from the level on, or NULL. */
+/* Matches "TIME NAME LEVEL: TEXT" (base/util/log.c) and "PROGRAM: LEVEL: TEXT". Returns the line
+ * from the level on, or NULL. */
 static const char *at_level(const char *line, const char *level)
 {
     for (unsigned words = 0; words < 2 && (line = strchr(line, ' ')); words++)
@@ -210,7 +225,8 @@ static const char *at_level(const char *line, const char *level)
     return NULL;
 }
 
-/* Text without a level comes from the argument parser, a failed assertion or the dynamic linker. It counts as an error, and its first line has the cause. */
+/* Text without a level comes from the argument parser, a failed assertion or the dynamic linker. It
+ * counts as an error, and its first line has the cause. */
 int process_quote_error(const char *log, off_t log_start, struct why *why)
 {
     char last[WHY_MAX / 2] = "", *line = NULL;
@@ -224,20 +240,24 @@ int process_quote_error(const char *log, off_t log_start, struct why *why)
         if (!line[0])
             continue;
         const char *error = at_level(line, "error: ");
-        bool plain = !error && !at_level(line, "warning: ") && !at_level(line, "info: ") && !at_level(line, "debug: ");
+        bool plain = !error && !at_level(line, "warning: ") && !at_level(line, "info: ") &&
+                     !at_level(line, "debug: ");
         if (error || (plain && !in_plain_text))
             snprintf(last, sizeof last, "%s", error ? error : line);
         in_plain_text = plain;
     }
     free(line);
     fclose(f);
-    return last[0] ? why_append(why, "its log %s says \"%s\"", log, last) : why_append(why, "its log %s has no error from this start", log);
+    return last[0] ? why_append(why, "its log %s says \"%s\"", log, last)
+                   : why_append(why, "its log %s has no error from this start", log);
 }
 
-int process_explain_exit(const char *name, int status, const char *log, off_t log_start, struct why *why)
+int process_explain_exit(const char *name, int status, const char *log, off_t log_start,
+                         struct why *why)
 {
     if (WIFSIGNALED(status))
-        because(why, "%s ended with signal %d, %s", name, WTERMSIG(status), strsignal(WTERMSIG(status)));
+        because(why, "%s ended with signal %d, %s", name, WTERMSIG(status),
+                strsignal(WTERMSIG(status)));
     else
         because(why, "%s ended with exit status %d", name, WEXITSTATUS(status));
     return process_quote_error(log, log_start, why);
@@ -249,7 +269,8 @@ void process_print_warnings(const char *log, off_t log_start)
     size_t cap = 0;
     FILE *f = open_log(log, log_start);
     if (!f) {
-        fprintf(stderr, "qbd: warning: cannot read %s to look for warnings: %s\n", log, strerror(errno));
+        fprintf(stderr, "qbd: warning: cannot read %s to look for warnings: %s\n", log,
+                strerror(errno));
         return;
     }
     while (getline(&line, &cap, f) > 0) {

@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Daemons of a local cluster as processes: starting them, finding them again, signalling them.
  *
- * A process is known by its pid AND its start time AND the boot it was started in, so that a reused pid is never taken
- * for ours; signals go through a pidfd that was checked after it was opened. */
+ * A process is known by its pid AND its start time AND the boot it was started in, so that a reused
+ * pid is never taken for ours; signals go through a pidfd that was checked after it was opened. */
 #ifndef QBD_TOOLS_COMMON_PROCESS_H
 #define QBD_TOOLS_COMMON_PROCESS_H
 
@@ -16,7 +17,8 @@ struct process {
     enum process_state state;
     pid_t pid; /* 0 when gone */
     uint64_t start_ticks;
-    int error; /* not 0: the errno with which the pid file or /proc could not be read, so a process that seems gone may run */
+    int error; /* not 0: the errno with which the pid file or /proc could not be read, so a process
+                  that seems gone may run */
 };
 
 /* The process that pid_file names, if it lives (a zombie does not). */
@@ -33,14 +35,19 @@ struct process_start {
 
 /* Starts it in a session of its own. Returns its pid (also a child of this process), or -1. */
 pid_t process_start(const struct process_start *s, struct why *why);
-/* Waits for a child to exit, at most timeout_ms (0: looks once). True when it exited; *ret_status is as waitpid's. */
+/* Waits for a child to exit, at most timeout_ms (0: looks once). True when it exited; *ret_status
+ * is as waitpid's. */
 bool process_reap(pid_t child, unsigned timeout_ms, int *ret_status);
-/* The size of a log in bytes, 0 if there is none. Taken before a start, it is the `log_start` of the functions below, which skip earlier runs. */
+/* The size of a log in bytes, 0 if there is none. Taken before a start, it is the `log_start` of
+ * the functions below, which skip earlier runs. */
 off_t process_log_size(const char *log);
-/* Appends the path of the log, and the last error that it has from log_start on, to `why`. Returns -1. */
+/* Appends the path of the log, and the last error that it has from log_start on, to `why`. Returns
+ * -1. */
 int process_quote_error(const char *log, off_t log_start, struct why *why);
-/* Sets `why` to "NAME ended with exit status 1" (status is waitpid's), followed by the last error. Returns -1. */
-int process_explain_exit(const char *name, int status, const char *log, off_t log_start, struct why *why);
+/* Sets `why` to "NAME ended with exit status 1" (status is waitpid's), followed by the last error.
+ * Returns -1. */
+int process_explain_exit(const char *name, int status, const char *log, off_t log_start,
+                         struct why *why);
 /* Copies the warnings that the log has from log_start on to stderr. */
 void process_print_warnings(const char *log, off_t log_start);
 /* 0, -ESRCH when it is gone, or another -errno. */

@@ -1,10 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* See table.h. */
 #include "tools/common/table.h"
 
 #include <libsmartcols.h>
 #include <stdlib.h>
 
-void print_table(const char *const *headings, unsigned n_columns, char *const *cells, unsigned n_rows)
+void print_table(const char *const *headings, unsigned n_columns, char *const *cells,
+                 unsigned n_rows)
 {
     struct libscols_table *t = scols_new_table();
     for (unsigned c = 0; t && c < n_columns; c++)

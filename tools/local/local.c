@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* qbd local: the command line and the commands that only find, signal or remove. */
 #include "tools/local/local.h"
 
@@ -30,7 +31,8 @@ struct command {
 };
 
 /* Every component's name, front ends first: that is the order in which to stop. */
-static uint32_t component_names(const struct cluster_dir *d, const char *names[CONFIG_REPLICAS_MAX + FRONTENDS_MAX])
+static uint32_t component_names(const struct cluster_dir *d,
+                                const char *names[CONFIG_REPLICAS_MAX + FRONTENDS_MAX])
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < d->n_frontends; i++)
@@ -47,8 +49,10 @@ static int require_component(struct cluster_dir *d, const char *name, struct why
     return because(why, "there is no %s in %s", name, d->dir);
 }
 
-/* Asks some components to end and waits for all of them; what does not end is killed, and that is an error. */
-static int stop_some(const struct cluster_dir *d, const char *const names[], uint32_t n, struct why *why)
+/* Asks some components to end and waits for all of them; what does not end is killed, and that is
+ * an error. */
+static int stop_some(const struct cluster_dir *d, const char *const names[], uint32_t n,
+                     struct why *why)
 {
     struct process p[CONFIG_REPLICAS_MAX + FRONTENDS_MAX];
     int err = 0;
@@ -58,7 +62,8 @@ static int stop_some(const struct cluster_dir *d, const char *const names[], uin
         if (!e && p[i].state == PROCESS_PAUSED)
             e = process_signal(&p[i], SIGCONT);
         if (e && e != -ESRCH)
-            err = because(why, "cannot signal %s (pid %d): %s", names[i], (int)p[i].pid, strerror(-e));
+            err = because(why, "cannot signal %s (pid %d): %s", names[i], (int)p[i].pid,
+                          strerror(-e));
     }
     uint64_t until = now_ms() + STOP_TIMEOUT_MS;
     for (uint32_t i = 0; i < n; i++) {
@@ -69,11 +74,15 @@ static int stop_some(const struct cluster_dir *d, const char *const names[], uin
         if (e == -ESRCH)
             continue;
         if (e)
-            err = because(why, "cannot kill %s (pid %d): %s", names[i], (int)p[i].pid, strerror(-e));
+            err =
+                because(why, "cannot kill %s (pid %d): %s", names[i], (int)p[i].pid, strerror(-e));
         else if (process_wait_gone(&p[i], KILL_TIMEOUT_MS))
-            err = because(why, "%s (pid %d) did not stop within %d s and was killed", names[i], (int)p[i].pid, STOP_TIMEOUT_MS / 1000);
+            err = because(why, "%s (pid %d) did not stop within %d s and was killed", names[i],
+                          (int)p[i].pid, STOP_TIMEOUT_MS / 1000);
         else
-            err = because(why, "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting for a disk. It is safe to give the same command again",
+            err = because(why,
+                          "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting "
+                          "for a disk. It is safe to give the same command again",
                           names[i], (int)p[i].pid);
     }
     return err;
@@ -83,7 +92,8 @@ static int local_stop(struct cluster_dir *d, const struct local_args *a, struct 
 {
     const char *names[CONFIG_REPLICAS_MAX + FRONTENDS_MAX];
     uint32_t n = component_names(d, names);
-    outcome_if_interrupted("some daemons may be stopped or stopping. Give the same command again to stop the rest");
+    outcome_if_interrupted(
+        "some daemons may be stopped or stopping. Give the same command again to stop the rest");
     int err = stop_some(d, names, d->n_frontends, why);
     if (stop_some(d, names + d->n_frontends, n - d->n_frontends, why) < 0)
         err = -1;
@@ -130,31 +140,43 @@ static int local_kill(struct cluster_dir *d, const struct local_args *a, struct 
         running += p[i].state != PROCESS_GONE;
     }
     if (!running)
-        return because(why, n == 1 ? "%s does not run" : "nothing of %s runs", n == 1 ? names[0] : d->dir);
+        return because(why, n == 1 ? "%s does not run" : "nothing of %s runs",
+                       n == 1 ? names[0] : d->dir);
     int err = 0;
     for (uint32_t i = 0; i < n; i++) {
         int e = process_signal(&p[i], SIGKILL);
         if (e && e != -ESRCH)
-            err = because(why, "cannot kill %s (pid %d): %s", names[i], (int)p[i].pid, strerror(-e));
+            err =
+                because(why, "cannot kill %s (pid %d): %s", names[i], (int)p[i].pid, strerror(-e));
     }
     for (uint32_t i = 0; i < n && !err; i++)
         if (!process_wait_gone(&p[i], KILL_TIMEOUT_MS))
-            err = because(why, "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting for a disk", names[i], (int)p[i].pid);
+            err = because(
+                why,
+                "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting for a disk",
+                names[i], (int)p[i].pid);
     return err;
 }
 
-static int signal_one(struct cluster_dir *d, const char *name, int signal, enum process_state want, struct why *why)
+static int signal_one(struct cluster_dir *d, const char *name, int signal, enum process_state want,
+                      struct why *why)
 {
     if (require_component(d, name, why) < 0)
         return -1;
     struct process p = cluster_process(d, name);
     int e = process_signal(&p, signal);
     if (e)
-        return e == -ESRCH ? because(why, "%s does not run", name) : because(why, "cannot signal %s (pid %d): %s", name, (int)p.pid, strerror(-e));
+        return e == -ESRCH
+                   ? because(why, "%s does not run", name)
+                   : because(why, "cannot signal %s (pid %d): %s", name, (int)p.pid, strerror(-e));
     /* The signal is delivered to each thread in its own time. */
-    for (uint64_t until = now_ms() + KILL_TIMEOUT_MS; cluster_process(d, name).state != want; sleep_ms(1))
+    for (uint64_t until = now_ms() + KILL_TIMEOUT_MS; cluster_process(d, name).state != want;
+         sleep_ms(1))
         if (now_ms() > until)
-            return because(why, "%s (pid %d) was sent the signal and has not followed it yet; it may still do so", name, (int)p.pid);
+            return because(
+                why,
+                "%s (pid %d) was sent the signal and has not followed it yet; it may still do so",
+                name, (int)p.pid);
     return 0;
 }
 
@@ -168,7 +190,8 @@ static int local_resume(struct cluster_dir *d, const struct local_args *a, struc
     return signal_one(d, a->name, SIGCONT, PROCESS_RUNNING, why);
 }
 
-/* Says so when too few of the volume's founding members keep their data; it is the user's to destroy. */
+/* Says so when too few of the volume's founding members keep their data; it is the user's to
+ * destroy. */
 static void warn_of_majority(const struct cluster_dir *d, const char *wiped)
 {
     uint32_t kept = 0, n = d->founding.n_voters;
@@ -177,25 +200,34 @@ static void warn_of_majority(const struct cluster_dir *d, const char *wiped)
         kept += r && strcmp(r->name, wiped) != 0 && cluster_replica_formatted(d, r->name);
     }
     if (d->created && kept < n / 2 + 1)
-        fprintf(stderr, "qbd: warning: %u of %u replicas keep their data, fewer than a majority: %s is lost\n", kept, n, d->conf.volumes[0].name);
+        fprintf(
+            stderr,
+            "qbd: warning: %u of %u replicas keep their data, fewer than a majority: %s is lost\n",
+            kept, n, d->conf.volumes[0].name);
 }
 
 static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct why *why)
 {
     if (!config_find_replica(&d->conf, a->name))
-        return because(why, cluster_find_frontend(d, a->name) ? "%s is no replica: it has no data" : "there is no %s", a->name);
+        return because(why,
+                       cluster_find_frontend(d, a->name) ? "%s is no replica: it has no data"
+                                                         : "there is no %s",
+                       a->name);
     struct process p = cluster_process(d, a->name);
     if (p.state != PROCESS_GONE)
         return because(why, "%s runs (pid %d); stop it first", a->name, (int)p.pid);
     warn_of_majority(d, a->name);
-    /* Out of its place first: half a data directory must never be started. An empty one stays there as the word that
-     * nothing is missing by accident. */
-    struct cluster_path data = cluster_path(d, "data", a->name, ""), wiped = cluster_path(d, "data", a->name, ".wiped");
-    static const char unfinished[] = "the replica's data may be gone, in whole or in part. Give the same command again to finish";
+    /* Out of its place first: half a data directory must never be started. An empty one stays there
+     * as the word that nothing is missing by accident. */
+    struct cluster_path data = cluster_path(d, "data", a->name, ""),
+                        wiped = cluster_path(d, "data", a->name, ".wiped");
+    static const char unfinished[] = "the replica's data may be gone, in whole or in part. Give "
+                                     "the same command again to finish";
     outcome_if_interrupted("%s", unfinished);
     int err = file_remove_tree(wiped.s);
     if (err)
-        return because(why, "cannot remove %s, which an earlier wipe left: %s", wiped.s, strerror(-err));
+        return because(why, "cannot remove %s, which an earlier wipe left: %s", wiped.s,
+                       strerror(-err));
     err = rename(data.s, wiped.s) < 0 ? errno : 0;
     if (err && err != ENOENT && err != EBUSY)
         return because(why, "cannot rename %s: %s; nothing was changed", data.s, strerror(err));
@@ -204,20 +236,30 @@ static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct 
     err = file_remove_tree(doomed);
     if (err && !(is_mount_point && err == -EBUSY))
         return because(why, "cannot remove %s: %s; %s", doomed, strerror(-err), unfinished);
-    return mkdir(wiped.s, 0755) < 0 ? because(why, "cannot make %s: %s; %s", wiped.s, strerror(errno), unfinished) : 0;
+    return mkdir(wiped.s, 0755) < 0
+               ? because(why, "cannot make %s: %s; %s", wiped.s, strerror(errno), unfinished)
+               : 0;
 }
 
 enum {
     RUN_OPTIONS = GIVEN_TIMEOUT | GIVEN_LOG_LEVEL | GIVEN_SPIN | GIVEN_BIN_DIR,
-    START_OPTIONS = GIVEN_REPLICAS | GIVEN_NBDSERVERS | GIVEN_VOLUME | GIVEN_SIZE | GIVEN_LISTEN | GIVEN_WAL_SIZE | GIVEN_EXTENT_SIZE | GIVEN_THREADS |
-                    GIVEN_LEASE | GIVEN_TLS | RUN_OPTIONS,
+    START_OPTIONS = GIVEN_REPLICAS | GIVEN_NBDSERVERS | GIVEN_VOLUME | GIVEN_SIZE | GIVEN_LISTEN |
+                    GIVEN_WAL_SIZE | GIVEN_EXTENT_SIZE | GIVEN_THREADS | GIVEN_LEASE | GIVEN_TLS |
+                    RUN_OPTIONS,
 };
 
 static const struct command commands[] = {
-    {"start", START_OPTIONS, false, false, NULL}, {"stop", 0, false, true, local_stop},           {"status", GIVEN_JSON, false, false, local_status},
-    {"pid", 0, true, false, local_pid},           {"uri", GIVEN_VOLUME, false, false, print_uri}, {"kill", 0, true, false, local_kill},
-    {"pause", 0, true, false, local_pause},       {"resume", 0, true, false, local_resume},       {"restart", RUN_OPTIONS, true, true, local_restart},
-    {"wipe", 0, true, true, local_wipe},          {"add", RUN_OPTIONS, true, true, local_add},
+    {"start", START_OPTIONS, false, false, NULL},
+    {"stop", 0, false, true, local_stop},
+    {"status", GIVEN_JSON, false, false, local_status},
+    {"pid", 0, true, false, local_pid},
+    {"uri", GIVEN_VOLUME, false, false, print_uri},
+    {"kill", 0, true, false, local_kill},
+    {"pause", 0, true, false, local_pause},
+    {"resume", 0, true, false, local_resume},
+    {"restart", RUN_OPTIONS, true, true, local_restart},
+    {"wipe", 0, true, true, local_wipe},
+    {"add", RUN_OPTIONS, true, true, local_add},
 };
 
 struct local_parse {
@@ -234,29 +276,47 @@ static const struct argp_option options[] = {
     {"replicas", OPTION_KEY(GIVEN_REPLICAS), "N", 0, "start: how many replicas (3)", 0},
     {"nbdservers", OPTION_KEY(GIVEN_NBDSERVERS), "N", 0, "start: how many front ends (1)", 0},
     {"volume", OPTION_KEY(GIVEN_VOLUME), "NAME", 0, "start, uri: the volume (vol0)", 0},
-    {"size", OPTION_KEY(GIVEN_SIZE), "SIZE", 0, "start: the volume's size, a multiple of 4096 bytes (1G)", 0},
+    {"size", OPTION_KEY(GIVEN_SIZE), "SIZE", 0,
+     "start: the volume's size, a multiple of 4096 bytes (1G)", 0},
     {"listen", OPTION_KEY(GIVEN_LISTEN), "ADDRESS", 0,
-     "start: where the first front end listens: unix:PATH (absolute), HOST:PORT or [V6]:PORT; port 0 takes a free one "
+     "start: where the first front end listens: unix:PATH (absolute), HOST:PORT or [V6]:PORT; port "
+     "0 takes a free one "
      "(a socket under DIR; with --tls 127.0.0.1:0)",
      0},
-    {"wal-size", OPTION_KEY(GIVEN_WAL_SIZE), "SIZE", 0, "start: each replica's log, 64M to 64G, a multiple of 1M (512M)", 0},
-    {"extent-size", OPTION_KEY(GIVEN_EXTENT_SIZE), "SIZE", 0, "start: each extent file, 64M to 64G, a multiple of 1M (256M)", 0},
-    {"threads", OPTION_KEY(GIVEN_THREADS), "N", 0, "start: threads of each daemon, and shards of each replica, which have a log and extents each (1)", 0},
-    {"lease-ms", OPTION_KEY(GIVEN_LEASE), "MS", 0, "start: how long a front end's lease lasts, 100 to 600000 (2000)", 0},
-    {"tls", OPTION_KEY(GIVEN_TLS), NULL, 0, "start: everything over TLS, with an authority of the cluster's own", 0},
-    {"timeout", OPTION_KEY(GIVEN_TIMEOUT), "SECONDS", 0, "start, restart, add: how long to wait (60)", 0},
-    {"log-level", OPTION_KEY(GIVEN_LOG_LEVEL), "LEVEL", 0, "start, restart, add: error, warning, info or debug", 0},
-    {"spin-us", OPTION_KEY(GIVEN_SPIN), "N", 0, "start, restart, add: what this command starts polls for up to N microseconds before it sleeps (0)", 0},
+    {"wal-size", OPTION_KEY(GIVEN_WAL_SIZE), "SIZE", 0,
+     "start: each replica's log, 64M to 64G, a multiple of 1M (512M)", 0},
+    {"extent-size", OPTION_KEY(GIVEN_EXTENT_SIZE), "SIZE", 0,
+     "start: each extent file, 64M to 64G, a multiple of 1M (256M)", 0},
+    {"threads", OPTION_KEY(GIVEN_THREADS), "N", 0,
+     "start: threads of each daemon, and shards of each replica, which have a log and extents each "
+     "(1)",
+     0},
+    {"lease-ms", OPTION_KEY(GIVEN_LEASE), "MS", 0,
+     "start: how long a front end's lease lasts, 100 to 600000 (2000)", 0},
+    {"tls", OPTION_KEY(GIVEN_TLS), NULL, 0,
+     "start: everything over TLS, with an authority of the cluster's own", 0},
+    {"timeout", OPTION_KEY(GIVEN_TIMEOUT), "SECONDS", 0,
+     "start, restart, add: how long to wait (60)", 0},
+    {"log-level", OPTION_KEY(GIVEN_LOG_LEVEL), "LEVEL", 0,
+     "start, restart, add: error, warning, info or debug", 0},
+    {"spin-us", OPTION_KEY(GIVEN_SPIN), "N", 0,
+     "start, restart, add: what this command starts polls for up to N microseconds before it "
+     "sleeps (0)",
+     0},
     {"json", OPTION_KEY(GIVEN_JSON), NULL, 0, "status: for programs", 0},
-    {"bin-dir", OPTION_KEY(GIVEN_BIN_DIR), "DIR", OPTION_HIDDEN, "Where the daemons' programs are", 0},
+    {"bin-dir", OPTION_KEY(GIVEN_BIN_DIR), "DIR", OPTION_HIDDEN, "Where the daemons' programs are",
+     0},
     {0},
 };
 
-static const char args_doc[] = "start\nstop\nstatus\npid NAME\nuri\nkill NAME|all\npause NAME\nresume NAME\nrestart "
-                               "NAME\nwipe NAME\nadd replica|nbdserver";
-static const char doc[] = "A whole cluster on this machine: real daemons, real files, real sockets, all under one directory.";
+static const char args_doc[] =
+    "start\nstop\nstatus\npid NAME\nuri\nkill NAME|all\npause NAME\nresume NAME\nrestart "
+    "NAME\nwipe NAME\nadd replica|nbdserver";
+static const char doc[] = "A whole cluster on this machine: real daemons, real files, real "
+                          "sockets, all under one directory.";
 
-static uint32_t parse_number(struct argp_state *state, const char *what, const char *arg, uint32_t max)
+static uint32_t parse_number(struct argp_state *state, const char *what, const char *arg,
+                             uint32_t max)
 {
     char *end;
     errno = 0;
@@ -286,22 +346,28 @@ static uint64_t parse_file_size(struct argp_state *state, const char *what, cons
 static void check_listen(struct argp_state *state, const char *arg)
 {
     if (strlen(arg) >= CONFIG_ADDRESS_MAX)
-        usage_error(state, "--listen %.40s... is too long (up to %d bytes)", arg, CONFIG_ADDRESS_MAX - 1);
+        usage_error(state, "--listen %.40s... is too long (up to %d bytes)", arg,
+                    CONFIG_ADDRESS_MAX - 1);
     if (strncmp(arg, "unix:", 5) == 0) {
         if (arg[5] != '/')
             usage_error(state, "the path in --listen %s must be absolute", arg);
         if (strlen(arg + 5) > SOCKET_PATH_MAX)
-            usage_error(state, "the path in --listen %s is too long (up to %d bytes)", arg, SOCKET_PATH_MAX);
+            usage_error(state, "the path in --listen %s is too long (up to %d bytes)", arg,
+                        SOCKET_PATH_MAX);
         return;
     }
     const char *colon = strrchr(arg, ':'), *port = colon ? colon + 1 : "", *host_end = colon;
-    bool good = colon && colon > arg && *port && strlen(port) <= 5 && !port[strspn(port, "0123456789")];
+    bool good =
+        colon && colon > arg && *port && strlen(port) <= 5 && !port[strspn(port, "0123456789")];
     if (good && *arg == '[')
         good = host_end - arg > 2 && host_end[-1] == ']';
     else if (good)
         good = !memchr(arg, ':', (size_t)(host_end - arg));
     if (!good || strtoul(port, NULL, 10) > 65535)
-        usage_error(state, "--listen is unix:PATH, HOST:PORT or [V6]:PORT with a port up to 65535, not \"%s\"", arg);
+        usage_error(
+            state,
+            "--listen is unix:PATH, HOST:PORT or [V6]:PORT with a port up to 65535, not \"%s\"",
+            arg);
 }
 
 static void parse_option(struct local_args *a, int key, char *arg, struct argp_state *state)
@@ -336,12 +402,14 @@ static void parse_option(struct local_args *a, int key, char *arg, struct argp_s
     case GIVEN_THREADS:
         a->threads = parse_number(state, "--threads", arg, LOCAL_THREADS_MAX);
         if (a->threads == 0)
-            usage_error(state, "--threads is a number from 1 to %u, not \"%s\"", LOCAL_THREADS_MAX, arg);
+            usage_error(state, "--threads is a number from 1 to %u, not \"%s\"", LOCAL_THREADS_MAX,
+                        arg);
         break;
     case GIVEN_LEASE:
         a->lease_ms = parse_number(state, "--lease-ms", arg, LEASE_MS_MAX);
         if (a->lease_ms < LEASE_MS_MIN)
-            usage_error(state, "--lease-ms is a number from %u to %u, not \"%s\"", LEASE_MS_MIN, LEASE_MS_MAX, arg);
+            usage_error(state, "--lease-ms is a number from %u to %u, not \"%s\"", LEASE_MS_MIN,
+                        LEASE_MS_MAX, arg);
         break;
     case GIVEN_TIMEOUT:
         a->timeout_ms = 1000 * parse_number(state, "--timeout", arg, 86400);
@@ -376,7 +444,8 @@ static void parse_argument(struct local_parse *p, char *arg, struct argp_state *
 static void check_arguments(struct local_parse *p, struct argp_state *state)
 {
     if (!p->command)
-        usage_error(state, "say what to do: start, stop, status, pid, uri, kill, pause, resume, restart, wipe or add");
+        usage_error(state, "say what to do: start, stop, status, pid, uri, kill, pause, resume, "
+                           "restart, wipe or add");
     if (!p->a.dir || !*p->a.dir)
         usage_error(state, "say where: --dir DIR");
     if (p->command->takes_name && !p->a.name)
@@ -387,8 +456,10 @@ static void check_arguments(struct local_parse *p, struct argp_state *state)
             usage_error(state, "%s takes no --%s", p->command->name, o->name);
     /* The name goes into a configuration file and a URI. */
     if (!*p->a.volume || strlen(p->a.volume) >= NAME_MAX_BYTES ||
-        p->a.volume[strspn(p->a.volume, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")])
-        usage_error(state, "a volume's name is up to %u letters, digits and \"-_.\"", NAME_MAX_BYTES - 1);
+        p->a.volume[strspn(p->a.volume,
+                           "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")])
+        usage_error(state, "a volume's name is up to %u letters, digits and \"-_.\"",
+                    NAME_MAX_BYTES - 1);
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* qbd local: shared by its commands. */
 #ifndef QBD_TOOLS_LOCAL_LOCAL_H
 #define QBD_TOOLS_LOCAL_LOCAL_H
@@ -34,15 +35,18 @@ struct local_args {
 };
 
 /* tools/local/start.c */
-MUST_USE int local_start(struct cluster_dir *d, bool exists, const struct local_args *a, struct why *why);
+MUST_USE int local_start(struct cluster_dir *d, bool exists, const struct local_args *a,
+                         struct why *why);
 MUST_USE int local_restart(struct cluster_dir *d, const struct local_args *a, struct why *why);
 MUST_USE int local_add(struct cluster_dir *d, const struct local_args *a, struct why *why);
 /* The URI of the front end that has the volume, else of its first one; false when there is none. */
 bool local_uri(struct cluster_dir *d, const char *volume, char *buf, size_t cap);
 
-/* tools/local/tls.c: the authority of a new cluster, with credentials for all that is in it, an operator and a client; and for one component more. 0 or -1. */
+/* tools/local/tls.c: the authority of a new cluster, with credentials for all that is in it, an
+ * operator and a client; and for one component more. 0 or -1. */
 MUST_USE int local_tls_found(struct cluster_dir *d, struct why *why);
-MUST_USE int local_tls_add(const struct cluster_dir *d, const char *unit, const char *name, struct why *why);
+MUST_USE int local_tls_add(const struct cluster_dir *d, const char *unit, const char *name,
+                           struct why *why);
 /* What a client shows; NULL without TLS. */
 const char *local_tls_client(const struct cluster_dir *d, struct cluster_path *ret);
 

@@ -1,7 +1,9 @@
-/* Bringing components of a local cluster up: formatting, starting, creating the volume, waiting until it serves.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Bringing components of a local cluster up: formatting, starting, creating the volume, waiting
+ * until it serves.
  *
- * Nothing here starts a component that its caller did not ask for, and a component that dies while it is waited for
- * ends the wait with the last error that it logged. */
+ * Nothing here starts a component that its caller did not ask for, and a component that dies while
+ * it is waited for ends the wait with the last error that it logged. */
 #include "tools/admin/client.h"
 #include "tools/local/local.h"
 #include "tools/common/outcome.h"
@@ -42,10 +44,12 @@ struct bring_up {
 
 static int died(const struct bring_up *b, const struct started *s, int status, struct why *why)
 {
-    return process_explain_exit(s->name, status, cluster_path(b->d, "logs", s->name, ".log").s, s->log_start, why);
+    return process_explain_exit(s->name, status, cluster_path(b->d, "logs", s->name, ".log").s,
+                                s->log_start, why);
 }
 
-/* 0, or -1 when something that this command started has ended: that component, or with NULL any. It is told once. */
+/* 0, or -1 when something that this command started has ended: that component, or with NULL any. It
+ * is told once. */
 static int check_alive(struct bring_up *b, const char *name, struct why *why)
 {
     for (uint32_t i = 0; i < b->n; i++) {
@@ -70,7 +74,8 @@ static void add_option(const char *argv[ARGUMENTS_MAX], const char *option, cons
 }
 
 /* argv: its own arguments, then NULLs. Those that both daemons take are added. */
-static int start_component(struct bring_up *b, const char *name, const char *argv[ARGUMENTS_MAX], struct why *why)
+static int start_component(struct bring_up *b, const char *name, const char *argv[ARGUMENTS_MAX],
+                           struct why *why)
 {
     char spin[12];
     snprintf(spin, sizeof spin, "%" PRIu32, b->a->spin_us);
@@ -78,8 +83,10 @@ static int start_component(struct bring_up *b, const char *name, const char *arg
         add_option(argv, "--spin-us", spin);
     if (b->a->log_level)
         add_option(argv, "--log-level", b->a->log_level);
-    struct cluster_path log = cluster_path(b->d, "logs", name, ".log"), pid_file = cluster_path(b->d, "run", name, ".pid");
-    struct process_start s = {.cwd = b->d->dir, .log = log.s, .pid_file = pid_file.s, .argv = (char *const *)argv};
+    struct cluster_path log = cluster_path(b->d, "logs", name, ".log"),
+                        pid_file = cluster_path(b->d, "run", name, ".pid");
+    struct process_start s = {
+        .cwd = b->d->dir, .log = log.s, .pid_file = pid_file.s, .argv = (char *const *)argv};
     assert(b->n < COMPONENTS_MAX);
     struct started *st = &b->started[b->n];
     st->log_start = process_log_size(log.s);
@@ -96,10 +103,13 @@ static int start_replica(struct bring_up *b, const struct replica_config *r, str
     char program[PATH_MAX];
     if (find_program(b->a->bin_dir, "qbd-replica", program, why) < 0)
         return -1;
-    struct cluster_path conf = cluster_path(b->d, "", "cluster.conf", ""), data = cluster_path(b->d, "data", r->name, "");
+    struct cluster_path conf = cluster_path(b->d, "", "cluster.conf", ""),
+                        data = cluster_path(b->d, "data", r->name, "");
     char threads[12];
     snprintf(threads, sizeof threads, "%" PRIu32, b->d->threads);
-    const char *argv[ARGUMENTS_MAX] = {program, "--config", conf.s, "--dir", data.s, "--name", r->name, "--listen", r->address, "--threads", threads};
+    const char *argv[ARGUMENTS_MAX] = {program,    "--config",  conf.s,  "--dir",
+                                       data.s,     "--name",    r->name, "--listen",
+                                       r->address, "--threads", threads};
     return start_component(b, r->name, argv, why);
 }
 
@@ -111,22 +121,27 @@ static int start_frontend(struct bring_up *b, const struct local_frontend *f, st
     struct cluster_path conf = cluster_path(b->d, "", "cluster.conf", "");
     cluster_socket_address(b->d, f->name, "status", status);
     const char *tls = b->d->conf.tls[0] ? "required" : "off";
-    const char *argv[ARGUMENTS_MAX] = {program,    "--config", conf.s,     "--volume", f->volume, "--name", f->name,
-                                       "--listen", f->listen,  "--status", status,     "--tls",   tls};
+    const char *argv[ARGUMENTS_MAX] = {program,  "--config", conf.s,     "--volume", f->volume,
+                                       "--name", f->name,    "--listen", f->listen,  "--status",
+                                       status,   "--tls",    tls};
     return start_component(b, f->name, argv, why);
 }
 
-/* A format is made beside its place and renamed to it: a data directory that is there is a whole one. */
-static int begin_format(struct bring_up *b, const struct replica_config *r, struct started *ret, struct why *why)
+/* A format is made beside its place and renamed to it: a data directory that is there is a whole
+ * one. */
+static int begin_format(struct bring_up *b, const struct replica_config *r, struct started *ret,
+                        struct why *why)
 {
     char program[PATH_MAX], cluster[37], identity[37], wal[24], extent[24], shards[12];
-    struct cluster_path new = cluster_path(b->d, "data", r->name, ".new"), log = cluster_path(b->d, "logs", r->name, ".log");
+    struct cluster_path new = cluster_path(b->d, "data", r->name, ".new"),
+                        log = cluster_path(b->d, "logs", r->name, ".log");
     if (find_program(b->a->bin_dir, "qbd-replica", program, why) < 0)
         return -1;
     int err = file_remove_tree(new.s);
     if (err)
         return because(why, "cannot remove %s: %s", new.s, strerror(-err));
-    if (access(cluster_path(b->d, "data", r->name, "").s, F_OK) == 0) /* a wiped mount point is formatted in place */
+    if (access(cluster_path(b->d, "data", r->name, "").s, F_OK) ==
+        0) /* a wiped mount point is formatted in place */
         new = cluster_path(b->d, "data", r->name, "");
     snprintf(wal, sizeof wal, "%" PRIu64, b->d->wal_size_bytes);
     snprintf(extent, sizeof extent, "%" PRIu64, b->d->extent_size_bytes);
@@ -148,8 +163,10 @@ static int begin_format(struct bring_up *b, const struct replica_config *r, stru
                           "--shards",
                           shards,
                           NULL};
-    struct process_start s = {.cwd = b->d->dir, .log = log.s, .discard_stdout = true, .argv = (char *const *)argv};
-    s.dies_with_us = true; /* otherwise it would still write into the directory when an interrupted command is given again */
+    struct process_start s = {
+        .cwd = b->d->dir, .log = log.s, .discard_stdout = true, .argv = (char *const *)argv};
+    s.dies_with_us = true; /* otherwise it would still write into the directory when an interrupted
+                              command is given again */
     snprintf(ret->name, sizeof ret->name, "%s", r->name);
     ret->log_start = process_log_size(log.s);
     ret->pid = process_start(&s, why);
@@ -163,12 +180,14 @@ static int end_format(struct bring_up *b, const struct started *format, struct w
     if (!process_reap(format->pid, b->a->timeout_ms, &status)) {
         kill(format->pid, SIGKILL);
         process_reap(format->pid, DISCARD_TIMEOUT_MS, &status);
-        return because(why, "formatting %s was stopped after %" PRIu32 " s (--timeout allows more)", name, b->a->timeout_ms / 1000);
+        return because(why, "formatting %s was stopped after %" PRIu32 " s (--timeout allows more)",
+                       name, b->a->timeout_ms / 1000);
     }
     if (status != 0)
         return died(b, format, status, why);
     process_print_warnings(cluster_path(b->d, "logs", name, ".log").s, format->log_start);
-    struct cluster_path new = cluster_path(b->d, "data", name, ".new"), data = cluster_path(b->d, "data", name, "");
+    struct cluster_path new = cluster_path(b->d, "data", name, ".new"),
+                        data = cluster_path(b->d, "data", name, "");
     if (access(new.s, F_OK) == 0 && rename(new.s, data.s) < 0)
         return because(why, "cannot rename %s: %s", new.s, strerror(errno));
     struct cluster_path wiped = cluster_path(b->d, "data", name, ".wiped");
@@ -187,9 +206,11 @@ static bool has_founder(const struct cluster_dir *d, const struct uuid *identity
     return false;
 }
 
-/* Formats those of the replicas that have no data. One that had some before gets a NEW identity: what is gone was
- * promised under the old one, and nothing may ever answer for it (protocol.md "What looks right and is wrong", 18). */
-static int format_missing(struct bring_up *b, struct replica_config *const replicas[], uint32_t n, struct why *why)
+/* Formats those of the replicas that have no data. One that had some before gets a NEW identity:
+ * what is gone was promised under the old one, and nothing may ever answer for it (protocol.md
+ * "What looks right and is wrong", 18). */
+static int format_missing(struct bring_up *b, struct replica_config *const replicas[], uint32_t n,
+                          struct why *why)
 {
     struct cluster_dir *d = b->d;
     bool changed = false;
@@ -201,7 +222,8 @@ static int format_missing(struct bring_up *b, struct replica_config *const repli
         random_uuid(&replicas[i]->identity);
         changed = true;
         if (member)
-            fprintf(stderr, "qbd: %s has a new, empty disk: it is not a member\n", replicas[i]->name);
+            fprintf(stderr, "qbd: %s has a new, empty disk: it is not a member\n",
+                    replicas[i]->name);
     }
     if (changed && cluster_dir_save(d, why) < 0)
         return -1;
@@ -224,22 +246,27 @@ static int quote_error(const struct bring_up *b, const char *name, struct why *w
 {
     for (uint32_t i = 0; i < b->n; i++)
         if (strcmp(b->started[i].name, name) == 0)
-            return process_quote_error(cluster_path(b->d, "logs", name, ".log").s, b->started[i].log_start, why);
+            return process_quote_error(cluster_path(b->d, "logs", name, ".log").s,
+                                       b->started[i].log_start, why);
     return -1;
 }
 
 /* A replica that has failed stays up to report the reason. Takes the reference to `status`. */
-static int check_not_failed(const struct bring_up *b, const char *name, json_t *status, struct why *why)
+static int check_not_failed(const struct bring_up *b, const char *name, json_t *status,
+                            struct why *why)
 {
-    const char *state = json_string_value(json_object_get(status, "state")), *reason = json_string_value(json_object_get(status, "reason"));
+    const char *state = json_string_value(json_object_get(status, "state")),
+               *reason = json_string_value(json_object_get(status, "reason"));
     int err = 0;
     if (state && reason && strcmp(state, "failed") == 0)
-        err = because(why, "%s runs only to report an error: %s (log: %s)", name, reason, cluster_path(b->d, "logs", name, ".log").s);
+        err = because(why, "%s runs only to report an error: %s (log: %s)", name, reason,
+                      cluster_path(b->d, "logs", name, ".log").s);
     json_decref(status);
     return err;
 }
 
-static int wait_component(struct bring_up *b, const char *name, const char *address, const struct uuid *identity, struct why *why)
+static int wait_component(struct bring_up *b, const char *name, const char *address,
+                          const struct uuid *identity, struct why *why)
 {
     struct why last = {""};
     for (;;) {
@@ -252,7 +279,8 @@ static int wait_component(struct bring_up *b, const char *name, const char *addr
             break;
         sleep_ms(POLL_MS);
     }
-    because(why, "%s does not answer within %" PRIu32 " s: %s", name, b->a->timeout_ms / 1000, last.text);
+    because(why, "%s does not answer within %" PRIu32 " s: %s", name, b->a->timeout_ms / 1000,
+            last.text);
     quote_error(b, name, why);
     /* The daemons of a cluster that was never created are ended by the caller. */
     return b->d->created ? why_append(why, "it keeps running, and may still come up") : -1;
@@ -271,7 +299,8 @@ static int wait_frontend(struct bring_up *b, const struct local_frontend *f, str
     return wait_component(b, f->name, status, &any, why);
 }
 
-/* The volume's group at every founding member. The same content again is fine, so being interrupted is too. */
+/* The volume's group at every founding member. The same content again is fine, so being interrupted
+ * is too. */
 static int create_group(struct bring_up *b, struct why *why)
 {
     struct cluster_dir *d = b->d;
@@ -282,7 +311,8 @@ static int create_group(struct bring_up *b, struct why *why)
         struct client c;
         if (client_open(&c, r->address, &d->conf.id, &r->identity, b->a->timeout_ms, &reason) < 0)
             return because(why, "cannot create %s on %s: %s", v->name, r->name, reason.text);
-        struct msg m = {.type = MSG_CREATE, .cookie = 1, .group = v->group, .target = r->identity}, answer;
+        struct msg m = {.type = MSG_CREATE, .cookie = 1, .group = v->group, .target = r->identity},
+                   answer;
         m.u.create.size_blocks = v->size_bytes / BLOCK_SIZE;
         m.u.create.membership = d->founding;
         int err = client_call(&c, &m, MSG_CREATED, &answer, &reason);
@@ -292,13 +322,15 @@ static int create_group(struct bring_up *b, struct why *why)
             return quote_error(b, r->name, why);
         }
         if (answer.u.created.error)
-            return because(why, "cannot create %s on %s: %s", v->name, r->name, strerror(abs(answer.u.created.error)));
+            return because(why, "cannot create %s on %s: %s", v->name, r->name,
+                           strerror(abs(answer.u.created.error)));
     }
     d->created = true;
     return cluster_dir_save(d, why);
 }
 
-static int wait_serving(struct bring_up *b, const char *volume, const struct local_frontend **ret, struct why *why)
+static int wait_serving(struct bring_up *b, const char *volume, const struct local_frontend **ret,
+                        struct why *why)
 {
     struct why last = {"no nbdserver is configured for it"};
     for (;;) {
@@ -314,9 +346,11 @@ static int wait_serving(struct bring_up *b, const char *volume, const struct loc
         if (check_alive(b, NULL, why) < 0)
             return -1;
         if (now_ms() > b->until_ms)
-            return because(
-                why, "%s does not serve within %" PRIu32 " s: %s; the daemons keep running, so it may still come up. It is safe to give the same command again",
-                volume, b->a->timeout_ms / 1000, last.text);
+            return because(why,
+                           "%s does not serve within %" PRIu32
+                           " s: %s; the daemons keep running, so it may still come up. It is safe "
+                           "to give the same command again",
+                           volume, b->a->timeout_ms / 1000, last.text);
         sleep_ms(POLL_MS);
     }
 }
@@ -369,22 +403,33 @@ static int check_same(const struct cluster_dir *d, const struct local_args *a, s
     if (a->given & GIVEN_VOLUME && strcmp(a->volume, v->name) != 0)
         return because(why, "%s already holds a cluster, with the volume %s", d->dir, v->name);
     if (a->given & GIVEN_SIZE && a->size_bytes != v->size_bytes)
-        return because(why, "%s already holds a cluster; its volume %s has %" PRIu64 " bytes", d->dir, v->name, v->size_bytes);
+        return because(why, "%s already holds a cluster; its volume %s has %" PRIu64 " bytes",
+                       d->dir, v->name, v->size_bytes);
     if (a->given & GIVEN_REPLICAS && a->n_replicas != d->conf.n_replicas)
-        return because(why, "%s already holds a cluster with %" PRIu32 " replicas; qbd local add replica adds one", d->dir, d->conf.n_replicas);
+        return because(why,
+                       "%s already holds a cluster with %" PRIu32
+                       " replicas; qbd local add replica adds one",
+                       d->dir, d->conf.n_replicas);
     if (a->given & GIVEN_NBDSERVERS && a->n_nbdservers != d->n_frontends)
-        return because(why, "%s already holds a cluster with %" PRIu32 " nbdservers; qbd local add nbdserver adds one", d->dir, d->n_frontends);
+        return because(why,
+                       "%s already holds a cluster with %" PRIu32
+                       " nbdservers; qbd local add nbdserver adds one",
+                       d->dir, d->n_frontends);
     if (a->given & GIVEN_WAL_SIZE && a->wal_size_bytes != d->wal_size_bytes)
-        return because(why, "%s already holds a cluster; its logs have %" PRIu64 " bytes", d->dir, d->wal_size_bytes);
+        return because(why, "%s already holds a cluster; its logs have %" PRIu64 " bytes", d->dir,
+                       d->wal_size_bytes);
     if (a->given & GIVEN_EXTENT_SIZE && a->extent_size_bytes != d->extent_size_bytes)
-        return because(why, "%s already holds a cluster; its extents have %" PRIu64 " bytes", d->dir, d->extent_size_bytes);
+        return because(why, "%s already holds a cluster; its extents have %" PRIu64 " bytes",
+                       d->dir, d->extent_size_bytes);
     if (a->given & GIVEN_THREADS && a->threads != d->threads)
-        return because(why, "%s already holds a cluster; its daemons have %" PRIu32 " threads", d->dir, d->threads);
+        return because(why, "%s already holds a cluster; its daemons have %" PRIu32 " threads",
+                       d->dir, d->threads);
     return 0;
 }
 
 /* The address and the lease may change while what uses them is stopped. */
-static int take_changes(struct cluster_dir *d, const struct local_args *a, bool exists, struct why *why)
+static int take_changes(struct cluster_dir *d, const struct local_args *a, bool exists,
+                        struct why *why)
 {
     struct local_frontend *f = &d->frontends[0];
     bool running = cluster_process(d, f->name).state != PROCESS_GONE;
@@ -395,13 +440,15 @@ static int take_changes(struct cluster_dir *d, const struct local_args *a, bool 
             return because(why, "--listen %.64s… is too long", a->listen);
         if (nbd_choose_port(f->listen, sizeof f->listen, why) < 0)
             return -1;
-        if (d->conf.tls[0] && local_tls_add(d, "frontend", f->name, why) < 0) /* clients know it by its host */
+        if (d->conf.tls[0] &&
+            local_tls_add(d, "frontend", f->name, why) < 0) /* clients know it by its host */
             return -1;
         exists = false;
     }
     if (a->given & GIVEN_LEASE && a->lease_ms != d->conf.lease_ms) {
         if (running)
-            return because(why, "%s runs, with leases of %" PRIu32 " ms", f->name, d->conf.lease_ms);
+            return because(why, "%s runs, with leases of %" PRIu32 " ms", f->name,
+                           d->conf.lease_ms);
         d->conf.lease_ms = a->lease_ms;
         exists = false;
     }
@@ -426,11 +473,16 @@ static int found_replicas(struct bring_up *b, struct why *why)
 }
 
 /* Disks that qbd recover gave up could form a majority of the old voters. */
-static int check_not_retired(const struct cluster_dir *d, const struct replica_config *r, struct why *why)
+static int check_not_retired(const struct cluster_dir *d, const struct replica_config *r,
+                             struct why *why)
 {
-    if (!cluster_replica_formatted(d, r->name) || (access(cluster_retired_path(d, &r->identity).s, F_OK) < 0 && errno == ENOENT))
+    if (!cluster_replica_formatted(d, r->name) ||
+        (access(cluster_retired_path(d, &r->identity).s, F_OK) < 0 && errno == ENOENT))
         return 0;
-    because(why, "%s is not started, because qbd recover gave up its disk. To erase the disk and use it again, run ", r->name);
+    because(why,
+            "%s is not started, because qbd recover gave up its disk. To erase the disk and use it "
+            "again, run ",
+            r->name);
     advise_command(why, d, "local wipe %s", r->name);
     advise_command(why, d, "local restart %s", r->name);
     advise_command(why, d, "rebuild --add %s", r->name);
@@ -442,7 +494,8 @@ static bool needs_start(const struct cluster_dir *d, const char *name)
 {
     enum process_state state = cluster_process(d, name).state;
     if (state == PROCESS_PAUSED)
-        fprintf(stderr, "qbd: %s is paused: run `qbd local resume %s --dir %s`\n", name, name, shell_word(d->dir).s);
+        fprintf(stderr, "qbd: %s is paused: run `qbd local resume %s --dir %s`\n", name, name,
+                shell_word(d->dir).s);
     return state == PROCESS_GONE;
 }
 
@@ -491,20 +544,24 @@ static int remove_data(const struct cluster_dir *d)
     return err;
 }
 
-/* A cluster whose volume was never created holds nothing of anybody's: the replicas' daemons are ended and all is
- * removed but the logs, which say why. local.json goes after the data, so that an interrupted removal is repeated. */
+/* A cluster whose volume was never created holds nothing of anybody's: the replicas' daemons are
+ * ended and all is removed but the logs, which say why. local.json goes after the data, so that an
+ * interrupted removal is repeated. */
 static int discard(struct cluster_dir *d, struct why *why)
 {
     for (uint32_t i = 0; i < d->n_frontends; i++)
         if (cluster_process(d, d->frontends[i].name).state != PROCESS_GONE)
-            return because(why, "%s runs, though %s was never created; stop it first", d->frontends[i].name, d->conf.volumes[0].name);
+            return because(why, "%s runs, though %s was never created; stop it first",
+                           d->frontends[i].name, d->conf.volumes[0].name);
     for (uint32_t i = 0; i < d->conf.n_replicas; i++) {
         struct process p = cluster_process(d, d->conf.replicas[i].name);
         int e = process_signal(&p, SIGKILL);
         if (e && e != -ESRCH)
-            return because(why, "cannot kill %s (pid %d) of an interrupted start: %s", d->conf.replicas[i].name, (int)p.pid, strerror(-e));
+            return because(why, "cannot kill %s (pid %d) of an interrupted start: %s",
+                           d->conf.replicas[i].name, (int)p.pid, strerror(-e));
         if (!process_wait_gone(&p, DISCARD_TIMEOUT_MS))
-            return because(why, "%s (pid %d) of an interrupted start cannot be ended", d->conf.replicas[i].name, (int)p.pid);
+            return because(why, "%s (pid %d) of an interrupted start cannot be ended",
+                           d->conf.replicas[i].name, (int)p.pid);
     }
     int err = remove_data(d);
     if (!err)
@@ -514,7 +571,8 @@ static int discard(struct cluster_dir *d, struct why *why)
     if (!err && unlink(cluster_path(d, "", "cluster.conf", "").s) < 0 && errno != ENOENT)
         err = -errno;
     if (err)
-        return because(why, "cannot remove what an interrupted start left in %s: %s", d->dir, strerror(-err));
+        return because(why, "cannot remove what an interrupted start left in %s: %s", d->dir,
+                       strerror(-err));
     cluster_dir_unlink_run(d);
     return 0;
 }
@@ -550,7 +608,8 @@ static void take_over(struct local_args *a, const struct cluster_dir *d)
 }
 
 /* The cluster that is there, or a new one where there is none or none that was ever created. */
-static int load_or_found(struct cluster_dir *d, bool exists, const struct local_args *a, struct why *why)
+static int load_or_found(struct cluster_dir *d, bool exists, const struct local_args *a,
+                         struct why *why)
 {
     static struct cluster_dir old;
     struct local_args args = *a;
@@ -558,7 +617,10 @@ static int load_or_found(struct cluster_dir *d, bool exists, const struct local_
         if (cluster_dir_load(d, why) < 0 || cluster_check_processes(d, why) < 0)
             return -1;
         if (d->created)
-            return check_same(d, a, why) < 0 || cluster_check_data(d, why) < 0 || cluster_dir_prepare(d, why) < 0 ? -1 : take_changes(d, a, true, why);
+            return check_same(d, a, why) < 0 || cluster_check_data(d, why) < 0 ||
+                           cluster_dir_prepare(d, why) < 0
+                       ? -1
+                       : take_changes(d, a, true, why);
         old = *d;
         take_over(&args, &old);
         if (check_new(&args, why) < 0 || discard(d, why) < 0)
@@ -581,10 +643,13 @@ int local_start(struct cluster_dir *d, bool exists, const struct local_args *a, 
 {
     struct bring_up b = {.d = d, .a = a, .until_ms = now_ms() + a->timeout_ms};
     char program[PATH_MAX];
-    if (find_program(a->bin_dir, "qbd-replica", program, why) < 0 || find_program(a->bin_dir, "qbd-nbdserver", program, why) < 0)
+    if (find_program(a->bin_dir, "qbd-replica", program, why) < 0 ||
+        find_program(a->bin_dir, "qbd-nbdserver", program, why) < 0)
         return -1;
-    outcome_if_interrupted("daemons that were started keep running. Give the same command again to finish, or use qbd local stop");
-    if (!exists && (check_new(a, why) < 0 || cluster_dir_check_vacant(d, why) < 0 || cluster_dir_prepare(d, why) < 0))
+    outcome_if_interrupted("daemons that were started keep running. Give the same command again to "
+                           "finish, or use qbd local stop");
+    if (!exists && (check_new(a, why) < 0 || cluster_dir_check_vacant(d, why) < 0 ||
+                    cluster_dir_prepare(d, why) < 0))
         return -1;
     int lock = cluster_dir_lock(d, why);
     if (lock < 0)
@@ -598,7 +663,8 @@ int local_start(struct cluster_dir *d, bool exists, const struct local_args *a, 
     } else if (!err && !d->created) {
         err = found_replicas(&b, why);
         if (err)
-            why_append(why, "%s", discard(d, &cleanup) < 0 ? cleanup.text : "the cluster was not created");
+            why_append(why, "%s",
+                       discard(d, &cleanup) < 0 ? cleanup.text : "the cluster was not created");
     }
     if (!err)
         err = start_frontends(&b, why);
@@ -613,7 +679,9 @@ int local_start(struct cluster_dir *d, bool exists, const struct local_args *a, 
     struct cluster_path client;
     nbd_uri(f->listen, volume, local_tls_client(d, &client), uri, sizeof uri);
     printf("ready %s\n", uri);
-    return trouble.text[0] ? because(why, "%s serves, but not all of its replicas are there: %s", volume, trouble.text) : 0;
+    return trouble.text[0] ? because(why, "%s serves, but not all of its replicas are there: %s",
+                                     volume, trouble.text)
+                           : 0;
 }
 
 int local_restart(struct cluster_dir *d, const struct local_args *a, struct why *why)
@@ -624,19 +692,25 @@ int local_restart(struct cluster_dir *d, const struct local_args *a, struct why 
     if (!r && !f)
         return because(why, "there is no %s in %s", a->name, d->dir);
     if (!d->created)
-        return because(why, "the cluster in %s was never created; qbd local start does that", d->dir);
+        return because(why, "the cluster in %s was never created; qbd local start does that",
+                       d->dir);
     struct process p = cluster_process(d, a->name);
     if (p.state != PROCESS_GONE)
         return because(why, "%s runs (pid %d)", a->name, (int)p.pid);
-    if ((r && (check_not_retired(d, r, why) < 0 || cluster_check_data(d, why) < 0)) || cluster_dir_prepare(d, why) < 0)
+    if ((r && (check_not_retired(d, r, why) < 0 || cluster_check_data(d, why) < 0)) ||
+        cluster_dir_prepare(d, why) < 0)
         return -1;
-    outcome_if_interrupted("%s may have been started. It is safe to give the same command again", a->name);
+    outcome_if_interrupted("%s may have been started. It is safe to give the same command again",
+                           a->name);
     if (f)
         return start_frontend(&b, f, why) < 0 ? -1 : wait_frontend(&b, f, why);
-    return format_missing(&b, &r, 1, why) < 0 || start_replica(&b, r, why) < 0 ? -1 : wait_replica(&b, r, why);
+    return format_missing(&b, &r, 1, why) < 0 || start_replica(&b, r, why) < 0
+               ? -1
+               : wait_replica(&b, r, why);
 }
 
-/* Takes the component that was added last out of the configuration again, and appends the outcome to `why`. Returns -1. */
+/* Takes the component that was added last out of the configuration again, and appends the outcome
+ * to `why`. Returns -1. */
 static int undo_add(struct cluster_dir *d, bool is_replica, const char *name, struct why *why)
 {
     struct why failure;
@@ -645,7 +719,10 @@ static int undo_add(struct cluster_dir *d, bool is_replica, const char *name, st
     else
         d->n_frontends--;
     if (cluster_dir_save(d, &failure) < 0)
-        return why_append(why, "%s may be left in the configuration (%s): look at qbd local status before adding again", name, failure.text);
+        return why_append(why,
+                          "%s may be left in the configuration (%s): look at qbd local status "
+                          "before adding again",
+                          name, failure.text);
     return why_append(why, "%s was not added", name);
 }
 
@@ -656,7 +733,8 @@ int local_add(struct cluster_dir *d, const struct local_args *a, struct why *why
     struct local_frontend *f = NULL;
     int err;
     if (!d->created)
-        return because(why, "the cluster in %s was never created; qbd local start does that", d->dir);
+        return because(why, "the cluster in %s was never created; qbd local start does that",
+                       d->dir);
     if (strcmp(a->name, "replica") == 0)
         err = cluster_check_data(d, why) < 0 ? -1 : cluster_add_replica(d, &r, why);
     else if (strcmp(a->name, "nbdserver") == 0)
@@ -669,8 +747,12 @@ int local_add(struct cluster_dir *d, const struct local_args *a, struct why *why
     if (d->conf.tls[0] && local_tls_add(d, r ? "replica" : "frontend", name, why) < 0)
         return why_append(why, "%s was not added", name);
     struct why advice;
-    because(&advice, "another qbd local add would add one more. If it does not run, start it with: qbd local restart %s --dir %s", name, shell_word(d->dir).s);
-    outcome_if_interrupted("%s may have been added (qbd local status shows it), and then %s", name, advice.text);
+    because(&advice,
+            "another qbd local add would add one more. If it does not run, start it with: qbd "
+            "local restart %s --dir %s",
+            name, shell_word(d->dir).s);
+    outcome_if_interrupted("%s may have been added (qbd local status shows it), and then %s", name,
+                           advice.text);
     if (cluster_dir_save(d, why) < 0 || (r && format_missing(&b, &r, 1, why) < 0))
         return undo_add(d, r != NULL, name, why);
     if (r)
@@ -693,7 +775,8 @@ bool local_uri(struct cluster_dir *d, const char *volume, char *buf, size_t cap)
             continue;
         if (!found)
             found = f;
-        if (d->n_frontends > 1 && cluster_process(d, f->name).state == PROCESS_RUNNING && nbd_probe(f->listen, volume, PROBE_TIMEOUT_MS, &ignored) == 0) {
+        if (d->n_frontends > 1 && cluster_process(d, f->name).state == PROCESS_RUNNING &&
+            nbd_probe(f->listen, volume, PROBE_TIMEOUT_MS, &ignored) == 0) {
             found = f;
             break;
         }

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* qbd local status: each component as a process and as a daemon. */
 #include "tools/local/local.h"
 #include "tools/common/table.h"
@@ -35,18 +36,21 @@ static const char *process_word(const struct process *p)
     return p->state == PROCESS_GONE ? "stopped" : p->state == PROCESS_PAUSED ? "paused" : "running";
 }
 
-static void row_fill(struct row *row, const char *name, const char *kind, const struct process *p, const char *address, char *position)
+static void row_fill(struct row *row, const char *name, const char *kind, const struct process *p,
+                     const char *address, char *position)
 {
     row->cell[0] = text("%s", name);
     row->cell[1] = p->pid ? text("%d", (int)p->pid) : text("-");
     row->cell[2] = text("%s", process_word(p));
     row->cell[3] = position;
     row->cell[4] = text("%s", address);
-    row->json = json_pack("{s:s, s:s, s:s, s:s, s:s}", "name", name, "kind", kind, "state", process_word(p), "address", address, "detail", position);
+    row->json = json_pack("{s:s, s:s, s:s, s:s, s:s}", "name", name, "kind", kind, "state",
+                          process_word(p), "address", address, "detail", position);
     json_object_set_new(row->json, "pid", p->pid ? json_integer(p->pid) : json_null());
 }
 
-static void replica_row(struct row *row, const struct cluster_dir *d, const struct replica_config *r)
+static void replica_row(struct row *row, const struct cluster_dir *d,
+                        const struct replica_config *r)
 {
     struct replica_view v;
     replica_view_take(&v, &d->conf, r, d, d->conf.volumes[0].group);
@@ -59,7 +63,10 @@ static void replica_row(struct row *row, const struct cluster_dir *d, const stru
     else if (*v.why.text)
         position = text("%s: %s", state, v.why.text);
     else
-        position = text("%s", v.process.state == PROCESS_RUNNING || !cluster_replica_formatted(d, r->name) ? state : "-");
+        position =
+            text("%s", v.process.state == PROCESS_RUNNING || !cluster_replica_formatted(d, r->name)
+                           ? state
+                           : "-");
     row_fill(row, r->name, "replica", &v.process, r->address, position);
     json_object_set_new(row->json, "position", at >= 0 ? json_integer(at) : json_null());
     if (v.status)
@@ -67,7 +74,8 @@ static void replica_row(struct row *row, const struct cluster_dir *d, const stru
     replica_view_drop(&v);
 }
 
-static void frontend_row(struct row *row, const struct cluster_dir *d, const struct local_frontend *f)
+static void frontend_row(struct row *row, const struct cluster_dir *d,
+                         const struct local_frontend *f)
 {
     static const struct uuid any;
     struct process p = cluster_process(d, f->name);
@@ -108,8 +116,9 @@ int local_status(struct cluster_dir *d, const struct local_args *a, struct why *
         memcpy(&cells[i * COLUMNS], rows[i].cell, sizeof rows[i].cell);
         json_array_append_new(components, rows[i].json);
     }
-    json_t *o = json_pack("{s:s, s:s, s:I, s:o}", "dir", d->dir, "volume", d->conf.volumes[0].name, "size_bytes", (json_int_t)d->conf.volumes[0].size_bytes,
-                          "components", components);
+    json_t *o = json_pack("{s:s, s:s, s:I, s:o}", "dir", d->dir, "volume", d->conf.volumes[0].name,
+                          "size_bytes", (json_int_t)d->conf.volumes[0].size_bytes, "components",
+                          components);
     if (a->given & GIVEN_JSON) {
         json_dumpf(o, stdout, JSON_INDENT(2));
         putchar('\n');

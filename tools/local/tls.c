@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* qbd local start --tls: the certificates of a local cluster. */
 #include "tools/local/local.h"
 #include "tools/admin/pki.h"
@@ -9,7 +10,8 @@
 #define CLIENT "client"
 
 /* Under what names clients reach this machine, and the host of a TCP address beside them. */
-static void add_hosts(struct pki_request *r, const struct local_frontend *f, char host[CONFIG_ADDRESS_MAX])
+static void add_hosts(struct pki_request *r, const struct local_frontend *f,
+                      char host[CONFIG_ADDRESS_MAX])
 {
     r->host[r->n_hosts++] = "localhost";
     r->host[r->n_hosts++] = "127.0.0.1";
@@ -18,7 +20,8 @@ static void add_hosts(struct pki_request *r, const struct local_frontend *f, cha
     if (!colon || strncmp(f->listen, "unix:", 5) == 0)
         return;
     bool v6 = f->listen[0] == '[';
-    snprintf(host, CONFIG_ADDRESS_MAX, "%.*s", (int)(colon - f->listen) - (v6 ? 2 : 0), f->listen + v6);
+    snprintf(host, CONFIG_ADDRESS_MAX, "%.*s", (int)(colon - f->listen) - (v6 ? 2 : 0),
+             f->listen + v6);
     r->host[r->n_hosts++] = host;
 }
 
@@ -35,8 +38,10 @@ int local_tls_found(struct cluster_dir *d, struct why *why)
 {
     struct cluster_path pki = cluster_path(d, "pki", "", "");
     if (snprintf(d->conf.tls, sizeof d->conf.tls, "%s", pki.s) >= (int)sizeof d->conf.tls)
-        return because(why, "the path %.100s... is too long for TLS (%d bytes at most)", d->dir, CONFIG_TLS_MAX_BYTES - 5);
-    int err = file_remove_tree(pki.s); /* of a start that was interrupted before there was a cluster */
+        return because(why, "the path %.100s... is too long for TLS (%d bytes at most)", d->dir,
+                       CONFIG_TLS_MAX_BYTES - 5);
+    int err =
+        file_remove_tree(pki.s); /* of a start that was interrupted before there was a cluster */
     if (err)
         return because(why, "cannot remove %s: %s", pki.s, strerror(-err));
     err = pki_init(pki.s, PKI_CA_DAYS, why);

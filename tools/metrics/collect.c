@@ -1,9 +1,11 @@
-/* Asking all daemons of a cluster at once. Each is asked by a thread of its own, for the clients of tools are blocking
- * ones.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Asking all daemons of a cluster at once. Each is asked by a thread of its own, for the clients of
+ * tools are blocking ones.
  *
- * What always holds: nobody waits for such a thread beyond the limit. One that is late (only the resolver of names can
- * make it so: all else has its own limit) finds the round closed, drops what it brings, and the last who leaves a round
- * frees it. There are never more than ASKERS_MAX threads, however long they take. */
+ * What always holds: nobody waits for such a thread beyond the limit. One that is late (only the
+ * resolver of names can make it so: all else has its own limit) finds the round closed, drops what
+ * it brings, and the last who leaves a round frees it. There are never more than ASKERS_MAX
+ * threads, however long they take. */
 #include "tools/metrics/collect.h"
 
 #include <errno.h>
@@ -17,8 +19,10 @@
 #define DAEMONS_MAX (CONFIG_REPLICAS_MAX + METRICS_FRONTENDS_MAX)
 #define STACK_BYTES (1u << 20)
 
-static_assert(sizeof((struct local_frontend *)0)->name <= sizeof((struct frontend_view *)0)->name, "a label holds every name");
-static_assert(ASK_TIMEOUT_MS < SCRAPE_LIMIT_MS, "an asker tells why it got no answer before it is given up");
+static_assert(sizeof((struct local_frontend *)0)->name <= sizeof((struct frontend_view *)0)->name,
+              "a label holds every name");
+static_assert(ASK_TIMEOUT_MS < SCRAPE_LIMIT_MS,
+              "an asker tells why it got no answer before it is given up");
 
 static atomic_int n_askers;
 
@@ -79,7 +83,8 @@ static void *asker_main(void *arg)
     struct why why = {""};
     json_t *status = NULL;
     if (a->number < n)
-        replica_view_take(&v, &r->dir.conf, &r->dir.conf.replicas[a->number], r->local ? &r->dir : NULL, 0);
+        replica_view_take(&v, &r->dir.conf, &r->dir.conf.replicas[a->number],
+                          r->local ? &r->dir : NULL, 0);
     else
         status = ask_frontend(r, &r->in.frontends[a->number - n], &why);
     pthread_mutex_lock(&r->lock);
@@ -110,7 +115,9 @@ static void expect_nothing(struct round *r, uint32_t number, const char *why)
     }
     struct replica_view *v = &r->replicas[number];
     /* Whether its process runs is not known: then it is not said to be stopped, or lost. */
-    *v = (struct replica_view){.config = &r->dir.conf.replicas[number], .local = r->local ? &r->dir : NULL, .process.state = PROCESS_RUNNING};
+    *v = (struct replica_view){.config = &r->dir.conf.replicas[number],
+                               .local = r->local ? &r->dir : NULL,
+                               .process.state = PROCESS_RUNNING};
     because(&v->why, "%s", why);
 }
 
@@ -164,7 +171,9 @@ static struct round *round_new(const struct metrics_source *s)
         cluster_socket_address(&r->dir, f->name, "status", f->address);
     }
     for (uint32_t i = 0; i < s->n_frontends && r->in.n_frontends < METRICS_FRONTENDS_MAX; i++)
-        if (!cluster_find_frontend(&r->dir, s->frontends[i].name)) /* a local one may have come by that name meanwhile */
+        if (!cluster_find_frontend(
+                &r->dir,
+                s->frontends[i].name)) /* a local one may have come by that name meanwhile */
             r->in.frontends[r->in.n_frontends++] = s->frontends[i];
     return r;
 }
@@ -172,7 +181,8 @@ static struct round *round_new(const struct metrics_source *s)
 static void round_ask(struct round *r, uint64_t began_ms)
 {
     uint64_t until = began_ms + SCRAPE_LIMIT_MS;
-    struct timespec t = {.tv_sec = (time_t)(until / 1000), .tv_nsec = (long)(until % 1000) * 1000000};
+    struct timespec t = {.tv_sec = (time_t)(until / 1000),
+                         .tv_nsec = (long)(until % 1000) * 1000000};
     pthread_mutex_lock(&r->lock);
     for (uint32_t i = 0; i < r->dir.conf.n_replicas + r->in.n_frontends; i++)
         start_asker(r, i);
@@ -224,8 +234,10 @@ int metrics_add_frontend(struct metrics_source *s, const char *arg, struct why *
         if (config_name_is_valid(f->name))
             address = equals + 1;
     }
-    if (snprintf(f->address, sizeof f->address, "%s", address) >= (int)sizeof f->address || !strchr(address, ':'))
-        return because(why, "--frontend: %.150s is no address ([NAME=]unix:PATH or [NAME=]HOST:PORT)", arg);
+    if (snprintf(f->address, sizeof f->address, "%s", address) >= (int)sizeof f->address ||
+        !strchr(address, ':'))
+        return because(
+            why, "--frontend: %.150s is no address ([NAME=]unix:PATH or [NAME=]HOST:PORT)", arg);
     if (address == arg)
         snprintf(f->name, sizeof f->name, "%s", address);
     for (uint32_t i = 0; i < s->n_frontends; i++)

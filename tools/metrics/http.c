@@ -1,7 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The page of metrics over HTTP (libmicrohttpd, a thread for each connection).
  *
- * What always holds: the daemons are asked by one round at a time. Who comes while a round is under way gets its page:
- * it is as new as one can be had, and no number of scrapers asks the daemons more often than rounds take. */
+ * What always holds: the daemons are asked by one round at a time. Who comes while a round is under
+ * way gets its page: it is as new as one can be had, and no number of scrapers asks the daemons
+ * more often than rounds take. */
 #include "tools/metrics/http.h"
 
 #include "tools/admin/stream.h"
@@ -28,7 +30,8 @@ struct server {
     struct MHD_Response *index, *not_found, *not_allowed, *failed;
 };
 
-static struct MHD_Response *make_response(const char *type, char *text, size_t len, enum MHD_ResponseMemoryMode mode)
+static struct MHD_Response *make_response(const char *type, char *text, size_t len,
+                                          enum MHD_ResponseMemoryMode mode)
 {
     struct MHD_Response *r = text ? MHD_create_response_from_buffer(len, text, mode) : NULL;
     if (r && MHD_add_response_header(r, "Content-Type", type) != MHD_YES)
@@ -38,14 +41,15 @@ static struct MHD_Response *make_response(const char *type, char *text, size_t l
 
 static struct MHD_Response *fixed(const char *type, const char *text)
 {
-    struct MHD_Response *r = make_response(type, (char *)text, strlen(text), MHD_RESPMEM_PERSISTENT);
+    struct MHD_Response *r =
+        make_response(type, (char *)text, strlen(text), MHD_RESPMEM_PERSISTENT);
     if (!r)
         abort();
     return r;
 }
 
-/* A round, by whom comes first; the others wait for it. The page is queued under the lock, which keeps it from being
- * replaced: the connection then has a reference of its own. */
+/* A round, by whom comes first; the others wait for it. The page is queued under the lock, which
+ * keeps it from being replaced: the connection then has a reference of its own. */
 static enum MHD_Result answer_metrics(struct server *s, struct MHD_Connection *c)
 {
     pthread_mutex_lock(&s->lock);
@@ -57,7 +61,8 @@ static enum MHD_Result answer_metrics(struct server *s, struct MHD_Connection *c
         pthread_mutex_unlock(&s->lock);
         size_t len = 0;
         char *text = metrics_collect(s->source, &len);
-        struct MHD_Response *page = make_response("text/plain; version=0.0.4; charset=utf-8", text, len, MHD_RESPMEM_MUST_FREE);
+        struct MHD_Response *page = make_response("text/plain; version=0.0.4; charset=utf-8", text,
+                                                  len, MHD_RESPMEM_MUST_FREE);
         pthread_mutex_lock(&s->lock);
         if (s->page)
             MHD_destroy_response(s->page);
@@ -66,12 +71,14 @@ static enum MHD_Result answer_metrics(struct server *s, struct MHD_Connection *c
         s->n_rounds++;
         pthread_cond_broadcast(&s->done);
     }
-    enum MHD_Result ret = MHD_queue_response(c, s->page ? MHD_HTTP_OK : MHD_HTTP_SERVICE_UNAVAILABLE, s->page ? s->page : s->failed);
+    enum MHD_Result ret = MHD_queue_response(
+        c, s->page ? MHD_HTTP_OK : MHD_HTTP_SERVICE_UNAVAILABLE, s->page ? s->page : s->failed);
     pthread_mutex_unlock(&s->lock);
     return ret;
 }
 
-static enum MHD_Result on_request(void *user, struct MHD_Connection *c, const char *url, const char *method, const char *version, const char *body,
+static enum MHD_Result on_request(void *user, struct MHD_Connection *c, const char *url,
+                                  const char *method, const char *version, const char *body,
                                   size_t *body_len, void **request)
 {
     static char headers_seen;
@@ -88,7 +95,8 @@ static enum MHD_Result on_request(void *user, struct MHD_Connection *c, const ch
         return MHD_queue_response(c, MHD_HTTP_METHOD_NOT_ALLOWED, s->not_allowed);
     if (strcmp(url, "/metrics") == 0)
         return answer_metrics(s, c);
-    return strcmp(url, "/") == 0 ? MHD_queue_response(c, MHD_HTTP_OK, s->index) : MHD_queue_response(c, MHD_HTTP_NOT_FOUND, s->not_found);
+    return strcmp(url, "/") == 0 ? MHD_queue_response(c, MHD_HTTP_OK, s->index)
+                                 : MHD_queue_response(c, MHD_HTTP_NOT_FOUND, s->not_found);
 }
 
 /* ---- the socket ---- */
@@ -96,7 +104,8 @@ static enum MHD_Result on_request(void *user, struct MHD_Connection *c, const ch
 static bool split(const char *address, char host[256], const char **port)
 {
     const char *colon = strrchr(address, ':');
-    if (!colon || colon - address >= 256 || !colon[1] || strspn(colon + 1, "0123456789") != strlen(colon + 1) || strlen(colon + 1) > 5 ||
+    if (!colon || colon - address >= 256 || !colon[1] ||
+        strspn(colon + 1, "0123456789") != strlen(colon + 1) || strlen(colon + 1) > 5 ||
         atoi(colon + 1) > 65535)
         return false;
     size_t n = (size_t)(colon - address);
@@ -125,7 +134,8 @@ static int listen_at(const char *address, char where[300], struct why *why)
 {
     char host[256], name[256], service[16];
     const char *port;
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV}, *found = NULL;
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV},
+                    *found = NULL;
     struct sockaddr_storage sa;
     socklen_t len = sizeof sa;
     if (!split(address, host, &port))
@@ -141,7 +151,8 @@ static int listen_at(const char *address, char where[300], struct why *why)
     if (fd < 0)
         return -1;
     if (getsockname(fd, (struct sockaddr *)&sa, &len) < 0 ||
-        getnameinfo((struct sockaddr *)&sa, len, name, sizeof name, service, sizeof service, NI_NUMERICHOST | NI_NUMERICSERV) != 0) {
+        getnameinfo((struct sockaddr *)&sa, len, name, sizeof name, service, sizeof service,
+                    NI_NUMERICHOST | NI_NUMERICSERV) != 0) {
         close(fd);
         return because(why, "cannot tell where %s is", address);
     }
@@ -177,13 +188,18 @@ int metrics_serve(struct metrics_source *source, const char *address, struct why
     pthread_sigmask(SIG_BLOCK, &end, NULL); /* before there are threads: only sigwait takes them */
     pthread_mutex_init(&s.lock, NULL);
     pthread_cond_init(&s.done, NULL);
-    s.index = fixed("text/html; charset=utf-8", "<!doctype html><title>qbd</title><h1>qbd</h1><p><a href=\"/metrics\">Metrics</a></p>\n");
-    s.not_found = fixed("text/plain; charset=utf-8", "There is nothing here; the page is /metrics\n");
+    s.index = fixed(
+        "text/html; charset=utf-8",
+        "<!doctype html><title>qbd</title><h1>qbd</h1><p><a href=\"/metrics\">Metrics</a></p>\n");
+    s.not_found =
+        fixed("text/plain; charset=utf-8", "There is nothing here; the page is /metrics\n");
     s.not_allowed = fixed("text/plain; charset=utf-8", "Only GET and HEAD\n");
     s.failed = fixed("text/plain; charset=utf-8", "Out of memory\n");
-    struct MHD_Daemon *d = MHD_start_daemon(MHD_USE_THREAD_PER_CONNECTION | MHD_USE_INTERNAL_POLLING_THREAD | MHD_USE_POLL | MHD_USE_ITC, 0, NULL, NULL,
-                                            on_request, &s, MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX,
-                                            MHD_OPTION_CONNECTION_TIMEOUT, IDLE_SECONDS, MHD_OPTION_END);
+    struct MHD_Daemon *d = MHD_start_daemon(
+        MHD_USE_THREAD_PER_CONNECTION | MHD_USE_INTERNAL_POLLING_THREAD | MHD_USE_POLL |
+            MHD_USE_ITC,
+        0, NULL, NULL, on_request, &s, MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT,
+        CONNECTIONS_MAX, MHD_OPTION_CONNECTION_TIMEOUT, IDLE_SECONDS, MHD_OPTION_END);
     if (d) {
         printf("serving http://%s/metrics\n", where);
         fflush(stdout);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* A cluster's metrics as a page: whom there is something to say of, and what. See metrics.h. */
 #include "tools/metrics/metrics.h"
 
@@ -53,7 +54,8 @@ struct page {
     size_t n_parts, n_sessions, n_peers;
 };
 
-static void put(struct page *p, const struct metric_family *m, double value, struct metric_label a, struct metric_label b, struct metric_label c)
+static void put(struct page *p, const struct metric_family *m, double value, struct metric_label a,
+                struct metric_label b, struct metric_label c)
 {
     const struct metric_label labels[METRIC_LABELS_MAX] = {{"cluster", p->cluster}, a, b, c};
     metrics_sample(&p->text, m, labels, value);
@@ -90,13 +92,15 @@ static void find_parts(struct page *p)
             if (!listed && !r->group)
                 continue; /* the configuration names a new one only when a rebuild is through */
             p->parts = grown(p->parts, p->n_parts, sizeof *p->parts);
-            p->parts[p->n_parts++] = (struct part){.volume = &p->volumes[i],
-                                                   .replica = r,
-                                                   .group = r->group,
-                                                   .resync = json_object_get(r->group, "resync"),
-                                                   .scrub = of_group(json_object_get(json_object_get(r->status, "scrub"), "groups"), v->group),
-                                                   .state = volume_view_state(&p->volumes[i], r),
-                                                   .behind = (double)replica_view_behind(r, p->volumes[i].commit)};
+            p->parts[p->n_parts++] = (struct part){
+                .volume = &p->volumes[i],
+                .replica = r,
+                .group = r->group,
+                .resync = json_object_get(r->group, "resync"),
+                .scrub = of_group(json_object_get(json_object_get(r->status, "scrub"), "groups"),
+                                  v->group),
+                .state = volume_view_state(&p->volumes[i], r),
+                .behind = (double)replica_view_behind(r, p->volumes[i].commit)};
         }
     }
 }
@@ -114,14 +118,16 @@ static bool is_linked(json_t *replica)
     return strcmp(json_text_or(replica, "link", ""), "up") == 0;
 }
 
-/* During a rebuild there are two of one name, the lost disk and the new one: whose link is up is the one that is meant.
+/* During a rebuild there are two of one name, the lost disk and the new one: whose link is up is
+ * the one that is meant.
  */
 static bool is_the_one(json_t *replicas, size_t i, const char *name)
 {
     bool up = is_linked(json_array_get(replicas, i));
     for (size_t k = 0; k < json_array_size(replicas); k++) {
         json_t *o = json_array_get(replicas, k);
-        if (k != i && strcmp(json_text_or(o, "name", ""), name) == 0 && (is_linked(o) > up || (is_linked(o) == up && k < i)))
+        if (k != i && strcmp(json_text_or(o, "name", ""), name) == 0 &&
+            (is_linked(o) > up || (is_linked(o) == up && k < i)))
             return false;
     }
     return true;
@@ -155,7 +161,8 @@ static void find_sessions(struct page *p)
 
 /* ---- volumes ---- */
 
-static bool volume_fact(const struct volume_view *v, const struct health *h, enum volume_fact fact, double *ret)
+static bool volume_fact(const struct volume_view *v, const struct health *h, enum volume_fact fact,
+                        double *ret)
 {
     bool held = *v->holder != '\0';
     switch (fact) {
@@ -214,15 +221,17 @@ static void put_volumes(struct page *p)
     for (enum volume_fact fact = 0; fact < V_FACTS; fact++)
         for (uint32_t i = 0; i < conf->n_volumes; i++)
             if (volume_fact(&p->volumes[i], &p->health[i], fact, &value))
-                put(p, &metric_volume[fact], value, LABEL("volume", conf->volumes[i].name), none, none);
+                put(p, &metric_volume[fact], value, LABEL("volume", conf->volumes[i].name), none,
+                    none);
     for (uint32_t i = 0; i < conf->n_volumes; i++)
         if (*p->volumes[i].holder)
-            put(p, &metric_volume_holder, 1, LABEL("volume", conf->volumes[i].name), LABEL("holder", p->volumes[i].holder), none);
+            put(p, &metric_volume_holder, 1, LABEL("volume", conf->volumes[i].name),
+                LABEL("holder", p->volumes[i].holder), none);
     for (uint32_t i = 0; i < conf->n_volumes; i++)
         for (unsigned k = 0; k < p->health[i].n_problems; k++) {
             const struct health_problem *problem = &p->health[i].problem[k];
-            put(p, &metric_volume_problem, problem->level, LABEL("volume", conf->volumes[i].name), LABEL("code", problem->code),
-                LABEL("subject", problem->subject));
+            put(p, &metric_volume_problem, problem->level, LABEL("volume", conf->volumes[i].name),
+                LABEL("code", problem->code), LABEL("subject", problem->subject));
         }
 }
 
@@ -245,25 +254,29 @@ static void put_replicas(struct page *p)
     const struct cluster_config *conf = p->in->conf;
     double value;
     for (uint32_t i = 0; i < conf->n_replicas; i++)
-        put(p, &metric_replica_up, p->in->replicas[i].status != NULL, LABEL("replica", conf->replicas[i].name), none, none);
+        put(p, &metric_replica_up, p->in->replicas[i].status != NULL,
+            LABEL("replica", conf->replicas[i].name), none, none);
     for (uint32_t i = 0; i < conf->n_replicas; i++) {
         const struct replica_view *r = &p->in->replicas[i];
         char identity[37];
         if (r->status)
-            put(p, &metric_replica_info, 1, LABEL("replica", r->config->name), LABEL("identity", uuid_format(&r->config->identity, identity)),
+            put(p, &metric_replica_info, 1, LABEL("replica", r->config->name),
+                LABEL("identity", uuid_format(&r->config->identity, identity)),
                 LABEL("version", json_text_or(r->status, "version", "")));
     }
     for (uint32_t i = 0; i < conf->n_replicas; i++) {
         json_t *scrub = json_object_get(p->in->replicas[i].status, "scrub");
         if (scrub)
-            put(p, &metric_replica_scrub_running, json_object_get(scrub, "now") != NULL, LABEL("replica", conf->replicas[i].name), none, none);
+            put(p, &metric_replica_scrub_running, json_object_get(scrub, "now") != NULL,
+                LABEL("replica", conf->replicas[i].name), none, none);
     }
     put_wal(p, &metric_replica_wal_live, "tail_lsn");
     put_wal(p, &metric_replica_wal_redo, "redo_lsn");
     for (size_t m = 0; m < metrics_of_replica.n; m++)
         for (uint32_t i = 0; i < conf->n_replicas; i++)
             if (metrics_number(p->in->replicas[i].status, &metrics_of_replica.row[m], &value))
-                put(p, &metrics_of_replica.row[m].family, value, LABEL("replica", conf->replicas[i].name), none, none);
+                put(p, &metrics_of_replica.row[m].family, value,
+                    LABEL("replica", conf->replicas[i].name), none, none);
 }
 
 /* The last one is for words that are not known here. */
@@ -291,9 +304,11 @@ static const struct {
     {NULL, "other"},
 };
 
-static void put_part(struct page *p, const struct metric_family *m, const struct part *part, double value)
+static void put_part(struct page *p, const struct metric_family *m, const struct part *part,
+                     double value)
 {
-    put(p, m, value, LABEL("volume", part->volume->config->name), LABEL("replica", part->replica->config->name), none);
+    put(p, m, value, LABEL("volume", part->volume->config->name),
+        LABEL("replica", part->replica->config->name), none);
 }
 
 static void put_state(struct page *p, const struct part *part)
@@ -302,8 +317,8 @@ static void put_state(struct page *p, const struct part *part)
     while (states[at].word && strcmp(states[at].word, part->state) != 0)
         at++;
     for (size_t i = 0; i < ARRAY_LEN(states); i++)
-        put(p, &metric_part_state, i == at, LABEL("volume", part->volume->config->name), LABEL("replica", part->replica->config->name),
-            LABEL("state", states[i].label));
+        put(p, &metric_part_state, i == at, LABEL("volume", part->volume->config->name),
+            LABEL("replica", part->replica->config->name), LABEL("state", states[i].label));
 }
 
 static void put_parts_told(struct page *p, const struct metrics_table *t, size_t offset)
@@ -324,14 +339,18 @@ static void put_parts(struct page *p)
             put_part(p, &metric_part_behind, &p->parts[i], p->parts[i].behind);
     for (size_t i = 0; i < p->n_parts; i++)
         if (p->parts[i].group)
-            put_part(p, &metric_part_lease, &p->parts[i], (double)json_number_or(json_object_get(p->parts[i].group, "holder"), "remaining_ms", 0) / 1000);
+            put_part(p, &metric_part_lease, &p->parts[i],
+                     (double)json_number_or(json_object_get(p->parts[i].group, "holder"),
+                                            "remaining_ms", 0) /
+                         1000);
     put_parts_told(p, &metrics_of_part, offsetof(struct part, group));
     for (size_t i = 0; i < p->n_parts; i++)
         if (p->parts[i].group)
             put_part(p, &metric_part_resyncing, &p->parts[i], p->parts[i].resync != NULL);
     for (size_t i = 0; i < p->n_parts; i++)
         if (p->parts[i].resync)
-            put_part(p, &metric_part_refused, &p->parts[i], json_object_get(p->parts[i].resync, "refused") != NULL);
+            put_part(p, &metric_part_refused, &p->parts[i],
+                     json_object_get(p->parts[i].resync, "refused") != NULL);
     put_parts_told(p, &metrics_of_resync, offsetof(struct part, resync));
     put_parts_told(p, &metrics_of_part_scrub, offsetof(struct part, scrub));
 }
@@ -342,17 +361,20 @@ static void put_frontends(struct page *p)
 {
     double value;
     for (uint32_t i = 0; i < p->in->n_frontends; i++)
-        put(p, &metric_frontend_up, p->in->frontends[i].status != NULL, LABEL("frontend", p->in->frontends[i].name), none, none);
+        put(p, &metric_frontend_up, p->in->frontends[i].status != NULL,
+            LABEL("frontend", p->in->frontends[i].name), none, none);
     for (uint32_t i = 0; i < p->in->n_frontends; i++) {
         json_t *o = p->in->frontends[i].status;
         if (o)
-            put(p, &metric_frontend_info, 1, LABEL("frontend", p->in->frontends[i].name), LABEL("name", json_text_or(o, "name", "")),
+            put(p, &metric_frontend_info, 1, LABEL("frontend", p->in->frontends[i].name),
+                LABEL("name", json_text_or(o, "name", "")),
                 LABEL("version", json_text_or(o, "version", "")));
     }
     for (size_t m = 0; m < metrics_of_frontend.n; m++)
         for (uint32_t i = 0; i < p->in->n_frontends; i++)
             if (metrics_number(p->in->frontends[i].status, &metrics_of_frontend.row[m], &value))
-                put(p, &metrics_of_frontend.row[m].family, value, LABEL("frontend", p->in->frontends[i].name), none, none);
+                put(p, &metrics_of_frontend.row[m].family, value,
+                    LABEL("frontend", p->in->frontends[i].name), none, none);
 }
 
 static void put_sessions(struct page *p)
@@ -361,17 +383,23 @@ static void put_sessions(struct page *p)
     double value;
     for (size_t i = 0; i < p->n_sessions; i++)
         for (size_t k = 0; k < ARRAY_LEN(state); k++)
-            put(p, &metric_session_state, strcmp(json_text_or(p->sessions[i].volume, "state", ""), state[k]) == 0,
-                LABEL("frontend", p->sessions[i].frontend->name), LABEL("volume", p->sessions[i].name), LABEL("state", state[k]));
+            put(p, &metric_session_state,
+                strcmp(json_text_or(p->sessions[i].volume, "state", ""), state[k]) == 0,
+                LABEL("frontend", p->sessions[i].frontend->name),
+                LABEL("volume", p->sessions[i].name), LABEL("state", state[k]));
     for (size_t m = 0; m < metrics_of_session.n; m++)
         for (size_t i = 0; i < p->n_sessions; i++)
             if (metrics_number(p->sessions[i].volume, &metrics_of_session.row[m], &value))
-                put(p, &metrics_of_session.row[m].family, value, LABEL("frontend", p->sessions[i].frontend->name), LABEL("volume", p->sessions[i].name), none);
+                put(p, &metrics_of_session.row[m].family, value,
+                    LABEL("frontend", p->sessions[i].frontend->name),
+                    LABEL("volume", p->sessions[i].name), none);
 }
 
-static void put_peer(struct page *p, const struct metric_family *m, const struct peer *peer, double value)
+static void put_peer(struct page *p, const struct metric_family *m, const struct peer *peer,
+                     double value)
 {
-    put(p, m, value, LABEL("frontend", peer->session->frontend->name), LABEL("volume", peer->session->name), LABEL("peer", peer->name));
+    put(p, m, value, LABEL("frontend", peer->session->frontend->name),
+        LABEL("volume", peer->session->name), LABEL("peer", peer->name));
 }
 
 static void put_peers(struct page *p)
@@ -380,7 +408,8 @@ static void put_peers(struct page *p)
     for (size_t i = 0; i < p->n_peers; i++)
         put_peer(p, &metric_peer_link, &p->peers[i], is_linked(p->peers[i].replica));
     for (size_t i = 0; i < p->n_peers; i++)
-        put_peer(p, &metric_peer_stream, &p->peers[i], strcmp(json_text_or(p->peers[i].replica, "stream", ""), "open") == 0);
+        put_peer(p, &metric_peer_stream, &p->peers[i],
+                 strcmp(json_text_or(p->peers[i].replica, "stream", ""), "open") == 0);
     for (size_t m = 0; m < metrics_of_peer.n; m++)
         for (size_t i = 0; i < p->n_peers; i++)
             if (metrics_number(p->peers[i].replica, &metrics_of_peer.row[m], &value))
@@ -424,13 +453,15 @@ void metrics_write(FILE *f, struct metrics_input *in)
     free(p);
 }
 
-void metrics_list(void (*fn)(void *user, const char *name, const char *type, const char *help), void *user)
+void metrics_list(void (*fn)(void *user, const char *name, const char *type, const char *help),
+                  void *user)
 {
 #define SAY(m) fn(user, (m).name, (m).type, (m).help)
 #define SAY_TOLD(table)                    \
     for (size_t i = 0; i < (table).n; i++) \
     SAY((table).row[i].family)
-    SAY(metric_exporter_info), SAY(metric_exporter_config_ok), SAY(metric_exporter_errors), SAY(metric_exporter_seconds);
+    SAY(metric_exporter_info), SAY(metric_exporter_config_ok), SAY(metric_exporter_errors),
+        SAY(metric_exporter_seconds);
     for (size_t i = 0; i < V_FACTS; i++)
         SAY(metric_volume[i]);
     SAY(metric_volume_holder), SAY(metric_volume_problem);

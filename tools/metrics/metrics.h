@@ -1,8 +1,10 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* What daemons say of themselves, as metrics for Prometheus (docs/guide/metrics.md lists them all).
  *
- * What always holds: a page is valid text format 0.0.4, whatever the daemons said: each name has its HELP and TYPE
- * once, before its samples, and no series comes twice. A daemon that did not answer has up 0 and nothing else that it
- * would have to say itself; a key that it does not send makes no sample. */
+ * What always holds: a page is valid text format 0.0.4, whatever the daemons said: each name has
+ * its HELP and TYPE once, before its samples, and no series comes twice. A daemon that did not
+ * answer has up 0 and nothing else that it would have to say itself; a key that it does not send
+ * makes no sample. */
 #ifndef QBD_TOOLS_METRICS_METRICS_H
 #define QBD_TOOLS_METRICS_METRICS_H
 
@@ -32,6 +34,7 @@ struct metrics_input {
 void metrics_write(FILE *f, struct metrics_input *in);
 
 /* Every metric that there is, in the page's order. */
-void metrics_list(void (*fn)(void *user, const char *name, const char *type, const char *help), void *user);
+void metrics_list(void (*fn)(void *user, const char *name, const char *type, const char *help),
+                  void *user);
 
 #endif

@@ -1,4 +1,6 @@
-/* Which metrics there are: those that stand in a daemon's status as they are, and those that metrics.c works out. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Which metrics there are: those that stand in a daemon's status as they are, and those that
+ * metrics.c works out. */
 #ifndef QBD_TOOLS_METRICS_TABLE_H
 #define QBD_TOOLS_METRICS_TABLE_H
 
@@ -22,17 +24,19 @@ struct metrics_table {
     size_t n;
 };
 
-extern const struct metrics_table metrics_of_replica, metrics_of_part, metrics_of_resync, metrics_of_part_scrub, metrics_of_frontend, metrics_of_session,
-    metrics_of_peer;
+extern const struct metrics_table metrics_of_replica, metrics_of_part, metrics_of_resync,
+    metrics_of_part_scrub, metrics_of_frontend, metrics_of_session, metrics_of_peer;
 
 /* The number that a status has under the path, in base units. False: it has none. */
 bool metrics_number(json_t *status, const struct told *m, double *ret);
 
 /* ---- what is worked out ---- */
 
-extern const struct metric_family metric_exporter_info, metric_exporter_config_ok, metric_exporter_errors, metric_exporter_seconds, metric_volume_holder,
-    metric_volume_problem, metric_replica_up, metric_replica_info, metric_replica_scrub_running, metric_replica_wal_live, metric_replica_wal_redo,
-    metric_part_state, metric_part_behind, metric_part_lease, metric_part_resyncing, metric_part_refused, metric_frontend_up, metric_frontend_info,
+extern const struct metric_family metric_exporter_info, metric_exporter_config_ok,
+    metric_exporter_errors, metric_exporter_seconds, metric_volume_holder, metric_volume_problem,
+    metric_replica_up, metric_replica_info, metric_replica_scrub_running, metric_replica_wal_live,
+    metric_replica_wal_redo, metric_part_state, metric_part_behind, metric_part_lease,
+    metric_part_resyncing, metric_part_refused, metric_frontend_up, metric_frontend_info,
     metric_session_state, metric_peer_link, metric_peer_stream;
 
 enum volume_fact {

@@ -1,11 +1,13 @@
-/* Prometheus' text format: see tools/metrics/text.h. What always holds: whatever is in a label's value, the line stays one
- * line of valid UTF-8. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Prometheus' text format: see tools/metrics/text.h. What always holds: whatever is in a label's
+ * value, the line stays one line of valid UTF-8. */
 #include "tools/metrics/text.h"
 
 #include <jansson.h>
 #include <math.h>
 
-/* Values come from the configuration, too, which may hold any bytes: one bad byte would cost the whole page. */
+/* Values come from the configuration, too, which may hold any bytes: one bad byte would cost the
+ * whole page. */
 static void put_escaped(FILE *f, const char *s)
 {
     json_t *checked = json_string(s); /* refuses what is not UTF-8 */
@@ -33,7 +35,8 @@ static void put_value(FILE *f, double v)
         fprintf(f, "%.10g", v);
 }
 
-void metrics_sample(struct metrics_text *t, const struct metric_family *m, const struct metric_label *labels, double value)
+void metrics_sample(struct metrics_text *t, const struct metric_family *m,
+                    const struct metric_label *labels, double value)
 {
     if (t->headed != m)
         fprintf(t->f, "# HELP %s %s\n# TYPE %s %s\n", m->name, m->help, m->name, m->type);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The commands qbd attach and qbd detach: what they are told, and which front ends there are. */
 #include "tools/attach/attach.h"
 #include "tools/attach/disk_user.h"
@@ -29,30 +30,43 @@ struct attach_arguments {
     uint32_t links, timeout_s, give_up_s, block_bytes;
 };
 
-enum { OPTION_SERVER = 256, OPTION_LINKS, OPTION_TIMEOUT, OPTION_GIVE_UP, OPTION_BLOCK_SIZE, OPTION_FORCE };
+enum {
+    OPTION_SERVER = 256,
+    OPTION_LINKS,
+    OPTION_TIMEOUT,
+    OPTION_GIVE_UP,
+    OPTION_BLOCK_SIZE,
+    OPTION_FORCE
+};
 
 static const struct argp_option attach_options[] = {
     {"server", OPTION_SERVER, "ADDR", 0,
-     "Where a front end listens for NBD clients (unix:PATH or HOST:PORT), beside those that the configuration names; "
+     "Where a front end listens for NBD clients (unix:PATH or HOST:PORT), beside those that the "
+     "configuration names; "
      "again for more",
      1},
     {"connections", OPTION_LINKS, "N", 0, "How many the device has (4)", 1},
     {"timeout", OPTION_TIMEOUT, "SECONDS", 0,
-     "How long a request may take before it is sent again over another connection (the cluster's lease). It grows by "
+     "How long a request may take before it is sent again over another connection (the cluster's "
+     "lease). It grows by "
      "itself while requests are slow",
      1},
-    {"give-up", OPTION_GIVE_UP, "SECONDS", 0, "Without any front end, requests fail after that long (they wait for ever)", 1},
-    {"block-size", OPTION_BLOCK_SIZE, "BYTES", 0, "The device's sector size: 512, 1024, 2048 or 4096 (4096, which is fastest)", 1},
+    {"give-up", OPTION_GIVE_UP, "SECONDS", 0,
+     "Without any front end, requests fail after that long (they wait for ever)", 1},
+    {"block-size", OPTION_BLOCK_SIZE, "BYTES", 0,
+     "The device's sector size: 512, 1024, 2048 or 4096 (4096, which is fastest)", 1},
     {0},
 };
 
-static uint32_t parse_number(struct argp_state *state, const char *option, const char *arg, uint32_t min, uint32_t max)
+static uint32_t parse_number(struct argp_state *state, const char *option, const char *arg,
+                             uint32_t min, uint32_t max)
 {
     char *end;
     errno = 0;
     unsigned long v = strtoul(arg, &end, 10);
     if (errno || end == arg || *end || *arg == '-' || v < min || v > max)
-        usage_error(state, "--%s is a number from %u to %u, not \"%s\"", option, (unsigned)min, (unsigned)max, arg);
+        usage_error(state, "--%s is a number from %u to %u, not \"%s\"", option, (unsigned)min,
+                    (unsigned)max, arg);
     return (uint32_t)v;
 }
 
@@ -60,7 +74,8 @@ static void add_server(struct attach_arguments *a, const char *address, struct a
 {
     if (a->n_servers == ARRAY_LEN(a->server))
         usage_error(state, "--server: at most %zu", ARRAY_LEN(a->server));
-    if (strlen(address) >= CONFIG_ADDRESS_MAX || (strncmp(address, "unix:", 5) != 0 && !strchr(address, ':')))
+    if (strlen(address) >= CONFIG_ADDRESS_MAX ||
+        (strncmp(address, "unix:", 5) != 0 && !strchr(address, ':')))
         usage_error(state, "--server is unix:PATH or HOST:PORT, not \"%.100s\"", address);
     a->server[a->n_servers++] = address;
 }
@@ -104,12 +119,15 @@ static const struct argp attach_argp = {
     .options = attach_options,
     .parser = parse_attach,
     .args_doc = "VOLUME /dev/nbdN",
-    .doc = "Makes a volume a block device of this machine, and keeps it connected to whichever front end serves it: "
+    .doc = "Makes a volume a block device of this machine, and keeps it connected to whichever "
+           "front end serves it: "
            "when one dies, requests wait "
-           "for the next. Stays in the foreground until the device is detached (qbd detach). Ended before that it "
+           "for the next. Stays in the foreground until the device is detached (qbd detach). Ended "
+           "before that it "
            "leaves the device as it is, and "
            "goes on with it when it is started again.\n\n"
-           "Never mount a volume on two hosts at the same time: nothing prevents it, and the file system would be "
+           "Never mount a volume on two hosts at the same time: nothing prevents it, and the file "
+           "system would be "
            "destroyed.",
     .children = which_cluster_children,
 };
@@ -123,7 +141,8 @@ static void add_frontend(struct agent *a, const char *name, const char *address)
 }
 
 /* Those named by hand come first: they may be nearer. */
-static int take_frontends(struct agent *a, const struct attach_arguments *from, const struct cluster_dir *d, struct why *why)
+static int take_frontends(struct agent *a, const struct attach_arguments *from,
+                          const struct cluster_dir *d, struct why *why)
 {
     for (unsigned i = 0; i < from->n_servers; i++)
         add_frontend(a, from->server[i], from->server[i]);
@@ -134,7 +153,8 @@ static int take_frontends(struct agent *a, const struct attach_arguments *from, 
         add_frontend(a, d->conf.frontends[i].name, d->conf.frontends[i].address);
     return a->n_frontends ? 0
                           : because(why,
-                                    "%s names no front end: say --server ADDR, or add to it for each a section [frontend NAME] with "
+                                    "%s names no front end: say --server ADDR, or add to it for "
+                                    "each a section [frontend NAME] with "
                                     "address = HOST:PORT",
                                     from->which.file);
 }
@@ -143,18 +163,22 @@ static int prepare(struct agent *a, const struct attach_arguments *from, struct 
 {
     static struct cluster_dir d;
     char id[37];
-    if (nbd_device_parse(from->device, &a->setup.index, why) < 0 || which_cluster_load(&from->which, &d, why) < 0)
+    if (nbd_device_parse(from->device, &a->setup.index, why) < 0 ||
+        which_cluster_load(&from->which, &d, why) < 0)
         return -1;
     if (!config_find_volume(&d.conf, from->volume))
-        return because(why, "%s has no volume %s", from->which.file ? from->which.file : from->which.dir, from->volume);
+        return because(why, "%s has no volume %s",
+                       from->which.file ? from->which.file : from->which.dir, from->volume);
     snprintf(a->device, sizeof a->device, "/dev/nbd%u", (unsigned)a->setup.index);
     a->volume = from->volume;
     a->n_links = from->links;
     a->setup.block_bytes = from->block_bytes;
-    /* An expired lease is what another front end waits for: until then a request has no better place to go. */
+    /* An expired lease is what another front end waits for: until then a request has no better
+     * place to go. */
     a->setup.timeout_s = from->timeout_s ? from->timeout_s : (d.conf.lease_ms + 999) / 1000;
     a->setup.patience_s = from->give_up_s ? from->give_up_s : WAIT_FOR_EVER_S;
-    snprintf(a->setup.backend, sizeof a->setup.backend, "qbd %s %s", uuid_format(&d.conf.id, id), from->volume);
+    snprintf(a->setup.backend, sizeof a->setup.backend, "qbd %s %s", uuid_format(&d.conf.id, id),
+             from->volume);
     return take_frontends(a, from, &d, why);
 }
 
@@ -181,7 +205,10 @@ struct detach_arguments {
 };
 
 static const struct argp_option detach_options[] = {
-    {"force", OPTION_FORCE, NULL, 0, "Also when it is in use, or its last writes can't be written: these are lost, and whoever uses it gets errors", 0},
+    {"force", OPTION_FORCE, NULL, 0,
+     "Also when it is in use, or its last writes can't be written: these are lost, and whoever "
+     "uses it gets errors",
+     0},
     {0},
 };
 
@@ -213,7 +240,8 @@ static const struct argp detach_argp = {
     .options = detach_options,
     .parser = parse_detach,
     .args_doc = "/dev/nbdN",
-    .doc = "Detaches a block device that qbd attach has made, and so ends that command. What was written to it is "
+    .doc = "Detaches a block device that qbd attach has made, and so ends that command. What was "
+           "written to it is "
            "written out first.",
 };
 
@@ -225,19 +253,26 @@ static int check_unused(uint32_t index, const char *device, struct why *why)
     snprintf(disk, sizeof disk, "nbd%u", (unsigned)index);
     for (uint64_t until = now_ms() + LOOKERS_MS; disk_user_find(disk, &u); sleep_ms(20))
         if (now_ms() > until)
-            return because(why, "%s is in use: %s (pid %d) has it open; end that first", device, u.name, (int)u.pid);
+            return because(why, "%s is in use: %s (pid %d) has it open; end that first", device,
+                           u.name, (int)u.pid);
     return 0;
 }
 
-/* The kernel waits for the device for as long as no front end serves it, and lets nobody end whoever asked it to. So it is a child that says why. */
+/* The kernel waits for the device for as long as no front end serves it, and lets nobody end
+ * whoever asked it to. So it is a child that says why. */
 static pid_t start_reminder(uint32_t index, const char *device)
 {
     pid_t child = fork();
     if (child != 0)
         return child;
     sleep(SILENCE_S);
-    fprintf(stderr, "qbd detach: the last writes to %s are not written yet: %s, or give them up (qbd detach --force %s)\n", device,
-            agent_of(index) ? "see that a front end serves it" : "nobody gives it new connections; start qbd attach again", device);
+    fprintf(stderr,
+            "qbd detach: the last writes to %s are not written yet: %s, or give them up (qbd "
+            "detach --force %s)\n",
+            device,
+            agent_of(index) ? "see that a front end serves it"
+                            : "nobody gives it new connections; start qbd attach again",
+            device);
     _exit(0);
 }
 
@@ -254,13 +289,15 @@ static int quiesce(uint32_t index, const char *device, struct why *why)
 {
     int fd = open(device, O_RDWR | O_EXCL | O_CLOEXEC);
     if (fd < 0 && errno == EBUSY)
-        return because(why, "%s is in use: unmount it first (lsblk %s shows where)", device, device);
+        return because(why, "%s is in use: unmount it first (lsblk %s shows where)", device,
+                       device);
     if (fd < 0)
         return because(why, "cannot open %s: %s", device, strerror(errno));
     if (check_unused(index, device, why) == 0) {
         if (fsync(fd) == 0)
             return fd;
-        because(why, "the last writes to %s fail: %s; --force gives them up", device, strerror(errno));
+        because(why, "the last writes to %s fail: %s; --force gives them up", device,
+                strerror(errno));
     }
     close(fd);
     return -1;
@@ -280,13 +317,18 @@ static int end_agent(uint32_t index, const char *device, struct why *why)
     for (unsigned i = 0; i < 2; i++) {
         pid_t agent = agent_of(index);
         if (agent > 0 && kill(agent, i == 0 ? SIGTERM : SIGKILL) < 0 && errno != ESRCH)
-            return because(why, "cannot end qbd attach (pid %d), which looks after %s: %s", (int)agent, device, strerror(errno));
+            return because(why, "cannot end qbd attach (pid %d), which looks after %s: %s",
+                           (int)agent, device, strerror(errno));
         if (agent == 0 || (agent > 0 && agent_has_ended(index, AGENT_MS)))
             return 0;
     }
     if (agent_of(index) > 0)
-        return because(why, "qbd attach was sent SIGKILL and has not ended yet; %s is still attached. It is safe to give the same command again", device);
-    return because(why, "qbd attach looks after %s in another container: end it there first", device);
+        return because(why,
+                       "qbd attach was sent SIGKILL and has not ended yet; %s is still attached. "
+                       "It is safe to give the same command again",
+                       device);
+    return because(why, "qbd attach looks after %s in another container: end it there first",
+                   device);
 }
 
 static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struct why *why)
@@ -296,7 +338,8 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
     snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)index);
     if (!nbd_device_is_attached(index))
         return because(why, "%s is not attached", device);
-    outcome_if_interrupted("%s may still be attached. It is safe to give the same command again", device);
+    outcome_if_interrupted("%s may still be attached. It is safe to give the same command again",
+                           device);
     if (!force) {
         pid_t child = start_reminder(index, device);
         fd = quiesce(index, device, why);
@@ -313,19 +356,28 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
         return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
     if (rc < 0)
         return because(why, "the kernel does not detach %s: %s", device, strerror(-rc));
-    /* Somebody who still has it open keeps its name in use, and is to get errors, whatever becomes of the network. */
-    if (force && nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 && rc != -EINVAL)
-        return because(why, "%s is in use, and the kernel does not let go of it (%s): end what uses it (lsblk %s shows where)", device, strerror(-rc), device);
-    for (uint64_t until = now_ms() + (force ? LOOKERS_MS : DETACH_MS); nbd_device_is_attached(index) && now_ms() < until;)
+    /* Somebody who still has it open keeps its name in use, and is to get errors, whatever becomes
+     * of the network. */
+    if (force && nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 &&
+        rc != -EINVAL)
+        return because(why,
+                       "%s is in use, and the kernel does not let go of it (%s): end what uses it "
+                       "(lsblk %s shows where)",
+                       device, strerror(-rc), device);
+    for (uint64_t until = now_ms() + (force ? LOOKERS_MS : DETACH_MS);
+         nbd_device_is_attached(index) && now_ms() < until;)
         sleep_ms(10);
     if (!force && nbd_device_is_attached(index))
         return because(why,
-                       "%s is disconnected, but the kernel has not released it within %u s; it will when no process has the device open (lsblk %s). "
+                       "%s is disconnected, but the kernel has not released it within %u s; it "
+                       "will when no process has the device open (lsblk %s). "
                        "It is safe to give the same command again",
                        device, DETACH_MS / 1000, device);
     if (nbd_device_is_attached(index))
-        fprintf(stderr, "qbd detach: whoever uses %s gets errors from now on; it can be attached again when that has ended (lsblk %s shows where)\n", device,
-                device);
+        fprintf(stderr,
+                "qbd detach: whoever uses %s gets errors from now on; it can be attached again "
+                "when that has ended (lsblk %s shows where)\n",
+                device, device);
     (void)!agent_has_ended(index, AGENT_MS); /* so that another one can be started at once */
     return 0;
 }
@@ -338,7 +390,8 @@ static void warn_of_next_boot(uint32_t index)
     snprintf(link, sizeof link, "/etc/systemd/system/multi-user.target.wants/%s.service", unit);
     if (access(link, F_OK) == 0)
         fprintf(stderr,
-                "qbd detach: at the next boot %s attaches its volume again: before that is mounted on another host, systemctl disable %s, and take "
+                "qbd detach: at the next boot %s attaches its volume again: before that is mounted "
+                "on another host, systemctl disable %s, and take "
                 "its file system out of /etc/fstab\n",
                 unit, unit);
 }

@@ -1,4 +1,6 @@
-/* The command qbd bench: the command line, and the consent without which nothing is overwritten (docs/guide/bench.md). */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd bench: the command line, and the consent without which nothing is overwritten
+ * (docs/guide/bench.md). */
 #include "tools/bench/bench.h"
 #include "tools/local/local.h"
 
@@ -65,48 +67,66 @@ static const struct argp_option options[] = {
     {"dir", OPT_DIR, "DIR", 0, "The local cluster in DIR, in place of a URI", 1},
     {"volume", OPT_VOLUME, "NAME", 0, "Its volume (default: the first)", 1},
     {"workload", OPT_WORKLOAD, "NAME", 0,
-     "read, write, mixed (random; default: read), seq-read, seq-write (sequential) or unaligned (for fault tests; needs --verify)", 2},
-    {"read-percent", OPT_PERCENT, "N", 0, "mixed and unaligned: how many of a hundred requests read (70)", 2},
-    {"block-size", OPT_BLOCK, "SIZE", 0, "Bytes of a request (4K; seq-: 1M; unaligned: up to 256K)", 2},
-    {"depth", OPT_DEPTH, "N", 0, "Requests under way on each connection (32; seq- and unaligned: 8)", 2},
+     "read, write, mixed (random; default: read), seq-read, seq-write (sequential) or unaligned "
+     "(for fault tests; needs --verify)",
+     2},
+    {"read-percent", OPT_PERCENT, "N", 0,
+     "mixed and unaligned: how many of a hundred requests read (70)", 2},
+    {"block-size", OPT_BLOCK, "SIZE", 0, "Bytes of a request (4K; seq-: 1M; unaligned: up to 256K)",
+     2},
+    {"depth", OPT_DEPTH, "N", 0,
+     "Requests under way on each connection (32; seq- and unaligned: 8)", 2},
     {"connections", OPT_CONNECTIONS, "N", 0, "How many connections (1)", 2},
     {"runtime", OPT_RUNTIME, "SECONDS", 0, "How long (10, or until --ops are done)", 2},
     {"ops", OPT_OPS, "N", 0, "How many requests", 2},
-    {"rate", OPT_RATE, "N", 0, "Requests a second altogether, by a timetable: what is late counts as latency", 2},
+    {"rate", OPT_RATE, "N", 0,
+     "Requests a second altogether, by a timetable: what is late counts as latency", 2},
     {"offset", OPT_OFFSET, "SIZE", 0, "Where the part of the volume begins that is used (0)", 2},
     {"size", OPT_SIZE, "SIZE", 0, "How long it is (up to the volume's end)", 2},
     {"flush", OPT_FLUSH, NULL, 0, "A FLUSH follows each write, and counts as part of it", 3},
     {"fua", OPT_FUA, NULL, 0, "Writes ask to be durable when they are answered (FUA)", 3},
-    {"overwrite", OPT_OVERWRITE, NULL, 0, "What is in the part of the volume that is used may be destroyed", 3},
-    {"verify", OPT_VERIFY, NULL, 0, "Stamp each block, and note in the journal which writes were acknowledged", 4},
-    {"check", OPT_CHECK, NULL, 0, "No load: prove that everything is there that the journal says was acknowledged", 4},
+    {"overwrite", OPT_OVERWRITE, NULL, 0,
+     "What is in the part of the volume that is used may be destroyed", 3},
+    {"verify", OPT_VERIFY, NULL, 0,
+     "Stamp each block, and note in the journal which writes were acknowledged", 4},
+    {"check", OPT_CHECK, NULL, 0,
+     "No load: prove that everything is there that the journal says was acknowledged", 4},
     {"journal", OPT_JOURNAL, "FILE", 0, "The journal of --verify and --check", 4},
     {"journal-sync", OPT_JOURNAL_SYNC, NULL, 0,
-     "A write counts as acknowledged only when the journal on disk says so: for tests that also cut this machine's "
+     "A write counts as acknowledged only when the journal on disk says so: for tests that also "
+     "cut this machine's "
      "power",
      4},
-    {"reconnect", OPT_RECONNECT, "SECONDS", 0, "Go on when a connection is lost, as long as it comes back in that time (0)", 4},
-    {"resume", OPT_RESUME, NULL, 0, "Continue the existing journal of an earlier run on the same range", 4},
-    {"zeroed", OPT_ZEROED, NULL, 0, "Require zeroes in bytes that were never written, as in a new volume", 4},
-    {"hangup", OPT_HANGUP, "SECONDS", 0, "Close a connection with requests in flight about this often (needs --reconnect)", 4},
-    {"timeline", OPT_TIMELINE, NULL, 0, "Add the longest latency of every 10 ms to the JSON report", 5},
+    {"reconnect", OPT_RECONNECT, "SECONDS", 0,
+     "Go on when a connection is lost, as long as it comes back in that time (0)", 4},
+    {"resume", OPT_RESUME, NULL, 0,
+     "Continue the existing journal of an earlier run on the same range", 4},
+    {"zeroed", OPT_ZEROED, NULL, 0,
+     "Require zeroes in bytes that were never written, as in a new volume", 4},
+    {"hangup", OPT_HANGUP, "SECONDS", 0,
+     "Close a connection with requests in flight about this often (needs --reconnect)", 4},
+    {"timeline", OPT_TIMELINE, NULL, 0, "Add the longest latency of every 10 ms to the JSON report",
+     5},
     {"seed", OPT_SEED, "N", 0, "Of what is random (default: another one each time)", 5},
     {"json", OPT_JSON, NULL, 0, "The report for programs", 5},
     {"quiet", OPT_QUIET, NULL, 0, "No line a second", 5},
     {0},
 };
 
-static uint64_t parse_number(struct argp_state *state, const char *option, const char *arg, uint64_t min, uint64_t max)
+static uint64_t parse_number(struct argp_state *state, const char *option, const char *arg,
+                             uint64_t min, uint64_t max)
 {
     char *end;
     errno = 0;
     unsigned long long v = strtoull(arg, &end, 10);
     if (errno || end == arg || *end || *arg == '-' || v < min || v > max)
-        usage_error(state, "%s is a number from %" PRIu64 " to %" PRIu64 ", not \"%s\"", option, min, max, arg);
+        usage_error(state, "%s is a number from %" PRIu64 " to %" PRIu64 ", not \"%s\"", option,
+                    min, max, arg);
     return v;
 }
 
-static double parse_seconds(struct argp_state *state, const char *option, const char *arg, double max)
+static double parse_seconds(struct argp_state *state, const char *option, const char *arg,
+                            double max)
 {
     char *end;
     errno = 0;
@@ -141,7 +161,9 @@ static void take_workload(struct bench_arguments *a, struct argp_state *state, c
             a->o.depth = w->depth;
         return;
     }
-    usage_error(state, "--workload is read, write, mixed, seq-read, seq-write or unaligned, not \"%s\"", name);
+    usage_error(state,
+                "--workload is read, write, mixed, seq-read, seq-write or unaligned, not \"%s\"",
+                name);
 }
 
 static bool parse_load(struct bench_arguments *a, int key, char *arg, struct argp_state *state)
@@ -166,7 +188,8 @@ static bool parse_load(struct bench_arguments *a, int key, char *arg, struct arg
         a->have_depth = true;
         break;
     case OPT_CONNECTIONS:
-        o->connections = (unsigned)parse_number(state, "--connections", arg, 1, BENCH_CONNECTIONS_MAX);
+        o->connections =
+            (unsigned)parse_number(state, "--connections", arg, 1, BENCH_CONNECTIONS_MAX);
         break;
     case OPT_RUNTIME:
         o->seconds = parse_seconds(state, "--runtime", arg, 1e7);
@@ -252,19 +275,25 @@ static void check_arguments(const struct bench_arguments *a, struct argp_state *
     if (a->volume && !a->dir)
         usage_error(state, "--volume is for --dir; a URI names its export itself");
     if (!a->dir && !o->uri && !o->check)
-        usage_error(state, "say what to load: a URI as nbd+unix:///vol0?socket=PATH or nbd://HOST:PORT/vol0, or --dir DIR");
+        usage_error(state, "say what to load: a URI as nbd+unix:///vol0?socket=PATH or "
+                           "nbd://HOST:PORT/vol0, or --dir DIR");
     if ((o->verify || o->check) && !o->journal_path)
         usage_error(state, "--%s needs --journal FILE", o->verify ? "verify" : "check");
     if (!o->verify && !o->check && (o->journal_path || o->journal_sync || o->resume || o->zeroed))
         usage_error(state, "a journal is for --verify and --check");
     if (o->check && a->have_load)
-        usage_error(state, "--check makes no load: it takes --journal, --json, --reconnect, and which volume");
+        usage_error(
+            state,
+            "--check makes no load: it takes --journal, --json, --reconnect, and which volume");
     if (o->verify && !o->writes)
         usage_error(state, "--verify is about writes: --workload write, mixed or seq-write");
     if ((o->flush || o->fua || o->overwrite) && !o->writes)
-        usage_error(state, "--workload %s writes nothing: what are --flush, --fua or --overwrite for?", o->workload);
+        usage_error(state,
+                    "--workload %s writes nothing: what are --flush, --fua or --overwrite for?",
+                    o->workload);
     if (o->unaligned && (!o->verify || o->journal_sync))
-        usage_error(state, "--workload unaligned needs --verify, and does not support --journal-sync");
+        usage_error(state,
+                    "--workload unaligned needs --verify, and does not support --journal-sync");
     if (o->hangup_s > 0 && o->reconnect_s == 0)
         usage_error(state, "--hangup needs --reconnect");
     if (o->timeline && !o->json)
@@ -309,7 +338,8 @@ static const struct argp argp = {
     .parser = parse,
     .args_doc = "[URI]",
     .doc = "Loads an NBD export, and says what it bore. A workload that writes needs --overwrite.\v"
-           "With --verify, every write that was acknowledged can be proved to be there afterwards, whatever was killed "
+           "With --verify, every write that was acknowledged can be proved to be there afterwards, "
+           "whatever was killed "
            "meanwhile: qbd bench --check --journal FILE. docs/guide/bench.md has examples.",
 };
 
@@ -351,11 +381,14 @@ static int fit_to_export(struct bench_options *o, struct why *why)
     if (o->fua && !e.can_fua)
         return because(why, "the server of %s knows no FUA", o->volume_name);
     if (o->block_bytes % e.block_min || o->offset % e.block_min)
-        return because(why, "%s takes multiples of %" PRIu64 " bytes only", o->volume_name, e.block_min);
+        return because(why, "%s takes multiples of %" PRIu64 " bytes only", o->volume_name,
+                       e.block_min);
     if (o->verify && (o->block_bytes % BLOCK_SIZE || o->offset % BLOCK_SIZE))
-        return because(why, "--verify stamps blocks of 4 KiB: --block-size and --offset are multiples of it");
+        return because(
+            why, "--verify stamps blocks of 4 KiB: --block-size and --offset are multiples of it");
     if (o->offset >= e.size || (o->size && o->size > e.size - o->offset))
-        return because(why, "%s has %" PRIu64 " bytes: that part is not in it", o->volume_name, e.size);
+        return because(why, "%s has %" PRIu64 " bytes: that part is not in it", o->volume_name,
+                       e.size);
     o->size = o->size ? o->size : e.size - o->offset;
     if (o->size < o->block_bytes)
         return because(why, "no block of %s fits there", bench_size(o->block_bytes, block));
@@ -365,7 +398,8 @@ static int fit_to_export(struct bench_options *o, struct why *why)
         return because(why, "%s takes no unaligned requests", o->volume_name);
     if (o->verify && n < wanted)
         return because(why,
-                       "--verify never has two writes of one place under way: %" PRIu64 " blocks are too few for %u "
+                       "--verify never has two writes of one place under way: %" PRIu64
+                       " blocks are too few for %u "
                        "requests at once",
                        n, o->connections * o->depth);
     return 0;
@@ -379,17 +413,24 @@ static int ask_consent(const struct bench_options *o, struct why *why)
         return 0;
     if (bench_describe(o, what, sizeof what, why) < 0)
         return -1;
-    return because(why, "this would destroy %s. Nothing was written: say --overwrite if it may go; --offset and --size choose a part of the volume", what);
+    return because(why,
+                   "this would destroy %s. Nothing was written: say --overwrite if it may go; "
+                   "--offset and --size choose a part of the volume",
+                   what);
 }
 
 static int resume_journal(const struct bench_options *o, struct journal *j, struct why *why)
 {
     if (journal_open(j, o->journal_path, why) < 0)
         return -1;
-    if (j->same_boot && j->h->offset == o->offset && j->h->size == o->size && j->h->unaligned == o->unaligned)
+    if (j->same_boot && j->h->offset == o->offset && j->h->size == o->size &&
+        j->h->unaligned == o->unaligned)
         return 0;
     journal_close(j);
-    return because(why, "cannot resume %s: it records another range or workload, or this machine has restarted since", o->journal_path);
+    return because(why,
+                   "cannot resume %s: it records another range or workload, or this machine has "
+                   "restarted since",
+                   o->journal_path);
 }
 
 static int begin_journal(const struct bench_options *o, struct journal *j, struct why *why)
@@ -431,7 +472,12 @@ static int load(const struct bench_options *o, struct why *why)
 
 int command_bench(int argc, char **argv)
 {
-    static struct bench_arguments a = {.o = {.workload = "read", .reads = true, .read_percent = 70, .block_bytes = 4096, .depth = 32, .connections = 1}};
+    static struct bench_arguments a = {.o = {.workload = "read",
+                                             .reads = true,
+                                             .read_percent = 70,
+                                             .block_bytes = 4096,
+                                             .depth = 32,
+                                             .connections = 1}};
     struct why why;
     struct uuid chance;
     random_uuid(&chance);

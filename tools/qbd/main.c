@@ -1,4 +1,6 @@
-/* qbd: the operator's command. Each sub-command parses its own arguments; this file only finds it. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd: the operator's command. Each sub-command parses its own arguments; this file only finds it.
+ */
 #include "tools/common/outcome.h"
 
 #include "base/util/version.h"
@@ -16,18 +18,32 @@ struct subcommand {
 };
 
 static const struct subcommand subcommands[] = {
-    {"local", command_local, "a whole cluster on this machine: start, stop, status, pid, uri, kill, pause, resume, restart, wipe, add"},
-    {"status", command_status, "how a cluster is: redundancy, who holds each volume, where each replica stands"},
-    {"scrub", command_scrub, "have all replicas read back and compare what they hold, and repair it"},
-    {"volume", command_volume, "create a volume that the configuration describes, or change its size"},
-    {"attach", command_attach, "make a volume a block device of this machine (/dev/nbdN), and keep it connected to a front end that serves"},
+    {"local", command_local,
+     "a whole cluster on this machine: start, stop, status, pid, uri, kill, pause, resume, "
+     "restart, wipe, add"},
+    {"status", command_status,
+     "how a cluster is: redundancy, who holds each volume, where each replica stands"},
+    {"scrub", command_scrub,
+     "have all replicas read back and compare what they hold, and repair it"},
+    {"volume", command_volume,
+     "create a volume that the configuration describes, or change its size"},
+    {"attach", command_attach,
+     "make a volume a block device of this machine (/dev/nbdN), and keep it connected to a front "
+     "end that serves"},
     {"detach", command_detach, "detach such a block device"},
-    {"trace", command_trace, "where writes spend their time now: front end, each replica, its log; which member makes them slow"},
+    {"trace", command_trace,
+     "where writes spend their time now: front end, each replica, its log; which member makes them "
+     "slow"},
     {"metrics", command_metrics, "the cluster's metrics for Prometheus, over HTTP or printed once"},
-    {"bench", command_bench, "a load on a volume: what it bears, how long requests take, and whether every acknowledged write is there"},
-    {"recover", command_recover, "the last resort when a majority of a volume's disks is lost: what one survivor holds"},
-    {"pki", command_pki, "certificates for TLS: the cluster's authority, and what each party needs"},
-    {"rebuild", command_rebuild, "replace a lost replica, add one, take one out, while the volumes serve"},
+    {"bench", command_bench,
+     "a load on a volume: what it bears, how long requests take, and whether every acknowledged "
+     "write is there"},
+    {"recover", command_recover,
+     "the last resort when a majority of a volume's disks is lost: what one survivor holds"},
+    {"pki", command_pki,
+     "certificates for TLS: the cluster's authority, and what each party needs"},
+    {"rebuild", command_rebuild,
+     "replace a lost replica, add one, take one out, while the volumes serve"},
 };
 
 static void usage(FILE *f)
@@ -38,8 +54,8 @@ static void usage(FILE *f)
     fprintf(f, "\nqbd COMMAND --help tells more about each.\n");
 }
 
-/* If the caller closed stdout or stderr, the next socket or file would get its number and receive our output. A read-only descriptor makes the
- * writes fail instead. */
+/* If the caller closed stdout or stderr, the next socket or file would get its number and receive
+ * our output. A read-only descriptor makes the writes fail instead. */
 static void reserve_standard_descriptors(void)
 {
     for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)

@@ -1,4 +1,6 @@
-/* The command qbd metrics: a cluster's metrics for Prometheus, over HTTP or once (docs/guide/metrics.md). */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd metrics: a cluster's metrics for Prometheus, over HTTP or once
+ * (docs/guide/metrics.md). */
 #include "tools/metrics/http.h"
 
 #include <errno.h>
@@ -17,9 +19,13 @@ enum { OPTION_LISTEN = 256, OPTION_ONCE, OPTION_FRONTEND };
 
 static const struct argp_option options[] = {
     {"listen", OPTION_LISTEN, "ADDR:PORT", 0,
-     "Where to serve /metrics (default: " LISTEN_DEFAULT "); there is no access control, so think before you say anything but a loopback address", 1},
+     "Where to serve /metrics (default: " LISTEN_DEFAULT
+     "); there is no access control, so think before you say anything but a loopback address",
+     1},
     {"once", OPTION_ONCE, NULL, 0, "Print the metrics once, and serve nothing", 1},
-    {"frontend", OPTION_FRONTEND, "[NAME=]ADDR", 0, "The status address of a front end (a local cluster knows its own), and what to call it; again for more",
+    {"frontend", OPTION_FRONTEND, "[NAME=]ADDR", 0,
+     "The status address of a front end (a local cluster knows its own), and what to call it; "
+     "again for more",
      1},
     {0},
 };
@@ -51,7 +57,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .doc = "Serves a cluster's metrics for Prometheus, at /metrics. Every daemon is asked anew for each page; one that "
+    .doc = "Serves a cluster's metrics for Prometheus, at /metrics. Every daemon is asked anew for "
+           "each page; one that "
            "does not answer within two seconds is down.",
     .children = which_cluster_children,
 };
@@ -81,6 +88,7 @@ int command_metrics(int argc, char **argv)
     source.which = a.which;
     int err = metrics_source_open(&source, &why);
     if (!err)
-        err = a.once ? print_once(&source, &why) : metrics_serve(&source, a.listen ? a.listen : LISTEN_DEFAULT, &why);
+        err = a.once ? print_once(&source, &why)
+                     : metrics_serve(&source, a.listen ? a.listen : LISTEN_DEFAULT, &why);
     return command_end("qbd metrics", err, &why);
 }

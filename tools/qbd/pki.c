@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* qbd pki: the command line of the cluster's certificate authority. */
 #include "tools/admin/pki.h"
 
@@ -19,14 +20,18 @@ enum { OPT_HOST = 256, OPT_DAYS };
 
 static const struct argp_option options[] = {
     {"pki", 'p', "DIR", 0, "The authority's directory", 0},
-    {"host", OPT_HOST, "HOST", 0, "issue: a name or an address under which clients reach it; again for more", 0},
-    {"days", OPT_DAYS, "N", 0, "How long it is good (init: ten years, issue: five, but no longer than the authority)", 0},
+    {"host", OPT_HOST, "HOST", 0,
+     "issue: a name or an address under which clients reach it; again for more", 0},
+    {"days", OPT_DAYS, "N", 0,
+     "How long it is good (init: ten years, issue: five, but no longer than the authority)", 0},
     {0},
 };
 
 static const char args_doc[] = "init\nissue replica|frontend|operator|client NAME";
-static const char doc[] = "Certificates for TLS between a cluster's parts and its clients. `init` makes the authority, `issue` what one party needs: DIR/NAME, "
-                          "to be copied to its machine. The authority's key, DIR/ca-key.pem, stays where it is.";
+static const char doc[] =
+    "Certificates for TLS between a cluster's parts and its clients. `init` makes the authority, "
+    "`issue` what one party needs: DIR/NAME, "
+    "to be copied to its machine. The authority's key, DIR/ca-key.pem, stays where it is.";
 
 static void take_word(struct arguments *a, const char *arg, struct argp_state *state)
 {
@@ -42,7 +47,10 @@ static void take_word(struct arguments *a, const char *arg, struct argp_state *s
     else
         usage_error(state, "%s: what is \"%s\" for?", a->command, arg);
     if (issue && !a->request.kind)
-        usage_error(state, "a certificate is for a replica, a frontend, an operator or a client, not for \"%s\"", arg);
+        usage_error(
+            state,
+            "a certificate is for a replica, a frontend, an operator or a client, not for \"%s\"",
+            arg);
 }
 
 static void check(const struct arguments *a, struct argp_state *state)
@@ -56,7 +64,8 @@ static void check(const struct arguments *a, struct argp_state *state)
     if (!a->request.kind || !a->request.name)
         usage_error(state, "say for whom: issue replica|frontend|operator|client NAME");
     if (!config_name_is_valid(a->request.name))
-        usage_error(state, "'%s' is no name: 1 to %d letters, digits, '-', '_' and '.'", a->request.name, NAME_MAX_BYTES - 1);
+        usage_error(state, "'%s' is no name: 1 to %d letters, digits, '-', '_' and '.'",
+                    a->request.name, NAME_MAX_BYTES - 1);
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)
@@ -91,7 +100,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     }
 }
 
-static const struct argp argp = {.options = options, .parser = parse, .args_doc = args_doc, .doc = doc};
+static const struct argp argp = {
+    .options = options, .parser = parse, .args_doc = args_doc, .doc = doc};
 
 int command_pki(int argc, char **argv)
 {
@@ -99,10 +109,14 @@ int command_pki(int argc, char **argv)
     struct why why;
     parse_arguments(&argp, argc, argv, &a);
     if (strcmp(a.command, "init") == 0) {
-        outcome_if_interrupted("the authority may have been made. It is safe to give the same command again, which never replaces an authority");
-        return command_end(argv[0], pki_init(a.pki, a.request.days ? a.request.days : PKI_CA_DAYS, &why), &why);
+        outcome_if_interrupted("the authority may have been made. It is safe to give the same "
+                               "command again, which never replaces an authority");
+        return command_end(
+            argv[0], pki_init(a.pki, a.request.days ? a.request.days : PKI_CA_DAYS, &why), &why);
     }
-    outcome_if_interrupted("the keys and certificates of %s may not match now. Give the same command again before they are used", a.request.name);
+    outcome_if_interrupted("the keys and certificates of %s may not match now. Give the same "
+                           "command again before they are used",
+                           a.request.name);
     if (!a.request.days)
         a.request.days = PKI_DAYS;
     int err = pki_issue(a.pki, &a.request, &why);

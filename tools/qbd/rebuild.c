@@ -1,19 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd rebuild: its arguments, and what it says at the end. The work is rebuild.c's. */
 #include "tools/admin/rebuild.h"
 
 #include <stdio.h>
 
-enum { OPT_LOST = 256, OPT_ONTO, OPT_ADD, OPT_REMOVE, OPT_DRY_RUN, OPT_LIVE, OPT_FRONTEND, OPT_VOLUME };
+enum {
+    OPT_LOST = 256,
+    OPT_ONTO,
+    OPT_ADD,
+    OPT_REMOVE,
+    OPT_DRY_RUN,
+    OPT_LIVE,
+    OPT_FRONTEND,
+    OPT_VOLUME
+};
 
 static const struct argp_option options[] = {
-    {"lost", OPT_LOST, "REPLICA", 0, "Replace this one, whose disk is lost; its name, or its identity", 1},
-    {"onto", OPT_ONTO, "REPLICA", 0, "... by this one (default: the fresh disk under the lost one's name, or the only replica that has none of the volume)", 1},
+    {"lost", OPT_LOST, "REPLICA", 0,
+     "Replace this one, whose disk is lost; its name, or its identity", 1},
+    {"onto", OPT_ONTO, "REPLICA", 0,
+     "... by this one (default: the fresh disk under the lost one's name, or the only replica that "
+     "has none of the volume)",
+     1},
     {"add", OPT_ADD, "REPLICA", 0, "Let this one hold the data as well", 1},
-    {"remove", OPT_REMOVE, "REPLICA", 0, "Let this one hold it no longer; its name, or its identity", 1},
-    {"volume", OPT_VOLUME, "NAME", 0, "Only this volume (default: all that the change is about)", 2},
-    {"frontend", OPT_FRONTEND, "ADDR", 0, "The status address of the front end that holds the volume (a local cluster knows its own); again for more", 2},
-    {"live", OPT_LIVE, NULL, 0, "Replace a replica that is alive and complete, or take one out that is alive and not in the configuration", 2},
-    {"dry-run", OPT_DRY_RUN, NULL, 0, "Say what would be done and what redundancy remains, and do nothing", 2},
+    {"remove", OPT_REMOVE, "REPLICA", 0,
+     "Let this one hold it no longer; its name, or its identity", 1},
+    {"volume", OPT_VOLUME, "NAME", 0, "Only this volume (default: all that the change is about)",
+     2},
+    {"frontend", OPT_FRONTEND, "ADDR", 0,
+     "The status address of the front end that holds the volume (a local cluster knows its own); "
+     "again for more",
+     2},
+    {"live", OPT_LIVE, NULL, 0,
+     "Replace a replica that is alive and complete, or take one out that is alive and not in the "
+     "configuration",
+     2},
+    {"dry-run", OPT_DRY_RUN, NULL, 0,
+     "Say what would be done and what redundancy remains, and do nothing", 2},
     {"quiet", 'q', NULL, 0, "No progress", 2},
     {0},
 };
@@ -22,7 +45,8 @@ static void check_arguments(const struct rebuild_arguments *a, const struct argp
 {
     unsigned verbs = !!a->lost + !!a->add + !!a->remove;
     if (verbs != 1)
-        usage_error(state, "say one of --lost REPLICA [--onto REPLICA], --add REPLICA, --remove REPLICA");
+        usage_error(state,
+                    "say one of --lost REPLICA [--onto REPLICA], --add REPLICA, --remove REPLICA");
     if (a->onto && !a->lost)
         usage_error(state, "--onto goes with --lost");
 }
@@ -69,7 +93,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .doc = "Changes which replicas hold the volumes' data, while the volumes serve: replaces one whose disk is lost, adds one, "
+    .doc = "Changes which replicas hold the volumes' data, while the volumes serve: replaces one "
+           "whose disk is lost, adds one, "
            "or takes one out. It can be interrupted and given again at any time.",
     .children = which_cluster_children,
 };

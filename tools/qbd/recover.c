@@ -1,8 +1,11 @@
-/* qbd recover: when a majority of a volume's disks is lost for ever, what one survivor holds becomes the volume (docs/internals/resync.md "Recovery"). Never
- * automatic.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd recover: when a majority of a volume's disks is lost for ever, what one survivor holds
+ * becomes the volume (docs/internals/resync.md "Recovery"). Never automatic.
  *
- * What was acknowledged with votes of the lost disks alone is gone; what the survivor has and was never acknowledged stays. The survivor is then the
- * only voter; qbd rebuild --add gives it company again. The old voters' disks must never serve again: they could form a majority of the old kind. */
+ * What was acknowledged with votes of the lost disks alone is gone; what the survivor has and was
+ * never acknowledged stays. The survivor is then the only voter; qbd rebuild --add gives it company
+ * again. The old voters' disks must never serve again: they could form a majority of the old kind.
+ */
 #include "tools/common/outcome.h"
 #include "tools/admin/rebuild.h"
 
@@ -28,8 +31,11 @@ enum { OPT_FROM = 256, OPT_VOLUME, OPT_RETIRED, OPT_ACCEPT };
 static const struct argp_option options[] = {
     {"from", OPT_FROM, "REPLICA", 0, "The survivor whose data becomes the volume", 1},
     {"volume", OPT_VOLUME, "NAME", 0, "The volume (may be left out when there is one)", 1},
-    {"retired", OPT_RETIRED, "UUID", 0, "The identity of a lost disk that the configuration does not name (any more); again for more", 1},
-    {"i-accept-data-loss", OPT_ACCEPT, NULL, 0, "Do it; without this it only says what would be done", 2},
+    {"retired", OPT_RETIRED, "UUID", 0,
+     "The identity of a lost disk that the configuration does not name (any more); again for more",
+     1},
+    {"i-accept-data-loss", OPT_ACCEPT, NULL, 0,
+     "Do it; without this it only says what would be done", 2},
     {0},
 };
 
@@ -45,7 +51,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_RETIRED:
         if (a->n_retired == MEMBERS_MAX || uuid_parse(arg, &a->retired[a->n_retired]) < 0)
-            usage_error(state, "--retired: the identity of a disk, %d times at most, not \"%s\"", MEMBERS_MAX, arg);
+            usage_error(state, "--retired: the identity of a disk, %d times at most, not \"%s\"",
+                        MEMBERS_MAX, arg);
         a->n_retired++;
         return 0;
     case OPT_ACCEPT:
@@ -63,33 +70,41 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .doc = "The last resort: a majority of a volume's disks is lost for ever. What one survivor holds becomes the volume. Writes that were acknowledged "
+    .doc = "The last resort: a majority of a volume's disks is lost for ever. What one survivor "
+           "holds becomes the volume. Writes that were acknowledged "
            "may be missing from it. The lost disks must never be started again.",
     .children = which_cluster_children,
 };
 
-/* Whose log is the better one, as a session would choose (protocol.md "Order of logs"): a long one may be what nobody agreed on. */
+/* Whose log is the better one, as a session would choose (protocol.md "Order of logs"): a long one
+ * may be what nobody agreed on. */
 static int compare_logs(const struct replica_view *a, const struct replica_view *b)
 {
     json_t *x = json_object_get(a->group, "whole"), *y = json_object_get(b->group, "whole");
-    int64_t rounds = json_number_or(x, "round", 0) - json_number_or(y, "round", 0), slots = json_number_or(x, "slot", 0) - json_number_or(y, "slot", 0);
-    int c = rounds ? (rounds > 0) - (rounds < 0) : strcmp(json_text_or(x, "proposer", ""), json_text_or(y, "proposer", ""));
+    int64_t rounds = json_number_or(x, "round", 0) - json_number_or(y, "round", 0),
+            slots = json_number_or(x, "slot", 0) - json_number_or(y, "slot", 0);
+    int c = rounds ? (rounds > 0) - (rounds < 0)
+                   : strcmp(json_text_or(x, "proposer", ""), json_text_or(y, "proposer", ""));
     return c ? c : (slots > 0) - (slots < 0);
 }
 
-/* It holds everything, as a voter or as a learner that was to become one. A learner that knows older voters may have lived through another recovery
- * elsewhere: what it knows more is what was given up then. */
+/* It holds everything, as a voter or as a learner that was to become one. A learner that knows
+ * older voters may have lived through another recovery elsewhere: what it knows more is what was
+ * given up then. */
 static bool survives(const struct rebuild *b, const struct replica_view *r)
 {
     bool votes = membership_has_voter(&b->members, &r->config->identity),
-         learns = replica_view_is_fresh(r) && (uint64_t)json_number_or(r->group, "membership_slot", 0) >= b->members.slot;
+         learns = replica_view_is_fresh(r) &&
+                  (uint64_t)json_number_or(r->group, "membership_slot", 0) >= b->members.slot;
     return json_is_true(json_object_get(r->group, "complete")) && (votes || learns);
 }
 
 static int advise_stopping_majority(const struct rebuild *b, const char *from, struct why *why)
 {
-    because(why, "%s has diverged, and the other replicas still serve %s. To keep the data of %s and give up theirs, %srun ", from, b->volume->name, from,
-            b->local ? "" : "stop them and the front ends, and ");
+    because(why,
+            "%s has diverged, and the other replicas still serve %s. To keep the data of %s and "
+            "give up theirs, %srun ",
+            from, b->volume->name, from, b->local ? "" : "stop them and the front ends, and ");
     if (b->local) {
         advise_command(why, b->local, "local stop");
         advise_command(why, b->local, "local restart %s", from);
@@ -106,15 +121,20 @@ static int check(struct rebuild *b, const char *from, struct why *why)
     if (!r)
         return because(why, "the configuration has no replica %s", from);
     if (!r->status)
-        return because(why, "%s does not answer: start it, its data is what is to be recovered", from);
+        return because(why, "%s does not answer: start it, its data is what is to be recovered",
+                       from);
     if (!r->group)
         return because(why, "%s has nothing of %s", from, b->volume->name);
     if (n == 1 && uuid_equal(&b->members.voter[0], &r->config->identity))
-        return because(why, "%s is the only voter of %s: there is nothing to recover", from, b->volume->name);
+        return because(why, "%s is the only voter of %s: there is nothing to recover", from,
+                       b->volume->name);
     if (complete >= n / 2 + 1 && replica_view_diverged(r))
         return advise_stopping_majority(b, from, why);
     if (complete >= n / 2 + 1)
-        return because(why, "%u of the %u voters of %s are there and complete: nothing is lost, the volume serves with them", complete, n, b->volume->name);
+        return because(why,
+                       "%u of the %u voters of %s are there and complete: nothing is lost, the "
+                       "volume serves with them",
+                       complete, n, b->volume->name);
     if (!json_is_true(json_object_get(r->group, "complete")))
         return because(why, "%s does not hold a complete copy of %s itself", from, b->volume->name);
     for (uint32_t i = 0; i < b->conf.n_replicas; i++) {
@@ -122,14 +142,16 @@ static int check(struct rebuild *b, const char *from, struct why *why)
         if (o != r && survives(b, o) && compare_logs(o, r) > 0)
             return because(
                 why,
-                "%s survives as well and knows more of what was agreed on (its log ends at slot %lld, that of %s at %lld, under an older session or earlier): recover from it",
-                o->config->name, (long long)json_number_or(o->group, "last", 0), from, (long long)json_number_or(r->group, "last", 0));
+                "%s survives as well and knows more of what was agreed on (its log ends at slot "
+                "%lld, that of %s at %lld, under an older session or earlier): recover from it",
+                o->config->name, (long long)json_number_or(o->group, "last", 0), from,
+                (long long)json_number_or(r->group, "last", 0));
     }
     return 0;
 }
 
-/* Of a voter that the configuration does not name it cannot be asked how it is: all may be well, and the file old. The next such one after `i` that
- * nobody has given up, or n_voters. */
+/* Of a voter that the configuration does not name it cannot be asked how it is: all may be well,
+ * and the file old. The next such one after `i` that nobody has given up, or n_voters. */
 static unsigned next_unknown(struct rebuild *b, const struct recover_arguments *a, unsigned i)
 {
     for (; i < b->members.n_voters; i++) {
@@ -149,43 +171,52 @@ static int check_retired(struct rebuild *b, const struct recover_arguments *a, s
     if (i == b->members.n_voters)
         return 0;
     uuid_format(&b->members.voter[i], id);
-    return because(
-        why,
-        "%s is a voter of %s that %s does not name: with an old file that replica may be well; use the present one. If its disk is lost for ever, say --retired %s",
-        id, b->volume->name, b->conf_path.s, id);
+    return because(why,
+                   "%s is a voter of %s that %s does not name: with an old file that replica may "
+                   "be well; use the present one. If its disk is lost for ever, say --retired %s",
+                   id, b->volume->name, b->conf_path.s, id);
 }
 
 static void say(struct rebuild *b, const char *from)
 {
     char id[37];
     struct replica_view *r = rebuild_view_named(b, from);
-    printf("%s: what %s holds becomes the volume: everything through slot %lld, of which %lld is known to have been agreed on\n", b->volume->name, from,
-           (long long)json_number_or(r->group, "last", 0), (long long)json_number_or(r->group, "commit", 0));
+    printf("%s: what %s holds becomes the volume: everything through slot %lld, of which %lld is "
+           "known to have been agreed on\n",
+           b->volume->name, from, (long long)json_number_or(r->group, "last", 0),
+           (long long)json_number_or(r->group, "commit", 0));
     for (unsigned i = 0; i < b->members.n_voters; i++)
         if (!uuid_equal(&b->members.voter[i], &r->config->identity))
-            printf("%s: %s (%s) is retired; its disk must never be started again\n", b->volume->name, rebuild_name_of(b, &b->members.voter[i], id),
+            printf("%s: %s (%s) is retired; its disk must never be started again\n",
+                   b->volume->name, rebuild_name_of(b, &b->members.voter[i], id),
                    uuid_format(&b->members.voter[i], id));
     for (uint32_t i = 0; i < b->conf.n_replicas; i++) {
         const struct replica_view *o = &b->view[i];
         if (o != r && replica_view_has_problem(o, "storage_lost"))
-            printf("%s: warning: the data of %s can probably still be rescued while its daemon runs. Do not stop it; follow the advice of qbd status first\n",
+            printf("%s: warning: the data of %s can probably still be rescued while its daemon "
+                   "runs. Do not stop it; follow the advice of qbd status first\n",
                    b->volume->name, o->config->name);
         if (o != r && survives(b, o) && !membership_has_voter(&b->members, &o->config->identity))
-            printf("%s: %s has a complete copy as well, and knows no more than %s\n", b->volume->name, o->config->name, from);
+            printf("%s: %s has a complete copy as well, and knows no more than %s\n",
+                   b->volume->name, o->config->name, from);
         if (o != r && o->group && !survives(b, o) && compare_logs(o, r) > 0)
-            printf("%s: %s has newer writes (its log ends at slot %lld), but no complete copy: they are discarded\n", b->volume->name, o->config->name,
+            printf("%s: %s has newer writes (its log ends at slot %lld), but no complete copy: "
+                   "they are discarded\n",
+                   b->volume->name, o->config->name,
                    (long long)json_number_or(o->group, "last", 0));
     }
     for (uint32_t i = 0; i < b->volume->n_replicas; i++) {
         const struct replica_view *o = &b->view[b->volume->replica[i]];
         if (o != r && !o->status && !membership_has_voter(&b->members, &o->config->identity))
-            printf("%s: %s does not answer: if it voted when the last writes were made, it may have more of them than %s\n", b->volume->name, o->config->name,
-                   from);
+            printf("%s: %s does not answer: if it voted when the last writes were made, it may "
+                   "have more of them than %s\n",
+                   b->volume->name, o->config->name, from);
     }
 }
 
 static const char outcome_unknown[] =
-    "the recovery may still take effect, so do not start the disks that were retired. It is safe to give the same command again";
+    "the recovery may still take effect, so do not start the disks that were retired. It is safe "
+    "to give the same command again";
 
 static bool is_only_voter(const struct rebuild *b, const struct replica_config *r)
 {
@@ -195,7 +226,8 @@ static bool is_only_voter(const struct rebuild *b, const struct replica_config *
 /* An earlier run has recovered the volume, but the configuration still names the old voters. */
 static bool is_unfinished(const struct rebuild *b, const struct replica_config *survivor)
 {
-    return survivor && is_only_voter(b, survivor) && (b->volume->n_replicas != 1 || &b->conf.replicas[b->volume->replica[0]] != survivor);
+    return survivor && is_only_voter(b, survivor) &&
+           (b->volume->n_replicas != 1 || &b->conf.replicas[b->volume->replica[0]] != survivor);
 }
 
 static void advise_accepting(struct rebuild *b, const struct recover_arguments *a)
@@ -209,15 +241,18 @@ static void advise_accepting(struct rebuild *b, const struct recover_arguments *
                 advise_command(&advice, b->local, "local kill %s", b->local->frontends[i].name);
         for (unsigned i = 0; i < b->members.n_voters; i++)
             if (!rebuild_view_of(b, &b->members.voter[i]))
-                sprintf(retired + strlen(retired), " --retired %s", uuid_format(&b->members.voter[i], id));
-        advise_command(&advice, b->local, "recover --from %s --volume %s%s --i-accept-data-loss", a->from, b->volume->name, retired);
+                sprintf(retired + strlen(retired), " --retired %s",
+                        uuid_format(&b->members.voter[i], id));
+        advise_command(&advice, b->local, "recover --from %s --volume %s%s --i-accept-data-loss",
+                       a->from, b->volume->name, retired);
     }
     printf("%s: nothing was done; %s\n", b->volume->name, advice.text);
 }
 
 static void advise_more_copies(const struct rebuild *b, const char *survivor)
 {
-    struct why advice = {"Start the front ends, and add replicas on newly formatted disks with qbd rebuild --add REPLICA"};
+    struct why advice = {"Start the front ends, and add replicas on newly formatted disks with qbd "
+                         "rebuild --add REPLICA"};
     if (b->local) {
         because(&advice, "To serve it and add two replicas, run ");
         advise_command(&advice, b->local, "local start");
@@ -226,19 +261,23 @@ static void advise_more_copies(const struct rebuild *b, const char *survivor)
             advise_command(&advice, b->local, "rebuild --add replica-%u", b->conf.n_replicas + i);
         }
     }
-    printf("%s: %s is its only voter now, so the volume is lost if that disk fails. %s\n", b->volume->name, survivor, advice.text);
+    printf("%s: %s is its only voter now, so the volume is lost if that disk fails. %s\n",
+           b->volume->name, survivor, advice.text);
 }
 
-/* Keeps qbd local from starting the other voters' disks. This comes before the request, whose outcome may stay unknown. `ret_marked` gets a bit for each
- * voter that was not marked before. */
-static int mark_retired(const struct rebuild *b, const struct replica_config *survivor, unsigned *ret_marked, struct why *why)
+/* Keeps qbd local from starting the other voters' disks. This comes before the request, whose
+ * outcome may stay unknown. `ret_marked` gets a bit for each voter that was not marked before. */
+static int mark_retired(const struct rebuild *b, const struct replica_config *survivor,
+                        unsigned *ret_marked, struct why *why)
 {
     for (unsigned i = 0; b->local && i < b->members.n_voters; i++) {
         struct cluster_path mark = cluster_retired_path(b->local, &b->members.voter[i]);
         if (uuid_equal(&b->members.voter[i], &survivor->identity) || access(mark.s, F_OK) == 0)
             continue;
         *ret_marked |= 1u << i;
-        int err = file_replace(mark.s, "qbd recover gave up the disk with this identity. It must never be started again.\n");
+        int err = file_replace(
+            mark.s,
+            "qbd recover gave up the disk with this identity. It must never be started again.\n");
         if (err)
             return because(why, "cannot write %s: %s", mark.s, strerror(-err));
     }
@@ -255,11 +294,14 @@ static int finish(struct rebuild *b, const struct replica_config *survivor, stru
         if (is_only_voter(b, survivor) && rebuild_voters_know(b))
             break;
         if (now_ms() > until)
-            return because(why, "%s has not confirmed that the recovery of %s is durable (its log may say why); %s", survivor->name, b->volume->name,
-                           outcome_unknown);
+            return because(
+                why,
+                "%s has not confirmed that the recovery of %s is durable (its log may say why); %s",
+                survivor->name, b->volume->name, outcome_unknown);
     }
     if (rebuild_record(b, why) < 0)
-        return why_append(why, "the volume is recovered, but the configuration is not updated. Give the same command again to finish");
+        return why_append(why, "the volume is recovered, but the configuration is not updated. "
+                               "Give the same command again to finish");
     advise_more_copies(b, survivor->name);
     return 0;
 }
@@ -278,8 +320,10 @@ static int recover(struct rebuild *b, const struct recover_arguments *a, struct 
         return -1;
     say(b, a->from);
     if (!a->accepted) {
-        for (unsigned i = next_unknown(b, a, 0); i < b->members.n_voters; i = next_unknown(b, a, i + 1))
-            printf("%s: %s does not name %s: is it an old file? That replica may be well. Only if its disk is lost for ever, add --retired %s\n",
+        for (unsigned i = next_unknown(b, a, 0); i < b->members.n_voters;
+             i = next_unknown(b, a, i + 1))
+            printf("%s: %s does not name %s: is it an old file? That replica may be well. Only if "
+                   "its disk is lost for ever, add --retired %s\n",
                    b->volume->name, b->conf_path.s, uuid_format(&b->members.voter[i], id), id);
         advise_accepting(b, a);
         return 0;
@@ -292,14 +336,17 @@ static int recover(struct rebuild *b, const struct recover_arguments *a, struct 
     outcome_if_interrupted("%s", outcome_unknown);
     b->change_sent = false;
     unsigned marked = 0;
-    if (mark_retired(b, r, &marked, &cause) == 0 && rebuild_call_done(r->address, b, &r->identity, &m, RECOVER_TIMEOUT_MS, &cause) == 0)
+    if (mark_retired(b, r, &marked, &cause) == 0 &&
+        rebuild_call_done(r->address, b, &r->identity, &m, RECOVER_TIMEOUT_MS, &cause) == 0)
         return finish(b, r, why);
     if (b->change_sent)
-        return because(why, "%s has not confirmed the recovery of %s: %s; %s", r->name, b->volume->name, cause.text, outcome_unknown);
+        return because(why, "%s has not confirmed the recovery of %s: %s; %s", r->name,
+                       b->volume->name, cause.text, outcome_unknown);
     for (unsigned i = 0; i < b->members.n_voters; i++)
         if (marked & 1u << i)
             unlink(cluster_retired_path(b->local, &b->members.voter[i]).s);
-    return because(why, "%s cannot recover %s: %s; nothing was changed by this command", r->name, b->volume->name, cause.text);
+    return because(why, "%s cannot recover %s: %s; nothing was changed by this command", r->name,
+                   b->volume->name, cause.text);
 }
 
 int command_recover(int argc, char **argv)

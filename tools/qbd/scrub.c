@@ -1,6 +1,9 @@
-/* qbd scrub: has all replicas read back what they hold and compare it, follows them, and says what came of it.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd scrub: has all replicas read back what they hold and compare it, follows them, and says what
+ * came of it.
  *
- * The replicas do the work, each on its own; this command may be ended at any time and begun again. */
+ * The replicas do the work, each on its own; this command may be ended at any time and begun again.
+ */
 #include "tools/qbd/scrub.h"
 #include "tools/common/outcome.h"
 #include "tools/common/table.h"
@@ -108,7 +111,8 @@ void scrub_print_last(const struct volume_config *v, const struct replica_view *
         ago(at, text, sizeof text);
         printf("%s%s %s", any ? ", " : "scrubbed: ", r->config->name, text);
         any = true;
-        int64_t bad = blocks_of(json_object_get(last, "unrepaired"), v->group), differ = blocks_of(json_object_get(last, "undecided"), v->group);
+        int64_t bad = blocks_of(json_object_get(last, "unrepaired"), v->group),
+                differ = blocks_of(json_object_get(last, "undecided"), v->group);
         if (bad > 0)
             printf(" (%" PRId64 " damaged blocks could not be repaired)", bad);
         if (differ > 0)
@@ -126,13 +130,15 @@ static void begin(const struct cluster_config *conf, struct target *t, uint64_t 
     struct msg m = {.type = MSG_SCRUB, .group = group, .target = t->config->identity}, answer;
     m.u.scrub.flags = now ? SCRUB_AT_FULL_RATE : 0;
     t->failed = true;
-    if (client_open(&c, t->config->address, &conf->id, &t->config->identity, ASK_TIMEOUT_MS, &t->why) < 0)
+    if (client_open(&c, t->config->address, &conf->id, &t->config->identity, ASK_TIMEOUT_MS,
+                    &t->why) < 0)
         return;
     if (client_call(&c, &m, MSG_DONE, &answer, &t->why) == 0) {
         t->pass = strtoll(answer.u.done.text, NULL, 10);
         t->failed = answer.u.done.error != 0 || t->pass <= 0;
         if (t->failed)
-            because(&t->why, "%s", answer.u.done.text[0] ? answer.u.done.text : strerror(answer.u.done.error));
+            because(&t->why, "%s",
+                    answer.u.done.text[0] ? answer.u.done.text : strerror(answer.u.done.error));
     } else {
         t->may_continue = true;
     }
@@ -149,7 +155,8 @@ static void give_up(struct target *t)
 static void look(const struct cluster_config *conf, struct target *t)
 {
     struct why why = {""};
-    json_t *status = client_status(t->config->address, &conf->id, &t->config->identity, ASK_TIMEOUT_MS, &why);
+    json_t *status =
+        client_status(t->config->address, &conf->id, &t->config->identity, ASK_TIMEOUT_MS, &why);
     if (!status) {
         if (now_ms() - t->answered_ms >= GONE_MS) {
             because(&t->why, "it went away: %s", why.text);
@@ -183,7 +190,8 @@ static void print_progress(const struct target *t, uint32_t n, uint64_t started_
     uint32_t over = 0;
     for (uint32_t i = 0; i < n; i++) {
         json_t *o = t[i].over ? t[i].last : t[i].now;
-        uint64_t all = (uint64_t)json_number_or(o, "total_bytes", 0), read = (uint64_t)json_number_or(o, "done_bytes", 0);
+        uint64_t all = (uint64_t)json_number_or(o, "total_bytes", 0),
+                 read = (uint64_t)json_number_or(o, "done_bytes", 0);
         total += all;
         done += t[i].over || read > all ? all : read;
         bad += (uint64_t)(json_number_or(o, "bad_blocks", 0) + json_number_or(o, "lost_blocks", 0));
@@ -195,35 +203,41 @@ static void print_progress(const struct target *t, uint32_t n, uint64_t started_
     human(total, b, sizeof b);
     human(ms ? done * 1000 / ms : 0, rate, sizeof rate);
     unsigned percent = total ? (unsigned)(done * 100 / total) : 0;
-    printf("\r%3u %%  %s of %s  %s/s  %" PRIu32 " of %" PRIu32 " replicas done  %" PRIu64 " bad blocks found\033[K", percent, a, b, rate, over, n, bad);
+    printf("\r%3u %%  %s of %s  %s/s  %" PRIu32 " of %" PRIu32 " replicas done  %" PRIu64
+           " bad blocks found\033[K",
+           percent, a, b, rate, over, n, bad);
     outcome_flush_stdout();
 }
 
 /* ---- the end ---- */
 
-static void print_ranges(const struct cluster_config *conf, const struct target *t, const char *list, const char *what, const char *lost)
+static void print_ranges(const struct cluster_config *conf, const struct target *t,
+                         const char *list, const char *what, const char *lost)
 {
     size_t i;
     json_t *range;
     json_array_foreach(json_object_get(t->last, list), i, range) {
         char buf[32];
-        int64_t block = json_number_or(range, "block", 0), blocks = json_number_or(range, "blocks", 0);
+        int64_t block = json_number_or(range, "block", 0),
+                blocks = json_number_or(range, "blocks", 0);
         bool is_lost = json_is_true(json_object_get(range, "lost"));
-        printf("%s: %s: %" PRId64 " block%s at byte %" PRId64 " (block %" PRId64 "): %s\n", t->config->name,
-               volume_of(conf, (uint64_t)json_number_or(range, "group", 0), buf), blocks, blocks == 1 ? "" : "s", block * BLOCK_SIZE, block,
-               is_lost ? lost : what);
+        printf("%s: %s: %" PRId64 " block%s at byte %" PRId64 " (block %" PRId64 "): %s\n",
+               t->config->name, volume_of(conf, (uint64_t)json_number_or(range, "group", 0), buf),
+               blocks, blocks == 1 ? "" : "s", block * BLOCK_SIZE, block, is_lost ? lost : what);
     }
 }
 
 static bool print_summary(const struct cluster_config *conf, const struct target *t, uint32_t n)
 {
-    static const char *const headings[SCRUB_COLUMNS] = {"REPLICA", "VERIFIED", "BAD", "REPAIRED", "UNREPAIRED", "DIFFERING"};
+    static const char *const headings[SCRUB_COLUMNS] = {"REPLICA",  "VERIFIED",   "BAD",
+                                                        "REPAIRED", "UNREPAIRED", "DIFFERING"};
     char *cells[CONFIG_REPLICAS_MAX * SCRUB_COLUMNS];
     bool clean = true;
     for (uint32_t i = 0; i < n; i++) {
         json_t *o = t[i].failed ? NULL : t[i].last;
         int64_t bad = json_number_or(o, "bad_blocks", 0) + json_number_or(o, "lost_blocks", 0);
-        int64_t left = json_number_or(o, "unrepaired_blocks", 0), differ = json_number_or(o, "undecided_blocks", 0);
+        int64_t left = json_number_or(o, "unrepaired_blocks", 0),
+                differ = json_number_or(o, "undecided_blocks", 0);
         char verified[24];
         human((uint64_t)json_number_or(o, "verified_bytes", 0), verified, sizeof verified);
         char **c = &cells[i * SCRUB_COLUMNS];
@@ -243,19 +257,29 @@ static bool print_summary(const struct cluster_config *conf, const struct target
     for (uint32_t i = 0; i < n; i++) {
         if (t[i].failed) {
             if (t[i].may_continue)
-                printf("%s: no result: %s; its scrub may still run. It is safe to give the same command again\n", t[i].config->name, t[i].why.text);
+                printf("%s: no result: %s; its scrub may still run. It is safe to give the same "
+                       "command again\n",
+                       t[i].config->name, t[i].why.text);
             else
                 printf("%s: not scrubbed: %s\n", t[i].config->name, t[i].why.text);
             continue;
         }
-        int64_t pages = json_number_or(t[i].last, "rewritten_pages", 0), skipped = json_number_or(t[i].last, "skipped_chunks", 0);
+        int64_t pages = json_number_or(t[i].last, "rewritten_pages", 0),
+                skipped = json_number_or(t[i].last, "skipped_chunks", 0);
         if (pages > 0)
-            printf("%s: %" PRId64 " damaged pages of metadata were written anew\n", t[i].config->name, pages);
+            printf("%s: %" PRId64 " damaged pages of metadata were written anew\n",
+                   t[i].config->name, pages);
         if (skipped > 0)
-            printf("%s: %" PRId64 " MiB were written to all the time, or not known alike: not compared\n", t[i].config->name, skipped);
-        print_ranges(conf, &t[i], "unrepaired", "damaged, and not repaired: no replica that answers could give it",
+            printf("%s: %" PRId64
+                   " MiB were written to all the time, or not known alike: not compared\n",
+                   t[i].config->name, skipped);
+        print_ranges(conf, &t[i], "unrepaired",
+                     "damaged, and not repaired: no replica that answers could give it",
                      "no replica has it intact: reads of it fail until it is written again");
-        print_ranges(conf, &t[i], "undecided", "differs between replicas, and no majority says which one is right: nothing was changed", "");
+        print_ranges(conf, &t[i], "undecided",
+                     "differs between replicas, and no majority says which one is right: nothing "
+                     "was changed",
+                     "");
     }
     return clean;
 }
@@ -266,7 +290,8 @@ enum { OPTION_VOLUME = 256, OPTION_NOW };
 
 static const struct argp_option scrub_options[] = {
     {"volume", OPTION_VOLUME, "NAME", 0, "Only this volume", 0},
-    {"now", OPTION_NOW, NULL, 0, "As fast as the foreground bears, not at the rate of the background", 0},
+    {"now", OPTION_NOW, NULL, 0,
+     "As fast as the foreground bears, not at the rate of the background", 0},
     {0},
 };
 
@@ -286,7 +311,8 @@ static error_t parse_scrub(int key, char *arg, struct argp_state *state)
 }
 
 /* The replicas of the volume, or all. */
-static uint32_t choose(const struct cluster_config *conf, const struct volume_config *v, struct target *t)
+static uint32_t choose(const struct cluster_config *conf, const struct volume_config *v,
+                       struct target *t)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < conf->n_replicas; i++) {
@@ -324,9 +350,10 @@ int command_scrub(int argc, char **argv)
     static const struct argp argp = {
         .options = scrub_options,
         .parser = parse_scrub,
-        .doc =
-            "Has every replica read back all that it holds, repair what is damaged from the others, and compare what it holds with them. Exit status 1 when something could not be "
-            "repaired, or a replica could not be asked.",
+        .doc = "Has every replica read back all that it holds, repair what is damaged from the "
+               "others, and compare what it holds with them. Exit status 1 when something could "
+               "not be "
+               "repaired, or a replica could not be asked.",
         .children = which_cluster_children,
     };
     static struct cluster_dir d;
@@ -341,8 +368,8 @@ int command_scrub(int argc, char **argv)
     if (err)
         return command_end("qbd scrub", err, &why);
     uint32_t n = choose(&d.conf, v, t);
-    outcome_if_interrupted(
-        "replicas that have begun to scrub continue, and qbd status shows when they have finished. It is safe to give the same command again");
+    outcome_if_interrupted("replicas that have begun to scrub continue, and qbd status shows when "
+                           "they have finished. It is safe to give the same command again");
     for (uint32_t i = 0; i < n; i++)
         begin(&d.conf, &t[i], v ? v->group : 0, a.now);
     follow(&d.conf, t, n);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd status: what the daemons say (view.c), as tables for people or as JSON. */
 #include "tools/admin/health.h"
 #include "tools/qbd/scrub.h"
@@ -30,16 +31,19 @@ struct status_report {
     struct health health; /* of the volume that was judged last */
 };
 
-static const struct health *judge(struct status_report *s, const struct volume_config *config, struct volume_view *ret)
+static const struct health *judge(struct status_report *s, const struct volume_config *config,
+                                  struct volume_view *ret)
 {
     volume_view_take(ret, config, s->replicas);
     health_of_volume(&s->dir.conf, ret, s->replicas, &s->health);
     return &s->health;
 }
 
-static void print_replicas(const struct status_report *s, const struct volume_config *config, const struct volume_view *v)
+static void print_replicas(const struct status_report *s, const struct volume_config *config,
+                           const struct volume_view *v)
 {
-    static const char *const headings[STATUS_COLUMNS] = {"REPLICA", "STATE", "POSITION", "BEHIND BY", "ADDRESS"};
+    static const char *const headings[STATUS_COLUMNS] = {"REPLICA", "STATE", "POSITION",
+                                                         "BEHIND BY", "ADDRESS"};
     char *cells[MEMBERS_MAX * STATUS_COLUMNS];
     for (uint32_t i = 0; i < config->n_replicas; i++) {
         const struct replica_view *r = &s->replicas[config->replica[i]];
@@ -48,7 +52,8 @@ static void print_replicas(const struct status_report *s, const struct volume_co
         char state[256];
         replica_view_describe(r, volume_view_state(v, r), state, sizeof state);
         int bad = asprintf(&c[0], "%s", r->config->name) < 0;
-        bad |= (*r->why.text ? asprintf(&c[1], "%s: %s", state, r->why.text) : asprintf(&c[1], "%s", state)) < 0;
+        bad |= (*r->why.text ? asprintf(&c[1], "%s: %s", state, r->why.text)
+                             : asprintf(&c[1], "%s", state)) < 0;
         bad |= (position < 0 ? asprintf(&c[2], "-") : asprintf(&c[2], "%" PRId64, position)) < 0;
         bad |= (behind < 0 ? asprintf(&c[3], "-") : asprintf(&c[3], "%" PRId64, behind)) < 0;
         bad |= asprintf(&c[4], "%s", r->config->address) < 0;
@@ -62,12 +67,15 @@ static void print_replicas(const struct status_report *s, const struct volume_co
 
 static void print_holder(const struct volume_view *v)
 {
-    const char *idle = !v->streams && v->n_up_to_date > v->n_voters / 2 ? "no front end is connected" : NULL;
+    const char *idle =
+        !v->streams && v->n_up_to_date > v->n_voters / 2 ? "no front end is connected" : NULL;
     if (v->n_answering == 0)
         printf("holder unknown: no replica answers\n");
     else if (*v->holder)
-        printf("held by %s (lease %.1f s)%s%s\n", v->holder, (double)v->lease_ms / 1000, idle ? "; " : "", idle ? idle : "");
-    else if (v->unnamed_lease_ms > 0) /* a replica that was away when the lease was promised has not heard the name */
+        printf("held by %s (lease %.1f s)%s%s\n", v->holder, (double)v->lease_ms / 1000,
+               idle ? "; " : "", idle ? idle : "");
+    else if (v->unnamed_lease_ms >
+             0) /* a replica that was away when the lease was promised has not heard the name */
         printf("held by a front end (lease %.1f s)\n", (double)v->unnamed_lease_ms / 1000);
     else
         printf("%s\n", idle ? idle : "held by nobody");
@@ -79,10 +87,12 @@ static void print_warnings(const struct volume_view *v)
     size_describe(v->size_bytes, has, sizeof has);
     size_describe(v->config->size_bytes, says, sizeof says);
     if (v->size_bytes != v->config->size_bytes)
-        printf("warning: the volume has %s (%" PRIu64 " bytes), the configuration says %s (%" PRIu64 " bytes)\n", has, v->size_bytes, says,
-               v->config->size_bytes);
+        printf("warning: the volume has %s (%" PRIu64 " bytes), the configuration says %s (%" PRIu64
+               " bytes)\n",
+               has, v->size_bytes, says, v->config->size_bytes);
     if (v->n_voters != v->config->n_replicas)
-        printf("warning: the volume has %" PRIu32 " members, the configuration says %" PRIu32 "\n", v->n_voters, v->config->n_replicas);
+        printf("warning: the volume has %" PRIu32 " members, the configuration says %" PRIu32 "\n",
+               v->n_voters, v->config->n_replicas);
 }
 
 static void print_problems(const struct health *h)
@@ -104,7 +114,8 @@ static void print_report(struct status_report *s)
         printf("%s", i ? "\n" : "");
         if (v.not_created) {
             if (s->cluster)
-                printf("%s: not created (qbd volume create --cluster %s %s)\n", config->name, s->cluster, config->name);
+                printf("%s: not created (qbd volume create --cluster %s %s)\n", config->name,
+                       s->cluster, config->name);
             else
                 printf("%s: not created (qbd local start --dir %s)\n", config->name, s->dir.dir);
             continue;
@@ -125,21 +136,26 @@ static void append_problems(json_t *problems, const char *volume, const struct h
 {
     for (unsigned i = 0; i < h->n_problems; i++) {
         const struct health_problem *p = &h->problem[i];
-        json_array_append_new(problems, json_pack("{s:s, s:s, s:s, s:s, s:o, s:o}", "level", health_level_name(p->level), "code", p->code, "volume", volume,
-                                                  "subject", p->subject, "message", json_lossy_string(p->message), "advice", json_lossy_string(p->advice)));
+        json_array_append_new(problems, json_pack("{s:s, s:s, s:s, s:s, s:o, s:o}", "level",
+                                                  health_level_name(p->level), "code", p->code,
+                                                  "volume", volume, "subject", p->subject,
+                                                  "message", json_lossy_string(p->message),
+                                                  "advice", json_lossy_string(p->advice)));
     }
 }
 
 static json_t *report_volume(struct status_report *s, const struct volume_config *config)
 {
-    static const char *const volume_health[] = {[HEALTH_OK] = "healthy", [HEALTH_WARNING] = "degraded", [HEALTH_ERROR] = "unavailable"};
+    static const char *const volume_health[] = {
+        [HEALTH_OK] = "healthy", [HEALTH_WARNING] = "degraded", [HEALTH_ERROR] = "unavailable"};
     struct volume_view v;
     const struct health *h = judge(s, config, &v);
     json_t *replicas = json_array();
     for (uint32_t i = 0; i < config->n_replicas; i++) {
         const struct replica_view *r = &s->replicas[config->replica[i]];
         int64_t position = replica_view_position(r), behind = replica_view_behind(r, v.commit);
-        json_t *o = json_pack("{s:s, s:s, s:s}", "name", r->config->name, "state", volume_view_state(&v, r), "address", r->config->address);
+        json_t *o = json_pack("{s:s, s:s, s:s}", "name", r->config->name, "state",
+                              volume_view_state(&v, r), "address", r->config->address);
         if (*r->why.text)
             json_object_set_new(o, "error", json_string(r->why.text));
         if (position >= 0)
@@ -152,11 +168,14 @@ static json_t *report_volume(struct status_report *s, const struct volume_config
             json_object_set(o, "scrub", json_object_get(r->status, "scrub"));
         json_array_append_new(replicas, o);
     }
-    return json_pack("{s:s, s:s, s:i, s:I, s:I, s:b, s:i, s:i, s:i, s:i, s:s, s:s, s:I, s:b, s:I, s:o}", "name", config->name, "health",
-                     volume_health[h->level], "may_fail", h->may_fail, "group", (json_int_t)config->group, "size_bytes", (json_int_t)v.size_bytes, "created",
-                     !v.not_created, "up_to_date", (int)v.n_up_to_date, "of", (int)v.n_voters, "answering", (int)v.n_answering, "lost", (int)v.n_lost,
-                     "redundancy", h->summary, "holder", v.holder, "lease_ms", (json_int_t)v.lease_ms, "in_use", v.streams, "commit", (json_int_t)v.commit,
-                     "replicas", replicas);
+    return json_pack(
+        "{s:s, s:s, s:i, s:I, s:I, s:b, s:i, s:i, s:i, s:i, s:s, s:s, s:I, s:b, s:I, s:o}", "name",
+        config->name, "health", volume_health[h->level], "may_fail", h->may_fail, "group",
+        (json_int_t)config->group, "size_bytes", (json_int_t)v.size_bytes, "created",
+        !v.not_created, "up_to_date", (int)v.n_up_to_date, "of", (int)v.n_voters, "answering",
+        (int)v.n_answering, "lost", (int)v.n_lost, "redundancy", h->summary, "holder", v.holder,
+        "lease_ms", (json_int_t)v.lease_ms, "in_use", v.streams, "commit", (json_int_t)v.commit,
+        "replicas", replicas);
 }
 
 static void print_report_json(struct status_report *s)
@@ -168,7 +187,8 @@ static void print_report_json(struct status_report *s)
         append_problems(problems, s->dir.conf.volumes[i].name, &s->health);
         worst = s->health.level > worst ? s->health.level : worst;
     }
-    json_t *o = json_pack("{s:s, s:o, s:o}", "health", health_level_name(worst), "problems", problems, "volumes", volumes);
+    json_t *o = json_pack("{s:s, s:o, s:o}", "health", health_level_name(worst), "problems",
+                          problems, "volumes", volumes);
     json_dumpf(o, stdout, JSON_INDENT(2));
     putchar('\n');
     json_decref(o);
@@ -196,7 +216,10 @@ enum { OPTION_JSON = 256, OPTION_CHECK };
 
 static const struct argp_option status_options[] = {
     {"json", OPTION_JSON, NULL, 0, "For programs", 0},
-    {"check", OPTION_CHECK, NULL, 0, "Print one line for each volume. Exit with 1 if requests wait or fail, and with 2 if there is any other problem", 0},
+    {"check", OPTION_CHECK, NULL, 0,
+     "Print one line for each volume. Exit with 1 if requests wait or fail, and with 2 if there is "
+     "any other problem",
+     0},
     {0},
 };
 
@@ -220,7 +243,8 @@ int command_status(int argc, char **argv)
     static const struct argp argp = {
         .options = status_options,
         .parser = parse_status,
-        .doc = "Tells how a cluster is: each volume's redundancy and holder, each replica's state and position.",
+        .doc = "Tells how a cluster is: each volume's redundancy and holder, each replica's state "
+               "and position.",
         .children = which_cluster_children,
     };
     static struct status_report s;
@@ -232,7 +256,8 @@ int command_status(int argc, char **argv)
     if (err)
         return command_end("qbd", err, &why);
     for (uint32_t i = 0; i < s.dir.conf.n_replicas; i++)
-        replica_view_take(&s.replicas[i], &s.dir.conf, &s.dir.conf.replicas[i], s.cluster ? NULL : &s.dir, 0);
+        replica_view_take(&s.replicas[i], &s.dir.conf, &s.dir.conf.replicas[i],
+                          s.cluster ? NULL : &s.dir, 0);
     int status = 0;
     if (a.form == STATUS_CHECK)
         status = check_volumes(&s);

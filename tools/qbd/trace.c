@@ -1,8 +1,10 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd trace: where writes spend their time now, and which member makes them slow.
  *
- * Front ends and replicas note the times of one write in 64, the same ones, by slot; their status has sums over them and the newest few. Asked twice,
- * the difference is the interval between. Of a replica that is remote nothing is compared but durations: clocks of two machines are not. So the transit
- * there and back are told apart in a local cluster alone.
+ * Front ends and replicas note the times of one write in 64, the same ones, by slot; their status
+ * has sums over them and the newest few. Asked twice, the difference is the interval between. Of a
+ * replica that is remote nothing is compared but durations: clocks of two machines are not. So the
+ * transit there and back are told apart in a local cluster alone.
  *
  * What always holds: what a daemon did not tell is shown as "-", never guessed. */
 #include "tools/common/outcome.h"
@@ -22,8 +24,16 @@
 #define COLUMNS 10u
 #define PARTS 4u
 
-/* Where things stand in a sample of a front end (nbdserver/volume/status.c) and of a replica (replica/status.c). */
-enum { SAMPLE_SLOT = 0, FRONT_QUORUM = 3, FRONT_ACKS = 5, FRONT_PLACED_AT = 6, REPLICA_RECEIVED_AT = 5, REPLICA_ANSWERED_AT = 6 };
+/* Where things stand in a sample of a front end (nbdserver/volume/status.c) and of a replica
+ * (replica/status.c). */
+enum {
+    SAMPLE_SLOT = 0,
+    FRONT_QUORUM = 3,
+    FRONT_ACKS = 5,
+    FRONT_PLACED_AT = 6,
+    REPLICA_RECEIVED_AT = 5,
+    REPLICA_ANSWERED_AT = 6
+};
 
 static const char *const part_key[PARTS] = {"receive_us", "wait_us", "disk_us", "answer_us"};
 
@@ -62,9 +72,11 @@ static void round_take(struct tracing *t, struct round *r)
     static const struct uuid any;
     const struct cluster_config *conf = &t->dir.conf;
     for (uint32_t i = 0; i < t->args->n_frontends; i++)
-        r->frontends[i] = client_status(t->args->frontends[i].address, &conf->id, &any, ASK_TIMEOUT_MS, &r->why[i]);
+        r->frontends[i] = client_status(t->args->frontends[i].address, &conf->id, &any,
+                                        ASK_TIMEOUT_MS, &r->why[i]);
     for (uint32_t i = 0; i < conf->n_replicas; i++)
-        replica_view_take(&r->replicas[i], conf, &conf->replicas[i], t->args->which.file ? NULL : &t->dir, 0);
+        replica_view_take(&r->replicas[i], conf, &conf->replicas[i],
+                          t->args->which.file ? NULL : &t->dir, 0);
 }
 
 static void round_drop(struct tracing *t, struct round *r)
@@ -155,12 +167,15 @@ static void report_transit(struct part_report *p, json_t *front_samples, json_t 
     json_t *front;
     json_array_foreach(front_samples, i, front) {
         json_t *replica = sample_of(replica_samples, field(front, SAMPLE_SLOT));
-        int64_t placed = field(front, FRONT_PLACED_AT), ack = json_number_or(json_array_get(front, FRONT_ACKS), p->name, -1);
-        int64_t received = field(replica, REPLICA_RECEIVED_AT), answered = field(replica, REPLICA_ANSWERED_AT);
+        int64_t placed = field(front, FRONT_PLACED_AT),
+                ack = json_number_or(json_array_get(front, FRONT_ACKS), p->name, -1);
+        int64_t received = field(replica, REPLICA_RECEIVED_AT),
+                answered = field(replica, REPLICA_ANSWERED_AT);
         if (placed < 0 || ack < 0 || answered < 0)
             continue;
         n++;
-        there += received > placed ? received - placed : 0; /* a turn of the replica may have begun before */
+        there += received > placed ? received - placed
+                                   : 0; /* a turn of the replica may have begun before */
         back += placed + ack > answered ? placed + ack - answered : 0;
     }
     if (n == 0)
@@ -169,42 +184,52 @@ static void report_transit(struct part_report *p, json_t *front_samples, json_t 
     p->way_back_us = (double)back / (double)n;
 }
 
-static void report_part(struct tracing *t, struct part_report *p, uint64_t group, json_t *samples, json_t *before, json_t *now)
+static void report_part(struct tracing *t, struct part_report *p, uint64_t group, json_t *samples,
+                        json_t *before, json_t *now)
 {
     p->name = json_text_or(now, "name", "?");
     p->acks = more(before, now, "traced_acks");
     p->decided = more(before, now, "traced_decided");
     p->ack_us = mean(before, now, "traced_ack_us", "traced_acks");
-    json_t *was = group_trace(t, &t->round[0], p->name, group), *is = group_trace(t, &t->round[1], p->name, group);
+    json_t *was = group_trace(t, &t->round[0], p->name, group),
+           *is = group_trace(t, &t->round[1], p->name, group);
     double own = 0;
     for (unsigned k = 0; k < PARTS; k++) {
         p->part_us[k] = mean(was, is, part_key[k], "writes");
         own = p->part_us[k] < 0 ? -1 : own + p->part_us[k];
     }
-    p->transit_us = p->ack_us < 0 || p->part_us[PARTS - 1] < 0 ? -1 : p->ack_us > own ? p->ack_us - own : 0;
+    p->transit_us = p->ack_us < 0 || p->part_us[PARTS - 1] < 0 ? -1
+                    : p->ack_us > own                          ? p->ack_us - own
+                                                               : 0;
     p->fan_out_us = p->way_back_us = -1;
     if (!t->args->which.file && p->acks > 0)
         report_transit(p, samples, json_object_get(is, "samples"));
 }
 
-static void report_volume(struct tracing *t, struct volume_report *v, const char *frontend, json_t *before, json_t *now)
+static void report_volume(struct tracing *t, struct volume_report *v, const char *frontend,
+                          json_t *before, json_t *now)
 {
     json_t *was = json_object_get(before, "trace"), *is = json_object_get(now, "trace"), *replica;
     size_t i;
-    *v = (struct volume_report){.frontend = frontend, .volume = json_text_or(now, "name", "?"), .samples = json_object_get(is, "samples")};
+    *v = (struct volume_report){.frontend = frontend,
+                                .volume = json_text_or(now, "name", "?"),
+                                .samples = json_object_get(is, "samples")};
     v->left_out = !is;
     v->writes = more(was, is, "writes");
     v->waiting = json_number_or(now, "in_flight", 0);
     double prepare_us = mean(was, is, "prepare_us", "writes");
     v->checksum_us = mean(was, is, "checksum_us", "writes");
-    v->receive_us = prepare_us < 0 || v->checksum_us < 0 ? prepare_us : prepare_us > v->checksum_us ? prepare_us - v->checksum_us : 0;
+    v->receive_us = prepare_us < 0 || v->checksum_us < 0 ? prepare_us
+                    : prepare_us > v->checksum_us        ? prepare_us - v->checksum_us
+                                                         : 0;
     v->quorum_us = mean(was, is, "quorum_us", "writes");
     v->reply_us = mean(was, is, "reply_us", "writes");
     json_array_foreach(json_object_get(now, "replicas"), i, replica) {
         if (v->n_parts == ARRAY_LEN(v->part))
             break;
-        report_part(t, &v->part[v->n_parts++], (uint64_t)json_number_or(now, "group", 0), v->samples,
-                    named(json_object_get(before, "replicas"), json_text_or(replica, "name", "")), replica);
+        report_part(
+            t, &v->part[v->n_parts++], (uint64_t)json_number_or(now, "group", 0), v->samples,
+            named(json_object_get(before, "replicas"), json_text_or(replica, "name", "")), replica);
     }
 }
 
@@ -220,7 +245,9 @@ static char *cell(double us)
 
 static void print_parts(const struct volume_report *v)
 {
-    static const char *const headings[COLUMNS] = {"REPLICA", "ACKS", "DECIDED", "ACK AFTER", "= RECEIVE", "+ WAIT", "+ DISK", "+ ANSWER", "+ TRANSIT", ""};
+    static const char *const headings[COLUMNS] = {"REPLICA",   "ACKS",   "DECIDED", "ACK AFTER",
+                                                  "= RECEIVE", "+ WAIT", "+ DISK",  "+ ANSWER",
+                                                  "+ TRANSIT", ""};
     char *cells[ARRAY_LEN(v->part) * COLUMNS];
     double slowest = 0;
     for (uint32_t i = 0; i < v->n_parts; i++)
@@ -230,7 +257,9 @@ static void print_parts(const struct volume_report *v)
         char **c = &cells[i * COLUMNS];
         bool bad = asprintf(&c[0], "%s", p->name) < 0;
         bad |= (p->acks < 0 ? asprintf(&c[1], "-") : asprintf(&c[1], "%" PRId64, p->acks)) < 0;
-        bad |= (p->decided < 0 || v->writes <= 0 ? asprintf(&c[2], "-") : asprintf(&c[2], "%" PRId64 " %%", p->decided * 100 / v->writes)) < 0;
+        bad |= (p->decided < 0 || v->writes <= 0
+                    ? asprintf(&c[2], "-")
+                    : asprintf(&c[2], "%" PRId64 " %%", p->decided * 100 / v->writes)) < 0;
         c[3] = cell(p->ack_us);
         for (unsigned k = 0; k < PARTS; k++)
             c[4 + k] = cell(p->part_us[k]);
@@ -238,7 +267,9 @@ static void print_parts(const struct volume_report *v)
         if (p->acks == 0)
             bad |= asprintf(&c[9], "acknowledged none") < 0;
         else
-            bad |= asprintf(&c[9], "%.*s", slowest > 0 && p->ack_us > 0 ? (int)(p->ack_us * 20 / slowest) : 0, "####################") < 0;
+            bad |= asprintf(&c[9], "%.*s",
+                            slowest > 0 && p->ack_us > 0 ? (int)(p->ack_us * 20 / slowest) : 0,
+                            "####################") < 0;
         if (bad)
             abort();
     }
@@ -253,7 +284,9 @@ static void print_transit(const struct volume_report *v)
     for (uint32_t i = 0; i < v->n_parts; i++) {
         const struct part_report *p = &v->part[i];
         if (p->fan_out_us >= 0)
-            printf("%s %s %.0f + %.0f", n++ ? "," : "transit of the newest, fan-out + acknowledgement:", p->name, p->fan_out_us, p->way_back_us);
+            printf("%s %s %.0f + %.0f",
+                   n++ ? "," : "transit of the newest, fan-out + acknowledgement:", p->name,
+                   p->fan_out_us, p->way_back_us);
     }
     if (n > 0)
         printf("\n");
@@ -271,8 +304,8 @@ static void print_slowest(const struct volume_report *v)
             slowest = s;
     if (!slowest)
         return;
-    printf("slowest of the newest %zu: slot %" PRId64 ", %" PRId64 " us to a majority;", json_array_size(v->samples), field(slowest, SAMPLE_SLOT),
-           field(slowest, FRONT_QUORUM));
+    printf("slowest of the newest %zu: slot %" PRId64 ", %" PRId64 " us to a majority;",
+           json_array_size(v->samples), field(slowest, SAMPLE_SLOT), field(slowest, FRONT_QUORUM));
     json_object_foreach(json_array_get(slowest, FRONT_ACKS), name, us)
         printf(" %s %" JSON_INTEGER_FORMAT, name, json_integer_value(us));
     printf("\n");
@@ -285,7 +318,9 @@ static void print_why_not(const struct volume_report *v)
     else if (v->writes < 0)
         printf("it tells of no writes (it began just now)\n");
     else if (v->waiting > 0)
-        printf("no sampled write was answered, and %" PRId64 " wait for a majority; if that lasts, qbd status says who is missing\n", v->waiting);
+        printf("no sampled write was answered, and %" PRId64
+               " wait for a majority; if that lasts, qbd status says who is missing\n",
+               v->waiting);
     else
         printf("no sampled write (every 64th is)\n");
 }
@@ -298,8 +333,9 @@ static void print_volume(const struct volume_report *v)
         return;
     }
     char *checksum = cell(v->checksum_us);
-    printf("%" PRId64 " sampled writes; means in us: receive %.1f, checksum %s, quorum %.1f, reply %.1f\n", v->writes, v->receive_us, checksum, v->quorum_us,
-           v->reply_us);
+    printf("%" PRId64
+           " sampled writes; means in us: receive %.1f, checksum %s, quorum %.1f, reply %.1f\n",
+           v->writes, v->receive_us, checksum, v->quorum_us, v->reply_us);
     free(checksum);
     print_parts(v);
     print_transit(v);
@@ -316,8 +352,9 @@ static void set_real(json_t *o, const char *key, double us)
 static json_t *volume_json(const struct volume_report *v)
 {
     json_t *replicas = json_array();
-    json_t *o = json_pack("{s:s, s:s, s:I, s:o}", "name", v->volume, "frontend", v->frontend, "writes", (json_int_t)(v->writes < 0 ? 0 : v->writes), "replicas",
-                          replicas);
+    json_t *o =
+        json_pack("{s:s, s:s, s:I, s:o}", "name", v->volume, "frontend", v->frontend, "writes",
+                  (json_int_t)(v->writes < 0 ? 0 : v->writes), "replicas", replicas);
     json_object_set_new(o, "left_out", json_boolean(v->left_out));
     json_object_set_new(o, "waiting", json_integer(v->waiting));
     set_real(o, "receive_us", v->receive_us);
@@ -326,7 +363,8 @@ static json_t *volume_json(const struct volume_report *v)
     set_real(o, "reply_us", v->reply_us);
     for (uint32_t i = 0; i < v->n_parts; i++) {
         const struct part_report *p = &v->part[i];
-        json_t *r = json_pack("{s:s, s:I, s:I}", "name", p->name, "acks", (json_int_t)(p->acks < 0 ? 0 : p->acks), "decided",
+        json_t *r = json_pack("{s:s, s:I, s:I}", "name", p->name, "acks",
+                              (json_int_t)(p->acks < 0 ? 0 : p->acks), "decided",
                               (json_int_t)(p->decided < 0 ? 0 : p->decided));
         set_real(r, "ack_us", p->ack_us);
         for (unsigned k = 0; k < PARTS; k++)
@@ -362,8 +400,9 @@ static uint32_t report(struct tracing *t)
             const char *name = json_text_or(volume, "name", "?");
             if (a->volume && strcmp(a->volume, name) != 0)
                 continue;
-            report_volume(t, &v, json_text_or(t->round[1].frontends[i], "name", a->frontends[i].name),
-                          named(json_object_get(t->round[0].frontends[i], "volumes"), name), volume);
+            report_volume(
+                t, &v, json_text_or(t->round[1].frontends[i], "name", a->frontends[i].name),
+                named(json_object_get(t->round[0].frontends[i], "volumes"), name), volume);
             n++;
             if (a->json)
                 json_array_append_new(volumes, volume_json(&v));
@@ -382,7 +421,8 @@ static uint32_t report(struct tracing *t)
     return n;
 }
 
-static uint32_t parse_count(const struct argp_state *state, const char *what, const char *arg, uint32_t max)
+static uint32_t parse_count(const struct argp_state *state, const char *what, const char *arg,
+                            uint32_t max)
 {
     char *end;
     errno = 0;
@@ -398,7 +438,10 @@ static const struct argp_option options[] = {
     {"interval", OPTION_INTERVAL, "MS", 0, "Time between two looks (default: 1000)", 1},
     {"count", OPTION_COUNT, "N", 0, "End after so many (default: go on; with --json: 1)", 1},
     {"json", OPTION_JSON, NULL, 0, "For programs: an object per look", 1},
-    {"frontend", OPTION_FRONTEND, "ADDR", 0, "A front end's --status address, not its NBD one (a local cluster knows its own); again for more", 1},
+    {"frontend", OPTION_FRONTEND, "ADDR", 0,
+     "A front end's --status address, not its NBD one (a local cluster knows its own); again for "
+     "more",
+     1},
     {0},
 };
 
@@ -454,11 +497,16 @@ int command_trace(int argc, char **argv)
         .options = options,
         .parser = parse,
         .args_doc = "[VOLUME]",
-        .doc =
-            "Shows, again and again, where writes spent their time since the look before: in the front end (receive: until a write has its slot, without its checksum; quorum: until a majority of the replicas has it; reply), and "
-            "at each replica: its acknowledgement came after so long, of which it was receiving, waiting for its log, writing its log (disk) and answering; the rest are the transit there and back, which a local cluster tells apart. "
-            "DECIDED: how often it was this replica's acknowledgement that made the majority. The bar is ACK AFTER. "
-            "Only some writes are sampled; what is said of \"the newest\" samples may reach back before the last look.",
+        .doc = "Shows, again and again, where writes spent their time since the look before: in "
+               "the front end (receive: until a write has its slot, without its checksum; quorum: "
+               "until a majority of the replicas has it; reply), and "
+               "at each replica: its acknowledgement came after so long, of which it was "
+               "receiving, waiting for its log, writing its log (disk) and answering; the rest are "
+               "the transit there and back, which a local cluster tells apart. "
+               "DECIDED: how often it was this replica's acknowledgement that made the majority. "
+               "The bar is ACK AFTER. "
+               "Only some writes are sampled; what is said of \"the newest\" samples may reach "
+               "back before the last look.",
         .children = which_cluster_children,
     };
     static struct tracing t;
@@ -490,6 +538,7 @@ int command_trace(int argc, char **argv)
     }
     round_drop(&t, &t.round[0]);
     if (shown == 0)
-        fprintf(stderr, "qbd trace: no front end that answers serves %s\n", a.volume ? a.volume : "a volume");
+        fprintf(stderr, "qbd trace: no front end that answers serves %s\n",
+                a.volume ? a.volume : "a volume");
     return shown > 0 ? 0 : 1;
 }

@@ -1,8 +1,10 @@
-/* qbd volume: creating a volume's group on its replicas, as the cluster's configuration describes it; and changing its size
- * (docs/guide/resize.md).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd volume: creating a volume's group on its replicas, as the cluster's configuration describes
+ * it; and changing its size (docs/guide/resize.md).
  *
- * CREATE is idempotent for the same content, so an interrupted creation is repeated, not repaired: but only as long as nobody has written. Whoever
- * lacks the group then has lost it, and would vote as if it had never promised or acknowledged anything. */
+ * CREATE is idempotent for the same content, so an interrupted creation is repeated, not repaired:
+ * but only as long as nobody has written. Whoever lacks the group then has lost it, and would vote
+ * as if it had never promised or acknowledged anything. */
 #include <argp.h>
 #include <errno.h>
 #include <stdio.h>
@@ -19,8 +21,11 @@
 enum { OPT_SHRINK = 256, OPT_FRONTEND };
 
 static const struct argp_option options[] = {
-    {"shrink", OPT_SHRINK, NULL, 0, "resize: make it smaller; what lies beyond the new end is lost", 1},
-    {"frontend", OPT_FRONTEND, "ADDR", 0, "resize: the status address of the front end that holds the volume (a local cluster knows its own); again for more",
+    {"shrink", OPT_SHRINK, NULL, 0, "resize: make it smaller; what lies beyond the new end is lost",
+     1},
+    {"frontend", OPT_FRONTEND, "ADDR", 0,
+     "resize: the status address of the front end that holds the volume (a local cluster knows its "
+     "own); again for more",
      1},
     {0},
 };
@@ -35,13 +40,18 @@ struct arguments {
 
 static void check_arguments(struct arguments *a, const struct argp_state *state)
 {
-    bool resize = a->verb && strcmp(a->verb, "resize") == 0, create = a->verb && strcmp(a->verb, "create") == 0;
+    bool resize = a->verb && strcmp(a->verb, "resize") == 0,
+         create = a->verb && strcmp(a->verb, "create") == 0;
     if (!a->name || (resize ? !a->size : !create || a->size))
-        usage_error(state, "say: qbd volume create NAME, or qbd volume resize NAME SIZE, with --dir DIR or --cluster FILE");
+        usage_error(state, "say: qbd volume create NAME, or qbd volume resize NAME SIZE, with "
+                           "--dir DIR or --cluster FILE");
     if (!resize)
         return;
-    if (config_parse_size(a->size + (a->size[0] == '+'), &a->size_bytes) < 0 || a->size_bytes == 0 || a->size_bytes % BLOCK_SIZE)
-        usage_error(state, "a volume's size is a multiple of 4K as 2T, or +10G to add so much, not \"%s\"", a->size);
+    if (config_parse_size(a->size + (a->size[0] == '+'), &a->size_bytes) < 0 ||
+        a->size_bytes == 0 || a->size_bytes % BLOCK_SIZE)
+        usage_error(state,
+                    "a volume's size is a multiple of 4K as 2T, or +10G to add so much, not \"%s\"",
+                    a->size);
     if (a->shrink && a->size[0] == '+')
         usage_error(state, "--shrink goes with the size that the volume is to have");
 }
@@ -73,13 +83,16 @@ static const struct argp argp = {
     .options = options,
     .parser = parse,
     .args_doc = "create NAME\nresize NAME SIZE",
-    .doc = "create: a volume that the cluster's configuration describes: its group, on each of its replicas. All of them "
+    .doc = "create: a volume that the cluster's configuration describes: its group, on each of its "
+           "replicas. All of them "
            "must be up.\n"
-           "resize: a volume gets the size SIZE (2T), or so much more (+10G), while it serves. New connections see it.",
+           "resize: a volume gets the size SIZE (2T), or so much more (+10G), while it serves. New "
+           "connections see it.",
     .children = which_cluster_children,
 };
 
-static bool same_members(json_t *voters, const struct cluster_config *conf, const struct volume_config *v)
+static bool same_members(json_t *voters, const struct cluster_config *conf,
+                         const struct volume_config *v)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < v->n_replicas; i++) {
@@ -98,9 +111,10 @@ struct found {
     const char *written, *missing; /* one whose log has entries, one that has nothing; or NULL */
 };
 
-/* A fresh disk under an old name would take the group as a new, empty one, beside the real one: so all replicas are
- * asked before any is told. */
-static int check_on(const struct cluster_config *conf, const struct replica_config *r, const struct volume_config *v, struct found *f, struct why *why)
+/* A fresh disk under an old name would take the group as a new, empty one, beside the real one: so
+ * all replicas are asked before any is told. */
+static int check_on(const struct cluster_config *conf, const struct replica_config *r,
+                    const struct volume_config *v, struct found *f, struct why *why)
 {
     json_t *status = client_status(r->address, &conf->id, &r->identity, TIMEOUT_MS, why), *g;
     size_t i;
@@ -119,10 +133,12 @@ static int check_on(const struct cluster_config *conf, const struct replica_conf
             f->written = r->name;
         uint64_t size = (uint64_t)json_integer_value(json_object_get(g, "size_bytes"));
         if (size != v->size_bytes)
-            err = because(why, "group %llu exists there with %llu bytes, not %llu", (unsigned long long)v->group, (unsigned long long)size,
+            err = because(why, "group %llu exists there with %llu bytes, not %llu",
+                          (unsigned long long)v->group, (unsigned long long)size,
                           (unsigned long long)v->size_bytes);
         else if (!same_members(json_object_get(g, "voters"), conf, v))
-            err = because(why, "group %llu exists there with other members", (unsigned long long)v->group);
+            err = because(why, "group %llu exists there with other members",
+                          (unsigned long long)v->group);
     }
     if (!exists)
         f->missing = r->name;
@@ -130,7 +146,8 @@ static int check_on(const struct cluster_config *conf, const struct replica_conf
     return err;
 }
 
-static int create_on(const struct cluster_config *conf, const struct replica_config *r, const struct msg *create, struct why *why)
+static int create_on(const struct cluster_config *conf, const struct replica_config *r,
+                     const struct msg *create, struct why *why)
 {
     struct client c;
     if (client_open(&c, r->address, &conf->id, &r->identity, TIMEOUT_MS, why) < 0)
@@ -140,7 +157,9 @@ static int create_on(const struct cluster_config *conf, const struct replica_con
     int err = client_call(&c, &m, MSG_CREATED, &answer, why);
     if (err == 0 && answer.u.created.error)
         err = because(why, "%s",
-                      answer.u.created.error == EEXIST ? "the group exists there with another size or other members" : strerror(abs(answer.u.created.error)));
+                      answer.u.created.error == EEXIST
+                          ? "the group exists there with another size or other members"
+                          : strerror(abs(answer.u.created.error)));
     client_close(&c);
     return err;
 }
@@ -154,62 +173,77 @@ static int create(const struct arguments *a, struct why *why)
         return -1;
     const struct volume_config *v = config_find_volume(&dir.conf, a->name);
     if (!v)
-        return because(why, "%s has no volume %s", a->which.file ? a->which.file : a->which.dir, a->name);
+        return because(why, "%s has no volume %s", a->which.file ? a->which.file : a->which.dir,
+                       a->name);
     outcome_if_interrupted("nothing was changed");
-    struct msg m = {.type = MSG_CREATE, .group = v->group, .u.create.size_blocks = v->size_bytes / BLOCK_SIZE};
+    struct msg m = {
+        .type = MSG_CREATE, .group = v->group, .u.create.size_blocks = v->size_bytes / BLOCK_SIZE};
     m.u.create.membership.n_voters = (uint8_t)v->n_replicas;
     for (uint32_t i = 0; i < v->n_replicas; i++)
         m.u.create.membership.voter[i] = dir.conf.replicas[v->replica[i]].identity;
     for (uint32_t i = 0; i < v->n_replicas; i++) {
         const struct replica_config *r = &dir.conf.replicas[v->replica[i]];
         if (check_on(&dir.conf, r, v, &found, &cause) < 0)
-            return because(why, "%s cannot be created: %s: %.300s; nothing was changed", v->name, r->name, cause.text);
+            return because(why, "%s cannot be created: %s: %.300s; nothing was changed", v->name,
+                           r->name, cause.text);
     }
     if (found.written && found.missing)
-        return because(
-            why,
-            "%s exists, %s has been written to, and %s has lost it: format the disk of %s with a new identity, then qbd rebuild --lost %s; nothing was changed",
-            v->name, found.written, found.missing, found.missing, found.missing);
-    static const char unfinished[] = "the volume may exist on some of its replicas. It is safe to give the same command again; do so before using the volume";
+        return because(why,
+                       "%s exists, %s has been written to, and %s has lost it: format the disk of "
+                       "%s with a new identity, then qbd rebuild --lost %s; nothing was changed",
+                       v->name, found.written, found.missing, found.missing, found.missing);
+    static const char unfinished[] = "the volume may exist on some of its replicas. It is safe to "
+                                     "give the same command again; do so before using the volume";
     outcome_if_interrupted("%s", unfinished);
     for (uint32_t i = 0; i < v->n_replicas; i++) {
         const struct replica_config *r = &dir.conf.replicas[v->replica[i]];
         if (create_on(&dir.conf, r, &m, &cause) < 0)
-            return because(why, "%s has not confirmed the creation of %s: %.300s; %s", r->name, v->name, cause.text, unfinished);
+            return because(why, "%s has not confirmed the creation of %s: %.300s; %s", r->name,
+                           v->name, cause.text, unfinished);
     }
-    printf("volume %s (group %llu, %llu bytes) exists on %u replicas\n", v->name, (unsigned long long)v->group, (unsigned long long)v->size_bytes,
-           v->n_replicas);
+    printf("volume %s (group %llu, %llu bytes) exists on %u replicas\n", v->name,
+           (unsigned long long)v->group, (unsigned long long)v->size_bytes, v->n_replicas);
     if (found.written)
-        printf("it has been written to before: a new volume needs a group number that was never used\n");
+        printf("it has been written to before: a new volume needs a group number that was never "
+               "used\n");
     return 0;
 }
 
-/* Ends the message with a command that has an absolute size. Repeating a relative size could grow the volume twice. */
+/* Ends the message with a command that has an absolute size. Repeating a relative size could grow
+ * the volume twice. */
 static int suggest_resize(const struct arguments *a, uint64_t size_blocks, struct why *why)
 {
     char frontends[WHY_MAX] = "";
     for (size_t i = 0, used = 0; i < a->frontends.n && used < sizeof frontends; i++)
-        used += (size_t)snprintf(frontends + used, sizeof frontends - used, " --frontend %s", shell_word(a->frontends.address[i]).s);
+        used += (size_t)snprintf(frontends + used, sizeof frontends - used, " --frontend %s",
+                                 shell_word(a->frontends.address[i]).s);
     return why_append(why, "%sthis command is safe to repeat: qbd volume resize %s %llu%s %s %s%s",
-                      a->size[0] == '+' ? "do not repeat the relative size; " : "", a->name, (unsigned long long)size_blocks * BLOCK_SIZE,
-                      a->shrink ? " --shrink" : "", a->which.file ? "--cluster" : "--dir", shell_word(a->which.file ? a->which.file : a->which.dir).s,
-                      frontends);
+                      a->size[0] == '+' ? "do not repeat the relative size; " : "", a->name,
+                      (unsigned long long)size_blocks * BLOCK_SIZE, a->shrink ? " --shrink" : "",
+                      a->which.file ? "--cluster" : "--dir",
+                      shell_word(a->which.file ? a->which.file : a->which.dir).s, frontends);
 }
 
 static int resize_volume(struct rebuild *b, const struct arguments *a, struct why *why)
 {
-    struct resize_request request = {.size_blocks = a->size_bytes / BLOCK_SIZE, .relative = a->size[0] == '+', .shrink = a->shrink};
+    struct resize_request request = {.size_blocks = a->size_bytes / BLOCK_SIZE,
+                                     .relative = a->size[0] == '+',
+                                     .shrink = a->shrink};
     struct why cause;
     if (rebuild_resize(b, &request, &cause) == 0) {
-        printf("volume %s has %llu bytes\n", a->name, (unsigned long long)request.size_blocks * BLOCK_SIZE);
+        printf("volume %s has %llu bytes\n", a->name,
+               (unsigned long long)request.size_blocks * BLOCK_SIZE);
         if (rebuild_record(b, &cause) == 0)
             return 0;
-        because(why, "%s is resized, but the configuration is not updated: %.500s", a->name, cause.text);
+        because(why, "%s is resized, but the configuration is not updated: %.500s", a->name,
+                cause.text);
     } else if (b->change_sent) {
-        because(why, "the resize of %s is not confirmed: %.500s; it may still take effect%s", a->name, cause.text,
+        because(why, "the resize of %s is not confirmed: %.500s; it may still take effect%s",
+                a->name, cause.text,
                 a->shrink ? ", and the data beyond the new end may be gone already" : "");
     } else {
-        return because(why, "%s cannot be resized: %s; nothing was changed by this command", a->name, cause.text);
+        return because(why, "%s cannot be resized: %s; nothing was changed by this command",
+                       a->name, cause.text);
     }
     return suggest_resize(a, request.size_blocks, why);
 }
@@ -221,7 +255,8 @@ static int resize(const struct arguments *a, struct why *why)
         return -1;
     b.volume = config_find_volume(&b.conf, a->name);
     if (!b.volume)
-        return because(why, "%s has no volume %s", a->which.file ? a->which.file : a->which.dir, a->name);
+        return because(why, "%s has no volume %s", a->which.file ? a->which.file : a->which.dir,
+                       a->name);
     rebuild_catch_signals();
     int err = resize_volume(&b, a, why);
     rebuild_session_end(&b, err);

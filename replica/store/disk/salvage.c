@@ -1,13 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* A read that fails is repeated page by page.
  *
- * What always holds: a page counts as damaged only when it could not be read several times, and the disk gave another page right before the last of them.
- * So a disk that answers nothing for a while, or has died, is an error, and never an empty log. */
+ * What always holds: a page counts as damaged only when it could not be read several times, and the
+ * disk gave another page right before the last of them. So a disk that answers nothing for a while,
+ * or has died, is an error, and never an empty log. */
 #include "replica/store/disk/salvage.h"
 
 #include "base/util/mark.h"
 
 #define TRIES 3u
-#define DAMAGED_MAX 64u /* pages of one read. More are no sectors that were being written when power failed, but a disk that dies */
+#define DAMAGED_MAX                                                                                \
+    64u /* pages of one read. More are no sectors that were being written when power failed, but a \
+           disk that dies */
 #define DAMAGED_BYTE 0xBD
 
 static void read_page(struct salvage *s);
@@ -46,11 +50,13 @@ static void on_other(struct io_op *op)
     read_page(s);
 }
 
-/* Does the disk give anything at all? Another page each time, as that one may be bad, too; it goes where this one will. */
+/* Does the disk give anything at all? Another page each time, as that one may be bad, too; it goes
+ * where this one will. */
 static void read_other(struct salvage *s)
 {
     uint64_t pages = s->dev->size_bytes / BLOCK_SIZE;
-    uint64_t page = (s->off + s->at) / BLOCK_SIZE + pages * (1 + s->failures + s->silences) / (2 * TRIES);
+    uint64_t page =
+        (s->off + s->at) / BLOCK_SIZE + pages * (1 + s->failures + s->silences) / (2 * TRIES);
     begin(s, page % pages * BLOCK_SIZE, BLOCK_SIZE, on_other);
 }
 
@@ -94,7 +100,8 @@ static void on_all(struct io_op *op)
         over(s, err);
 }
 
-void salvage_read(struct salvage *s, struct dev *dev, uint64_t off, void *to, uint64_t len, void (*fn)(struct salvage *s))
+void salvage_read(struct salvage *s, struct dev *dev, uint64_t off, void *to, uint64_t len,
+                  void (*fn)(struct salvage *s))
 {
     *s = (struct salvage){.fn = fn, .dev = dev, .to = to, .off = off, .len = len};
     begin(s, off, len, on_all);

@@ -1,8 +1,10 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The superblock: four copies, of which the newest valid one counts.
  *
- * What always holds: at every moment of a superblock_write, torn at any sector or not, there is a whole copy of the newest
- * superblock that any earlier write completed a copy of. Copies are written one after the other, and odd generations begin at the
- * other end than even ones: so the copy that a generation overwrites first is never the only one of the generation before. */
+ * What always holds: at every moment of a superblock_write, torn at any sector or not, there is a
+ * whole copy of the newest superblock that any earlier write completed a copy of. Copies are
+ * written one after the other, and odd generations begin at the other end than even ones: so the
+ * copy that a generation overwrites first is never the only one of the generation before. */
 #include "replica/store/disk/superblock.h"
 
 #include <errno.h>
@@ -11,7 +13,8 @@
 
 #include "base/util/crc32c.h"
 
-static_assert(SUPERBLOCK_COPIES * SUPERBLOCK_STRIDE == SUPERBLOCK_BYTES, "the copies fill the device");
+static_assert(SUPERBLOCK_COPIES * SUPERBLOCK_STRIDE == SUPERBLOCK_BYTES,
+              "the copies fill the device");
 
 static uint32_t superblock_crc(const struct superblock *s)
 {
@@ -36,13 +39,15 @@ void superblock_of_shard(const struct superblock *s, unsigned shard, struct supe
     *ret = *s;
     ret->n_extents = *superblock_extents(ret, shard);
     ret->capacity_bytes = s->capacity_bytes / s->shard_count;
-    if (s->features_incompat & FEATURE_INCOMPAT_SHARD_SALT) /* so that no shard accepts the batches of another shard */
+    if (s->features_incompat &
+        FEATURE_INCOMPAT_SHARD_SALT) /* so that no shard accepts the batches of another shard */
         ret->salt[0] ^= (uint8_t)shard;
 }
 
 static bool shards_are_sane(const struct superblock *s)
 {
-    if (s->shard_count < 1 || s->shard_count > SHARDS_MAX || (s->shard_count > 1) != !!(s->features_incompat & FEATURE_INCOMPAT_SHARDS))
+    if (s->shard_count < 1 || s->shard_count > SHARDS_MAX ||
+        (s->shard_count > 1) != !!(s->features_incompat & FEATURE_INCOMPAT_SHARDS))
         return false;
     for (unsigned i = 1; i < SHARDS_MAX; i++)
         if ((s->more_extents[i - 1] > 0) != (i < s->shard_count))
@@ -52,22 +57,32 @@ static bool shards_are_sane(const struct superblock *s)
 
 static bool values_are_sane(const struct superblock *s)
 {
-    return memchr(s->name, 0, sizeof s->name) && !uuid_is_zero(&s->identity) && !uuid_is_zero(&s->cluster) && shards_are_sane(s) &&
-           s->wal_bytes >= BLOCK_SIZE && s->wal_bytes % BLOCK_SIZE == 0 && s->extent_bytes >= SLAB_BYTES && s->extent_bytes % SLAB_BYTES == 0 &&
-           s->meta_pages > 0 && s->meta_pages <= META_PAGES_MAX;
+    return memchr(s->name, 0, sizeof s->name) && !uuid_is_zero(&s->identity) &&
+           !uuid_is_zero(&s->cluster) && shards_are_sane(s) && s->wal_bytes >= BLOCK_SIZE &&
+           s->wal_bytes % BLOCK_SIZE == 0 && s->extent_bytes >= SLAB_BYTES &&
+           s->extent_bytes % SLAB_BYTES == 0 && s->meta_pages > 0 &&
+           s->meta_pages <= META_PAGES_MAX;
 }
 
-/* Why a valid copy may not be used, or NULL. The order: what a newer version may have changed comes first. */
+/* Why a valid copy may not be used, or NULL. The order: what a newer version may have changed comes
+ * first. */
 static const char *refusal(const struct superblock *s)
 {
     static _Thread_local char why[128];
     if (s->version != DISK_VERSION)
-        snprintf(why, sizeof why, "format version %" PRIu32 " is not known to this version of qbd (it knows %u)", s->version, DISK_VERSION);
+        snprintf(why, sizeof why,
+                 "format version %" PRIu32 " is not known to this version of qbd (it knows %u)",
+                 s->version, DISK_VERSION);
     else if (s->features_incompat & ~FEATURES_INCOMPAT)
-        snprintf(why, sizeof why, "unknown incompatible features 0x%" PRIx64 ": use the version of qbd that made them",
+        snprintf(why, sizeof why,
+                 "unknown incompatible features 0x%" PRIx64
+                 ": use the version of qbd that made them",
                  s->features_incompat & ~FEATURES_INCOMPAT);
     else if (s->features_ro_compat)
-        snprintf(why, sizeof why, "unknown features 0x%" PRIx64 " forbid writing: use the version of qbd that made them", s->features_ro_compat);
+        snprintf(why, sizeof why,
+                 "unknown features 0x%" PRIx64
+                 " forbid writing: use the version of qbd that made them",
+                 s->features_ro_compat);
     else if (s->complete != 1)
         return "formatting was interrupted; format it again";
     else if (!values_are_sane(s))
@@ -102,7 +117,8 @@ bool superblock_copy_is_older(const void *copy, const struct superblock *s)
 {
     struct superblock c;
     memcpy(&c, copy, sizeof c);
-    return c.magic == SUPERBLOCK_MAGIC && c.crc == superblock_crc(&c) && c.generation < s->generation;
+    return c.magic == SUPERBLOCK_MAGIC && c.crc == superblock_crc(&c) &&
+           c.generation < s->generation;
 }
 
 /* Lives in `state`, a buffer of its own. */
@@ -143,7 +159,8 @@ static void write_copy(struct superblock_writing *w)
     dev_write(w->dev, &w->iov, 1, (uint64_t)copy * SUPERBLOCK_STRIDE, IO_DURABLE, &w->op);
 }
 
-void superblock_write(struct dev *dev, const struct superblock *s, void (*done)(void *user, int err), void *user)
+void superblock_write(struct dev *dev, const struct superblock *s,
+                      void (*done)(void *user, int err), void *user)
 {
     assert(s->crc == superblock_crc(s)); /* sealed */
     struct buf *state = buf_alloc_must(dev->reactor->arena, sizeof(struct superblock_writing));

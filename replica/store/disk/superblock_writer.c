@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The superblock's requests, one after the other: see replica/store/disk/superblock_writer.h. */
 #include "replica/store/disk/superblock_writer.h"
 
@@ -113,7 +114,8 @@ static void on_request(struct reactor_msg *m)
     take(container_of(m, struct superblock_writer_request, msg));
 }
 
-void superblock_writer_submit(struct superblock_writer *k, struct reactor *from, struct superblock_writer_request *q)
+void superblock_writer_submit(struct superblock_writer *k, struct reactor *from,
+                              struct superblock_writer_request *q)
 {
     q->superblock_writer = k;
     q->from = from;
@@ -125,7 +127,8 @@ void superblock_writer_submit(struct superblock_writer *k, struct reactor *from,
     reactor_post(from, k->dev->reactor, &q->msg);
 }
 
-void superblock_writer_init(struct superblock_writer *k, struct dev *dev, const struct superblock *now)
+void superblock_writer_init(struct superblock_writer *k, struct dev *dev,
+                            const struct superblock *now)
 {
     memset(k, 0, sizeof *k);
     k->dev = dev;

@@ -1,6 +1,9 @@
-/* Who writes the superblock of a running replica: one for all of its shards, in the loop of the first (docs/internals/threads.md section 3).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Who writes the superblock of a running replica: one for all of its shards, in the loop of the
+ * first (docs/internals/threads.md section 3).
  *
- * What always holds: one request at a time is at the device, in the order in which they came; what is counted is durable before anybody hears of it. */
+ * What always holds: one request at a time is at the device, in the order in which they came; what
+ * is counted is durable before anybody hears of it. */
 #ifndef QBD_REPLICA_STORE_DISK_SUPERBLOCK_WRITER_H
 #define QBD_REPLICA_STORE_DISK_SUPERBLOCK_WRITER_H
 
@@ -18,7 +21,8 @@ struct superblock_writer {
 enum superblock_op {
     SUPERBLOCK_WRITER_FLUSH, /* what was read of the superblock is durable */
     SUPERBLOCK_WRITER_GROW,  /* the shard has one more extent */
-    SUPERBLOCK_WRITER_CHECK, /* reads all copies back, and writes them anew when one is not as it should be */
+    SUPERBLOCK_WRITER_CHECK, /* reads all copies back, and writes them anew when one is not as it
+                                should be */
 };
 
 /* Embedded in its owner's struct: the keeper's until fn. */
@@ -26,7 +30,8 @@ struct superblock_writer_request {
     /* set by the caller */
     enum superblock_op op;
     unsigned shard;
-    void (*fn)(struct superblock_writer_request *q); /* in the caller's loop; never from inside superblock_writer_submit() */
+    void (*fn)(struct superblock_writer_request
+                   *q); /* in the caller's loop; never from inside superblock_writer_submit() */
     /* results */
     int err;
     unsigned n_damaged;    /* copies */
@@ -38,8 +43,10 @@ struct superblock_writer_request {
     struct list link;
 };
 
-void superblock_writer_init(struct superblock_writer *k, struct dev *dev, const struct superblock *now);
+void superblock_writer_init(struct superblock_writer *k, struct dev *dev,
+                            const struct superblock *now);
 /* From any reactor of the process. */
-void superblock_writer_submit(struct superblock_writer *k, struct reactor *from, struct superblock_writer_request *q);
+void superblock_writer_submit(struct superblock_writer *k, struct reactor *from,
+                              struct superblock_writer_request *q);
 
 #endif

@@ -1,13 +1,16 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Slabs: which are in use, which are promised, how the store grows (store.md §2 "Space").
  *
  * What always holds:
- *  - slabs_free counts the clear bits of `used` below slabs_total. A slab that was given up stays in `used` (and in
- * `pending`) until the root that no longer refers to it is durable.
- *  - the bitmap on disk is `used` without `pending` and `loose`: right for the root that it belongs to. A loose slab is one that a large write took and no leaf
- *    maps yet (large.c): the WAL alone knows whose it is.
- *  - each slab that an entry in the log or the overlay will need, and that no leaf maps, is reserved once (in its
- * region). Reservations may be too many until the cycle's end counts them anew, never too few. A slab that was already
- * assigned is never refused: what credits did not foresee comes out of the reserve. */
+ *  - slabs_free counts the clear bits of `used` below slabs_total. A slab that was given up stays
+ * in `used` (and in `pending`) until the root that no longer refers to it is durable.
+ *  - the bitmap on disk is `used` without `pending` and `loose`: right for the root that it belongs
+ * to. A loose slab is one that a large write took and no leaf maps yet (large.c): the WAL alone
+ * knows whose it is.
+ *  - each slab that an entry in the log or the overlay will need, and that no leaf maps, is
+ * reserved once (in its region). Reservations may be too many until the cycle's end counts them
+ * anew, never too few. A slab that was already assigned is never refused: what credits did not
+ * foresee comes out of the reserve. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -124,7 +127,8 @@ uint32_t slab_alloc(struct store *s)
 /* n neighbours in one extent, not far from the cursor; UINT64_MAX: none. */
 static uint64_t find_run(const struct store *s, uint32_t n)
 {
-    uint64_t total = s->slabs_total, most = total < RUN_SEARCH_SLABS ? total : RUN_SEARCH_SLABS, i = s->slab_cursor;
+    uint64_t total = s->slabs_total, most = total < RUN_SEARCH_SLABS ? total : RUN_SEARCH_SLABS,
+             i = s->slab_cursor;
     uint32_t have = 0;
     for (uint64_t looked = 0; looked < most + n; looked++, i++) {
         if (i >= total)
@@ -284,7 +288,8 @@ static void reserve_slab(struct store *s, struct region *r, unsigned l, unsigned
 
 uint64_t slabs_needed(const struct region *r, uint64_t block, uint32_t nblocks)
 {
-    unsigned l = block % REGION_BLOCKS / LEAF_BLOCKS, first = block % LEAF_BLOCKS / SLAB_BLOCKS, last = (block % LEAF_BLOCKS + nblocks - 1) / SLAB_BLOCKS;
+    unsigned l = block % REGION_BLOCKS / LEAF_BLOCKS, first = block % LEAF_BLOCKS / SLAB_BLOCKS,
+             last = (block % LEAF_BLOCKS + nblocks - 1) / SLAB_BLOCKS;
     uint64_t n = 0;
     for (unsigned i = first; i <= last; i++)
         n += !bit_get(r->entry->mapped, l * LEAF_SLABS + i) && !(r->reserved[l] >> i & 1);
@@ -307,15 +312,17 @@ static void note_trend(struct store *s, const struct entry *e, uint64_t reserved
     s->large_trend = sum > TREND_SLABS ? TREND_SLABS : sum < -TREND_SLABS ? -TREND_SLABS : sum;
 }
 
-void slabs_reserve_entry(struct store *s, struct group *g, const struct entry *e, const struct slot_ref *ref)
+void slabs_reserve_entry(struct store *s, struct group *g, const struct entry *e,
+                         const struct slot_ref *ref)
 {
     if (e->kind != ENTRY_WRITE)
         return;
     uint64_t before = s->slabs_reserved, first = (e->block + SLAB_BLOCKS - 1) / SLAB_BLOCKS;
-    for (uint64_t slab = e->block / SLAB_BLOCKS; slab <= (e->block + e->nblocks - 1) / SLAB_BLOCKS; slab++) {
+    for (uint64_t slab = e->block / SLAB_BLOCKS; slab <= (e->block + e->nblocks - 1) / SLAB_BLOCKS;
+         slab++) {
         struct region *r = region_make(s, g, slab / REGION_SLABS);
         if (!r)
-            return;                                        /* applying it will be fatal: credits gave out regions that are not there */
+            return; /* applying it will be fatal: credits gave out regions that are not there */
         if (ref && slab >= first && slab < first + ref->n) /* it has one already */
             slabs_reserve_leaf(s, r, slab % REGION_SLABS / LEAF_SLABS);
         else
@@ -386,7 +393,8 @@ static uint64_t regions_left(const struct store *s)
 static uint64_t entry_needs_regions(struct store *s, const struct group *g, const struct entry *e)
 {
     uint64_t need = 0;
-    for (uint64_t number = e->block / REGION_BLOCKS; e->kind == ENTRY_WRITE && number <= (e->block + e->nblocks - 1) / REGION_BLOCKS; number++)
+    for (uint64_t number = e->block / REGION_BLOCKS;
+         e->kind == ENTRY_WRITE && number <= (e->block + e->nblocks - 1) / REGION_BLOCKS; number++)
         need += !region_find(s, g, number);
     return need;
 }
@@ -402,7 +410,8 @@ static uint64_t entry_needs(struct store *s, const struct group *g, const struct
         const struct region *r = region_find(s, g, block / REGION_BLOCKS);
         unsigned l = block % REGION_BLOCKS / LEAF_BLOCKS;
         if (e->kind == ENTRY_WRITE)
-            need += r ? slabs_needed(r, block, (uint32_t)(stop - block)) : (stop - 1) / SLAB_BLOCKS - block / SLAB_BLOCKS + 2;
+            need += r ? slabs_needed(r, block, (uint32_t)(stop - block))
+                      : (stop - 1) / SLAB_BLOCKS - block / SLAB_BLOCKS + 2;
         else
             need += r && leaf_stale(r, l);
     }
@@ -412,11 +421,14 @@ static uint64_t entry_needs(struct store *s, const struct group *g, const struct
 uint32_t store_can_take(const struct store *s, struct entry *const *e, uint32_t n)
 {
     struct store *own = (struct store *)(uintptr_t)s; /* looking a region up changes nothing */
-    uint64_t left = s->slabs_free > s->slabs_reserved ? s->slabs_free - s->slabs_reserved : 0, regions = regions_left(s);
+    uint64_t left = s->slabs_free > s->slabs_reserved ? s->slabs_free - s->slabs_reserved : 0,
+             regions = regions_left(s);
     for (uint32_t i = 0; i < n; i++) {
         const struct group *g = store_group(s, e[i]->group);
-        bool range = e[i]->kind == ENTRY_WRITE || e[i]->kind == ENTRY_TRIM || e[i]->kind == ENTRY_ZERO;
-        uint64_t need = g && range ? entry_needs(own, g, e[i]) : 0, need_regions = g && range ? entry_needs_regions(own, g, e[i]) : 0;
+        bool range =
+            e[i]->kind == ENTRY_WRITE || e[i]->kind == ENTRY_TRIM || e[i]->kind == ENTRY_ZERO;
+        uint64_t need = g && range ? entry_needs(own, g, e[i]) : 0,
+                 need_regions = g && range ? entry_needs_regions(own, g, e[i]) : 0;
         if (need > left || need_regions > regions)
             return i;
         left -= need;
@@ -425,7 +437,8 @@ uint32_t store_can_take(const struct store *s, struct entry *const *e, uint32_t 
     return n;
 }
 
-/* Kept back for write-back and rebuild: max(256 MiB, 1/64), and an eighth where that would be most of a tiny store. */
+/* Kept back for write-back and rebuild: max(256 MiB, 1/64), and an eighth where that would be most
+ * of a tiny store. */
 static uint64_t reserve(const struct store *s)
 {
     uint64_t total = s->slabs_total;
@@ -441,7 +454,8 @@ uint64_t slabs_to_spare(const struct store *s)
     return s->slabs_free > taken ? s->slabs_free - taken : 0;
 }
 
-/* What is assigned must find its region, and credit may have been told twice: so a 64th is kept, as of slabs. */
+/* What is assigned must find its region, and credit may have been told twice: so a 64th is kept, as
+ * of slabs. */
 uint64_t regions_to_spare(const struct store *s)
 {
     uint64_t kept = s->regions_cap / 64 > REGIONS_SPARE ? s->regions_cap / 64 : REGIONS_SPARE;
@@ -450,11 +464,13 @@ uint64_t regions_to_spare(const struct store *s)
 
 uint64_t slabs_credit(const struct store *s)
 {
-    uint64_t credit = slabs_to_spare(s), regions = regions_to_spare(s); /* each slab may be the first of a region */
+    uint64_t credit = slabs_to_spare(s),
+             regions = regions_to_spare(s); /* each slab may be the first of a region */
     return credit < regions ? credit : regions;
 }
 
-/* A group that is written to has that many parts of the credit. Any other one has one: it may begin at any time. */
+/* A group that is written to has that many parts of the credit. Any other one has one: it may begin
+ * at any time. */
 #define WRITTEN_PARTS 16u
 
 static uint64_t parts_of(const struct store *s, const struct group *g)
@@ -479,8 +495,10 @@ uint64_t slabs_parts(const struct store *s)
 
 uint64_t slabs_share(const struct store *s, const struct group *g, uint64_t parts)
 {
-    /* Some of the reserve beside it: else the last of the space would be of use to nobody, cut into pieces that are smaller than a request. */
-    uint64_t credit = slabs_credit(s), more = slabs_would_help(s) ? reserve(s) / 8 * 3 / GROUPS_MAX : 0;
+    /* Some of the reserve beside it: else the last of the space would be of use to nobody, cut into
+     * pieces that are smaller than a request. */
+    uint64_t credit = slabs_credit(s),
+             more = slabs_would_help(s) ? reserve(s) / 8 * 3 / GROUPS_MAX : 0;
     uint64_t share = credit * parts_of(s, g) / parts + more;
     return share < credit ? share : credit;
 }
@@ -527,7 +545,8 @@ uint64_t slabs_returning(const struct store *s)
     return s->n_pending + (s->n_loose - s->n_more);
 }
 
-/* Write-back needs what is reserved. A piece of catch-up may ask for more than there is: then the next extent is awaited. */
+/* Write-back needs what is reserved. A piece of catch-up may ask for more than there is: then the
+ * next extent is awaited. */
 bool slabs_must_grow(const struct store *s)
 {
     bool wait = s->slabs_free < s->slabs_reserved && (s->growing || slabs_can_grow(s));
@@ -542,7 +561,8 @@ bool slabs_must_grow(const struct store *s)
 bool slabs_can_grow(const struct store *s)
 {
     uint64_t bytes = (s->sb.n_extents + UINT64_C(1)) * s->sb.extent_bytes;
-    return !s->grow_blocked && s->dir && (s->sb.capacity_bytes == 0 || bytes <= s->sb.capacity_bytes) &&
+    return !s->grow_blocked && s->dir &&
+           (s->sb.capacity_bytes == 0 || bytes <= s->sb.capacity_bytes) &&
            (s->sb.n_extents + UINT64_C(1)) * s->slabs_per_extent <= bitmap_slabs(s);
 }
 
@@ -576,8 +596,9 @@ static void note_create_result(struct store *s, const struct dev_create_op *c)
 {
     char text[sizeof s->grow_error] = "";
     if (c->op.result < 0)
-        snprintf(text, sizeof text, "cannot create the extent file %s/%05u (%llu MiB): %s", s->folder, s->sb.n_extents,
-                 (unsigned long long)(s->sb.extent_bytes >> 20), c->why ? c->why : error_text((int)c->op.result));
+        snprintf(text, sizeof text, "cannot create the extent file %s/%05u (%llu MiB): %s",
+                 s->folder, s->sb.n_extents, (unsigned long long)(s->sb.extent_bytes >> 20),
+                 c->why ? c->why : error_text((int)c->op.result));
     if (strcmp(text, s->grow_error) == 0)
         return;
     if (text[0])
@@ -616,32 +637,41 @@ static bool is_resync_target(const struct store *s)
     return false;
 }
 
-/* How far ahead of need: half an extent's credit. A copy takes it faster than another one is filled: a whole one. Large
- * writes want what they take until a checkpoint gives back what they replace, but not more than a quarter of all. */
+/* How far ahead of need: half an extent's credit. A copy takes it faster than another one is
+ * filled: a whole one. Large writes want what they take until a checkpoint gives back what they
+ * replace, but not more than a quarter of all. */
 static uint64_t lead(const struct store *s)
 {
-    uint64_t least = is_resync_target(s) ? s->slabs_per_extent : (s->slabs_per_extent + 1) / 2, fresh = FRESH_BYTES / SLAB_BYTES;
+    uint64_t least = is_resync_target(s) ? s->slabs_per_extent : (s->slabs_per_extent + 1) / 2,
+             fresh = FRESH_BYTES / SLAB_BYTES;
     if (fresh > s->slabs_total / 4)
         fresh = s->slabs_total / 4;
     return s->fresh_wanted && fresh > least ? fresh : least;
 }
 
-/* Those that are free, or will be without another extent. Large writes take none that a log keeps for peers. */
+/* Those that are free, or will be without another extent. Large writes take none that a log keeps
+ * for peers. */
 static uint64_t free_soon(const struct store *s)
 {
     uint64_t kept = s->fresh_wanted ? s->n_kept_free : 0;
     return s->slabs_free - kept + slabs_returning(s);
 }
 
-/* An extent for small writes is filled with zeroes before it counts. Clients notice that, on the same disk, unless it is done patiently; but writes wait when it comes
- * too late. So as with write-back: as large a part of it is to be filled as of what is left for writes has been taken, and a fifth of that to spare. */
+/* An extent for small writes is filled with zeroes before it counts. Clients notice that, on the
+ * same disk, unless it is done patiently; but writes wait when it comes too late. So as with
+ * write-back: as large a part of it is to be filled as of what is left for writes has been taken,
+ * and a fifth of that to spare. */
 void slabs_pace_growth(struct store *s)
 {
-    uint64_t kept = s->slabs_reserved + reserve(s), left = free_soon(s) > kept ? free_soon(s) - kept : 0, ahead = lead(s);
+    uint64_t kept = s->slabs_reserved + reserve(s),
+             left = free_soon(s) > kept ? free_soon(s) - kept : 0, ahead = lead(s);
     uint64_t taken = left < ahead ? ahead - left : 0;
     uint64_t due = s->sb.extent_bytes / ahead * taken / 5 * 6;
     uint64_t done = atomic_load_explicit(&s->create_op.done_bytes, memory_order_relaxed);
-    unsigned patience = !store_has_clients(s) || left == 0 ? 0 : done >= due ? 32 : due - done < s->sb.extent_bytes / 16 ? 4 : 0;
+    unsigned patience = !store_has_clients(s) || left == 0     ? 0
+                        : done >= due                          ? 32
+                        : due - done < s->sb.extent_bytes / 16 ? 4
+                                                               : 0;
     atomic_store_explicit(&s->create_op.patience, patience, memory_order_relaxed);
 }
 
@@ -658,8 +688,10 @@ void slabs_maybe_grow(struct store *s)
     s->growing = true;
     atomic_store_explicit(&s->create_op.done_bytes, 0, memory_order_relaxed);
     slabs_pace_growth(s);
-    /* Large writes will write all of it, or a copy beside which nobody writes: zeroes before that would be as much again. */
-    s->create_op.allocate_only = s->large_trend > 0 || (is_resync_target(s) && !store_has_clients(s));
+    /* Large writes will write all of it, or a copy beside which nobody writes: zeroes before that
+     * would be as much again. */
+    s->create_op.allocate_only =
+        s->large_trend > 0 || (is_resync_target(s) && !store_has_clients(s));
     MARK_IF(s->large_trend > 0, "slabs: an extent for large writes gets no zeroes");
     s->create_op.op.fn = on_created;
     dev_create(s->dir, name, s->sb.extent_bytes, &s->create_op);

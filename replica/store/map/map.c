@@ -1,12 +1,16 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The map: regions, and leaves with their cache (store.md §2 "Map").
  *
  * What always holds:
  *  - a region in memory has its entry in the region table; neither ever goes away.
- *  - a leaf that is being changed is pinned; one that is not pinned equals what stands at its place in force.
- *  - `place` in memory names the newest complete copy; the region table on disk follows with the next root.
- *  - an unreadable leaf is never a hole: it reads as 512 bad blocks until they are overwritten or repaired. What its
- * slabs were is unknown: they stay in use for as long as this disk is a replica's, 2 MiB for such a leaf at most. One
- * that can be read again before it was written anew is what it was. */
+ *  - a leaf that is being changed is pinned; one that is not pinned equals what stands at its place
+ * in force.
+ *  - `place` in memory names the newest complete copy; the region table on disk follows with the
+ * next root.
+ *  - an unreadable leaf is never a hole: it reads as 512 bad blocks until they are overwritten or
+ * repaired. What its slabs were is unknown: they stay in use for as long as this disk is a
+ * replica's, 2 MiB for such a leaf at most. One that can be read again before it was written anew
+ * is what it was. */
 #include "replica/store/store_internal.h"
 
 #include <stdlib.h>
@@ -29,7 +33,8 @@ static void rehash(struct store *s)
     struct region **table = store_calloc(size, sizeof *table);
     for (uint64_t i = 0; i < s->region_hash_size; i++) {
         for (struct region *r = s->region_hash[i], *next; r; r = next) {
-            struct region **to = &table[region_hash(r->entry->group, r->entry->region) & (size - 1)];
+            struct region **to =
+                &table[region_hash(r->entry->group, r->entry->region) & (size - 1)];
             next = r->hash_next;
             r->hash_next = *to;
             *to = r;
@@ -47,7 +52,8 @@ struct region *region_find(struct store *s, const struct group *g, uint64_t numb
         return r;
     if (!s->region_hash_size)
         return NULL;
-    for (r = s->region_hash[region_hash(g->id, number) & (s->region_hash_size - 1)]; r; r = r->hash_next)
+    for (r = s->region_hash[region_hash(g->id, number) & (s->region_hash_size - 1)]; r;
+         r = r->hash_next)
         if (r->group == g && r->entry->region == number)
             return s->last_region = r;
     return NULL;
@@ -92,7 +98,8 @@ struct region *region_make(struct store *s, struct group *g, uint64_t number)
 
 void region_dirty(struct store *s, const struct region *r)
 {
-    bit_set(s->meta_dirty, s->root->regions_page0 + (uint64_t)(r->entry - s->regions) / REGIONS_PER_PAGE);
+    bit_set(s->meta_dirty,
+            s->root->regions_page0 + (uint64_t)(r->entry - s->regions) / REGIONS_PER_PAGE);
 }
 
 /* ---- leaves ---- */
@@ -102,7 +109,8 @@ uint64_t leaf_own_place(const struct store *s, const struct region *r, unsigned 
     return (uint64_t)r->entry->leaf_slab[l / LEAVES_PER_SLAB] * SLAB_BYTES + leaf_offset(l, bit);
 }
 
-struct dev *leaf_place(const struct store *s, const struct region *r, unsigned l, unsigned bit, uint64_t *ret_off)
+struct dev *leaf_place(const struct store *s, const struct region *r, unsigned l, unsigned bit,
+                       uint64_t *ret_off)
 {
     uint32_t slab = r->entry->leaf_slab[l / LEAVES_PER_SLAB];
     *ret_off = slab_offset(s, slab) + leaf_offset(l, bit);
@@ -170,7 +178,8 @@ struct cached_leaf *leaf_make(struct store *s, struct region *r, unsigned l)
     return c;
 }
 
-/* Untrusted bytes: the page's own checks, then that it may be what is looked for, then that what it points to can be.
+/* Untrusted bytes: the page's own checks, then that it may be what is looked for, then that what it
+ * points to can be.
  */
 static bool leaf_ok(const struct store *s, const struct cached_leaf *c)
 {
@@ -179,12 +188,14 @@ static bool leaf_ok(const struct store *s, const struct cached_leaf *c)
     uint64_t newest = s->root->checkpoint + (s->checkpoint.state != CHECKPOINT_IDLE);
     if (!page_ok(&p->header, META_LEAF, r->entry->group, leaf_number(r, c->number), newest))
         return false;
-    if (p->header.crc != r->entry->leaf_crc[c->number]) /* good, but not the newest: the write of that one went elsewhere */
+    if (p->header.crc != r->entry->leaf_crc[c->number]) /* good, but not the newest: the write of
+                                                           that one went elsewhere */
         return false;
     if (p->header.reserved[0] != leaf_own_place(s, r, c->number, r->entry->place >> c->number & 1))
         return false;
     for (unsigned i = 0; i < LEAF_SLABS; i++)
-        if (p->slab[i] != SLAB_NONE && (p->slab[i] >= s->slabs_total || !bit_get(s->used, p->slab[i])))
+        if (p->slab[i] != SLAB_NONE &&
+            (p->slab[i] >= s->slabs_total || !bit_get(s->used, p->slab[i])))
             return false;
     return true;
 }
@@ -198,7 +209,8 @@ static void make_rotten(struct store *s, struct cached_leaf *c)
     memset(p->bad, 0xff, sizeof p->bad);
     for (unsigned i = 0; i < LEAF_CHUNKS; i++)
         p->changed_at[i] = r->entry->changed_at; /* no earlier than the truth */
-    /* Its bad bits are explicit, hence no verdict of a donor clears them: what stood here is gone. */
+    /* Its bad bits are explicit, hence no verdict of a donor clears them: what stood here is gone.
+     */
     for (unsigned i = 0; i < LEAF_CHUNKS; i++)
         p->version[i] = r->group->resync_start;
     r->unchanged &= ~(UINT64_C(3) << (c->number * LEAF_CHUNKS));
@@ -210,7 +222,8 @@ static void make_rotten(struct store *s, struct cached_leaf *c)
     bad_found(s, r, c->number, all);
 }
 
-/* Its region knows what it maps, unless it could not be read before, perhaps by an earlier process (make_rotten). */
+/* Its region knows what it maps, unless it could not be read before, perhaps by an earlier process
+ * (make_rotten). */
 static void note_mapped(struct store *s, const struct cached_leaf *c)
 {
     struct region *r = c->region;
@@ -230,7 +243,8 @@ static void load(struct cached_leaf *c)
 {
     uint64_t off;
     c->op.fn = on_loaded;
-    struct dev *d = leaf_place(c->store, c->region, c->number, c->region->entry->place >> c->number & 1, &off);
+    struct dev *d =
+        leaf_place(c->store, c->region, c->number, c->region->entry->place >> c->number & 1, &off);
     c->iov = (struct iovec){c->page, BLOCK_SIZE};
     dev_read(d, &c->iov, 1, off, &c->op);
 }

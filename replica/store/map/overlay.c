@@ -1,14 +1,18 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The overlay: what was applied and not yet written back, in memory (store.md §2 "Apply").
  *
- * There are two generations. Entries are applied to the active one; a checkpoint freezes it (the generations swap) and
- * drops the frozen one leaf by leaf as it is written back.
+ * There are two generations. Entries are applied to the active one; a checkpoint freezes it (the
+ * generations swap) and drops the frozen one leaf by leaf as it is written back.
  *
  * What always holds:
- *  - a block stands in a generation as a page, as zero, as lost or in a reference, never as two of them.
- *  - a slab that a reference names, and that is replaced by another reference in the same generation, is mapped by no leaf and will be by none:
- *    it is dropped.
- *  - the active generation is newer than the frozen one, which is newer than the disk: readers look in that order.
- *  - a page of an entry has a buffer to itself, so that what is counted is what is held; a write of one block is not copied for that.
+ *  - a block stands in a generation as a page, as zero, as lost or in a reference, never as two of
+ * them.
+ *  - a slab that a reference names, and that is replaced by another reference in the same
+ * generation, is mapped by no leaf and will be by none: it is dropped.
+ *  - the active generation is newer than the frozen one, which is newer than the disk: readers look
+ * in that order.
+ *  - a page of an entry has a buffer to itself, so that what is counted is what is held; a write of
+ * one block is not copied for that.
  *  - ranges that read as zero cost bits, and nothing at all where nothing was ever written. */
 #include "replica/store/store_internal.h"
 
@@ -81,12 +85,14 @@ static void drop_page(struct store *s, unsigned gen, struct oleaf *o, unsigned i
 
 static bool has_page(const struct oleaf *o, unsigned i)
 {
-    return o->slab && o->slab[i / SLAB_BLOCKS] && o->slab[i / SLAB_BLOCKS]->mask >> (i % SLAB_BLOCKS) & 1;
+    return o->slab && o->slab[i / SLAB_BLOCKS] &&
+           o->slab[i / SLAB_BLOCKS]->mask >> (i % SLAB_BLOCKS) & 1;
 }
 
 static void clear_ref(struct oleaf *o, unsigned i);
 
-static void set_page(struct store *s, struct oleaf *o, unsigned i, struct buf *buf, uint32_t off, uint32_t crc)
+static void set_page(struct store *s, struct oleaf *o, unsigned i, struct buf *buf, uint32_t off,
+                     uint32_t crc)
 {
     if (!o->slab) {
         o->slab = pool_get(&s->slab_array_pool);
@@ -136,7 +142,8 @@ static void clear_ref(struct oleaf *o, unsigned i)
 }
 
 /* All of a slab of the leaf, which stands in `slab`. */
-static void set_ref(struct store *s, struct oleaf *o, unsigned index, uint32_t slab, const uint32_t *crc)
+static void set_ref(struct store *s, struct oleaf *o, unsigned index, uint32_t slab,
+                    const uint32_t *crc)
 {
     if (!o->ref) {
         o->ref = pool_get(&s->slab_array_pool);
@@ -170,7 +177,8 @@ static void touch_chunks(struct oleaf *o, unsigned first, unsigned n, uint64_t s
             o->changed_at[c] = slot;
 }
 
-void overlay_put(struct store *s, struct region *r, uint64_t block, struct buf *buf, uint32_t off, uint32_t crc, uint64_t changed_at)
+void overlay_put(struct store *s, struct region *r, uint64_t block, struct buf *buf, uint32_t off,
+                 uint32_t crc, uint64_t changed_at)
 {
     unsigned i = block % LEAF_BLOCKS;
     struct oleaf *o = leaf_for_change(s, r, block % REGION_BLOCKS / LEAF_BLOCKS);
@@ -179,7 +187,8 @@ void overlay_put(struct store *s, struct region *r, uint64_t block, struct buf *
     region_touch(s, r, changed_at);
 }
 
-void overlay_put_zero(struct store *s, struct region *r, uint64_t block, bool trim, uint64_t changed_at)
+void overlay_put_zero(struct store *s, struct region *r, uint64_t block, bool trim,
+                      uint64_t changed_at)
 {
     unsigned i = block % LEAF_BLOCKS, l = block % REGION_BLOCKS / LEAF_BLOCKS;
     struct oleaf *o = leaf_for_change(s, r, l);
@@ -198,7 +207,8 @@ void overlay_put_lost(struct store *s, struct region *r, uint64_t block, uint64_
     o->lost[i / 64] |= UINT64_C(1) << (i % 64);
 }
 
-void overlay_touch(struct store *s, struct region *r, unsigned l, unsigned chunk, uint64_t changed_at)
+void overlay_touch(struct store *s, struct region *r, unsigned l, unsigned chunk,
+                   uint64_t changed_at)
 {
     struct oleaf *o = leaf_for_change(s, r, l);
     o->touch |= (uint8_t)(1u << chunk);
@@ -207,9 +217,10 @@ void overlay_touch(struct store *s, struct region *r, unsigned l, unsigned chunk
     slabs_reserve_leaf(s, r, l);
 }
 
-/* A page of the entry's payload becomes block i. It must not keep a larger buffer alive, which the overlay's bound knows nothing of: the two ends
- * of a large write would hold all of it. */
-static void apply_page(struct store *s, struct oleaf *o, unsigned i, const struct entry *e, uint32_t page, uint32_t crc)
+/* A page of the entry's payload becomes block i. It must not keep a larger buffer alive, which the
+ * overlay's bound knows nothing of: the two ends of a large write would hold all of it. */
+static void apply_page(struct store *s, struct oleaf *o, unsigned i, const struct entry *e,
+                       uint32_t page, uint32_t crc)
 {
     if (e->payload->cap == BLOCK_SIZE) {
         set_page(s, o, i, e->payload, 0, crc);
@@ -221,10 +232,11 @@ static void apply_page(struct store *s, struct oleaf *o, unsigned i, const struc
     buf_unref(own);
 }
 
-static void apply_pages(struct store *s, struct oleaf *o, unsigned first, unsigned n, const struct entry *e, uint32_t from)
+static void apply_pages(struct store *s, struct oleaf *o, unsigned first, unsigned n,
+                        const struct entry *e, uint32_t from)
 {
-    /* Through a pointer: indexing u[0].crc itself tells the compiler that the only index is 0, and it makes one turn of
-     * this loop. */
+    /* Through a pointer: indexing u[0].crc itself tells the compiler that the only index is 0, and
+     * it makes one turn of this loop. */
     const uint32_t *crc = e->u[0].crc;
     for (unsigned k = 0; k < n; k++)
         apply_page(s, o, first + k, e, from + k, crc[from + k]);
@@ -243,7 +255,8 @@ static void apply_zero(struct store *s, struct oleaf *o, unsigned first, unsigne
 }
 
 /* As apply_pages, of an entry that went to disk once: its whole slabs are references. */
-static void apply_ref(struct store *s, struct oleaf *o, unsigned first, unsigned n, const struct entry *e, uint32_t from, const struct slot_ref *ref)
+static void apply_ref(struct store *s, struct oleaf *o, unsigned first, unsigned n,
+                      const struct entry *e, uint32_t from, const struct slot_ref *ref)
 {
     const uint32_t *crc = e->u[0].crc;
     uint32_t head = ref_head(e->block), end = head + ref->n * SLAB_BLOCKS;
@@ -260,23 +273,27 @@ static void apply_ref(struct store *s, struct oleaf *o, unsigned first, unsigned
     }
 }
 
-/* A leaf that is nowhere reads as zero already: there is nothing to write down, and no replica at or below this slot
- * has anything else there. One that is unknown, or of which a scrub disowned
+/* A leaf that is nowhere reads as zero already: there is nothing to write down, and no replica at
+ * or below this slot has anything else there. One that is unknown, or of which a scrub disowned
  * blocks, is another matter: after this entry its blocks are known to be zero. */
 static bool leaf_is_nowhere(const struct region *r, unsigned l)
 {
-    return !leaf_present(r, l) && !overlay_leaf(r, 0, l) && !overlay_leaf(r, 1, l) && !r->cached[l] && !leaf_stale(r, l) && !bad_leaf(r, l);
+    return !leaf_present(r, l) && !overlay_leaf(r, 0, l) && !overlay_leaf(r, 1, l) &&
+           !r->cached[l] && !leaf_stale(r, l) && !bad_leaf(r, l);
 }
 
-void overlay_apply(struct store *s, struct group *g, const struct entry *e, const struct slot_ref *ref)
+void overlay_apply(struct store *s, struct group *g, const struct entry *e,
+                   const struct slot_ref *ref)
 {
     uint64_t block = e->block, end = e->block + e->nblocks;
     while (block < end) {
         uint64_t number = block / REGION_BLOCKS, stop = (block / LEAF_BLOCKS + 1) * LEAF_BLOCKS;
         unsigned l = block % REGION_BLOCKS / LEAF_BLOCKS, first = block % LEAF_BLOCKS;
-        struct region *r = e->kind == ENTRY_WRITE ? region_make(s, g, number) : region_find(s, g, number);
+        struct region *r =
+            e->kind == ENTRY_WRITE ? region_make(s, g, number) : region_find(s, g, number);
         if (!r && e->kind == ENTRY_WRITE) {
-            store_fatal(s, -ENOSPC, "the region table is full: make the replica anew with more meta pages");
+            store_fatal(s, -ENOSPC,
+                        "the region table is full: make the replica anew with more meta pages");
             return;
         }
         if (!r)
@@ -310,7 +327,8 @@ static const struct oref *ref_at(const struct oleaf *o, unsigned i)
     return ref && ref->mask >> (i % SLAB_BLOCKS) & 1 ? ref : NULL;
 }
 
-enum overlay_state overlay_find(const struct store *s, const struct region *r, uint64_t block, const struct opage **ret)
+enum overlay_state overlay_find(const struct store *s, const struct region *r, uint64_t block,
+                                const struct opage **ret)
 {
     unsigned i = block % LEAF_BLOCKS, l = block % REGION_BLOCKS / LEAF_BLOCKS;
     for (unsigned k = 0; k < 2; k++) {
@@ -334,7 +352,8 @@ enum overlay_state overlay_find(const struct store *s, const struct region *r, u
 const struct oref *overlay_find_ref(const struct store *s, const struct region *r, uint64_t block)
 {
     unsigned i = block % LEAF_BLOCKS, l = block % REGION_BLOCKS / LEAF_BLOCKS;
-    const struct oleaf *newer = overlay_leaf(r, s->gen, l), *older = overlay_leaf(r, s->gen ^ 1u, l);
+    const struct oleaf *newer = overlay_leaf(r, s->gen, l),
+                       *older = overlay_leaf(r, s->gen ^ 1u, l);
     const struct oref *ref = newer ? ref_at(newer, i) : NULL;
     return ref || !older ? ref : ref_at(older, i);
 }

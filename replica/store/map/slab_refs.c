@@ -1,12 +1,14 @@
-/* Which slabs the groups' logs refer to (docs/internals/large-writes.md section 6): from a slab's number to the entry whose value
- * it holds, or held when its record was written.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Which slabs the groups' logs refer to (docs/internals/large-writes.md section 6): from a slab's
+ * number to the entry whose value it holds, or held when its record was written.
  *
- * A peer may ask for that value as long as the entry is in the log, although the map may have nothing of it any more.
- * So the allocator passes by these slabs as long as there are others, and who writes over one of them, or takes it for
- * something else, says so here: then the value is gone.
+ * A peer may ask for that value as long as the entry is in the log, although the map may have
+ * nothing of it any more. So the allocator passes by these slabs as long as there are others, and
+ * who writes over one of them, or takes it for something else, says so here: then the value is
+ * gone.
  *
- * What always holds: an element's entry is in its group's log and has a slot_ref with that slab; n_kept_free counts
- * elements whose slab is free. */
+ * What always holds: an element's entry is in its group's log and has a slot_ref with that slab;
+ * n_kept_free counts elements whose slab is free. */
 #include "replica/store/store_internal.h"
 
 #include <stdlib.h>
@@ -92,7 +94,8 @@ void kept_add(struct store *s, const struct group *g, uint64_t slot, const struc
     }
 }
 
-bool kept_holds(const struct store *s, const struct group *g, uint64_t slot, const struct slot_ref *ref)
+bool kept_holds(const struct store *s, const struct group *g, uint64_t slot,
+                const struct slot_ref *ref)
 {
     for (uint32_t i = 0; i < ref->n; i++) {
         const struct kept_slab *k = find(s, ref->slab[i]);

@@ -1,14 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Which blocks are unknown since a jump (docs/internals/resync.md section 2).
  *
- * The region entry has a bit per leaf: some of its blocks may be unknown. Then, chunk by chunk, `version` of the leaf
- * says whether its bad bits speak of this jump: if it is not the group's `jump`, or if there is no leaf, all of the
- * chunk is unknown, unless a donor said that it did not change (region.unchanged, in memory only: after a restart it is
- * asked again). What the overlay holds is known in any case: callers look there first.
+ * The region entry has a bit per leaf: some of its blocks may be unknown. Then, chunk by chunk,
+ * `version` of the leaf says whether its bad bits speak of this jump: if it is not the group's
+ * `jump`, or if there is no leaf, all of the chunk is unknown, unless a donor said that it did not
+ * change (region.unchanged, in memory only: after a restart it is asked again). What the overlay
+ * holds is known in any case: callers look there first.
  *
  * What always holds:
- *  - a leaf's bit is cleared only when both of its chunks are known (Invariant U); a block that nobody could give is bad
- *    from then on like any other.
- *  - a verdict never clears a bad bit: what becomes explicit stays so until an entry or an image overwrites it. */
+ *  - a leaf's bit is cleared only when both of its chunks are known (Invariant U); a block that
+ * nobody could give is bad from then on like any other.
+ *  - a verdict never clears a bad bit: what becomes explicit stays so until an entry or an image
+ * overwrites it. */
 #include "replica/store/store_internal.h"
 
 #include "base/util/mark.h"
@@ -39,10 +42,12 @@ static bool touches(const struct oleaf *o, unsigned c)
     for (unsigned i = c * CHUNK_BLOCKS / 64; i < (c + 1) * CHUNK_BLOCKS / 64; i++)
         if (o->zero[i] | o->lost[i])
             return true;
-    for (unsigned i = c * CHUNK_BLOCKS / SLAB_BLOCKS; o->slab && i < (c + 1) * CHUNK_BLOCKS / SLAB_BLOCKS; i++)
+    for (unsigned i = c * CHUNK_BLOCKS / SLAB_BLOCKS;
+         o->slab && i < (c + 1) * CHUNK_BLOCKS / SLAB_BLOCKS; i++)
         if (o->slab[i])
             return true;
-    for (unsigned i = c * CHUNK_BLOCKS / SLAB_BLOCKS; o->ref && i < (c + 1) * CHUNK_BLOCKS / SLAB_BLOCKS; i++)
+    for (unsigned i = c * CHUNK_BLOCKS / SLAB_BLOCKS;
+         o->ref && i < (c + 1) * CHUNK_BLOCKS / SLAB_BLOCKS; i++)
         if (o->ref[i])
             return true;
     return false;
@@ -61,7 +66,8 @@ void stale_make_explicit(struct region *r, unsigned l, struct leaf *p, const str
             continue;
         MARK("stale: a chunk's bad bits become explicit");
         memset(p->bad + c * CHUNK_BLOCKS / 8, 0xff, CHUNK_BLOCKS / 8);
-        memset(p->lost + c * CHUNK_BLOCKS / 8, 0, CHUNK_BLOCKS / 8); /* it may have been overwritten since */
+        memset(p->lost + c * CHUNK_BLOCKS / 8, 0,
+               CHUNK_BLOCKS / 8); /* it may have been overwritten since */
     }
 }
 

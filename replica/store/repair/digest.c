@@ -1,10 +1,14 @@
-/* What replicas compare: digests of chunks and checksums of blocks, at one instant and without reading data; and what follows from the comparison
- * (docs/internals/resync.md section 9).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What replicas compare: digests of chunks and checksums of blocks, at one instant and without
+ * reading data; and what follows from the comparison (docs/internals/resync.md section 9).
  *
  * What always holds:
- *  - equal contents give equal digests, however they are kept: a hole, a zero bit and a page of zeroes all count as a block of zeroes.
- *  - a chunk's content was the same at every slot from changed_at to the applied one: changed_at may be too high, never too low.
- *  - a chunk with a block that is bad, lost, unknown or disowned is not comparable, nor is anything of a group that needs a resync. */
+ *  - equal contents give equal digests, however they are kept: a hole, a zero bit and a page of
+ * zeroes all count as a block of zeroes.
+ *  - a chunk's content was the same at every slot from changed_at to the applied one: changed_at
+ * may be too high, never too low.
+ *  - a chunk with a block that is bad, lost, unknown or disowned is not comparable, nor is anything
+ * of a group that needs a resync. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -12,7 +16,8 @@
 
 #include "base/util/mark.h"
 
-/* Each step is one to one in h for a given crc and in crc for a given h: two chunks that differ in one block always have different digests. */
+/* Each step is one to one in h for a given crc and in crc for a given h: two chunks that differ in
+ * one block always have different digests. */
 static uint64_t digest_of(const uint32_t crc[CHUNK_BLOCKS])
 {
     uint64_t h = CHUNK_BLOCKS;
@@ -24,7 +29,8 @@ static uint64_t digest_of(const uint32_t crc[CHUNK_BLOCKS])
 }
 
 /* False: not comparable. */
-static bool block_crc(const struct store *s, const struct region *r, unsigned l, unsigned i, const struct leaf *p, uint32_t *ret)
+static bool block_crc(const struct store *s, const struct region *r, unsigned l, unsigned i,
+                      const struct leaf *p, uint32_t *ret)
 {
     const struct opage *page;
     *ret = CRC32C_ZERO_BLOCK;
@@ -50,7 +56,8 @@ static bool block_crc(const struct store *s, const struct region *r, unsigned l,
 }
 
 /* r NULL: nothing was ever written there, or a jump found it trimmed. */
-static bool chunk_crcs(const struct store *s, const struct region *r, unsigned l, unsigned c, const struct leaf *p, uint32_t crc[CHUNK_BLOCKS])
+static bool chunk_crcs(const struct store *s, const struct region *r, unsigned l, unsigned c,
+                       const struct leaf *p, uint32_t crc[CHUNK_BLOCKS])
 {
     for (uint32_t i = 0; i < CHUNK_BLOCKS; i++) {
         crc[i] = CRC32C_ZERO_BLOCK;
@@ -85,14 +92,16 @@ static void take_digest(struct digesting *a)
 {
     struct store *s = a->store;
     struct store_digest *d = a->d;
-    const struct region *r = region_find(s, a->group, d->region); /* it may have come to be meanwhile */
+    const struct region *r =
+        region_find(s, a->group, d->region); /* it may have come to be meanwhile */
     uint32_t crc[CHUNK_BLOCKS];
     d->err = refusal(s, a->group);
     d->applied = a->group->applied;
     for (unsigned k = 0; k < REGION_CHUNKS; k++) {
         unsigned l = k / LEAF_CHUNKS, c = k % LEAF_CHUNKS;
         const struct leaf *p = a->leaf[l].wanted ? a->leaf[l].wait.leaf->page : NULL;
-        bool unseen = r && !p && (leaf_present(r, l) || r->cached[l]); /* came to be while others were read */
+        bool unseen =
+            r && !p && (leaf_present(r, l) || r->cached[l]); /* came to be while others were read */
         if (d->err || unseen || !chunk_crcs(s, r, l, c, p, crc))
             continue;
         uint64_t at = r ? chunk_changed_at(r, l, c, p) : a->group->resync_start;
@@ -137,7 +146,8 @@ void store_digest(struct store *s, struct store_digest *d)
     for (unsigned l = 0; r && l < REGION_LEAVES; l++) {
         if (!leaf_present(r, l) && !r->cached[l])
             continue;
-        a->leaf[l] = (struct digest_leaf){.wait.fn = on_digest_leaf, .of = a, .wanted = true, .was_cached = r->cached[l]};
+        a->leaf[l] = (struct digest_leaf){
+            .wait.fn = on_digest_leaf, .of = a, .wanted = true, .was_cached = r->cached[l]};
         a->loading += !leaf_get(s, r, l, &a->leaf[l].wait);
     }
     a->begun = true;
@@ -227,7 +237,8 @@ bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t blocks
     struct region *r = g ? region_find(s, g, block / REGION_BLOCKS) : NULL;
     unsigned l = block % REGION_BLOCKS / LEAF_BLOCKS, i = block % LEAF_BLOCKS;
     const struct bad_leaf *b = r ? bad_leaf(r, l) : NULL;
-    if (s->dead || g->held || g->needs_resync || !b || !bit_get(b->bits, i) || blocks_slot < b->since || blocks_slot < g->resync_start)
+    if (s->dead || g->held || g->needs_resync || !b || !bit_get(b->bits, i) ||
+        blocks_slot < b->since || blocks_slot < g->resync_start)
         return false;
     MARK("repair: no replica has the block");
     bad_cleared(s, r, l, i, 1);

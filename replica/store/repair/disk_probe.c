@@ -1,7 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Something can't be read: is it damaged, or does the disk say nothing at all?
  *
- * What always holds: nothing is called damaged for an error while other pages of the disk can't be read either. Those that are asked are in force, hence
- * written by nobody until this read's epoch is over (replica/store/read.c); three of them, so that one bad sector more is no silence. */
+ * What always holds: nothing is called damaged for an error while other pages of the disk can't be
+ * read either. Those that are asked are in force, hence written by nobody until this read's epoch
+ * is over (replica/store/read.c); three of them, so that one bad sector more is no silence. */
 #include "replica/store/store_internal.h"
 
 #include <stdlib.h>
@@ -33,7 +35,8 @@ static void drop(struct disk_probe *w)
 static uint64_t place_of(const struct store *s, unsigned n)
 {
     uint32_t page = n == 1 ? 0 : s->n_meta_pages - 1;
-    return n == 0 ? (s->root->checkpoint & 1) * BLOCK_SIZE : meta_place(page, bit_get(s->root->place, page));
+    return n == 0 ? (s->root->checkpoint & 1) * BLOCK_SIZE
+                  : meta_place(page, bit_get(s->root->place, page));
 }
 
 static void ask(struct disk_probe *w)
@@ -68,7 +71,11 @@ static void on_read(struct io_op *op)
 void disk_probe_start(struct store *s, void (*fn)(void *user), void *user)
 {
     struct disk_probe *w = store_calloc(1, sizeof *w);
-    *w = (struct disk_probe){.store = s, .buf = buf_alloc_must(s->reactor->arena, BLOCK_SIZE), .op.fn = on_read, .fn = fn, .user = user};
+    *w = (struct disk_probe){.store = s,
+                             .buf = buf_alloc_must(s->reactor->arena, BLOCK_SIZE),
+                             .op.fn = on_read,
+                             .fn = fn,
+                             .user = user};
     list_push_back(&s->disk_probes, &w->link);
     ask(w);
 }

@@ -1,10 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Damaged blocks and their repair (store.md §2 "Errors", store.h store_repair).
  *
- * What always holds: a block is known as bad from the moment its damage is seen until an entry overwrites it or an
- * image is installed. An image of slot D is installed when the own applied slot reached D, if D is not older than the
- * damage's discovery: an entry between D and `applied` that touches the block would have cleared it, so the image is
- * exact. It goes the way of any block: through the overlay and the next checkpoint; after a crash before that, the next
- * read finds the damage again. */
+ * What always holds: a block is known as bad from the moment its damage is seen until an entry
+ * overwrites it or an image is installed. An image of slot D is installed when the own applied slot
+ * reached D, if D is not older than the damage's discovery: an entry between D and `applied` that
+ * touches the block would have cleared it, so the image is exact. It goes the way of any block:
+ * through the overlay and the next checkpoint; after a crash before that, the next read finds the
+ * damage again. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -12,7 +14,8 @@
 
 #include "base/util/mark.h"
 
-static void tell(struct store *s, struct region *r, unsigned l, const uint64_t bits[LEAF_BLOCKS / 64])
+static void tell(struct store *s, struct region *r, unsigned l,
+                 const uint64_t bits[LEAF_BLOCKS / 64])
 {
     uint64_t block = leaf_number(r, l) * LEAF_BLOCKS;
     for (unsigned i = 0; i < LEAF_BLOCKS;) {
@@ -42,7 +45,8 @@ void bad_found(struct store *s, struct region *r, unsigned l, const uint64_t bit
     const struct opage *page;
     bool any = false;
     for (unsigned i = 0; i < LEAF_BLOCKS; i++) {
-        /* What the overlay holds was overwritten meanwhile, which healed it; but what it refers to is on disk. */
+        /* What the overlay holds was overwritten meanwhile, which healed it; but what it refers to
+         * is on disk. */
         if (!bit_get(bits, i))
             continue;
         enum overlay_state st = overlay_find(s, r, block + i, &page);
@@ -115,13 +119,15 @@ static int try_install(struct store *s, struct repair_wait *w)
     if (w->blocks_slot < b->since)
         return -ERANGE; /* ST3: an older block may not come back */
     bool divergent = bit_get(b->divergent, i);
-    if (divergent && b->right_resync_start == g->resync_start && b->right_crc[i] != (w->buf ? w->crc : CRC32C_ZERO_BLOCK)) {
+    if (divergent && b->right_resync_start == g->resync_start &&
+        b->right_crc[i] != (w->buf ? w->crc : CRC32C_ZERO_BLOCK)) {
         MARK("repair: a peer has what the majority has not, either");
         return -EBADMSG;
     }
     if (g->applied < w->blocks_slot)
         return -EAGAIN;
-    uint64_t changed_at = divergent ? w->blocks_slot : 0; /* the own one says when something else was written here */
+    uint64_t changed_at =
+        divergent ? w->blocks_slot : 0; /* the own one says when something else was written here */
     bad_cleared(s, r, l, i, 1);
     if (w->buf) {
         slabs_reserve_block(s, r, w->block);
@@ -142,13 +148,21 @@ static void finish(struct repair_wait *w, int err)
     free(w);
 }
 
-void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot, const uint8_t *data, uint32_t crc, void (*done)(void *user, int err),
-                  void *user)
+void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot,
+                  const uint8_t *data, uint32_t crc, void (*done)(void *user, int err), void *user)
 {
     struct group *g = store_group(s, group);
     struct repair_wait *w = store_calloc(1, sizeof *w);
-    *w = (struct repair_wait){.group = g, .block = block, .blocks_slot = blocks_slot, .crc = crc, .done = done, .user = user};
-    int err = !g ? -ENOENT : s->dead ? -EIO : data && crc32c(data, BLOCK_SIZE) != crc ? -EBADMSG : 0;
+    *w = (struct repair_wait){.group = g,
+                              .block = block,
+                              .blocks_slot = blocks_slot,
+                              .crc = crc,
+                              .done = done,
+                              .user = user};
+    int err = !g                                        ? -ENOENT
+              : s->dead                                 ? -EIO
+              : data && crc32c(data, BLOCK_SIZE) != crc ? -EBADMSG
+                                                        : 0;
     if (!err && data) {
         w->buf = buf_alloc(s->reactor->arena, BLOCK_SIZE);
         if (w->buf)

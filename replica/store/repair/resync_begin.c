@@ -1,15 +1,21 @@
-/* The jump (docs/internals/resync.md section 3): this replica's log does not reach what peers' logs still hold, so its position
- * becomes a peer's, and every block that may have changed in between becomes unknown.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The jump (docs/internals/resync.md section 3): this replica's log does not reach what peers' logs
+ * still hold, so its position becomes a peer's, and every block that may have changed in between
+ * becomes unknown.
  *
- * First a drain: the group's overlay is written back, and nothing is installed any more. Then, in one turn and while no
- * cycle is under way: marks, position, log; and the cycle that makes them durable begins.
+ * First a drain: the group's overlay is written back, and nothing is installed any more. Then, in
+ * one turn and while no cycle is under way: marks, position, log; and the cycle that makes them
+ * durable begins.
  *
  * What always holds:
- *  - no COMMIT record of the group is written before both roots have the jump: with a root from before it, that record
- * would apply what was never chosen here.
- *  - until then no entry above the jump is handed over (asserted in store.c), for a log with a gap is none.
- *  - a second checkpoint follows the first, so that a newest root that rots leads back to one that has the jump, too.
- *  - a crash before the first root: the old position and log (cut above the jump, when it was emptied), needs resync. */
+ *  - no COMMIT record of the group is written before both roots have the jump: with a root from
+ * before it, that record would apply what was never chosen here.
+ *  - until then no entry above the jump is handed over (asserted in store.c), for a log with a gap
+ * is none.
+ *  - a second checkpoint follows the first, so that a newest root that rots leads back to one that
+ * has the jump, too.
+ *  - a crash before the first root: the old position and log (cut above the jump, when it was
+ * emptied), needs resync. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -42,7 +48,8 @@ void store_resync_start_cancel(struct store *s, uint64_t group)
 
 void resync_start_poll(struct store *s)
 {
-    for (unsigned p = 0; p < GROUPS_MAX && s->checkpoint.state == CHECKPOINT_IDLE && !s->dead && !s->closing; p++) {
+    for (unsigned p = 0;
+         p < GROUPS_MAX && s->checkpoint.state == CHECKPOINT_IDLE && !s->dead && !s->closing; p++) {
         struct group *g = s->groups[p];
         if (!g || !g->drain_fn)
             continue;
@@ -60,21 +67,24 @@ void resync_start_poll(struct store *s)
 
 /* ---- the jump ---- */
 
-static uint32_t marks_of(const struct group *g, const struct store_resync_start *j, const struct store_region *listed, const struct region *r)
+static uint32_t marks_of(const struct group *g, const struct store_resync_start *j,
+                         const struct store_region *listed, const struct region *r)
 {
     if (listed && listed->changed_at <= g->applied && !j->anew)
         return 0;
     return (listed ? listed->present : 0) | (r ? r->entry->present : 0);
 }
 
-static int check_listing(const struct store *s, const struct group *g, const struct store_resync_start *j)
+static int check_listing(const struct store *s, const struct group *g,
+                         const struct store_resync_start *j)
 {
     uint64_t more = 0;
     for (uint32_t i = 0; i < j->n; i++) {
         const struct store_region *l = &j->listing[i];
         if (i > 0 && l->region <= j->listing[i - 1].region)
             return -EINVAL;
-        const struct region *r = region_find((struct store *)(uintptr_t)s, g, l->region); /* it only remembers what it found last */
+        const struct region *r = region_find((struct store *)(uintptr_t)s, g,
+                                             l->region); /* it only remembers what it found last */
         more += !r && marks_of(g, j, l, NULL) != 0;
     }
     bool fits = more == 0 || regions_fit(s, more);
@@ -82,12 +92,15 @@ static int check_listing(const struct store *s, const struct group *g, const str
     return fits ? 0 : -ENOSPC;
 }
 
-int store_resync_start_check(const struct store *s, uint64_t group, const struct store_resync_start *j)
+int store_resync_start_check(const struct store *s, uint64_t group,
+                             const struct store_resync_start *j)
 {
     const struct group *g = store_group(s, group);
-    if (!g || !g->needs_resync || !g->held || g->resync_starting != RESYNC_START_NONE || j->to.slot <= g->applied)
+    if (!g || !g->needs_resync || !g->held || g->resync_starting != RESYNC_START_NONE ||
+        j->to.slot <= g->applied)
         return -EINVAL;
-    if (s->dead || s->closing || s->checkpoint.state != CHECKPOINT_IDLE || overlay_has_group(s, g) || slabs_must_grow(s))
+    if (s->dead || s->closing || s->checkpoint.state != CHECKPOINT_IDLE ||
+        overlay_has_group(s, g) || slabs_must_grow(s))
         return -EAGAIN;
     struct ballot e;
     if (j->keep_log && !(paxos_log_at(&g->log, j->to.slot, &e) && ballot_equal(&e, &j->to.e)))
@@ -129,8 +142,9 @@ static void mark(struct store *s, struct group *g, const struct store_resync_sta
         r->unchanged = 0;
         for (unsigned l = 0; l < REGION_LEAVES; l++)
             if (bad_leaf(r, l)) {
-                r->bad[l]->since = j->to.slot;                              /* an image from before shows another state */
-                memset(r->bad[l]->unrecoverable, 0, sizeof r->bad[l]->unrecoverable); /* somebody may have it now */
+                r->bad[l]->since = j->to.slot; /* an image from before shows another state */
+                memset(r->bad[l]->unrecoverable, 0,
+                       sizeof r->bad[l]->unrecoverable); /* somebody may have it now */
             }
         if (is_listed(j, r->entry->region))
             continue;
@@ -164,7 +178,8 @@ static void move_log(struct store *s, struct group *g, const struct store_resync
     g->commit_logged = c;
 }
 
-void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j, void (*fn)(void *user), void *user)
+void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j,
+                        void (*fn)(void *user), void *user)
 {
     struct group *g = store_group(s, group);
     int err = store_resync_start_check(s, group, j);

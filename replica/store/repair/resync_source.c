@@ -1,8 +1,9 @@
-/* What a complete replica tells one that copies from it (docs/internals/resync.md sections 3 and 4): its regions, and which
- * chunks changed since a slot. Images are ordinary reads (store_read).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What a complete replica tells one that copies from it (docs/internals/resync.md sections 3 and
+ * 4): its regions, and which chunks changed since a slot. Images are ordinary reads (store_read).
  *
- * What always holds: an answer is of one instant, and names the slot applied then. What it says of changes is an upper
- * bound: a chunk that did change is never called unchanged. */
+ * What always holds: an answer is of one instant, and names the slot applied then. What it says of
+ * changes is an upper bound: a chunk that did change is never called unchanged. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -14,7 +15,8 @@
 
 static int by_number(const void *a, const void *b)
 {
-    uint32_t x = ((const struct store_region *)a)->region, y = ((const struct store_region *)b)->region;
+    uint32_t x = ((const struct store_region *)a)->region,
+             y = ((const struct store_region *)b)->region;
     return x < y ? -1 : x > y;
 }
 
@@ -26,7 +28,8 @@ static uint32_t leaves_here(const struct region *r)
     return leaves;
 }
 
-uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from, struct store_region *array, uint32_t cap)
+uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from,
+                            struct store_region *array, uint32_t cap)
 {
     const struct group *g = store_group(s, group);
     struct store_region *all = store_calloc(s->n_regions, sizeof *all);
@@ -34,7 +37,9 @@ uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from
     for (uint64_t i = 0; g && i < s->region_hash_size; i++)
         for (const struct region *r = s->region_hash[i]; r; r = r->hash_next)
             if (r->group == g && r->entry->region >= from)
-                all[n++] = (struct store_region){.region = r->entry->region, .present = leaves_here(r), .changed_at = r->entry->changed_at};
+                all[n++] = (struct store_region){.region = r->entry->region,
+                                                 .present = leaves_here(r),
+                                                 .changed_at = r->entry->changed_at};
     if (n > 1)
         qsort(all, n, sizeof *all, by_number);
     if (n > cap)
@@ -55,7 +60,9 @@ uint64_t chunk_changed_at(const struct region *r, unsigned l, unsigned c, const 
         if (o && o->changed_at[c] > at)
             at = o->changed_at[c];
     }
-    bool unseen = at == 0 || (!p && leaf_present(r, l)); /* 0: it was never told when, not that nothing ever happened */
+    bool unseen =
+        at == 0 ||
+        (!p && leaf_present(r, l)); /* 0: it was never told when, not that nothing ever happened */
     return unseen ? r->entry->changed_at : at;
 }
 

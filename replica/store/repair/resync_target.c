@@ -1,12 +1,16 @@
-/* The copy at the target (docs/internals/resync.md section 4): what is still unknown, verdicts, images, completion.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The copy at the target (docs/internals/resync.md section 4): what is still unknown, verdicts,
+ * images, completion.
  *
  * What always holds:
- *  - an image of slot D is installed only at applied >= D, only into blocks that are unknown or bad at that moment, and
- *    only when D is no older than the jump and than the discovery of the block's damage: no entry between D and applied
- *    touched the block, or it would be known. So it is exact (Invariant U).
- *  - it goes into the overlay and is written back like anything else; before that checkpoint's root the block is still
- *    unknown on disk, and is fetched again after a crash.
- *  - requested + waiting + installed and not yet written back: at most a quarter of the overlay (one request always may).
+ *  - an image of slot D is installed only at applied >= D, only into blocks that are unknown or bad
+ * at that moment, and only when D is no older than the jump and than the discovery of the block's
+ * damage: no entry between D and applied touched the block, or it would be known. So it is exact
+ * (Invariant U).
+ *  - it goes into the overlay and is written back like anything else; before that checkpoint's root
+ * the block is still unknown on disk, and is fetched again after a crash.
+ *  - requested + waiting + installed and not yet written back: at most a quarter of the overlay
+ * (one request always may).
  *  - between a drain and the end of the jump nothing is installed and no verdict taken. */
 #include "replica/store/store_internal.h"
 
@@ -41,7 +45,8 @@ void store_resync_state(const struct store *s, uint64_t group, struct store_resy
     *ret = (struct store_resync_state){0};
     if (!g)
         return;
-    uint64_t bytes = g->n_stale * LEAF_BLOCKS * BLOCK_SIZE, end = membership_size(&g->committed, g->size_blocks) * BLOCK_SIZE,
+    uint64_t bytes = g->n_stale * LEAF_BLOCKS * BLOCK_SIZE,
+             end = membership_size(&g->committed, g->size_blocks) * BLOCK_SIZE,
              clean = (g->clean_blocks[0] + g->clean_blocks[1]) * BLOCK_SIZE;
     bytes = bytes > end ? end : bytes;
     *ret = (struct store_resync_state){
@@ -98,7 +103,8 @@ static bool wanted(struct scan *sc, unsigned l, unsigned c, const struct leaf *p
     for (unsigned k = 0; k < u->nblocks; k++) {
         const struct opage *page;
         unsigned i = c * CHUNK_BLOCKS + k;
-        if (!block_stale(r, l, i, p) || (b && bit_get(b->unrecoverable, i)) || overlay_find(sc->store, r, u->block + k, &page) != OVERLAY_NONE)
+        if (!block_stale(r, l, i, p) || (b && bit_get(b->unrecoverable, i)) ||
+            overlay_find(sc->store, r, u->block + k, &page) != OVERLAY_NONE)
             continue;
         bit_set(u->want, k);
         any = true;
@@ -176,7 +182,8 @@ void store_stale_next(struct store *s, struct store_stale *u)
         return;
     }
     struct scan *sc = store_calloc(1, sizeof *sc);
-    *sc = (struct scan){.store = s, .group = g, .u = u, .resync_start = g->resync_start, .block = u->from};
+    *sc = (struct scan){
+        .store = s, .group = g, .u = u, .resync_start = g->resync_start, .block = u->from};
     scan(sc);
 }
 
@@ -193,8 +200,8 @@ struct delta {
     void *user;
 };
 
-/* Only what is unknown as a whole: the bad bits of a chunk that was written back since say nothing of why they are set.
- * And never over damage of its own. */
+/* Only what is unknown as a whole: the bad bits of a chunk that was written back since say nothing
+ * of why they are set. And never over damage of its own. */
 static bool may_take(const struct delta *v, unsigned c, const struct leaf *p)
 {
     const struct region *r = v->region;
@@ -255,7 +262,8 @@ static void on_delta_leaf(struct leaf_wait *w)
     judge(v);
 }
 
-void store_chunks_unchanged(struct store *s, uint64_t group, uint32_t region, uint64_t unchanged, uint64_t since, uint64_t blocks_slot,
+void store_chunks_unchanged(struct store *s, uint64_t group, uint32_t region, uint64_t unchanged,
+                            uint64_t since, uint64_t blocks_slot,
                             void (*fn)(void *user, uint64_t accepted), void *user)
 {
     struct group *g = store_group(s, group);
@@ -265,13 +273,21 @@ void store_chunks_unchanged(struct store *s, uint64_t group, uint32_t region, ui
         return;
     }
     struct delta *v = store_calloc(1, sizeof *v);
-    *v = (struct delta){.store = s, .group = g, .region = r, .unchanged = unchanged, .since = since, .blocks_slot = blocks_slot, .fn = fn, .user = user};
+    *v = (struct delta){.store = s,
+                        .group = g,
+                        .region = r,
+                        .unchanged = unchanged,
+                        .since = since,
+                        .blocks_slot = blocks_slot,
+                        .fn = fn,
+                        .user = user};
     judge(v);
 }
 
 /* ---- images ---- */
 
-/* What of a request is the store's: it may outlive the request (the leaf is being read when that is abandoned). */
+/* What of a request is the store's: it may outlive the request (the leaf is being read when that is
+ * abandoned). */
 struct pending {
     struct list link; /* in store.copies */
     struct store *store;
@@ -308,7 +324,8 @@ void resync_reserve_again(struct store *s)
 static bool has_space(struct store *s, const struct group *g, const struct store_resync *c)
 {
     const struct region *r = region_of(s, g, c->block);
-    uint64_t need = r ? slabs_needed(r, c->block, c->nblocks) : 0, keep = RESYNC_CREDIT_MIN / SLAB_BYTES;
+    uint64_t need = r ? slabs_needed(r, c->block, c->nblocks) : 0,
+             keep = RESYNC_CREDIT_MIN / SLAB_BYTES;
     if (keep > s->slabs_total / 16)
         keep = s->slabs_total / 16;
     return need == 0 || slabs_to_spare(s) >= keep + need;
@@ -321,7 +338,8 @@ bool store_resync_begin(struct store *s, struct store_resync *c)
     if (!g || s->dead || s->closing || g->held)
         return false;
     uint64_t under_way = s->resync_bytes + s->clean_bytes[0] + s->clean_bytes[1];
-    if (under_way > 0 && under_way + resync_bytes(c) > s->options.overlay_bytes / RESYNC_CLEAN_MOST) {
+    if (under_way > 0 &&
+        under_way + resync_bytes(c) > s->options.overlay_bytes / RESYNC_CLEAN_MOST) {
         MARK("resync: waits for write-back");
         write_back_soon(s);
         return false;
@@ -345,7 +363,8 @@ void store_set_resync_rate(struct store *s, uint64_t bytes_per_s)
     s->resync_bytes_per_s = bytes_per_s;
 }
 
-/* Out of the store's hands. What was reserved and not used is counted anew at the next cycle's end. */
+/* Out of the store's hands. What was reserved and not used is counted anew at the next cycle's end.
+ */
 static void let_go(struct store *s, struct store_resync *c)
 {
     struct pending *p = c->pending;
@@ -369,7 +388,8 @@ static void over(struct store *s, struct store_resync *c, int err)
 }
 
 /* May an image of this slot, which is no older than the jump, be shown for the block? */
-static bool is_new_enough(const struct group *g, const struct region *r, unsigned l, unsigned i, const struct leaf *p, uint64_t blocks_slot)
+static bool is_new_enough(const struct group *g, const struct region *r, unsigned l, unsigned i,
+                          const struct leaf *p, uint64_t blocks_slot)
 {
     const struct bad_leaf *b = bad_leaf(r, l);
     if (b && bit_get(b->bits, i))
@@ -382,7 +402,9 @@ static void put(struct store *s, struct region *r, struct store_resync *c, uint3
     uint64_t block = c->block + k;
     unsigned l = leaf_of(block), i = block % LEAF_BLOCKS;
     bool nothing = bit_get(c->zero, k) || bit_get(c->lost, k);
-    uint64_t changed_at = c->changed_at ? c->changed_at : r->group->resync_start; /* 0: the donor does not know when */
+    uint64_t changed_at = c->changed_at
+                              ? c->changed_at
+                              : r->group->resync_start; /* 0: the donor does not know when */
     bad_cleared(s, r, l, i, 1);
     if (bit_get(c->lost, k)) {
         overlay_put_lost(s, r, block, changed_at);
@@ -410,7 +432,8 @@ static void install(struct store *s, struct region *r, struct store_resync *c, c
     for (uint32_t k = 0; k < c->nblocks; k++) {
         const struct opage *page;
         unsigned i = (unsigned)((c->block + k) % LEAF_BLOCKS);
-        bool unrecoverable = bit_get(c->give_up, k), bad = bit_get(c->bad, k) && !unrecoverable, data = !unrecoverable && !bad && !bit_get(c->zero, k) && !bit_get(c->lost, k);
+        bool unrecoverable = bit_get(c->give_up, k), bad = bit_get(c->bad, k) && !unrecoverable,
+             data = !unrecoverable && !bad && !bit_get(c->zero, k) && !bit_get(c->lost, k);
         uint32_t at = off;
         off += data ? BLOCK_SIZE : 0;
         const struct bad_leaf *b = bad_leaf(r, l);
@@ -419,11 +442,14 @@ static void install(struct store *s, struct region *r, struct store_resync *c, c
             continue; /* an entry or another image came first */
         if (unrecoverable) {
             bad_unrecoverable(s, r, l, i);
-            overlay_touch(s, r, l, i / CHUNK_BLOCKS, r->entry->changed_at); /* no later than the donor said: others may still have what it was */
+            overlay_touch(s, r, l, i / CHUNK_BLOCKS,
+                          r->entry->changed_at); /* no later than the donor said: others may still
+                                                    have what it was */
             store_touch(s);
             continue;
         }
-        if (bad || !is_new_enough(g, r, l, i, p, c->blocks_slot) || (data && crc32c(image->buf->data + at, BLOCK_SIZE) != c->crc[k]))
+        if (bad || !is_new_enough(g, r, l, i, p, c->blocks_slot) ||
+            (data && crc32c(image->buf->data + at, BLOCK_SIZE) != c->crc[k]))
             bit_set(c->left, k);
         else
             put(s, r, c, k, at);
@@ -483,7 +509,8 @@ static void take_buf(struct store *s, struct pending *p, const struct store_resy
 {
     uint32_t n = 0;
     for (uint32_t k = 0; k < c->nblocks; k++)
-        n += !bit_get(c->zero, k) && !bit_get(c->bad, k) && !bit_get(c->lost, k) && !bit_get(c->give_up, k);
+        n += !bit_get(c->zero, k) && !bit_get(c->bad, k) && !bit_get(c->lost, k) &&
+             !bit_get(c->give_up, k);
     if (n == 0)
         return;
     if (c->buf_off % BLOCK_SIZE == 0) {
@@ -562,10 +589,12 @@ void resync_free_all(struct store *s)
 
 /* ---- the end ---- */
 
-void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err), void *user)
+void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err),
+                           void *user)
 {
     struct group *g = store_group(s, group);
-    assert(g && g->needs_resync && g->n_stale == 0 && g->since != GROUP_SINCE_NONE && g->completing == COMPLETE_NONE && g->resync_starting == RESYNC_START_NONE);
+    assert(g && g->needs_resync && g->n_stale == 0 && g->since != GROUP_SINCE_NONE &&
+           g->completing == COMPLETE_NONE && g->resync_starting == RESYNC_START_NONE);
     g->completing = COMPLETE_WANTED;
     g->complete_fn = fn;
     g->complete_user = user;
@@ -582,7 +611,8 @@ void resync_cancel_completion(struct group *g)
         g->complete_fn(g->complete_user, -ECANCELED);
 }
 
-/* A root is durable: there is room again; and was it the one that says that the resync is complete? */
+/* A root is durable: there is room again; and was it the one that says that the resync is complete?
+ */
 void resync_on_root(struct store *s, struct group *g)
 {
     if (g->needs_resync && s->cb.on_resync_room)

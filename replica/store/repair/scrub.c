@@ -1,12 +1,15 @@
-/* The scrub's part of the store (docs/internals/resync.md section 9): reads back leaves, data, meta pages and superblock copies, one at a time, and says what
- * it found; heals from memory what memory still has. The digests for the comparison are in replica/store/repair/digest.c.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The scrub's part of the store (docs/internals/resync.md section 9): reads back leaves, data, meta
+ * pages and superblock copies, one at a time, and says what it found; heals from memory what memory
+ * still has. The digests for the comparison are in replica/store/repair/digest.c.
  *
  * What always holds:
  *  - one read of the disk per step; the caller sets the pace.
- *  - a place that is being read is not written: leaves and meta pages are read in an epoch, which the next checkpoint waits for
- *    (replica/store/read.c); the superblock's requests go one after the other (replica/store/disk/superblock_writer.c).
- *  - a leaf is judged by the page that was in force when the read began, and only if it still is when the read ends and nobody is
- *    about to write it.
+ *  - a place that is being read is not written: leaves and meta pages are read in an epoch, which
+ * the next checkpoint waits for (replica/store/read.c); the superblock's requests go one after the
+ * other (replica/store/disk/superblock_writer.c).
+ *  - a leaf is judged by the page that was in force when the read began, and only if it still is
+ * when the read ends and nobody is about to write it.
  *  - meta pages and the root are judged only between checkpoints.
  *  - damage of data goes the way of all damage (bad_found): this file changes no content. */
 #include "replica/store/store_internal.h"
@@ -43,7 +46,8 @@ uint32_t store_next_region(const struct store *s, uint64_t group, uint32_t from)
     uint32_t next = UINT32_MAX;
     const struct group *g = store_group(s, group);
     for (uint32_t r = from; g && r < from + NEAR_REGIONS && r >= from; r++)
-        if (region_find((struct store *)(uintptr_t)s, g, r)) /* it only remembers what it found last */
+        if (region_find((struct store *)(uintptr_t)s, g,
+                        r)) /* it only remembers what it found last */
             return r;
     for (uint64_t i = 0; i < s->region_hash_size; i++)
         for (const struct region *r = s->region_hash[i]; r; r = r->hash_next)
@@ -58,7 +62,8 @@ void store_scrub_place(const struct store *s, uint64_t group, struct store_scrub
     *ret = g ? g->scrub : (struct store_scrub_place){0};
 }
 
-void store_scrub_set_place(struct store *s, uint64_t group, const struct store_scrub_place *place, bool soon)
+void store_scrub_set_place(struct store *s, uint64_t group, const struct store_scrub_place *place,
+                           bool soon)
 {
     struct group *g = store_group(s, group);
     if (!g || s->dead)
@@ -85,7 +90,8 @@ struct leaf_check {
 };
 
 /* What the leaf itself says is bad or lost, but for what the overlay has. */
-static void collect(struct store *s, struct store_scrub *c, struct region *r, unsigned l, const struct leaf *p)
+static void collect(struct store *s, struct store_scrub *c, struct region *r, unsigned l,
+                    const struct leaf *p)
 {
     bool any = false;
     for (unsigned i = 0; i < LEAF_BLOCKS; i++) {
@@ -101,7 +107,8 @@ static void collect(struct store *s, struct store_scrub *c, struct region *r, un
     }
     memcpy(c->seen, c->found, sizeof c->seen);
     if (any)
-        bad_found(s, r, l, c->found); /* of what is lost, too: a replica that came back may have it */
+        bad_found(s, r, l,
+                  c->found); /* of what is lost, too: a replica that came back may have it */
 }
 
 static void leaf_over(struct leaf_check *k)
@@ -137,7 +144,8 @@ static bool is_being_written(const struct region *r, unsigned l)
 static bool is_in_force(const struct leaf_check *k)
 {
     const struct region_entry *e = k->region->entry;
-    return !is_being_written(k->region, k->leaf) && k->place == (e->place >> k->leaf & 1) && k->crc == e->leaf_crc[k->leaf];
+    return !is_being_written(k->region, k->leaf) && k->place == (e->place >> k->leaf & 1) &&
+           k->crc == e->leaf_crc[k->leaf];
 }
 
 static void read_leaf(struct leaf_check *k)
@@ -154,7 +162,9 @@ static void on_leaf_read(struct io_op *op)
     struct store *s = k->store;
     const struct meta_header *h = (const void *)k->buf->data;
     uint64_t newest = s->root->checkpoint + (s->checkpoint.state != CHECKPOINT_IDLE);
-    bool ok = op->result >= 0 && h->crc == k->crc && page_ok(h, META_LEAF, k->region->entry->group, leaf_number(k->region, k->leaf), newest);
+    bool ok =
+        op->result >= 0 && h->crc == k->crc &&
+        page_ok(h, META_LEAF, k->region->entry->group, leaf_number(k->region, k->leaf), newest);
     if (!ok && !k->again && is_in_force(k)) {
         k->again = true; /* a transient error is no damage */
         read_leaf(k);
@@ -212,18 +222,24 @@ static void on_data(struct store_read *rd)
     }
     int err = rd->buf ? 0 : rd->err;
     buf_unref(rd->buf);
-    step_over(c, err == -ENOMEM ? 0 : err); /* short of memory: that piece waits for the next pass */
+    step_over(c,
+              err == -ENOMEM ? 0 : err); /* short of memory: that piece waits for the next pass */
 }
 
 /* Mapped slabs next to each other, from slab i of the leaf on. */
-static void read_piece(struct store *s, struct store_scrub *c, const struct region *r, unsigned l, unsigned i)
+static void read_piece(struct store *s, struct store_scrub *c, const struct region *r, unsigned l,
+                       unsigned i)
 {
     unsigned n = 1;
-    while (n < PIECE_SLABS && i + n < LEAF_SLABS && bit_get(r->entry->mapped, l * LEAF_SLABS + i + n))
+    while (n < PIECE_SLABS && i + n < LEAF_SLABS &&
+           bit_get(r->entry->mapped, l * LEAF_SLABS + i + n))
         n++;
     c->slab = i + n;
     c->read =
-        (struct store_read){.group = c->group, .block = leaf_number(r, l) * LEAF_BLOCKS + (uint64_t)i * SLAB_BLOCKS, .nblocks = n * SLAB_BLOCKS, .fn = on_data};
+        (struct store_read){.group = c->group,
+                            .block = leaf_number(r, l) * LEAF_BLOCKS + (uint64_t)i * SLAB_BLOCKS,
+                            .nblocks = n * SLAB_BLOCKS,
+                            .fn = on_data};
     c->read_bytes = c->read.nblocks * BLOCK_SIZE;
     store_read(s, &c->read);
 }
@@ -306,9 +322,12 @@ static void judge_page(struct store *s, struct meta_check *k)
     if (s->checkpoint.state != CHECKPOINT_IDLE || s->root->checkpoint != k->checkpoint || s->dead)
         return; /* just written anew, or about to be */
     bool root = k->m->page == 1;
-    enum meta_kind kind = page < GROUPS_MAX ? META_GROUP : page < s->root->regions_page0 ? META_BITMAP : META_REGIONS;
-    bool ok =
-        k->op.result >= 0 && (root ? memcmp(h, s->root, sizeof *s->root) == 0 : page_ok(h, kind, 0, page, s->root->checkpoint) && h->crc == s->meta_crc[page]);
+    enum meta_kind kind = page < GROUPS_MAX               ? META_GROUP
+                          : page < s->root->regions_page0 ? META_BITMAP
+                                                          : META_REGIONS;
+    bool ok = k->op.result >= 0 && (root ? memcmp(h, s->root, sizeof *s->root) == 0
+                                         : page_ok(h, kind, 0, page, s->root->checkpoint) &&
+                                               h->crc == s->meta_crc[page]);
     if (ok)
         return;
     MARK("scrub: meta page written anew");
@@ -349,7 +368,10 @@ void store_scrub_meta_next(struct store *s, struct store_scrub_meta *m)
         meta_over(m, -ENOENT);
         return;
     }
-    bool not_now = m->page == 0 ? s->growing || s->superblock_writer != &s->own_superblock_writer /* the first shard's business */ : s->checkpoint.state != CHECKPOINT_IDLE;
+    bool not_now =
+        m->page == 0 ? s->growing || s->superblock_writer !=
+                                         &s->own_superblock_writer /* the first shard's business */
+                     : s->checkpoint.state != CHECKPOINT_IDLE;
     if (not_now) {
         m->page++;
         meta_over(m, 0);
@@ -361,10 +383,15 @@ void store_scrub_meta_next(struct store *s, struct store_scrub_meta *m)
     }
     assert(!s->meta_check);
     struct meta_check *k = s->meta_check = store_calloc(1, sizeof *k);
-    *k = (struct meta_check){.store = s, .m = m, .checkpoint = s->root->checkpoint, .op.fn = on_meta_read, .epoch = reads_begin(s)};
+    *k = (struct meta_check){.store = s,
+                             .m = m,
+                             .checkpoint = s->root->checkpoint,
+                             .op.fn = on_meta_read,
+                             .epoch = reads_begin(s)};
     m->read_bytes = BLOCK_SIZE;
     k->buf = buf_alloc_must(s->reactor->arena, m->read_bytes);
     k->iov = (struct iovec){k->buf->data, m->read_bytes};
-    uint64_t off = m->page == 1 ? (s->root->checkpoint & 1) * BLOCK_SIZE : meta_place(page, bit_get(s->root->place, page));
+    uint64_t off = m->page == 1 ? (s->root->checkpoint & 1) * BLOCK_SIZE
+                                : meta_place(page, bit_get(s->root->place, page));
     dev_read(s->meta, &k->iov, 1, off, &k->op);
 }

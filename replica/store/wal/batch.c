@@ -1,8 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Batches as bytes: building fronts, checking what was read, walking records, the index of batches.
  *
- * What always holds: the same code (wal_front_note, wal_states_note) sees a record when it is appended and when it is
- * replayed, so that the front of a START batch, written after recovery, says what the batch before it would have been
- * followed by had the daemon gone on. */
+ * What always holds: the same code (wal_front_note, wal_states_note) sees a record when it is
+ * appended and when it is replayed, so that the front of a START batch, written after recovery,
+ * says what the batch before it would have been followed by had the daemon gone on. */
 #include <stdlib.h>
 
 #include "replica/store/wal/wal_internal.h"
@@ -37,7 +38,9 @@ const uint32_t *wal_record_slabs(const struct wal_record *r, uint32_t *ret_n)
 uint32_t wal_page_block(const struct wal_record *r, uint32_t i)
 {
     const struct entry_format *e = record_entry(r);
-    return r->type == WAL_WRITE_REF && i >= ref_head(e->block) ? i + ref_slabs(e->block, e->nblocks) * SLAB_BLOCKS : i;
+    return r->type == WAL_WRITE_REF && i >= ref_head(e->block)
+               ? i + ref_slabs(e->block, e->nblocks) * SLAB_BLOCKS
+               : i;
 }
 
 /* The form of a record whose header and body lie within the descriptors. */
@@ -57,14 +60,16 @@ static bool record_is_sane(const struct wal_record *r)
         if (e->slot == 0)
             return false;
         if (e->kind == ENTRY_WRITE)
-            return e->nblocks >= 1 && e->nblocks <= ENTRY_MAX_BLOCKS && more == e->nblocks * 4 && !(r->flags & WAL_ECHO);
+            return e->nblocks >= 1 && e->nblocks <= ENTRY_MAX_BLOCKS && more == e->nblocks * 4 &&
+                   !(r->flags & WAL_ECHO);
         return more == (e->kind == ENTRY_MEMBER ? sizeof(struct membership) : 0);
     }
     case WAL_WRITE_REF: {
         if (n < sizeof(struct entry_format) || (r->flags & WAL_ECHO))
             return false;
         const struct entry_format *e = record_entry(r);
-        if (e->slot == 0 || e->kind != ENTRY_WRITE || e->nblocks < 1 || e->nblocks > ENTRY_MAX_BLOCKS)
+        if (e->slot == 0 || e->kind != ENTRY_WRITE || e->nblocks < 1 ||
+            e->nblocks > ENTRY_MAX_BLOCKS)
             return false;
         uint32_t slabs = ref_slabs(e->block, e->nblocks);
         return slabs > 0 && n - (uint32_t)sizeof *e == (e->nblocks + slabs) * 4;
@@ -125,7 +130,8 @@ static struct wal_summary *front_find(struct wal_front *f, uint64_t group, uint6
 
 static bool extends(const struct wal_summary *s, const struct entry_format *e)
 {
-    return s->last + 1 == e->slot && s->e_round == e->e_round && memcmp(s->e_proposer, e->e_proposer, 16) == 0;
+    return s->last + 1 == e->slot && s->e_round == e->e_round &&
+           memcmp(s->e_proposer, e->e_proposer, 16) == 0;
 }
 
 static void front_echo(struct wal_front *f, const struct wal_record *r)
@@ -180,8 +186,10 @@ bool wal_front_note(struct wal_front *f, const struct wal_record *r)
     /* PROMISE, COMMIT, CUT: all begin with the group */
     const struct wal_slot *at = (const void *)wal_record_body(r);
     struct wal_summary *s = front_find(f, at->group, 0);
-    /* A cut comes before all that its batch appends or refills, because recovery tells it first when the batch is rotten. */
-    if (r->type == WAL_CUT && ((s && s->first != 0) || front_find(f, at->group, WAL_SUMMARY_REFILL)))
+    /* A cut comes before all that its batch appends or refills, because recovery tells it first
+     * when the batch is rotten. */
+    if (r->type == WAL_CUT &&
+        ((s && s->first != 0) || front_find(f, at->group, WAL_SUMMARY_REFILL)))
         return false;
     if (!s && sizeof *s > space)
         return false;
@@ -267,7 +275,8 @@ void wal_states_note(struct wal_states *s, const struct wal_record *r)
         struct wal_group_state *g = wal_states_get(s, c->group);
         if (c->slot > g->commit)
             g->commit = c->slot;
-    } else if (r->type == WAL_CUT) { /* below the commit only where something lost is given up, with all that stood on it */
+    } else if (r->type == WAL_CUT) { /* below the commit only where something lost is given up, with
+                                        all that stood on it */
         const struct wal_slot *c = (const void *)wal_record_body(r);
         struct wal_group_state *g = wal_states_find(s, c->group);
         if (g && c->slot > 0 && g->commit >= c->slot)
@@ -302,9 +311,11 @@ static bool header_is_sane(uint64_t wal_bytes, uint64_t lsn, const struct wal_ba
     uint64_t bytes = wal_batch_bytes(b), rest = wal_bytes - lsn % wal_bytes;
     if (b->flags & WAL_PAD ? bytes != rest : (bytes > rest || bytes > WAL_BATCH_MAX_BYTES))
         return false;
-    if (b->desc_bytes > b->desc_pages * BLOCK_SIZE || b->front_bytes > WAL_FRONT_MAX_BYTES || sizeof *b + b->front_bytes > b->desc_bytes)
+    if (b->desc_bytes > b->desc_pages * BLOCK_SIZE || b->front_bytes > WAL_FRONT_MAX_BYTES ||
+        sizeof *b + b->front_bytes > b->desc_bytes)
         return false;
-    if (b->n_summaries > WAL_FRONT_SUMMARIES_MAX || b->n_summaries * sizeof(struct wal_summary) > b->front_bytes)
+    if (b->n_summaries > WAL_FRONT_SUMMARIES_MAX ||
+        b->n_summaries * sizeof(struct wal_summary) > b->front_bytes)
         return false;
     if ((b->flags & WAL_START) ? b->start_lsn != lsn : b->start_lsn >= lsn)
         return false;
@@ -320,7 +331,8 @@ static bool records_are_sane(const struct wal_batch *b)
         if (b->desc_bytes - at < sizeof(struct wal_record))
             return false;
         const struct wal_record *r = (const void *)((const uint8_t *)b + at);
-        if (r->body_bytes > WAL_RECORD_MAX_BYTES || wal_record_bytes(r) > b->desc_bytes - at || !record_is_sane(r))
+        if (r->body_bytes > WAL_RECORD_MAX_BYTES || wal_record_bytes(r) > b->desc_bytes - at ||
+            !record_is_sane(r))
             return false;
         if (!(r->flags & WAL_ECHO) != (at >= front_end))
             return false;
@@ -332,7 +344,8 @@ static bool records_are_sane(const struct wal_batch *b)
     return b->flags & WAL_PAD ? at == front_end : pages == b->payload_pages;
 }
 
-enum wal_check wal_check_batch(const uint8_t salt[16], uint64_t wal_bytes, uint64_t lsn, const uint8_t *p, size_t len)
+enum wal_check wal_check_batch(const uint8_t salt[16], uint64_t wal_bytes, uint64_t lsn,
+                               const uint8_t *p, size_t len)
 {
     const struct wal_batch *b = (const void *)p;
     if (len < BLOCK_SIZE)
@@ -362,8 +375,11 @@ void wal_index_push(struct wal_index *x, const struct wal_position *p, uint32_t 
         *x = (struct wal_index){.entry = more, .cap = cap, .n = x->n};
     }
     x->n++;
-    *wal_index_at(x, x->n - 1) =
-        (struct wal_index_entry){.lsn = p->lsn, .seq = p->seq, .prev_lsn = p->prev_lsn, .prev_crc = p->prev_crc, .desc_pages = desc_pages};
+    *wal_index_at(x, x->n - 1) = (struct wal_index_entry){.lsn = p->lsn,
+                                                          .seq = p->seq,
+                                                          .prev_lsn = p->prev_lsn,
+                                                          .prev_crc = p->prev_crc,
+                                                          .desc_pages = desc_pages};
 }
 
 uint32_t wal_index_below(const struct wal_index *x, uint64_t lsn)

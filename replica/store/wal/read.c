@@ -1,8 +1,9 @@
-/* Reading an entry again from where it stands in the ring: first its batch's descriptor pages, whose CRC vouches for the record,
- * then its payload, for which the record's CRCs vouch.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Reading an entry again from where it stands in the ring: first its batch's descriptor pages,
+ * whose CRC vouches for the record, then its payload, for which the record's CRCs vouch.
  *
- * What always holds: no batch is written where a read is under way (wal_read_conflicts), and nothing is handed out that was
- * below the tail when its last byte had been read. */
+ * What always holds: no batch is written where a read is under way (wal_read_conflicts), and
+ * nothing is handed out that was below the tail when its last byte had been read. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -64,7 +65,8 @@ static void read_end(struct wal_read *rd, int err)
 }
 
 /* `skip` bytes of the buffer's `bytes` from skip_at on are not read. */
-static void read_begin(struct wal_read *rd, uint64_t lsn, uint32_t bytes, uint32_t skip_at, uint32_t skip, void (*fn)(struct io_op *op))
+static void read_begin(struct wal_read *rd, uint64_t lsn, uint32_t bytes, uint32_t skip_at,
+                       uint32_t skip, void (*fn)(struct io_op *op))
 {
     rd->buf = buf_alloc(rd->w->reactor->arena, bytes);
     if (!rd->buf) {
@@ -106,7 +108,8 @@ static void payload_read(struct io_op *op)
     read_end(rd, err);
 }
 
-/* The entry record whose body begins at the place; NULL when there is none, or its payload is said to be elsewhere. */
+/* The entry record whose body begins at the place; NULL when there is none, or its payload is said
+ * to be elsewhere. */
 static const struct wal_record *find_record(const struct wal_read *rd, const struct wal_batch *b)
 {
     struct wal_cursor c;
@@ -115,7 +118,8 @@ static const struct wal_record *find_record(const struct wal_read *rd, const str
     while ((rec = wal_cursor_next(&c))) {
         if (b->lsn + (uint64_t)(wal_record_body(rec) - (const uint8_t *)b) != rd->place.desc_lsn)
             continue;
-        uint64_t payload = wal_record_pages(rec) ? b->lsn + (uint64_t)c.payload_page * BLOCK_SIZE : 0;
+        uint64_t payload =
+            wal_record_pages(rec) ? b->lsn + (uint64_t)c.payload_page * BLOCK_SIZE : 0;
         return wal_record_is_entry(rec) && payload == rd->place.payload_lsn ? rec : NULL;
     }
     return NULL;
@@ -127,7 +131,8 @@ static int take_record(struct wal_read *rd)
     if (err)
         return err;
     const struct wal *w = rd->w;
-    if (wal_check_batch(w->salt, w->wal_bytes, rd->batch_lsn, rd->buf->data, rd->bytes) != WAL_CHECK_OK)
+    if (wal_check_batch(w->salt, w->wal_bytes, rd->batch_lsn, rd->buf->data, rd->bytes) !=
+        WAL_CHECK_OK)
         return -EBADMSG;
     const struct wal_record *rec = find_record(rd, (const void *)rd->buf->data);
     if (!rec)
@@ -148,7 +153,8 @@ static void descriptors_read(struct io_op *op)
     buf_unref(rd->buf);
     rd->buf = NULL;
     const struct entry *e = rd->e;
-    uint32_t bytes = entry_payload_bytes(e), head = rd->refers ? ref_head(e->block) * BLOCK_SIZE : 0,
+    uint32_t bytes = entry_payload_bytes(e),
+             head = rd->refers ? ref_head(e->block) * BLOCK_SIZE : 0,
              slabs = rd->refers ? ref_slabs(e->block, e->nblocks) * SLAB_BYTES : 0;
     if (slabs < bytes) {
         read_begin(rd, rd->place.payload_lsn, bytes, head, slabs, payload_read);
@@ -158,7 +164,8 @@ static void descriptors_read(struct io_op *op)
     read_end(rd, rd->e->payload ? 0 : -ENOMEM);
 }
 
-void wal_read_entry(struct wal *w, struct wal_place place, void (*fn)(void *user, struct entry *e, int err), void *user)
+void wal_read_entry(struct wal *w, struct wal_place place,
+                    void (*fn)(void *user, struct entry *e, int err), void *user)
 {
     assert(place.desc_lsn < w->durable_lsn);
     uint32_t i = wal_index_below(&w->index, place.desc_lsn);

@@ -1,24 +1,33 @@
-/* Recovery: what of the ring is the log, what is a torn tail, and what was lost by rot (store.md §2 "Recovery").
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Recovery: what of the ring is the log, what is a torn tail, and what was lost by rot (store.md §2
+ * "Recovery").
  *
- * The walk takes batches from the root's tail on while they are good and chained. At the first that is not, the survey looks at
- * every page of the rest of the lap for headers of this WAL. What it sees proves how far batches were durable: the highest
- * durable_seq. A bad batch above that was in flight: a torn tail, the log ends before it. One at or below was durable once: rot.
- * "Calling a batch rot because a later one is valid while several were in flight" and "calling rot a torn tail" are both wrong
- * (protocol.md).
+ * The walk takes batches from the root's tail on while they are good and chained. At the first that
+ * is not, the survey looks at every page of the rest of the lap for headers of this WAL. What it
+ * sees proves how far batches were durable: the highest durable_seq. A bad batch above that was in
+ * flight: a torn tail, the log ends before it. One at or below was durable once: rot. "Calling a
+ * batch rot because a later one is valid while several were in flight" and "calling rot a torn
+ * tail" are both wrong (protocol.md).
  *
- * The root in force vouches for batches, too. No crash can remove them. If the log ends before the last of them, and no trace of that batch is left,
- * the file was zeroed or replaced, and later batches may be gone as well: the state is lost (store.md §2 "Lost state"). If that batch is only damaged,
- * the log ends there as if it were torn, because the checkpoint contains its effects. Entries that the damaged batches had cut then reappear, so the
- * caller checks batches from before the checkpoint against it (wal_replay_is_covered).
+ * The root in force vouches for batches, too. No crash can remove them. If the log ends before the
+ * last of them, and no trace of that batch is left, the file was zeroed or replaced, and later
+ * batches may be gone as well: the state is lost (store.md §2 "Lost state"). If that batch is only
+ * damaged, the log ends there as if it were torn, because the checkpoint contains its effects.
+ * Entries that the damaged batches had cut then reappear, so the caller checks batches from before
+ * the checkpoint against it (wal_replay_is_covered).
  *
- * A batch that refers to slabs (WRITE_REF) is as good as they are, as long as nobody vouches for it: they are read and held against its checksums. What
- * somebody vouches for is not looked at: later entries may have been written over it in place, and what is rotten in it is found by who reads it.
+ * A batch that refers to slabs (WRITE_REF) is as good as they are, as long as nobody vouches for
+ * it: they are read and held against its checksums. What somebody vouches for is not looked at:
+ * later entries may have been written over it in place, and what is rotten in it is found by who
+ * reads it.
  *
  * What always holds:
  *  - nothing is told twice, and nothing of a batch that is cut.
- *  - a rotten batch never shortens the log: its payload's loss is told entry by entry; when its descriptors are gone, its
- *    successor's front tells what it held; when that is gone too, the daemon must not start.
- *  - a batch of a lower incarnation at or beyond the START of a higher one was cut once and is nothing. */
+ *  - a rotten batch never shortens the log: its payload's loss is told entry by entry; when its
+ * descriptors are gone, its successor's front tells what it held; when that is gone too, the daemon
+ * must not start.
+ *  - a batch of a lower incarnation at or beyond the START of a higher one was cut once and is
+ * nothing. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>
@@ -29,8 +38,9 @@
 #include "replica/store/disk/salvage.h"
 #include "replica/store/wal/wal_internal.h"
 
-/* A run of zeroes of this many maximal batches is not the result of a crash. A ring that has been written once has a header at least every maximal batch,
- * and a crash can erase the old headers only under the WAL_IN_FLIGHT_MAX batches that it tears. */
+/* A run of zeroes of this many maximal batches is not the result of a crash. A ring that has been
+ * written once has a header at least every maximal batch, and a crash can erase the old headers
+ * only under the WAL_IN_FLIGHT_MAX batches that it tears. */
 #define BLANK_RUN_BATCHES (2 * WAL_IN_FLIGHT_MAX)
 
 /* A header of this WAL in this lap, beyond the place where the walk stopped first. */
@@ -70,10 +80,11 @@ struct wal_recovery {
     struct {
         uint64_t seq, incarnation, start_lsn;
         uint32_t crc; /* of batch seq */
-    } confirmed;        /* by the root */
+    } confirmed;      /* by the root */
     bool covered;     /* what is being told: the root vouches for its batch */
     uint32_t flush_next;
-    bool refers; /* some batch does: the slabs must be flushed, as what is read of them may not be durable */
+    bool refers; /* some batch does: the slabs must be flushed, as what is read of them may not be
+                    durable */
 
     /* the survey */
     bool surveyed;
@@ -82,8 +93,10 @@ struct wal_recovery {
     uint32_t n_sightings, cap_sightings;
     uint64_t proven_seq;
     uint64_t max_incarnation;
-    bool saw_confirmed;     /* the header of the last batch that the root vouches for is there, perhaps damaged */
-    bool saw_header;      /* a page beyond the first of the ring looks like a header for its place, whatever its salt */
+    bool saw_confirmed; /* the header of the last batch that the root vouches for is there, perhaps
+                           damaged */
+    bool saw_header;    /* a page beyond the first of the ring looks like a header for its place,
+                           whatever its salt */
     uint64_t blank_bytes; /* length of the run of zeroes that ends at survey_lsn */
     uint64_t blank_lsn;   /* start of the first run of BLANK_RUN_BATCHES; UINT64_MAX: none */
 
@@ -132,12 +145,15 @@ static void refuse(struct wal_recovery *r, int err, const char *fmt, ...)
     finish(r, err);
 }
 
-/* A batch proves that a later checkpoint was in force than the one whose root was found: what that one freed has been used again. Starting from the
- * older one would drop entries or read reused slabs. */
+/* A batch proves that a later checkpoint was in force than the one whose root was found: what that
+ * one freed has been used again. Starting from the older one would drop entries or read reused
+ * slabs. */
 static void refuse_stale_root(struct wal_recovery *r, uint64_t lsn)
 {
     MARK("recovery: refused, stale root");
-    refuse(r, -EBADMSG, "the batch at LSN %" PRIu64 " was written after a later checkpoint than meta has: the newest root is damaged, or meta is an older copy",
+    refuse(r, -EBADMSG,
+           "the batch at LSN %" PRIu64 " was written after a later checkpoint than meta has: the "
+           "newest root is damaged, or meta is an older copy",
            lsn);
 }
 
@@ -148,16 +164,19 @@ static void window_read(struct salvage *s)
 {
     struct wal_recovery *r = container_of(s, struct wal_recovery, salvage);
     if (s->err) {
-        refuse(r, s->err, "reading the WAL at byte %" PRIu64 " failed: %s", r->window_lsn % r->w->wal_bytes, strerror(-s->err));
+        refuse(r, s->err, "reading the WAL at byte %" PRIu64 " failed: %s",
+               r->window_lsn % r->w->wal_bytes, strerror(-s->err));
         return;
     }
     r->window_bytes = (uint32_t)s->len;
     r->resume(r);
 }
 
-/* Reads on from lsn; resume(r) follows. Near the limit that goes over it, to the tail's pages, so that a batch which should not reach there is read whole: see
- * reaches_beyond. Only what begins before the limit is looked at. */
-static void window_load(struct wal_recovery *r, uint64_t lsn, void (*resume)(struct wal_recovery *r))
+/* Reads on from lsn; resume(r) follows. Near the limit that goes over it, to the tail's pages, so
+ * that a batch which should not reach there is read whole: see reaches_beyond. Only what begins
+ * before the limit is looked at. */
+static void window_load(struct wal_recovery *r, uint64_t lsn,
+                        void (*resume)(struct wal_recovery *r))
 {
     struct wal *w = r->w;
     uint64_t most = w->wal_bytes < WAL_BATCH_MAX_BYTES ? w->wal_bytes : WAL_BATCH_MAX_BYTES;
@@ -167,7 +186,8 @@ static void window_load(struct wal_recovery *r, uint64_t lsn, void (*resume)(str
     r->window_lsn = lsn;
     r->window_bytes = 0;
     r->resume = resume;
-    salvage_read(&r->salvage, w->dev, lsn % w->wal_bytes, r->window->data, rest < most ? rest : most, window_read);
+    salvage_read(&r->salvage, w->dev, lsn % w->wal_bytes, r->window->data,
+                 rest < most ? rest : most, window_read);
 }
 
 /* The bytes at lsn and how many there are; none when lsn is not in the window. */
@@ -182,7 +202,8 @@ static const uint8_t *window_at(const struct wal_recovery *r, uint64_t lsn, size
 }
 
 /* As wal_check_batch, of what the window has at lsn. MORE: load it. */
-static enum wal_check window_check(const struct wal_recovery *r, uint64_t lsn, const struct wal_batch **ret, size_t *ret_len)
+static enum wal_check window_check(const struct wal_recovery *r, uint64_t lsn,
+                                   const struct wal_batch **ret, size_t *ret_len)
 {
     const uint8_t *p = window_at(r, lsn, ret_len);
     if (!p)
@@ -196,7 +217,8 @@ static enum wal_check window_check(const struct wal_recovery *r, uint64_t lsn, c
 
 /* ---- telling ---- */
 
-/* Does the root say that the batch was durable? Numbers may have been given out again since, by a later incarnation. */
+/* Does the root say that the batch was durable? Numbers may have been given out again since, by a
+ * later incarnation. */
 static bool root_confirms(const struct wal_recovery *r, uint64_t seq, uint64_t incarnation)
 {
     return seq <= r->confirmed.seq && incarnation <= r->confirmed.incarnation;
@@ -233,7 +255,8 @@ static void note_lost(struct wal_recovery *r, const struct entry_format *e)
 }
 
 /* payload: the entry's pages, or NULL. False: refused. */
-static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, struct wal_place place, const uint8_t *payload)
+static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, struct wal_place place,
+                       const uint8_t *payload)
 {
     uint32_t n_slabs, pages = wal_record_pages(rec);
     struct arena *a = r->w->reactor->arena;
@@ -242,7 +265,9 @@ static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, str
     /* All of it has to be in memory before a checkpoint can take any of it out again. */
     int err = entry_decode_must(a, wal_record_body(rec), rec->body_bytes, &e, &used);
     if (err) {
-        refuse(r, -EBADMSG, "an entry in the WAL at LSN %" PRIu64 " cannot be taken: it is malformed", place.desc_lsn);
+        refuse(r, -EBADMSG,
+               "an entry in the WAL at LSN %" PRIu64 " cannot be taken: it is malformed",
+               place.desc_lsn);
         return false;
     }
     if (payload) {
@@ -250,7 +275,8 @@ static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, str
         e->payload = buf_alloc_must(a, (size_t)pages * BLOCK_SIZE);
         memcpy(e->payload->data, payload, (size_t)pages * BLOCK_SIZE);
     }
-    r->replay.on_entry(r->replay.user, e, place, wal_record_slabs(rec, &n_slabs), (rec->flags & (WAL_REFILL | WAL_ECHO)) != 0);
+    r->replay.on_entry(r->replay.user, e, place, wal_record_slabs(rec, &n_slabs),
+                       (rec->flags & (WAL_REFILL | WAL_ECHO)) != 0);
     entry_unref(e);
     return true;
 }
@@ -349,8 +375,9 @@ static void refs_read(struct salvage *v)
         refs_next(r);
         return;
     }
-    /* A page that was being written when power failed may be unreadable, and is as torn as one that is wrong. Where the disk gives nothing, the entry
-     * counts as accepted, and its value as lost. */
+    /* A page that was being written when power failed may be unreadable, and is as torn as one that
+     * is wrong. Where the disk gives nothing, the entry counts as accepted, and its value as lost.
+     */
     bool unreadable = v->err != 0;
     MARK_IF(unreadable, "recovery: a slab can't be read");
     uint32_t first = ref_head(e->block) + r->refs.slab * SLAB_BLOCKS;
@@ -369,7 +396,8 @@ static void refs_next(struct wal_recovery *r)
 {
     uint32_t n = 0;
     const uint32_t *slab;
-    while (r->refs.record && (slab = wal_record_slabs(r->refs.record, &n), r->refs.slab >= n || !is_to_be_read(r->refs.record))) {
+    while (r->refs.record && (slab = wal_record_slabs(r->refs.record, &n),
+                              r->refs.slab >= n || !is_to_be_read(r->refs.record))) {
         r->refs.record = wal_cursor_next(&r->refs.cursor);
         r->refs.slab = 0;
     }
@@ -381,10 +409,13 @@ static void refs_next(struct wal_recovery *r)
     uint64_t off, at;
     uint32_t i = r->refs.slab, k = 1;
     if (!r->replay.slab_place || !r->replay.slab_place(r->replay.user, slab[i], &dev, &off)) {
-        refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " refers to slab %" PRIu32 ", which is not there", r->refs.batch->lsn, slab[i]);
+        refuse(r, -EBADMSG,
+               "the WAL batch at LSN %" PRIu64 " refers to slab %" PRIu32 ", which is not there",
+               r->refs.batch->lsn, slab[i]);
         return;
     }
-    while (i + k < n && slab[i + k] == slab[i] + k && r->replay.slab_place(r->replay.user, slab[i + k], &next, &at) && next == dev)
+    while (i + k < n && slab[i + k] == slab[i] + k &&
+           r->replay.slab_place(r->replay.user, slab[i + k], &next, &at) && next == dev)
         k++;
     r->refs.n = k;
     r->refers = true;
@@ -420,7 +451,8 @@ static void tell_summary(struct wal_recovery *r, const struct wal_summary *s)
         return;
     struct wal_group_state *g = wal_states_get(&r->w->states, s->group);
     if (s->promised_round) {
-        struct wal_promise p = {.group = s->group, .round = s->promised_round, .max_lease_ns = s->max_lease_ns};
+        struct wal_promise p = {
+            .group = s->group, .round = s->promised_round, .max_lease_ns = s->max_lease_ns};
         memcpy(p.proposer, s->promised_proposer, sizeof p.proposer);
         g->promised.round = p.round;
         memcpy(g->promised.proposer.b, p.proposer, sizeof p.proposer);
@@ -455,13 +487,14 @@ static bool tell_echoes(struct wal_recovery *r, const struct wal_batch *b, bool 
     return true;
 }
 
-/* b's front becomes that of the START batch should the log end here: it then stands at b's LSN with the same bytes, so that the
- * places of echoed entries hold for it too. */
+/* b's front becomes that of the START batch should the log end here: it then stands at b's LSN with
+ * the same bytes, so that the places of echoed entries hold for it too. */
 static bool tell_gap(struct wal_recovery *r, const struct wal_batch *b)
 {
     struct wal *w = r->w;
     r->gap = false;
-    /* Its incarnation is that of the batch before it: another one would have begun with it, and a START has no records. */
+    /* Its incarnation is that of the batch before it: another one would have begun with it, and a
+     * START has no records. */
     r->covered = root_confirms(r, r->next.seq - 1, r->incarnation);
     if (b->flags & WAL_AFTER_PAD) { /* what rotted was a PAD: nothing lost, nothing to be named */
         MARK("recovery: a PAD was rotten");
@@ -490,7 +523,8 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
         if (rec->flags & WAL_ECHO)
             continue;
         if (!wal_front_note(w->open_front, rec)) {
-            refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " breaks the rules of its format", b->lsn);
+            refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " breaks the rules of its format",
+                   b->lsn);
             return false;
         }
         wal_states_note(&w->states, rec);
@@ -505,7 +539,8 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
             tell_record(r, rec);
             continue;
         }
-        struct wal_place place = {.desc_lsn = b->lsn + (uint64_t)(wal_record_body(rec) - (const uint8_t *)b)};
+        struct wal_place place = {
+            .desc_lsn = b->lsn + (uint64_t)(wal_record_body(rec) - (const uint8_t *)b)};
         if (pages)
             place.payload_lsn = b->lsn + (uint64_t)c.payload_page * BLOCK_SIZE;
         if (!tell_entry(r, rec, place, pages ? payload_at(b, &c) : NULL))
@@ -534,7 +569,10 @@ static bool replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool
     w->stats.rotten_batches += rotten;
     wal_index_push(&w->index, &r->next, b->desc_pages);
     r->refs.done = false;
-    r->next = (struct wal_position){.lsn = b->lsn + wal_batch_bytes(b), .seq = b->seq + 1, .prev_lsn = b->lsn, .prev_crc = b->crc};
+    r->next = (struct wal_position){.lsn = b->lsn + wal_batch_bytes(b),
+                                    .seq = b->seq + 1,
+                                    .prev_lsn = b->lsn,
+                                    .prev_crc = b->crc};
     r->linked = true;
     r->incarnation = b->incarnation;
     r->start_lsn = b->start_lsn;
@@ -553,12 +591,14 @@ static bool chained(const struct wal_recovery *r, const struct wal_batch *b)
         return false;
     if (!r->linked)
         return true;
-    return b->flags & WAL_START ? b->incarnation > r->incarnation : b->incarnation == r->incarnation && b->start_lsn == r->start_lsn;
+    return b->flags & WAL_START ? b->incarnation > r->incarnation
+                                : b->incarnation == r->incarnation && b->start_lsn == r->start_lsn;
 }
 
 static void flushed(struct io_op *op);
 
-/* The log ends at r->next. (4) What was read may not be durable yet: flush; (5) then write the START batch. */
+/* The log ends at r->next. (4) What was read may not be durable yet: flush; (5) then write the
+ * START batch. */
 static void walk_end(struct wal_recovery *r)
 {
     struct wal *w = r->w;
@@ -566,14 +606,18 @@ static void walk_end(struct wal_recovery *r)
         if (!r->sighting[i].stale && r->sighting[i].lsn > r->next.lsn)
             w->stats.torn_batches++;
     w->head = r->next;
-    if (w->redo_lsn > w->head.lsn) /* rot of the newest batches, which none vouches for, reached below the checkpoint's position */
+    if (w->redo_lsn > w->head.lsn) /* rot of the newest batches, which none vouches for, reached
+                                      below the checkpoint's position */
         w->redo_lsn = w->head.lsn;
     MARK_IF(w->head.lsn / w->wal_bytes != w->tail.lsn / w->wal_bytes, "recovery: the log wraps");
     w->incarnation = r->max_incarnation + 1;
-    uint32_t pages = (uint32_t)((sizeof(struct wal_batch) + wal_front_bytes(w->front) + BLOCK_SIZE - 1) / BLOCK_SIZE);
+    uint32_t pages =
+        (uint32_t)((sizeof(struct wal_batch) + wal_front_bytes(w->front) + BLOCK_SIZE - 1) /
+                   BLOCK_SIZE);
     if (w->head.lsn + (pages + 1) * (uint64_t)BLOCK_SIZE > r->limit_lsn) {
         MARK("recovery: refused, WAL full to its last page");
-        refuse(r, -ENOSPC, "the WAL is full to its last page: no batch fits at LSN %" PRIu64, w->head.lsn);
+        refuse(r, -ENOSPC, "the WAL is full to its last page: no batch fits at LSN %" PRIu64,
+               w->head.lsn);
         return;
     }
     r->op.fn = flushed;
@@ -584,7 +628,8 @@ static void flushed(struct io_op *op)
 {
     struct wal_recovery *r = container_of(op, struct wal_recovery, op);
     if (op->result < 0) {
-        refuse(r, (int)op->result, "flushing the WAL and what it refers to failed: %s", strerror((int)-op->result));
+        refuse(r, (int)op->result, "flushing the WAL and what it refers to failed: %s",
+               strerror((int)-op->result));
         return;
     }
     struct dev *slabs = r->refers ? r->replay.slab_dev(r->replay.user, r->flush_next++) : NULL;
@@ -599,13 +644,14 @@ void wal_started(struct wal *w)
 {
     struct wal_recovery *r = w->recovery;
     if (w->state == WAL_DEAD)
-        refuse(r, -EIO, "writing the WAL's START batch at byte %" PRIu64 " failed", w->start_lsn % w->wal_bytes);
+        refuse(r, -EIO, "writing the WAL's START batch at byte %" PRIu64 " failed",
+               w->start_lsn % w->wal_bytes);
     else
         finish(r, 0);
 }
 
-/* r->next was durable once and its descriptors are unreadable: goes on at its successor, whose front names what it held.
- * False: refused. */
+/* r->next was durable once and its descriptors are unreadable: goes on at its successor, whose
+ * front names what it held. False: refused. */
 static bool skip_rotten(struct wal_recovery *r)
 {
     const struct sighting *next = NULL;
@@ -617,14 +663,17 @@ static bool skip_rotten(struct wal_recovery *r)
     if (!next) {
         MARK("recovery: refused, damage beyond what neighbours tell");
         /* Rather no service from this replica than one that forgot what it promised. */
-        refuse(r, -EBADMSG, "WAL batch %" PRIu64 " at byte %" PRIu64 " was durable and is damaged beyond what its neighbours tell", r->next.seq,
-               r->next.lsn % r->w->wal_bytes);
+        refuse(r, -EBADMSG,
+               "WAL batch %" PRIu64 " at byte %" PRIu64
+               " was durable and is damaged beyond what its neighbours tell",
+               r->next.seq, r->next.lsn % r->w->wal_bytes);
         return false;
     }
     MARK("recovery: unreadable batch skipped");
     wal_index_push(&r->w->index, &r->next, 0);
     r->w->stats.rotten_batches++;
-    r->next = (struct wal_position){.lsn = next->lsn, .seq = next->seq, .prev_lsn = next->prev_lsn, .prev_crc = next->prev_crc};
+    r->next = (struct wal_position){
+        .lsn = next->lsn, .seq = next->seq, .prev_lsn = next->prev_lsn, .prev_crc = next->prev_crc};
     r->linked = false;
     r->gap = true;
     return true;
@@ -651,33 +700,42 @@ static bool is_followed(const struct wal_recovery *r)
     return false;
 }
 
-/* One bad sector in the last batch that the root vouches for. The page at r->next must be in the window. */
+/* One bad sector in the last batch that the root vouches for. The page at r->next must be in the
+ * window. */
 static bool last_confirmed_is_unreadable(const struct wal_recovery *r)
 {
     size_t len;
     const uint8_t *page = window_at(r, r->next.lsn, &len);
-    return r->next.seq == r->confirmed.seq && salvage_is_filler(page) && (len == BLOCK_SIZE || !salvage_is_filler(page + BLOCK_SIZE));
+    return r->next.seq == r->confirmed.seq && salvage_is_filler(page) &&
+           (len == BLOCK_SIZE || !salvage_is_filler(page + BLOCK_SIZE));
 }
 
-/* The log seems to end at r->next. Refuses, and returns true, if no crash can have left it like that. */
+/* The log seems to end at r->next. Refuses, and returns true, if no crash can have left it like
+ * that. */
 static bool refuse_lost_end(struct wal_recovery *r, bool confirmed)
 {
     if (confirmed && !r->saw_confirmed && !last_confirmed_is_unreadable(r)) {
         MARK("recovery: refused, batches of the checkpoint are missing");
         refuse(r, -EBADMSG,
                "batches %" PRIu64 " to %" PRIu64
-               " were durable at the last checkpoint and are missing: the file was zeroed, or replaced by an older or foreign one",
+               " were durable at the last checkpoint and are missing: the file was zeroed, or "
+               "replaced by an older or foreign one",
                r->next.seq, r->confirmed.seq);
         return true;
     }
-    if (r->next.lsn == 0 && r->saw_header) { /* nothing else is written before the first START is durable */
+    if (r->next.lsn == 0 &&
+        r->saw_header) { /* nothing else is written before the first START is durable */
         MARK("recovery: refused, batches without a first one");
-        refuse(r, -EBADMSG, "it holds batches, but the first one is not valid: the file is damaged, or belongs to another replica or shard");
+        refuse(r, -EBADMSG,
+               "it holds batches, but the first one is not valid: the file is damaged, or belongs "
+               "to another replica or shard");
         return true;
     }
     if (r->blank_lsn <= r->next.lsn + r->w->batch_max_bytes) {
         MARK("recovery: refused, the log ends in a run of zeroes");
-        refuse(r, -EBADMSG, "the log ends in a run of zeroes at byte %" PRIu64 ", where batches had been written: a part of the file was zeroed",
+        refuse(r, -EBADMSG,
+               "the log ends in a run of zeroes at byte %" PRIu64
+               ", where batches had been written: a part of the file was zeroed",
                r->blank_lsn % r->w->wal_bytes);
         return true;
     }
@@ -765,8 +823,8 @@ static int by_incarnation(const void *a, const void *b)
     return x->lsn < y->lsn ? -1 : x->lsn > y->lsn;
 }
 
-/* What an earlier recovery cut is nothing: a later incarnation began at or before it. Incarnations begin one behind the other,
- * so the next higher one that was seen decides. */
+/* What an earlier recovery cut is nothing: a later incarnation began at or before it. Incarnations
+ * begin one behind the other, so the next higher one that was seen decides. */
 static void survey_end(struct wal_recovery *r)
 {
     struct sighting *s = r->sighting;
@@ -775,12 +833,15 @@ static void survey_end(struct wal_recovery *r)
         qsort(s, n, sizeof *s, by_incarnation);
     uint64_t higher = 0, higher_start = UINT64_MAX;
     for (uint32_t i = n; i-- > 0;) {
-        if (i + 1 < n && s[i + 1].incarnation != s[i].incarnation && s[i + 1].start_lsn < higher_start) {
+        if (i + 1 < n && s[i + 1].incarnation != s[i].incarnation &&
+            s[i + 1].start_lsn < higher_start) {
             higher = s[i + 1].incarnation;
             higher_start = s[i + 1].start_lsn;
         }
-        s[i].stale = (higher > s[i].incarnation && higher_start <= s[i].lsn) || (r->linked && s[i].incarnation < r->incarnation) ||
-                     (r->confirmed.incarnation > s[i].incarnation && r->confirmed.start_lsn <= s[i].lsn);
+        s[i].stale =
+            (higher > s[i].incarnation && higher_start <= s[i].lsn) ||
+            (r->linked && s[i].incarnation < r->incarnation) ||
+            (r->confirmed.incarnation > s[i].incarnation && r->confirmed.start_lsn <= s[i].lsn);
         if (!s[i].stale && s[i].durable_seq > r->proven_seq)
             r->proven_seq = s[i].durable_seq;
         MARK_IF(s[i].stale, "recovery: batch of a cut incarnation");
@@ -795,13 +856,16 @@ static void survey_end(struct wal_recovery *r)
 static void survey_page(struct wal_recovery *r, const uint8_t *page)
 {
     const struct wal_batch *b = (const void *)page;
-    if (b->crc == r->confirmed.crc && (b->magic == WAL_MAGIC || (b->lsn == r->survey_lsn && b->seq == r->confirmed.seq)))
+    if (b->crc == r->confirmed.crc &&
+        (b->magic == WAL_MAGIC || (b->lsn == r->survey_lsn && b->seq == r->confirmed.seq)))
         r->saw_confirmed = true;
-    r->saw_header |= r->survey_lsn > 0 && b->magic == WAL_MAGIC && b->lsn % r->w->wal_bytes == r->survey_lsn;
+    r->saw_header |=
+        r->survey_lsn > 0 && b->magic == WAL_MAGIC && b->lsn % r->w->wal_bytes == r->survey_lsn;
     bool written_before = r->survey_lsn >= r->w->wal_bytes; /* format fills the ring with zeroes */
     bool blank = written_before && page[0] == 0 && memcmp(page, page + 1, BLOCK_SIZE - 1) == 0;
     r->blank_bytes = blank ? r->blank_bytes + BLOCK_SIZE : 0;
-    if (r->blank_lsn == UINT64_MAX && r->blank_bytes >= (uint64_t)BLANK_RUN_BATCHES * r->w->batch_max_bytes)
+    if (r->blank_lsn == UINT64_MAX &&
+        r->blank_bytes >= (uint64_t)BLANK_RUN_BATCHES * r->w->batch_max_bytes)
         r->blank_lsn = r->survey_lsn + BLOCK_SIZE - r->blank_bytes;
 }
 
@@ -810,7 +874,8 @@ static bool is_laps_ahead(const struct wal_recovery *r, const uint8_t *page, siz
 {
     const struct wal *w = r->w;
     uint64_t lsn = ((const struct wal_batch *)(const void *)page)->lsn;
-    return lsn > r->survey_lsn && (lsn - r->survey_lsn) % w->wal_bytes == 0 && wal_check_batch(w->salt, w->wal_bytes, lsn, page, len) == WAL_CHECK_OK;
+    return lsn > r->survey_lsn && (lsn - r->survey_lsn) % w->wal_bytes == 0 &&
+           wal_check_batch(w->salt, w->wal_bytes, lsn, page, len) == WAL_CHECK_OK;
 }
 
 static void survey(struct wal_recovery *r)
@@ -835,7 +900,8 @@ static void survey(struct wal_recovery *r)
             return;
         }
         survey_page(r, page);
-        /* Page by page also behind a good header: a PAD's pages, or a torn batch's, may hold something older. */
+        /* Page by page also behind a good header: a PAD's pages, or a torn batch's, may hold
+         * something older. */
         r->survey_lsn += BLOCK_SIZE;
     }
     survey_end(r);
@@ -856,7 +922,10 @@ void wal_recover(struct wal *w, const struct root *root, const struct wal_replay
     r->confirmed.incarnation = root->incarnation;
     r->confirmed.start_lsn = root->start_lsn;
     r->max_incarnation = root->incarnation;
-    w->tail = (struct wal_position){.lsn = root->tail_lsn, .seq = root->tail_seq, .prev_lsn = root->tail_prev_lsn, .prev_crc = root->tail_prev_crc};
+    w->tail = (struct wal_position){.lsn = root->tail_lsn,
+                                    .seq = root->tail_seq,
+                                    .prev_lsn = root->tail_prev_lsn,
+                                    .prev_crc = root->tail_prev_crc};
     assert(w->tail.lsn % BLOCK_SIZE == 0 && w->tail.seq > 0);
     r->w = w;
     r->replay = *replay;

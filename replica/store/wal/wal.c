@@ -1,12 +1,16 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Appending, closing and writing batches.
  *
- * A record goes into the open batch. A batch is closed (it gets its place, its chain and its CRC) in the turn hook when a write
- * slot is free, or at once when the next record may not stand in it; then it is written, or waits in the queue for a slot. At
- * queue depth one nothing ever waits: a record is written in the turn in which it was appended.
+ * A record goes into the open batch. A batch is closed (it gets its place, its chain and its CRC)
+ * in the turn hook when a write slot is free, or at once when the next record may not stand in it;
+ * then it is written, or waits in the queue for a slot. At queue depth one nothing ever waits: a
+ * record is written in the turn in which it was appended.
  *
  * What always holds:
- *  - places are given in sequence order: [tail, head) is one chain of batches, head.prev_* describe the last of them.
- *  - durable_seq counts batches durable without a gap, and callers hear of them in that order; a batch that is held is not durable.
+ *  - places are given in sequence order: [tail, head) is one chain of batches, head.prev_* describe
+ * the last of them.
+ *  - durable_seq counts batches durable without a gap, and callers hear of them in that order; a
+ * batch that is held is not durable.
  *  - no write overlaps a batch at or above the tail, a write in flight, or a read in flight. */
 #include "replica/store/wal/wal.h"
 
@@ -18,7 +22,8 @@
 
 static void wal_iteration(struct iteration_hook *h);
 
-struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16], const struct wal_callbacks *cb)
+struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16],
+                    const struct wal_callbacks *cb)
 {
     struct wal *w = calloc(1, sizeof *w);
     if (!w)
@@ -149,7 +154,8 @@ static uint64_t ring_floor(const struct wal *w)
 }
 
 /* Gives the batch its place at the head and finishes its descriptor pages. */
-static void write_place(struct wal *w, struct wal_write *b, uint32_t desc_pages, uint32_t front_bytes, uint32_t n_summaries)
+static void write_place(struct wal *w, struct wal_write *b, uint32_t desc_pages,
+                        uint32_t front_bytes, uint32_t n_summaries)
 {
     b->lsn = w->head.lsn;
     b->seq = w->head.seq;
@@ -182,7 +188,8 @@ static void write_place(struct wal *w, struct wal_write *b, uint32_t desc_pages,
     b->iov[0] = (struct iovec){b->desc->data, (size_t)desc_pages * BLOCK_SIZE};
 
     wal_index_push(&w->index, &w->head, desc_pages);
-    w->head = (struct wal_position){.lsn = b->lsn + b->bytes, .seq = b->seq + 1, .prev_lsn = b->lsn, .prev_crc = h->crc};
+    w->head = (struct wal_position){
+        .lsn = b->lsn + b->bytes, .seq = b->seq + 1, .prev_lsn = b->lsn, .prev_crc = h->crc};
     w->stats.batches++;
     w->stats.bytes += b->bytes;
     list_push_back(&w->queue, &b->link);
@@ -202,7 +209,8 @@ static uint32_t pages_of(uint32_t bytes)
     return (bytes + BLOCK_SIZE - 1) / BLOCK_SIZE;
 }
 
-/* A batch never wraps: the rest of the ring becomes a PAD, of which only the descriptors are written. */
+/* A batch never wraps: the rest of the ring becomes a PAD, of which only the descriptors are
+ * written. */
 static void close_pad(struct wal *w)
 {
     struct wal_write *b = write_get(w);
@@ -271,11 +279,12 @@ static void submit(struct wal *w)
     }
 }
 
-/* Each durable write is a flush of the disk, flushes wait for each other, and what comes meanwhile makes the next batch larger. A large one is mostly
- * transfer. */
+/* Each durable write is a flush of the disk, flushes wait for each other, and what comes meanwhile
+ * makes the next batch larger. A large one is mostly transfer. */
 static unsigned in_flight_for(const struct wal *w, const struct wal_write *b)
 {
-    return (uint64_t)b->payload_pages * BLOCK_SIZE < WAL_BULK_BYTES ? w->small_in_flight : WAL_IN_FLIGHT_MAX;
+    return (uint64_t)b->payload_pages * BLOCK_SIZE < WAL_BULK_BYTES ? w->small_in_flight
+                                                                    : WAL_IN_FLIGHT_MAX;
 }
 
 void wal_set_small_in_flight(struct wal *w, unsigned n)
@@ -316,14 +325,16 @@ static void note_latency(struct wal *w, const struct wal_write *b)
     w->stats.write_ns_ewma = w->stats.write_ns_ewma ? (w->stats.write_ns_ewma * 7 + ns) / 8 : ns;
 }
 
-/* Batches complete in any order; callers hear of them in sequence order (A5 "batches complete in order"). */
+/* Batches complete in any order; callers hear of them in sequence order (A5 "batches complete in
+ * order"). */
 static void write_done(struct io_op *op)
 {
     struct wal_write *b = container_of(op, struct wal_write, op);
     struct wal *w = b->w;
     w->in_flight--;
     b->done = true;
-    if (w->state == WAL_DEAD || op->result != (int64_t)(b->flags & WAL_PAD ? b->iov[0].iov_len : b->bytes)) {
+    if (w->state == WAL_DEAD ||
+        op->result != (int64_t)(b->flags & WAL_PAD ? b->iov[0].iov_len : b->bytes)) {
         int err = op->result < 0 ? (int)op->result : -EIO;
         list_remove(&b->link);
         write_put(b);
@@ -400,16 +411,19 @@ void wal_start(struct wal *w)
 
 /* ---- appending ---- */
 
-/* May a record with so many payload pages still stand in the open batch? One page is left for the one that closing may add. */
+/* May a record with so many payload pages still stand in the open batch? One page is left for the
+ * one that closing may add. */
 static bool open_has_room(const struct wal *w, uint32_t record_bytes, uint32_t payload_pages)
 {
     const struct wal_write *b = w->open;
     uint32_t desc = b->desc_bytes + record_bytes;
     uint32_t pages = pages_of(desc) + 1 + b->payload_pages + payload_pages;
-    return desc <= WAL_DESC_MAX_BYTES && pages * BLOCK_SIZE <= w->batch_max_bytes && b->n_entries < WAL_BATCH_ENTRIES_MAX && b->n_iov + 2 <= WAL_BATCH_IOV_MAX;
+    return desc <= WAL_DESC_MAX_BYTES && pages * BLOCK_SIZE <= w->batch_max_bytes &&
+           b->n_entries < WAL_BATCH_ENTRIES_MAX && b->n_iov + 2 <= WAL_BATCH_IOV_MAX;
 }
 
-static void open_add_pages(struct wal_write *b, const struct entry *e, uint32_t first, uint32_t pages)
+static void open_add_pages(struct wal_write *b, const struct entry *e, uint32_t first,
+                           uint32_t pages)
 {
     if (pages == 0)
         return;
@@ -424,7 +438,8 @@ static void open_add_pages(struct wal_write *b, const struct entry *e, uint32_t 
 }
 
 /* compact: the payload is the record's pages alone, without the blocks of its slabs. */
-static void open_add_entry(struct wal_write *b, struct entry *e, const struct wal_record *r, uint32_t body_at, bool compact)
+static void open_add_entry(struct wal_write *b, struct entry *e, const struct wal_record *r,
+                           uint32_t body_at, bool compact)
 {
     uint32_t pages = wal_record_pages(r), head = 0;
     b->placed[b->n_entries++] = (struct wal_placed){entry_ref(e), body_at, b->payload_pages, pages};
@@ -458,8 +473,10 @@ void wal_confirm(struct wal *w, uint64_t token)
     open_take_token(w, token);
 }
 
-/* r: the record with its body, zeroed to a multiple of 8. e: the entry of an ENTRY record, else NULL. */
-static void append(struct wal *w, uint64_t token, const struct wal_record *r, struct entry *e, bool compact)
+/* r: the record with its body, zeroed to a multiple of 8. e: the entry of an ENTRY record, else
+ * NULL. */
+static void append(struct wal *w, uint64_t token, const struct wal_record *r, struct entry *e,
+                   bool compact)
 {
     if (w->state == WAL_DEAD)
         return;
@@ -490,7 +507,8 @@ static void append(struct wal *w, uint64_t token, const struct wal_record *r, st
 }
 
 /* n_slabs 0: an ENTRY. */
-static void append_entry(struct wal *w, uint64_t token, struct entry *e, const uint32_t *slab, uint32_t n_slabs, bool refill, bool compact)
+static void append_entry(struct wal *w, uint64_t token, struct entry *e, const uint32_t *slab,
+                         uint32_t n_slabs, bool refill, bool compact)
 {
     uint64_t space[(WAL_RECORD_MAX_BYTES + 7) / 8];
     uint32_t encoded = (uint32_t)entry_encoded_bytes(e), n = encoded + 4 * n_slabs;
@@ -498,7 +516,9 @@ static void append_entry(struct wal *w, uint64_t token, struct entry *e, const u
     assert(sizeof *r + n <= sizeof space);
     assert(e->slot > 0 && (compact || (e->kind == ENTRY_WRITE) == (e->payload != NULL)));
     space[(sizeof *r + n - 1) / 8] = 0;
-    *r = (struct wal_record){.type = n_slabs ? WAL_WRITE_REF : WAL_ENTRY, .flags = refill ? WAL_REFILL : 0, .body_bytes = n};
+    *r = (struct wal_record){.type = n_slabs ? WAL_WRITE_REF : WAL_ENTRY,
+                             .flags = refill ? WAL_REFILL : 0,
+                             .body_bytes = n};
     entry_encode(e, (uint8_t *)(r + 1));
     if (n_slabs)
         memcpy((uint8_t *)(r + 1) + encoded, slab, 4 * n_slabs);
@@ -510,7 +530,8 @@ void wal_append_entry(struct wal *w, uint64_t token, struct entry *e, bool refil
     append_entry(w, token, e, NULL, 0, refill, false);
 }
 
-void wal_append_ref(struct wal *w, uint64_t token, struct entry *e, const uint32_t *slab, bool refill, bool compact)
+void wal_append_ref(struct wal *w, uint64_t token, struct entry *e, const uint32_t *slab,
+                    bool refill, bool compact)
 {
     uint32_t n = ref_slabs(e->block, e->nblocks);
     assert(e->kind == ENTRY_WRITE && n > 0);
@@ -532,7 +553,8 @@ static void append_slot(struct wal *w, uint64_t token, uint16_t type, uint64_t g
     append_small(w, token, type, &(struct wal_slot){group, slot}, sizeof(struct wal_slot));
 }
 
-void wal_append_promise(struct wal *w, uint64_t token, uint64_t group, const struct ballot *b, uint64_t max_lease_ns)
+void wal_append_promise(struct wal *w, uint64_t token, uint64_t group, const struct ballot *b,
+                        uint64_t max_lease_ns)
 {
     struct wal_promise p = {.group = group, .round = b->round, .max_lease_ns = max_lease_ns};
     memcpy(p.proposer, b->proposer.b, sizeof p.proposer);
@@ -552,7 +574,8 @@ void wal_append_commit(struct wal *w, uint64_t token, uint64_t group, uint64_t s
 
 void wal_append_needs_resync(struct wal *w, uint64_t token, uint64_t group, uint64_t slot, bool on)
 {
-    append_small(w, token, WAL_NEEDS_RESYNC, &(struct wal_needs_resync){group, slot, on}, sizeof(struct wal_needs_resync));
+    append_small(w, token, WAL_NEEDS_RESYNC, &(struct wal_needs_resync){group, slot, on},
+                 sizeof(struct wal_needs_resync));
 }
 
 void wal_append_group(struct wal *w, uint64_t token, const struct wal_group *g)
@@ -608,7 +631,8 @@ struct wal_position wal_position_at(const struct wal *w, uint64_t lsn)
     if (i == w->index.n)
         return w->head;
     const struct wal_index_entry *x = wal_index_at(&w->index, i);
-    return (struct wal_position){.lsn = x->lsn, .seq = x->seq, .prev_lsn = x->prev_lsn, .prev_crc = x->prev_crc};
+    return (struct wal_position){
+        .lsn = x->lsn, .seq = x->seq, .prev_lsn = x->prev_lsn, .prev_crc = x->prev_crc};
 }
 
 void wal_trim(struct wal *w, const struct wal_position *tail, uint64_t redo_lsn)
@@ -616,7 +640,8 @@ void wal_trim(struct wal *w, const struct wal_position *tail, uint64_t redo_lsn)
     assert(tail->lsn >= w->tail.lsn && tail->lsn <= w->head.lsn);
     assert(redo_lsn >= tail->lsn && redo_lsn >= w->redo_lsn && redo_lsn <= w->head.lsn);
     uint32_t n = wal_index_below(&w->index, tail->lsn);
-    assert(n == w->index.n ? tail->seq == w->head.seq : tail->seq == wal_index_at(&w->index, n)->seq);
+    assert(n == w->index.n ? tail->seq == w->head.seq
+                           : tail->seq == wal_index_at(&w->index, n)->seq);
     w->index.first = (w->index.first + n) & (w->index.cap ? w->index.cap - 1 : 0);
     w->index.n -= n;
     w->tail = *tail;
@@ -625,7 +650,9 @@ void wal_trim(struct wal *w, const struct wal_position *tail, uint64_t redo_lsn)
 
 uint64_t wal_oldest_write_ns(const struct wal *w)
 {
-    return list_empty(&w->writing) ? 0 : container_of(w->writing.next, struct wal_write, link)->submitted_ns;
+    return list_empty(&w->writing)
+               ? 0
+               : container_of(w->writing.next, struct wal_write, link)->submitted_ns;
 }
 
 void wal_get_stats(const struct wal *w, struct wal_stats *ret)

@@ -1,5 +1,7 @@
-/* What the WAL's files share: wal.c (appending, closing, writing), replica/store/wal/recover.c (the scan at start), replica/store/wal/read.c (entries
- * read again), replica/store/wal/batch.c (batches built and validated). Nobody else includes this. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the WAL's files share: wal.c (appending, closing, writing), replica/store/wal/recover.c (the
+ * scan at start), replica/store/wal/read.c (entries read again), replica/store/wal/batch.c (batches
+ * built and validated). Nobody else includes this. */
 #ifndef QBD_REPLICA_STORE_WAL_WAL_INTERNAL_H
 #define QBD_REPLICA_STORE_WAL_WAL_INTERNAL_H
 
@@ -7,19 +9,26 @@
 #include "base/util/crc32c.h"
 #include "replica/store/wal/wal.h"
 
-#define WAL_DESC_MAX_BYTES (124u << 10) /* with the page that closing may add it stays in a buffer of 128 KiB */
+#define WAL_DESC_MAX_BYTES \
+    (124u << 10) /* with the page that closing may add it stays in a buffer of 128 KiB */
 #define WAL_DESC_PAGES_MAX 32u
 #define WAL_BULK_BYTES (256u << 10) /* of payload: a batch from here on is no small one */
 #define WAL_BATCH_ENTRIES_MAX 1000u
-#define WAL_BATCH_IOV_MAX (1u + WAL_BATCH_ENTRIES_MAX) /* the descriptors, and a piece for each entry; a WRITE_REF may have two */
+#define WAL_BATCH_IOV_MAX                                                                        \
+    (1u + WAL_BATCH_ENTRIES_MAX) /* the descriptors, and a piece for each entry; a WRITE_REF may \
+                                    have two */
 #define WAL_FRONT_SUMMARIES_MAX (WAL_FRONT_MAX_BYTES / (uint32_t)sizeof(struct wal_summary))
-#define WAL_RECORD_MAX_BYTES ((uint32_t)(sizeof(struct wal_record) + sizeof(struct entry_format) + ENTRY_MAX_BLOCKS * 4 + REF_SLABS_MAX * 4))
+#define WAL_RECORD_MAX_BYTES                                                                     \
+    ((uint32_t)(sizeof(struct wal_record) + sizeof(struct entry_format) + ENTRY_MAX_BLOCKS * 4 + \
+                REF_SLABS_MAX * 4))
 
 static_assert(WAL_BATCH_IOV_MAX <= IO_IOV_MAX, "a batch is one write");
 static_assert(WAL_FRONT_SUMMARIES_MAX >= GROUPS_MAX, "every group may be named by one batch");
-static_assert(WAL_DESC_MAX_BYTES / BLOCK_SIZE + 1 <= WAL_DESC_PAGES_MAX, "descriptors fit with the page that closing may add");
+static_assert(WAL_DESC_MAX_BYTES / BLOCK_SIZE + 1 <= WAL_DESC_PAGES_MAX,
+              "descriptors fit with the page that closing may add");
 static_assert(WAL_BATCH_MAX_BYTES <= BUF_MAX_BYTES, "recovery reads a batch into one buffer");
-static_assert(sizeof(struct wal_batch) + WAL_FRONT_MAX_BYTES + WAL_RECORD_MAX_BYTES + BLOCK_SIZE <= WAL_ENTRY_OVERHEAD,
+static_assert(sizeof(struct wal_batch) + WAL_FRONT_MAX_BYTES + WAL_RECORD_MAX_BYTES + BLOCK_SIZE <=
+                  WAL_ENTRY_OVERHEAD,
               "an entry alone in its batch costs no more than callers reckon with");
 
 /* ---- replica/store/wal/batch.c: what stands in a batch ---- */
@@ -59,7 +68,8 @@ static inline const uint8_t *wal_record_body(const struct wal_record *r)
     return (const uint8_t *)(r + 1);
 }
 
-/* Payload pages of a record: 0 for all but WRITE entries; those of a WRITE_REF are the blocks outside of its slabs. */
+/* Payload pages of a record: 0 for all but WRITE entries; those of a WRITE_REF are the blocks
+ * outside of its slabs. */
 uint32_t wal_record_pages(const struct wal_record *r);
 /* The slabs of a WRITE_REF and how many; NULL for all others. */
 const uint32_t *wal_record_slabs(const struct wal_record *r, uint32_t *ret_n);
@@ -81,8 +91,9 @@ static inline void wal_front_clear(struct wal_front *f)
     f->n_summaries = f->n_echoes = f->echo_bytes = 0;
 }
 
-/* Notes a record in the front. False, and nothing noted: it may not stand in this batch (the rule at struct wal_summary, or
- * the front is full): the batch must be closed first. An empty front takes any record. */
+/* Notes a record in the front. False, and nothing noted: it may not stand in this batch (the rule
+ * at struct wal_summary, or the front is full): the batch must be closed first. An empty front
+ * takes any record. */
 MUST_USE bool wal_front_note(struct wal_front *f, const struct wal_record *r);
 /* Sets promises and commits "as of the end of the batch". */
 void wal_front_finish(struct wal_front *f, const struct wal_states *s);
@@ -102,9 +113,11 @@ enum wal_check {
     WAL_CHECK_BAD,
     WAL_CHECK_MORE, /* its descriptor pages are longer than what is at hand */
 };
-/* Is there a batch of this WAL at p, read from lsn? Bytes from a disk: all that later code relies on is checked here (header,
- * descriptor pages, form of every record), except the payload and the chain. */
-MUST_USE enum wal_check wal_check_batch(const uint8_t salt[16], uint64_t wal_bytes, uint64_t lsn, const uint8_t *p, size_t len);
+/* Is there a batch of this WAL at p, read from lsn? Bytes from a disk: all that later code relies
+ * on is checked here (header, descriptor pages, form of every record), except the payload and the
+ * chain. */
+MUST_USE enum wal_check wal_check_batch(const uint8_t salt[16], uint64_t wal_bytes, uint64_t lsn,
+                                        const uint8_t *p, size_t len);
 
 static inline uint64_t wal_batch_bytes(const struct wal_batch *b)
 {
@@ -175,7 +188,8 @@ enum wal_state { WAL_NEW, WAL_RECOVERING, WAL_RUNNING, WAL_DEAD };
 struct wal_recovery;
 
 struct wal {
-    unsigned small_in_flight; /* a small batch is closed only when fewer than so many are being written */
+    unsigned small_in_flight; /* a small batch is closed only when fewer than so many are being
+                                 written */
     struct reactor *reactor;
     struct dev *dev;
     struct wal_callbacks cb;
@@ -208,7 +222,8 @@ struct wal {
     struct wal_stats stats; /* counters only */
 };
 
-/* Begins to run from w->head: closes and writes the START batch, whose durability calls wal_started(). */
+/* Begins to run from w->head: closes and writes the START batch, whose durability calls
+ * wal_started(). */
 void wal_start(struct wal *w);
 /* replica/store/wal/recover.c: the START batch is durable. */
 void wal_started(struct wal *w);

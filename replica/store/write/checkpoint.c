@@ -1,22 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The cycle: write-back, then a checkpoint (store.md §2 "Apply", "Checkpoint"; ST1).
  *
- * COMMIT: commit records for all groups are appended, the WAL is cut at C, entries that wait for their commit since
- * long are copied forward, the overlay is frozen. Wait until those records are durable (only what a durable commit
- * covers is written back) and reads from before are over. Where the log refers to slabs: VOUCH, one more batch.
+ * COMMIT: commit records for all groups are appended, the WAL is cut at C, entries that wait for
+ * their commit since long are copied forward, the overlay is frozen. Wait until those records are
+ * durable (only what a durable commit covers is written back) and reads from before are over. Where
+ * the log refers to slabs: VOUCH, one more batch.
  *
- * LOAD, WRITE, RELOCATE, LEAVES: write_back.c, batch by batch: data in place or into fresh slabs, leaves to their other
- * places. Nothing that the root in force refers to is overwritten but data blocks whose newer contents are in the WAL
- * from its redo position on.
+ * LOAD, WRITE, RELOCATE, LEAVES: write_back.c, batch by batch: data in place or into fresh slabs,
+ * leaves to their other places. Nothing that the root in force refers to is overwritten but data
+ * blocks whose newer contents are in the WAL from its redo position on.
  *
- * FLUSH: every extent written since. META, META_FLUSH: groups, bitmap and regions to their other places.
+ * FLUSH: every extent written since. META, META_FLUSH: groups, bitmap and regions to their other
+ * places.
  *
- * ROOT: the root, IO_DURABLE. Only then: freed slabs are free, the WAL before its tail may be overwritten, the logs'
- * floors rise.
+ * ROOT: the root, IO_DURABLE. Only then: freed slabs are free, the WAL before its tail may be
+ * overwritten, the logs' floors rise.
  *
  * Leaves are flushed together with the data: neither is referred to before the root.
  *
- * What always holds: one cycle at a time; group pages say what was so at C; redo <= C and <= every entry above the
- * group's applied slot at C; tail <= redo. */
+ * What always holds: one cycle at a time; group pages say what was so at C; redo <= C and <= every
+ * entry above the group's applied slot at C; tail <= redo. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -39,7 +42,8 @@ static uint64_t live_max(const struct store *s)
     return s->wal_dev->size_bytes / (ring_is_small(s) ? 8 : 4);
 }
 
-/* So much of the log is one cycle's. It is written back while as much again comes, and both must fit beside what is kept with room to spare. */
+/* So much of the log is one cycle's. It is written back while as much again comes, and both must
+ * fit beside what is kept with room to spare. */
 static uint64_t checkpoint_bytes(const struct store *s)
 {
     return s->wal_dev->size_bytes / 8;
@@ -56,7 +60,8 @@ bool store_dirty(const struct store *s)
 static uint64_t copy_bytes(const struct slot_info *i)
 {
     uint64_t slabs = i->ref ? i->ref->n : 0;
-    return sizeof(struct wal_record) + entry_encoded_bytes(i->entry) + entry_payload_bytes(i->entry) - slabs * (SLAB_BYTES - sizeof i->ref->slab[0]);
+    return sizeof(struct wal_record) + entry_encoded_bytes(i->entry) +
+           entry_payload_bytes(i->entry) - slabs * (SLAB_BYTES - sizeof i->ref->slab[0]);
 }
 
 /* ... and those of all that stands before `limit`. */
@@ -74,8 +79,9 @@ static uint64_t bytes_before(const struct store *s, uint64_t limit)
     return bytes;
 }
 
-/* Where the first one stands that may not be copied: a slab that can't be written after all must not be referred to by two records, of which the refill
- * counts for one; and recovery takes a copy's word for its slabs. */
+/* Where the first one stands that may not be copied: a slab that can't be written after all must
+ * not be referred to by two records, of which the refill counts for one; and recovery takes a
+ * copy's word for its slabs. */
 static uint64_t first_unwritten(const struct store *s)
 {
     uint64_t first = UINT64_MAX;
@@ -96,23 +102,27 @@ void tails_count(struct store *s)
     s->tails_bytes = bytes_before(s, UINT64_MAX);
 }
 
-/* Half of the log is for what waits; the other half for what lies between until that is copied forward, and for what brings the commits. */
+/* Half of the log is for what waits; the other half for what lies between until that is copied
+ * forward, and for what brings the commits. */
 bool tails_are_long(const struct store *s)
 {
-    return s->tails_bytes + (wal_head_lsn(s->wal) - s->tails_lsn) > (s->wal_dev->size_bytes - wal_reserve(s->wal)) / 2;
+    return s->tails_bytes + (wal_head_lsn(s->wal) - s->tails_lsn) >
+           (s->wal_dev->size_bytes - wal_reserve(s->wal)) / 2;
 }
 
-/* Is there little room in the log although much of it is needed by nobody? Each cycle copies forward some of what stands between. */
+/* Is there little room in the log although much of it is needed by nobody? Each cycle copies
+ * forward some of what stands between. */
 static bool is_full_of_gaps(const struct store *s)
 {
     uint64_t ring = s->wal_dev->size_bytes, used = wal_head_lsn(s->wal) - s->root->redo_lsn;
-    if (wal_room(s->wal) >= ring / 8 || used <= ring / 4 || (s->checkpoint.futile && !store_dirty(s)))
+    if (wal_room(s->wal) >= ring / 8 || used <= ring / 4 ||
+        (s->checkpoint.futile && !store_dirty(s)))
         return false;
     return used - ring / 4 > bytes_before(s, UINT64_MAX) && first_unwritten(s) == UINT64_MAX;
 }
 
-/* Is it time? Each reason asks for something new since the last cycle, too: what one cycle could not help, the next
- * won't. */
+/* Is it time? Each reason asks for something new since the last cycle, too: what one cycle could
+ * not help, the next won't. */
 bool checkpoint_wanted(const struct store *s, bool groups)
 {
     const struct checkpoint *c = &s->checkpoint;
@@ -120,7 +130,9 @@ bool checkpoint_wanted(const struct store *s, bool groups)
         return false;
     uint64_t head = wal_head_lsn(s->wal);
     uint64_t live = head - s->root->redo_lsn;
-    if (live > checkpoint_bytes(s) && head - c->started_head > (live > live_max(s) ? checkpoint_bytes(s) / 4 : checkpoint_bytes(s))) {
+    if (live > checkpoint_bytes(s) &&
+        head - c->started_head >
+            (live > live_max(s) ? checkpoint_bytes(s) / 4 : checkpoint_bytes(s))) {
         MARK("checkpoint: wanted by the WAL");
         return true;
     }
@@ -136,15 +148,17 @@ bool checkpoint_wanted(const struct store *s, bool groups)
         MARK("checkpoint: wanted by large writes");
         return true;
     }
-    /* Trimmed slabs are free when the root without them is durable. Writes are refused until then (P10), so nothing
-     * would make the store busy, nor should anybody wait until it counts as idle. */
+    /* Trimmed slabs are free when the root without them is durable. Writes are refused until then
+     * (P10), so nothing would make the store busy, nor should anybody wait until it counts as idle.
+     */
     if (s->trimmed && slabs_are_short(s)) {
         MARK("checkpoint: wanted by trimmed slabs");
         return true;
     }
     /* Others may have most of the memory. Whoever was told that there is no room waits for this. */
     const struct arena *a = s->reactor->arena;
-    bool worth_it = s->overlay_bytes[s->gen] > s->options.overlay_bytes / 16 || (s->told_full && s->overlay_bytes[s->gen] > 0);
+    bool worth_it = s->overlay_bytes[s->gen] > s->options.overlay_bytes / 16 ||
+                    (s->told_full && s->overlay_bytes[s->gen] > 0);
     if (worth_it && arena_used_bytes(a) > arena_limit_bytes(a) / 4 * 3) {
         MARK("checkpoint: wanted by memory");
         return true;
@@ -157,7 +171,8 @@ bool checkpoint_wanted(const struct store *s, bool groups)
         const struct group *g = s->groups[i];
         if (!g || g->applied == g->log.base.slot)
             continue;
-        bool many = g->last - g->log.base.slot > STORE_SLOTS_MAX / 2 && g->applied >= g->log.base.slot + 256;
+        bool many = g->last - g->log.base.slot > STORE_SLOTS_MAX / 2 &&
+                    g->applied >= g->log.base.slot + 256;
         if (many || g->log.n > RUNS_MAX / 4 * 3) {
             MARK("checkpoint: wanted by a long log");
             return true;
@@ -175,7 +190,8 @@ static void copy_group_forward(struct store *s, struct group *g, uint64_t limit)
         if (!i->entry || i->place.desc_lsn >= limit)
             continue;
         if (i->ref)
-            wal_append_ref(s->wal, store_next_token(s), i->entry, i->ref->slab, true, i->ref->compact);
+            wal_append_ref(s->wal, store_next_token(s), i->entry, i->ref->slab, true,
+                           i->ref->compact);
         else
             wal_append_entry(s->wal, store_next_token(s), i->entry, true);
         MARK_IF(i->ref, "checkpoint: reference copied forward");
@@ -204,8 +220,9 @@ static uint64_t limit_for(const struct store *s, uint64_t limit, uint64_t bytes)
     return fits;
 }
 
-/* A part of what is left of the ring, reserve included: however often a crash makes the copies useless, they do not fill it. But a batch, if possible:
- * the redo position goes on by whole ones. */
+/* A part of what is left of the ring, reserve included: however often a crash makes the copies
+ * useless, they do not fill it. But a batch, if possible: the redo position goes on by whole ones.
+ */
 static uint64_t copies_max(const struct store *s)
 {
     uint64_t left = wal_left(s->wal), batch = s->wal_dev->size_bytes / 8, bytes = left / 4;
@@ -218,14 +235,16 @@ static uint64_t copies_max(const struct store *s)
     return bytes < left / 2 ? bytes : left / 2;
 }
 
-/* What stays long without a commit would keep the WAL from ever being freed: what is older than the live part should be is appended again, the oldest
- * first, so that the redo position goes on. */
+/* What stays long without a commit would keep the WAL from ever being freed: what is older than the
+ * live part should be is appended again, the oldest first, so that the redo position goes on. */
 static void copy_forward(struct store *s)
 {
     uint64_t cut = s->checkpoint.cut.lsn;
     if (cut < live_max(s))
         return;
-    uint64_t limit = cut - live_max(s), unwritten = first_unwritten(s); /* nothing is gained by copying what stands behind that */
+    uint64_t limit = cut - live_max(s),
+             unwritten =
+                 first_unwritten(s); /* nothing is gained by copying what stands behind that */
     limit = limit_for(s, limit < unwritten ? limit : unwritten, copies_max(s));
     for (unsigned p = 0; p < GROUPS_MAX; p++)
         if (s->groups[p])
@@ -236,7 +255,8 @@ static void copy_forward(struct store *s)
 static struct wal_position batch_of(struct store *s, uint64_t lsn)
 {
     uint64_t from = lsn > WAL_BATCH_MAX_BYTES ? lsn - WAL_BATCH_MAX_BYTES : 0;
-    struct wal_position p = wal_position_at(s->wal, from > s->root->tail_lsn ? from : s->root->tail_lsn);
+    struct wal_position p =
+        wal_position_at(s->wal, from > s->root->tail_lsn ? from : s->root->tail_lsn);
     for (;;) {
         struct wal_position next = wal_position_at(s->wal, p.lsn + 1);
         if (next.lsn > lsn || next.lsn == p.lsn)
@@ -247,9 +267,10 @@ static struct wal_position batch_of(struct store *s, uint64_t lsn)
     return p;
 }
 
-/* ST2, ST1: from here on recovery needs the WAL. An entry that waits for its commit may stand before the position in force: it was copied forward, its
- * copy has rotted since, and recovery, which begins at the tail, has found it in its old place. That place must stay until it is copied again or
- * applied (barrier_lsn); the redo position does not go back for it. */
+/* ST2, ST1: from here on recovery needs the WAL. An entry that waits for its commit may stand
+ * before the position in force: it was copied forward, its copy has rotted since, and recovery,
+ * which begins at the tail, has found it in its old place. That place must stay until it is copied
+ * again or applied (barrier_lsn); the redo position does not go back for it. */
 static struct wal_position redo_position(struct store *s)
 {
     uint64_t low = s->checkpoint.cut.lsn;
@@ -266,7 +287,8 @@ static struct wal_position redo_position(struct store *s)
                 s->checkpoint.barrier_lsn = i->place.desc_lsn;
         }
     }
-    MARK_IF(s->checkpoint.barrier_lsn < low, "checkpoint: an entry before the redo position holds the tail");
+    MARK_IF(s->checkpoint.barrier_lsn < low,
+            "checkpoint: an entry before the redo position holds the tail");
     MARK_IF(low < s->checkpoint.cut.lsn, "checkpoint: redo before the cut");
     return low == s->checkpoint.cut.lsn ? s->checkpoint.cut : batch_of(s, low);
 }
@@ -328,12 +350,15 @@ void checkpoint_start(struct store *s)
     c->mutations = s->mutations;
     c->refs_applied = s->refs_applied;
     for (unsigned p = 0; p < GROUPS_MAX; p++)
-        if (s->groups[p] && store_committed(s->groups[p]) > 0 && s->groups[p]->resync_starting == RESYNC_START_NONE)
-            wal_append_commit(s->wal, store_next_token(s), s->groups[p]->id, store_committed(s->groups[p]));
+        if (s->groups[p] && store_committed(s->groups[p]) > 0 &&
+            s->groups[p]->resync_starting == RESYNC_START_NONE)
+            wal_append_commit(s->wal, store_next_token(s), s->groups[p]->id,
+                              store_committed(s->groups[p]));
     c->cut = wal_cut_position(s->wal);
     tails_count(s);
     copy_forward(s);
-    c->started_head = wal_cut_position(s->wal).lsn; /* the own copies are no reason for another cycle */
+    c->started_head =
+        wal_cut_position(s->wal).lsn; /* the own copies are no reason for another cycle */
     c->redo = redo_position(s);
     c->futile = c->redo.lsn <= s->root->redo_lsn && c->started_head == c->cut.lsn;
     c->token = s->token;
@@ -420,13 +445,15 @@ static bool flush_extents(struct store *s)
     return c->in_flight == 0;
 }
 
-/* The log's new floor, given which batches of the WAL are kept: all slots above it have their values there. */
+/* The log's new floor, given which batches of the WAL are kept: all slots above it have their
+ * values there. */
 static uint64_t floor_after(struct store *s, struct group *g)
 {
     uint64_t applied = g->image->applied.slot, floor = g->log.base.slot;
     for (uint64_t slot = floor + 1; slot <= applied; slot++) {
         const struct slot_info *i = log_slot(g, slot);
-        if (i->state != SLOT_VALUE || i->place.desc_lsn < s->checkpoint.tail.lsn || (i->ref && i->ref->gone))
+        if (i->state != SLOT_VALUE || i->place.desc_lsn < s->checkpoint.tail.lsn ||
+            (i->ref && i->ref->gone))
             floor = slot;
     }
     /* Values in slabs are kept as long as values in the WAL are: so many bytes of them. */
@@ -453,8 +480,10 @@ static uint64_t floor_after(struct store *s, struct group *g)
 static void fix_positions(struct store *s)
 {
     struct checkpoint *c = &s->checkpoint;
-    /* The log for peers gives way when what is needed itself takes more than a quarter of the ring: appends come first. */
-    uint64_t ring = s->wal_dev->size_bytes, live = wal_head_lsn(s->wal) - c->redo.lsn, keep = store_wal_keep(s);
+    /* The log for peers gives way when what is needed itself takes more than a quarter of the ring:
+     * appends come first. */
+    uint64_t ring = s->wal_dev->size_bytes, live = wal_head_lsn(s->wal) - c->redo.lsn,
+             keep = store_wal_keep(s);
     uint64_t spare = live < ring / 4 * 3 ? ring / 4 * 3 - live : 0;
     if (keep > spare) {
         MARK("checkpoint: log for peers gives way");
@@ -475,7 +504,8 @@ static void fix_positions(struct store *s)
     r->redo_seq = c->redo.seq;
     struct wal_stats wal;
     wal_get_stats(s->wal, &wal);
-    r->durable_seq = c->cut.seq - 1; /* slabs that this root frees may be written over: nobody looks at them for the sake of these */
+    r->durable_seq = c->cut.seq - 1; /* slabs that this root frees may be written over: nobody looks
+                                        at them for the sake of these */
     r->durable_crc = c->cut.prev_crc;
     r->identity = s->sb.identity;
     r->shard = s->shard;
@@ -519,7 +549,8 @@ static void fill_page(struct store *s, uint32_t page, void *to)
     }
     assert(page >= r->regions_page0 && page < r->regions_page0 + r->n_region_pages);
     struct regions_page *p = to;
-    memcpy(p->entry, s->regions + (size_t)(page - r->regions_page0) * REGIONS_PER_PAGE, sizeof p->entry);
+    memcpy(p->entry, s->regions + (size_t)(page - r->regions_page0) * REGIONS_PER_PAGE,
+           sizeof p->entry);
     page_seal(to, META_REGIONS, checkpoint, 0, page);
 }
 
@@ -587,7 +618,8 @@ static void finish(struct store *s)
     write_pace_end(s);
     s->checkpoints_done++;
     if (s->told_full)
-        s->credits_published = false; /* whoever holds entries looks again: the reserve may do for some */
+        s->credits_published =
+            false; /* whoever holds entries looks again: the reserve may do for some */
     c->loose_left = s->n_loose;
     large_note_waiting(s);
     slabs_reserve_again(s);
@@ -627,7 +659,8 @@ static bool step(struct store *s)
         if (c->confirm)
             wal_confirm(s->wal, c->token = store_next_token(s));
         return true;
-    case CHECKPOINT_CONFIRM: /* what is written over next must not look torn when one page rots (docs/internals/large-writes.md section 2) */
+    case CHECKPOINT_CONFIRM: /* what is written over next must not look torn when one page rots
+                                (docs/internals/large-writes.md section 2) */
         if (s->durable_token < c->token)
             return false;
         c->state = CHECKPOINT_LOAD;

@@ -1,13 +1,19 @@
-/* Large writes go to disk once (docs/internals/large-writes.md): the whole slabs of a WRITE are written to fresh slabs beside its
- * batch of the WAL, which holds a reference only, and counts as durable when they are.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Large writes go to disk once (docs/internals/large-writes.md): the whole slabs of a WRITE are
+ * written to fresh slabs beside its batch of the WAL, which holds a reference only, and counts as
+ * durable when they are.
  *
  * What always holds:
- *  - a slab that is written here was free in the root in force, is in use from now on, and is nobody's in the bitmap on
- *    disk (`loose`) until a leaf that maps it is written: what a crash leaves unreferred is free again.
- *  - its batch is held until the write is over, whether it came to anything or not; a value that could not be written
- *    goes to the WAL after all, and nothing from its first record on is reported durable before that.
- *  - slabs of an entry that is cut are given back when their write is over, and are free with the next root.
- *  - the run that is not yet submitted holds slabs of the open batch alone: it is submitted when that is closed, at the latest. */
+ *  - a slab that is written here was free in the root in force, is in use from now on, and is
+ * nobody's in the bitmap on disk (`loose`) until a leaf that maps it is written: what a crash
+ * leaves unreferred is free again.
+ *  - its batch is held until the write is over, whether it came to anything or not; a value that
+ * could not be written goes to the WAL after all, and nothing from its first record on is reported
+ * durable before that.
+ *  - slabs of an entry that is cut are given back when their write is over, and are free with the
+ * next root.
+ *  - the run that is not yet submitted holds slabs of the open batch alone: it is submitted when
+ * that is closed, at the latest. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -15,7 +21,8 @@
 
 #include "base/util/mark.h"
 
-#define RUN_FULL_SLABS 8u /* a write of so many is mostly transfer: nothing is gained by waiting for more */
+#define RUN_FULL_SLABS \
+    8u /* a write of so many is mostly transfer: nothing is gained by waiting for more */
 
 /* Neighbours on disk, of one entry or of several in a batch: one durable write. */
 struct large_run {
@@ -49,12 +56,14 @@ struct large_write {
 void large_drop_slab(struct store *s, uint32_t slab)
 {
     unsigned gen = s->gen;
-    if (!s->ready) /* replay: nothing is in use but what the root says and what is left at the end */
+    if (!s->ready) /* replay: nothing is in use but what the root says and what is left at the end
+                    */
         return;
     slab_is_for_another(s, slab);
     if (s->n_dropped[gen] == s->cap_dropped[gen]) {
         s->cap_dropped[gen] = s->cap_dropped[gen] ? 2 * s->cap_dropped[gen] : 64;
-        s->dropped[gen] = store_realloc(s->dropped[gen], s->cap_dropped[gen] * sizeof *s->dropped[gen]);
+        s->dropped[gen] =
+            store_realloc(s->dropped[gen], s->cap_dropped[gen] * sizeof *s->dropped[gen]);
     }
     s->dropped[gen][s->n_dropped[gen]++] = slab;
 }
@@ -104,8 +113,10 @@ void large_forget(struct group *g, uint64_t slot, struct slot_info *i)
 
 /* ---- writing ---- */
 
-/* Nothing is written to it again, and no root gives it back. But it is in use for good with the next cycle's root, not with that of one under way: until what
- * came in its place is durable (the value again, or the cut), a restart may find the record that refers to it, and all of the value in it. */
+/* Nothing is written to it again, and no root gives it back. But it is in use for good with the
+ * next cycle's root, not with that of one under way: until what came in its place is durable (the
+ * value again, or the cut), a restart may find the record that refers to it, and all of the value
+ * in it. */
 static void leak_slab(struct store *s, uint32_t slab)
 {
     large_drop_slab(s, slab);
@@ -121,9 +132,10 @@ static void give_back(struct store *s, const struct large_write *w)
             large_drop_slab(s, w->ref.slab[i]);
 }
 
-/* It came to nothing: its value is to go to the WAL after all. Not at once: the record that is there already must be
- * vouched for by the batch that brings the value again, or a restart would take the batch of the first for torn, and
- * cut both. An entry that was cut meanwhile needs no value, but its record stands there all the same, beside others'. */
+/* It came to nothing: its value is to go to the WAL after all. Not at once: the record that is
+ * there already must be vouched for by the batch that brings the value again, or a restart would
+ * take the batch of the first for torn, and cut both. An entry that was cut meanwhile needs no
+ * value, but its record stands there all the same, beside others'. */
 static void fail(struct store *s, struct large_write *w)
 {
     MARK_IF(!w->cut, "large: a slab can't be written, the value goes to the WAL");
@@ -137,7 +149,9 @@ static void fail(struct store *s, struct large_write *w)
         return;
     }
     if (s->hold_from == 0)
-        s->hold_from = s->durable_token + 1; /* all of its batch: a restart would cut it, as long as nobody vouches for it */
+        s->hold_from =
+            s->durable_token +
+            1; /* all of its batch: a restart would cut it, as long as nobody vouches for it */
     s->n_failed++;
 }
 
@@ -239,7 +253,8 @@ void large_submit(struct store *s)
         return;
     MARK_IF(run->n_pieces > 1, "large: the slabs of several entries are one write");
     s->open_run = NULL;
-    dev_write(slab_dev(s, run->slab), run->iov, run->n_pieces, slab_offset(s, run->slab), IO_DURABLE, &run->op);
+    dev_write(slab_dev(s, run->slab), run->iov, run->n_pieces, slab_offset(s, run->slab),
+              IO_DURABLE, &run->op);
 }
 
 /* n neighbours among the entry's slabs, from its first-th on. */
@@ -255,20 +270,28 @@ static void add_piece(struct store *s, struct large_write *w, uint32_t first, ui
     }
     struct large_run *run = s->open_run;
     size_t block = ref_head(w->e->block) + first * SLAB_BLOCKS;
-    run->iov[run->n_pieces] = (struct iovec){w->e->payload->data + w->e->payload_off + block * BLOCK_SIZE, (size_t)n * SLAB_BYTES};
+    run->iov[run->n_pieces] = (struct iovec){
+        w->e->payload->data + w->e->payload_off + block * BLOCK_SIZE, (size_t)n * SLAB_BYTES};
     run->piece[run->n_pieces++] = (struct large_piece){w, first, n};
     run->n_slabs += n;
     if (run->n_slabs >= RUN_FULL_SLABS)
         large_submit(s);
 }
 
-static void begin(struct store *s, struct group *g, struct entry *e, const struct slot_ref *ref, uint64_t token)
+static void begin(struct store *s, struct group *g, struct entry *e, const struct slot_ref *ref,
+                  uint64_t token)
 {
     struct wal_write *batch = wal_barrier(s->wal);
     if (!batch)
         return; /* the WAL is dead */
     struct large_write *w = store_calloc(1, sizeof *w);
-    *w = (struct large_write){.store = s, .group = g, .e = entry_ref(e), .batch = batch, .token = token, .ref = *ref, .pending = ref->n};
+    *w = (struct large_write){.store = s,
+                              .group = g,
+                              .e = entry_ref(e),
+                              .batch = batch,
+                              .token = token,
+                              .ref = *ref,
+                              .pending = ref->n};
     list_push_back(&s->large_writes, &w->link);
     for (uint32_t i = 0, n; i < ref->n; i += n) {
         n = slabs_neighbours(s, ref->slab + i, ref->n - i);
@@ -288,7 +311,8 @@ static bool region_has_slab(struct store *s, const struct group *g, uint64_t sla
     return r && bit_get(r->entry->mapped, slab % REGION_SLABS);
 }
 
-/* It takes slabs even where the address has some, until the next root: never those that credits promise to others. */
+/* It takes slabs even where the address has some, until the next root: never those that credits
+ * promise to others. */
 static bool can_afford(const struct store *s, uint32_t n)
 {
     uint64_t keep = (UINT64_C(32) << 20) / SLAB_BYTES;
@@ -343,25 +367,30 @@ void large_note_waiting(struct store *s)
         struct group *g = s->groups[p];
         for (uint64_t slot = g ? g->applied + 1 : 1; g && slot <= g->last; slot++) {
             const struct slot_info *i = log_slot(g, slot);
-            bool waits = i->ref && i->place.desc_lsn > 0 && i->place.desc_lsn < s->checkpoint.cut.lsn;
+            bool waits =
+                i->ref && i->place.desc_lsn > 0 && i->place.desc_lsn < s->checkpoint.cut.lsn;
             for (uint32_t k = 0; waits && k < i->ref->n; k++)
                 slab_is_more(s, i->ref->slab[k]);
         }
     }
 }
 
-/* Written, and mapped by no leaf yet: so many are worth a checkpoint. When others need what they replace, few are. */
+/* Written, and mapped by no leaf yet: so many are worth a checkpoint. When others need what they
+ * replace, few are. */
 bool large_wants_checkpoint(const struct store *s)
 {
-    if ((s->refs_applied != s->checkpoint.refs_applied || s->n_dropped[s->gen] > 0) && slabs_are_low(s))
+    if ((s->refs_applied != s->checkpoint.refs_applied || s->n_dropped[s->gen] > 0) &&
+        slabs_are_low(s))
         return true;
     uint64_t most = (UINT64_C(1) << 30) / SLAB_BYTES;
     if (most > s->slabs_total / 8)
         most = s->slabs_total / 8;
-    uint64_t spare = (slabs_to_spare(s) + s->n_loose + s->n_pending) / 4; /* while it is made there is to be room for more */
+    uint64_t spare = (slabs_to_spare(s) + s->n_loose + s->n_pending) /
+                     4; /* while it is made there is to be room for more */
     if (most > spare)
         most = spare;
-    return s->n_loose > s->checkpoint.loose_left + most; /* what waits for its commit no cycle helps */
+    return s->n_loose >
+           s->checkpoint.loose_left + most; /* what waits for its commit no cycle helps */
 }
 
 void large_free(struct store *s)

@@ -1,9 +1,11 @@
-/* Values whose slabs are read back: for peers that catch up, and at the end of recovery (docs/internals/large-writes.md sections
- * 5 and 6).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Values whose slabs are read back: for peers that catch up, and at the end of recovery
+ * (docs/internals/large-writes.md sections 5 and 6).
  *
- * What always holds: no write overlaps such a read. Slabs that are being read are not allocated (replica/store/map/allocator.c), and
- * write-back waits where it would write into one (large_is_read); fresh slabs that are being written belong to entries
- * whose value is in memory. What was read counts only when all of the entry's checksums hold. */
+ * What always holds: no write overlaps such a read. Slabs that are being read are not allocated
+ * (replica/store/map/allocator.c), and write-back waits where it would write into one
+ * (large_is_read); fresh slabs that are being written belong to entries whose value is in memory.
+ * What was read counts only when all of the entry's checksums hold. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -63,7 +65,8 @@ static struct slot_info *slot_of(const struct large_value *v)
 {
     struct group *g = v->group;
     struct ballot e;
-    if (v->slot <= g->log.base.slot || !paxos_log_at(&g->log, v->slot, &e) || !ballot_equal(&e, &v->e))
+    if (v->slot <= g->log.base.slot || !paxos_log_at(&g->log, v->slot, &e) ||
+        !ballot_equal(&e, &v->e))
         return NULL;
     struct slot_info *i = log_slot(g, v->slot);
     return i->ref && i->ref->slab[0] == v->ref.slab[0] ? i : NULL;
@@ -71,8 +74,8 @@ static struct slot_info *slot_of(const struct large_value *v)
 
 static void submit_pieces(struct large_value *v);
 
-/* 0, or why the value is not what was read. A medium that gives other things, and not this, never will; what else went wrong is over
- * some time. */
+/* 0, or why the value is not what was read. A medium that gives other things, and not this, never
+ * will; what else went wrong is over some time. */
 static int value_error(struct large_value *v)
 {
     bool is_wrong = io_is_medium_error(v->err) || (!v->err && entry_verify(v->entry) >= 0);
@@ -128,7 +131,8 @@ static void read_slabs(struct large_value *v)
 {
     struct store *s = v->store;
     const struct slot_ref *ref = &v->ref;
-    uint8_t *to = v->entry->payload->data + v->entry->payload_off + (size_t)ref_head(v->entry->block) * BLOCK_SIZE;
+    uint8_t *to = v->entry->payload->data + v->entry->payload_off +
+                  (size_t)ref_head(v->entry->block) * BLOCK_SIZE;
     list_push_back(&s->value_reads, &v->link);
     s->n_value_slabs += ref->n;
     for (uint32_t i = 0; i < ref->n;) {
@@ -151,7 +155,8 @@ static void submit_pieces(struct large_value *v)
     }
 }
 
-/* Free slabs are kept from being allocated for a moment: not where all that are left are promised. */
+/* Free slabs are kept from being allocated for a moment: not where all that are left are promised.
+ */
 static bool can_afford(const struct store *s, const struct slot_ref *ref)
 {
     uint64_t free_slabs = 0;
@@ -166,12 +171,16 @@ static void on_record(void *user, struct entry *e, int err)
     struct slot_info *i = slot_of(v);
     v->entry = e;
     if (err)
-        err = err == -ENOMEM ? err : err == -ESTALE ? -ENOENT : -EIO; /* below the log's tail by now */
+        err = err == -ENOMEM   ? err
+              : err == -ESTALE ? -ENOENT
+                               : -EIO; /* below the log's tail by now */
     else if (!i)
         err = -ENOENT;
-    else if (e->slot != v->slot || !ballot_equal(&e->e, &v->e) || ref_slabs(e->block, e->nblocks) != v->ref.n)
+    else if (e->slot != v->slot || !ballot_equal(&e->e, &v->e) ||
+             ref_slabs(e->block, e->nblocks) != v->ref.n)
         err = -EIO;
-    else if (i->ref->gone || !kept_holds(v->store, v->group, v->slot, &v->ref) || !can_afford(v->store, &v->ref))
+    else if (i->ref->gone || !kept_holds(v->store, v->group, v->slot, &v->ref) ||
+             !can_afford(v->store, &v->ref))
         err = -ESTALE;
     if (err)
         value_over(v, err);
@@ -179,7 +188,8 @@ static void on_record(void *user, struct entry *e, int err)
         read_slabs(v);
 }
 
-void large_value(struct store *s, struct group *g, uint64_t slot, const struct ballot *e, void (*fn)(void *user, struct entry *e, int err), void *user)
+void large_value(struct store *s, struct group *g, uint64_t slot, const struct ballot *e,
+                 void (*fn)(void *user, struct entry *e, int err), void *user)
 {
     const struct slot_info *i = log_slot(g, slot);
     if (i->ref->gone) {
@@ -192,29 +202,42 @@ void large_value(struct store *s, struct group *g, uint64_t slot, const struct b
         return;
     }
     struct large_value *v = store_calloc(1, sizeof *v);
-    *v = (struct large_value){.store = s, .group = g, .slot = slot, .e = *e, .ref = *i->ref, .fn = fn, .user = user};
+    *v = (struct large_value){
+        .store = s, .group = g, .slot = slot, .e = *e, .ref = *i->ref, .fn = fn, .user = user};
     wal_read_entry(s->wal, i->place, on_record, v);
 }
 
 /* ---- recovery ---- */
 
-/* What waits for its commit is kept in memory whole, or it is lost: the WAL brought its ends only. */
-void large_fill(struct store *s, struct group *g, uint64_t slot, void (*fn)(void *user, struct entry *e, int err), void *user)
+/* What waits for its commit is kept in memory whole, or it is lost: the WAL brought its ends only.
+ */
+void large_fill(struct store *s, struct group *g, uint64_t slot,
+                void (*fn)(void *user, struct entry *e, int err), void *user)
 {
     struct slot_info *i = log_slot(g, slot);
     struct entry *e = i->entry;
-    struct buf *ends = e->payload, *whole = buf_alloc_must(s->reactor->arena, entry_payload_bytes(e));
+    struct buf *ends = e->payload,
+               *whole = buf_alloc_must(s->reactor->arena, entry_payload_bytes(e));
     uint32_t head = ref_head(e->block), slabs = i->ref->n * SLAB_BLOCKS;
     if (ends) {
         memcpy(whole->data, ends->data, (size_t)head * BLOCK_SIZE);
-        memcpy(whole->data + (size_t)(head + slabs) * BLOCK_SIZE, ends->data + (size_t)head * BLOCK_SIZE, (size_t)(e->nblocks - head - slabs) * BLOCK_SIZE);
+        memcpy(whole->data + (size_t)(head + slabs) * BLOCK_SIZE,
+               ends->data + (size_t)head * BLOCK_SIZE,
+               (size_t)(e->nblocks - head - slabs) * BLOCK_SIZE);
         buf_unref(ends);
     }
     e->payload = whole;
     e->payload_off = 0;
     i->ref->compact = false;
     struct large_value *v = store_calloc(1, sizeof *v);
-    *v = (struct large_value){.store = s, .group = g, .slot = slot, .e = e->e, .ref = *i->ref, .entry = entry_ref(e), .fn = fn, .user = user};
+    *v = (struct large_value){.store = s,
+                              .group = g,
+                              .slot = slot,
+                              .e = e->e,
+                              .ref = *i->ref,
+                              .entry = entry_ref(e),
+                              .fn = fn,
+                              .user = user};
     read_slabs(v);
 }
 

@@ -1,14 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Write-back: the frozen overlay to the extents (store.md §2 "Write-back").
  *
- * In batches of leaves, in the order of addresses: get the leaves, change them in memory, sort the batch's blocks by
- * place, write neighbours together; then drop the batch from the overlay and write its leaves to their other places.
- * Readers see the frozen pages until the data is on the device and the changed leaf afterwards (it is pinned until it
- * is written).
+ * In batches of leaves, in the order of addresses: get the leaves, change them in memory, sort the
+ * batch's blocks by place, write neighbours together; then drop the batch from the overlay and
+ * write its leaves to their other places. Readers see the frozen pages until the data is on the
+ * device and the changed leaf afterwards (it is pinned until it is written).
  *
  * What always holds:
- *  - no block is written that the frozen overlay does not hold: a fresh slab's other blocks are marked zero instead. (Small gaps
- *    between blocks of fresh slabs are written over with zeroes, for the sake of larger writes: nothing refers to them.)
- *  - a leaf is written once a cycle, after all data of its batch; once more when the slab that it stands in moves.
+ *  - no block is written that the frozen overlay does not hold: a fresh slab's other blocks are
+ * marked zero instead. (Small gaps between blocks of fresh slabs are written over with zeroes, for
+ * the sake of larger writes: nothing refers to them.)
+ *  - a leaf is written once a cycle, after all data of its batch; once more when the slab that it
+ * stands in moves.
  *  - a slab that could not be written is never used again: what it held moves to another. */
 #include "replica/store/store_internal.h"
 
@@ -81,7 +84,8 @@ static void collect(struct store *s)
 {
     struct checkpoint *c = &s->checkpoint;
     bool gentle = write_pace_is_gentle(s);
-    uint32_t blocks = 0, most_leaves = gentle ? GENTLE_BATCH_LEAVES : BATCH_LEAVES, most_blocks = gentle ? GENTLE_BATCH_BLOCKS : BATCH_BLOCKS;
+    uint32_t blocks = 0, most_leaves = gentle ? GENTLE_BATCH_LEAVES : BATCH_LEAVES,
+             most_blocks = gentle ? GENTLE_BATCH_BLOCKS : BATCH_BLOCKS;
     c->n_leaves = c->next_load = 0;
     for (; c->region < c->n_regions; c->region++, c->leaf = 0) {
         struct region *r = c->regions[c->region];
@@ -89,14 +93,16 @@ static void collect(struct store *s)
             const struct oleaf *o = overlay_leaf(r, frozen(s), c->leaf);
             if (!o)
                 continue;
-            if (is_nothing(o) && !leaf_present(r, c->leaf) && !leaf_stale(r, c->leaf)) { /* came and went within the overlay */
+            if (is_nothing(o) && !leaf_present(r, c->leaf) &&
+                !leaf_stale(r, c->leaf)) { /* came and went within the overlay */
                 MARK("write-back: leaf came and went in the overlay");
                 overlay_drop_leaf(s, r, frozen(s), c->leaf);
                 continue;
             }
             if (c->n_leaves == most_leaves || blocks >= most_blocks)
                 return;
-            c->leaves[c->n_leaves++] = (struct batch_leaf){.region = r, .number = c->leaf, .wait.fn = on_leaf};
+            c->leaves[c->n_leaves++] =
+                (struct batch_leaf){.region = r, .number = c->leaf, .wait.fn = on_leaf};
             blocks += o->n_pages;
         }
     }
@@ -120,14 +126,16 @@ static bool load(struct store *s)
 
 /* ---- prepare ---- */
 
-static void add_block(struct store *s, uint32_t leaf, uint32_t slab_in_leaf, bool fresh, uint64_t place, const struct opage *page)
+static void add_block(struct store *s, uint32_t leaf, uint32_t slab_in_leaf, bool fresh,
+                      uint64_t place, const struct opage *page)
 {
     struct checkpoint *c = &s->checkpoint;
     if (c->n_blocks == c->cap_blocks) {
         c->cap_blocks = c->cap_blocks ? 2 * c->cap_blocks : 1024;
         c->blocks = store_realloc(c->blocks, c->cap_blocks * sizeof *c->blocks);
     }
-    c->blocks[c->n_blocks++] = (struct batch_block){.place = place, .page = page, .leaf = leaf, .slab = slab_in_leaf, .fresh = fresh};
+    c->blocks[c->n_blocks++] = (struct batch_block){
+        .place = place, .page = page, .leaf = leaf, .slab = slab_in_leaf, .fresh = fresh};
 }
 
 static bool map_slab(struct store *s, struct region *r, unsigned l, struct leaf *p, unsigned i)
@@ -152,7 +160,8 @@ static void unmap_slab(struct store *s, struct region *r, unsigned l, struct lea
 }
 
 /* What was there before is nobody's with the next root. */
-static void map_ref(struct store *s, struct region *r, unsigned l, struct leaf *p, unsigned i, const struct oref *ref)
+static void map_ref(struct store *s, struct region *r, unsigned l, struct leaf *p, unsigned i,
+                    const struct oref *ref)
 {
     uint32_t old = p->slab[i];
     if (old != SLAB_NONE) {
@@ -169,11 +178,13 @@ static void map_ref(struct store *s, struct region *r, unsigned l, struct leaf *
 }
 
 /* One slab's 16 blocks: the leaf as it will be, and what must be written for that. */
-static bool prepare_slab(struct store *s, uint32_t index, struct leaf *p, const struct oleaf *o, unsigned i)
+static bool prepare_slab(struct store *s, uint32_t index, struct leaf *p, const struct oleaf *o,
+                         unsigned i)
 {
     struct batch_leaf *b = &s->checkpoint.leaves[index];
     const struct oslab *os = o->slab ? o->slab[i] : NULL;
-    uint16_t pages = os ? os->mask : 0, zeros = slab_bits((const uint8_t *)o->zero, i), trims = slab_bits((const uint8_t *)o->trim, i),
+    uint16_t pages = os ? os->mask : 0, zeros = slab_bits((const uint8_t *)o->zero, i),
+             trims = slab_bits((const uint8_t *)o->trim, i),
              losts = slab_bits((const uint8_t *)o->lost, i);
     const struct oref *ref = o->ref ? o->ref[i] : NULL;
     uint16_t refs = ref ? ref->mask : 0;
@@ -186,7 +197,8 @@ static bool prepare_slab(struct store *s, uint32_t index, struct leaf *p, const 
         return false;
     uint16_t set = pages | zeros | losts | refs;
     uint16_t zero = (uint16_t)((slab_bits(p->zero, i) & ~(pages | refs)) | zeros);
-    uint16_t bad = (uint16_t)(slab_bits(p->bad, i) & ~set), lost = (uint16_t)((slab_bits(p->lost, i) & ~set) | losts);
+    uint16_t bad = (uint16_t)(slab_bits(p->bad, i) & ~set),
+             lost = (uint16_t)((slab_bits(p->lost, i) & ~set) | losts);
     slab_bits_set(p->zero, i, zero);
     slab_bits_set(p->bad, i, bad);
     slab_bits_set(p->lost, i, lost);
@@ -210,8 +222,8 @@ static bool prepare_leaf(struct store *s, uint32_t index)
     const struct oleaf *o = overlay_leaf(r, frozen(s), b->number);
     struct leaf *p = b->wait.leaf->page;
     for (unsigned c = 0; b->create && c < LEAF_CHUNKS; c++) {
-        /* What came and went here in the overlay before left its slot in the region alone. What a jump made unknown is told
-         * by the images that are to come. */
+        /* What came and went here in the overlay before left its slot in the region alone. What a
+         * jump made unknown is told by the images that are to come. */
         if (!chunk_stale(r, b->number, c, p))
             p->changed_at[c] = r->entry->changed_at;
     }
@@ -293,8 +305,8 @@ static void add_iov(struct write_op *w, unsigned *n_iov, const uint8_t *data)
         w->iov[(*n_iov)++] = (struct iovec){(void *)(uintptr_t)data, BLOCK_SIZE};
 }
 
-/* Each piece of memory costs a disk (its driver, a virtual machine's host) about as much as the bytes of a small one: many are put together first,
- * where there is room for it. */
+/* Each piece of memory costs a disk (its driver, a virtual machine's host) about as much as the
+ * bytes of a small one: many are put together first, where there is room for it. */
 static void gather(struct store *s, struct write_op *w, unsigned *n_iov, size_t bytes)
 {
     if (*n_iov < GATHER_PIECES || !(w->buf = buf_alloc(s->reactor->arena, bytes)))
@@ -310,11 +322,14 @@ static void gather(struct store *s, struct write_op *w, unsigned *n_iov, size_t 
 }
 
 /* May the block be written with those before it, whose end is at `end`? */
-static bool follows(const struct store *s, const struct batch_block *before, const struct batch_block *b, uint64_t end)
+static bool follows(const struct store *s, const struct batch_block *before,
+                    const struct batch_block *b, uint64_t end)
 {
-    if (b->place / SLAB_BLOCKS / s->slabs_per_extent != before->place / SLAB_BLOCKS / s->slabs_per_extent)
+    if (b->place / SLAB_BLOCKS / s->slabs_per_extent !=
+        before->place / SLAB_BLOCKS / s->slabs_per_extent)
         return false;
-    return b->place == end || (b->fresh && before->fresh && b->place - end <= WRITE_BACK_GAP_BLOCKS);
+    return b->place == end ||
+           (b->fresh && before->fresh && b->place - end <= WRITE_BACK_GAP_BLOCKS);
 }
 
 /* A peer is being given what a block of the batch is about to overwrite. */
@@ -330,12 +345,14 @@ static void write_run(struct store *s, struct write_op *w)
     static const uint8_t zeroes[BLOCK_SIZE] __attribute__((aligned(BLOCK_SIZE)));
     struct checkpoint *c = &s->checkpoint;
     const struct batch_block *first = &c->blocks[c->next_block];
-    uint64_t end = first->place, slab = end / SLAB_BLOCKS, most = write_pace_is_gentle(s) ? GENTLE_MERGE_BLOCKS : WRITE_BACK_MERGE_BLOCKS;
+    uint64_t end = first->place, slab = end / SLAB_BLOCKS,
+             most = write_pace_is_gentle(s) ? GENTLE_MERGE_BLOCKS : WRITE_BACK_MERGE_BLOCKS;
     unsigned n_iov = 0;
     w->first = c->next_block;
     for (w->n = 0; c->next_block < c->n_blocks; w->n++) {
         const struct batch_block *b = &c->blocks[c->next_block];
-        if (w->n > 0 && (b->place - first->place >= most || !follows(s, b - 1, b, end) || is_read(s, b)))
+        if (w->n > 0 &&
+            (b->place - first->place >= most || !follows(s, b - 1, b, end) || is_read(s, b)))
             break;
         MARK_IF(end < b->place, "write-back: a gap is written over");
         for (; end < b->place; end++)
@@ -346,13 +363,15 @@ static void write_run(struct store *s, struct write_op *w)
     }
     gather(s, w, &n_iov, (size_t)(end - first->place) * BLOCK_SIZE);
     slab_mark_dirty(s, slab); /* an extent has them all */
-    dev_write(slab_dev(s, slab), w->iov, n_iov, slab_offset(s, slab) + first->place % SLAB_BLOCKS * BLOCK_SIZE, 0, &w->op);
+    dev_write(slab_dev(s, slab), w->iov, n_iov,
+              slab_offset(s, slab) + first->place % SLAB_BLOCKS * BLOCK_SIZE, 0, &w->op);
 }
 
 static bool write_blocks(struct store *s)
 {
     struct checkpoint *c = &s->checkpoint;
-    while (c->next_block < c->n_blocks && c->in_flight < write_pace_depth(s) && write_pace_allows(s)) {
+    while (c->next_block < c->n_blocks && c->in_flight < write_pace_depth(s) &&
+           write_pace_allows(s)) {
         if (is_read(s, &c->blocks[c->next_block]))
             return false; /* its end goes on here */
         struct write_op *w = checkpoint_op(s, s->options.write_back_depth, on_written);
@@ -373,10 +392,12 @@ static void relocate_write(struct store *s);
 static void seal_leaf(struct store *s, const struct cached_leaf *c, uint64_t own_place)
 {
     c->page->header.reserved[0] = own_place;
-    page_seal(&c->page->header, META_LEAF, s->checkpoint.root->checkpoint, c->region->entry->group, leaf_number(c->region, c->number));
+    page_seal(&c->page->header, META_LEAF, s->checkpoint.root->checkpoint, c->region->entry->group,
+              leaf_number(c->region, c->number));
 }
 
-/* Each to the one of its two places that the region names: in the new slab nothing is in force yet. */
+/* Each to the one of its two places that the region names: in the new slab nothing is in force yet.
+ */
 static void put_leaves(struct store *s, struct relocation *m)
 {
     for (unsigned i = 0; i < LEAVES_PER_SLAB; i++) {
@@ -395,7 +416,8 @@ static void leaves_relocated(struct store *s, struct relocation *m)
     struct region *r = c->leaves[m->leaf].region;
     unsigned k = c->leaves[m->leaf].number / LEAVES_PER_SLAB;
     MARK("write-back: slab of leaves relocated");
-    r->entry->leaf_slab[k] = m->target; /* the old one stays in use: the root in force has its leaves there, later nobody */
+    r->entry->leaf_slab[k] = m->target; /* the old one stays in use: the root in force has its
+                                           leaves there, later nobody */
     for (unsigned i = 0; i < LEAVES_PER_SLAB; i++) {
         struct cached_leaf *leaf = m->neighbour[i].leaf;
         if (!leaf)
@@ -405,7 +427,9 @@ static void leaves_relocated(struct store *s, struct relocation *m)
         leaf_unpin(s, leaf);
     }
     region_dirty(s, r);
-    for (uint32_t i = m->leaf; i < c->n_leaves && c->leaves[i].region == r && c->leaves[i].number / LEAVES_PER_SLAB == k; i++) {
+    for (uint32_t i = m->leaf;
+         i < c->n_leaves && c->leaves[i].region == r && c->leaves[i].number / LEAVES_PER_SLAB == k;
+         i++) {
         if (c->leaves[i].failed)
             leaf_unpin(s, c->leaves[i].wait.leaf);
         c->leaves[i].failed = false;
@@ -464,7 +488,8 @@ static void relocate_bad(struct store *s, struct relocation *m)
     uint64_t bits[LEAF_BLOCKS / 64] = {0};
     MARK("write-back: old block damaged at relocation");
     unsigned i = m->slab * SLAB_BLOCKS + m->block;
-    memset(m->buf->data + m->block * BLOCK_SIZE, 0, BLOCK_SIZE); /* damage is not carried to the new place */
+    memset(m->buf->data + m->block * BLOCK_SIZE, 0,
+           BLOCK_SIZE); /* damage is not carried to the new place */
     bit_set(b->wait.leaf->page->bad, i);
     bit_set(bits, i);
     bad_found(s, b->region, b->number, bits);
@@ -511,7 +536,8 @@ static void relocate_next(struct store *s)
             uint32_t slab = p->slab[m->slab];
             m->op.fn = on_old_block;
             m->iov = (struct iovec){to, BLOCK_SIZE};
-            dev_read(slab_dev(s, slab), &m->iov, 1, slab_offset(s, slab) + m->block * BLOCK_SIZE, &m->op);
+            dev_read(slab_dev(s, slab), &m->iov, 1, slab_offset(s, slab) + m->block * BLOCK_SIZE,
+                     &m->op);
             return;
         }
     }
@@ -528,7 +554,8 @@ static bool relocate(struct store *s)
     for (uint32_t i = 0; i < c->n_leaves; i++) {
         if (!c->leaves[i].failed_slabs)
             continue;
-        *m = (struct relocation){.leaf = i, .slab = (uint32_t)__builtin_ctz(c->leaves[i].failed_slabs), .busy = true};
+        *m = (struct relocation){
+            .leaf = i, .slab = (uint32_t)__builtin_ctz(c->leaves[i].failed_slabs), .busy = true};
         m->buf = buf_alloc_must(s->reactor->arena, SLAB_BYTES);
         memset(m->buf->data, 0, SLAB_BYTES);
         relocate_next(s);
@@ -544,9 +571,9 @@ static void on_neighbour(struct leaf_wait *w)
         relocate_write(s);
 }
 
-/* True when no leaf of the batch failed (any more). All that stand in its slab move with it, from memory, where they are
- * pinned: so nobody looks for them on the disk meanwhile. One that can't be read moves as what it is in memory: all of
- * its blocks are bad. */
+/* True when no leaf of the batch failed (any more). All that stand in its slab move with it, from
+ * memory, where they are pinned: so nobody looks for them on the disk meanwhile. One that can't be
+ * read moves as what it is in memory: all of its blocks are bad. */
 static bool relocate_leaves(struct store *s)
 {
     struct checkpoint *c = &s->checkpoint;
@@ -602,7 +629,8 @@ static bool write_leaves(struct store *s)
         const struct region *to = c->leaves[c->next_leaf].region;
         uint32_t slab = to->entry->leaf_slab[c->leaves[c->next_leaf].number / LEAVES_PER_SLAB];
         kept_forget(s, slab); /* recovery found an entry that was there once */
-        if (c->in_flight >= write_pace_depth(s) || !write_pace_allows(s) || (!list_empty(&s->value_reads) && large_is_read(s, slab)))
+        if (c->in_flight >= write_pace_depth(s) || !write_pace_allows(s) ||
+            (!list_empty(&s->value_reads) && large_is_read(s, slab)))
             return false;
         struct write_op *w = checkpoint_op(s, s->options.write_back_depth, on_leaf_written);
         if (!w)

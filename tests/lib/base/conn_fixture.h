@@ -1,4 +1,6 @@
-/* Two ends of a connection of the io_uring reactor, which send each other patterns in pieces of all kinds and check what comes. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Two ends of a connection of the io_uring reactor, which send each other patterns in pieces of all
+ * kinds and check what comes. */
 #ifndef QBD_TESTS_LIB_BASE_CONN_FIXTURE_H
 #define QBD_TESTS_LIB_BASE_CONN_FIXTURE_H
 
@@ -39,7 +41,8 @@ static uint64_t next_random(struct peer *p)
 static void check(struct peer *p, const uint8_t *data, size_t n)
 {
     if (!pattern_is_at(data, n, p->received, p->stream_in))
-        fail_msg("bytes %llu to %llu of the stream are wrong", (unsigned long long)p->received, (unsigned long long)(p->received + n));
+        fail_msg("bytes %llu to %llu of the stream are wrong", (unsigned long long)p->received,
+                 (unsigned long long)(p->received + n));
     p->received += n;
     if (p->received > p->to_receive)
         fail_msg("more came than was sent");
@@ -135,7 +138,9 @@ static void pump(struct peer *p)
             struct buf *b = buf_alloc_must(reactor->arena, n);
             pattern_at(b->data, n, p->queued, p->stream_out);
             size_t half = n / 2;
-            struct segment segs[3] = {{b, b->data, (uint32_t)half}, {.len = 0}, {b, b->data + half, (uint32_t)(n - half)}};
+            struct segment segs[3] = {{b, b->data, (uint32_t)half},
+                                      {.len = 0},
+                                      {b, b->data + half, (uint32_t)(n - half)}};
             conn_send(p->conn, segs, 3);
             buf_unref(b);
         }
@@ -148,7 +153,9 @@ static void peer_on_drained(struct conn *c)
 {
     struct peer *p = c->user;
     assert_false(p->in_call);
-    assert_true(conn_unsent(c) < (256 << 10) + (secret ? 1 << 10 : 0)); /* sealing what is queued makes it a little longer */
+    assert_true(conn_unsent(c) <
+                (256 << 10) +
+                    (secret ? 1 << 10 : 0)); /* sealing what is queued makes it a little longer */
     p->n_drained++;
     pump(p);
 }
@@ -210,7 +217,8 @@ static void begin(unsigned where)
 {
     assert_int_equal(io_listen(reactor, address_of(where), on_accept, &server, &listener), 0);
     client.in_call = true;
-    assert_int_equal(io_connect(reactor, listener->address, &peer_handler, &client, &client.conn), 0);
+    assert_int_equal(io_connect(reactor, listener->address, &peer_handler, &client, &client.conn),
+                     0);
     if (secret)
         conn_start_tls(client.conn, secret);
     client.in_call = false;

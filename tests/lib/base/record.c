@@ -1,5 +1,6 @@
-/* Frames as tests/fuzz/frames.h has them: without payloads, and `flags` says on which connection, and how long
- * nothing was said before. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Frames as tests/fuzz/frames.h has them: without payloads, and `flags` says on which connection,
+ * and how long nothing was said before. */
 #include "tests/lib/base/record.h"
 
 #include <errno.h>
@@ -64,7 +65,8 @@ static void keep(struct recording *r, const struct segment *s, unsigned link)
     if (s->len < sizeof h)
         return;
     memcpy(&h, s->ptr, sizeof h);
-    if (h.magic != WIRE_MAGIC || s->len != sizeof h + h.body_len || r->written + s->len > FILE_MAX_BYTES)
+    if (h.magic != WIRE_MAGIC || s->len != sizeof h + h.body_len ||
+        r->written + s->len > FILE_MAX_BYTES)
         return; /* a payload; or enough */
     h.flags = (uint16_t)(link | wait_of(r) << 8);
     fwrite(&h, sizeof h, 1, r->file);
@@ -72,7 +74,8 @@ static void keep(struct recording *r, const struct segment *s, unsigned link)
     r->written += s->len;
 }
 
-static void on_sent(void *user, const char *host, uint32_t conn, const char *address, const struct segment *segs, unsigned n)
+static void on_sent(void *user, const char *host, uint32_t conn, const char *address,
+                    const struct segment *segs, unsigned n)
 {
     struct recording *r = user;
     for (unsigned i = 0; i < r->n_rules; i++) {
@@ -82,7 +85,8 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
     }
 }
 
-void record_frames(struct sim_world *w, const char *fuzzer, const struct record_rule *rules, unsigned n_rules)
+void record_frames(struct sim_world *w, const char *fuzzer, const struct record_rule *rules,
+                   unsigned n_rules)
 {
     static struct recording r; /* one world at a time, and programs end */
     static unsigned n;
@@ -90,7 +94,8 @@ void record_frames(struct sim_world *w, const char *fuzzer, const struct record_
     if (r.file)
         fclose(r.file);
     snprintf(name, sizeof name, "%s-%03u", program_invocation_short_name, ++n);
-    r = (struct recording){.world = w, .rules = rules, .n_rules = n_rules, .file = open_input(fuzzer, name)};
+    r = (struct recording){
+        .world = w, .rules = rules, .n_rules = n_rules, .file = open_input(fuzzer, name)};
     if (r.file)
         sim_set_tap(w, &(struct sim_tap){.sent = on_sent, .user = &r});
 }

@@ -1,20 +1,23 @@
-/* What is said in a simulated world, kept as inputs of the fuzzers (docs/internals/testing.md "Fuzzers"): while QBD_RECORD
- * names a directory, each world becomes a file of it. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What is said in a simulated world, kept as inputs of the fuzzers (docs/internals/testing.md
+ * "Fuzzers"): while QBD_RECORD names a directory, each world becomes a file of it. */
 #ifndef QBD_TESTS_LIB_BASE_RECORD_H
 #define QBD_TESTS_LIB_BASE_RECORD_H
 
 #include "tests/sim/world/simio.h"
 
-/* Frames that were sent on connections to this address: by those who connected, or by who was connected to. */
+/* Frames that were sent on connections to this address: by those who connected, or by who was
+ * connected to. */
 struct record_rule {
     const char *address;
     bool answers;
     unsigned link, n_links; /* the input's connections that they go to, in turns */
 };
 
-/* From now on; file's name begins with `fuzzer`. Does nothing unless QBD_RECORD is set. rules live as long as the
- * world. */
-void record_frames(struct sim_world *w, const char *fuzzer, const struct record_rule *rules, unsigned n_rules);
+/* From now on; file's name begins with `fuzzer`. Does nothing unless QBD_RECORD is set. rules live
+ * as long as the world. */
+void record_frames(struct sim_world *w, const char *fuzzer, const struct record_rule *rules,
+                   unsigned n_rules);
 
 /* One input, of that name. */
 void record_input(const char *fuzzer, const char *name, const void *p, size_t len);

@@ -1,4 +1,6 @@
-/* What tests with TLS share: an authority in the program's directory (uring_fixture.h), and credentials of it. Comes behind cmocka.h. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What tests with TLS share: an authority in the program's directory (uring_fixture.h), and
+ * credentials of it. Comes behind cmocka.h. */
 #ifndef QBD_TESTS_LIB_BASE_TLS_FIXTURE_H
 #define QBD_TESTS_LIB_BASE_TLS_FIXTURE_H
 
@@ -6,7 +8,8 @@
 #include "tests/lib/base/uring_fixture.h"
 #include "tools/admin/pki.h"
 
-__attribute__((unused)) static int make_party(const char *authority, const char *unit, const char *name, int days)
+__attribute__((unused)) static int make_party(const char *authority, const char *unit,
+                                              const char *name, int days)
 {
     struct why why;
     struct pki_request r = {.kind = pki_find_kind(unit), .name = name, .days = days};

@@ -1,4 +1,6 @@
-/* What the tests of the io_uring reactor share: a reactor per test, a temporary directory per program, and a watchdog. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the tests of the io_uring reactor share: a reactor per test, a temporary directory per
+ * program, and a watchdog. */
 #ifndef QBD_TESTS_LIB_BASE_URING_FIXTURE_H
 #define QBD_TESTS_LIB_BASE_URING_FIXTURE_H
 
@@ -32,7 +34,8 @@ __attribute__((unused)) static const char *address_of(unsigned i)
     return i == 0 ? unix_address : i == 1 ? "127.0.0.1:0" : "[::1]:0";
 }
 
-/* The bytes of a stream repeat after a prime number of them, so that nothing of a power of two's size can take another's place unseen. */
+/* The bytes of a stream repeat after a prime number of them, so that nothing of a power of two's
+ * size can take another's place unseen. */
 #define PERIOD 65521u
 
 __attribute__((unused)) static const uint8_t *pattern_table(uint64_t stream)
@@ -58,7 +61,8 @@ __attribute__((unused)) static void pattern_at(uint8_t *p, size_t n, uint64_t at
     }
 }
 
-__attribute__((unused)) static bool pattern_is_at(const uint8_t *p, size_t n, uint64_t at, uint64_t stream)
+__attribute__((unused)) static bool pattern_is_at(const uint8_t *p, size_t n, uint64_t at,
+                                                  uint64_t stream)
 {
     for (size_t len; n; p += len, at += len, n -= len) {
         len = PERIOD - at % PERIOD < n ? PERIOD - at % PERIOD : n;

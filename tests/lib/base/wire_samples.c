@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/lib/base/wire_samples.h"
 
 #include <errno.h>
@@ -15,7 +16,8 @@ static struct run runs[RUNS_MAX];
 static uint64_t lost[LOST_MAX];
 static struct membership memberships[2];
 static uint32_t crcs[ENTRY_MAX_BLOCKS];
-static uint64_t zero_map[WIRE_ZERO_WORDS], no_zero_map[WIRE_ZERO_WORDS], bad_map[WIRE_ZERO_WORDS], lost_map[WIRE_ZERO_WORDS];
+static uint64_t zero_map[WIRE_ZERO_WORDS], no_zero_map[WIRE_ZERO_WORDS], bad_map[WIRE_ZERO_WORDS],
+    lost_map[WIRE_ZERO_WORDS];
 static uint32_t blocks_crcs[ENTRY_MAX_BLOCKS];
 static struct listed_region regions[REGIONS_PER_MESSAGE];
 static struct status_extent block_status[STATUS_EXTENTS_PER_MESSAGE];
@@ -56,12 +58,14 @@ static struct log_pos some_pos(void)
 
 static struct credits some_credits(void)
 {
-    return (struct credits){.slabs = next_random(), .slot_limit = next_random(), .growing = next_random() & 1};
+    return (struct credits){
+        .slabs = next_random(), .slot_limit = next_random(), .growing = next_random() & 1};
 }
 
 static struct membership some_membership(uint64_t slot, unsigned voters, unsigned learners)
 {
-    struct membership m = {.slot = slot, .n_voters = (uint8_t)voters, .n_learners = (uint8_t)learners};
+    struct membership m = {
+        .slot = slot, .n_voters = (uint8_t)voters, .n_learners = (uint8_t)learners};
     for (unsigned i = 0; i < voters; i++)
         m.voter[i] = some_uuid();
     for (unsigned i = 0; i < learners; i++)
@@ -224,15 +228,16 @@ static void make_consensus_samples(void)
     m->u.beat_ack.credits = some_credits();
     m->u.beat_ack.needs_resync = 1;
     m->u.beat_ack.retired = 1;
-    static const struct report report = {.t_ns = 1,
-                                         .waiting_ns = 2,
-                                         .role = REPORT_WAITING,
-                                         .n_clients = 3,
-                                         .error = EIO,
-                                         .n_stalls = 1,
-                                         .cause = "a cause",
-                                         .accept_error = EMFILE,
-                                         .stall = {{.replica.b = {4}, .for_ns = 5, .reason = "a reason"}}};
+    static const struct report report = {
+        .t_ns = 1,
+        .waiting_ns = 2,
+        .role = REPORT_WAITING,
+        .n_clients = 3,
+        .error = EIO,
+        .n_stalls = 1,
+        .cause = "a cause",
+        .accept_error = EMFILE,
+        .stall = {{.replica.b = {4}, .for_ns = 5, .reason = "a reason"}}};
     sample(MSG_REPORT)->u.report = &report;
     sample(MSG_PROBE);
     sample(MSG_PROBE_ACK);
@@ -252,7 +257,8 @@ static void make_entry_samples(void)
     static const struct {
         enum entry_kind kind;
         uint32_t nblocks;
-    } kinds[] = {{ENTRY_WRITE, 1}, {ENTRY_WRITE, 3}, {ENTRY_TRIM, ENTRY_MAX_RANGE_BLOCKS}, {ENTRY_ZERO, 7}, {ENTRY_SESSION, 0}, {ENTRY_MEMBER, 0}};
+    } kinds[] = {{ENTRY_WRITE, 1}, {ENTRY_WRITE, 3},   {ENTRY_TRIM, ENTRY_MAX_RANGE_BLOCKS},
+                 {ENTRY_ZERO, 7},  {ENTRY_SESSION, 0}, {ENTRY_MEMBER, 0}};
     for (unsigned i = 0; i < ARRAY_LEN(kinds); i++) {
         struct msg *m = sample(MSG_ACCEPT);
         m->u.accept.commit = next_random();
@@ -305,7 +311,10 @@ static void make_read_samples(void)
     m->u.block_status.applied = next_random();
     m->u.block_status.extent = block_status;
     for (unsigned i = 0; i < STATUS_EXTENTS_PER_MESSAGE; i++)
-        block_status[i] = (struct status_extent){.nblocks = 1 + (uint32_t)(next_random() >> 33), .flags = (uint32_t[]){0, STATUS_EXTENT_ZERO, STATUS_EXTENT_ZERO | STATUS_EXTENT_HOLE}[i % 3]};
+        block_status[i] = (struct status_extent){
+            .nblocks = 1 + (uint32_t)(next_random() >> 33),
+            .flags = (uint32_t[]){0, STATUS_EXTENT_ZERO,
+                                  STATUS_EXTENT_ZERO | STATUS_EXTENT_HOLE}[i % 3]};
     m = sample(MSG_BLOCK_STATUS_REPLY);
     m->u.block_status.status = DATA_BEHIND;
     m->u.block_status.block = 7;
@@ -329,7 +338,8 @@ static void make_read_samples(void)
     m->u.status_reply.len = WIRE_BODY_MAX;
 }
 
-static void blocks_reply(uint32_t nblocks, const uint64_t *zero, const uint64_t *bad, const uint64_t *lost_blocks, uint32_t blocks_of_payload)
+static void blocks_reply(uint32_t nblocks, const uint64_t *zero, const uint64_t *bad,
+                         const uint64_t *lost_blocks, uint32_t blocks_of_payload)
 {
     struct msg *m = sample(MSG_BLOCKS_REPLY);
     struct sample *s = &samples[n_samples - 1];
@@ -365,7 +375,9 @@ static void make_resync_samples(void)
     struct msg *m = sample(MSG_REGIONS);
     m->u.regions.at = some_pos();
     for (unsigned i = 0; i < REGIONS_PER_MESSAGE; i++)
-        regions[i] = (struct listed_region){(i ? regions[i - 1].region : 0) + 1 + (uint32_t)(next_random() % 999), (uint32_t)next_random(), next_random()};
+        regions[i] = (struct listed_region){(i ? regions[i - 1].region : 0) + 1 +
+                                                (uint32_t)(next_random() % 999),
+                                            (uint32_t)next_random(), next_random()};
     regions_reply(2);
     regions_reply(REGIONS_PER_MESSAGE);
     m = sample(MSG_REGIONS_REPLY);
@@ -388,7 +400,8 @@ static void make_resync_samples(void)
     m->u.blocks.block = next_random() >> 20;
     m->u.blocks.nblocks = ENTRY_MAX_BLOCKS;
     fill(blocks_crcs, sizeof blocks_crcs);
-    blocks_reply(1, no_zero_map, no_zero_map, no_zero_map, 1); /* before those with maps: the same checksums */
+    blocks_reply(1, no_zero_map, no_zero_map, no_zero_map,
+                 1); /* before those with maps: the same checksums */
     bad_map[0] = 2;
     bad_map[2] = UINT64_C(1) << 63;
     lost_map[1] = 1;
@@ -436,7 +449,9 @@ static void make_scrub_samples(void)
     m = sample(MSG_CRCS_REPLY);
     m->u.crcs_reply.status = SOURCE_BUSY;
     m->u.crcs_reply.block = 79 * ENTRY_MAX_BLOCKS;
-    static const struct log_history history = {.n = 2, .run = {{.e.round = 1, .first = 1, .last = 9}, {.e.round = 4, .first = 20, .last = 20}}};
+    static const struct log_history history = {
+        .n = 2,
+        .run = {{.e.round = 1, .first = 1, .last = 9}, {.e.round = 4, .first = 20, .last = 20}}};
     m = sample(MSG_HISTORY);
     m->u.history.outvoted = 1;
     m->u.history.log = &history;
@@ -453,7 +468,8 @@ static void record_samples(void)
     for (unsigned i = 0; i < n_samples && getenv("QBD_RECORD"); i++) {
         char name[64];
         snprintf(name, sizeof name, "%s-%u", wire_type_name(samples[i].m.type), i);
-        record_input("wire", name, frame, wire_encode(&samples[i].m, samples[i].payload_len, frame));
+        record_input("wire", name, frame,
+                     wire_encode(&samples[i].m, samples[i].payload_len, frame));
     }
 }
 
@@ -482,7 +498,8 @@ int samples_teardown(void **state)
     return 0;
 }
 
-const char *decode_exact(const struct wire_header *h, const uint8_t *body, struct msg *ret, void **ret_memory)
+const char *decode_exact(const struct wire_header *h, const uint8_t *body, struct msg *ret,
+                         void **ret_memory)
 {
     uint8_t *exact = malloc(h->body_len ? h->body_len : 1);
     memcpy(exact, body, h->body_len);

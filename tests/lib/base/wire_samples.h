@@ -1,4 +1,6 @@
-/* One message or more of every type, with all that can be in it: what the tests of frames are made of. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* One message or more of every type, with all that can be in it: what the tests of frames are made
+ * of. */
 #ifndef QBD_TESTS_LIB_BASE_WIRE_SAMPLES_H
 #define QBD_TESTS_LIB_BASE_WIRE_SAMPLES_H
 
@@ -31,8 +33,10 @@ int samples_teardown(void **state);
 const struct sample *nth_sample(uint16_t type, unsigned nth);
 uint64_t next_random(void);
 
-/* Decodes a body from memory of exactly its size, so that the sanitizer sees every read beyond it. */
-const char *decode_exact(const struct wire_header *h, const uint8_t *body, struct msg *ret, void **ret_memory);
+/* Decodes a body from memory of exactly its size, so that the sanitizer sees every read beyond it.
+ */
+const char *decode_exact(const struct wire_header *h, const uint8_t *body, struct msg *ret,
+                         void **ret_memory);
 /* Makes the checksums of a header and its body right. */
 void seal(struct wire_header *h, const uint8_t *body);
 

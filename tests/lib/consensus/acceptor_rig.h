@@ -1,4 +1,6 @@
-/* What the tests of the acceptor share: one acceptor, its events by hand, and what came out of the last one. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the tests of the acceptor share: one acceptor, its events by hand, and what came out of the
+ * last one. */
 #ifndef QBD_TESTS_LIB_CONSENSUS_ACCEPTOR_RIG_H
 #define QBD_TESTS_LIB_CONSENSUS_ACCEPTOR_RIG_H
 
@@ -24,7 +26,8 @@ struct rig {
     struct acceptor_effects fx;
     uint64_t now;
     struct uuid identity;
-    uint8_t pool[256][sizeof(struct entry) + sizeof(struct membership)] __attribute__((aligned(16)));
+    uint8_t pool[256][sizeof(struct entry) + sizeof(struct membership)]
+        __attribute__((aligned(16)));
     unsigned n_pool;
 };
 
@@ -132,7 +135,8 @@ static void open_on(struct rig *r, uint32_t link, struct ballot b, struct log_po
     say(r, link, m);
 }
 
-static void accept_on(struct rig *r, uint32_t link, struct ballot b, struct entry *e, uint64_t commit)
+static void accept_on(struct rig *r, uint32_t link, struct ballot b, struct entry *e,
+                      uint64_t commit)
 {
     struct msg m = {.type = MSG_ACCEPT, .ballot = b};
     m.u.accept.entry = e;
@@ -180,7 +184,11 @@ static void caught_up(struct rig *r, struct log_pos from, uint64_t last, struct 
     uint32_t n = 0;
     for (uint64_t s = from.slot + 1; s <= last; s++)
         list[n++] = entry(r, s, e);
-    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .from = from, .through = pos(last, e), .entries = list, .n_entries = n});
+    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP,
+                                    .from = from,
+                                    .through = pos(last, e),
+                                    .entries = list,
+                                    .n_entries = n});
 }
 
 /* ---- what came out ---- */
@@ -242,7 +250,12 @@ static void begin_with_lost(struct rig *r, uint64_t last, uint64_t lost, uint64_
         struct ballot e = A(1);
         assert_true(paxos_log_append(&log, s, &e));
     }
-    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .n_lost = 1, .lost = &lost, .commit = commit, .restarted = true});
+    begin(r, &(struct acceptor_state){.promised = A(1),
+                                      .log = &log,
+                                      .n_lost = 1,
+                                      .lost = &lost,
+                                      .commit = commit,
+                                      .restarted = true});
 }
 
 #endif

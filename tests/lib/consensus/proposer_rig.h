@@ -1,4 +1,6 @@
-/* What the tests of the proposer share: one proposer, answers by hand, and what came out of the last step. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the tests of the proposer share: one proposer, answers by hand, and what came out of the
+ * last step. */
 #ifndef QBD_TESTS_LIB_CONSENSUS_PROPOSER_RIG_H
 #define QBD_TESTS_LIB_CONSENSUS_PROPOSER_RIG_H
 
@@ -31,7 +33,8 @@ struct rig {
     struct proposer_effect effect[POOL + 64]; /* of the last step */
     uint32_t n;
     uint64_t now;
-    uint8_t pool[POOL][sizeof(struct entry) + sizeof(struct membership)] __attribute__((aligned(16)));
+    uint8_t pool[POOL][sizeof(struct entry) + sizeof(struct membership)]
+        __attribute__((aligned(16)));
     unsigned n_pool;
     int refs[POOL]; /* held by the proposer */
 };
@@ -153,7 +156,8 @@ static int teardown(void **state)
     struct rig *r = *state;
     /* Whatever the test left behind: a detach lets go of everything. */
     r->n = 0;
-    proposer_step(&r->p, &(struct proposer_event){.type = PROPOSER_DETACH, .now_ns = r->now}, &r->sink);
+    proposer_step(&r->p, &(struct proposer_event){.type = PROPOSER_DETACH, .now_ns = r->now},
+                  &r->sink);
     int left = total_refs(r);
     free(r);
     return left;
@@ -204,7 +208,8 @@ static struct msg answer(const struct rig *r, enum msg_type type)
     return (struct msg){.type = (uint16_t)type, .ballot = r->p.ballot};
 }
 
-static void query_ack(struct rig *r, uint32_t i, const struct uuid *holder, uint64_t remaining, struct ballot promised)
+static void query_ack(struct rig *r, uint32_t i, const struct uuid *holder, uint64_t remaining,
+                      struct ballot promised)
 {
     struct msg m = {.type = MSG_QUERY_ACK, .ballot.proposer = me()};
     m.u.holder.promised = promised;
@@ -216,7 +221,8 @@ static void query_ack(struct rig *r, uint32_t i, const struct uuid *holder, uint
     say(r, i, m);
 }
 
-static void nack(struct rig *r, uint32_t i, const struct uuid *holder, uint64_t remaining, struct ballot promised)
+static void nack(struct rig *r, uint32_t i, const struct uuid *holder, uint64_t remaining,
+                 struct ballot promised)
 {
     struct msg m = answer(r, MSG_NACK);
     m.u.holder.promised = promised;
@@ -266,7 +272,8 @@ static void promise(struct rig *r, uint32_t i, const struct log_text *t)
     m.u.promise.n_memberships = t->n_memberships ? t->n_memberships : 1;
     m.u.promise.memberships = t->n_memberships ? t->membership : first;
     m.u.promise.needs_resync = t->needs_resync;
-    m.u.promise.last = t->n_runs ? pos(t->run[t->n_runs - 1].last, t->run[t->n_runs - 1].e) : t->base;
+    m.u.promise.last =
+        t->n_runs ? pos(t->run[t->n_runs - 1].last, t->run[t->n_runs - 1].e) : t->base;
     say(r, i, m);
 }
 
@@ -319,7 +326,8 @@ static void accepted(struct rig *r, uint32_t i, uint64_t through)
     accepted_with(r, i, through, (struct credits){.slabs = 1000, .slot_limit = 1000000});
 }
 
-static void beat_ack_as(struct rig *r, uint32_t i, uint64_t t, uint64_t lease, uint64_t commit, bool needs_resync)
+static void beat_ack_as(struct rig *r, uint32_t i, uint64_t t, uint64_t lease, uint64_t commit,
+                        bool needs_resync)
 {
     struct msg m = answer(r, MSG_BEAT_ACK);
     m.u.beat_ack.t_ns = t;
@@ -368,7 +376,8 @@ static const struct proposer_effect *find(const struct rig *r, enum proposer_eff
 static const struct proposer_effect *sent(const struct rig *r, uint32_t link, enum msg_type type)
 {
     for (uint32_t i = 0; i < r->n; i++)
-        if (r->effect[i].type == PROPOSER_SEND && r->effect[i].link == link && r->effect[i].msg.type == type)
+        if (r->effect[i].type == PROPOSER_SEND && r->effect[i].link == link &&
+            r->effect[i].msg.type == type)
             return &r->effect[i];
     return NULL;
 }

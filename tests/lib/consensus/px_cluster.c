@@ -1,5 +1,6 @@
-/* The cluster as a whole: making and ending it, and letting it run until nothing moves. What happens in it: px_node.c,
- * tests/lib/consensus/px_resync.c, px_front.c, px_message.c. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The cluster as a whole: making and ending it, and letting it run until nothing moves. What
+ * happens in it: px_node.c, tests/lib/consensus/px_resync.c, px_front.c, px_message.c. */
 #include "tests/lib/consensus/px_internal.h"
 
 uint64_t px_random(struct px_cluster *c, uint64_t below)
@@ -35,7 +36,8 @@ static bool converged(const struct px_cluster *c, const struct px_front *f)
         return false;
     for (unsigned n = 0; n < c->n_nodes; n++)
         if (c->node[n].up && membership_has_voter(&f->p->committed, &c->node[n].identity) &&
-            (c->node[n].needs_resync || c->node[n].a.told != f->p->chosen || f->link_of[n] == PROPOSER_NOBODY ||
+            (c->node[n].needs_resync || c->node[n].a.told != f->p->chosen ||
+             f->link_of[n] == PROPOSER_NOBODY ||
              f->p->replica[f->link_of[n]].stream != STREAM_OPEN))
             return false;
     return true;
@@ -73,7 +75,8 @@ struct px_cluster *px_new(uint64_t seed, unsigned n_nodes, unsigned n_fronts)
     return px_new_group(seed, n_nodes, n_nodes, n_fronts);
 }
 
-struct px_cluster *px_new_group(uint64_t seed, unsigned n_nodes, unsigned n_voters, unsigned n_fronts)
+struct px_cluster *px_new_group(uint64_t seed, unsigned n_nodes, unsigned n_voters,
+                                unsigned n_fronts)
 {
     assert(n_nodes <= PX_NODES_MAX && n_fronts <= PX_FRONTS_MAX);
     struct px_cluster *c = calloc(1, sizeof *c);
@@ -139,8 +142,10 @@ void px_free(struct px_cluster *c)
 const char *px_log_text(const struct px_cluster *c, unsigned n, char *buf, size_t cap)
 {
     const struct acceptor *a = &c->node[n].a;
-    size_t at = (size_t)snprintf(buf, cap, "%" PRIu64 "@%" PRIu64, a->log.base.slot, a->log.base.e.round);
+    size_t at =
+        (size_t)snprintf(buf, cap, "%" PRIu64 "@%" PRIu64, a->log.base.slot, a->log.base.e.round);
     for (uint32_t i = 0; i < a->log.n && at < cap; i++)
-        at += (size_t)snprintf(buf + at, cap - at, " %" PRIu64 "-%" PRIu64 "@%" PRIu64, a->log.run[i].first, a->log.run[i].last, a->log.run[i].e.round);
+        at += (size_t)snprintf(buf + at, cap - at, " %" PRIu64 "-%" PRIu64 "@%" PRIu64,
+                               a->log.run[i].first, a->log.run[i].last, a->log.run[i].e.round);
     return buf;
 }

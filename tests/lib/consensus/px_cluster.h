@@ -1,15 +1,20 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* A cluster of real acceptors and proposers in one process, without wire, disk or clock of its own.
  *
- * Everything that could happen by itself is a call here: a message leaves a queue when the test says so, a record
- * becomes durable when the test says so. Connections are FIFO queues; one that the front end has given up keeps what is
- * under way towards the acceptor, which may still take it long after a newer connection is in use. A node that crashes
- * comes back from the records that were durable, or by luck landed.
+ * Everything that could happen by itself is a call here: a message leaves a queue when the test
+ * says so, a record becomes durable when the test says so. Connections are FIFO queues; one that
+ * the front end has given up keeps what is under way towards the acceptor, which may still take it
+ * long after a newer connection is in use. A node that crashes comes back from the records that
+ * were durable, or by luck landed.
  *
- * What is checked all the time (a violation prints seed and step, and aborts): the invariants of both cores; one chosen entry per slot, the same for
- * all; ballots of the chosen log never fall; what is reported as chosen is durable at a majority, and was acknowledged to the front end by a majority
- * (of both memberships while two are in force) of replicas that said with it that they were complete (Invariant V); a replica that needs a resync says
- * so in every answer; promises and leases that were told survive a crash; no write is chosen twice, none is chosen after a write that was submitted
- * only when it was already acknowledged; a lease that allows a read knows of every acknowledged write. */
+ * What is checked all the time (a violation prints seed and step, and aborts): the invariants of
+ * both cores; one chosen entry per slot, the same for all; ballots of the chosen log never fall;
+ * what is reported as chosen is durable at a majority, and was acknowledged to the front end by a
+ * majority (of both memberships while two are in force) of replicas that said with it that they
+ * were complete (Invariant V); a replica that needs a resync says so in every answer; promises and
+ * leases that were told survive a crash; no write is chosen twice, none is chosen after a write
+ * that was submitted only when it was already acknowledged; a lease that allows a read knows of
+ * every acknowledged write. */
 #ifndef QBD_TESTS_LIB_CONSENSUS_PX_CLUSTER_H
 #define QBD_TESTS_LIB_CONSENSUS_PX_CLUSTER_H
 
@@ -71,21 +76,24 @@ struct px_node {
     struct px_record *record;
     uint32_t n_records, cap_records, n_durable; /* records [0, n_durable) are durable */
     struct log_pos floor;                       /* trimmed, durable */
-    uint64_t commit_limit;                      /* the highest commit that the disk can hold after the last crash */
+    uint64_t commit_limit; /* the highest commit that the disk can hold after the last crash */
     uint64_t size_blocks;
     struct membership first;
     struct list held;
-    struct entry *value[PX_SLOTS_MAX]; /* what stands at a slot, durable or not; NULL: nothing or LOST */
+    struct entry
+        *value[PX_SLOTS_MAX]; /* what stands at a slot, durable or not; NULL: nothing or LOST */
     struct ballot confirmed;
     uint64_t lease_told_ns;
     bool wants_catchup;
     struct log_pos target;
-    bool needs_resync; /* the last word of its disk, durable or not; a complete one is so only durably */
+    bool needs_resync; /* the last word of its disk, durable or not; a complete one is so only
+                          durably */
     bool first_needs_resync;
-    uint8_t lives;   /* disks that it has had */
+    uint8_t lives;           /* disks that it has had */
     uint64_t resync_started; /* slot of the last jump since it needs a resync; 0: none */
     struct log_pos resync_started_at;
-    uint64_t known_from; /* values of slots at or below it may be gone for good: a jump passed over them */
+    uint64_t known_from; /* values of slots at or below it may be gone for good: a jump passed over
+                            them */
 };
 
 struct px_catchup {
@@ -105,7 +113,8 @@ struct px_op {
     unsigned front;
     uint32_t incarnation;
     uint64_t id, slot;
-    uint64_t acked_before; /* the highest slot acknowledged to anybody when it was first submitted */
+    uint64_t
+        acked_before; /* the highest slot acknowledged to anybody when it was first submitted */
     struct entry *entry;
 };
 
@@ -118,11 +127,13 @@ struct px_front {
     bool alive;
     uint32_t incarnation;
     struct px_conn *conn[PX_NODES_MAX];
-    uint8_t link_of[PX_NODES_MAX], node_of[PROPOSER_REPLICAS_MAX]; /* PROPOSER_NOBODY: no link leads there */
+    uint8_t link_of[PX_NODES_MAX],
+        node_of[PROPOSER_REPLICAS_MAX]; /* PROPOSER_NOBODY: no link leads there */
     bool want_session;
     uint32_t disconnect;          /* nodes whose connections are to be dropped after the step */
     uint32_t want;                /* nodes that are to get a link after the step */
-    uint64_t sound[PX_NODES_MAX]; /* acknowledged under the ballot by a replica that was complete and has not denied it since */
+    uint64_t sound[PX_NODES_MAX]; /* acknowledged under the ballot by a replica that was complete
+                                     and has not denied it since */
     struct ballot sound_ballot;
     struct membership before[2]; /* in force before the step under way */
     bool before_known, before_joint;
@@ -157,17 +168,20 @@ struct px_cluster {
     struct acceptor_effect effect[64];
     struct acceptor_effects fx;
     uint64_t n_resync_starts, n_resync_starts_kept, n_completed, n_wiped, n_wanted;
-    uint64_t n_chosen_events, n_reads_ok, n_fenced, n_unplaced, n_refills, n_cuts, n_mismatch, n_changes;
+    uint64_t n_chosen_events, n_reads_ok, n_fenced, n_unplaced, n_refills, n_cuts, n_mismatch,
+        n_changes;
     bool trace;
 };
 
 struct px_cluster *px_new(uint64_t seed, unsigned n_nodes, unsigned n_fronts);
-struct px_cluster *px_new_group(uint64_t seed, unsigned n_nodes, unsigned n_voters, unsigned n_fronts);
+struct px_cluster *px_new_group(uint64_t seed, unsigned n_nodes, unsigned n_voters,
+                                unsigned n_fronts);
 void px_free(struct px_cluster *c);
 uint64_t px_random(struct px_cluster *c, uint64_t below);
 
 /* ---- front ends ---- */
-void px_front_start(struct px_cluster *c, unsigned f); /* a new process: new proposer id, attaching */
+void px_front_start(struct px_cluster *c,
+                    unsigned f); /* a new process: new proposer id, attaching */
 /* ... whose configuration names the nodes of `mask` only. */
 void px_front_start_knowing(struct px_cluster *c, unsigned f, uint32_t mask);
 /* The front end links node n, to be sent everything. */
@@ -175,7 +189,8 @@ void px_learn(struct px_cluster *c, unsigned f, unsigned n);
 void px_front_kill(struct px_cluster *c, unsigned f);
 void px_front_detach(struct px_cluster *c, unsigned f);
 void px_connect(struct px_cluster *c, unsigned f, unsigned n);
-void px_disconnect(struct px_cluster *c, unsigned f, unsigned n); /* what is under way to the node stays under way */
+void px_disconnect(struct px_cluster *c, unsigned f,
+                   unsigned n); /* what is under way to the node stays under way */
 void px_tick(struct px_cluster *c, unsigned f);
 /* A new write; queued until it can be proposed. Its index. */
 uint32_t px_write(struct px_cluster *c, unsigned f);
@@ -193,21 +208,28 @@ bool px_to_node(struct px_cluster *c, unsigned f, unsigned n);
 bool px_to_front(struct px_cluster *c, unsigned f, unsigned n);
 bool px_conn_to_node(struct px_cluster *c, struct px_conn *k);
 bool px_conn_to_front(struct px_cluster *c, struct px_conn *k);
-void px_conn_gone(struct px_cluster *c, struct px_conn *k); /* the node learns that it is down; it is freed */
+void px_conn_gone(struct px_cluster *c,
+                  struct px_conn *k); /* the node learns that it is down; it is freed */
 
 /* ---- nodes ---- */
 void px_node_step(struct px_cluster *c, unsigned n, struct acceptor_event *ev);
-void px_durable(struct px_cluster *c, unsigned n, uint32_t records); /* so many more; all: UINT32_MAX */
-void px_crash(struct px_cluster *c, unsigned n, uint32_t landed);    /* so many of the records that were not durable landed all the same */
-void px_restart(struct px_cluster *c, unsigned n, uint64_t commit);  /* commit: what its disk says, at most what it knew */
-void px_rot(struct px_cluster *c, unsigned n, uint64_t slot);        /* the value is lost at the next restart */
+void px_durable(struct px_cluster *c, unsigned n,
+                uint32_t records); /* so many more; all: UINT32_MAX */
+void px_crash(
+    struct px_cluster *c, unsigned n,
+    uint32_t landed); /* so many of the records that were not durable landed all the same */
+void px_restart(struct px_cluster *c, unsigned n,
+                uint64_t commit); /* commit: what its disk says, at most what it knew */
+void px_rot(struct px_cluster *c, unsigned n,
+            uint64_t slot); /* the value is lost at the next restart */
 void px_trim(struct px_cluster *c, unsigned n, uint64_t slot);
-/* Whether its disk may be lost now, and nothing with it: the others of the newest membership are complete, have that
- * membership in their checkpoints, and lost none themselves. */
+/* Whether its disk may be lost now, and nothing with it: the others of the newest membership are
+ * complete, have that membership in their checkpoints, and lost none themselves. */
 bool px_may_wipe(const struct px_cluster *c, unsigned n);
 /* Another disk: a new identity, a group made anew as a learner's, with the newest membership. */
 void px_wipe(struct px_cluster *c, unsigned n);
-bool px_node_holds(const struct px_cluster *c, unsigned n, uint64_t slot, const struct ballot *e); /* durably, LOST or not */
+bool px_node_holds(const struct px_cluster *c, unsigned n, uint64_t slot,
+                   const struct ballot *e); /* durably, LOST or not */
 
 /* ---- catch-up ---- */
 bool px_catchup_ask(struct px_cluster *c, unsigned n, unsigned peer);
@@ -216,8 +238,10 @@ void px_catchup_deliver(struct px_cluster *c, struct px_catchup *u, bool keep);
 /* Ask and answer until the node has what the peer knows as committed. */
 void px_catch_up(struct px_cluster *c, unsigned n, unsigned peer);
 
-/* ---- copying (docs/internals/resync.md): the blocks themselves are left out, what may be said about them is not ---- */
-void px_need_resync(struct px_cluster *c, unsigned n); /* the peers' logs do not reach; noted on disk */
+/* ---- copying (docs/internals/resync.md): the blocks themselves are left out, what may be said
+ * about them is not ---- */
+void px_need_resync(struct px_cluster *c,
+                    unsigned n); /* the peers' logs do not reach; noted on disk */
 /* No log that can be asked reaches back, and there is somebody to copy from. */
 bool px_is_too_old(const struct px_cluster *c, unsigned n);
 /* It takes the peer's applied position over. False: it can't. */
@@ -227,10 +251,12 @@ bool px_complete(struct px_cluster *c, unsigned n);
 /* As far towards complete as it can come now, everything durable at once. */
 void px_mend(struct px_cluster *c, unsigned n);
 
-/* Messages both ways between f and the nodes of `mask`, everything durable at once, until nothing moves. */
+/* Messages both ways between f and the nodes of `mask`, everything durable at once, until nothing
+ * moves. */
 void px_settle(struct px_cluster *c, unsigned f, uint32_t mask);
-/* Time passes in beats: ticks, messages, durability, catch-up among all nodes that are up, until the front end serves
- * and every node that is up has what is chosen. False: not within the bound. */
+/* Time passes in beats: ticks, messages, durability, catch-up among all nodes that are up, until
+ * the front end serves and every node that is up has what is chosen. False: not within the bound.
+ */
 bool px_converge(struct px_cluster *c, unsigned f, unsigned beats);
 
 const char *px_log_text(const struct px_cluster *c, unsigned n, char *buf, size_t cap);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The front ends: a proposer, its links, and the checks of what it takes for chosen. */
 #include "tests/lib/consensus/px_internal.h"
 
@@ -9,20 +10,23 @@ static unsigned gone_voters(const struct px_cluster *c, const struct membership 
     return m->n_voters - (unsigned)__builtin_popcount(px_voter_mask(c, m));
 }
 
-/* Checks invariant V independently of the proposer's counting: a majority of complete voters acknowledged the slot.
- * One step can commit a membership and then choose later slots by the new voters alone (P5). The old voters must
- * therefore acknowledge only up to the membership entry, or up to the session start if that is later. */
+/* Checks invariant V independently of the proposer's counting: a majority of complete voters
+ * acknowledged the slot. One step can commit a membership and then choose later slots by the new
+ * voters alone (P5). The old voters must therefore acknowledge only up to the membership entry, or
+ * up to the session start if that is later. */
 static void check_counted(const struct px_cluster *c, const struct px_front *f, uint64_t chosen)
 {
-    uint64_t joint_end = f->before[1].slot > f->p->session_slot ? f->before[1].slot : f->p->session_slot;
+    uint64_t joint_end =
+        f->before[1].slot > f->p->session_slot ? f->before[1].slot : f->p->session_slot;
     for (unsigned w = 0; w < 1u + f->before_joint; w++) {
         const struct membership *m = &f->before[w];
         uint64_t slot = w == 0 && f->before_joint && joint_end < chosen ? joint_end : chosen;
         unsigned n = gone_voters(c, m);
         for (unsigned k = 0; k < c->n_nodes; k++)
             n += membership_has_voter(m, &c->node[k].identity) && f->sound[k] >= slot;
-        CHECK(c, n >= membership_majority(m), "front %u: chosen slot %" PRIu64 " was acknowledged by %u complete ones of %u voters", f->index, slot, n,
-              m->n_voters);
+        CHECK(c, n >= membership_majority(m),
+              "front %u: chosen slot %" PRIu64 " was acknowledged by %u complete ones of %u voters",
+              f->index, slot, n, m->n_voters);
     }
 }
 
@@ -34,7 +38,8 @@ static void note_sound(struct px_front *f, unsigned n, const struct msg *m)
     if (!ballot_equal(&f->sound_ballot, &f->p->ballot))
         memset(f->sound, 0, sizeof f->sound);
     f->sound_ballot = f->p->ballot;
-    if ((m->type == MSG_OPENED && m->u.opened.needs_resync) || (m->type == MSG_ACCEPTED && m->u.accepted.needs_resync) ||
+    if ((m->type == MSG_OPENED && m->u.opened.needs_resync) ||
+        (m->type == MSG_ACCEPTED && m->u.accepted.needs_resync) ||
         (m->type == MSG_BEAT_ACK && m->u.beat_ack.needs_resync))
         f->sound[n] = 0;
     else if (m->type == MSG_ACCEPTED && m->u.accepted.through > f->sound[n])
@@ -46,12 +51,16 @@ static void on_chosen(struct px_cluster *c, struct px_front *f, uint64_t slot)
     const struct proposer *p = f->p;
     c->n_chosen_events++;
     struct ballot e;
-    CHECK(c, paxos_log_at(&p->log, slot, &e), "front %u: chosen %" PRIu64 " is not in its log", f->index, slot);
-    unsigned holders = gone_voters(c, &p->committed); /* of the membership in force, as it has just found it committed */
+    CHECK(c, paxos_log_at(&p->log, slot, &e), "front %u: chosen %" PRIu64 " is not in its log",
+          f->index, slot);
+    unsigned holders = gone_voters(
+        c, &p->committed); /* of the membership in force, as it has just found it committed */
     for (unsigned n = 0; n < c->n_nodes; n++)
-        holders += membership_has_voter(&p->committed, &c->node[n].identity) && px_node_holds(c, n, slot, &e);
+        holders += membership_has_voter(&p->committed, &c->node[n].identity) &&
+                   px_node_holds(c, n, slot, &e);
     check_counted(c, f, slot);
-    CHECK(c, holders >= membership_majority(&p->committed), "front %u: chosen slot %" PRIu64 " is durable at %u of %u", f->index, slot, holders,
+    CHECK(c, holders >= membership_majority(&p->committed),
+          "front %u: chosen slot %" PRIu64 " is durable at %u of %u", f->index, slot, holders,
           p->committed.n_voters);
     for (uint64_t s = p->floor + 1; s <= slot; s++) {
         struct entry *entry = f->ring[s & (PX_RING - 1)].entry;
@@ -60,14 +69,17 @@ static void on_chosen(struct px_cluster *c, struct px_front *f, uint64_t slot)
     }
     for (uint32_t i = 0; i < c->n_ops; i++) {
         struct px_op *op = &c->op[i];
-        if (op->front != f->index || op->incarnation != f->incarnation || op->state != PX_OP_FLYING || op->slot > slot)
+        if (op->front != f->index || op->incarnation != f->incarnation ||
+            op->state != PX_OP_FLYING || op->slot > slot)
             continue;
         op->state = PX_OP_ACKED;
         op->entry = NULL;
         CHECK(c, c->chosen[op->slot].known && c->chosen[op->slot].id == op->id,
-              "write %" PRIu64 " acknowledged at slot %" PRIu64 ", which holds write %" PRIu64, op->id, op->slot, c->chosen[op->slot].id);
-        CHECK(c, op->slot > op->acked_before, "write %" PRIu64 " at %" PRIu64 " before one acknowledged earlier at %" PRIu64, op->id, op->slot,
-              op->acked_before);
+              "write %" PRIu64 " acknowledged at slot %" PRIu64 ", which holds write %" PRIu64,
+              op->id, op->slot, c->chosen[op->slot].id);
+        CHECK(c, op->slot > op->acked_before,
+              "write %" PRIu64 " at %" PRIu64 " before one acknowledged earlier at %" PRIu64,
+              op->id, op->slot, op->acked_before);
         if (op->slot > c->acked_max)
             c->acked_max = op->slot;
     }
@@ -76,7 +88,8 @@ static void on_chosen(struct px_cluster *c, struct px_front *f, uint64_t slot)
 static struct px_op *op_of(struct px_cluster *c, struct px_front *f, struct entry *e)
 {
     for (uint32_t i = 0; i < c->n_ops; i++)
-        if (c->op[i].entry == e && c->op[i].front == f->index && c->op[i].incarnation == f->incarnation)
+        if (c->op[i].entry == e && c->op[i].front == f->index &&
+            c->op[i].incarnation == f->incarnation)
             return &c->op[i];
     return NULL;
 }
@@ -105,12 +118,14 @@ void px_on_effect(struct proposer_sink *sink, const struct proposer_effect *e)
         on_chosen(c, f, e->slot);
         break;
     case PROPOSER_STATE:
-        TRACE(c, "front %u state %d ballot %" PRIu64 " chosen %" PRIu64, f->index, f->p->state, f->p->ballot.round, f->p->chosen);
+        TRACE(c, "front %u state %d ballot %" PRIu64 " chosen %" PRIu64, f->index, f->p->state,
+              f->p->ballot.round, f->p->chosen);
         if (f->p->state == PROPOSER_FENCED) {
             f->fenced = true;
             c->n_fenced++;
             for (uint32_t i = 0; i < c->n_ops; i++)
-                if (c->op[i].front == f->index && c->op[i].incarnation == f->incarnation && c->op[i].state < PX_OP_ACKED)
+                if (c->op[i].front == f->index && c->op[i].incarnation == f->incarnation &&
+                    c->op[i].state < PX_OP_ACKED)
                     c->op[i].state = PX_OP_FAILED;
         }
         break;
@@ -128,7 +143,8 @@ void px_on_effect(struct proposer_sink *sink, const struct proposer_effect *e)
             px_drop(e->entry);
             break;
         }
-        CHECK(c, op && op->state == PX_OP_FLYING, "front %u: unplaced slot %" PRIu64 " is nobody's", f->index, e->slot);
+        CHECK(c, op && op->state == PX_OP_FLYING, "front %u: unplaced slot %" PRIu64 " is nobody's",
+              f->index, e->slot);
         CHECK(c, f->p->state == PROPOSER_SERVING, "unplaced before serving");
         op->state = PX_OP_QUEUED;
         op->slot = 0;
@@ -162,7 +178,9 @@ void px_front_step(struct px_cluster *c, unsigned i, struct proposer_event ev)
     proposer_check(f->p);
     if (f->want_session) {
         f->want_session = false;
-        px_front_step(c, i, (struct proposer_event){.type = PROPOSER_SESSION_ENTRY, .entry = px_entry_new(c, ENTRY_SESSION, 0)});
+        px_front_step(c, i,
+                      (struct proposer_event){.type = PROPOSER_SESSION_ENTRY,
+                                              .entry = px_entry_new(c, ENTRY_SESSION, 0)});
     }
     for (unsigned n = 0; n < c->n_nodes; n++)
         if (f->disconnect >> n & 1) {
@@ -185,11 +203,16 @@ static void add_link(struct px_cluster *c, unsigned i, unsigned n, bool learner)
     struct px_front *f = &c->front[i];
     uint32_t link = f->link_of[n];
     if (link == PROPOSER_NOBODY)
-        for (link = 0; link < f->p->params.n_replicas && !uuid_is_zero(&f->p->params.identity[link]);)
+        for (link = 0;
+             link < f->p->params.n_replicas && !uuid_is_zero(&f->p->params.identity[link]);)
             link++;
     f->link_of[n] = (uint8_t)link;
     f->node_of[link] = (uint8_t)n;
-    px_front_step(c, i, (struct proposer_event){.type = PROPOSER_ADD_LINK, .link = link, .identity = c->node[n].identity, .learner = learner});
+    px_front_step(c, i,
+                  (struct proposer_event){.type = PROPOSER_ADD_LINK,
+                                          .link = link,
+                                          .identity = c->node[n].identity,
+                                          .learner = learner});
 }
 
 void px_learn(struct px_cluster *c, unsigned i, unsigned n)
@@ -265,7 +288,8 @@ void px_front_kill(struct px_cluster *c, unsigned i)
         px_disconnect(c, i, n);
     free_ring(f);
     for (uint32_t k = 0; k < c->n_ops; k++)
-        if (c->op[k].front == i && c->op[k].incarnation == f->incarnation && c->op[k].state < PX_OP_ACKED)
+        if (c->op[k].front == i && c->op[k].incarnation == f->incarnation &&
+            c->op[k].state < PX_OP_ACKED)
             c->op[k].state = PX_OP_FAILED;
 }
 
@@ -276,17 +300,23 @@ void px_front_detach(struct px_cluster *c, unsigned i)
 
 void px_connect(struct px_cluster *c, unsigned f, unsigned n)
 {
-    if (!c->front[f].alive || c->front[f].conn[n] || !c->node[n].up || c->front[f].link_of[n] == PROPOSER_NOBODY)
+    if (!c->front[f].alive || c->front[f].conn[n] || !c->node[n].up ||
+        c->front[f].link_of[n] == PROPOSER_NOBODY)
         return;
     struct px_conn *k = calloc(1, sizeof *k);
-    *k = (struct px_conn){.id = ++c->next_conn, .front = f, .node = n, .node_epoch = c->node[n].epoch, .front_up = true};
+    *k = (struct px_conn){.id = ++c->next_conn,
+                          .front = f,
+                          .node = n,
+                          .node_epoch = c->node[n].epoch,
+                          .front_up = true};
     list_init(&k->link);
     list_init(&k->to_node);
     list_init(&k->to_front);
     list_push_back(&c->conns, &k->link);
     c->front[f].conn[n] = k;
     TRACE(c, "connect %u -> %u (%u)", f, n, k->id);
-    px_front_step(c, f, (struct proposer_event){.type = PROPOSER_LINK_UP, .link = c->front[f].link_of[n]});
+    px_front_step(
+        c, f, (struct proposer_event){.type = PROPOSER_LINK_UP, .link = c->front[f].link_of[n]});
 }
 
 void px_disconnect(struct px_cluster *c, unsigned f, unsigned n)
@@ -303,7 +333,8 @@ void px_disconnect(struct px_cluster *c, unsigned f, unsigned n)
         list_remove(&k->link);
         free(k);
     }
-    px_front_step(c, f, (struct proposer_event){.type = PROPOSER_LINK_DOWN, .link = c->front[f].link_of[n]});
+    px_front_step(
+        c, f, (struct proposer_event){.type = PROPOSER_LINK_DOWN, .link = c->front[f].link_of[n]});
 }
 
 void px_conn_gone(struct px_cluster *c, struct px_conn *k)
@@ -330,7 +361,11 @@ uint32_t px_write(struct px_cluster *c, unsigned f)
 {
     CHECK(c, c->n_ops < PX_OPS_MAX, "too many writes");
     struct px_op *op = &c->op[c->n_ops];
-    *op = (struct px_op){.state = PX_OP_QUEUED, .front = f, .incarnation = c->front[f].incarnation, .id = c->n_ops + 1, .acked_before = c->acked_max};
+    *op = (struct px_op){.state = PX_OP_QUEUED,
+                         .front = f,
+                         .incarnation = c->front[f].incarnation,
+                         .id = c->n_ops + 1,
+                         .acked_before = c->acked_max};
     c->n_ops++;
     px_pump(c, f);
     return c->n_ops - 1;
@@ -405,11 +440,14 @@ void px_read(struct px_cluster *c, unsigned i, unsigned n)
     uint64_t watermark;
     if (!f->alive || !proposer_can_read(f->p, px_clock_of(c, f->skew_ppm), &watermark))
         return;
-    CHECK(c, watermark >= c->acked_max, "front %u may read at %" PRIu64 " though %" PRIu64 " is acknowledged", i, watermark, c->acked_max);
+    CHECK(c, watermark >= c->acked_max,
+          "front %u may read at %" PRIu64 " though %" PRIu64 " is acknowledged", i, watermark,
+          c->acked_max);
     struct px_conn *k = f->conn[n];
     if (!k || !c->node[n].up || c->node[n].epoch != k->node_epoch)
         return;
-    struct msg m = {.type = MSG_READ, .group = PX_GROUP, .target = c->node[n].identity, .ballot = f->p->ballot};
+    struct msg m = {
+        .type = MSG_READ, .group = PX_GROUP, .target = c->node[n].identity, .ballot = f->p->ballot};
     m.u.read.nblocks = 1;
     m.u.read.watermark = watermark;
     list_push_back(&k->to_node, &px_msg_copy(&m)->link);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* What the parts of px_cluster share and its users don't see. */
 #ifndef QBD_TESTS_LIB_CONSENSUS_PX_INTERNAL_H
 #define QBD_TESTS_LIB_CONSENSUS_PX_INTERNAL_H
@@ -8,14 +9,15 @@
 
 #include "tests/lib/consensus/px_cluster.h"
 
-#define CHECK(c, cond, ...)                                                                          \
-    do {                                                                                             \
-        if (!(cond)) {                                                                               \
-            fprintf(stderr, "seed %" PRIu64 " step %" PRIu64 ": %s: ", (c)->seed, (c)->step, #cond); \
-            fprintf(stderr, __VA_ARGS__);                                                            \
-            fputc('\n', stderr);                                                                     \
-            abort();                                                                                 \
-        }                                                                                            \
+#define CHECK(c, cond, ...)                                                                  \
+    do {                                                                                     \
+        if (!(cond)) {                                                                       \
+            fprintf(stderr, "seed %" PRIu64 " step %" PRIu64 ": %s: ", (c)->seed, (c)->step, \
+                    #cond);                                                                  \
+            fprintf(stderr, __VA_ARGS__);                                                    \
+            fputc('\n', stderr);                                                             \
+            abort();                                                                         \
+        }                                                                                    \
     } while (0)
 
 #define TRACE(c, ...)                                    \
@@ -40,7 +42,8 @@ uint64_t px_clock_of(const struct px_cluster *c, int64_t skew_ppm);
 
 /* ---- px_node.c ---- */
 
-void px_note_chosen(struct px_cluster *c, uint64_t slot, const struct ballot *e, const struct entry *entry);
+void px_note_chosen(struct px_cluster *c, uint64_t slot, const struct ballot *e,
+                    const struct entry *entry);
 struct px_record *px_record_new(struct px_node *d, int type, uint64_t seq);
 void px_run_effects(struct px_cluster *c, unsigned n);
 void px_forget_values(struct px_node *d);

@@ -1,6 +1,7 @@
-/* Entries and messages of the cluster. Entries are reference-counted by hand, so that a reference too many or too few
- * shows; a message owns a copy of everything that it points at, since the core that sent it may change it before it
- * arrives. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Entries and messages of the cluster. Entries are reference-counted by hand, so that a reference
+ * too many or too few shows; a message owns a copy of everything that it points at, since the core
+ * that sent it may change it before it arrives. */
 #include "tests/lib/consensus/px_internal.h"
 
 /* ---- entries: reference-counted by hand, so that a reference too many or too few shows ---- */
@@ -68,12 +69,17 @@ struct px_msg *px_msg_copy(const struct msg *m)
     list_init(&x->link);
     x->m = *m;
     if (m->type == MSG_PROMISE) {
-        x->m.u.promise.runs = x->runs = copy_of(m->u.promise.runs, m->u.promise.n_runs * sizeof(struct run));
-        x->m.u.promise.lost = x->lost = copy_of(m->u.promise.lost, m->u.promise.n_lost * sizeof(uint64_t));
-        x->m.u.promise.memberships = x->memberships = copy_of(m->u.promise.memberships, m->u.promise.n_memberships * sizeof(struct membership));
+        x->m.u.promise.runs = x->runs =
+            copy_of(m->u.promise.runs, m->u.promise.n_runs * sizeof(struct run));
+        x->m.u.promise.lost = x->lost =
+            copy_of(m->u.promise.lost, m->u.promise.n_lost * sizeof(uint64_t));
+        x->m.u.promise.memberships = x->memberships = copy_of(
+            m->u.promise.memberships, m->u.promise.n_memberships * sizeof(struct membership));
     } else if (m->type == MSG_MISMATCH) {
-        x->m.u.mismatch.runs = x->runs = copy_of(m->u.mismatch.runs, m->u.mismatch.n_runs * sizeof(struct run));
-        x->m.u.mismatch.lost = x->lost = copy_of(m->u.mismatch.lost, m->u.mismatch.n_lost * sizeof(uint64_t));
+        x->m.u.mismatch.runs = x->runs =
+            copy_of(m->u.mismatch.runs, m->u.mismatch.n_runs * sizeof(struct run));
+        x->m.u.mismatch.lost = x->lost =
+            copy_of(m->u.mismatch.lost, m->u.mismatch.n_lost * sizeof(uint64_t));
     }
     if (entry_of(&x->m))
         px_hold(*entry_of(&x->m));
@@ -118,15 +124,19 @@ static void node_read(struct px_cluster *c, struct px_conn *k, const struct msg 
 {
     struct px_node *d = &c->node[k->node];
     uint64_t watermark = m->u.read.watermark;
-    enum acceptor_read_verdict v = acceptor_read(&d->a, px_clock_of(c, d->skew_ppm), k->id, m, &c->fx);
+    enum acceptor_read_verdict v =
+        acceptor_read(&d->a, px_clock_of(c, d->skew_ppm), k->id, m, &c->fx);
     px_run_effects(c, k->node);
     if (v != ACCEPTOR_READ_OK)
         return;
     c->n_reads_ok++;
-    CHECK(c, watermark <= d->a.commit, "node %u serves what it does not know as committed", k->node);
+    CHECK(c, watermark <= d->a.commit, "node %u serves what it does not know as committed",
+          k->node);
     for (uint64_t s = d->a.log.base.slot + 1; s <= watermark; s++) {
         struct ballot e;
-        CHECK(c, paxos_log_at(&d->a.log, s, &e) && c->chosen[s].known && ballot_equal(&e, &c->chosen[s].e),
+        CHECK(c,
+              paxos_log_at(&d->a.log, s, &e) && c->chosen[s].known &&
+                  ballot_equal(&e, &c->chosen[s].e),
               "node %u serves slot %" PRIu64 " of another history", k->node, s);
     }
 }
@@ -134,7 +144,11 @@ static void node_read(struct px_cluster *c, struct px_conn *k, const struct msg 
 static void node_fetch(struct px_cluster *c, struct px_conn *k, const struct msg *m)
 {
     struct px_node *d = &c->node[k->node];
-    struct msg r = {.type = MSG_VALUE, .cookie = m->cookie, .group = m->group, .target = m->ballot.proposer, .ballot = m->ballot};
+    struct msg r = {.type = MSG_VALUE,
+                    .cookie = m->cookie,
+                    .group = m->group,
+                    .target = m->ballot.proposer,
+                    .ballot = m->ballot};
     r.u.value.at = m->u.fetch.at;
     struct entry *e = m->u.fetch.at.slot < PX_SLOTS_MAX ? d->value[m->u.fetch.at.slot] : NULL;
     if (e && ballot_equal(&e->e, &m->u.fetch.at.e)) {
@@ -154,7 +168,8 @@ bool px_conn_to_node(struct px_cluster *c, struct px_conn *k)
     if (x->m.type == MSG_ACCEPT && !acceptor_has_room(&d->a))
         return false;
     list_remove(&x->link);
-    TRACE(c, "%u -> node %u (%u): msg %u ballot %" PRIu64, k->front, k->node, k->id, x->m.type, x->m.ballot.round);
+    TRACE(c, "%u -> node %u (%u): msg %u ballot %" PRIu64, k->front, k->node, k->id, x->m.type,
+          x->m.ballot.round);
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = k->id, .msg = &x->m};
     if (x->m.type == MSG_READ)
         node_read(c, k, &x->m);
@@ -172,9 +187,12 @@ bool px_conn_to_front(struct px_cluster *c, struct px_conn *k)
         return false;
     struct px_msg *x = container_of(k->to_front.next, struct px_msg, link);
     list_remove(&x->link);
-    TRACE(c, "node %u -> %u (%u): msg %u ballot %" PRIu64, k->node, k->front, k->id, x->m.type, x->m.ballot.round);
+    TRACE(c, "node %u -> %u (%u): msg %u ballot %" PRIu64, k->node, k->front, k->id, x->m.type,
+          x->m.ballot.round);
     unsigned f = k->front, n = k->node;
-    px_front_step(c, f, (struct proposer_event){.type = PROPOSER_MSG, .link = c->front[f].link_of[n], .msg = &x->m});
+    px_front_step(c, f,
+                  (struct proposer_event){
+                      .type = PROPOSER_MSG, .link = c->front[f].link_of[n], .msg = &x->m});
     px_msg_free(x);
     px_pump(c, f);
     return true;

@@ -1,29 +1,35 @@
-/* The nodes: an acceptor and its disk, which is the list of records that it handed out; what of them is durable, a
- * crash, a restart from them, rot. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The nodes: an acceptor and its disk, which is the list of records that it handed out; what of
+ * them is durable, a crash, a restart from them, rot. */
 #include "tests/lib/consensus/px_internal.h"
 
 /* ---- what is chosen ---- */
 
-void px_note_chosen(struct px_cluster *c, uint64_t slot, const struct ballot *e, const struct entry *entry)
+void px_note_chosen(struct px_cluster *c, uint64_t slot, const struct ballot *e,
+                    const struct entry *entry)
 {
     CHECK(c, slot < PX_SLOTS_MAX, "slot %" PRIu64, slot);
     struct px_chosen *k = &c->chosen[slot];
     uint64_t id = entry->kind == ENTRY_WRITE ? entry->block : 0;
     if (k->known) {
-        CHECK(c, ballot_equal(&k->e, e) && k->kind == entry->kind && k->id == id, "slot %" PRIu64 ": two chosen entries, write %" PRIu64 " and write %" PRIu64,
-              slot, k->id, id);
+        CHECK(c, ballot_equal(&k->e, e) && k->kind == entry->kind && k->id == id,
+              "slot %" PRIu64 ": two chosen entries, write %" PRIu64 " and write %" PRIu64, slot,
+              k->id, id);
         return;
     }
     *k = (struct px_chosen){.known = true, .e = *e, .kind = entry->kind, .id = id};
     if (slot > c->chosen_max)
         c->chosen_max = slot;
     for (uint64_t s = slot - 1; s > 0 && s + 3 > slot; s--)
-        CHECK(c, !c->chosen[s].known || ballot_compare(&c->chosen[s].e, e) <= 0, "slot %" PRIu64 ": ballots fall", slot);
+        CHECK(c, !c->chosen[s].known || ballot_compare(&c->chosen[s].e, e) <= 0,
+              "slot %" PRIu64 ": ballots fall", slot);
     if (slot + 1 < PX_SLOTS_MAX && c->chosen[slot + 1].known)
-        CHECK(c, ballot_compare(e, &c->chosen[slot + 1].e) <= 0, "slot %" PRIu64 ": ballots fall", slot);
+        CHECK(c, ballot_compare(e, &c->chosen[slot + 1].e) <= 0, "slot %" PRIu64 ": ballots fall",
+              slot);
     if (id)
         for (uint64_t s = 1; s <= c->chosen_max; s++)
-            CHECK(c, s == slot || !c->chosen[s].known || c->chosen[s].id != id, "write %" PRIu64 " at %" PRIu64 " and %" PRIu64, id, s, slot);
+            CHECK(c, s == slot || !c->chosen[s].known || c->chosen[s].id != id,
+                  "write %" PRIu64 " at %" PRIu64 " and %" PRIu64, id, s, slot);
 }
 
 /* ---- nodes ---- */
@@ -84,10 +90,13 @@ static void keep_record(struct px_cluster *c, struct px_node *d, const struct ac
 static void deliver(struct px_cluster *c, struct px_node *d, struct px_msg *x)
 {
     struct px_conn *k = px_find_conn(c, x->conn);
-    if (x->m.type == MSG_PROMISE || x->m.type == MSG_OPENED || x->m.type == MSG_ACCEPTED || x->m.type == MSG_BEAT_ACK) {
+    if (x->m.type == MSG_PROMISE || x->m.type == MSG_OPENED || x->m.type == MSG_ACCEPTED ||
+        x->m.type == MSG_BEAT_ACK) {
         if (ballot_compare(&x->m.ballot, &d->confirmed) > 0)
             d->confirmed = x->m.ballot;
-        uint64_t lease = x->m.type == MSG_PROMISE ? x->m.u.promise.lease_ns : x->m.type == MSG_BEAT_ACK ? x->m.u.beat_ack.lease_ns : 0;
+        uint64_t lease = x->m.type == MSG_PROMISE    ? x->m.u.promise.lease_ns
+                         : x->m.type == MSG_BEAT_ACK ? x->m.u.beat_ack.lease_ns
+                                                     : 0;
         if (lease > d->lease_told_ns)
             d->lease_told_ns = lease;
     }
@@ -121,7 +130,8 @@ static void check_candour(const struct px_cluster *c, unsigned n, const struct m
                     : m->type == MSG_ACCEPTED ? m->u.accepted.needs_resync
                     : m->type == MSG_BEAT_ACK ? m->u.beat_ack.needs_resync
                                               : d->needs_resync;
-    CHECK(c, said == d->needs_resync, "node %u says in message %u that it is %s", n, m->type, said ? "not complete" : "complete");
+    CHECK(c, said == d->needs_resync, "node %u says in message %u that it is %s", n, m->type,
+          said ? "not complete" : "complete");
 }
 
 void px_run_effects(struct px_cluster *c, unsigned n)
@@ -148,11 +158,14 @@ void px_run_effects(struct px_cluster *c, unsigned n)
             break;
         }
         case ACCEPTOR_COMMIT:
-            for (uint64_t s = (d->known_from > d->floor.slot ? d->known_from : d->floor.slot) + 1; s <= e->slot; s++) {
+            for (uint64_t s = (d->known_from > d->floor.slot ? d->known_from : d->floor.slot) + 1;
+                 s <= e->slot; s++) {
                 struct ballot own;
                 CHECK(c, d->value[s], "node %u commits slot %" PRIu64 " without a value", n, s);
                 if (s > d->a.log.base.slot)
-                    CHECK(c, paxos_log_at(&d->a.log, s, &own) && ballot_equal(&own, &d->value[s]->e), "node %u slot %" PRIu64, n, s);
+                    CHECK(c,
+                          paxos_log_at(&d->a.log, s, &own) && ballot_equal(&own, &d->value[s]->e),
+                          "node %u slot %" PRIu64, n, s);
                 px_note_chosen(c, s, &d->value[s]->e, d->value[s]);
             }
             break;
@@ -187,9 +200,12 @@ void px_durable(struct px_cluster *c, unsigned n, uint32_t records)
         return;
     bool complete = false;
     for (uint32_t i = d->n_durable; i < d->n_durable + records; i++)
-        complete = d->record[i].type == PX_COMPLETE ? true : d->record[i].type == PX_NEEDS_RESYNC ? false : complete;
+        complete = d->record[i].type == PX_COMPLETE       ? true
+                   : d->record[i].type == PX_NEEDS_RESYNC ? false
+                                                          : complete;
     d->n_durable += records;
-    struct acceptor_event ev = {.type = ACCEPTOR_DURABLE, .durable_seq = d->record[d->n_durable - 1].seq};
+    struct acceptor_event ev = {.type = ACCEPTOR_DURABLE,
+                                .durable_seq = d->record[d->n_durable - 1].seq};
     px_node_step(c, n, &ev);
     if (complete && d->needs_resync) {
         d->needs_resync = false;
@@ -217,8 +233,9 @@ void px_crash(struct px_cluster *c, unsigned n, uint32_t landed)
     d->commit_limit = d->a.told;
     while (d->n_records > d->n_durable) {
         const struct px_record *r = &d->record[--d->n_records];
-        /* The store writes no commit until a jump is durable, because that commit would apply to the old log. */
-        if (r->type == PX_JUMP)
+        /* The store writes no commit until a jump is durable, because that commit would apply to
+         * the old log. */
+        if (r->type == PX_RESYNC_START)
             d->commit_limit = r->commit_before;
         px_drop(r->entry);
     }
@@ -266,7 +283,8 @@ static void replay_resync_start(struct replay *x, struct px_node *d, const struc
         x->known = r->membership;
 }
 
-static void replay_record(struct replay *x, struct px_cluster *c, unsigned n, const struct px_record *r)
+static void replay_record(struct replay *x, struct px_cluster *c, unsigned n,
+                          const struct px_record *r)
 {
     struct px_node *d = &c->node[n];
     switch (r->type) {
@@ -364,10 +382,12 @@ void px_restart(struct px_cluster *c, unsigned n, uint64_t commit)
     d->known_from = x.base.slot;
     for (uint32_t i = 0; i < d->n_records; i++)
         d->record[i].seq = 0;
-    TRACE(c, "restart node %u: last %" PRIu64 " commit %" PRIu64 " lost %u", n, x.last, x.s.commit, x.s.n_lost);
+    TRACE(c, "restart node %u: last %" PRIu64 " commit %" PRIu64 " lost %u", n, x.last, x.s.commit,
+          x.s.n_lost);
     acceptor_init(&d->a, &x.s, px_clock_of(c, d->skew_ppm));
     d->a.credits = (struct credits){.slabs = 1u << 20, .slot_limit = UINT64_MAX};
-    CHECK(c, ballot_compare(&d->a.promised, &d->confirmed) >= 0, "node %u forgot a promise that it told", n);
+    CHECK(c, ballot_compare(&d->a.promised, &d->confirmed) >= 0,
+          "node %u forgot a promise that it told", n);
     CHECK(c, d->a.max_lease_ns >= d->lease_told_ns, "node %u forgot a lease that it told", n);
 }
 

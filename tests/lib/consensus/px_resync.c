@@ -1,5 +1,6 @@
-/* What brings a node up to the others without a front end: catch-up, and after a lost disk or too old a log the jump
- * and the copy. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What brings a node up to the others without a front end: catch-up, and after a lost disk or too
+ * old a log the jump and the copy. */
 #include "tests/lib/consensus/px_internal.h"
 
 /* ---- lost disks ---- */
@@ -21,7 +22,8 @@ bool px_may_wipe(const struct px_cluster *c, unsigned n)
     for (unsigned k = 0; k < c->n_nodes; k++) {
         const struct px_node *d = &c->node[k];
         bool votes = membership_has_voter(m, &d->identity);
-        if (d->a.has_uncommitted || (k != n && votes && (d->needs_resync || d->floor.slot < m->slot)))
+        if (d->a.has_uncommitted ||
+            (k != n && votes && (d->needs_resync || d->floor.slot < m->slot)))
             return false;
     }
     return true;
@@ -82,7 +84,8 @@ bool px_is_too_old(const struct px_cluster *c, unsigned n)
     unsigned sources = 0;
     for (unsigned k = 0; k < c->n_nodes; k++) {
         if (!is_source(c, n, k) || c->node[k].a.told <= d->a.commit)
-            continue; /* whoever is no further says nothing: two that are behind must not wait for each other */
+            continue; /* whoever is no further says nothing: two that are behind must not wait for
+                         each other */
         const struct log_pos *base = &c->node[k].a.log.base;
         bool lost = d->a.n_lost > 0 && d->a.lost[0] <= base->slot;
         if (d->a.commit >= base->slot || (paxos_log_holds(&d->a.log, base) && !lost))
@@ -103,13 +106,16 @@ bool px_resync_start(struct px_cluster *c, unsigned n, unsigned peer)
     assert(held);
     (void)held;
     bool keep = paxos_log_holds(&d->a.log, &to);
-    TRACE(c, "node %u jumps to %" PRIu64 " of node %u%s", n, to.slot, peer, keep ? ", keeping its tail" : "");
+    TRACE(c, "node %u jumps to %" PRIu64 " of node %u%s", n, to.slot, peer,
+          keep ? ", keeping its tail" : "");
     uint64_t commit_before = d->a.told;
     d->resync_started = d->known_from = to.slot;
     d->resync_started_at = to;
     c->n_resync_starts++;
     c->n_resync_starts_kept += keep && paxos_log_last(&d->a.log).slot > to.slot;
-    px_node_step(c, n, &(struct acceptor_event){.type = ACCEPTOR_RESYNC_START, .to = to, .membership = &p->committed});
+    px_node_step(c, n,
+                 &(struct acceptor_event){
+                     .type = ACCEPTOR_RESYNC_START, .to = to, .membership = &p->committed});
     CHECK(c, d->a.commit == to.slot && d->a.log.base.slot == to.slot, "node %u did not jump", n);
     if (!keep)
         px_forget_values(d);
@@ -129,14 +135,17 @@ bool px_complete(struct px_cluster *c, unsigned n)
     for (uint32_t i = d->n_durable; i < d->n_records; i++)
         if (d->record[i].type >= PX_NEEDS_RESYNC)
             return false; /* never the jump's own checkpoint */
-    /* A request names the jump's place: a donor that holds it learns that it is committed, for nobody else may be there to
-     * say so. */
+    /* A request names the jump's place: a donor that holds it learns that it is committed, for
+     * nobody else may be there to say so. */
     for (unsigned k = 0; k < c->n_nodes && d->resync_started; k++)
         if (is_source(c, n, k) && c->node[k].a.told < d->resync_started)
-            px_node_step(c, k, &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = d->resync_started_at});
+            px_node_step(c, k,
+                         &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP,
+                                                  .through = d->resync_started_at});
     /* Without a jump: logs sufficed after all, and it is as far as somebody who is complete. */
     for (unsigned k = 0; k < c->n_nodes; k++)
-        if (is_source(c, n, k) && (d->resync_started ? c->node[k].a.told >= d->resync_started : c->node[k].a.told <= d->a.told)) {
+        if (is_source(c, n, k) && (d->resync_started ? c->node[k].a.told >= d->resync_started
+                                                     : c->node[k].a.told <= d->a.told)) {
             px_record_new(d, PX_COMPLETE, d->a.seq);
             return true;
         }
@@ -174,7 +183,11 @@ bool px_catchup_ask(struct px_cluster *c, unsigned n, unsigned peer)
         return false;
     struct px_catchup *u = calloc(1, sizeof *u);
     list_init(&u->link);
-    *u = (struct px_catchup){.link = u->link, .node = n, .peer = peer, .epoch = d->epoch, .from = acceptor_commit_pos(&d->a)};
+    *u = (struct px_catchup){.link = u->link,
+                             .node = n,
+                             .peer = peer,
+                             .epoch = d->epoch,
+                             .from = acceptor_commit_pos(&d->a)};
     list_init(&u->link);
     list_push_back(&c->catchups, &u->link);
     d->wants_catchup = false;
@@ -196,15 +209,18 @@ void px_catchup_answer(struct px_cluster *c, struct px_catchup *u, uint32_t max)
     u->answered = true;
     if (!d->up || d->needs_resync)
         return;
-    if (u->from.slot < d->a.log.base.slot) { /* too old: it may still know the beginning of this log */
+    if (u->from.slot <
+        d->a.log.base.slot) { /* too old: it may still know the beginning of this log */
         u->through = d->a.log.base;
         u->confirms = true;
         return;
     }
-    if (u->from.slot > d->a.told || !paxos_log_at(&d->a.log, u->from.slot, &e) || !ballot_equal(&e, &u->from.e))
+    if (u->from.slot > d->a.told || !paxos_log_at(&d->a.log, u->from.slot, &e) ||
+        !ballot_equal(&e, &u->from.e))
         return;
     u->through = u->from;
-    if ((u->from.slot + max) % 4 == 0) { /* as if its log did not reach back: what is committed here, without values */
+    if ((u->from.slot + max) % 4 ==
+        0) { /* as if its log did not reach back: what is committed here, without values */
         bool held = paxos_log_at(&d->a.log, d->a.told, &u->through.e);
         assert(held);
         (void)held;
@@ -212,7 +228,8 @@ void px_catchup_answer(struct px_cluster *c, struct px_catchup *u, uint32_t max)
         u->confirms = true;
         return;
     }
-    for (uint64_t s = u->from.slot + 1; s <= d->a.told && u->n < max && u->n < 8 && d->value[s]; s++) {
+    for (uint64_t s = u->from.slot + 1; s <= d->a.told && u->n < max && u->n < 8 && d->value[s];
+         s++) {
         u->entry[u->n++] = px_hold(d->value[s]);
         u->through = (struct log_pos){.slot = s, .e = d->value[s]->e};
     }
@@ -222,8 +239,13 @@ void px_catchup_deliver(struct px_cluster *c, struct px_catchup *u, bool keep)
 {
     struct px_node *d = &c->node[u->node];
     if (d->up && d->epoch == u->epoch && (u->n > 0 || u->confirms) && acceptor_has_room(&d->a)) {
-        TRACE(c, "catch-up node %u from %u: %" PRIu64 "..%" PRIu64, u->node, u->peer, u->from.slot + 1, u->through.slot);
-        struct acceptor_event ev = {.type = ACCEPTOR_CAUGHT_UP, .from = u->from, .through = u->through, .entries = u->entry, .n_entries = u->n};
+        TRACE(c, "catch-up node %u from %u: %" PRIu64 "..%" PRIu64, u->node, u->peer,
+              u->from.slot + 1, u->through.slot);
+        struct acceptor_event ev = {.type = ACCEPTOR_CAUGHT_UP,
+                                    .from = u->from,
+                                    .through = u->through,
+                                    .entries = u->entry,
+                                    .n_entries = u->n};
         px_node_step(c, u->node, &ev);
     }
     if (!keep)

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Linearizability of bytes: see byte_history.h. */
 #include "tests/lib/nbdserver/byte_history.h"
 
@@ -37,8 +38,10 @@ static bool covers(const struct history_op *o, uint64_t b)
 static const char *wrong(uint64_t b, const char *what, const struct history_op *o)
 {
     static char text[200];
-    snprintf(text, sizeof text, "byte %llu: %s (%s of value %u, from %llu to %llu)", (unsigned long long)b, what, o->write ? "write" : "read",
-             o->write ? o->value : o->data[b - o->start], (unsigned long long)o->begin, (unsigned long long)o->end);
+    snprintf(text, sizeof text, "byte %llu: %s (%s of value %u, from %llu to %llu)",
+             (unsigned long long)b, what, o->write ? "write" : "read",
+             o->write ? o->value : o->data[b - o->start], (unsigned long long)o->begin,
+             (unsigned long long)o->end);
     return text;
 }
 
@@ -48,8 +51,10 @@ struct zone {
     uint64_t first_end, last_begin; /* over the write and its reads */
 };
 
-/* Could a read have seen this write's value: it began before the read ended, and no other write lies for certain between the two. */
-static bool may_be_seen(const struct byte_history *h, uint64_t b, uint64_t w_begin, uint64_t w_end, const struct history_op *read)
+/* Could a read have seen this write's value: it began before the read ended, and no other write
+ * lies for certain between the two. */
+static bool may_be_seen(const struct byte_history *h, uint64_t b, uint64_t w_begin, uint64_t w_end,
+                        const struct history_op *read)
 {
     if (w_begin > read->end)
         return false;
@@ -61,7 +66,8 @@ static bool may_be_seen(const struct byte_history *h, uint64_t b, uint64_t w_beg
     return true;
 }
 
-static bool zero_may_be_seen(const struct byte_history *h, uint64_t b, const struct history_op *read)
+static bool zero_may_be_seen(const struct byte_history *h, uint64_t b,
+                             const struct history_op *read)
 {
     if (h->initial[b] == 0 && may_be_seen(h, b, 0, 0, read))
         return true;
@@ -87,7 +93,11 @@ static const char *check_byte(const struct byte_history *h, uint64_t b)
         if (!o->write || o->value == 0 || !covers(o, b))
             continue;
         assert(!zone[o->value].written); /* the test's duty: unique values */
-        zone[o->value] = (struct zone){.written = true, .seen = o->end != HISTORY_NEVER, .begin = o->begin, .first_end = o->end, .last_begin = o->begin};
+        zone[o->value] = (struct zone){.written = true,
+                                       .seen = o->end != HISTORY_NEVER,
+                                       .begin = o->begin,
+                                       .first_end = o->end,
+                                       .last_begin = o->begin};
         value[n++] = o->value;
     }
     for (uint32_t i = 0; i < h->n; i++) {
@@ -112,16 +122,19 @@ static const char *check_byte(const struct byte_history *h, uint64_t b)
     for (uint32_t i = 0; i < n; i++) {
         const struct zone *a = &zone[value[i]];
         if (!(a->seen || a->begin == 0) || a->first_end >= a->last_begin)
-            continue; /* not a forward zone: a value that stood from first_end to last_begin for certain */
+            continue; /* not a forward zone: a value that stood from first_end to last_begin for
+                         certain */
         for (uint32_t k = 0; k < n; k++) {
             const struct zone *c = &zone[value[k]];
             if (k == i || !(c->seen || c->begin == 0))
                 continue;
-            /* Two forward zones must not overlap; a backward one must not lie inside a forward one. Written out, both are: */
+            /* Two forward zones must not overlap; a backward one must not lie inside a forward one.
+             * Written out, both are: */
             bool bad = a->first_end < c->last_begin && c->first_end < a->last_begin;
             if (bad) {
                 static char text[160];
-                snprintf(text, sizeof text, "byte %llu: values %u and %u alternate", (unsigned long long)b, value[i], value[k]);
+                snprintf(text, sizeof text, "byte %llu: values %u and %u alternate",
+                         (unsigned long long)b, value[i], value[k]);
                 return text;
             }
         }
@@ -129,7 +142,8 @@ static const char *check_byte(const struct byte_history *h, uint64_t b)
     return NULL;
 }
 
-/* Between the ends of operations neighbouring bytes have the same history; only one of them needs to be checked when also all reads saw the same in both. */
+/* Between the ends of operations neighbouring bytes have the same history; only one of them needs
+ * to be checked when also all reads saw the same in both. */
 static bool like_the_one_before(const struct byte_history *h, uint64_t b)
 {
     if (b == 0 || h->initial[b] != h->initial[b - 1])

@@ -1,7 +1,10 @@
-/* What clients did to a range of bytes and saw in it, and whether one copy of it could have given that: linearizability of every byte.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What clients did to a range of bytes and saw in it, and whether one copy of it could have given
+ * that: linearizability of every byte.
  *
- * Each write fills its bytes with a value of its own (unique within a history, not 0); zeroing writes 0. Unique values are checked exactly by their
- * zones (Gibbons and Korach, "Testing shared memories"); a read of 0 must have a zeroing write that no other write covered for certain. */
+ * Each write fills its bytes with a value of its own (unique within a history, not 0); zeroing
+ * writes 0. Unique values are checked exactly by their zones (Gibbons and Korach, "Testing shared
+ * memories"); a read of 0 must have a zeroing write that no other write covered for certain. */
 #ifndef QBD_TESTS_LIB_NBDSERVER_BYTE_HISTORY_H
 #define QBD_TESTS_LIB_NBDSERVER_BYTE_HISTORY_H
 
@@ -15,7 +18,8 @@ struct history_op {
     uint8_t value;       /* write */
     uint8_t *data;       /* read: len bytes, owned */
     uint64_t start, len; /* bytes within the range */
-    uint64_t begin, end; /* points in time, all different; end HISTORY_NEVER: never answered, or with an error */
+    uint64_t begin, end; /* points in time, all different; end HISTORY_NEVER: never answered, or
+                            with an error */
 };
 
 struct byte_history {

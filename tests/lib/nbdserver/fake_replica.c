@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* A replica for tests: see fake_replica.h. */
 #include "tests/lib/nbdserver/fake_replica.h"
 
@@ -69,12 +70,18 @@ static void hold(struct fake_replica *f, const struct acceptor_effect *e)
     h->to = e->link;
     h->msg = e->msg;
     if (e->msg.type == MSG_PROMISE) {
-        h->msg.u.promise.runs = h->runs = copy_of(e->msg.u.promise.runs, e->msg.u.promise.n_runs * sizeof(struct run));
-        h->msg.u.promise.lost = h->lost = copy_of(e->msg.u.promise.lost, e->msg.u.promise.n_lost * sizeof(uint64_t));
-        h->msg.u.promise.memberships = h->memberships = copy_of(e->msg.u.promise.memberships, e->msg.u.promise.n_memberships * sizeof(struct membership));
+        h->msg.u.promise.runs = h->runs =
+            copy_of(e->msg.u.promise.runs, e->msg.u.promise.n_runs * sizeof(struct run));
+        h->msg.u.promise.lost = h->lost =
+            copy_of(e->msg.u.promise.lost, e->msg.u.promise.n_lost * sizeof(uint64_t));
+        h->msg.u.promise.memberships = h->memberships =
+            copy_of(e->msg.u.promise.memberships,
+                    e->msg.u.promise.n_memberships * sizeof(struct membership));
     } else if (e->msg.type == MSG_MISMATCH) {
-        h->msg.u.mismatch.runs = h->runs = copy_of(e->msg.u.mismatch.runs, e->msg.u.mismatch.n_runs * sizeof(struct run));
-        h->msg.u.mismatch.lost = h->lost = copy_of(e->msg.u.mismatch.lost, e->msg.u.mismatch.n_lost * sizeof(uint64_t));
+        h->msg.u.mismatch.runs = h->runs =
+            copy_of(e->msg.u.mismatch.runs, e->msg.u.mismatch.n_runs * sizeof(struct run));
+        h->msg.u.mismatch.lost = h->lost =
+            copy_of(e->msg.u.mismatch.lost, e->msg.u.mismatch.n_lost * sizeof(uint64_t));
     }
     list_push_back(&f->held, &h->link);
 }
@@ -106,7 +113,8 @@ static void apply(struct fake_replica *f, uint64_t through)
     while (f->applied < through) {
         struct entry *e = f->entry[++f->applied];
         assert(e && e->slot == f->applied);
-        assert(e->kind == ENTRY_SESSION || e->kind == ENTRY_MEMBER || e->block + e->nblocks <= FAKE_BLOCKS);
+        assert(e->kind == ENTRY_SESSION || e->kind == ENTRY_MEMBER ||
+               e->block + e->nblocks <= FAKE_BLOCKS);
         for (uint32_t i = 0; i < e->nblocks; i++) {
             uint64_t b = e->block + i;
             f->zero[b] = e->kind != ENTRY_WRITE;
@@ -171,7 +179,8 @@ static void run_effects(struct fake_replica *f)
     if (f->seq > f->acceptor->durable_seq && !f->durable_pending) {
         f->durable_pending = true;
         f->durable_target = f->seq;
-        timer_set(f->reactor, &f->durable_timer, io_now(f->reactor) + sim_draw(f->world, f->durable_ns));
+        timer_set(f->reactor, &f->durable_timer,
+                  io_now(f->reactor) + sim_draw(f->world, f->durable_ns));
     }
     serve_reads(f);
 }
@@ -224,11 +233,12 @@ static void on_catchup(struct timer *t)
         uint32_t n = 0;
         for (uint64_t s = from.slot + 1; s <= d->applied && n < ARRAY_LEN(entries); s++)
             entries[n++] = clone(f, d->entry[s]);
-        step(f, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP,
-                                        .from = from,
-                                        .through = {.slot = entries[n - 1]->slot, .e = entries[n - 1]->e},
-                                        .entries = entries,
-                                        .n_entries = n});
+        step(f, (struct acceptor_event){
+                    .type = ACCEPTOR_CAUGHT_UP,
+                    .from = from,
+                    .through = {.slot = entries[n - 1]->slot, .e = entries[n - 1]->e},
+                    .entries = entries,
+                    .n_entries = n});
         for (uint32_t k = 0; k < n; k++)
             entry_unref(entries[k]);
         break;
@@ -241,10 +251,12 @@ static void on_catchup(struct timer *t)
 
 /* ---- reads ---- */
 
-static void answer_status(struct fake_replica *f, struct fake_session *s, const struct msg *read, enum data_status status)
+static void answer_status(struct fake_replica *f, struct fake_session *s, const struct msg *read,
+                          enum data_status status)
 {
     if (read->type == MSG_BLOCK_STATUS) {
-        struct msg behind = {.type = MSG_BLOCK_STATUS_REPLY, .cookie = read->cookie, .group = read->group};
+        struct msg behind = {
+            .type = MSG_BLOCK_STATUS_REPLY, .cookie = read->cookie, .group = read->group};
         behind.u.block_status.status = DATA_BEHIND;
         behind.u.block_status.block = read->u.read.block;
         wire_peer_send(&s->peer, &behind);
@@ -258,7 +270,8 @@ static void answer_status(struct fake_replica *f, struct fake_session *s, const 
 }
 
 /* Never more than three at a time, so that clients have to ask on. */
-static void answer_block_status(struct fake_replica *f, struct fake_session *s, const struct msg *read)
+static void answer_block_status(struct fake_replica *f, struct fake_session *s,
+                                const struct msg *read)
 {
     struct status_extent extent[3];
     struct msg m = {.type = MSG_BLOCK_STATUS_REPLY, .cookie = read->cookie, .group = read->group};
@@ -358,7 +371,8 @@ static void on_read(struct fake_replica *f, struct fake_session *s, const struct
     if (f->mute_reads)
         return;
     uint32_t id = s->id;
-    enum acceptor_read_verdict v = acceptor_read(f->acceptor, io_now(f->reactor), id, m, &f->effects);
+    enum acceptor_read_verdict v =
+        acceptor_read(f->acceptor, io_now(f->reactor), id, m, &f->effects);
     run_effects(f);
     if (v == ACCEPTOR_READ_NACK)
         return;
@@ -380,7 +394,8 @@ static void on_read(struct fake_replica *f, struct fake_session *s, const struct
 
 static void on_fetch(struct fake_replica *f, struct fake_session *s, const struct msg *m)
 {
-    struct msg answer = {.type = MSG_VALUE, .cookie = m->cookie, .group = m->group, .ballot = m->ballot};
+    struct msg answer = {
+        .type = MSG_VALUE, .cookie = m->cookie, .group = m->group, .ballot = m->ballot};
     struct entry *e = m->u.fetch.at.slot < FAKE_SLOTS ? f->entry[m->u.fetch.at.slot] : NULL;
     answer.u.value.at = m->u.fetch.at;
     answer.u.value.found = e && ballot_equal(&e->e, &m->u.fetch.at.e);
@@ -410,7 +425,11 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     }
     assert(uuid_equal(&m->target, &f->identity));
     if (m->group != f->acceptor->group || f->absent) {
-        struct msg nack = {.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .ballot = m->ballot, .u.holder.unknown = 1};
+        struct msg nack = {.type = MSG_NACK,
+                           .cookie = m->cookie,
+                           .group = m->group,
+                           .ballot = m->ballot,
+                           .u.holder.unknown = 1};
         wire_peer_send(p, &nack);
         return;
     }
@@ -457,8 +476,10 @@ static void on_accept(struct listener *l, struct conn *c)
     wire_peer_accept(&s->peer, c, &fake_wire, s);
 }
 
-void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *host, const struct uuid *cluster, const struct uuid *identity,
-                       const struct membership *members, uint64_t group, struct fake_replica *peers, unsigned n_peers)
+void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *host,
+                       const struct uuid *cluster, const struct uuid *identity,
+                       const struct membership *members, uint64_t group, struct fake_replica *peers,
+                       unsigned n_peers)
 {
     char address[CONFIG_ADDRESS_MAX];
     static const struct paxos_log empty;
@@ -488,7 +509,11 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
     f->read_ns = (struct sim_range){20000, 800000};
     f->peer = peers;
     f->n_peers = n_peers;
-    struct acceptor_state st = {.group = group, .identity = *identity, .size_blocks = FAKE_BLOCKS, .log = &empty, .committed = *members};
+    struct acceptor_state st = {.group = group,
+                                .identity = *identity,
+                                .size_blocks = FAKE_BLOCKS,
+                                .log = &empty,
+                                .committed = *members};
     acceptor_init(f->acceptor, &st, io_now(f->reactor));
     fake_replica_set_credits(f, 1u << 20, false);
     snprintf(address, sizeof address, "%s:7000", host);
@@ -498,7 +523,8 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
 
 void fake_replica_set_credits(struct fake_replica *f, uint64_t slabs, bool growing)
 {
-    f->acceptor->credits = (struct credits){.slabs = slabs, .slot_limit = UINT64_MAX / 2, .growing = growing};
+    f->acceptor->credits =
+        (struct credits){.slabs = slabs, .slot_limit = UINT64_MAX / 2, .growing = growing};
 }
 
 void fake_replica_drop_sessions(struct fake_replica *f)

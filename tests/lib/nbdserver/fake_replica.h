@@ -1,6 +1,9 @@
-/* A replica for tests of the front end: the real acceptor behind the real wire, with a map of blocks in memory instead of a store, and faults at will.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica for tests of the front end: the real acceptor behind the real wire, with a map of
+ * blocks in memory instead of a store, and faults at will.
  *
- * It lives in a process of the simulator. "Durable" is a delay; nothing of it survives the process. Catch-up copies from the other fakes' memory. */
+ * It lives in a process of the simulator. "Durable" is a delay; nothing of it survives the process.
+ * Catch-up copies from the other fakes' memory. */
 #ifndef QBD_TESTS_LIB_NBDSERVER_FAKE_REPLICA_H
 #define QBD_TESTS_LIB_NBDSERVER_FAKE_REPLICA_H
 
@@ -37,18 +40,20 @@ struct fake_replica {
     unsigned n_peers;
     /* faults and knobs */
     struct sim_range durable_ns, read_ns;
-    bool bad[FAKE_BLOCKS];                       /* answers BAD */
-    bool corrupt[FAKE_BLOCKS];                   /* answers with a flipped bit */
-    const char *refuses;                         /* every HELLO, for this reason */
-    bool absent;                                 /* says that it has no such group */
-    bool mute_reads;                             /* takes READs and never answers */
-    uint32_t behind;                             /* so many READs are answered BEHIND */
+    bool bad[FAKE_BLOCKS];                                /* answers BAD */
+    bool corrupt[FAKE_BLOCKS];                            /* answers with a flipped bit */
+    const char *refuses;                                  /* every HELLO, for this reason */
+    bool absent;                                          /* says that it has no such group */
+    bool mute_reads;                                      /* takes READs and never answers */
+    uint32_t behind;                                      /* so many READs are answered BEHIND */
     uint64_t n_reads, n_data, n_status_extents, n_cached; /* n_cached: blocks */
 };
 
 /* host is "replica-N"; it listens on "replica-N:7000". peers: all fakes, itself included. */
-void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *host, const struct uuid *cluster, const struct uuid *identity,
-                       const struct membership *members, uint64_t group, struct fake_replica *peers, unsigned n_peers);
+void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *host,
+                       const struct uuid *cluster, const struct uuid *identity,
+                       const struct membership *members, uint64_t group, struct fake_replica *peers,
+                       unsigned n_peers);
 /* Frees what it has; the world's process ends with it. */
 void fake_replica_close(struct fake_replica *f);
 void fake_replica_set_credits(struct fake_replica *f, uint64_t slabs, bool growing);

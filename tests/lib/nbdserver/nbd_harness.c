@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <stdio.h>
@@ -129,7 +130,8 @@ static void client_on_closed(struct conn *conn, int err)
     c->conn = NULL;
 }
 
-static const struct conn_handler client_handler = {.on_open = client_on_open, .on_data = client_on_data, .on_closed = client_on_closed};
+static const struct conn_handler client_handler = {
+    .on_open = client_on_open, .on_data = client_on_data, .on_closed = client_on_closed};
 
 static bool is_open(void *user)
 {
@@ -146,7 +148,8 @@ void client_open(struct client *c, struct harness *h)
 {
     memset(c, 0, sizeof *c);
     c->h = h;
-    assert_int_equal(io_connect(sim_reactor_io(h->client_host), "unix:/nbd", &client_handler, c, &c->conn), 0);
+    assert_int_equal(
+        io_connect(sim_reactor_io(h->client_host), "unix:/nbd", &client_handler, c, &c->conn), 0);
     assert_true(sim_run_until(h->w, is_open, c, PATIENCE_NS));
     assert_true(c->open);
 }
@@ -201,7 +204,8 @@ const uint8_t *take(struct client *c, size_t n)
     struct wanted w = {c, n};
     sim_run_until(c->h->w, has, &w, PATIENCE_NS);
     if (unread(c) < n)
-        fail_msg("wanted %zu bytes, got %zu%s; log:\n%s", n, unread(c), c->gone ? " and the end" : "", log_text);
+        fail_msg("wanted %zu bytes, got %zu%s; log:\n%s", n, unread(c),
+                 c->gone ? " and the end" : "", log_text);
     const uint8_t *p = c->in + c->pos;
     c->pos += n;
     return p;
@@ -237,7 +241,8 @@ void send_option(struct client *c, uint32_t option, const void *data, uint32_t l
         client_send(c, data, len);
 }
 
-uint32_t go_data(uint8_t *to, const void *name, uint32_t name_len, const uint16_t *infos, uint16_t n_infos)
+uint32_t go_data(uint8_t *to, const void *name, uint32_t name_len, const uint16_t *infos,
+                 uint16_t n_infos)
 {
     uint32_t be = htobe32(name_len);
     memcpy(to, &be, 4);
@@ -275,7 +280,8 @@ void expect_option_error(struct client *c, uint32_t option, uint32_t type, const
     assert_int_equal(a.type, type);
     assert_true(a.len <= NBD_STRING_MAX);
     if (text && !memmem(a.data, a.len, text, strlen(text)))
-        fail_msg("error text \"%.*s\" does not contain \"%s\"", (int)a.len, (const char *)a.data, text);
+        fail_msg("error text \"%.*s\" does not contain \"%s\"", (int)a.len, (const char *)a.data,
+                 text);
 }
 
 void client_greet(struct client *c, struct harness *h, uint32_t flags)
@@ -355,30 +361,39 @@ uint16_t client_go(struct client *c, const char *name)
 
 /* ---- transmission ---- */
 
-void send_request(struct client *c, uint16_t type, uint16_t flags, uint64_t cookie, uint64_t offset, uint64_t length)
+void send_request(struct client *c, uint16_t type, uint16_t flags, uint64_t cookie, uint64_t offset,
+                  uint64_t length)
 {
     if (c->extended) {
         struct nbd_extended_request r = {
-            htobe32(NBD_EXTENDED_REQUEST_MAGIC), 0, htobe16(type), cookie, htobe64(offset), htobe64(length),
+            htobe32(NBD_EXTENDED_REQUEST_MAGIC),
+            0,
+            htobe16(type),
+            cookie,
+            htobe64(offset),
+            htobe64(length),
         };
         r.flags = htobe16(flags | (type == NBD_CMD_WRITE ? NBD_CMD_FLAG_PAYLOAD_LEN : 0));
         client_send(c, &r, sizeof r);
         return;
     }
     struct nbd_request_header r = {
-        htobe32(NBD_REQUEST_MAGIC), htobe16(flags), htobe16(type), cookie, htobe64(offset), htobe32((uint32_t)length),
+        htobe32(NBD_REQUEST_MAGIC), htobe16(flags), htobe16(type), cookie, htobe64(offset),
+        htobe32((uint32_t)length),
     };
     assert_true(length <= UINT32_MAX);
     client_send(c, &r, sizeof r);
 }
 
-void send_write(struct client *c, uint16_t flags, uint64_t cookie, uint64_t offset, const void *p, uint32_t length)
+void send_write(struct client *c, uint16_t flags, uint64_t cookie, uint64_t offset, const void *p,
+                uint32_t length)
 {
     send_request(c, NBD_CMD_WRITE, flags, cookie, offset, length);
     client_send(c, p, length);
 }
 
-static void take_simple(struct client *c, struct reply_seen *s, uint16_t type, uint32_t length, uint8_t *data)
+static void take_simple(struct client *c, struct reply_seen *s, uint16_t type, uint32_t length,
+                        uint8_t *data)
 {
     struct nbd_simple_reply r;
     memcpy(&r, take(c, sizeof r), sizeof r);
@@ -404,16 +419,16 @@ static void take_error_chunk(struct client *c, struct reply_seen *s, uint32_t le
     snprintf(s->text, sizeof s->text, "%.*s", text_len, (const char *)p + 6);
 }
 
-/* "An integer multiple of 512 bytes, where possible (the first and last ... being the most obvious places for an
- * exception)". */
+/* "An integer multiple of 512 bytes, where possible (the first and last ... being the most obvious
+ * places for an exception)". */
 static void expect_aligned(uint64_t at, uint64_t offset, uint64_t length)
 {
     assert_true(at % 512 == 0 || at == offset || at == offset + length);
 }
 
 /* The rules of structured replies, held to each chunk. seen[] marks what was covered. */
-static void take_content_chunk(struct client *c, struct reply_seen *s, uint16_t type, uint32_t len, uint64_t offset, uint32_t length, uint8_t *data,
-                               uint8_t *seen)
+static void take_content_chunk(struct client *c, struct reply_seen *s, uint16_t type, uint32_t len,
+                               uint64_t offset, uint32_t length, uint8_t *data, uint8_t *seen)
 {
     const uint8_t *p = take(c, len);
     uint64_t at;
@@ -441,15 +456,17 @@ static void take_content_chunk(struct client *c, struct reply_seen *s, uint16_t 
         memcpy(data + (at - offset), p + 8, n);
 }
 
-/* "non-zero length"; "the sum of the length fields of the first N-1 extents MUST be less than the requested length", and
- * this server tells of nothing beyond it. */
-static void take_status_chunk(struct client *c, struct reply_seen *s, uint32_t len, uint16_t flags, uint64_t offset, uint64_t length)
+/* "non-zero length"; "the sum of the length fields of the first N-1 extents MUST be less than the
+ * requested length", and this server tells of nothing beyond it. */
+static void take_status_chunk(struct client *c, struct reply_seen *s, uint32_t len, uint16_t flags,
+                              uint64_t offset, uint64_t length)
 {
     uint32_t head = c->extended ? 8 : 4, each = c->extended ? 16 : 8, field[2], count;
     assert_true(len >= head + each && (len - head) % each == 0);
     const uint8_t *p = take(c, len);
     uint64_t sum = 0, status_before = UINT64_MAX;
-    assert_int_equal(s->n_extents, 0); /* "exactly one status chunk per negotiated metadata context ID" */
+    assert_int_equal(s->n_extents,
+                     0); /* "exactly one status chunk per negotiated metadata context ID" */
     memcpy(field, p, head);
     s->context = be32toh(field[0]);
     count = c->extended ? be32toh(field[1]) : (len - head) / each;
@@ -457,9 +474,11 @@ static void take_status_chunk(struct client *c, struct reply_seen *s, uint32_t l
         struct export_extent e;
         memcpy(field, p + at, 8);
         memcpy(&e, p + at, each);
-        e = c->extended ? (struct export_extent){be64toh(e.length), be64toh(e.flags)} : (struct export_extent){be32toh(field[0]), be32toh(field[1])};
+        e = c->extended ? (struct export_extent){be64toh(e.length), be64toh(e.flags)}
+                        : (struct export_extent){be32toh(field[0]), be32toh(field[1])};
         assert_true(e.length > 0 && e.flags <= (NBD_STATE_HOLE | NBD_STATE_ZERO));
-        assert_true(e.flags != status_before); /* "SHOULD use different status values between consecutive descriptors" */
+        assert_true(e.flags != status_before); /* "SHOULD use different status values between
+                                                  consecutive descriptors" */
         status_before = e.flags;
         sum += e.length;
         expect_aligned(offset + sum, offset, length);
@@ -484,7 +503,8 @@ static struct chunk_header take_chunk_header(struct client *c)
         memcpy(&e, take(c, sizeof e), sizeof e);
         assert_int_equal(be32toh(e.magic), NBD_EXTENDED_REPLY_MAGIC);
         assert_true(be64toh(e.length) <= NBD_PAYLOAD_MAX + 8);
-        return (struct chunk_header){be16toh(e.flags), be16toh(e.type), e.cookie, be64toh(e.offset), (uint32_t)be64toh(e.length)};
+        return (struct chunk_header){be16toh(e.flags), be16toh(e.type), e.cookie, be64toh(e.offset),
+                                     (uint32_t)be64toh(e.length)};
     }
     struct nbd_chunk k;
     memcpy(&k, take(c, sizeof k), sizeof k);
@@ -492,7 +512,8 @@ static struct chunk_header take_chunk_header(struct client *c)
     return (struct chunk_header){be16toh(k.flags), be16toh(k.type), k.cookie, 0, be32toh(k.length)};
 }
 
-static void take_chunks(struct client *c, struct reply_seen *s, uint16_t type, uint16_t flags, uint64_t offset, uint64_t length, uint8_t *data)
+static void take_chunks(struct client *c, struct reply_seen *s, uint16_t type, uint16_t flags,
+                        uint64_t offset, uint64_t length, uint8_t *data)
 {
     uint8_t *seen = NULL; /* an error's length may be anything */
     bool first = true, done = false;
@@ -510,9 +531,12 @@ static void take_chunks(struct client *c, struct reply_seen *s, uint16_t type, u
             assert_true(len == 0 && done);
         else if (kind == NBD_REPLY_TYPE_ERROR)
             take_error_chunk(c, s, len);
-        else if (type == NBD_CMD_BLOCK_STATUS && kind == (c->extended ? NBD_REPLY_TYPE_BLOCK_STATUS_EXT : NBD_REPLY_TYPE_BLOCK_STATUS))
+        else if (type == NBD_CMD_BLOCK_STATUS &&
+                 kind ==
+                     (c->extended ? NBD_REPLY_TYPE_BLOCK_STATUS_EXT : NBD_REPLY_TYPE_BLOCK_STATUS))
             take_status_chunk(c, s, len, flags, offset, length);
-        else if (type == NBD_CMD_READ && (kind == NBD_REPLY_TYPE_OFFSET_DATA || kind == NBD_REPLY_TYPE_OFFSET_HOLE)) {
+        else if (type == NBD_CMD_READ &&
+                 (kind == NBD_REPLY_TYPE_OFFSET_DATA || kind == NBD_REPLY_TYPE_OFFSET_HOLE)) {
             if (!seen)
                 seen = calloc(1, length);
             assert_non_null(seen);
@@ -524,31 +548,37 @@ static void take_chunks(struct client *c, struct reply_seen *s, uint16_t type, u
         assert_int_equal(s->error == 0, s->n_extents > 0);
     if (type == NBD_CMD_READ && s->error == 0) {
         for (uint32_t i = 0; i < length; i++)
-            assert_true(seen && seen[i]); /* "MUST send enough data chunks to cover the entire region" */
+            assert_true(seen &&
+                        seen[i]); /* "MUST send enough data chunks to cover the entire region" */
         if (flags & NBD_CMD_FLAG_DF)
             assert_true(s->n_data <= 1 && s->n_holes == 0);
     }
     free(seen);
 }
 
-struct reply_seen take_reply(struct client *c, bool structured, uint16_t type, uint16_t flags, uint64_t offset, uint64_t length, uint8_t *data)
+struct reply_seen take_reply(struct client *c, bool structured, uint16_t type, uint16_t flags,
+                             uint64_t offset, uint64_t length, uint8_t *data)
 {
     struct reply_seen s = {0};
     uint32_t magic;
     memcpy(&magic, take(c, 4), 4);
     c->pos -= 4;
-    s.was_structured = be32toh(magic) == (c->extended ? NBD_EXTENDED_REPLY_MAGIC : NBD_STRUCTURED_REPLY_MAGIC);
-    assert_true(s.was_structured || !c->extended); /* "all server replies MUST use an extended reply" */
+    s.was_structured =
+        be32toh(magic) == (c->extended ? NBD_EXTENDED_REPLY_MAGIC : NBD_STRUCTURED_REPLY_MAGIC);
+    assert_true(s.was_structured ||
+                !c->extended); /* "all server replies MUST use an extended reply" */
     if (s.was_structured) {
         assert_true(structured); /* "MUST NOT send this reply type unless negotiated" */
         take_chunks(c, &s, type, flags, offset, length, data);
-        assert_true(!c->extended || length == 0 || s.offset == offset); /* "MUST match the offset of the client's request" */
+        assert_true(!c->extended || length == 0 ||
+                    s.offset == offset); /* "MUST match the offset of the client's request" */
     } else {
         assert_int_equal(be32toh(magic), NBD_SIMPLE_REPLY_MAGIC);
         /* "MUST NOT use a simple reply for NBD_CMD_READ", nor for what has a payload */
         assert_false(structured && (type == NBD_CMD_READ || type == NBD_CMD_BLOCK_STATUS));
         take_simple(c, &s, type, (uint32_t)length, data);
-        assert_false(structured && s.error); /* "SHOULD prefer sending errors via a structured reply" */
+        assert_false(structured &&
+                     s.error); /* "SHOULD prefer sending errors via a structured reply" */
     }
     return s;
 }
@@ -566,7 +596,8 @@ void do_write(struct client *k, bool structured, uint64_t offset, const void *p,
     expect_reply(k, structured, NBD_CMD_WRITE, 1234, 0);
 }
 
-void expect_read(struct client *k, bool structured, uint16_t flags, uint64_t offset, uint32_t length, const uint8_t *want)
+void expect_read(struct client *k, bool structured, uint16_t flags, uint64_t offset,
+                 uint32_t length, const uint8_t *want)
 {
     send_request(k, NBD_CMD_READ, flags, 4321, offset, length);
     struct reply_seen s = take_reply(k, structured, NBD_CMD_READ, flags, offset, length, buffer);

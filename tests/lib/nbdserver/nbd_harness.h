@@ -1,8 +1,9 @@
-/* What the NBD unit tests share: one server on a simulated host, clients on another, and a hand-written client that
- * speaks bytes.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the NBD unit tests share: one server on a simulated host, clients on another, and a
+ * hand-written client that speaks bytes.
  *
- * The simulator cuts the stream into pieces of 1 to h->chunk bytes; with 1 the server's state machine is driven byte by
- * byte. */
+ * The simulator cuts the stream into pieces of 1 to h->chunk bytes; with 1 the server's state
+ * machine is driven byte by byte. */
 #ifndef QBD_TESTS_LIB_NBDSERVER_NBD_HARNESS_H
 #define QBD_TESTS_LIB_NBDSERVER_NBD_HARNESS_H
 
@@ -29,7 +30,8 @@ struct harness {
     struct memory_export disk, ro, big; /* ro: read-only, with a description */
     struct export *list[4];
     unsigned drained;
-    bool extended; /* clients that would agree on structured replies agree on extended headers instead */
+    bool extended; /* clients that would agree on structured replies agree on extended headers
+                      instead */
 };
 
 struct client {
@@ -71,7 +73,8 @@ struct option_answer {
 void send_client_flags(struct client *c, uint32_t flags);
 void send_option(struct client *c, uint32_t option, const void *data, uint32_t len);
 /* INFO's and GO's data; returns its length. */
-uint32_t go_data(uint8_t *to, const void *name, uint32_t name_len, const uint16_t *infos, uint16_t n_infos);
+uint32_t go_data(uint8_t *to, const void *name, uint32_t name_len, const uint16_t *infos,
+                 uint16_t n_infos);
 void send_go(struct client *c, uint32_t option, const char *name);
 struct option_answer take_option_reply(struct client *c, uint32_t option);
 /* Takes one reply: this error, with a text unless NULL is given (then any). */
@@ -91,11 +94,13 @@ uint16_t client_go(struct client *c, const char *name); /* the last of that */
 
 /* ---- transmission ---- */
 /* With the header that was agreed on; a WRITE's payload is to follow. */
-void send_request(struct client *c, uint16_t type, uint16_t flags, uint64_t cookie, uint64_t offset, uint64_t length);
-void send_write(struct client *c, uint16_t flags, uint64_t cookie, uint64_t offset, const void *p, uint32_t length);
-/* One whole reply to a request of that type: by simple reply or chunks, as it comes. A READ's data goes to data (offset
- * and length are the request's); coverage, bounds, DONE and the rules of structured replies are checked. Returns the
- * error. */
+void send_request(struct client *c, uint16_t type, uint16_t flags, uint64_t cookie, uint64_t offset,
+                  uint64_t length);
+void send_write(struct client *c, uint16_t flags, uint64_t cookie, uint64_t offset, const void *p,
+                uint32_t length);
+/* One whole reply to a request of that type: by simple reply or chunks, as it comes. A READ's data
+ * goes to data (offset and length are the request's); coverage, bounds, DONE and the rules of
+ * structured replies are checked. Returns the error. */
 #define SEEN_EXTENTS 32u
 struct reply_seen {
     uint64_t cookie;
@@ -108,9 +113,11 @@ struct reply_seen {
     struct export_extent extent[SEEN_EXTENTS];
     char text[256];
 };
-struct reply_seen take_reply(struct client *c, bool structured, uint16_t type, uint16_t flags, uint64_t offset, uint64_t length, uint8_t *data);
+struct reply_seen take_reply(struct client *c, bool structured, uint16_t type, uint16_t flags,
+                             uint64_t offset, uint64_t length, uint8_t *data);
 /* As take_reply for a request without data; asserts cookie and error. */
-void expect_reply(struct client *c, bool structured, uint16_t type, uint64_t cookie, uint32_t error);
+void expect_reply(struct client *c, bool structured, uint16_t type, uint64_t cookie,
+                  uint32_t error);
 
 /* ---- payloads: group fixtures; buffer is for what comes back, pattern is random bytes ---- */
 #define BUFFER_BYTES ((32u << 20) + 8192)
@@ -121,7 +128,8 @@ int harness_buffers_free(void **state);
 
 /* One request and its reply, which must be success. */
 void do_write(struct client *k, bool structured, uint64_t offset, const void *p, uint32_t length);
-void expect_read(struct client *k, bool structured, uint16_t flags, uint64_t offset, uint32_t length, const uint8_t *want);
+void expect_read(struct client *k, bool structured, uint16_t flags, uint64_t offset,
+                 uint32_t length, const uint8_t *want);
 void expect_alive(struct client *k, bool structured); /* nothing unread, and a FLUSH is answered */
 
 #endif

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Shared by tests of the volume session: see volume_harness.h. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -35,7 +36,11 @@ struct rig *rig_bare(uint64_t seed)
     rig->config.n_replicas = REPLICAS;
     rig->config.n_volumes = 1;
     struct volume_config *v = &rig->config.volumes[0];
-    *v = (struct volume_config){.name = "vol0", .group = GROUP, .size_bytes = VOLUME_BYTES, .n_replicas = REPLICAS, .replica = {0, 1, 2}};
+    *v = (struct volume_config){.name = "vol0",
+                                .group = GROUP,
+                                .size_bytes = VOLUME_BYTES,
+                                .n_replicas = REPLICAS,
+                                .replica = {0, 1, 2}};
     rig->members.n_voters = REPLICAS;
     for (unsigned i = 0; i < REPLICAS; i++) {
         struct replica_config *rc = &rig->config.replicas[i];
@@ -49,11 +54,14 @@ struct rig *rig_bare(uint64_t seed)
 
 struct rig *rig_new(uint64_t seed)
 {
-    static const struct record_rule answers[REPLICAS] = {{"replica-1:7000", true, 0, 1}, {"replica-2:7000", true, 1, 1}, {"replica-3:7000", true, 2, 1}};
+    static const struct record_rule answers[REPLICAS] = {{"replica-1:7000", true, 0, 1},
+                                                         {"replica-2:7000", true, 1, 1},
+                                                         {"replica-3:7000", true, 2, 1}};
     struct rig *rig = rig_bare(seed);
     record_frames(rig->world, "link", answers, REPLICAS);
     for (unsigned i = 0; i < REPLICAS; i++)
-        fake_replica_open(&rig->replica[i], rig->world, rig->config.replicas[i].name, &rig->config.id, &rig->config.replicas[i].identity, &rig->members, GROUP,
+        fake_replica_open(&rig->replica[i], rig->world, rig->config.replicas[i].name,
+                          &rig->config.id, &rig->config.replicas[i].identity, &rig->members, GROUP,
                           rig->replica, REPLICAS);
     return rig;
 }
@@ -78,7 +86,10 @@ void rig_start_frontend(struct rig *rig, unsigned i, uint64_t fail_after_ns)
     snprintf(host, sizeof host, "frontend-%u", i + 1);
     *f = (struct rig_frontend){.rig = rig, .sim = sim_reactor_new(rig->world, host, 1u << 30)};
     f->reactor = sim_reactor_io(f->sim);
-    struct volume_options o = {.config = &rig->config, .volume_name = "vol0", .frontend_name = host, .fail_after_ns = fail_after_ns};
+    struct volume_options o = {.config = &rig->config,
+                               .volume_name = "vol0",
+                               .frontend_name = host,
+                               .fail_after_ns = fail_after_ns};
     struct volume_callbacks cb = {.on_state = on_state, .on_fenced = on_fenced, .user = f};
     assert_int_equal(volume_open(f->reactor, &o, &cb, &f->volume), 0);
     f->export = volume_export(f->volume);
@@ -157,7 +168,8 @@ static void take_read(struct request *q)
     for (uint32_t i = 0; i < q->r.n_pieces; i++) {
         uint32_t len = q->r.data_len[i];
         assert_true(at + len <= q->r.length);
-        assert_true(offset / ENTRY_MAX_BYTES == (offset + len - 1) / ENTRY_MAX_BYTES); /* pieces keep to 1 MiB boundaries */
+        assert_true(offset / ENTRY_MAX_BYTES ==
+                    (offset + len - 1) / ENTRY_MAX_BYTES); /* pieces keep to 1 MiB boundaries */
         if (q->r.data[i]) {
             assert_int_equal(q->r.data_off[i] % BLOCK_SIZE, offset % BLOCK_SIZE);
             assert_true(q->r.data_off[i] + len <= q->r.data[i]->cap);
@@ -195,7 +207,8 @@ static void on_done(struct export_request *r)
     }
 }
 
-static struct request *request_new(struct rig_frontend *f, enum export_op op, uint64_t offset, uint64_t length, uint32_t flags)
+static struct request *request_new(struct rig_frontend *f, enum export_op op, uint64_t offset,
+                                   uint64_t length, uint32_t flags)
 {
     struct request *q = calloc(1, sizeof *q);
     assert_non_null(q);
@@ -221,7 +234,8 @@ static struct request *hand_over(struct request *q)
     return q;
 }
 
-struct request *ask_block_status(struct rig_frontend *f, uint64_t offset, uint64_t length, uint32_t most)
+struct request *ask_block_status(struct rig_frontend *f, uint64_t offset, uint64_t length,
+                                 uint32_t most)
 {
     struct request *q = request_new(f, EXPORT_BLOCK_STATUS, offset, length, 0);
     q->r.most = most;
@@ -230,13 +244,15 @@ struct request *ask_block_status(struct rig_frontend *f, uint64_t offset, uint64
     return hand_over(q);
 }
 
-struct request *submit(struct rig_frontend *f, enum export_op op, uint64_t offset, uint32_t length, const uint8_t *data, uint8_t value, uint32_t flags)
+struct request *submit(struct rig_frontend *f, enum export_op op, uint64_t offset, uint32_t length,
+                       const uint8_t *data, uint8_t value, uint32_t flags)
 {
     struct request *q = request_new(f, op, offset, length, flags);
     if (op == EXPORT_WRITE) {
         q->r.n_pieces = export_cut(offset, length, q->r.data_off, q->r.data_len);
         for (uint32_t i = 0, at = 0; i < q->r.n_pieces; at += q->r.data_len[i++]) {
-            size_t cap = (q->r.data_off[i] + (size_t)q->r.data_len[i] + BLOCK_SIZE - 1) / BLOCK_SIZE * BLOCK_SIZE;
+            size_t cap = (q->r.data_off[i] + (size_t)q->r.data_len[i] + BLOCK_SIZE - 1) /
+                         BLOCK_SIZE * BLOCK_SIZE;
             q->r.data[i] = buf_alloc_must(f->reactor->arena, cap);
             uint8_t *to = q->r.data[i]->data + q->r.data_off[i];
             if (data)
@@ -256,7 +272,8 @@ static bool is_done(void *user)
 int await(struct rig *rig, struct request *q)
 {
     if (!sim_run_until(rig->world, is_done, q, 60 * NS_PER_S))
-        fail_msg("no answer to request %u at %llu+%llu (%s)", q->r.op, (unsigned long long)q->r.offset, (unsigned long long)q->r.length,
+        fail_msg("no answer to request %u at %llu+%llu (%s)", q->r.op,
+                 (unsigned long long)q->r.offset, (unsigned long long)q->r.length,
                  q->frontend->export->state);
     return q->error;
 }
@@ -274,7 +291,8 @@ void await_all(struct rig *rig)
 
 void write_value(struct rig *rig, uint64_t offset, uint32_t length, uint8_t value)
 {
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_WRITE, offset, length, NULL, value, 0)), 0);
+    assert_int_equal(
+        await(rig, submit(&rig->frontend[0], EXPORT_WRITE, offset, length, NULL, value, 0)), 0);
 }
 
 void check_value(struct rig *rig, uint64_t offset, uint32_t length, uint8_t value)
@@ -283,7 +301,8 @@ void check_value(struct rig *rig, uint64_t offset, uint32_t length, uint8_t valu
     assert_int_equal(await(rig, q), 0);
     for (uint32_t i = 0; i < length; i++)
         if (q->data[i] != value)
-            fail_msg("byte %llu is %u, not %u", (unsigned long long)(offset + i), q->data[i], value);
+            fail_msg("byte %llu is %u, not %u", (unsigned long long)(offset + i), q->data[i],
+                     value);
 }
 
 static void host(char to[32], const char *kind, unsigned i)

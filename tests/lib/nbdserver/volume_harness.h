@@ -1,5 +1,6 @@
-/* What tests of the volume session share: a world of three fake replicas and up to two front ends, and clients that
- * submit requests and keep what came of them. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What tests of the volume session share: a world of three fake replicas and up to two front ends,
+ * and clients that submit requests and keep what came of them. */
 #ifndef QBD_TESTS_LIB_NBDSERVER_VOLUME_HARNESS_H
 #define QBD_TESTS_LIB_NBDSERVER_VOLUME_HARNESS_H
 
@@ -51,7 +52,8 @@ struct rig {
 };
 
 struct rig *rig_new(uint64_t seed);
-/* World and configuration alone: who answers at the replicas' addresses is the caller's business. */
+/* World and configuration alone: who answers at the replicas' addresses is the caller's business.
+ */
 struct rig *rig_bare(uint64_t seed);
 /* Closes the front ends in order, checks that every buffer came back, drops the rest. */
 void rig_free(struct rig *rig);
@@ -63,8 +65,10 @@ void rig_attach(struct rig *rig, unsigned i);
 struct rig *rig_attached(uint64_t seed);
 
 /* data: the bytes of a WRITE (copied), NULL: length times value. */
-struct request *submit(struct rig_frontend *f, enum export_op op, uint64_t offset, uint32_t length, const uint8_t *data, uint8_t value, uint32_t flags);
-struct request *ask_block_status(struct rig_frontend *f, uint64_t offset, uint64_t length, uint32_t most);
+struct request *submit(struct rig_frontend *f, enum export_op op, uint64_t offset, uint32_t length,
+                       const uint8_t *data, uint8_t value, uint32_t flags);
+struct request *ask_block_status(struct rig_frontend *f, uint64_t offset, uint64_t length,
+                                 uint32_t most);
 /* Runs until it is answered; fails the test after 60 s. Returns its error. */
 int await(struct rig *rig, struct request *q);
 void await_all(struct rig *rig);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/lib/replica/replica_harness.h"
 
 #include <errno.h>
@@ -31,7 +32,8 @@ static const char *name_of(const struct rr *rr, const char *what, unsigned shard
     return to;
 }
 
-static void open_devices(struct rr *rr, struct sim_reactor *r, unsigned shard, struct store_devices *d)
+static void open_devices(struct rr *rr, struct sim_reactor *r, unsigned shard,
+                         struct store_devices *d)
 {
     static struct dev *extents[64];
     struct superblock sb;
@@ -87,7 +89,8 @@ static void format(struct rr *rr)
         char extent[40];
         snprintf(extent, sizeof extent, "%s/00000", name_of(rr, "extents", i));
         rr->wal = sim_disk_new(rr->world, rr->dir, name_of(rr, "wal", i), rr->wal_bytes);
-        rr->meta = sim_disk_new(rr->world, rr->dir, name_of(rr, "meta", i), (2 + 2 * META_PAGES) * (uint64_t)BLOCK_SIZE);
+        rr->meta = sim_disk_new(rr->world, rr->dir, name_of(rr, "meta", i),
+                                (2 + 2 * META_PAGES) * (uint64_t)BLOCK_SIZE);
         sim_disk_new(rr->world, rr->dir, extent, rr->sb.extent_bytes);
         *superblock_extents(&rr->sb, i) = 1;
     }
@@ -118,11 +121,15 @@ struct rr *rr_new(uint64_t seed)
         memset(c->identity.b, 0xd1 + (int)i, 16);
         rr->source_identity[i] = c->identity;
     }
-    rr->options = (struct store_options){.overlay_bytes = 8u << 20, .leaf_cache_bytes = 64u << 10, .checkpoint_idle_ns = 5 * NS_PER_S, .write_back_depth = 4};
+    rr->options = (struct store_options){.overlay_bytes = 8u << 20,
+                                         .leaf_cache_bytes = 64u << 10,
+                                         .checkpoint_idle_ns = 5 * NS_PER_S,
+                                         .write_back_depth = 4};
     rr->wal_bytes = 8u << 20;
     rr->capacity_bytes = 16u << 20;
     rr->others = sim_reactor_new(rr->world, "others", UINT64_C(256) << 20);
-    static const struct record_rule rules[] = {{"r1:7000", false, 0, 2}, {"r2:7000", true, 2, 1}, {"r3:7000", true, 3, 1}};
+    static const struct record_rule rules[] = {
+        {"r1:7000", false, 0, 2}, {"r2:7000", true, 2, 1}, {"r3:7000", true, 3, 1}};
     record_frames(rr->world, "replica", rules, ARRAY_LEN(rules));
     return rr;
 }
@@ -148,7 +155,8 @@ static bool is_ready(void *user)
 }
 
 /* One thread after the other has a shard. */
-static void start_shards(struct rr *rr, struct replica_options *o, const struct replica_callbacks *cb)
+static void start_shards(struct rr *rr, struct replica_options *o,
+                         const struct replica_callbacks *cb)
 {
     rr->thread[0] = rr->sim;
     for (unsigned i = 1; i < RR_THREADS; i++)
@@ -172,7 +180,8 @@ int rr_start(struct rr *rr)
     boot(rr);
     struct replica_options o = {.config = &rr->config,
                                 .superblock = &rr->sb,
-                                .listen_address = rr->listen ? rr->listen : rr->config.replicas[0].address,
+                                .listen_address =
+                                    rr->listen ? rr->listen : rr->config.replicas[0].address,
                                 .pid = 4711,
                                 .store = rr->options,
                                 .scrub_bytes_per_s = rr->scrub_bytes_per_s,
@@ -295,7 +304,9 @@ static void keep(struct rr_probe *p, const struct msg *m, struct buf *payload)
         g->json = strndup(m->u.status_reply.json, m->u.status_reply.len);
         assert_non_null(g->json);
     }
-    for (uint32_t i = 0; m->type == MSG_BLOCK_STATUS_REPLY && i < m->u.block_status.n && i < ARRAY_LEN(g->extent); i++)
+    for (uint32_t i = 0;
+         m->type == MSG_BLOCK_STATUS_REPLY && i < m->u.block_status.n && i < ARRAY_LEN(g->extent);
+         i++)
         g->extent[i] = m->u.block_status.extent[i];
     if (m->type == MSG_DATA && m->u.data.status == DATA_OK) {
         memcpy(g->crc, m->u.data.crc, m->u.data.nblocks * sizeof g->crc[0]);
@@ -337,7 +348,8 @@ static void probe_closed(struct wire_peer *w, int err, const char *reason)
     snprintf(p->reason, sizeof p->reason, "%s", reason ? reason : "");
 }
 
-static const struct wire_handler probe_handler = {.on_open = probe_open, .on_msg = probe_msg, .on_closed = probe_closed};
+static const struct wire_handler probe_handler = {
+    .on_open = probe_open, .on_msg = probe_msg, .on_closed = probe_closed};
 
 static struct rr_probe *probe_new(struct rr *rr)
 {
@@ -361,7 +373,9 @@ static bool is_open(void *user)
 struct rr_probe *rr_connect(struct rr *rr)
 {
     struct rr_probe *p = probe_new(rr);
-    assert_int_equal(wire_peer_connect(&p->peer, sim_reactor_io(rr->others), rr->config.replicas[0].address, &probe_handler, p), 0);
+    assert_int_equal(wire_peer_connect(&p->peer, sim_reactor_io(rr->others),
+                                       rr->config.replicas[0].address, &probe_handler, p),
+                     0);
     assert_true(sim_run_until(rr->world, is_open, p, 10 * NS_PER_S));
     assert_true(p->open);
     return p;
@@ -370,7 +384,8 @@ struct rr_probe *rr_connect(struct rr *rr)
 struct rr_probe *rr_greet(struct rr *rr, enum node_role role)
 {
     struct rr_probe *p = rr_connect(rr);
-    struct msg m = {.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = rr->config.id}};
+    struct msg m = {.type = MSG_HELLO,
+                    .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = rr->config.id}};
     memset(m.u.hello.identity.b, 0xfe, 16);
     strcpy(m.u.hello.name, "probe");
     rr_say(p, m);
@@ -412,7 +427,8 @@ struct rr_got *rr_take(struct rr_probe *p, enum msg_type type)
     struct taking t = {.p = p, .type = type};
     sim_run_until(p->rr->world, has_come, &t, 30 * NS_PER_S);
     if (!t.got)
-        fail_msg("no %s came (%s)", wire_type_name(type), p->closed ? "the connection ended" : "in time");
+        fail_msg("no %s came (%s)", wire_type_name(type),
+                 p->closed ? "the connection ended" : "in time");
     return t.got;
 }
 
@@ -446,7 +462,9 @@ char *rr_status(struct rr *rr)
 
 void rr_create(struct rr *rr, struct rr_probe *p)
 {
-    struct msg m = {.type = MSG_CREATE, .cookie = 1, .u.create = {.size_blocks = RR_BLOCKS, .membership.n_voters = RR_REPLICAS}};
+    struct msg m = {.type = MSG_CREATE,
+                    .cookie = 1,
+                    .u.create = {.size_blocks = RR_BLOCKS, .membership.n_voters = RR_REPLICAS}};
     for (unsigned i = 0; i < RR_REPLICAS; i++)
         m.u.create.membership.voter[i] = rr->config.replicas[i].identity;
     rr_say(p, m);
@@ -463,7 +481,8 @@ struct ballot rr_ballot(uint64_t round)
 
 void rr_prepare(struct rr_probe *p, uint64_t round, uint64_t lease_ns)
 {
-    struct msg m = {.type = MSG_PREPARE, .ballot = rr_ballot(round), .u.prepare = {.lease_ns = lease_ns}};
+    struct msg m = {
+        .type = MSG_PREPARE, .ballot = rr_ballot(round), .u.prepare = {.lease_ns = lease_ns}};
     strcpy(m.u.prepare.name, "frontend-1");
     rr_say(p, m);
     rr_take(p, MSG_PROMISE);
@@ -476,7 +495,8 @@ void rr_open(struct rr_probe *p, uint64_t round, struct log_pos at)
     assert_int_equal(rr_take(p, MSG_OPENED)->m.u.opened.m, at.slot);
 }
 
-struct entry *rr_entry(struct rr *rr, uint64_t slot, uint64_t round, uint64_t block, uint32_t nblocks, uint8_t fill)
+struct entry *rr_entry(struct rr *rr, uint64_t slot, uint64_t round, uint64_t block,
+                       uint32_t nblocks, uint8_t fill)
 {
     struct arena *a = sim_reactor_io(rr->others)->arena;
     struct buf *b = buf_alloc_must(a, nblocks * BLOCK_SIZE);
@@ -495,13 +515,18 @@ void rr_accept(struct rr_probe *p, uint64_t round, struct entry *e, uint64_t com
 {
     if (p->group)
         e->group = p->group;
-    rr_say(p, (struct msg){.type = MSG_ACCEPT, .ballot = rr_ballot(round), .u.accept = {.commit = commit, .entry = e}});
+    rr_say(p, (struct msg){.type = MSG_ACCEPT,
+                           .ballot = rr_ballot(round),
+                           .u.accept = {.commit = commit, .entry = e}});
     entry_unref(e);
 }
 
 void rr_beat(struct rr_probe *p, uint64_t round, uint64_t commit)
 {
-    rr_say(p, (struct msg){.type = MSG_BEAT, .ballot = rr_ballot(round), .u.beat = {.commit = {.slot = commit, .e = rr_ballot(commit ? round : 0)}}});
+    rr_say(p, (struct msg){
+                  .type = MSG_BEAT,
+                  .ballot = rr_ballot(round),
+                  .u.beat = {.commit = {.slot = commit, .e = rr_ballot(commit ? round : 0)}}});
 }
 
 struct applying {
@@ -519,7 +544,8 @@ void rr_applied(struct rr *rr, uint64_t slot)
 {
     struct applying a = {rr, slot};
     if (!sim_run_until(rr->world, is_applied, &a, 30 * NS_PER_S))
-        fail_msg("applied %d, not %d", (int)store_applied(rr_group(rr)->replica->store, RR_GROUP), (int)slot);
+        fail_msg("applied %d, not %d", (int)store_applied(rr_group(rr)->replica->store, RR_GROUP),
+                 (int)slot);
 }
 
 /* ---- as other replicas ---- */
@@ -561,7 +587,9 @@ void rr_source(struct rr *rr, unsigned i, void (*serve)(struct rr_probe *p, cons
 {
     rr->serve[i] = serve;
     if (!rr->source[i])
-        assert_int_equal(io_listen(sim_reactor_io(rr->others), rr->config.replicas[i].address, on_accept, rr, &rr->source[i]), 0);
+        assert_int_equal(io_listen(sim_reactor_io(rr->others), rr->config.replicas[i].address,
+                                   on_accept, rr, &rr->source[i]),
+                         0);
 }
 
 static void rot(struct sim_disk *disk, uint8_t fill)

@@ -1,5 +1,6 @@
-/* A whole replica (its sessions, acceptors and store) on simulated disks, and probes: connections on which a test says what it likes, as a tool, a
- * front end or another replica. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A whole replica (its sessions, acceptors and store) on simulated disks, and probes: connections
+ * on which a test says what it likes, as a tool, a front end or another replica. */
 #ifndef QBD_TESTS_LIB_REPLICA_REPLICA_HARNESS_H
 #define QBD_TESTS_LIB_REPLICA_REPLICA_HARNESS_H
 
@@ -69,7 +70,8 @@ struct rr {
     char why[256], fatal_what[128];
     struct rr_probe *probes;
     struct listener *source[RR_REPLICAS];
-    void (*serve[RR_REPLICAS])(struct rr_probe *p, const struct msg *m); /* of fake replicas; NULL: the greeting only */
+    void (*serve[RR_REPLICAS])(struct rr_probe *p,
+                               const struct msg *m); /* of fake replicas; NULL: the greeting only */
     struct uuid source_identity[RR_REPLICAS];
     uint64_t source_features[RR_REPLICAS];
     struct rr_probe *last_source;
@@ -98,14 +100,17 @@ struct rr_got *rr_take(struct rr_probe *p, enum msg_type type);
 /* Runs until the connection is gone; a REFUSED with this text came before. */
 void rr_refused(struct rr_probe *p, const char *text);
 
-/* As a proposer does it: the group of the three replicas, a promise, a stream from slot `at`, entries. */
+/* As a proposer does it: the group of the three replicas, a promise, a stream from slot `at`,
+ * entries. */
 void rr_create(struct rr *rr, struct rr_probe *p);
 void rr_prepare(struct rr_probe *p, uint64_t round, uint64_t lease_ns);
 void rr_open(struct rr_probe *p, uint64_t round, struct log_pos at);
 struct ballot rr_ballot(uint64_t round);
 /* Of one block: its bytes are `fill`. */
-struct entry *rr_entry(struct rr *rr, uint64_t slot, uint64_t round, uint64_t block, uint32_t nblocks, uint8_t fill);
-void rr_accept(struct rr_probe *p, uint64_t round, struct entry *e, uint64_t commit); /* takes the reference */
+struct entry *rr_entry(struct rr *rr, uint64_t slot, uint64_t round, uint64_t block,
+                       uint32_t nblocks, uint8_t fill);
+void rr_accept(struct rr_probe *p, uint64_t round, struct entry *e,
+               uint64_t commit); /* takes the reference */
 void rr_beat(struct rr_probe *p, uint64_t round, uint64_t commit);
 /* Runs until the replica has applied it. */
 void rr_applied(struct rr *rr, uint64_t slot);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* See large_harness.h. */
 #include "tests/lib/store/large_harness.h"
 

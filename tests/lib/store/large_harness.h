@@ -1,4 +1,6 @@
-/* Tests of large writes (docs/internals/large-writes.md): store_harness.h with a group that has them, and where their slabs are. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Tests of large writes (docs/internals/large-writes.md): store_harness.h with a group that has
+ * them, and where their slabs are. */
 #ifndef QBD_TESTS_LIB_STORE_LARGE_HARNESS_H
 #define QBD_TESTS_LIB_STORE_LARGE_HARNESS_H
 

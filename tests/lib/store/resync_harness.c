@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* See tests/lib/store/resync_harness.h. */
 #include "tests/lib/store/resync_harness.h"
 
@@ -142,7 +143,8 @@ static void resync_start_now(void *user)
     struct t_group *t = &x->t.group[0];
     const struct t_group *d = &x->d.group[0];
     uint64_t to = store_applied(x->d.store, 1), from = store_applied(x->t.store, 1);
-    struct store_resync_start j = {.keep_log = x->keep, .anew = x->anew, .listing = x->listing, .n = x->n_listed};
+    struct store_resync_start j = {
+        .keep_log = x->keep, .anew = x->anew, .listing = x->listing, .n = x->n_listed};
     bool known = paxos_log_at(&store_group(x->d.store, 1)->log, to, &j.to.e);
     assert_true(known);
     j.to.slot = to;
@@ -540,7 +542,8 @@ void x_finish(struct resync_test *x)
     x_check_complete(x);
 }
 
-/* After completion: all is there after restarts, the old NEEDS_RESYNC record in the WAL notwithstanding. */
+/* After completion: all is there after restarts, the old NEEDS_RESYNC record in the WAL
+ * notwithstanding. */
 void x_afterwards(struct resync_test *x)
 {
     x_both(x, ENTRY_WRITE, 5, 3);

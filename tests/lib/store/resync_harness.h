@@ -1,8 +1,10 @@
-/* A target that fell behind and a donor, each a store on its own simulated disks; the test is the network between them
- * and decides what is asked and answered when.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A target that fell behind and a donor, each a store on its own simulated disks; the test is the
+ * network between them and decides what is asked and answered when.
  *
- * The donor is given every entry of one group; the target misses some. What each of them holds is known from the model
- * of store_harness.h, at every slot: what the target shows must be that, or be said to be unknown (Invariant U). */
+ * The donor is given every entry of one group; the target misses some. What each of them holds is
+ * known from the model of store_harness.h, at every slot: what the target shows must be that, or be
+ * said to be unknown (Invariant U). */
 #ifndef QBD_TESTS_LIB_STORE_RESYNC_HARNESS_H
 #define QBD_TESTS_LIB_STORE_RESYNC_HARNESS_H
 
@@ -28,14 +30,15 @@ struct resync_test {
     int complete_err, resync_start_check;
     struct store_region listing[64];
     uint32_t n_listed;
-    uint64_t at;                                 /* where the copier looks next */
+    uint64_t at;                                     /* where the copier looks next */
     struct resync_flight flight[RESYNC_FLIGHTS + 1]; /* the last one is x_resync's */
     uint64_t installed, accepted, cancelled, too_old, left;
 };
 
 void x_begin(struct resync_test *x, uint64_t seed, uint64_t size_blocks);
 void x_free(struct resync_test *x);
-/* The donor appends, commits and applies; x_feed gives the target what it has not yet, x_both commits there, too. */
+/* The donor appends, commits and applies; x_feed gives the target what it has not yet, x_both
+ * commits there, too. */
 void x_source(struct resync_test *x, enum entry_kind kind, uint64_t block, uint32_t nblocks);
 void x_feed(struct resync_test *x);
 void x_both(struct resync_test *x, enum entry_kind kind, uint64_t block, uint32_t nblocks);
@@ -49,8 +52,8 @@ void x_list(struct resync_test *x);
 void x_resync_start_begin(struct resync_test *x, bool keep);
 void x_resync_start_wait(struct resync_test *x);
 
-/* A request for [block, block + n): false when the store has no room for it. Then the donor's image as of now, then that
- * it is handed over. */
+/* A request for [block, block + n): false when the store has no room for it. Then the donor's image
+ * as of now, then that it is handed over. */
 bool x_request(struct resync_test *x, unsigned flight, uint64_t block, uint32_t n);
 void x_blocks(struct resync_test *x, unsigned flight);
 void x_install(struct resync_test *x, unsigned flight);
@@ -80,8 +83,8 @@ void x_common_past(struct resync_test *x);
 void x_missed(struct resync_test *x);
 /* x_begin, the past, what was missed, and the jump: the target may copy. */
 void x_begin_resync_started(struct resync_test *x, uint64_t seed, uint64_t size_blocks);
-/* To the end of the copy, from wherever a crash left it. Then: all is there after restarts, the old NEEDS_RESYNC record in the
- * WAL notwithstanding. */
+/* To the end of the copy, from wherever a crash left it. Then: all is there after restarts, the old
+ * NEEDS_RESYNC record in the WAL notwithstanding. */
 void x_finish(struct resync_test *x);
 void x_afterwards(struct resync_test *x);
 void x_rot_data(struct resync_test *x, uint64_t block); /* of the target */

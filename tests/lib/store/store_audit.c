@@ -1,4 +1,6 @@
-/* An auditor of a store's disks that shares nothing with the store but the format: see t_audit in store_harness.h. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* An auditor of a store's disks that shares nothing with the store but the format: see t_audit in
+ * store_harness.h. */
 #include "tests/lib/store/store_harness.h"
 
 #include "replica/store/disk/superblock.h"
@@ -19,7 +21,8 @@ static void read_root(struct store_test *t, struct root *ret)
     bool found = false;
     sim_disk_peek(t->meta, 0, r, sizeof r);
     for (unsigned i = 0; i < 2; i++) {
-        if (!crc_ok(&r[i], offsetof(struct root, crc)) || r[i].magic != META_MAGIC + META_ROOT || (found && r[i].checkpoint < ret->checkpoint))
+        if (!crc_ok(&r[i], offsetof(struct root, crc)) || r[i].magic != META_MAGIC + META_ROOT ||
+            (found && r[i].checkpoint < ret->checkpoint))
             continue;
         *ret = r[i];
         found = true;
@@ -27,12 +30,16 @@ static void read_root(struct store_test *t, struct root *ret)
     assert_true(found);
 }
 
-static void read_page(struct store_test *t, const struct root *r, uint32_t page, enum meta_kind kind, void *to)
+static void read_page(struct store_test *t, const struct root *r, uint32_t page,
+                      enum meta_kind kind, void *to)
 {
-    sim_disk_peek(t->meta, (2 + 2 * (uint64_t)page + (r->place[page / 8] >> (page % 8) & 1)) * BLOCK_SIZE, to, BLOCK_SIZE);
+    sim_disk_peek(t->meta,
+                  (2 + 2 * (uint64_t)page + (r->place[page / 8] >> (page % 8) & 1)) * BLOCK_SIZE,
+                  to, BLOCK_SIZE);
     const struct meta_header *h = to;
     assert_true(crc_ok(to, offsetof(struct meta_header, crc)));
-    assert_true(h->magic == META_MAGIC + (uint64_t)kind && h->number == page && h->checkpoint <= r->checkpoint);
+    assert_true(h->magic == META_MAGIC + (uint64_t)kind && h->number == page &&
+                h->checkpoint <= r->checkpoint);
 }
 
 struct sim_disk *t_extent(struct store_test *t, uint64_t slab, uint64_t *ret_off)
@@ -46,7 +53,8 @@ struct sim_disk *t_extent(struct store_test *t, uint64_t slab, uint64_t *ret_off
     return d;
 }
 
-static struct sim_disk *leaf_at(struct store_test *t, const struct region_entry *e, unsigned l, uint64_t *ret_off)
+static struct sim_disk *leaf_at(struct store_test *t, const struct region_entry *e, unsigned l,
+                                uint64_t *ret_off)
 {
     struct sim_disk *d = t_extent(t, e->leaf_slab[l / LEAVES_PER_SLAB], ret_off);
     *ret_off += ((l % LEAVES_PER_SLAB) * 2 + (e->place >> l & 1)) * BLOCK_SIZE;
@@ -61,7 +69,8 @@ static void claim(uint8_t *reached, uint64_t slabs, uint32_t slab, struct t_audi
     a->reachable++;
 }
 
-static void audit_leaf(struct store_test *t, const struct region_entry *e, unsigned l, uint8_t *reached, uint64_t slabs, struct t_audit *a)
+static void audit_leaf(struct store_test *t, const struct region_entry *e, unsigned l,
+                       uint8_t *reached, uint64_t slabs, struct t_audit *a)
 {
     struct leaf p;
     uint64_t off;
@@ -69,20 +78,23 @@ static void audit_leaf(struct store_test *t, const struct region_entry *e, unsig
     static uint8_t block[BLOCK_SIZE];
     sim_disk_peek(d, off, &p, sizeof p);
     assert_true(crc_ok(&p, offsetof(struct leaf, header.crc)));
-    assert_true(p.header.magic == META_MAGIC + META_LEAF && p.header.group == e->group && p.header.number == (uint64_t)e->region * REGION_LEAVES + l &&
+    assert_true(p.header.magic == META_MAGIC + META_LEAF && p.header.group == e->group &&
+                p.header.number == (uint64_t)e->region * REGION_LEAVES + l &&
                 p.header.checkpoint <= a->root.checkpoint);
     a->leaves++;
     assert_true(e->changed_at >= p.changed_at[0] && e->changed_at >= p.changed_at[1]);
     bool stale = e->stale >> l & 1;
     for (unsigned i = 0; i < LEAF_SLABS; i++) {
-        assert_int_equal(p.slab[i] != SLAB_NONE, e->mapped[(l * LEAF_SLABS + i) / 8] >> ((l * LEAF_SLABS + i) % 8) & 1);
+        assert_int_equal(p.slab[i] != SLAB_NONE,
+                         e->mapped[(l * LEAF_SLABS + i) / 8] >> ((l * LEAF_SLABS + i) % 8) & 1);
         if (p.slab[i] != SLAB_NONE) {
             claim(reached, slabs, p.slab[i], a);
             a->mapped++;
         }
         for (unsigned k = 0; k < SLAB_BLOCKS; k++) {
             unsigned b = i * SLAB_BLOCKS + k;
-            bool zero = p.zero[b / 8] >> (b % 8) & 1, bad = p.bad[b / 8] >> (b % 8) & 1, lost = p.lost[b / 8] >> (b % 8) & 1;
+            bool zero = p.zero[b / 8] >> (b % 8) & 1, bad = p.bad[b / 8] >> (b % 8) & 1,
+                 lost = p.lost[b / 8] >> (b % 8) & 1;
             a->bad_blocks += bad;
             if (p.slab[i] == SLAB_NONE)
                 assert_true(zero || bad || lost);
@@ -125,7 +137,8 @@ void t_audit(struct store_test *t, struct t_audit *ret)
     for (uint32_t i = 0; i < r->n_region_pages; i++) {
         read_page(t, r, r->regions_page0 + i, META_REGIONS, regions);
         for (unsigned k = 0; k < REGIONS_PER_PAGE; k++) {
-            const struct region_entry *e = &((const struct regions_page *)(const void *)regions)->entry[k];
+            const struct region_entry *e =
+                &((const struct regions_page *)(const void *)regions)->entry[k];
             if (e->group == 0)
                 continue;
             for (unsigned q = 0; q < REGION_LEAVES / LEAVES_PER_SLAB; q++)
@@ -150,7 +163,8 @@ static bool find_region(struct store_test *t, unsigned g, uint64_t block, struct
     for (uint32_t i = 0; i < r.n_region_pages; i++) {
         read_page(t, &r, r.regions_page0 + i, META_REGIONS, page);
         for (unsigned k = 0; k < REGIONS_PER_PAGE; k++) {
-            const struct region_entry *e = &((const struct regions_page *)(const void *)page)->entry[k];
+            const struct region_entry *e =
+                &((const struct regions_page *)(const void *)page)->entry[k];
             if (e->group != t->group[g].id || e->region != block / REGION_BLOCKS)
                 continue;
             *ret = *e;
@@ -199,14 +213,17 @@ void t_check_changed(struct store_test *t, unsigned gi)
                 last_write = slot;
         }
         struct sim_disk *d = t_find_leaf(t, gi, from, &off);
-        if (!d) { /* what was written and trimmed again within the overlay left its slot to the region alone */
+        if (!d) { /* what was written and trimmed again within the overlay left its slot to the
+                     region alone */
             struct region_entry e;
-            assert_true(last_write == 0 || (find_region(t, gi, from, &e) && e.changed_at >= last_write));
+            assert_true(last_write == 0 ||
+                        (find_region(t, gi, from, &e) && e.changed_at >= last_write));
             continue;
         }
         sim_disk_peek(d, off, &p, sizeof p);
         uint64_t changed = p.changed_at[chunk % LEAF_CHUNKS];
-        /* Trims of what was never written leave no trace. A new leaf takes its region's word for what came and went there. */
+        /* Trims of what was never written leave no trace. A new leaf takes its region's word for
+         * what came and went there. */
         assert_true(changed >= last_write && changed <= g->saved_applied);
     }
 }

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* See store_harness.h. */
 #include "tests/lib/store/store_harness.h"
 
@@ -107,7 +108,8 @@ void t_content(struct store_test *t, unsigned g, uint64_t block, uint64_t slot, 
         pattern(c, to);
 }
 
-static struct entry *make_entry(struct store_test *t, const struct t_group *g, const struct t_spec *s)
+static struct entry *make_entry(struct store_test *t, const struct t_group *g,
+                                const struct t_spec *s)
 {
     struct buf *payload = NULL;
     bool range = s->kind == ENTRY_WRITE || s->kind == ENTRY_TRIM || s->kind == ENTRY_ZERO;
@@ -116,7 +118,8 @@ static struct entry *make_entry(struct store_test *t, const struct t_group *g, c
         for (uint32_t i = 0; i < s->nblocks; i++)
             pattern(s->id * 1024 + i + 1, payload->data + (size_t)i * BLOCK_SIZE);
     }
-    struct entry *e = entry_new(t->r->arena, s->kind, range ? s->block : 0, range ? s->nblocks : 0, payload, 0);
+    struct entry *e =
+        entry_new(t->r->arena, s->kind, range ? s->block : 0, range ? s->nblocks : 0, payload, 0);
     assert_non_null(e);
     e->group = g->id;
     e->slot = s->slot;
@@ -177,7 +180,8 @@ static void on_durable(void *user, uint64_t group, uint64_t seq)
 static void on_trimmed(void *user, uint64_t group, uint64_t floor)
 {
     struct t_group *g = find(user, group);
-    assert_true(floor > g->floor && floor <= store_applied(((struct store_test *)user)->store, group));
+    assert_true(floor > g->floor &&
+                floor <= store_applied(((struct store_test *)user)->store, group));
     g->floor = floor;
 }
 
@@ -256,7 +260,8 @@ static struct dev *open_disk(struct store_test *t, struct sim_disk *d)
 
 static void devices(struct store_test *t, struct store_devices *d, struct dev **extents)
 {
-    *d = (struct store_devices){.dir = sim_dir_open(t->sim, t->dir), .extents = extents, .n_extents = t->sb.n_extents};
+    *d = (struct store_devices){
+        .dir = sim_dir_open(t->sim, t->dir), .extents = extents, .n_extents = t->sb.n_extents};
     d->superblock = open_disk(t, t->superblock);
     d->wal = open_disk(t, t->wal);
     d->meta = open_disk(t, t->meta);
@@ -364,7 +369,8 @@ static bool matches(struct store_test *t, struct t_group *g, uint32_t n)
         return false;
     for (uint64_t slot = g->found_log.base.slot; slot <= g->last; slot++) {
         struct ballot e;
-        if (!paxos_log_at(&g->found_log, slot, &e) || e.round != (slot ? g->spec[g->log[slot]].e : 0))
+        if (!paxos_log_at(&g->found_log, slot, &e) ||
+            e.round != (slot ? g->spec[g->log[slot]].e : 0))
             return false;
     }
     return true;
@@ -382,9 +388,11 @@ static void check_group(struct store_test *t, struct t_group *g)
     while (n > durable && !matches(t, g, n))
         n--;
     if (!matches(t, g, n))
-        fail_msg("group %d: the log found (floor %d, last %d, promised %d) is none that its %d durable of %d "
+        fail_msg("group %d: the log found (floor %d, last %d, promised %d) is none that its %d "
+                 "durable of %d "
                  "operations allow",
-                 (int)g->id, (int)g->found_log.base.slot, (int)paxos_log_last(&g->found_log).slot, (int)g->found_promised, (int)durable, (int)g->n_ops);
+                 (int)g->id, (int)g->found_log.base.slot, (int)paxos_log_last(&g->found_log).slot,
+                 (int)g->found_promised, (int)durable, (int)g->n_ops);
     for (uint32_t i = g->n_ops; i-- > n;)
         if (g->op[i].type == T_RESYNC_START)
             g->committed = g->op[i].round; /* as if nothing had been */
@@ -508,7 +516,8 @@ void t_settle(struct store_test *t)
 static bool is_idle(void *user)
 {
     struct store_test *t = user;
-    return t->crashed || t->fatal || (t->store->checkpoint.state == CHECKPOINT_IDLE && !t->store->checkpoint.again);
+    return t->crashed || t->fatal ||
+           (t->store->checkpoint.state == CHECKPOINT_IDLE && !t->store->checkpoint.again);
 }
 
 void t_checkpoint(struct store_test *t)
@@ -538,7 +547,8 @@ unsigned t_create(struct store_test *t, uint64_t size_blocks)
     *g = (struct t_group){.id = t->n_groups, .size_blocks = size_blocks, .e = 1};
     g->image = calloc(size_blocks, sizeof *g->image);
     add_op(g, T_CREATE);
-    struct wal_group wg = {.group = g->id, .size_blocks = size_blocks, .membership = membership(g->id)};
+    struct wal_group wg = {
+        .group = g->id, .size_blocks = size_blocks, .membership = membership(g->id)};
     assert_true(store_can_create(t->store, g->id));
     store_create_group(t->store, &wg, g->seq);
     return t->n_groups - 1;
@@ -550,7 +560,8 @@ static bool has_room(void *user)
     return t->crashed || t->fatal || store_has_room(t->store);
 }
 
-void t_append(struct store_test *t, unsigned gi, enum entry_kind kind, uint64_t block, uint32_t nblocks)
+void t_append(struct store_test *t, unsigned gi, enum entry_kind kind, uint64_t block,
+              uint32_t nblocks)
 {
     if (t->crashed || t->fatal)
         return;
@@ -570,11 +581,17 @@ void t_append(struct store_test *t, unsigned gi, enum entry_kind kind, uint64_t 
     t_append_anyway(t, gi, kind, block, nblocks);
 }
 
-void t_append_anyway(struct store_test *t, unsigned gi, enum entry_kind kind, uint64_t block, uint32_t nblocks)
+void t_append_anyway(struct store_test *t, unsigned gi, enum entry_kind kind, uint64_t block,
+                     uint32_t nblocks)
 {
     struct t_group *g = &t->group[gi];
     bool range = kind == ENTRY_WRITE || kind == ENTRY_TRIM || kind == ENTRY_ZERO;
-    struct t_spec s = {.slot = g->last + 1, .e = g->e, .id = ++t->next_id, .kind = kind, .block = range ? block : 0, .nblocks = range ? nblocks : 0};
+    struct t_spec s = {.slot = g->last + 1,
+                       .e = g->e,
+                       .id = ++t->next_id,
+                       .kind = kind,
+                       .block = range ? block : 0,
+                       .nblocks = range ? nblocks : 0};
     t_append_spec(t, gi, &s);
 }
 
@@ -600,7 +617,8 @@ void t_append_spec(struct store_test *t, unsigned gi, const struct t_spec *s)
     entry_unref(e);
 }
 
-void t_note_resync_start(struct store_test *t, unsigned gi, uint64_t slot, const struct t_spec *missed, uint32_t n)
+void t_note_resync_start(struct store_test *t, unsigned gi, uint64_t slot,
+                         const struct t_spec *missed, uint32_t n)
 {
     struct t_group *g = &t->group[gi];
     if (n > 0 && g->last > slot) { /* the log is emptied: a crash may leave only the cut of it */
@@ -698,7 +716,8 @@ static void check_read(struct store_test *t, struct t_group *g, const struct sto
 {
     static uint8_t want[BLOCK_SIZE];
     if (r->err)
-        fail_msg("a read of group %d at %d+%d failed: %d", (int)g->id, (int)r->block, (int)r->nblocks, r->err);
+        fail_msg("a read of group %d at %d+%d failed: %d", (int)g->id, (int)r->block,
+                 (int)r->nblocks, r->err);
     for (uint32_t i = 0; i < r->nblocks; i++) {
         uint64_t c = content_at(g, r->block + i, r->applied);
         if (c == 0 && bit_get(r->zero, i)) {
@@ -708,8 +727,11 @@ static void check_read(struct store_test *t, struct t_group *g, const struct sto
         memset(want, 0, sizeof want);
         if (c)
             pattern(c, want);
-        if (bit_get(r->zero, i) || memcmp(want, r->buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) || crc32c(want, BLOCK_SIZE) != r->crc[i])
-            fail_msg("group %d, block %d at slot %d is not what the model says (seed %d)", (int)g->id, (int)(r->block + i), (int)r->applied, (int)t->seed);
+        if (bit_get(r->zero, i) ||
+            memcmp(want, r->buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) ||
+            crc32c(want, BLOCK_SIZE) != r->crc[i])
+            fail_msg("group %d, block %d at slot %d is not what the model says (seed %d)",
+                     (int)g->id, (int)(r->block + i), (int)r->applied, (int)t->seed);
     }
 }
 
@@ -732,7 +754,11 @@ void t_read(struct store_test *t, unsigned gi, uint64_t block, uint32_t nblocks)
     struct t_reading *x = calloc(1, sizeof *x);
     x->t = t;
     x->g = &t->group[gi];
-    x->r = (struct store_read){.group = x->g->id, .block = block, .nblocks = nblocks, .for_client = t->reads_for_client, .fn = on_read};
+    x->r = (struct store_read){.group = x->g->id,
+                               .block = block,
+                               .nblocks = nblocks,
+                               .for_client = t->reads_for_client,
+                               .fn = on_read};
     t->reads++;
     store_read(t->store, &x->r);
 }
@@ -754,10 +780,15 @@ static bool read_done(void *user)
     return ((struct t_reading *)user)->done;
 }
 
-void t_read_now(struct store_test *t, unsigned gi, uint64_t block, uint32_t nblocks, struct store_read *r)
+void t_read_now(struct store_test *t, unsigned gi, uint64_t block, uint32_t nblocks,
+                struct store_read *r)
 {
     struct t_reading x = {.t = t, .g = &t->group[gi], .sync = true};
-    x.r = (struct store_read){.group = x.g->id, .block = block, .nblocks = nblocks, .for_client = t->reads_for_client, .fn = on_read};
+    x.r = (struct store_read){.group = x.g->id,
+                              .block = block,
+                              .nblocks = nblocks,
+                              .for_client = t->reads_for_client,
+                              .fn = on_read};
     t->reads++;
     store_read(t->store, &x.r);
     if (!x.done)
@@ -774,7 +805,8 @@ void t_check_image(struct store_test *t, unsigned gi)
     image_to(g, store_applied(t->store, g->id));
     for (uint64_t block = 0; block < g->size_blocks; block += ENTRY_MAX_BLOCKS) {
         struct store_read r;
-        uint32_t n = g->size_blocks - block < ENTRY_MAX_BLOCKS ? (uint32_t)(g->size_blocks - block) : ENTRY_MAX_BLOCKS;
+        uint32_t n = g->size_blocks - block < ENTRY_MAX_BLOCKS ? (uint32_t)(g->size_blocks - block)
+                                                               : ENTRY_MAX_BLOCKS;
         t_read_now(t, gi, block, n, &r);
         if (r.err && !(r.err == -EBADMSG && t->may_be_bad))
             fail_msg("reading group %d at %d: %d", (int)g->id, (int)block, r.err);
@@ -786,8 +818,10 @@ void t_check_image(struct store_test *t, unsigned gi)
             memset(want, 0, sizeof want);
             if (c)
                 pattern(c, want);
-            if (bit_get(r.zero, i) || memcmp(want, r.buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE))
-                fail_msg("group %d, block %d at slot %d is not what the model says (seed %d)", (int)g->id, (int)(block + i), (int)r.applied, (int)t->seed);
+            if (bit_get(r.zero, i) ||
+                memcmp(want, r.buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE))
+                fail_msg("group %d, block %d at slot %d is not what the model says (seed %d)",
+                         (int)g->id, (int)(block + i), (int)r.applied, (int)t->seed);
         }
         buf_unref(r.buf);
     }
@@ -829,7 +863,8 @@ void t_check_values(struct store_test *t, unsigned gi)
     struct t_group *g = &t->group[gi];
     for (uint64_t slot = g->floor; slot <= g->last + 1; slot++) {
         struct t_value v = {0};
-        bool kept = slot > g->floor && slot <= g->last; /* a checkpoint may take it while it is read */
+        bool kept =
+            slot > g->floor && slot <= g->last; /* a checkpoint may take it while it is read */
         store_value(t->store, g->id, slot, on_value, &v);
         if (!v.done)
             assert_true(sim_run_until(t->world, value_done, &v, 60 * NS_PER_S));
@@ -845,12 +880,15 @@ void t_check_values(struct store_test *t, unsigned gi)
         if (v.err == -ESTALE && (t->may_be_bad || is_overwritten(g, slot)))
             continue;
         if (!v.e)
-            fail_msg("the value of slot %d of group %d: %d (seed %d)", (int)slot, (int)g->id, v.err, (int)t->seed);
+            fail_msg("the value of slot %d of group %d: %d (seed %d)", (int)slot, (int)g->id, v.err,
+                     (int)t->seed);
         struct entry *want = make_entry(t, g, &g->spec[g->log[slot]]);
-        assert_true(v.e->slot == slot && v.e->group == g->id && ballot_equal(&v.e->e, &want->e) && v.e->kind == want->kind && v.e->block == want->block &&
+        assert_true(v.e->slot == slot && v.e->group == g->id && ballot_equal(&v.e->e, &want->e) &&
+                    v.e->kind == want->kind && v.e->block == want->block &&
                     v.e->nblocks == want->nblocks);
         if (want->payload)
-            assert_memory_equal(entry_block_data(v.e, 0), entry_block_data(want, 0), entry_payload_bytes(want));
+            assert_memory_equal(entry_block_data(v.e, 0), entry_block_data(want, 0),
+                                entry_payload_bytes(want));
         entry_unref(want);
         entry_unref(v.e);
     }

@@ -1,9 +1,10 @@
-/* A store on simulated disks, with a model of every group: what was appended, cut, promised and committed, and so what
- * every block reads as at every slot.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A store on simulated disks, with a model of every group: what was appended, cut, promised and
+ * committed, and so what every block reads as at every slot.
  *
- * A recovery is held against the model: each group's log must be what some number of its operations gives, at least as
- * many as were reported durable; applied may not be behind the last finished checkpoint; every value and every block
- * must be the model's. */
+ * A recovery is held against the model: each group's log must be what some number of its operations
+ * gives, at least as many as were reported durable; applied may not be behind the last finished
+ * checkpoint; every value and every block must be the model's. */
 #ifndef QBD_TESTS_LIB_STORE_STORE_HARNESS_H
 #define QBD_TESTS_LIB_STORE_STORE_HARNESS_H
 
@@ -74,9 +75,9 @@ struct store_test {
     bool reads_for_client; /* those that begin from now on */
     int ready_err, fatal;
     char why[256];
-    uint64_t bad_reported;     /* blocks named by on_bad */
-    bool may_lose;             /* LOST slots are no failure */
-    bool write_twice;          /* as a store that was formatted before large writes went to disk once */
+    uint64_t bad_reported; /* blocks named by on_bad */
+    bool may_lose;         /* LOST slots are no failure */
+    bool write_twice;      /* as a store that was formatted before large writes went to disk once */
     bool room_comes_by_itself; /* t_append never commits to get it */
     bool may_be_bad;           /* nor are blocks that say they are bad, when the image is checked */
     unsigned reads;            /* in flight */
@@ -89,7 +90,8 @@ struct store_test {
 void t_init(struct store_test *t, uint64_t seed);
 void t_format(struct store_test *t);
 void t_free(struct store_test *t);
-/* A process opens the store. 0, store_open's or on_ready's error, -ECANCELED when it crashed meanwhile. */
+/* A process opens the store. 0, store_open's or on_ready's error, -ECANCELED when it crashed
+ * meanwhile. */
 int t_start(struct store_test *t);
 /* t_start, then everything is held against the model, and what was committed is committed again. */
 void t_start_ok(struct store_test *t);
@@ -103,15 +105,18 @@ void t_settle(struct store_test *t);
 void t_checkpoint(struct store_test *t);
 
 unsigned t_create(struct store_test *t, uint64_t size_blocks); /* its index */
-void t_append(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block, uint32_t nblocks);
+void t_append(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block,
+              uint32_t nblocks);
 /* ... even where the store has no room: what a front end may have sent before it knew. */
-void t_append_anyway(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block, uint32_t nblocks);
+void t_append_anyway(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block,
+                     uint32_t nblocks);
 /* Appends somebody else's entry; its slot is the next one. */
 void t_append_spec(struct store_test *t, unsigned g, const struct t_spec *s);
 void t_cut(struct store_test *t, unsigned g, uint64_t slot);
-/* The model's part of a jump to `slot`, whose last n entries (0: the own log has them) are `missed`; then, that it is
- * durable. */
-void t_note_resync_start(struct store_test *t, unsigned g, uint64_t slot, const struct t_spec *missed, uint32_t n);
+/* The model's part of a jump to `slot`, whose last n entries (0: the own log has them) are
+ * `missed`; then, that it is durable. */
+void t_note_resync_start(struct store_test *t, unsigned g, uint64_t slot,
+                         const struct t_spec *missed, uint32_t n);
 void t_resync_start_is_durable(struct store_test *t, unsigned g);
 void t_promise(struct store_test *t, unsigned g, uint64_t round);
 void t_refill(struct store_test *t, unsigned g, uint64_t slot);
@@ -126,18 +131,21 @@ void t_read_settle(struct store_test *t);
 void t_check_image(struct store_test *t, unsigned g);
 void t_check_values(struct store_test *t, unsigned g);
 /* The result of one read, run to its end. */
-void t_read_now(struct store_test *t, unsigned g, uint64_t block, uint32_t nblocks, struct store_read *r);
+void t_read_now(struct store_test *t, unsigned g, uint64_t block, uint32_t nblocks,
+                struct store_read *r);
 void t_content(struct store_test *t, unsigned g, uint64_t block, uint64_t slot, uint8_t *to);
 
-/* The stopped store's leaves against the model: changed_at is no lower than the slot of the last entry that wrote to the chunk. */
+/* The stopped store's leaves against the model: changed_at is no lower than the slot of the last
+ * entry that wrote to the chunk. */
 void t_check_changed(struct store_test *t, unsigned g);
 
 struct t_audit {
     uint64_t used, reachable, leaves, mapped, bad_blocks;
     struct root root;
 };
-/* Reads the disks by itself: the newest root, and everything reachable from it. No slab is used twice, every reachable
- * one is in the bitmap, every block matches its checksum; used - reachable is what leaked. */
+/* Reads the disks by itself: the newest root, and everything reachable from it. No slab is used
+ * twice, every reachable one is in the bitmap, every block matches its checksum; used - reachable
+ * is what leaked. */
 void t_audit(struct store_test *t, struct t_audit *ret);
 void t_audit_clean(struct store_test *t); /* all that is used can be reached, and nothing is bad */
 /* Where a block's data or its leaf stands. NULL: nowhere. */

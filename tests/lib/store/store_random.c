@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Something of everything: see t_random in store_harness.h. */
 #include "tests/lib/store/store_harness.h"
 
@@ -39,7 +40,10 @@ void t_random(struct store_test *t, uint32_t max_blocks)
         t_append(t, gi, ENTRY_ZERO, block, n);
         break;
     case 7:
-        t_append(t, gi, ENTRY_TRIM, block / 512 * 512, (uint32_t)(g->size_blocks - block / 512 * 512 < 1024 ? g->size_blocks - block / 512 * 512 : 1024));
+        t_append(t, gi, ENTRY_TRIM, block / 512 * 512,
+                 (uint32_t)(g->size_blocks - block / 512 * 512 < 1024
+                                ? g->size_blocks - block / 512 * 512
+                                : 1024));
         break;
     case 8:
     case 9:

@@ -1,4 +1,6 @@
-/* See wal_harness.h. What always holds: t.rec[0, durable) was reported durable; the list is never shorter than that. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See wal_harness.h. What always holds: t.rec[0, durable) was reported durable; the list is never
+ * shorter than that. */
 #include "tests/lib/store/wal_harness.h"
 
 #include <errno.h>
@@ -53,7 +55,8 @@ struct entry *t_make_entry(struct wal_test *t, const struct rec *r)
             memcpy(payload->data, t->payload, r->blocks * BLOCK_SIZE);
     }
     bool range = r->kind == ENTRY_WRITE || r->kind == ENTRY_TRIM || r->kind == ENTRY_ZERO;
-    struct entry *e = entry_new(t->r->arena, r->kind, range ? r->id : 0, range ? r->blocks : 0, payload, 0);
+    struct entry *e =
+        entry_new(t->r->arena, r->kind, range ? r->id : 0, range ? r->blocks : 0, payload, 0);
     assert_non_null(e);
     e->group = r->group;
     e->slot = r->slot;
@@ -83,7 +86,8 @@ static void check_content(const struct entry *e)
     }
 }
 
-void t_entry_kind(struct wal_test *t, uint64_t group, enum entry_kind kind, uint32_t blocks, bool refill, uint64_t slot, uint64_t e)
+void t_entry_kind(struct wal_test *t, uint64_t group, enum entry_kind kind, uint32_t blocks,
+                  bool refill, uint64_t slot, uint64_t e)
 {
     bool range = kind == ENTRY_WRITE || kind == ENTRY_TRIM || kind == ENTRY_ZERO;
     struct rec *r = list_add(&t->rec, &t->n, &t->cap);
@@ -121,7 +125,8 @@ void t_refill(struct wal_test *t, uint32_t i)
 
 void t_promise(struct wal_test *t, uint64_t group, uint64_t round, uint64_t lease)
 {
-    *list_add(&t->rec, &t->n, &t->cap) = (struct rec){.type = WAL_PROMISE, .group = group, .e = round, .id = lease};
+    *list_add(&t->rec, &t->n, &t->cap) =
+        (struct rec){.type = WAL_PROMISE, .group = group, .e = round, .id = lease};
     struct ballot b = ballot(round);
     wal_append_promise(t->wal, t->n, group, &b, lease);
 }
@@ -146,7 +151,8 @@ void t_cut(struct wal_test *t, uint64_t group, uint64_t slot)
 
 void t_group(struct wal_test *t, uint64_t group, uint64_t size)
 {
-    *list_add(&t->rec, &t->n, &t->cap) = (struct rec){.type = WAL_GROUP, .group = group, .id = size};
+    *list_add(&t->rec, &t->n, &t->cap) =
+        (struct rec){.type = WAL_GROUP, .group = group, .id = size};
     struct wal_group g = {.group = group, .size_blocks = size, .membership = {.n_voters = 1}};
     g.membership.voter[0] = proposer(size);
     wal_append_group(t->wal, t->n, &g);
@@ -178,7 +184,8 @@ void t_random(struct wal_test *t, uint32_t max_blocks)
         t_slot(t, WAL_NEEDS_RESYNC, g, sim_rand(t->world) % 1000);
         break;
     case 6:
-        t_entry_kind(t, g, ENTRY_TRIM, 1 + (uint32_t)(sim_rand(t->world) % 100), false, ++t->last[g], t->e[g]);
+        t_entry_kind(t, g, ENTRY_TRIM, 1 + (uint32_t)(sim_rand(t->world) % 100), false,
+                     ++t->last[g], t->e[g]);
         break;
     case 7:
         t_entry_kind(t, g, ENTRY_SESSION, 0, false, ++t->last[g], t->e[g]);
@@ -187,7 +194,8 @@ void t_random(struct wal_test *t, uint32_t max_blocks)
         t_entry_kind(t, g, ENTRY_MEMBER, 0, false, ++t->last[g], t->e[g]);
         break;
     case 9:
-        for (uint32_t i = t->n; i-- > t->first;) /* a copy of the group's last entry, if it is still in force */
+        for (uint32_t i = t->n;
+             i-- > t->first;) /* a copy of the group's last entry, if it is still in force */
             if (t->rec[i].type == WAL_ENTRY && t->rec[i].group == g) {
                 if (t->rec[i].slot <= t->last[g])
                     t_refill(t, i);
@@ -219,7 +227,8 @@ static void on_placed(void *user, const struct entry *e, struct wal_place place)
         t->placed++;
     if (t->placed < t->n) {
         struct rec *r = &t->rec[t->placed++];
-        assert_true(r->group == e->group && r->slot == e->slot && r->e == e->e.round && r->id == entry_id(e));
+        assert_true(r->group == e->group && r->slot == e->slot && r->e == e->e.round &&
+                    r->id == entry_id(e));
         r->place = place;
         return;
     }
@@ -263,7 +272,8 @@ static void got_cut(void *user, uint64_t group, uint64_t slot)
     got(user, WAL_CUT, group, slot);
 }
 
-static void got_entry(void *user, struct entry *e, struct wal_place place, const uint32_t *slab, bool refill)
+static void got_entry(void *user, struct entry *e, struct wal_place place, const uint32_t *slab,
+                      bool refill)
 {
     struct rec *r = got(user, WAL_ENTRY, e->group, e->slot);
     struct ballot b = ballot(e->e.round);
@@ -277,7 +287,8 @@ static void got_entry(void *user, struct entry *e, struct wal_place place, const
     r->place = place;
 }
 
-static void got_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, uint64_t last, const struct ballot *e)
+static void got_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, uint64_t last,
+                     const struct ballot *e)
 {
     assert_true(first > 0 && first <= last);
     for (uint64_t s = first; s <= last; s++) {
@@ -374,7 +385,8 @@ int t_start_crashing(struct wal_test *t, uint64_t nth, enum sim_crash how)
     t->r = sim_reactor_io(t->sim);
     struct dev *dev;
     assert_int_equal(sim_dev_open(t->sim, t->disk, &dev), 0);
-    struct wal_callbacks cb = {.on_durable = on_durable, .on_placed = on_placed, .on_error = on_error, .user = t};
+    struct wal_callbacks cb = {
+        .on_durable = on_durable, .on_placed = on_placed, .on_error = on_error, .user = t};
     t->wal = wal_new(t->r, dev, t->salt, &cb);
     assert_non_null(t->wal);
     t->n_got = 0;
@@ -400,8 +412,8 @@ int t_start(struct wal_test *t)
 
 static bool rec_equal(const struct rec *a, const struct rec *b)
 {
-    return a->type == b->type && a->group == b->group && a->slot == b->slot && a->e == b->e && a->id == b->id && a->blocks == b->blocks && a->kind == b->kind &&
-           a->refill == b->refill;
+    return a->type == b->type && a->group == b->group && a->slot == b->slot && a->e == b->e &&
+           a->id == b->id && a->blocks == b->blocks && a->kind == b->kind && a->refill == b->refill;
 }
 
 static void set_ends(struct wal_test *t)
@@ -430,8 +442,10 @@ void t_check(struct wal_test *t)
     for (uint32_t i = 0; i < t->n_got; i++) {
         struct rec *want = &t->rec[t->first + i];
         if (!rec_equal(want, &t->got[i]))
-            fail_msg("record %u: type %u group %lu slot %lu e %lu instead of type %u group %lu slot %lu e %lu", i, t->got[i].type, t->got[i].group,
-                     t->got[i].slot, t->got[i].e, want->type, want->group, want->slot, want->e);
+            fail_msg("record %u: type %u group %lu slot %lu e %lu instead of type %u group %lu "
+                     "slot %lu e %lu",
+                     i, t->got[i].type, t->got[i].group, t->got[i].slot, t->got[i].e, want->type,
+                     want->group, want->slot, want->e);
         if (want->type == WAL_ENTRY && want->place.desc_lsn) {
             assert_int_equal(want->place.desc_lsn, t->got[i].place.desc_lsn);
             assert_int_equal(want->place.payload_lsn, t->got[i].place.payload_lsn);
@@ -586,7 +600,8 @@ void t_fork(struct wal_test *to, const struct wal_test *t, const uint8_t *image)
     t_put_image(to, image);
 }
 
-uint32_t t_batches(const struct wal_test *t, const uint8_t *image, uint64_t lsn, struct t_batch *ret, uint32_t max)
+uint32_t t_batches(const struct wal_test *t, const uint8_t *image, uint64_t lsn,
+                   struct t_batch *ret, uint32_t max)
 {
     uint32_t n = 0;
     uint64_t end = lsn + t->wal_bytes, seq = 0;
@@ -599,9 +614,11 @@ uint32_t t_batches(const struct wal_test *t, const uint8_t *image, uint64_t lsn,
             len = WAL_BATCH_MAX_BYTES;
         memcpy(page, image + at, len);
         const struct wal_batch *b = (const void *)page;
-        if (wal_check_batch(t->salt, t->wal_bytes, lsn, page, len) != WAL_CHECK_OK || (seq && (b->seq != seq || b->prev_crc != crc)))
+        if (wal_check_batch(t->salt, t->wal_bytes, lsn, page, len) != WAL_CHECK_OK ||
+            (seq && (b->seq != seq || b->prev_crc != crc)))
             break;
-        ret[n++] = (struct t_batch){b->lsn, b->seq, wal_batch_bytes(b), b->desc_pages, b->flags, b->n_records, b->incarnation};
+        ret[n++] = (struct t_batch){b->lsn,   b->seq,       wal_batch_bytes(b), b->desc_pages,
+                                    b->flags, b->n_records, b->incarnation};
         seq = b->seq + 1;
         crc = b->crc;
         lsn += wal_batch_bytes(b);

@@ -1,8 +1,10 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* A WAL on a simulated disk, with a list of what was appended, for the WAL's tests.
  *
- * Every record appended is kept as a `rec`; its token is its number in the list (from 1). A recovery is held against the list:
- * what it replays must be exactly the list's records from the tail on, to an end that lies at or behind the last one reported
- * durable. What lay behind that end is dropped from the list, so that a later recovery that brings it back fails. */
+ * Every record appended is kept as a `rec`; its token is its number in the list (from 1). A
+ * recovery is held against the list: what it replays must be exactly the list's records from the
+ * tail on, to an end that lies at or behind the last one reported durable. What lay behind that end
+ * is dropped from the list, so that a later recovery that brings it back fails. */
 #ifndef QBD_TESTS_LIB_STORE_WAL_HARNESS_H
 #define QBD_TESTS_LIB_STORE_WAL_HARNESS_H
 
@@ -54,7 +56,8 @@ struct wal_test {
     } cut[T_CUTS];
     uint32_t n_cuts;
     uint64_t next_id;
-    uint64_t last[T_GROUPS], e[T_GROUPS], committed[T_GROUPS]; /* the logs' ends, for making sensible appends */
+    uint64_t last[T_GROUPS], e[T_GROUPS],
+        committed[T_GROUPS]; /* the logs' ends, for making sensible appends */
 
     struct rec *got;
     uint32_t n_got, cap_got;
@@ -69,18 +72,21 @@ void t_init(struct wal_test *t, uint64_t seed, uint64_t wal_bytes);
 void t_free(struct wal_test *t);
 /* A process starts and recovers; returns its error. The replay is in got. */
 int t_start(struct wal_test *t);
-/* The same, crashing the process at its nth disk operation of the recovery (0: never). -ECANCELED when it crashed. */
+/* The same, crashing the process at its nth disk operation of the recovery (0: never). -ECANCELED
+ * when it crashed. */
 int t_start_crashing(struct wal_test *t, uint64_t nth, enum sim_crash how);
 /* got against the list; then the list ends where the replay did. */
 void t_check(struct wal_test *t);
 void t_start_ok(struct wal_test *t); /* t_start, t_check */
 void t_crash(struct wal_test *t, enum sim_crash how);
-void t_settle(struct wal_test *t); /* until all that was appended is durable */
-void t_iteration(struct wal_test *t);   /* one turn, no time for completions */
+void t_settle(struct wal_test *t);    /* until all that was appended is durable */
+void t_iteration(struct wal_test *t); /* one turn, no time for completions */
 
-void t_entry_kind(struct wal_test *t, uint64_t group, enum entry_kind kind, uint32_t blocks, bool refill, uint64_t slot, uint64_t e);
+void t_entry_kind(struct wal_test *t, uint64_t group, enum entry_kind kind, uint32_t blocks,
+                  bool refill, uint64_t slot, uint64_t e);
 void t_entry(struct wal_test *t, uint64_t group, uint32_t blocks); /* the next WRITE of a group */
-void t_refill(struct wal_test *t, uint32_t rec);                   /* appends a copy of record number rec as a refill */
+void t_refill(struct wal_test *t,
+              uint32_t rec); /* appends a copy of record number rec as a refill */
 void t_promise(struct wal_test *t, uint64_t group, uint64_t round, uint64_t lease);
 void t_cut(struct wal_test *t, uint64_t group, uint64_t slot);
 void t_slot(struct wal_test *t, enum wal_record_type type, uint64_t group, uint64_t slot);
@@ -107,7 +113,8 @@ struct t_batch {
     uint64_t incarnation;
 };
 /* The batches of an image from lsn on, as the chain has them. */
-uint32_t t_batches(const struct wal_test *t, const uint8_t *image, uint64_t lsn, struct t_batch *ret, uint32_t max);
+uint32_t t_batches(const struct wal_test *t, const uint8_t *image, uint64_t lsn,
+                   struct t_batch *ret, uint32_t max);
 
 /* ---- a model: what records amount to ---- */
 

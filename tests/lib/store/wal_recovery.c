@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/lib/store/wal_recovery.h"
 
 uint8_t *image_copy(const uint8_t *image)
@@ -38,7 +39,9 @@ void begin(struct wal_test *t, uint64_t seed, enum shape shape)
         t_entry(t, 2, 1);
         t_settle(t);
     }
-    uint64_t leave = shape == BEFORE_THE_END ? 10 * BLOCK_SIZE : shape == WITH_PAD ? 5 * BLOCK_SIZE : 0;
+    uint64_t leave = shape == BEFORE_THE_END ? 10 * BLOCK_SIZE
+                     : shape == WITH_PAD     ? 5 * BLOCK_SIZE
+                                             : 0;
     while (leave && wal_head_lsn(t->wal) < RING - leave) {
         uint64_t rest = (RING - leave - wal_head_lsn(t->wal)) / BLOCK_SIZE;
         if (rest == 1)

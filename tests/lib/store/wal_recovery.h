@@ -1,5 +1,6 @@
-/* What the tests of the WAL's recovery share. Most of them make two images of a disk, before and after some batches
- * were written, and recover from every mixture. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the tests of the WAL's recovery share. Most of them make two images of a disk, before and
+ * after some batches were written, and recover from every mixture. */
 #ifndef QBD_TESTS_LIB_STORE_WAL_RECOVERY_H
 #define QBD_TESTS_LIB_STORE_WAL_RECOVERY_H
 
@@ -27,7 +28,17 @@ void goes_on_living(struct wal_test *f);
 
 /* ---- torn tails ---- */
 
-enum shape { ONE_BLOCK, SMALL_RECORDS, LARGE, CUT_AND_APPEND, THREE_DESC_PAGES, BEFORE_THE_END, WITH_PAD, START_ONLY, SHAPES };
+enum shape {
+    ONE_BLOCK,
+    SMALL_RECORDS,
+    LARGE,
+    CUT_AND_APPEND,
+    THREE_DESC_PAGES,
+    BEFORE_THE_END,
+    WITH_PAD,
+    START_ONLY,
+    SHAPES
+};
 
 /* A log of a few batches; where its end lies is the shape's. */
 void begin(struct wal_test *t, uint64_t seed, enum shape shape);
@@ -64,7 +75,8 @@ void make_rotten(struct rotten *x, uint64_t seed);
 void rotten_free(struct rotten *x);
 /* A bit of the byte at `at` of the batch. */
 void flip(struct wal_test *f, const struct t_batch *b, uint64_t at);
-/* Recovers with rot in it: nothing but values is lost, and the same is found again. Returns how many values. */
+/* Recovers with rot in it: nothing but values is lost, and the same is found again. Returns how
+ * many values. */
 uint32_t rot_is_told(struct rotten *x, struct wal_test *f, uint32_t rotten_batches);
 
 #endif

@@ -1,5 +1,6 @@
-/* Watching: frames cut out of what connections carry, writes by their disk, and what is checked when a request is
- * answered. The rules are in the other check_*.c. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Watching: frames cut out of what connections carry, writes by their disk, and what is checked
+ * when a request is answered. The rules are in the other check_*.c. */
 #include "tests/sim/checks/checks.h"
 
 #include <stdlib.h>
@@ -17,7 +18,8 @@ static uint32_t frame_need(const struct wire_header *h)
     return (uint32_t)sizeof *h + (h->body_len <= WIRE_BODY_MAX ? h->body_len : 0);
 }
 
-static void take_frame(struct checks *ck, struct ck_stream *s, const char *host, const uint8_t *frame)
+static void take_frame(struct checks *ck, struct ck_stream *s, const char *host,
+                       const uint8_t *frame)
 {
     const struct wire_header *h = (const void *)frame;
     s->skip = h->payload_len;
@@ -34,9 +36,10 @@ static void stream_reserve(struct ck_stream *s, uint32_t need)
     assert(s->buf);
 }
 
-/* Bytes of a connection in order, however they are cut. What does not begin as a frame of ours belongs to another
- * protocol. */
-static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host, const uint8_t *p, uint32_t len)
+/* Bytes of a connection in order, however they are cut. What does not begin as a frame of ours
+ * belongs to another protocol. */
+static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host, const uint8_t *p,
+                        uint32_t len)
 {
     while (len > 0 && !s->foreign) {
         if (s->skip) {
@@ -46,7 +49,8 @@ static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host
             len -= n;
             continue;
         }
-        uint32_t want = s->have < sizeof(struct wire_header) ? (uint32_t)sizeof(struct wire_header) : frame_need((const void *)s->buf);
+        uint32_t want = s->have < sizeof(struct wire_header) ? (uint32_t)sizeof(struct wire_header)
+                                                             : frame_need((const void *)s->buf);
         uint32_t n = want - s->have < len ? want - s->have : len;
         stream_reserve(s, want);
         memcpy(s->buf + s->have, p, n);
@@ -66,16 +70,19 @@ static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host
 static bool is_replica_address(const struct checks *ck, const char *address)
 {
     for (unsigned i = 0; i < ck->cluster->n_nodes; i++)
-        if (strncmp(address, "unix:", 5) == 0 && strcmp(ck->cluster->node[i].host, address + 5) == 0)
+        if (strncmp(address, "unix:", 5) == 0 &&
+            strcmp(ck->cluster->node[i].host, address + 5) == 0)
             return true;
     return false;
 }
 
-static void on_sent(void *user, const char *host, uint32_t conn, const char *address, const struct segment *segs, unsigned n)
+static void on_sent(void *user, const char *host, uint32_t conn, const char *address,
+                    const struct segment *segs, unsigned n)
 {
     struct checks *ck = user;
     struct ck_stream *s = &ck->stream[conn % CK_STREAMS];
-    if (s->conn != conn) { /* numbers are not used again; so many connections do not live at a time */
+    if (s->conn !=
+        conn) { /* numbers are not used again; so many connections do not live at a time */
         s->conn = conn;
         s->have = s->skip = 0;
         s->foreign = !is_replica_address(ck, address);
@@ -86,7 +93,8 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
 
 /* ---- writes ---- */
 
-static void on_written(void *user, struct sim_disk *d, uint64_t off, const uint8_t *data, uint64_t len, unsigned flags)
+static void on_written(void *user, struct sim_disk *d, uint64_t off, const uint8_t *data,
+                       uint64_t len, unsigned flags)
 {
     struct checks *ck = user;
     (void)flags;
@@ -106,7 +114,8 @@ static void on_written(void *user, struct sim_disk *d, uint64_t off, const uint8
         if (d == v->wal)
             ck_wal_written(v, data, len);
         else if (d == v->meta && off < 2 * BLOCK_SIZE)
-            ck_look_at_root(v); /* each root is looked at before its successor is there: jumps must not be missed */
+            ck_look_at_root(v); /* each root is looked at before its successor is there: jumps must
+                                   not be missed */
         else if (strncmp(sim_disk_name(d), "extents/", 8) == 0)
             ck_extent_written(v, d, off, data, len);
         return;
@@ -119,7 +128,9 @@ static const uint8_t *whole_block(const struct export_request *q, uint64_t at)
 {
     for (uint32_t p = 0; p < q->n_pieces; p++) {
         if (at < q->data_len[p])
-            return q->data[p] && q->data_len[p] - at >= BLOCK_SIZE ? q->data[p]->data + q->data_off[p] + at : NULL;
+            return q->data[p] && q->data_len[p] - at >= BLOCK_SIZE
+                       ? q->data[p]->data + q->data_off[p] + at
+                       : NULL;
         at -= q->data_len[p];
     }
     return NULL;
@@ -128,14 +139,17 @@ static const uint8_t *whole_block(const struct export_request *q, uint64_t at)
 void checks_answered(struct checks *ck, const struct export_request *q, uint64_t began_ns)
 {
     bool write = q->op == EXPORT_WRITE;
-    if (!ck || ck->cluster->broken || ck->blocks_stale || q->error || q->length == 0 || !(write || q->op == EXPORT_TRIM || q->op == EXPORT_ZERO))
+    if (!ck || ck->cluster->broken || ck->blocks_stale || q->error || q->length == 0 ||
+        !(write || q->op == EXPORT_TRIM || q->op == EXPORT_ZERO))
         return;
     uint64_t end = q->offset + q->length;
-    for (uint64_t block = q->offset / BLOCK_SIZE; block * BLOCK_SIZE < end && block < ck->n_blocks; block++) {
+    for (uint64_t block = q->offset / BLOCK_SIZE; block * BLOCK_SIZE < end && block < ck->n_blocks;
+         block++) {
         bool whole = block * BLOCK_SIZE >= q->offset && (block + 1) * BLOCK_SIZE <= end;
         if (!whole && q->op == EXPORT_TRIM)
             continue;
-        const uint8_t *data = whole && write ? whole_block(q, block * BLOCK_SIZE - q->offset) : NULL;
+        const uint8_t *data =
+            whole && write ? whole_block(q, block * BLOCK_SIZE - q->offset) : NULL;
         bool known = data || (whole && !write);
         uint32_t crc = data ? crc32c(data, BLOCK_SIZE) : CRC32C_ZERO_BLOCK;
         const struct ck_block *b = &ck->block[block];
@@ -144,7 +158,10 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
             found = !known || b->version[i].crc == crc;
         ck->stats.answered_blocks++;
         if (!found && !(b->trimmed && b->n > 0 && b->version[0].chosen_ns >= began_ns)) {
-            CK_FAIL(ck, "durability: a client is told that its write of block %llu is done, and no majority holds it", LLU(block));
+            CK_FAIL(ck,
+                    "durability: a client is told that its write of block %llu is done, and no "
+                    "majority holds it",
+                    LLU(block));
             return;
         }
     }
@@ -152,14 +169,18 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
 
 /* ---- life ---- */
 
-/* Unless damage goes beyond a minority, no replica forgets an acknowledgement, so every report of a contradiction is a false alarm. */
+/* Unless damage goes beyond a minority, no replica forgets an acknowledgement, so every report of a
+ * contradiction is a false alarm. */
 static void sample_divergence(struct checks *ck)
 {
     for (unsigned i = 0; i < ck->cluster->n_nodes && !ck->cluster->beyond; i++) {
         const struct node *n = &ck->cluster->node[i];
-        const struct replica_group *g = n->ready && n->replica ? replica_find_group(n->replica, SIM_GROUP) : NULL;
-        if (g && (g->divergence.frontend_slot != 0 || store_divergence(n->replica->store, SIM_GROUP)->n_peers > 0))
-            CK_FAIL(ck, "divergence: %s reports a contradiction, and all committed logs agree", n->host);
+        const struct replica_group *g =
+            n->ready && n->replica ? replica_find_group(n->replica, SIM_GROUP) : NULL;
+        if (g && (g->divergence.frontend_slot != 0 ||
+                  store_divergence(n->replica->store, SIM_GROUP)->n_peers > 0))
+            CK_FAIL(ck, "divergence: %s reports a contradiction, and all committed logs agree",
+                    n->host);
     }
 }
 

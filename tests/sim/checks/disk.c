@@ -1,5 +1,6 @@
-/* A replica's maps and extents: an own reader of meta, leaves and slabs (docs/internals/formats.md "Disk"), what may be written
- * to extents, and the audit at a run's end. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica's maps and extents: an own reader of meta, leaves and slabs (docs/internals/formats.md
+ * "Disk"), what may be written to extents, and the audit at a run's end. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -20,18 +21,22 @@ const struct root *ck_root(struct sim_disk *meta, bool durable)
     const struct root *best = NULL;
     for (unsigned i = 0; i < 2; i++) {
         const struct root *r = (const void *)sim_disk_page(meta, i * BLOCK_SIZE, durable);
-        if (r->magic == META_MAGIC + META_ROOT && (!best || r->checkpoint > best->checkpoint) && r->crc == ck_page_crc((const uint8_t *)r))
+        if (r->magic == META_MAGIC + META_ROOT && (!best || r->checkpoint > best->checkpoint) &&
+            r->crc == ck_page_crc((const uint8_t *)r))
             best = r;
     }
     return best;
 }
 
 /* The logical page that is in force, or NULL when it is damaged. */
-static const struct meta_header *meta_page(struct sim_disk *meta, const struct root *r, uint32_t page, enum meta_kind kind, bool durable)
+static const struct meta_header *meta_page(struct sim_disk *meta, const struct root *r,
+                                           uint32_t page, enum meta_kind kind, bool durable)
 {
     uint64_t bit = r->place[page / 8] >> (page % 8) & 1;
-    const struct meta_header *h = (const void *)sim_disk_page(meta, (2 + 2 * (uint64_t)page + bit) * BLOCK_SIZE, durable);
-    bool good = h->magic == META_MAGIC + kind && h->number == page && h->crc == ck_page_crc((const uint8_t *)h);
+    const struct meta_header *h =
+        (const void *)sim_disk_page(meta, (2 + 2 * (uint64_t)page + bit) * BLOCK_SIZE, durable);
+    bool good = h->magic == META_MAGIC + kind && h->number == page &&
+                h->crc == ck_page_crc((const uint8_t *)h);
     return good ? h : NULL;
 }
 
@@ -52,7 +57,8 @@ bool ck_is_whole(struct sim_disk *meta, const struct root *r, bool durable)
     assert(crc);
     for (uint32_t p = 0; p < n; p++) {
         uint64_t bit = r->place[p / 8] >> (p % 8) & 1;
-        const struct meta_header *h = (const void *)sim_disk_page(meta, (2 + 2 * (uint64_t)p + bit) * BLOCK_SIZE, durable);
+        const struct meta_header *h =
+            (const void *)sim_disk_page(meta, (2 + 2 * (uint64_t)p + bit) * BLOCK_SIZE, durable);
         crc[p] = h->crc;
     }
     bool whole = crc32c(crc, n * sizeof *crc) == r->meta_crc;
@@ -88,7 +94,8 @@ const uint8_t *ck_extent_page(const struct ck_view *v, uint32_t slab, uint32_t p
     uint32_t per = slabs_per_extent(v);
     snprintf(name, sizeof name, "extents/%05u", slab / per);
     struct sim_disk *d = sim_dir_find(v->node->dir, name);
-    return d ? sim_disk_page(d, (uint64_t)(slab % per) * SLAB_BYTES + page * BLOCK_SIZE, durable) : NULL;
+    return d ? sim_disk_page(d, (uint64_t)(slab % per) * SLAB_BYTES + page * BLOCK_SIZE, durable)
+             : NULL;
 }
 
 static bool bit_of(const uint8_t *map, uint32_t i)
@@ -96,19 +103,24 @@ static bool bit_of(const uint8_t *map, uint32_t i)
     return map[i / 8] >> (i % 8) & 1;
 }
 
-/* What a jump made unknown is nothing to be judged; once it was copied, it is as good as anything. */
-static bool is_unknown(const struct group_page *g, const struct region_entry *e, const struct leaf *l, uint32_t i)
+/* What a jump made unknown is nothing to be judged; once it was copied, it is as good as anything.
+ */
+static bool is_unknown(const struct group_page *g, const struct region_entry *e,
+                       const struct leaf *l, uint32_t i)
 {
-    return e->stale >> (l->header.number % REGION_LEAVES) & 1 && l->version[i / CHUNK_BLOCKS] != g->resync_start;
+    return e->stale >> (l->header.number % REGION_LEAVES) & 1 &&
+           l->version[i / CHUNK_BLOCKS] != g->resync_start;
 }
 
-/* Another block of each slab at each checkpoint, of every fourth slab: what the root refers to is durable, or a newer
- * entry (in the WAL) is being written over it. */
-static void slab_is_durable(struct ck_view *v, const struct root *r, const struct group_page *g, const struct region_entry *e, const struct leaf *l, uint32_t s)
+/* Another block of each slab at each checkpoint, of every fourth slab: what the root refers to is
+ * durable, or a newer entry (in the WAL) is being written over it. */
+static void slab_is_durable(struct ck_view *v, const struct root *r, const struct group_page *g,
+                            const struct region_entry *e, const struct leaf *l, uint32_t s)
 {
     uint32_t page = (uint32_t)(r->checkpoint * 7 + s) % SLAB_BLOCKS, i = s * SLAB_BLOCKS + page;
     uint64_t block = l->header.number * LEAF_BLOCKS + i;
-    if (s % 4 != r->checkpoint % 4 || block >= v->ck->n_blocks || bit_of(l->zero, i) || bit_of(l->lost, i) || bit_of(l->bad, i) || !g || is_unknown(g, e, l, i))
+    if (s % 4 != r->checkpoint % 4 || block >= v->ck->n_blocks || bit_of(l->zero, i) ||
+        bit_of(l->lost, i) || bit_of(l->bad, i) || !g || is_unknown(g, e, l, i))
         return;
     uint64_t applied = g->applied.slot;
     const struct ck_block *b = &v->ck->block[block];
@@ -116,13 +128,16 @@ static void slab_is_durable(struct ck_view *v, const struct root *r, const struc
         return;
     const uint8_t *data = ck_extent_page(v, l->slab[s], page, true);
     if (!data || crc32c(data, BLOCK_SIZE) != l->crc[i])
-        VIEW_FAIL(v, "checkpoint %llu is durable, and block %llu as of slot %llu is not", LLU(r->checkpoint), LLU(block), LLU(applied));
+        VIEW_FAIL(v, "checkpoint %llu is durable, and block %llu as of slot %llu is not",
+                  LLU(r->checkpoint), LLU(block), LLU(applied));
 }
 
-static void owners_of_region(struct ck_view *v, const struct root *r, const struct group_page *g, const struct region_entry *e)
+static void owners_of_region(struct ck_view *v, const struct root *r, const struct group_page *g,
+                             const struct region_entry *e)
 {
     for (uint32_t l = 0; l < REGION_LEAVES; l++) {
-        uint32_t slab = e->leaf_slab[l / LEAVES_PER_SLAB], page = (l % LEAVES_PER_SLAB) * 2 + (e->place >> l & 1);
+        uint32_t slab = e->leaf_slab[l / LEAVES_PER_SLAB],
+                 page = (l % LEAVES_PER_SLAB) * 2 + (e->place >> l & 1);
         if (slab == SLAB_NONE || slab > UINT16_MAX)
             continue;
         struct ck_owner *o = owner_of(v, slab);
@@ -131,10 +146,13 @@ static void owners_of_region(struct ck_view *v, const struct root *r, const stru
             continue;
         o->in_force |= 1u << page;
         const struct leaf *leaf = (const void *)ck_extent_page(v, slab, page, true);
-        if (!leaf || leaf->header.magic != META_MAGIC + META_LEAF || leaf->header.number != (uint64_t)e->region * REGION_LEAVES + l ||
-            leaf->header.crc != e->leaf_crc[l] || leaf->header.crc != ck_page_crc((const uint8_t *)leaf)) {
+        if (!leaf || leaf->header.magic != META_MAGIC + META_LEAF ||
+            leaf->header.number != (uint64_t)e->region * REGION_LEAVES + l ||
+            leaf->header.crc != e->leaf_crc[l] ||
+            leaf->header.crc != ck_page_crc((const uint8_t *)leaf)) {
             if (!v->damaged)
-                VIEW_FAIL(v, "checkpoint %llu is durable, and its leaf %u is not", LLU(r->checkpoint), e->region * REGION_LEAVES + l);
+                VIEW_FAIL(v, "checkpoint %llu is durable, and its leaf %u is not",
+                          LLU(r->checkpoint), e->region * REGION_LEAVES + l);
             continue;
         }
         for (uint32_t s = 0; s < LEAF_SLABS; s++)
@@ -142,7 +160,8 @@ static void owners_of_region(struct ck_view *v, const struct root *r, const stru
                 slab_is_durable(v, r, g, e, leaf, s);
         for (uint32_t s = 0; s < LEAF_SLABS; s++)
             if (leaf->slab[s] <= UINT16_MAX)
-                *owner_of(v, leaf->slab[s]) = (struct ck_owner){.use = CK_DATA, .block = leaf->header.number * LEAF_BLOCKS + s * SLAB_BLOCKS};
+                *owner_of(v, leaf->slab[s]) = (struct ck_owner){
+                    .use = CK_DATA, .block = leaf->header.number * LEAF_BLOCKS + s * SLAB_BLOCKS};
     }
 }
 
@@ -152,16 +171,18 @@ void ck_owners_load(struct ck_view *v, const struct root *r, const struct group_
         memset(v->owner, 0, v->n_owners * sizeof *v->owner);
     for (uint32_t p = 0; p < r->n_region_pages; p++) {
         uint64_t page = r->regions_page0 + p, bit = r->place[page / 8] >> (page % 8) & 1;
-        const struct regions_page *rp = (const void *)sim_disk_page(v->meta, (2 + 2 * page + bit) * BLOCK_SIZE, true);
+        const struct regions_page *rp =
+            (const void *)sim_disk_page(v->meta, (2 + 2 * page + bit) * BLOCK_SIZE, true);
         for (uint32_t i = 0; i < REGIONS_PER_PAGE; i++)
             if (rp->entry[i].group == SIM_GROUP)
                 owners_of_region(v, r, g, &rp->entry[i]);
     }
 }
 
-/* What is about to be written into a page that the durable root refers to, or NULL when that may be. Data blocks of the
- * same place may: their newer contents are in the WAL. */
-static const char *overwrites(const struct ck_view *v, uint32_t slab, uint32_t page, bool leaf, uint32_t crc)
+/* What is about to be written into a page that the durable root refers to, or NULL when that may
+ * be. Data blocks of the same place may: their newer contents are in the WAL. */
+static const char *overwrites(const struct ck_view *v, uint32_t slab, uint32_t page, bool leaf,
+                              uint32_t crc)
 {
     const struct ck_owner *o = slab < v->n_owners ? &v->owner[slab] : NULL;
     if (!o || o->use == CK_FREE)
@@ -201,8 +222,8 @@ void ck_refer_no_more(struct ck_view *v, uint64_t slot)
             v->reference[i].slot = 0;
 }
 
-/* What a record refers to, and a restart would take for the entry's value, may be written over in place by newer
- * entries alone. */
+/* What a record refers to, and a restart would take for the entry's value, may be written over in
+ * place by newer entries alone. */
 static bool spoils_reference(const struct ck_view *v, uint32_t slab, uint32_t page, uint32_t crc)
 {
     const struct ck_reference *r = slab < v->n_references ? &v->reference[slab] : NULL;
@@ -224,20 +245,24 @@ static bool is_fresh(const struct ck_view *v, uint32_t slab)
     return slab >= v->n_owners || v->owner[slab].use == CK_FREE;
 }
 
-/* A value that the disk would not give, time after time, is lost to this replica, and its slabs are anybody's. */
+/* A value that the disk would not give, time after time, is lost to this replica, and its slabs are
+ * anybody's. */
 static bool is_unrecoverable(const struct ck_view *v, uint64_t slot)
 {
-    const struct replica_group *g = v->node->io_failed && v->node->replica ? replica_find_group(v->node->replica, SIM_GROUP) : NULL;
+    const struct replica_group *g = v->node->io_failed && v->node->replica
+                                        ? replica_find_group(v->node->replica, SIM_GROUP)
+                                        : NULL;
     for (uint32_t i = 0; g && i < g->acceptor.n_lost; i++)
         if (g->acceptor.lost[i] == slot)
             return true;
     return false;
 }
 
-/* Blocks reach the extents only from entries that are committed, and durably known to be, but for those of large writes
- * in slabs that are nobody's; and no page that the root in force refers to, or the log of what is newer, is used for
- * something else. */
-void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off, const uint8_t *data, uint64_t len)
+/* Blocks reach the extents only from entries that are committed, and durably known to be, but for
+ * those of large writes in slabs that are nobody's; and no page that the root in force refers to,
+ * or the log of what is newer, is used for something else. */
+void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off,
+                       const uint8_t *data, uint64_t len)
 {
     struct checks *ck = v->ck;
     bool read = false;
@@ -246,18 +271,23 @@ void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE) {
         const struct meta_header *h = (const void *)(data + i);
         bool leaf = h->magic == META_MAGIC + META_LEAF;
-        uint32_t crc = leaf ? 0 : crc32c(data + i, BLOCK_SIZE), slab = extent * per + (uint32_t)((off + i) / SLAB_BYTES),
+        uint32_t crc = leaf ? 0 : crc32c(data + i, BLOCK_SIZE),
+                 slab = extent * per + (uint32_t)((off + i) / SLAB_BYTES),
                  page = (uint32_t)((off + i) / BLOCK_SIZE % SLAB_BLOCKS);
         if (overwrites(v, slab, page, leaf, crc) && !v->damaged) {
             ck_look_at_root(v);
             const char *what = overwrites(v, slab, page, leaf, crc);
             if (what)
-                VIEW_FAIL(v, "writes to page %u of slab %u over %s of the durable checkpoint %llu", page, slab, what, LLU(v->root_checkpoint));
+                VIEW_FAIL(v, "writes to page %u of slab %u over %s of the durable checkpoint %llu",
+                          page, slab, what, LLU(v->root_checkpoint));
         }
         if (!v->damaged && spoils_reference(v, slab, page, crc)) {
             ck_look_at_root(v);
-            if (spoils_reference(v, slab, page, crc) && !is_unrecoverable(v, v->reference[slab].slot))
-                VIEW_FAIL(v, "writes to page %u of slab %u over what its log refers to for slot %llu", page, slab, LLU(v->reference[slab].slot));
+            if (spoils_reference(v, slab, page, crc) &&
+                !is_unrecoverable(v, v->reference[slab].slot))
+                VIEW_FAIL(v,
+                          "writes to page %u of slab %u over what its log refers to for slot %llu",
+                          page, slab, LLU(v->reference[slab].slot));
         }
         ck->stats.extent_blocks++;
         if (leaf || crc == CRC32C_ZERO_BLOCK)
@@ -268,9 +298,13 @@ void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off
             read = true;
         }
         if (slot == 0)
-            VIEW_FAIL(v, "writes a block to its extents that no front end ever sent (checksum %08x)", crc);
-        else if (slot > v->commit && !v->damaged && !is_fresh(v, slab) && (ck_look_at_root(v), slot > v->commit && !is_fresh(v, slab)))
-            VIEW_FAIL(v, "writes a block of slot %u to its extents, and its durable commit is %llu", slot, LLU(v->commit));
+            VIEW_FAIL(v,
+                      "writes a block to its extents that no front end ever sent (checksum %08x)",
+                      crc);
+        else if (slot > v->commit && !v->damaged && !is_fresh(v, slab) &&
+                 (ck_look_at_root(v), slot > v->commit && !is_fresh(v, slab)))
+            VIEW_FAIL(v, "writes a block of slot %u to its extents, and its durable commit is %llu",
+                      slot, LLU(v->commit));
         if (ck->cluster->broken)
             return;
     }
@@ -298,8 +332,10 @@ static bool take_slab(struct audit *a, uint32_t slab, const char *what)
         VIEW_FAIL(a->v, "audit: slab %u is used twice", slab);
         return false;
     }
-    uint32_t page = a->root->bitmap_page0 + slab / (uint32_t)BITMAP_BITS, bit = slab % (uint32_t)BITMAP_BITS;
-    const struct bitmap_page *m = (const void *)meta_page(a->v->meta, a->root, page, META_BITMAP, false);
+    uint32_t page = a->root->bitmap_page0 + slab / (uint32_t)BITMAP_BITS,
+             bit = slab % (uint32_t)BITMAP_BITS;
+    const struct bitmap_page *m =
+        (const void *)meta_page(a->v->meta, a->root, page, META_BITMAP, false);
     if (!m && a->v->damaged)
         return true;
     if (!m || !(m->used[bit / 8] >> (bit % 8) & 1)) {
@@ -309,16 +345,18 @@ static bool take_slab(struct audit *a, uint32_t slab, const char *what)
     return true;
 }
 
-/* The block was written by an entry above the checkpoint: what is in its place may be that one's, or torn by a crash or
- * an error. */
+/* The block was written by an entry above the checkpoint: what is in its place may be that one's,
+ * or torn by a crash or an error. */
 static bool is_newer(const struct ck_view *v, uint64_t block, uint64_t applied)
 {
     const struct ck_block *b = &v->ck->block[block];
     return b->n > 0 && b->version[b->n - 1].slot > applied;
 }
 
-/* What a target would be told is no lower than the truth. A trim of what was not there leaves no trace. */
-static void audit_changed(struct audit *a, const struct region_entry *e, const struct leaf *l, uint32_t i)
+/* What a target would be told is no lower than the truth. A trim of what was not there leaves no
+ * trace. */
+static void audit_changed(struct audit *a, const struct region_entry *e, const struct leaf *l,
+                          uint32_t i)
 {
     const struct ck_block *b = &a->v->ck->block[l->header.number * LEAF_BLOCKS + i];
     uint64_t slot = 0, said = l->changed_at[i / CHUNK_BLOCKS];
@@ -326,15 +364,19 @@ static void audit_changed(struct audit *a, const struct region_entry *e, const s
         if (b->version[k].slot <= a->applied && b->version[k].crc != CRC32C_ZERO_BLOCK)
             slot = b->version[k].slot;
     if (said < slot || e->changed_at < said)
-        VIEW_FAIL(a->v, "audit: block %llu was changed by slot %llu, its chunk says %llu and its region %llu", LLU(l->header.number * LEAF_BLOCKS + i),
-                  LLU(slot), LLU(said), LLU(e->changed_at));
+        VIEW_FAIL(
+            a->v,
+            "audit: block %llu was changed by slot %llu, its chunk says %llu and its region %llu",
+            LLU(l->header.number * LEAF_BLOCKS + i), LLU(slot), LLU(said), LLU(e->changed_at));
 }
 
-static void audit_block(struct audit *a, const struct region_entry *e, const struct leaf *l, uint32_t i)
+static void audit_block(struct audit *a, const struct region_entry *e, const struct leaf *l,
+                        uint32_t i)
 {
     struct checks *ck = a->v->ck;
     uint64_t block = l->header.number * LEAF_BLOCKS + i;
-    if (block >= ck->n_blocks || bit_of(l->lost, i) || bit_of(l->bad, i) || is_unknown(a->group, e, l, i))
+    if (block >= ck->n_blocks || bit_of(l->lost, i) || bit_of(l->bad, i) ||
+        is_unknown(a->group, e, l, i))
         return;
     if (!ck->blocks_stale && !a->v->damaged)
         audit_changed(a, e, l, i);
@@ -342,8 +384,11 @@ static void audit_block(struct audit *a, const struct region_entry *e, const str
     bool zero = slab == SLAB_NONE || bit_of(l->zero, i);
     uint32_t crc = zero ? CRC32C_ZERO_BLOCK : l->crc[i], want;
     ck->stats.audited_blocks++;
-    if (ck_block_at(ck, block, a->applied, &want) == CK_KNOWN && crc != want && !(zero && a->v->damaged)) {
-        VIEW_FAIL(a->v, "audit: block %llu has checksum %08x at slot %llu, and the front end's is %08x", LLU(block), crc, LLU(a->applied), want);
+    if (ck_block_at(ck, block, a->applied, &want) == CK_KNOWN && crc != want &&
+        !(zero && a->v->damaged)) {
+        VIEW_FAIL(a->v,
+                  "audit: block %llu has checksum %08x at slot %llu, and the front end's is %08x",
+                  LLU(block), crc, LLU(a->applied), want);
         return;
     }
     if (zero || a->v->damaged)
@@ -351,14 +396,17 @@ static void audit_block(struct audit *a, const struct region_entry *e, const str
     const uint8_t *data = ck_extent_page(a->v, slab, i % SLAB_BLOCKS, false);
     uint32_t data_crc = data ? crc32c(data, BLOCK_SIZE) : 0;
     if (data_crc != crc && !is_newer(a->v, block, a->applied))
-        VIEW_FAIL(a->v, "audit: block %llu does not match its checksum of slot %llu", LLU(block), LLU(a->applied));
+        VIEW_FAIL(a->v, "audit: block %llu does not match its checksum of slot %llu", LLU(block),
+                  LLU(a->applied));
 }
 
 static void audit_leaf(struct audit *a, const struct region_entry *e, uint32_t l)
 {
     uint32_t bit = e->place >> l & 1, number = e->region * REGION_LEAVES + l;
-    const struct leaf *leaf = (const void *)ck_extent_page(a->v, e->leaf_slab[l / LEAVES_PER_SLAB], (l % LEAVES_PER_SLAB) * 2 + bit, false);
-    if (!leaf || leaf->header.magic != META_MAGIC + META_LEAF || leaf->header.crc != ck_page_crc((const uint8_t *)leaf) || leaf->header.group != e->group ||
+    const struct leaf *leaf = (const void *)ck_extent_page(a->v, e->leaf_slab[l / LEAVES_PER_SLAB],
+                                                           (l % LEAVES_PER_SLAB) * 2 + bit, false);
+    if (!leaf || leaf->header.magic != META_MAGIC + META_LEAF ||
+        leaf->header.crc != ck_page_crc((const uint8_t *)leaf) || leaf->header.group != e->group ||
         leaf->header.number != number || leaf->header.crc != e->leaf_crc[l]) {
         if (!a->v->damaged)
             VIEW_FAIL(a->v, "audit: leaf %u is damaged", number);
@@ -367,7 +415,8 @@ static void audit_leaf(struct audit *a, const struct region_entry *e, uint32_t l
     for (uint32_t s = 0; s < LEAF_SLABS; s++) {
         bool mapped = leaf->slab[s] != SLAB_NONE;
         if (mapped && a->v->damaged && !bit_of(e->mapped, l * LEAF_SLABS + s))
-            return; /* it could not be read, and was given up: what stands there under the latent error is nothing */
+            return; /* it could not be read, and was given up: what stands there under the latent
+                       error is nothing */
         if (mapped != bit_of(e->mapped, l * LEAF_SLABS + s)) {
             VIEW_FAIL(a->v, "audit: leaf %u and its region disagree about slab %u", number, s);
             return;
@@ -377,7 +426,8 @@ static void audit_leaf(struct audit *a, const struct region_entry *e, uint32_t l
     }
     for (uint32_t c = 0; c < LEAF_CHUNKS; c++)
         if (leaf->version[c] > a->group->resync_start) {
-            VIEW_FAIL(a->v, "audit: leaf %u speaks of a jump to %llu, and the last one was to %llu", number, LLU(leaf->version[c]), LLU(a->group->resync_start));
+            VIEW_FAIL(a->v, "audit: leaf %u speaks of a jump to %llu, and the last one was to %llu",
+                      number, LLU(leaf->version[c]), LLU(a->group->resync_start));
             return;
         }
     for (uint32_t i = 0; i < LEAF_BLOCKS && !a->v->ck->cluster->broken; i++)
@@ -387,7 +437,10 @@ static void audit_leaf(struct audit *a, const struct region_entry *e, uint32_t l
 static void audit_region(struct audit *a, const struct region_entry *e)
 {
     if (e->stale && (!a->group->needs_resync || a->group->since == GROUP_SINCE_NONE))
-        VIEW_FAIL(a->v, "audit: region %u has unknown leaves (%08x), and the checkpoint says that it is complete", e->region, e->stale);
+        VIEW_FAIL(a->v,
+                  "audit: region %u has unknown leaves (%08x), and the checkpoint says that it is "
+                  "complete",
+                  e->region, e->stale);
     for (uint32_t i = 0; i < REGION_LEAVES / LEAVES_PER_SLAB; i++)
         if (e->leaf_slab[i] != SLAB_NONE && !take_slab(a, e->leaf_slab[i], "leaves"))
             return;
@@ -402,11 +455,16 @@ static void audit_bitmap(struct audit *a)
     if (a->v->node->io_failed)
         return; /* what could not be written or read is set aside */
     for (uint32_t s = 0; s < a->n_slabs; s++) {
-        const struct bitmap_page *m = (const void *)meta_page(a->v->meta, a->root, a->root->bitmap_page0 + s / (uint32_t)BITMAP_BITS, META_BITMAP, false);
+        const struct bitmap_page *m = (const void *)meta_page(
+            a->v->meta, a->root, a->root->bitmap_page0 + s / (uint32_t)BITMAP_BITS, META_BITMAP,
+            false);
         uint32_t bit = s % (uint32_t)BITMAP_BITS, n = 0;
         for (; m && bit + n < BITMAP_BITS && s + n < a->n_slabs; n++)
             if (bit_of(m->used, bit + n) && !a->seen[s + n]) {
-                VIEW_FAIL(a->v, "audit: slab %u is used by nobody, and the bitmap says that it is not free", s + n);
+                VIEW_FAIL(
+                    a->v,
+                    "audit: slab %u is used by nobody, and the bitmap says that it is not free",
+                    s + n);
                 return;
             }
         s += n ? n - 1 : 0;
@@ -424,14 +482,17 @@ void ck_audit_view(struct ck_view *v)
     }
     if (!ck_is_whole(v->meta, a.root, false)) {
         if (!v->damaged)
-            VIEW_FAIL(v, "audit: %s", "a page of the checkpoint is not the one that was written last");
+            VIEW_FAIL(v, "audit: %s",
+                      "a page of the checkpoint is not the one that was written last");
         return;
     }
     a.applied = g->applied.slot;
     a.group = g;
     bool resyncing = g->since != GROUP_SINCE_NONE;
-    if (g->resync_start > g->applied.slot || (resyncing && (!g->needs_resync || !g->resync_start || g->since >= g->resync_start)))
-        VIEW_FAIL(v, "audit: jumped to %llu since %llu, at slot %llu%s: impossible", LLU(g->resync_start), LLU(g->since), LLU(g->applied.slot),
+    if (g->resync_start > g->applied.slot ||
+        (resyncing && (!g->needs_resync || !g->resync_start || g->since >= g->resync_start)))
+        VIEW_FAIL(v, "audit: jumped to %llu since %llu, at slot %llu%s: impossible",
+                  LLU(g->resync_start), LLU(g->since), LLU(g->applied.slot),
                   g->needs_resync ? "" : ", complete");
     char name[32];
     uint32_t extents = 0;
@@ -443,7 +504,8 @@ void ck_audit_view(struct ck_view *v)
     assert(a.seen);
     bool whole = true;
     for (uint32_t p = 0; p < a.root->n_region_pages && !v->ck->cluster->broken; p++) {
-        const struct regions_page *rp = (const void *)meta_page(v->meta, a.root, a.root->regions_page0 + p, META_REGIONS, false);
+        const struct regions_page *rp = (const void *)meta_page(
+            v->meta, a.root, a.root->regions_page0 + p, META_REGIONS, false);
         whole = whole && rp;
         for (uint32_t i = 0; rp && i < REGIONS_PER_PAGE; i++)
             if (rp->entry[i].group)

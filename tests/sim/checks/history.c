@@ -1,9 +1,11 @@
-/* The checker of history.h. Operations are stored as ranges, in the order of their beginning (writes) or answer (reads); history_check() sorts them
- * by cell, then looks at one cell at a time.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The checker of history.h. Operations are stored as ranges, in the order of their beginning
+ * (writes) or answer (reads); history_check() sorts them by cell, then looks at one cell at a time.
  *
- * A run has some hundred thousand pairs of a cell and an operation on it, so what need not be done for each is done once: writes are put in the order
- * of their deadlines as a whole, a cell that nothing distinguishes from the one before it gets that one's verdict, and zones, which come nearly in
- * order, are sorted by insertion. */
+ * A run has some hundred thousand pairs of a cell and an operation on it, so what need not be done
+ * for each is done once: writes are put in the order of their deadlines as a whole, a cell that
+ * nothing distinguishes from the one before it gets that one's verdict, and zones, which come
+ * nearly in order, are sorted by insertion. */
 #include "tests/sim/checks/history.h"
 
 #include <stdio.h>
@@ -13,7 +15,7 @@
 
 struct write {
     uint64_t invoked, answered; /* NEVER: not answered */
-    uint64_t deadline;          /* when it must have had its effect, if it ever had one; while checking */
+    uint64_t deadline; /* when it must have had its effect, if it ever had one; while checking */
     uint32_t session;
     uint32_t first, n;
     bool zero, refused;
@@ -89,17 +91,24 @@ void history_session(struct history *h, uint64_t now, uint32_t session, const st
 {
     h->session = grow(h->session, session, &h->cap_sessions, sizeof *h->session);
     assert(!h->session[session].known);
-    h->session[session] = (struct session){.began = now, .over = NEVER, .ballot = *ballot, .known = true};
+    h->session[session] =
+        (struct session){.began = now, .over = NEVER, .ballot = *ballot, .known = true};
     if (session >= h->n_sessions)
         h->n_sessions = session + 1;
 }
 
-uint32_t history_write(struct history *h, uint64_t now, uint32_t session, uint32_t first, uint32_t n, bool zero)
+uint32_t history_write(struct history *h, uint64_t now, uint32_t session, uint32_t first,
+                       uint32_t n, bool zero)
 {
     assert(n > 0 && first + n <= h->n_cells && session < h->n_sessions);
     h->write = grow(h->write, h->n_writes, &h->cap_writes, sizeof *h->write);
     uint32_t id = h->n_writes++;
-    h->write[id] = (struct write){.invoked = now, .answered = NEVER, .session = session, .first = first, .n = n, .zero = zero};
+    h->write[id] = (struct write){.invoked = now,
+                                  .answered = NEVER,
+                                  .session = session,
+                                  .first = first,
+                                  .n = n,
+                                  .zero = zero};
     return id;
 }
 
@@ -113,7 +122,8 @@ void history_refused(struct history *h, uint32_t write)
     h->write[write].refused = true;
 }
 
-void history_read(struct history *h, uint64_t began, uint64_t now, uint32_t session, uint32_t first, uint32_t n, const uint32_t *value)
+void history_read(struct history *h, uint64_t began, uint64_t now, uint32_t session, uint32_t first,
+                  uint32_t n, const uint32_t *value)
 {
     assert(n > 0 && first + n <= h->n_cells && session < h->n_sessions);
     h->read = grow(h->read, h->n_reads, &h->cap_reads, sizeof *h->read);
@@ -121,7 +131,12 @@ void history_read(struct history *h, uint64_t began, uint64_t now, uint32_t sess
         h->cap_values = 2 * (h->n_values + n);
         h->value = must(realloc(h->value, h->cap_values * sizeof *h->value));
     }
-    h->read[h->n_reads++] = (struct read){.invoked = began, .answered = now, .session = session, .first = first, .n = n, .values = h->n_values};
+    h->read[h->n_reads++] = (struct read){.invoked = began,
+                                          .answered = now,
+                                          .session = session,
+                                          .first = first,
+                                          .n = n,
+                                          .values = h->n_values};
     memcpy(h->value + h->n_values, value, n * sizeof *value);
     h->n_values += n;
 }
@@ -171,7 +186,8 @@ struct zone {
     bool read; /* somebody saw it */
 };
 
-/* A cell's writes in the order of their answers, each with the latest beginning of those up to it. */
+/* A cell's writes in the order of their answers, each with the latest beginning of those up to it.
+ */
 struct answer {
     uint64_t answered, began;
 };
@@ -203,7 +219,8 @@ static int by_begin(const void *a, const void *b)
     return x->write < y->write ? -1 : x->write > y->write;
 }
 
-/* They stand in the order in which the writes began, and zones begin soon after that: few must move far. */
+/* They stand in the order in which the writes began, and zones begin soon after that: few must move
+ * far. */
 static void zones_sort(struct zone *zone, uint32_t n)
 {
     uint32_t moves = 0;
@@ -222,15 +239,19 @@ static void zones_sort(struct zone *zone, uint32_t n)
     }
 }
 
-static const char *violation(struct history *h, uint32_t cell, const char *what, const struct zone *a, const struct zone *b)
+static const char *violation(struct history *h, uint32_t cell, const char *what,
+                             const struct zone *a, const struct zone *b)
 {
     const struct write *wa = &h->write[a->write], *wb = b ? &h->write[b->write] : NULL;
-    snprintf(h->text, sizeof h->text, "cell %u: %s: %s %u (cells %u+%u) [%llu, %lld] session %u", cell, what, wa->zero ? "zeroing" : "write", a->write,
-             wa->first, wa->n, (unsigned long long)wa->invoked, (long long)wa->answered, wa->session);
+    snprintf(h->text, sizeof h->text, "cell %u: %s: %s %u (cells %u+%u) [%llu, %lld] session %u",
+             cell, what, wa->zero ? "zeroing" : "write", a->write, wa->first, wa->n,
+             (unsigned long long)wa->invoked, (long long)wa->answered, wa->session);
     size_t at = strlen(h->text);
     if (wb)
-        snprintf(h->text + at, sizeof h->text - at, " and %s %u (cells %u+%u) [%llu, %lld] session %u", wb->zero ? "zeroing" : "write", b->write, wb->first,
-                 wb->n, (unsigned long long)wb->invoked, (long long)wb->answered, wb->session);
+        snprintf(h->text + at, sizeof h->text - at,
+                 " and %s %u (cells %u+%u) [%llu, %lld] session %u", wb->zero ? "zeroing" : "write",
+                 b->write, wb->first, wb->n, (unsigned long long)wb->invoked,
+                 (long long)wb->answered, wb->session);
     return h->text;
 }
 
@@ -249,7 +270,8 @@ static void order_build(const struct history *h, struct view *v)
     }
 }
 
-/* The latest beginning of a write that was answered before `now`: what was over before that is overwritten. */
+/* The latest beginning of a write that was answered before `now`: what was over before that is
+ * overwritten. */
 static uint64_t latest_before(const struct view *v, uint64_t now)
 {
     uint32_t lo = 0, hi = v->n_answers;
@@ -299,8 +321,11 @@ static const char *add_read(struct history *h, struct view *v, const struct read
     uint32_t value = h->value[r->values + v->cell - r->first];
     uint64_t by = bounded(h, r->answered, r->session);
     if (by < r->invoked) {
-        snprintf(h->text, sizeof h->text, "cell %u: a read [%llu, %llu] of session %u was answered although a later session had served since %llu", v->cell,
-                 (unsigned long long)r->invoked, (unsigned long long)r->answered, r->session, (unsigned long long)by);
+        snprintf(h->text, sizeof h->text,
+                 "cell %u: a read [%llu, %llu] of session %u was answered although a later session "
+                 "had served since %llu",
+                 v->cell, (unsigned long long)r->invoked, (unsigned long long)r->answered,
+                 r->session, (unsigned long long)by);
         return h->text;
     }
     int64_t from = value ? (int64_t)value : zeroing_of(h, v, r);
@@ -308,8 +333,11 @@ static const char *add_read(struct history *h, struct view *v, const struct read
         return NULL;
     struct zone *z = from >= 0 ? zone_of(v, (uint64_t)from) : NULL;
     if (!z || (value && h->write[z->write].zero)) {
-        snprintf(h->text, sizeof h->text, "cell %u: a read [%llu, %llu] of session %u saw value %u, which nothing wrote there%s", v->cell,
-                 (unsigned long long)r->invoked, (unsigned long long)r->answered, r->session, value, value ? "" : " (zeroes were overwritten)");
+        snprintf(
+            h->text, sizeof h->text,
+            "cell %u: a read [%llu, %llu] of session %u saw value %u, which nothing wrote there%s",
+            v->cell, (unsigned long long)r->invoked, (unsigned long long)r->answered, r->session,
+            value, value ? "" : " (zeroes were overwritten)");
         return h->text;
     }
     if (by < h->write[z->write].invoked)
@@ -326,7 +354,9 @@ static const char *build_zones(struct history *h, struct view *v)
     for (uint32_t i = 0; i < v->n_writes; i++) {
         const struct write *w = &h->write[v->write[i]];
         /* Neither answered nor seen: it need not have happened, and has no bound. */
-        v->zone[i] = (struct zone){.low = w->answered == NEVER ? NEVER : w->deadline, .high = w->invoked, .write = v->write[i]};
+        v->zone[i] = (struct zone){.low = w->answered == NEVER ? NEVER : w->deadline,
+                                   .high = w->invoked,
+                                   .write = v->write[i]};
     }
     for (uint32_t i = 0; i < v->n_reads; i++) {
         const char *wrong = add_read(h, v, &h->read[v->read[i]]);
@@ -341,7 +371,9 @@ static const char *build_zones(struct history *h, struct view *v)
         if (z->read || w->answered != NEVER) { /* it had an effect: by its deadline at the latest */
             uint64_t by = w->deadline;
             if (by < w->invoked)
-                return violation(h, v->cell, "it had an effect although a later session had served already", z, NULL);
+                return violation(h, v->cell,
+                                 "it had an effect although a later session had served already", z,
+                                 NULL);
             z->low = by < z->low ? by : z->low;
         }
     }
@@ -358,14 +390,16 @@ static const char *check_cell(struct history *h, struct view *v)
         if (v->zone[i].low != NEVER)
             v->zone[n++] = v->zone[i];
     zones_sort(v->zone, n);
-    /* Sorted by the lower end: a forward zone must be over before the next forward one begins, and must contain no backward one. */
+    /* Sorted by the lower end: a forward zone must be over before the next forward one begins, and
+     * must contain no backward one. */
     const struct zone *open = NULL;
     for (uint32_t i = 0; i < n; i++) {
         const struct zone *z = &v->zone[i];
         bool forward = z->low < z->high;
         uint64_t begin = zone_begin(z), end = forward ? z->high : z->low;
         if (open && forward && begin < open->high)
-            return violation(h, v->cell, "each was seen or answered before and after the other", open, z);
+            return violation(h, v->cell, "each was seen or answered before and after the other",
+                             open, z);
         if (open && !forward && begin > open->low && end < open->high)
             return violation(h, v->cell, "a write that happened in between was not seen", open, z);
         if (forward)
@@ -376,7 +410,8 @@ static const char *check_cell(struct history *h, struct view *v)
 
 /* ---- all cells ---- */
 
-/* For each cell the numbers of the operations that cover it: cell i's are number[start[i]..start[i + 1]). */
+/* For each cell the numbers of the operations that cover it: cell i's are number[start[i]..start[i
+ * + 1]). */
 struct index {
     uint32_t *start;
     uint32_t *number;
@@ -386,14 +421,16 @@ struct index {
 enum indexed { WRITES, READS, ANSWERS };
 
 /* The cells of the i-th. */
-static void index_range(const struct history *h, enum indexed what, uint32_t i, uint32_t *ret_first, uint32_t *ret_n)
+static void index_range(const struct history *h, enum indexed what, uint32_t i, uint32_t *ret_first,
+                        uint32_t *ret_n)
 {
     *ret_first = what == READS ? h->read[i].first : h->write[i].first;
     *ret_n = what == READS ? h->read[i].n : h->write[i].n;
 }
 
 /* In the order of `order`, or of their numbers. */
-static void index_build(struct index *x, const struct history *h, enum indexed what, const uint32_t *order, uint32_t n)
+static void index_build(struct index *x, const struct history *h, enum indexed what,
+                        const uint32_t *order, uint32_t n)
 {
     uint32_t first, len;
     x->start = must(calloc((size_t)h->n_cells + 2, sizeof *x->start));
@@ -457,10 +494,12 @@ static uint32_t *answers_order(const struct history *h, uint32_t *ret_n)
     return order;
 }
 
-/* All that check_cell() looks at is the same for v->cell as for the cell before it, whose view `was` is. */
+/* All that check_cell() looks at is the same for v->cell as for the cell before it, whose view
+ * `was` is. */
 static bool is_same(const struct history *h, const struct view *v, const struct view *was)
 {
-    if (v->n_writes != was->n_writes || v->n_reads != was->n_reads || memcmp(v->write, was->write, v->n_writes * sizeof *v->write) != 0 ||
+    if (v->n_writes != was->n_writes || v->n_reads != was->n_reads ||
+        memcmp(v->write, was->write, v->n_writes * sizeof *v->write) != 0 ||
         memcmp(v->read, was->read, v->n_reads * sizeof *v->read) != 0)
         return false;
     for (uint32_t i = 0; i < v->n_reads; i++) {

@@ -1,9 +1,12 @@
-/* What the checkers' files share: checks.c (watching), tests/sim/checks/messages.c (what replicas say), tests/sim/checks/frontend.c (what front ends
- * say), tests/sim/checks/members.c (who votes), tests/sim/checks/resync.c (what copies rest on), tests/sim/checks/slots.c (what is proposed and chosen),
- * tests/sim/checks/wal.c (what is durable in the logs), tests/sim/checks/disk.c (maps and extents), tests/sim/checks/memory.c.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the checkers' files share: checks.c (watching), tests/sim/checks/messages.c (what replicas
+ * say), tests/sim/checks/frontend.c (what front ends say), tests/sim/checks/members.c (who votes),
+ * tests/sim/checks/resync.c (what copies rest on), tests/sim/checks/slots.c (what is proposed and
+ * chosen), tests/sim/checks/wal.c (what is durable in the logs), tests/sim/checks/disk.c (maps and
+ * extents), tests/sim/checks/memory.c.
  *
- * A replica is its disk: each disk has an identity and a view of its own, and what was counted of a disk that is gone is not
- * counted of the one that took its place. */
+ * A replica is its disk: each disk has an identity and a view of its own, and what was counted of a
+ * disk that is gone is not counted of the one that took its place. */
 #ifndef QBD_TESTS_SIM_CHECKS_INTERNAL_H
 #define QBD_TESTS_SIM_CHECKS_INTERNAL_H
 
@@ -40,22 +43,25 @@ struct ck_slot {
     struct ck_name *names;
     uint64_t chosen;        /* hash; 0: not yet; CK_UNSEEN */
     uint32_t chosen_ballot; /* under which it was first */
-    uint64_t write;         /* what the chosen WRITE of several blocks writes, and where: a hash; 0: none */
+    uint64_t write; /* what the chosen WRITE of several blocks writes, and where: a hash; 0: none */
 };
 
 struct ck_ballot {
     struct ballot b;
     uint64_t session_slot; /* of its session start; 0: none proposed yet */
     bool session_chosen, released;
-    uint64_t acked[CK_DISKS]; /* through here, by each disk that was complete; that it answered a higher ballot since takes
-                                 nothing back */
+    uint64_t acked[CK_DISKS]; /* through here, by each disk that was complete; that it answered a
+                                 higher ballot since takes nothing back */
     uint32_t promised;        /* disks, as bits, that were complete when they promised it */
-    uint64_t member_slot;     /* the highest membership entry in its proposer's log, as far as that was sent; 0: none */
+    uint64_t member_slot; /* the highest membership entry in its proposer's log, as far as that was
+                             sent; 0: none */
     struct membership member;
-    /* the proposer's log as far as it was sent under this ballot: hashes of the slots from first on; 0: not sent */
+    /* the proposer's log as far as it was sent under this ballot: hashes of the slots from first
+     * on; 0: not sent */
     uint64_t first, n_sent, cap_sent;
     uint64_t *sent;
-    uint64_t next_at_open; /* the proposer's next slot when it last opened a stream: what stands below was assigned for other streams */
+    uint64_t next_at_open; /* the proposer's next slot when it last opened a stream: what stands
+                              below was assigned for other streams */
 };
 
 /* A block's contents from a slot on. */
@@ -113,10 +119,12 @@ struct ck_view {
     uint64_t last, commit; /* commit: the highest COMMIT record's */
     struct ck_view_slot *slot;
     uint64_t cap_slots;
-    uint64_t agreed; /* slots <= agreed were found equal to what is chosen */
-    uint64_t resync_start;   /* of the newest durable root: its log begins there, what is below was copied */
+    uint64_t agreed;       /* slots <= agreed were found equal to what is chosen */
+    uint64_t resync_start; /* of the newest durable root: its log begins there, what is below was
+                              copied */
     /* whether it is complete: as of the newest durable root, or of a later record */
-    bool root_incomplete, record_incomplete, told; /* told: the record counts for what it says by now */
+    bool root_incomplete, record_incomplete,
+        told; /* told: the record counts for what it says by now */
     uint64_t root_applied, record_slot;
     /* what it said */
     struct ballot answered; /* highest ballot of its promises and acknowledgements */
@@ -125,7 +133,8 @@ struct ck_view {
     uint64_t ack_checked;  /* slots <= it were held against the log of ack's proposer */
     struct log_pos opened; /* where its last stream begins, as asked for, under this ballot */
     struct ballot opened_ballot;
-    uint32_t stream_conn; /* where its stream was opened, under that ballot; 0: none, or what becomes of it can't be told */
+    uint32_t stream_conn; /* where its stream was opened, under that ballot; 0: none, or what
+                             becomes of it can't be told */
     uint64_t catchups, catchups_at_open;
     uint64_t caught_up_at; /* as messages were counted when it last asked to catch up */
     /* the newest durable root, as last looked at */
@@ -187,7 +196,8 @@ struct checks {
     uint64_t forced_until_ns;
     struct ck_block *block;
     uint64_t n_blocks;
-    bool blocks_stale; /* a chosen value could not be seen: what the blocks are is not known any more */
+    bool blocks_stale; /* a chosen value could not be seen: what the blocks are is not known any
+                          more */
     struct {
         uint32_t crc, slot;
     } * by_crc; /* the lowest slot at which a block with this checksum was proposed */
@@ -209,14 +219,17 @@ struct ck_ballot *ck_ballot(struct checks *ck, const struct ballot *b);
 uint64_t ck_sent(const struct ck_ballot *b, uint64_t slot);
 /* NULL: nobody proposed it, or it was forgotten (slot <= names_floor). */
 struct ck_name *ck_name_find(struct checks *ck, const struct ck_entry *e);
-/* It is on its way under ballot b: notes it when it is new and b its own; complains when it can't be. */
+/* It is on its way under ballot b: notes it when it is new and b its own; complains when it can't
+ * be. */
 void ck_proposed(struct checks *ck, const struct ck_entry *e, const struct ballot *b);
 /* Somebody hands it out or keeps it: it was proposed before, and as this. */
-struct ck_name *ck_seen(struct checks *ck, const struct ck_entry *e, const char *who, const char *what);
+struct ck_name *ck_seen(struct checks *ck, const struct ck_entry *e, const char *who,
+                        const char *what);
 /* Slot chosen_through + 1 is chosen. */
 void ck_choose(struct checks *ck, uint64_t slot, uint64_t hash, uint32_t ballot);
 /* The block's checksum at an applied slot. */
-enum ck_known ck_block_at(const struct checks *ck, uint64_t block, uint64_t slot, uint32_t *ret_crc);
+enum ck_known ck_block_at(const struct checks *ck, uint64_t block, uint64_t slot,
+                          uint32_t *ret_crc);
 /* The lowest slot at which a block with this checksum was proposed; 0: never. */
 uint32_t ck_slot_of_crc(const struct checks *ck, uint32_t crc);
 void ck_slots_free(struct checks *ck);
@@ -224,7 +237,8 @@ void ck_slots_free(struct checks *ck);
 /* ---- tests/sim/checks/members.c ---- */
 /* Of the disk that this node has now. */
 struct ck_view *ck_view_of(struct checks *ck, unsigned node);
-/* The newest membership that is chosen, and the one that ballot b's proposer holds above everything that is (or NULL). */
+/* The newest membership that is chosen, and the one that ballot b's proposer holds above everything
+ * that is (or NULL). */
 const struct membership *ck_members(const struct checks *ck);
 const struct membership *ck_members_open(const struct checks *ck, const struct ck_ballot *b);
 /* Are the disks in `mask` a quorum for this ballot's proposer? */
@@ -234,8 +248,10 @@ uint64_t ck_quorum_acked(const struct checks *ck, const struct ck_ballot *b);
 /* A membership entry is in the log of b's proposer; it is proposed now (P9); it is chosen. */
 void ck_member_sent(struct checks *ck, struct ck_ballot *b, const struct ck_entry *e);
 void ck_member_proposed(struct checks *ck, const char *host, const struct ck_entry *e);
-void ck_member_chosen(struct checks *ck, uint64_t slot, const uint8_t *data, uint32_t bytes, uint32_t ballot);
-/* An entry of these blocks is chosen: they are within the volume as it is then (docs/guide/resize.md S1, S3). */
+void ck_member_chosen(struct checks *ck, uint64_t slot, const uint8_t *data, uint32_t bytes,
+                      uint32_t ballot);
+/* An entry of these blocks is chosen: they are within the volume as it is then
+ * (docs/guide/resize.md S1, S3). */
 void ck_range_chosen(struct checks *ck, const struct entry_format *f);
 /* The root of a checkpoint knows who votes as of what it has applied (ST1), a jump included. */
 void ck_members_kept(struct ck_view *v, const struct group_page *g);
@@ -254,7 +270,8 @@ void ck_serves(struct ck_view *v, const struct wire_header *h, const uint8_t *bo
 void ck_view_init(struct ck_view *v, struct checks *ck, unsigned index, const struct node *n);
 /* Reads on in what is durable. */
 void ck_view_advance(struct ck_view *v);
-/* A process of this replica does something: its START batch must have been seen before it answers. */
+/* A process of this replica does something: its START batch must have been seen before it answers.
+ */
 void ck_view_alive(struct ck_view *v);
 void ck_view_started(struct ck_view *v, const char *what);
 /* A batch is about to be written. */
@@ -270,7 +287,8 @@ static inline uint64_t ck_view_hash(const struct ck_view *v, uint64_t slot)
 
 /* ---- tests/sim/checks/messages.c ---- */
 /* One frame from a host; body is aligned. */
-void ck_message(struct checks *ck, const char *host, uint32_t conn, const struct wire_header *h, const uint8_t *body);
+void ck_message(struct checks *ck, const char *host, uint32_t conn, const struct wire_header *h,
+                const uint8_t *body);
 /* Its slot is chosen. */
 void ck_committed_is_chosen(struct ck_view *v, uint64_t slot, const char *what);
 static inline struct ballot ck_ballot_of(const struct wire_header *h)
@@ -286,22 +304,27 @@ static inline struct ck_asked *ck_asked_of(struct checks *ck, uint32_t conn, uin
 }
 
 /* ---- tests/sim/checks/frontend.c ---- */
-void ck_from_frontend(struct checks *ck, const char *host, uint32_t conn, const struct wire_header *h, const uint8_t *body);
+void ck_from_frontend(struct checks *ck, const char *host, uint32_t conn,
+                      const struct wire_header *h, const uint8_t *body);
 
 /* ---- tests/sim/checks/disk.c ---- */
-uint32_t ck_page_crc(const uint8_t *page); /* with its crc field, which is at byte 12, taken as zero */
+uint32_t
+ck_page_crc(const uint8_t *page); /* with its crc field, which is at byte 12, taken as zero */
 const struct root *ck_root(struct sim_disk *meta, bool durable);
 const struct group_page *ck_group_page(struct sim_disk *meta, const struct root *r, bool durable);
 /* Is each page that the root refers to the one that was written for it? */
 bool ck_is_whole(struct sim_disk *meta, const struct root *r, bool durable);
-/* Notes what the new durable root uses every slab for: leaves, and data (a sample of it), are durable too. */
-void ck_owners_load(struct ck_view *v, const struct root *r, const struct group_page *g); /* g: NULL: none of the group yet */
+/* Notes what the new durable root uses every slab for: leaves, and data (a sample of it), are
+ * durable too. */
+void ck_owners_load(struct ck_view *v, const struct root *r,
+                    const struct group_page *g); /* g: NULL: none of the group yet */
 /* The page of a slab, or NULL. */
 const uint8_t *ck_extent_page(const struct ck_view *v, uint32_t slab, uint32_t page, bool durable);
 /* A durable record refers to the slab. */
 void ck_refer(struct ck_view *v, uint32_t slab, uint64_t slot, uint64_t hash, uint64_t block);
 void ck_refer_no_more(struct ck_view *v, uint64_t slot);
-void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off, const uint8_t *data, uint64_t len);
+void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off,
+                       const uint8_t *data, uint64_t len);
 void ck_audit_view(struct ck_view *v);
 
 /* ---- tests/sim/checks/memory.c ---- */

@@ -1,8 +1,10 @@
-/* Who votes, by the log that is chosen: quorums are counted here from what the wire and the disks showed, apart from what any
- * proposer believes.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Who votes, by the log that is chosen: quorums are counted here from what the wire and the disks
+ * showed, apart from what any proposer believes.
  *
- * What always holds: ck->members are the memberships that are chosen, in order of their slots, each with the ballot under which
- * it was. A ballot whose proposer holds a membership above all that is chosen needs majorities of both (protocol.md "Quorum Q"). */
+ * What always holds: ck->members are the memberships that are chosen, in order of their slots, each
+ * with the ballot under which it was. A ballot whose proposer holds a membership above all that is
+ * chosen needs majorities of both (protocol.md "Quorum Q"). */
 #include <stdlib.h>
 
 #include "base/util/crc32c.h"
@@ -43,8 +45,10 @@ static bool is_majority(const struct checks *ck, const struct membership *m, uin
     return n >= membership_majority(m);
 }
 
-/* The newest that was chosen under this ballot or a lower one: of what was chosen under a higher one its proposer need not know. */
-static const struct ck_members *members_as_of(const struct checks *ck, const struct ballot *b, bool below)
+/* The newest that was chosen under this ballot or a lower one: of what was chosen under a higher
+ * one its proposer need not know. */
+static const struct ck_members *members_as_of(const struct checks *ck, const struct ballot *b,
+                                              bool below)
 {
     unsigned k = ck->n_members - 1;
     while (k > 0 && ballot_compare(&ck->ballot[ck->members[k].ballot]->b, b) > (below ? -1 : 0))
@@ -55,11 +59,13 @@ static const struct ck_members *members_as_of(const struct checks *ck, const str
 bool ck_is_quorum(const struct checks *ck, const struct ck_ballot *b, uint32_t mask)
 {
     const struct membership *open = ck_members_open(ck, b);
-    return is_majority(ck, &members_as_of(ck, &b->b, false)->m, mask) && (!open || is_majority(ck, open, mask));
+    return is_majority(ck, &members_as_of(ck, &b->b, false)->m, mask) &&
+           (!open || is_majority(ck, open, mask));
 }
 
 /* The highest that a majority of m's voters acknowledged. */
-static uint64_t majority_acked(const struct checks *ck, const struct membership *m, const struct ck_ballot *b)
+static uint64_t majority_acked(const struct checks *ck, const struct membership *m,
+                               const struct ck_ballot *b)
 {
     uint64_t sorted[MEMBERS_MAX + 1] = {0}; /* falling */
     unsigned n = 0;
@@ -78,7 +84,8 @@ static uint64_t majority_acked(const struct checks *ck, const struct membership 
 uint64_t ck_quorum_acked(const struct checks *ck, const struct ck_ballot *b)
 {
     const struct membership *open = ck_members_open(ck, b);
-    uint64_t n = majority_acked(ck, ck_members(ck), b), both = open ? majority_acked(ck, open, b) : n;
+    uint64_t n = majority_acked(ck, ck_members(ck), b),
+             both = open ? majority_acked(ck, open, b) : n;
     return both < n ? both : n;
 }
 
@@ -97,8 +104,9 @@ void ck_member_sent(struct checks *ck, struct ck_ballot *b, const struct ck_entr
     take_membership(e, &b->member);
 }
 
-/* P9: the pipeline is drained, no other change is open, and a majority of the new voters durably holds everything below. Whoever
- * joins is complete (docs/internals/resync.md section 6; wrong 7). */
+/* P9: the pipeline is drained, no other change is open, and a majority of the new voters durably
+ * holds everything below. Whoever joins is complete (docs/internals/resync.md section 6; wrong 7).
+ */
 void ck_member_proposed(struct checks *ck, const char *host, const struct ck_entry *e)
 {
     struct membership m;
@@ -109,10 +117,13 @@ void ck_member_proposed(struct checks *ck, const char *host, const struct ck_ent
     if (e->f.slot <= ck->chosen_through && ballot_compare(&ck->serving, &e->e) > 0)
         return; /* deposed, and has not heard of it */
     if (e->f.slot != ck->chosen_through + 1) {
-        CK_FAIL(ck, "membership: %s proposes new voters in slot %llu, and %llu are chosen", host, LLU(e->f.slot), LLU(ck->chosen_through));
+        CK_FAIL(ck, "membership: %s proposes new voters in slot %llu, and %llu are chosen", host,
+                LLU(e->f.slot), LLU(ck->chosen_through));
         return;
     }
-    if (membership_same_voters(&m, ck_members(ck))) /* a resize is as any other entry: one of them may just have been lost */
+    if (membership_same_voters(
+            &m, ck_members(
+                    ck))) /* a resize is as any other entry: one of them may just have been lost */
         return;
     for (unsigned i = 0; i < ck->n_views; i++) {
         struct ck_view *v = ck->view[i];
@@ -122,11 +133,16 @@ void ck_member_proposed(struct checks *ck, const char *host, const struct ck_ent
         bool incomplete = ck_is_incomplete(v);
         hold += v->damaged || (!incomplete && v->last + 1 >= e->f.slot);
         if (incomplete && !v->damaged && !membership_has_voter(ck_members(ck), &v->identity))
-            CK_FAIL(ck, "membership: %s proposes in slot %llu that %s votes, and what is durable there says that it is not complete", host, LLU(e->f.slot),
-                    v->node->host);
+            CK_FAIL(ck,
+                    "membership: %s proposes in slot %llu that %s votes, and what is durable there "
+                    "says that it is not complete",
+                    host, LLU(e->f.slot), v->node->host);
     }
     if (hold < membership_majority(&m))
-        CK_FAIL(ck, "membership: %s proposes new voters in slot %llu, and only %u of %u durably hold everything below", host, LLU(e->f.slot), hold, m.n_voters);
+        CK_FAIL(ck,
+                "membership: %s proposes new voters in slot %llu, and only %u of %u durably hold "
+                "everything below",
+                host, LLU(e->f.slot), hold, m.n_voters);
 }
 
 static uint64_t size_blocks(const struct checks *ck, const struct membership *m)
@@ -138,7 +154,8 @@ void ck_range_chosen(struct checks *ck, const struct entry_format *f)
 {
     uint64_t size = size_blocks(ck, ck_members(ck));
     if (f->block + f->nblocks > size)
-        CK_FAIL(ck, "size: slot %llu is of blocks %llu+%u, and there are %llu", LLU(f->slot), LLU(f->block), f->nblocks, LLU(size));
+        CK_FAIL(ck, "size: slot %llu is of blocks %llu+%u, and there are %llu", LLU(f->slot),
+                LLU(f->block), f->nblocks, LLU(size));
 }
 
 /* S4: what comes back one day is zero. */
@@ -147,12 +164,16 @@ static void check_beyond(struct checks *ck, uint64_t slot)
     uint32_t crc;
     for (uint64_t b = size_blocks(ck, ck_members(ck)); b < ck->n_blocks; b++)
         if (ck_block_at(ck, b, slot, &crc) == CK_KNOWN && crc != CRC32C_ZERO_BLOCK) {
-            CK_FAIL(ck, "size: the volume ends before block %llu from slot %llu on, and something stands there", LLU(b), LLU(slot));
+            CK_FAIL(ck,
+                    "size: the volume ends before block %llu from slot %llu on, and something "
+                    "stands there",
+                    LLU(b), LLU(slot));
             return;
         }
 }
 
-void ck_member_chosen(struct checks *ck, uint64_t slot, const uint8_t *data, uint32_t bytes, uint32_t ballot)
+void ck_member_chosen(struct checks *ck, uint64_t slot, const uint8_t *data, uint32_t bytes,
+                      uint32_t ballot)
 {
     struct ck_entry e;
     if (!ck_entry_parse(data, bytes, &e) || ck->n_members == CK_MEMBERSHIPS) {
@@ -169,18 +190,23 @@ void ck_member_chosen(struct checks *ck, uint64_t slot, const uint8_t *data, uin
     check_beyond(ck, slot);
 }
 
-/* P2: a majority of the voters promised, by the newest membership that was chosen under a lower ballot, and by the one that its own
- * log holds above that. What was chosen under a higher ballot it need not know. */
+/* P2: a majority of the voters promised, by the newest membership that was chosen under a lower
+ * ballot, and by the one that its own log holds above that. What was chosen under a higher ballot
+ * it need not know. */
 void ck_session_proposed(struct checks *ck, const char *host, const struct ck_ballot *b)
 {
     const struct membership *m = &members_as_of(ck, &b->b, true)->m;
     if (!is_majority(ck, m, b->promised))
-        CK_FAIL(ck, "membership: %s begins a session of ballot %llu without promises of a majority of the voters of slot %llu", host, LLU(b->b.round),
-                LLU(m->slot));
+        CK_FAIL(ck,
+                "membership: %s begins a session of ballot %llu without promises of a majority of "
+                "the voters of slot %llu",
+                host, LLU(b->b.round), LLU(m->slot));
     const struct membership *open = ck_members_open(ck, b);
     if (open && !is_majority(ck, open, b->promised))
-        CK_FAIL(ck, "membership: %s begins a session of ballot %llu without promises of a majority of the voters that its log proposes in slot %llu", host,
-                LLU(b->b.round), LLU(open->slot));
+        CK_FAIL(ck,
+                "membership: %s begins a session of ballot %llu without promises of a majority of "
+                "the voters that its log proposes in slot %llu",
+                host, LLU(b->b.round), LLU(open->slot));
 }
 
 void ck_members_kept(struct ck_view *v, const struct group_page *g)
@@ -190,10 +216,13 @@ void ck_members_kept(struct ck_view *v, const struct group_page *g)
     while (k > 0 && ck->members[k].m.slot > g->applied.slot)
         k--;
     const struct membership *want = &ck->members[k].m, *is = &g->committed;
-    bool same = is->slot != want->slot || (is->n_voters == want->n_voters && size_blocks(ck, is) == size_blocks(ck, want));
+    bool same = is->slot != want->slot ||
+                (is->n_voters == want->n_voters && size_blocks(ck, is) == size_blocks(ck, want));
     for (unsigned i = 0; i < want->n_voters && same && is->slot == want->slot; i++)
         same = membership_has_voter(is, &want->voter[i]);
     if (is->slot < want->slot || !same)
-        CK_FAIL(v->ck, "%s: a checkpoint holds slots through %llu, and the voters of slot %llu, where those of slot %llu were chosen", v->node->host,
-                LLU(g->applied.slot), LLU(is->slot), LLU(want->slot));
+        CK_FAIL(v->ck,
+                "%s: a checkpoint holds slots through %llu, and the voters of slot %llu, where "
+                "those of slot %llu were chosen",
+                v->node->host, LLU(g->applied.slot), LLU(is->slot), LLU(want->slot));
 }

@@ -1,6 +1,8 @@
-/* Rules on what replicas say, each judged at the moment when it is handed over: what must be durable by then, what it may
- * not contradict, and what becomes chosen by it. A slot is chosen when a quorum (tests/sim/checks/members.c) acknowledged, under one
- * ballot, a slot at or above that ballot's session start (P5). */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Rules on what replicas say, each judged at the moment when it is handed over: what must be
+ * durable by then, what it may not contradict, and what becomes chosen by it. A slot is chosen when
+ * a quorum (tests/sim/checks/members.c) acknowledged, under one ballot, a slot at or above that
+ * ballot's session start (P5). */
 #include <stdio.h>
 
 #include "nbdserver/volume/volume_internal.h"
@@ -28,9 +30,13 @@ static void session_begins(struct checks *ck, struct ck_ballot *b)
         const struct proposer *p = f->volume->group[0].proposer;
         uint64_t watermark;
         if (p && p->state == PROPOSER_SERVING && !uuid_equal(&p->ballot.proposer, &b->b.proposer) &&
-            ballot_compare(&p->ballot, &b->b) < 0 && /* what is chosen late under a lower ballot begins nothing */
+            ballot_compare(&p->ballot, &b->b) <
+                0 && /* what is chosen late under a lower ballot begins nothing */
             proposer_can_read(p, io_now(sim_reactor_io(f->reactor)), &watermark))
-            CK_FAIL(ck, "leases: the session of ballot %llu begins while %s can still read under ballot %llu", LLU(b->b.round), f->host, LLU(p->ballot.round));
+            CK_FAIL(ck,
+                    "leases: the session of ballot %llu begins while %s can still read under "
+                    "ballot %llu",
+                    LLU(b->b.round), f->host, LLU(p->ballot.round));
     }
 }
 
@@ -43,7 +49,8 @@ static bool any_damaged(const struct checks *ck)
 }
 
 /* What stood in this slot at those who acknowledged it; 0: it can't be seen any more. */
-static uint64_t acknowledged_value(struct checks *ck, const struct ck_ballot *b, uint64_t n, uint64_t slot)
+static uint64_t acknowledged_value(struct checks *ck, const struct ck_ballot *b, uint64_t n,
+                                   uint64_t slot)
 {
     uint64_t hash = 0;
     for (unsigned i = 0; i < ck->n_views; i++) {
@@ -51,7 +58,10 @@ static uint64_t acknowledged_value(struct checks *ck, const struct ck_ballot *b,
         const struct ck_view *v = ck->view[i];
         uint64_t h = b->acked[i] >= n && ballot_equal(&v->ack, &b->b) ? ck_view_hash(v, slot) : 0;
         if (h && hash && h != hash)
-            CK_FAIL(ck, "agreement: a quorum acknowledged slot %llu under ballot %llu with different values", LLU(slot), LLU(b->b.round));
+            CK_FAIL(ck,
+                    "agreement: a quorum acknowledged slot %llu under ballot %llu with different "
+                    "values",
+                    LLU(slot), LLU(b->b.round));
         hash = h ? h : hash;
     }
     return hash ? hash : ck_sent(b, slot); /* whoever held it is damaged */
@@ -64,7 +74,8 @@ static void choose_through(struct checks *ck, uint32_t index, uint64_t n)
     for (unsigned i = 0; i < ck->n_views; i++) {
         struct ck_view *v = ck->view[i];
         uint64_t to = n < ck->chosen_through ? n : ck->chosen_through;
-        if (b->acked[i] >= n && ballot_equal(&v->ack, &b->b) && v->agreed < to && !ck_view_agree(v, to, "a quorum acknowledged with it"))
+        if (b->acked[i] >= n && ballot_equal(&v->ack, &b->b) && v->agreed < to &&
+            !ck_view_agree(v, to, "a quorum acknowledged with it"))
             return;
     }
     while (ck->chosen_through < n && !ck->cluster->broken) {
@@ -98,16 +109,21 @@ static void became_chosen(struct checks *ck, const struct ballot *ballot)
 
 /* ---- what a replica says ---- */
 
-/* Everything that binds it under a ballot: the promise is durable, and it never promised a higher one. */
+/* Everything that binds it under a ballot: the promise is durable, and it never promised a higher
+ * one. */
 static bool bound(struct ck_view *v, const struct ballot *b, const char *what)
 {
     if (ballot_compare(b, &v->answered) < 0) {
-        VIEW_FAIL(v, "promises regress: it sends %s under ballot %llu after an answer under ballot %llu", what, LLU(b->round), LLU(v->answered.round));
+        VIEW_FAIL(
+            v, "promises regress: it sends %s under ballot %llu after an answer under ballot %llu",
+            what, LLU(b->round), LLU(v->answered.round));
         return false;
     }
     v->answered = *b;
     if (ballot_compare(&v->promised, b) < 0 && !v->damaged) {
-        VIEW_FAIL(v, "durability: it sends %s under ballot %llu, and the promise that is durable is %llu", what, LLU(b->round), LLU(v->promised.round));
+        VIEW_FAIL(
+            v, "durability: it sends %s under ballot %llu, and the promise that is durable is %llu",
+            what, LLU(b->round), LLU(v->promised.round));
         return false;
     }
     return true;
@@ -116,13 +132,17 @@ static bool bound(struct ck_view *v, const struct ballot *b, const char *what)
 static void lease_is_durable(struct ck_view *v, uint64_t lease_ns, const char *what)
 {
     if (lease_ns > v->max_lease_ns && !v->damaged)
-        VIEW_FAIL(v, "durability: its %s grants a lease of %llu ns, and the largest one that is durable is %llu", what, LLU(lease_ns), LLU(v->max_lease_ns));
+        VIEW_FAIL(v,
+                  "durability: its %s grants a lease of %llu ns, and the largest one that is "
+                  "durable is %llu",
+                  what, LLU(lease_ns), LLU(v->max_lease_ns));
 }
 
 void ck_committed_is_chosen(struct ck_view *v, uint64_t slot, const char *what)
 {
     if (slot > v->ck->chosen_through)
-        VIEW_FAIL(v, "agreement: its %s says that slot %llu is committed, and %llu are chosen", what, LLU(slot), LLU(v->ck->chosen_through));
+        VIEW_FAIL(v, "agreement: its %s says that slot %llu is committed, and %llu are chosen",
+                  what, LLU(slot), LLU(v->ck->chosen_through));
 }
 
 /* Every run of the log that it lists was durable in its log at some time (A1). */
@@ -139,7 +159,8 @@ static void on_promise(struct ck_view *v, const struct wire_header *h, const uin
     lease_is_durable(v, p->lease_ns, "PROMISE");
     ck_committed_is_chosen(v, p->commit.slot, "PROMISE");
     const struct run *run = (const void *)(p + 1);
-    for (uint32_t i = 0; i < p->n_runs && (uint64_t)(i + 1) * sizeof *run <= h->body_len - sizeof *p; i++) {
+    for (uint32_t i = 0;
+         i < p->n_runs && (uint64_t)(i + 1) * sizeof *run <= h->body_len - sizeof *p; i++) {
         if (run[i].last <= ck->names_floor)
             continue;
         uint32_t e = ck_ballot_index(ck, &run[i].e);
@@ -147,8 +168,10 @@ static void on_promise(struct ck_view *v, const struct wire_header *h, const uin
         while (n && n->ballot != e)
             n = n->next;
         if (!v->damaged && (!n || !(n->durable >> v->index & 1))) {
-            VIEW_FAIL(v, "durability: its PROMISE of ballot %llu lists slot %llu of ballot %llu, which was never durable there", LLU(b.round), LLU(run[i].last),
-                      LLU(run[i].e.round));
+            VIEW_FAIL(v,
+                      "durability: its PROMISE of ballot %llu lists slot %llu of ballot %llu, "
+                      "which was never durable there",
+                      LLU(b.round), LLU(run[i].last), LLU(run[i].e.round));
             return;
         }
     }
@@ -160,46 +183,57 @@ static const struct replica_group *acceptor_of(const struct ck_view *v)
     return v->node->reactor && r ? replica_find_group(v->node->replica, SIM_GROUP) : NULL;
 }
 
-/* A connection of which an OPEN of the ballot was never heard to be answered: it may have come late, taken the stream over, and died before the
- * answer was durable. */
+/* A connection of which an OPEN of the ballot was never heard to be answered: it may have come
+ * late, taken the stream over, and died before the answer was durable. */
 static bool may_have_moved(const struct checks *ck, uint32_t conn, const struct ballot *b)
 {
     bool found = false;
     for (unsigned i = 0; i < CK_STREAMS && !found; i++)
-        found = ck->open[i].conn && ck->open[i].conn != conn && !ck->open[i].answered && ballot_equal(&ck->open[i].b, b);
+        found = ck->open[i].conn && ck->open[i].conn != conn && !ck->open[i].answered &&
+                ballot_equal(&ck->open[i].b, b);
     return found;
 }
 
-/* Wrong 17: an entry that has its slot is never refused for lack of space. What follows the match in an open stream is refused only when catch-up
- * has changed the log under the stream, or one of the acceptor's tables is full. */
-static void on_nack(struct ck_view *v, uint32_t conn, const struct wire_header *h, const uint8_t *body)
+/* Wrong 17: an entry that has its slot is never refused for lack of space. What follows the match
+ * in an open stream is refused only when catch-up has changed the log under the stream, or one of
+ * the acceptor's tables is full. */
+static void on_nack(struct ck_view *v, uint32_t conn, const struct wire_header *h,
+                    const uint8_t *body)
 {
     struct ballot b = ck_ballot_of(h), promised;
     const struct wire_holder *n = (const void *)body;
-    if (h->body_len < sizeof *n || n->unknown || conn != v->stream_conn || !ballot_equal(&b, &v->opened_ballot))
+    if (h->body_len < sizeof *n || n->unknown || conn != v->stream_conn ||
+        !ballot_equal(&b, &v->opened_ballot))
         return;
     v->stream_conn = 0;
     promised = n->promised;
     const struct replica_group *g = acceptor_of(v);
-    if (!g || !ballot_equal(&promised, &b) || v->catchups != v->catchups_at_open || g->acceptor.needs_resync || ck_ballot(v->ck, &b)->released)
+    if (!g || !ballot_equal(&promised, &b) || v->catchups != v->catchups_at_open ||
+        g->acceptor.needs_resync || ck_ballot(v->ck, &b)->released)
         return;
     struct log_pos last = paxos_log_last(&g->acceptor.log);
     if (ballot_compare(&last.e, &b) > 0)
-        return; /* caught up before it promised: ballots never fall along a log, and b's proposer cannot win any more */
-    if (g->acceptor.match_valid || (g->acceptor.stream == ACCEPTOR_NO_LINK && may_have_moved(v->ck, conn, &b)))
-        return; /* not the stream's connection any more: a late OPEN of an older one had moved it there, and that is gone */
+        return; /* caught up before it promised: ballots never fall along a log, and b's proposer
+                   cannot win any more */
+    if (g->acceptor.match_valid ||
+        (g->acceptor.stream == ACCEPTOR_NO_LINK && may_have_moved(v->ck, conn, &b)))
+        return; /* not the stream's connection any more: a late OPEN of an older one had moved it
+                   there, and that is gone */
     if (g->acceptor.n_pending + 1 < ACCEPTOR_PENDING_MAX && g->acceptor.log.n < RUNS_MAX)
-        VIEW_FAIL(v, "space: it refuses an entry of ballot %llu that follows slot %llu in an open stream", LLU(b.round),
-                  LLU(paxos_log_last(&g->acceptor.log).slot));
+        VIEW_FAIL(
+            v, "space: it refuses an entry of ballot %llu that follows slot %llu in an open stream",
+            LLU(b.round), LLU(paxos_log_last(&g->acceptor.log).slot));
 }
 
-/* A stream begins where both logs hold an entry of the same ballot (A3); what stands at or below it is settled when the
- * next acknowledgement says that it is durable. */
-static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header *h, const uint8_t *body)
+/* A stream begins where both logs hold an entry of the same ballot (A3); what stands at or below it
+ * is settled when the next acknowledgement says that it is durable. */
+static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header *h,
+                      const uint8_t *body)
 {
     struct ballot b = ck_ballot_of(h);
     struct ck_open *o = &v->ck->open[conn % CK_STREAMS];
-    if (h->body_len < sizeof(struct wire_opened) || !bound(v, &b, "OPENED") || o->conn != conn || !ballot_equal(&o->b, &b))
+    if (h->body_len < sizeof(struct wire_opened) || !bound(v, &b, "OPENED") || o->conn != conn ||
+        !ballot_equal(&o->b, &b))
         return;
     o->answered = true;
     ck_says_complete(v, ((const struct wire_opened *)body)->needs_resync, "OPENED");
@@ -208,14 +242,17 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
     const struct replica_group *g = acceptor_of(v);
     v->stream_conn = g && g->catchup.state == CATCHUP_IDLE ? conn : 0;
     v->catchups_at_open = v->catchups;
-    /* It may have waited for its promise to become durable, and peers have told of more meanwhile: true when it was opened. */
+    /* It may have waited for its promise to become durable, and peers have told of more meanwhile:
+     * true when it was opened. */
     bool may_be_of_before = v->caught_up_at > o->sent_at;
     if (o->at.slot < v->commit && !v->damaged && !may_be_of_before)
-        VIEW_FAIL(v, "its stream of ballot %llu is opened at slot %llu, and %llu are committed there", LLU(b.round), LLU(o->at.slot), LLU(v->commit));
+        VIEW_FAIL(v,
+                  "its stream of ballot %llu is opened at slot %llu, and %llu are committed there",
+                  LLU(b.round), LLU(o->at.slot), LLU(v->commit));
 }
 
-/* The log through the acknowledged slot is the one of the ballot's proposer: as far as that was sent to anybody, and
- * where the stream begins. */
+/* The log through the acknowledged slot is the one of the ballot's proposer: as far as that was
+ * sent to anybody, and where the stream begins. */
 static void matches_proposer(struct ck_view *v, const struct ballot *b, uint64_t through)
 {
     struct checks *ck = v->ck;
@@ -225,7 +262,8 @@ static void matches_proposer(struct ck_view *v, const struct ballot *b, uint64_t
         uint64_t own = ck_view_hash(v, s), sent = p->sent[s - p->first];
         if (sent && own && own != sent) {
             VIEW_FAIL(v,
-                      "matching: it acknowledges slot %llu under ballot %llu, and holds in slot %llu something else "
+                      "matching: it acknowledges slot %llu under ballot %llu, and holds in slot "
+                      "%llu something else "
                       "than that ballot's proposer",
                       LLU(through), LLU(b->round), LLU(s));
             return;
@@ -233,14 +271,16 @@ static void matches_proposer(struct ck_view *v, const struct ballot *b, uint64_t
     }
     v->ack_checked = through;
     uint64_t m = v->opened.slot;
-    if (!ballot_equal(&v->opened_ballot, b) || m == 0 || m > through || m <= ck->names_floor || m <= v->agreed)
+    if (!ballot_equal(&v->opened_ballot, b) || m == 0 || m > through || m <= ck->names_floor ||
+        m <= v->agreed)
         return;
     v->opened.slot = 0; /* looked at */
     uint32_t e = ck_ballot_index(ck, &v->opened.e);
     for (const struct ck_name *n = ck_slot(ck, m)->names; n; n = n->next)
         if (n->hash == ck_view_hash(v, m) && n->ballot != e)
             VIEW_FAIL(v,
-                      "matching: its stream of ballot %llu was opened at slot %llu, where its log holds an entry of "
+                      "matching: its stream of ballot %llu was opened at slot %llu, where its log "
+                      "holds an entry of "
                       "another ballot than was asked for",
                       LLU(b->round), LLU(m));
 }
@@ -257,12 +297,17 @@ static void on_accepted(struct ck_view *v, const struct wire_header *h, const ui
     if (a->through > v->last)
         ck_look_at_root(v); /* after a jump, which must be durable by now */
     if (a->through > v->last && !v->damaged) {
-        VIEW_FAIL(v, "durability: it acknowledges slot %llu under ballot %llu, and its durable log ends at %llu", LLU(a->through), LLU(b.round), LLU(v->last));
+        VIEW_FAIL(v,
+                  "durability: it acknowledges slot %llu under ballot %llu, and its durable log "
+                  "ends at %llu",
+                  LLU(a->through), LLU(b.round), LLU(v->last));
         return;
     }
-    /* What was chosen under this ballot or a lower one is in every log that this ballot's proposer made. */
+    /* What was chosen under this ballot or a lower one is in every log that this ballot's proposer
+     * made. */
     uint64_t to = a->through < ck->chosen_through ? a->through : ck->chosen_through;
-    while (v->agreed < to && ballot_compare(&ck->ballot[ck->slot[v->agreed + 1].chosen_ballot]->b, &b) <= 0)
+    while (v->agreed < to &&
+           ballot_compare(&ck->ballot[ck->slot[v->agreed + 1].chosen_ballot]->b, &b) <= 0)
         if (!ck_view_agree(v, v->agreed + 1, "it acknowledges"))
             return;
     if (!ballot_equal(&v->ack, &b))
@@ -291,7 +336,8 @@ static void on_beat_ack(struct ck_view *v, const struct wire_header *h, const ui
 }
 
 /* P8 holds for it, too. Whether it is true is the history's business. */
-static void on_block_status(struct ck_view *v, uint32_t conn, const struct wire_header *h, const uint8_t *body)
+static void on_block_status(struct ck_view *v, uint32_t conn, const struct wire_header *h,
+                            const uint8_t *body)
 {
     const struct wire_block_status_reply *s = (const void *)body;
     const struct ck_asked *asked = ck_asked_of(v->ck, conn, h->cookie);
@@ -299,34 +345,46 @@ static void on_block_status(struct ck_view *v, uint32_t conn, const struct wire_
         return;
     ck_committed_is_chosen(v, s->applied, "BLOCK_STATUS_REPLY");
     if (asked->conn == conn && asked->cookie == h->cookie && s->applied < asked->watermark)
-        VIEW_FAIL(v, "reads: it tells the block status as of slot %llu, and was asked for %llu", LLU(s->applied), LLU(asked->watermark));
+        VIEW_FAIL(v, "reads: it tells the block status as of slot %llu, and was asked for %llu",
+                  LLU(s->applied), LLU(asked->watermark));
 }
 
 /* The image is the one of the slot that it names, with the front ends' checksums. */
-static void on_data(struct ck_view *v, uint32_t conn, const struct wire_header *h, const uint8_t *body)
+static void on_data(struct ck_view *v, uint32_t conn, const struct wire_header *h,
+                    const uint8_t *body)
 {
     struct checks *ck = v->ck;
     const struct wire_data *d = (const void *)body;
-    bool copied = v->resync_start > 0 && any_damaged(ck); /* what all donors had lost is bad here, too */
-    if (h->body_len >= sizeof *d && d->status == DATA_BAD && !v->damaged && !v->node->io_failed && !copied)
-        VIEW_FAIL(v, "false damage: it says that blocks %llu+%u are damaged, and nothing ever happened to its disks", LLU(d->block), d->nblocks);
-    if (h->body_len < sizeof *d || d->status != DATA_OK || d->nblocks > ENTRY_MAX_BLOCKS || h->body_len < sizeof *d + d->nblocks * 4)
+    bool copied =
+        v->resync_start > 0 && any_damaged(ck); /* what all donors had lost is bad here, too */
+    if (h->body_len >= sizeof *d && d->status == DATA_BAD && !v->damaged && !v->node->io_failed &&
+        !copied)
+        VIEW_FAIL(v,
+                  "false damage: it says that blocks %llu+%u are damaged, and nothing ever "
+                  "happened to its disks",
+                  LLU(d->block), d->nblocks);
+    if (h->body_len < sizeof *d || d->status != DATA_OK || d->nblocks > ENTRY_MAX_BLOCKS ||
+        h->body_len < sizeof *d + d->nblocks * 4)
         return;
     ck_committed_is_chosen(v, d->applied, "DATA");
     const struct ck_asked *asked = ck_asked_of(ck, conn, h->cookie);
     if (asked->conn == conn && asked->cookie == h->cookie && d->applied < asked->watermark)
-        VIEW_FAIL(v, "reads: it answers with the image of slot %llu, and was asked for %llu", LLU(d->applied), LLU(asked->watermark));
+        VIEW_FAIL(v, "reads: it answers with the image of slot %llu, and was asked for %llu",
+                  LLU(d->applied), LLU(asked->watermark));
     const uint32_t *crc = (const void *)(d + 1);
     for (uint32_t i = 0; i < d->nblocks && !ck->cluster->broken; i++) {
         uint32_t want;
         ck->stats.data_blocks++;
         if (ck_block_at(ck, d->block + i, d->applied, &want) == CK_KNOWN && crc[i] != want)
-            VIEW_FAIL(v, "applied state: block %llu has checksum %08x at slot %llu, and the chosen log makes it %08x", LLU(d->block + i), crc[i],
-                      LLU(d->applied), want);
+            VIEW_FAIL(v,
+                      "applied state: block %llu has checksum %08x at slot %llu, and the chosen "
+                      "log makes it %08x",
+                      LLU(d->block + i), crc[i], LLU(d->applied), want);
     }
 }
 
-static void on_handed_out(struct ck_view *v, const struct wire_header *h, const uint8_t *body, bool committed)
+static void on_handed_out(struct ck_view *v, const struct wire_header *h, const uint8_t *body,
+                          bool committed)
 {
     struct checks *ck = v->ck;
     struct ck_entry e;
@@ -337,11 +395,14 @@ static void on_handed_out(struct ck_view *v, const struct wire_header *h, const 
     if (!committed)
         return;
     ck_committed_is_chosen(v, e.f.slot, "CATCHUP_ENTRY");
-    if (e.f.slot <= ck->chosen_through && ck->slot[e.f.slot].chosen != e.hash && ck->slot[e.f.slot].chosen != CK_UNSEEN)
-        VIEW_FAIL(v, "agreement: it hands out slot %llu as committed, and another value was chosen", LLU(e.f.slot));
+    if (e.f.slot <= ck->chosen_through && ck->slot[e.f.slot].chosen != e.hash &&
+        ck->slot[e.f.slot].chosen != CK_UNSEEN)
+        VIEW_FAIL(v, "agreement: it hands out slot %llu as committed, and another value was chosen",
+                  LLU(e.f.slot));
 }
 
-/* A disk speaks for itself alone (wrong 18), and of the group only once it was made a part of it. */
+/* A disk speaks for itself alone (wrong 18), and of the group only once it was made a part of it.
+ */
 static void speaks_for_itself(struct ck_view *v, const struct wire_header *h, const uint8_t *body)
 {
     if (h->type == MSG_HELLO && h->body_len >= sizeof(struct wire_hello)) {
@@ -349,27 +410,35 @@ static void speaks_for_itself(struct ck_view *v, const struct wire_header *h, co
         if (!uuid_equal(&said, &v->identity))
             VIEW_FAIL(v, "identity: it answers under an identity that is not its disk's%s", "");
     }
-    bool votes = h->type == MSG_PROMISE || h->type == MSG_OPENED || h->type == MSG_ACCEPTED || h->type == MSG_BEAT_ACK;
+    bool votes = h->type == MSG_PROMISE || h->type == MSG_OPENED || h->type == MSG_ACCEPTED ||
+                 h->type == MSG_BEAT_ACK;
     if (votes && !v->created && !v->damaged)
-        VIEW_FAIL(v, "identity: it sends %s, and the group is not durable there", wire_type_name(h->type));
+        VIEW_FAIL(v, "identity: it sends %s, and the group is not durable there",
+                  wire_type_name(h->type));
 }
 
 /* A vote from a replica whose files a restart would not find is not durable. */
 static void votes_with_storage(struct ck_view *v, const struct wire_header *h)
 {
     uint64_t since = v->node->storage_gone_ns, now = sim_now(v->ck->cluster->world);
-    bool vote = h->type == MSG_PROMISE || h->type == MSG_OPENED || h->type == MSG_ACCEPTED || h->type == MSG_BEAT_ACK;
+    bool vote = h->type == MSG_PROMISE || h->type == MSG_OPENED || h->type == MSG_ACCEPTED ||
+                h->type == MSG_BEAT_ACK;
     if (vote && since && now - since > STORAGE_NOTICED_NS)
-        VIEW_FAIL(v, "durability: it sends %s %llu ms after its storage has gone", wire_type_name(h->type), LLU((now - since) / NS_PER_MS));
+        VIEW_FAIL(v, "durability: it sends %s %llu ms after its storage has gone",
+                  wire_type_name(h->type), LLU((now - since) / NS_PER_MS));
 }
 
-static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_header *h, const uint8_t *body)
+static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_header *h,
+                         const uint8_t *body)
 {
     struct ballot b = ck_ballot_of(h);
     ck_view_alive(v);
     ck_view_advance(v);
     if (v->lost && h->type != MSG_HELLO && h->type != MSG_REFUSED)
-        VIEW_FAIL(v, "lost state: it takes part in the protocol (%s) after a loss that its files show: %s", wire_type_name(h->type), v->lost);
+        VIEW_FAIL(
+            v,
+            "lost state: it takes part in the protocol (%s) after a loss that its files show: %s",
+            wire_type_name(h->type), v->lost);
     if (v->ck->cluster->broken || v->gone)
         return;
     if (h->type != MSG_HELLO && h->type != MSG_REFUSED)
@@ -413,7 +482,8 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
         on_handed_out(v, h, body, true);
         break;
     case MSG_CREATED:
-        if (h->body_len >= sizeof(struct wire_created) && ((const struct wire_created *)body)->error == 0 && !v->created)
+        if (h->body_len >= sizeof(struct wire_created) &&
+            ((const struct wire_created *)body)->error == 0 && !v->created)
             VIEW_FAIL(v, "durability: it says %s, and the group is not durable there", "CREATED");
         break;
     default:
@@ -422,7 +492,8 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
     }
 }
 
-void ck_message(struct checks *ck, const char *host, uint32_t conn, const struct wire_header *h, const uint8_t *body)
+void ck_message(struct checks *ck, const char *host, uint32_t conn, const struct wire_header *h,
+                const uint8_t *body)
 {
     if (ck->cluster->broken)
         return;

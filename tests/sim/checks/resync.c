@@ -1,7 +1,10 @@
-/* What copies rest on (docs/internals/resync.md): who is complete, by what is durable on its disk, and what donors give.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What copies rest on (docs/internals/resync.md): who is complete, by what is durable on its disk,
+ * and what donors give.
  *
- * What always holds: a replica that is not complete says so with everything that could count (invariant V), and gives nothing to
- * others; what is given is as of a position that was applied, with the front ends' checksums. */
+ * What always holds: a replica that is not complete says so with everything that could count
+ * (invariant V), and gives nothing to others; what is given is as of a position that was applied,
+ * with the front ends' checksums. */
 #include "replica/replica_internal.h"
 #include "tests/sim/checks/internal.h"
 
@@ -9,7 +12,8 @@
 
 bool ck_is_incomplete(struct ck_view *v)
 {
-    /* A record counts only when it is above what the root has applied, and from when the process knows that it is durable. */
+    /* A record counts only when it is above what the root has applied, and from when the process
+     * knows that it is durable. */
     bool record = v->record_slot > v->root_applied;
     return record ? v->record_incomplete && v->told : v->root_incomplete;
 }
@@ -24,21 +28,26 @@ void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what
         return;
     ck_look_at_root(v);
     if (ck_is_incomplete(v) && !v->ck->cluster->broken)
-        VIEW_FAIL(v, "completeness: its %s counts, and what is durable says that it needs a resync", what);
+        VIEW_FAIL(v, "completeness: its %s counts, and what is durable says that it needs a resync",
+                  what);
 }
 
-/* White box, as only the store knows what it has applied: the listing is of that position, not of a later commit. */
+/* White box, as only the store knows what it has applied: the listing is of that position, not of a
+ * later commit. */
 static void lists(struct ck_view *v, const struct wire_regions_reply *r)
 {
     uint64_t applied = store_applied(v->node->replica->store, SIM_GROUP);
     ck_committed_is_chosen(v, r->at.slot, "REGIONS_REPLY");
     if (r->at.slot > applied)
-        VIEW_FAIL(v, "resync: it lists its regions as of slot %llu, and has applied %llu", LLU(r->at.slot), LLU(applied));
+        VIEW_FAIL(v, "resync: it lists its regions as of slot %llu, and has applied %llu",
+                  LLU(r->at.slot), LLU(applied));
     if (r->membership.slot > r->at.slot)
-        VIEW_FAIL(v, "resync: it lists as of slot %llu with the voters of slot %llu", LLU(r->at.slot), LLU(r->membership.slot));
+        VIEW_FAIL(v, "resync: it lists as of slot %llu with the voters of slot %llu",
+                  LLU(r->at.slot), LLU(r->membership.slot));
 }
 
-static void gives_blocks(struct ck_view *v, const struct wire_header *h, const struct wire_blocks_reply *r)
+static void gives_blocks(struct ck_view *v, const struct wire_header *h,
+                         const struct wire_blocks_reply *r)
 {
     struct checks *ck = v->ck;
     const uint32_t *crc = (const void *)(r + 1);
@@ -52,15 +61,22 @@ static void gives_blocks(struct ck_view *v, const struct wire_header *h, const s
         uint32_t is = r->zero[i / 64] >> (i % 64) & 1 ? CRC32C_ZERO_BLOCK : crc[i];
         ck->stats.image_blocks++;
         if (ck_block_at(ck, r->block + i, r->at.slot, &want) == CK_KNOWN && is != want)
-            VIEW_FAIL(v, "resync: its data of block %llu has checksum %08x at slot %llu, and the chosen log makes it %08x", LLU(r->block + i), is,
-                      LLU(r->at.slot), want);
+            VIEW_FAIL(v,
+                      "resync: its data of block %llu has checksum %08x at slot %llu, and the "
+                      "chosen log makes it %08x",
+                      LLU(r->block + i), is, LLU(r->at.slot), want);
     }
 }
 
 void ck_serves(struct ck_view *v, const struct wire_header *h, const uint8_t *body)
 {
-    static const uint32_t least[] = {sizeof(struct wire_regions_reply), sizeof(struct wire_chunks_reply), sizeof(struct wire_blocks_reply)};
-    unsigned kind = h->type == MSG_REGIONS_REPLY ? 0 : h->type == MSG_CHUNKS_REPLY ? 1 : h->type == MSG_BLOCKS_REPLY ? 2 : 3;
+    static const uint32_t least[] = {sizeof(struct wire_regions_reply),
+                                     sizeof(struct wire_chunks_reply),
+                                     sizeof(struct wire_blocks_reply)};
+    unsigned kind = h->type == MSG_REGIONS_REPLY  ? 0
+                    : h->type == MSG_CHUNKS_REPLY ? 1
+                    : h->type == MSG_BLOCKS_REPLY ? 2
+                                                  : 3;
     uint32_t status;
     if (kind == 3 || h->body_len < least[kind] || v->ck->cluster->broken)
         return;

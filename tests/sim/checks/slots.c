@@ -1,8 +1,10 @@
-/* What was proposed and what is chosen: names, slots, and the volume's blocks as the chosen log makes them.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What was proposed and what is chosen: names, slots, and the volume's blocks as the chosen log
+ * makes them.
  *
- * What always holds: slots 1..chosen_through have their chosen value, each exactly one; the blocks are the image at
- * chosen_through, with the versions before it as far back as BLOCK_VERSIONS. Names far below what every replica has
- * agreed to are forgotten; the chosen values' hashes stay. */
+ * What always holds: slots 1..chosen_through have their chosen value, each exactly one; the blocks
+ * are the image at chosen_through, with the versions before it as far back as BLOCK_VERSIONS. Names
+ * far below what every replica has agreed to are forgotten; the chosen values' hashes stay. */
 #include <stdlib.h>
 
 #include "base/util/crc32c.h"
@@ -60,17 +62,20 @@ uint64_t ck_sent(const struct ck_ballot *b, uint64_t slot)
     return slot >= b->first && slot - b->first < b->n_sent ? b->sent[slot - b->first] : 0;
 }
 
-/* One ballot, one log (protocol.md "Ballot"): what was sent once for a slot is sent to everybody. Streams begin at
- * different slots. */
+/* One ballot, one log (protocol.md "Ballot"): what was sent once for a slot is sent to everybody.
+ * Streams begin at different slots. */
 static void note_sent(struct checks *ck, struct ck_ballot *b, uint64_t slot, uint64_t hash)
 {
     uint64_t was = ck_sent(b, slot);
     if (was && was != hash)
-        CK_FAIL(ck, "ballot %llu sends two different values for slot %llu", LLU(b->b.round), LLU(slot));
+        CK_FAIL(ck, "ballot %llu sends two different values for slot %llu", LLU(b->b.round),
+                LLU(slot));
     if (was)
         return;
-    uint64_t first = b->n_sent == 0 || slot < b->first ? slot : b->first, end = b->n_sent == 0 ? slot + 1 : b->first + b->n_sent;
-    uint64_t n = (slot + 1 > end ? slot + 1 : end) - first, shift = b->n_sent ? b->first - first : 0;
+    uint64_t first = b->n_sent == 0 || slot < b->first ? slot : b->first,
+             end = b->n_sent == 0 ? slot + 1 : b->first + b->n_sent;
+    uint64_t n = (slot + 1 > end ? slot + 1 : end) - first,
+             shift = b->n_sent ? b->first - first : 0;
     if (n > b->cap_sent) {
         b->cap_sent = 2 * n + 64;
         b->sent = realloc(b->sent, b->cap_sent * sizeof *b->sent);
@@ -191,28 +196,36 @@ void ck_proposed(struct checks *ck, const struct ck_entry *e, const struct ballo
     if (e->f.kind == ENTRY_MEMBER)
         ck_member_sent(ck, ck_ballot(ck, b), e);
     if (n && n->hash != e->hash) {
-        CK_FAIL(ck, "slot %llu was proposed twice under ballot %llu, with different contents", LLU(e->f.slot), LLU(e->e.round));
+        CK_FAIL(ck, "slot %llu was proposed twice under ballot %llu, with different contents",
+                LLU(e->f.slot), LLU(e->e.round));
         return;
     }
     if (n || e->f.slot <= ck->names_floor)
         return;
     if (!ballot_equal(&e->e, b))
-        CK_FAIL(ck, "slot %llu is proposed again under ballot %llu as of ballot %llu, whose proposer never proposed it", LLU(e->f.slot), LLU(b->round),
-                LLU(e->e.round));
-    else if (e->f.slot <= ck->chosen_through && ck_slot(ck, e->f.slot)->chosen_ballot != ck_ballot_index(ck, b) &&
+        CK_FAIL(ck,
+                "slot %llu is proposed again under ballot %llu as of ballot %llu, whose proposer "
+                "never proposed it",
+                LLU(e->f.slot), LLU(b->round), LLU(e->e.round));
+    else if (e->f.slot <= ck->chosen_through &&
+             ck_slot(ck, e->f.slot)->chosen_ballot != ck_ballot_index(ck, b) &&
              ballot_compare(&ck->ballot[ck_slot(ck, e->f.slot)->chosen_ballot]->b, b) < 0)
-        CK_FAIL(ck, "agreement: slot %llu is chosen, and ballot %llu proposes something new for it", LLU(e->f.slot), LLU(b->round));
+        CK_FAIL(ck, "agreement: slot %llu is chosen, and ballot %llu proposes something new for it",
+                LLU(e->f.slot), LLU(b->round));
     else
         name_new(ck, e);
 }
 
-struct ck_name *ck_seen(struct checks *ck, const struct ck_entry *e, const char *who, const char *what)
+struct ck_name *ck_seen(struct checks *ck, const struct ck_entry *e, const char *who,
+                        const char *what)
 {
     struct ck_name *n = ck_name_find(ck, e);
     if (!n && e->f.slot > ck->names_floor)
-        CK_FAIL(ck, "%s %s slot %llu of ballot %llu, which nobody proposed", who, what, LLU(e->f.slot), LLU(e->e.round));
+        CK_FAIL(ck, "%s %s slot %llu of ballot %llu, which nobody proposed", who, what,
+                LLU(e->f.slot), LLU(e->e.round));
     else if (n && n->hash != e->hash)
-        CK_FAIL(ck, "%s %s slot %llu of ballot %llu with other contents than it was proposed with", who, what, LLU(e->f.slot), LLU(e->e.round));
+        CK_FAIL(ck, "%s %s slot %llu of ballot %llu with other contents than it was proposed with",
+                who, what, LLU(e->f.slot), LLU(e->e.round));
     return n;
 }
 
@@ -233,7 +246,8 @@ static void block_set(struct checks *ck, uint64_t block, uint64_t slot, uint32_t
         b->version = realloc(b->version, b->cap * sizeof *b->version);
         assert(b->version);
     }
-    b->version[b->n++] = (struct ck_version){.slot = slot, .chosen_ns = sim_now(ck->cluster->world), .crc = crc};
+    b->version[b->n++] =
+        (struct ck_version){.slot = slot, .chosen_ns = sim_now(ck->cluster->world), .crc = crc};
 }
 
 static void apply(struct checks *ck, const struct ck_name *n)
@@ -247,19 +261,21 @@ static void apply(struct checks *ck, const struct ck_name *n)
         block_set(ck, f.block + i, f.slot, write ? entry_crc(n->data, i) : CRC32C_ZERO_BLOCK);
 }
 
-/* P7: a write that is in the log is not proposed again. The workload never writes the same twice, but a merged block may
- * look as it did before: those stand alone in their entries. */
+/* P7: a write that is in the log is not proposed again. The workload never writes the same twice,
+ * but a merged block may look as it did before: those stand alone in their entries. */
 static void stands_once(struct checks *ck, const struct ck_name *n, uint64_t slot)
 {
     struct entry_format f;
     memcpy(&f, n->data, sizeof f);
     if (f.kind != ENTRY_WRITE || f.nblocks < 2)
         return;
-    uint64_t write = hash_bytes(n->data + sizeof f, f.nblocks * 4) ^ (f.block + 1) * UINT64_C(0x9e3779b97f4a7c15);
+    uint64_t write = hash_bytes(n->data + sizeof f, f.nblocks * 4) ^
+                     (f.block + 1) * UINT64_C(0x9e3779b97f4a7c15);
     ck_slot(ck, slot)->write = write;
     for (uint64_t s = slot - 1; s > 0 && slot - s <= WRITES_COMPARED; s--)
         if (ck_slot(ck, s)->write == write) {
-            CK_FAIL(ck, "slots %llu and %llu hold the same write of blocks %llu+%u", LLU(s), LLU(slot), LLU(f.block), f.nblocks);
+            CK_FAIL(ck, "slots %llu and %llu hold the same write of blocks %llu+%u", LLU(s),
+                    LLU(slot), LLU(f.block), f.nblocks);
             return;
         }
 }

@@ -1,4 +1,6 @@
-/* The status checker: see tests/sim/checks/status.h. It runs the code of `qbd status` on the statuses of the simulated replicas. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The status checker: see tests/sim/checks/status.h. It runs the code of `qbd status` on the
+ * statuses of the simulated replicas. */
 #include "tests/sim/checks/status.h"
 
 #include <stdlib.h>
@@ -12,11 +14,21 @@
 #define LOOK_NS (250 * NS_PER_MS)
 #define FAULT_AT_NS NS_PER_S
 #define TRIAL_NS (LIMIT_NS + 2 * NS_PER_S)
-#define FAILURE_GAP_NS (3 * NS_PER_S) /* failures that are further apart do not count as one period */
+#define FAILURE_GAP_NS \
+    (3 * NS_PER_S) /* failures that are further apart do not count as one period */
 #define RECOVERY_NS (60 * NS_PER_S)
 #define SMALL_BYTES 1500u
 
-enum lasting_fault { NO_FAULT, LINK_STALLED, SMALL_INBOUND, SMALL_OUTBOUND, DISK_HUNG, DISK_FULL, FRONTENDS_ISOLATED, LASTING_FAULTS };
+enum lasting_fault {
+    NO_FAULT,
+    LINK_STALLED,
+    SMALL_INBOUND,
+    SMALL_OUTBOUND,
+    DISK_HUNG,
+    DISK_FULL,
+    FRONTENDS_ISOLATED,
+    LASTING_FAULTS
+};
 
 struct status_check {
     struct trial *run;
@@ -59,21 +71,25 @@ static const struct health *ask(struct status_check *s)
     for (uint32_t i = 0; i < c->config.n_replicas; i++) {
         struct node *n = cluster_node_of(c, &c->config.replicas[i].identity);
         bool answers = n && n->ready && !n->paused;
-        views[i] =
-            (struct replica_view){.config = &c->config.replicas[i], .process.state = PROCESS_RUNNING, .status = answers ? replica_status(n->replica) : NULL};
+        views[i] = (struct replica_view){.config = &c->config.replicas[i],
+                                         .process.state = PROCESS_RUNNING,
+                                         .status = answers ? replica_status(n->replica) : NULL};
     }
     volume_view_take(&v, &c->config.volumes[0], views);
     health_of_volume(&c->config, &v, views, &s->health);
     s->heard = 0;
     for (uint32_t i = 0; i < v.n_frontends; i++)
         for (unsigned k = 0; k < SIM_FRONTENDS; k++)
-            s->heard |= (uint32_t)(strcmp(json_text_or(v.frontends[i], "name", ""), c->frontend[k].host) == 0) << k;
+            s->heard |= (uint32_t)(strcmp(json_text_or(v.frontends[i], "name", ""),
+                                          c->frontend[k].host) == 0)
+                        << k;
     for (uint32_t i = 0; i < c->config.n_replicas; i++)
         replica_view_drop(&views[i]);
     return &s->health;
 }
 
-static const struct health_problem *find(const struct health *h, const char *code, const char *subject)
+static const struct health_problem *find(const struct health *h, const char *code,
+                                         const char *subject)
 {
     for (unsigned i = 0; i < h->n_problems; i++)
         if (strcmp(h->problem[i].code, code) == 0 && strcmp(h->problem[i].subject, subject) == 0)
@@ -83,7 +99,8 @@ static const struct health_problem *find(const struct health *h, const char *cod
 
 /* ---- requests that wait or fail ---- */
 
-void status_note_reply(struct trial *r, const struct frontend *f, uint64_t began_ns, bool is_write, uint32_t error)
+void status_note_reply(struct trial *r, const struct frontend *f, uint64_t began_ns, bool is_write,
+                       uint32_t error)
 {
     struct status_check *s = check_of(r);
     uint64_t now = sim_now(r->world);
@@ -102,11 +119,14 @@ static const struct frontend *keeps_waiting(const struct trial *r)
 {
     for (uint32_t i = 0; i < r->workload->n_lanes; i++) {
         const struct lane *l = &r->workload->lane[i];
-        if (!l->up || l->nbd.state != NBD_CLIENT_READY || l->nbd.n_pending == 0 || lane_session_is_over(l))
+        if (!l->up || l->nbd.state != NBD_CLIENT_READY || l->nbd.n_pending == 0 ||
+            lane_session_is_over(l))
             continue;
-        /* A client that does not read its replies, or has just begun to get them, may find an old request among them. */
+        /* A client that does not read its replies, or has just begun to get them, may find an old
+         * request among them. */
         const struct request *q = container_of(l->nbd.pending.next, struct request, io.link);
-        if (sim_now(r->world) - q->began > LIMIT_NS && sim_now(r->world) - l->heard_ns > 2 * NS_PER_S && l->paused_serial != l->serial)
+        if (sim_now(r->world) - q->began > LIMIT_NS &&
+            sim_now(r->world) - l->heard_ns > 2 * NS_PER_S && l->paused_serial != l->serial)
             return l->frontend;
     }
     return NULL;
@@ -119,8 +139,11 @@ static void require_said(struct status_check *s, const struct frontend *f, const
     if (h->level == HEALTH_ERROR || find(h, "frontend_silent", f->host))
         return;
     if (!(s->heard >> f->index & 1))
-        return; /* every replica has restarted since it last heard from that front end, and another one serves */
-    cluster_fail(s->run->cluster, "status: requests at %s have %s for more than 10 s, and the status says: %s", f->host, what, h->summary);
+        return; /* every replica has restarted since it last heard from that front end, and another
+                   one serves */
+    cluster_fail(s->run->cluster,
+                 "status: requests at %s have %s for more than 10 s, and the status says: %s",
+                 f->host, what, h->summary);
 }
 
 static void look(void *user)
@@ -133,19 +156,26 @@ static void look(void *user)
     sim_at(c->world, now + LOOK_NS, look, s);
     const struct frontend *f = keeps_waiting(s->run);
     if (f && s->promised && !s->run->faults_over && s->fault != DISK_FULL)
-        cluster_fail(c, "status: it said that any replica may fail; one failed, and a request has waited for more than 10 s");
+        cluster_fail(c, "status: it said that any replica may fail; one failed, and a request has "
+                        "waited for more than 10 s");
     if (f)
         require_said(s, f, "waited");
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
-        if (s->failing[i].last_ns - s->failing[i].since_ns > LIMIT_NS && now - s->failing[i].last_ns < FAILURE_GAP_NS && c->frontend[i].session)
+        if (s->failing[i].last_ns - s->failing[i].since_ns > LIMIT_NS &&
+            now - s->failing[i].last_ns < FAILURE_GAP_NS && c->frontend[i].session)
             require_said(s, &c->frontend[i], "failed");
-    /* A session may begin and end between two looks. The session of `qbd rebuild` has a unit test of its own. */
-    bool served = cluster_serving(c, 0) || c->count.attached != s->attached || c->frontend[SIM_FRONTENDS].session;
+    /* A session may begin and end between two looks. The session of `qbd rebuild` has a unit test
+     * of its own. */
+    bool served = cluster_serving(c, 0) || c->count.attached != s->attached ||
+                  c->frontend[SIM_FRONTENDS].session;
     s->attached = c->count.attached;
     if (served || c->count.attached == 0 || c->count.frontend_stops > 0)
-        s->served_ns = now; /* a volume that was never used, or whose front end was stopped, may be out of use */
+        s->served_ns = now; /* a volume that was never used, or whose front end was stopped, may be
+                               out of use */
     else if (now - s->served_ns > LIMIT_NS && ask(s)->level != HEALTH_ERROR)
-        cluster_fail(c, "status: no front end has served for more than 10 s, and the status says: %s", s->health.summary);
+        cluster_fail(c,
+                     "status: no front end has served for more than 10 s, and the status says: %s",
+                     s->health.summary);
 }
 
 /* ---- the scenario: one lasting fault ---- */
@@ -174,8 +204,13 @@ static void inject(struct fault_action *a)
 {
     struct faults *f = a->faults;
     struct status_check *s = f->run->status;
-    static const char *const name[] = {"nothing",     "a stalled link", "small packets only, inbound", "small packets only, outbound", "a hung disk",
-                                       "a full disk", "isolation"};
+    static const char *const name[] = {"nothing",
+                                       "a stalled link",
+                                       "small packets only, inbound",
+                                       "small packets only, outbound",
+                                       "a hung disk",
+                                       "a full disk",
+                                       "isolation"};
     for (unsigned i = 0; i < s->n; i++) {
         struct node *n = victim(s, i);
         fault_tell(f->run, "lasting fault of %s: %s", n->host, name[s->fault]);
@@ -204,8 +239,10 @@ static void require_cause(struct status_check *s)
                                                      [DISK_FULL] = "disk_full"};
     struct cluster *c = s->run->cluster;
     const struct health *h = ask(s);
-    if (s->fault == FRONTENDS_ISOLATED && !find(h, "no_frontend", "") && !find(h, "no_majority", ""))
-        cluster_fail(c, "status: no front end reaches any replica, and the status says: %s", h->summary);
+    if (s->fault == FRONTENDS_ISOLATED && !find(h, "no_frontend", "") &&
+        !find(h, "no_majority", ""))
+        cluster_fail(c, "status: no front end reaches any replica, and the status says: %s",
+                     h->summary);
     for (unsigned i = 0; code[s->fault] && i < s->n; i++) {
         const char *name = c->config.replicas[victim(s, i)->index].name;
         if (s->fault == DISK_FULL && !has_no_space(victim(s, i)))
@@ -213,8 +250,11 @@ static void require_cause(struct status_check *s)
         MARK_IF(s->fault == DISK_FULL, "status: a disk is full");
         const struct health_problem *p = find(h, code[s->fault], name);
         if (!p)
-            cluster_fail(c, "status: it does not name the cause (%s of %s); it says: %s", code[s->fault], name, h->summary);
-        else if ((s->fault == SMALL_INBOUND || s->fault == SMALL_OUTBOUND) != (strstr(p->message, "MTU") != NULL) && s->fault != DISK_HUNG)
+            cluster_fail(c, "status: it does not name the cause (%s of %s); it says: %s",
+                         code[s->fault], name, h->summary);
+        else if ((s->fault == SMALL_INBOUND || s->fault == SMALL_OUTBOUND) !=
+                     (strstr(p->message, "MTU") != NULL) &&
+                 s->fault != DISK_HUNG)
             cluster_fail(c, "status: it names a wrong cause: %s", p->message);
     }
 }
@@ -224,12 +264,14 @@ static void end_trial(struct fault_action *a)
     struct status_check *s = a->faults->run->status;
     bool filled_since = s->fault == DISK_FULL && !a->x;
     if (s->promised && s->written_ns < s->trial_ns && !filled_since)
-        cluster_fail(s->run->cluster, "status: it said that any replica may fail; one failed, and no write has succeeded since");
+        cluster_fail(s->run->cluster, "status: it said that any replica may fail; one failed, and "
+                                      "no write has succeeded since");
     s->promised = false;
     require_cause(s);
 }
 
-/* Takes the status at its word. Where one replica is broken, another one is sometimes killed anyway, so that requests wait. */
+/* Takes the status at its word. Where one replica is broken, another one is sometimes killed
+ * anyway, so that requests wait. */
 static void begin_trial(struct fault_action *a)
 {
     struct faults *f = a->faults;
@@ -238,7 +280,8 @@ static void begin_trial(struct fault_action *a)
     bool was_full = false;
     fault_tell(f->run, "the status says: %s", h->summary);
     if (s->fault == NO_FAULT && s->idle && h->level != HEALTH_OK)
-        cluster_fail(f->run->cluster, "status: nothing is wrong, and it says: %s", h->problem[0].message);
+        cluster_fail(f->run->cluster, "status: nothing is wrong, and it says: %s",
+                     h->problem[0].message);
     for (unsigned i = 0; i < s->n; i++)
         was_full |= has_no_space(victim(s, i));
     s->promised = h->level != HEALTH_ERROR && h->may_fail > 0;
@@ -246,7 +289,8 @@ static void begin_trial(struct fault_action *a)
     MARK_IF(s->promised, "status: a replica may fail, and does");
     bool kill = s->n < SIM_REPLICAS && ((s->n < 2 && fault_chance(&s->g, 2)) || s->promised);
     if (kill)
-        faults_crash_node(f, victim(s, (unsigned)fault_draw(&s->g, s->n, SIM_REPLICAS - 1)), fault_chance(&s->g, 2) ? SIM_KILL : SIM_POWER, 2 * TRIAL_NS);
+        faults_crash_node(f, victim(s, (unsigned)fault_draw(&s->g, s->n, SIM_REPLICAS - 1)),
+                          fault_chance(&s->g, 2) ? SIM_KILL : SIM_POWER, 2 * TRIAL_NS);
     workload_add_requests(f->run, 300);
     fault_later(f, TRIAL_NS, end_trial, 0, 0, was_full);
 }
@@ -258,7 +302,10 @@ void status_draw_scenario(struct faults *f, struct fault_rng *g)
     s->g = *g;
     s->fault = (enum lasting_fault)fault_draw(&s->g, 0, LASTING_FAULTS - 1);
     s->first = (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1);
-    s->n = s->fault == NO_FAULT ? 0 : s->fault == FRONTENDS_ISOLATED ? SIM_REPLICAS : fault_chance(&s->g, s->fault == DISK_FULL ? 2 : 4) ? 2 : 1;
+    s->n = s->fault == NO_FAULT                                 ? 0
+           : s->fault == FRONTENDS_ISOLATED                     ? SIM_REPLICAS
+           : fault_chance(&s->g, s->fault == DISK_FULL ? 2 : 4) ? 2
+                                                                : 1;
     s->idle = fault_chance(&s->g, 2) && s->fault != DISK_FULL;
     memset(f->weight, 0, sizeof f->weight);
     f->total = 0;
@@ -294,10 +341,12 @@ void status_finish(struct trial *r)
     struct status_check *s = check_of(r);
     if (r->faults->scenario_kind != SCENARIO_STATUS)
         return;
-    for (uint64_t ns = 0; ns < RECOVERY_NS && !r->cluster->broken && ask(s)->level != HEALTH_OK; ns += NS_PER_S)
+    for (uint64_t ns = 0; ns < RECOVERY_NS && !r->cluster->broken && ask(s)->level != HEALTH_OK;
+         ns += NS_PER_S)
         sim_run_for(r->world, NS_PER_S);
     if (ask(s)->level != HEALTH_OK)
-        cluster_fail(r->cluster, "status: all is well again, and it still says: %s", s->health.problem[0].message);
+        cluster_fail(r->cluster, "status: all is well again, and it still says: %s",
+                     s->health.problem[0].message);
 }
 
 void status_free(struct trial *r)

@@ -1,8 +1,11 @@
-/* The status checker: `qbd status` must agree with what the clients experience (tools/admin/health.h).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The status checker: `qbd status` must agree with what the clients experience
+ * (tools/admin/health.h).
  *
  * In every run: if requests have waited or failed for more than 10 s, the status says so.
- * In runs of the scenario `status`, one lasting fault is injected as well. The status must name it. If the status then says that a
- * replica may fail, a replica is killed, and the volume must go on serving. After the fault, the status must return to "ok". */
+ * In runs of the scenario `status`, one lasting fault is injected as well. The status must name it.
+ * If the status then says that a replica may fail, a replica is killed, and the volume must go on
+ * serving. After the fault, the status must return to "ok". */
 #ifndef QBD_TESTS_SIM_CHECKS_STATUS_H
 #define QBD_TESTS_SIM_CHECKS_STATUS_H
 
@@ -16,6 +19,7 @@ void status_finish(struct trial *r);
 void status_free(struct trial *r);
 
 /* A client's valid request was answered. error: 0, or the NBD error. */
-void status_note_reply(struct trial *r, const struct frontend *f, uint64_t began_ns, bool is_write, uint32_t error);
+void status_note_reply(struct trial *r, const struct frontend *f, uint64_t began_ns, bool is_write,
+                       uint32_t error);
 
 #endif

@@ -1,10 +1,12 @@
-/* A replica's log as its disk shows it: an own reader of the WAL (docs/internals/formats.md "The write-ahead log"), which follows
- * what is durable batch by batch.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica's log as its disk shows it: an own reader of the WAL (docs/internals/formats.md "The
+ * write-ahead log"), which follows what is durable batch by batch.
  *
- * What always holds: every batch below v->lsn was durable as a whole when it was read (header, descriptors, every
- * payload block against its checksum), chained to the one before it, of an incarnation that never falls. v->slot and
- * the rest are what replaying them gives, whatever was checkpointed since: checkpoints must not forget anything of it,
- * which root_check() holds against each new root. */
+ * What always holds: every batch below v->lsn was durable as a whole when it was read (header,
+ * descriptors, every payload block against its checksum), chained to the one before it, of an
+ * incarnation that never falls. v->slot and the rest are what replaying them gives, whatever was
+ * checkpointed since: checkpoints must not forget anything of it, which root_check() holds against
+ * each new root. */
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/store/disk/superblock.h"
@@ -16,7 +18,8 @@
 
 void ck_view_init(struct ck_view *v, struct checks *ck, unsigned index, const struct node *n)
 {
-    *v = (struct ck_view){.ck = ck, .index = index, .node = n, .disk = n->disks, .identity = n->identity, .seq = 1};
+    *v = (struct ck_view){
+        .ck = ck, .index = index, .node = n, .disk = n->disks, .identity = n->identity, .seq = 1};
     v->wal = sim_dir_find(v->node->dir, "wal");
     v->meta = sim_dir_find(v->node->dir, "meta");
     v->wal_bytes = sim_disk_size(v->wal);
@@ -58,19 +61,21 @@ static const struct wal_batch *whole_batch(const struct ck_view *v, uint64_t off
 {
     const struct wal_batch *b = (const void *)sim_disk_page(v->wal, off, true);
     if (b->desc_pages == 0 || (uint64_t)b->desc_pages * BLOCK_SIZE > sizeof v->ck->desc ||
-        off + ((uint64_t)b->desc_pages + b->payload_pages) * BLOCK_SIZE > v->wal_bytes || b->desc_bytes > b->desc_pages * BLOCK_SIZE)
+        off + ((uint64_t)b->desc_pages + b->payload_pages) * BLOCK_SIZE > v->wal_bytes ||
+        b->desc_bytes > b->desc_pages * BLOCK_SIZE)
         return NULL;
     if (b->desc_pages > 1) {
         uint32_t n = b->desc_pages;
         for (uint32_t i = 0; i < n; i++)
-            memcpy(v->ck->desc + i * BLOCK_SIZE, sim_disk_page(v->wal, off + i * BLOCK_SIZE, true), BLOCK_SIZE);
+            memcpy(v->ck->desc + i * BLOCK_SIZE, sim_disk_page(v->wal, off + i * BLOCK_SIZE, true),
+                   BLOCK_SIZE);
         b = (const void *)v->ck->desc;
     }
     return batch_crc(v, b) == b->crc ? b : NULL;
 }
 
-/* store.md §2 "Recovery" (3): a batch that a later one vouches for was durable; rot of it is no torn tail. Said of a
- * START that stands where such a batch was. */
+/* store.md §2 "Recovery" (3): a batch that a later one vouches for was durable; rot of it is no
+ * torn tail. Said of a START that stands where such a batch was. */
 static void confirmed(struct ck_view *v, const struct wal_batch *start)
 {
     uint64_t lsn = start->lsn, seq = start->seq;
@@ -78,11 +83,13 @@ static void confirmed(struct ck_view *v, const struct wal_batch *start)
         return;
     for (uint64_t off = 0; off < v->wal_bytes; off += BLOCK_SIZE) {
         const struct wal_batch *b = (const void *)sim_disk_page(v->wal, off, true);
-        if (b->magic != WAL_MAGIC || b->lsn <= lsn || b->incarnation != v->incarnation || b->durable_seq < seq || b->lsn % v->wal_bytes != off)
+        if (b->magic != WAL_MAGIC || b->lsn <= lsn || b->incarnation != v->incarnation ||
+            b->durable_seq < seq || b->lsn % v->wal_bytes != off)
             continue;
         if ((b = whole_batch(v, off))) {
             VIEW_FAIL(v,
-                      "rot is taken for a torn tail: its log is cut at batch %llu, and batch %llu says that %llu were "
+                      "rot is taken for a torn tail: its log is cut at batch %llu, and batch %llu "
+                      "says that %llu were "
                       "durable",
                       LLU(seq), LLU(b->seq), LLU(b->durable_seq));
             return;
@@ -90,15 +97,16 @@ static void confirmed(struct ck_view *v, const struct wal_batch *start)
     }
 }
 
-/* Damage in what was not read yet stops the reader: it goes on at the running incarnation's START. What it jumps over
- * is taken for lost. */
+/* Damage in what was not read yet stops the reader: it goes on at the running incarnation's START.
+ * What it jumps over is taken for lost. */
 static bool resync(struct ck_view *v)
 {
     uint64_t best = 0, best_lsn = 0;
     const struct wal_batch *found = NULL;
     for (uint64_t off = 0; off < v->wal_bytes; off += BLOCK_SIZE) {
         const struct wal_batch *b = (const void *)sim_disk_page(v->wal, off, true);
-        if (b->magic == WAL_MAGIC && b->flags == WAL_START && b->lsn % v->wal_bytes == off && b->incarnation > best) {
+        if (b->magic == WAL_MAGIC && b->flags == WAL_START && b->lsn % v->wal_bytes == off &&
+            b->incarnation > best) {
             best = b->incarnation;
             best_lsn = b->lsn;
             found = b;
@@ -172,7 +180,8 @@ static bool slabs_are_durable(const struct ck_view *v, const struct ck_entry *e)
     const uint8_t *crcs = e->data + sizeof e->f, *slabs = e->data + e->bytes;
     uint32_t head = ref_head(e->f.block);
     for (uint32_t i = 0; i < slabs_of(e) * SLAB_BLOCKS; i++) {
-        const uint8_t *page = ck_extent_page(v, number_at(slabs, i / SLAB_BLOCKS), i % SLAB_BLOCKS, true);
+        const uint8_t *page =
+            ck_extent_page(v, number_at(slabs, i / SLAB_BLOCKS), i % SLAB_BLOCKS, true);
         if (!page || crc32c(page, BLOCK_SIZE) != number_at(crcs, head + i))
             return false;
     }
@@ -196,18 +205,27 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
     bool refill = r->flags & WAL_REFILL;
     if (!refill && slot > v->last + 1)
         look_at_root(v); /* after a jump, which must be durable by now */
-    if (!v->damaged && (refill ? slot > v->last || (v->slot[slot].hash != e.hash && v->slot[slot].hash) : slot != v->last + 1)) {
-        VIEW_FAIL(v, "slot %llu is %s in the WAL where the log's last slot is %llu", LLU(slot), refill ? "refilled" : "appended", LLU(v->last));
+    if (!v->damaged &&
+        (refill ? slot > v->last || (v->slot[slot].hash != e.hash && v->slot[slot].hash)
+                : slot != v->last + 1)) {
+        VIEW_FAIL(v, "slot %llu is %s in the WAL where the log's last slot is %llu", LLU(slot),
+                  refill ? "refilled" : "appended", LLU(v->last));
         return;
     }
-    bool copied = refill && r->type == WAL_WRITE_REF; /* of slabs that were durable before: newer blocks may stand there */
+    bool copied =
+        refill &&
+        r->type ==
+            WAL_WRITE_REF; /* of slabs that were durable before: newer blocks may stand there */
     if (r->type == WAL_WRITE_REF && !copied && v->node->io_failed && !slabs_are_durable(v, &e))
-        e.hash = 0; /* a slab could not be written: its batch counts, and the value is to come again */
+        e.hash =
+            0; /* a slab could not be written: its batch counts, and the value is to come again */
     slot_reserve(v, slot);
     if (refill && r->type == WAL_ENTRY)
-        ck_refer_no_more(v, slot); /* the value came again, in the log: a slab whose write failed, whole or not, is nobody's after a restart */
+        ck_refer_no_more(v, slot); /* the value came again, in the log: a slab whose write failed,
+                                      whole or not, is nobody's after a restart */
     for (uint32_t i = 0; r->type == WAL_WRITE_REF && e.hash && i < slabs_of(&e); i++)
-        ck_refer(v, number_at(e.data + e.bytes, i), slot, e.hash, e.f.block + ref_head(e.f.block) + (uint64_t)i * SLAB_BLOCKS);
+        ck_refer(v, number_at(e.data + e.bytes, i), slot, e.hash,
+                 e.f.block + ref_head(e.f.block) + (uint64_t)i * SLAB_BLOCKS);
     if (v->slot[slot].hash != e.hash && v->agreed >= slot)
         v->agreed = slot - 1;
     for (uint64_t s = v->last + 1; s < slot; s++)
@@ -222,7 +240,8 @@ static void take_promise(struct ck_view *v, const struct wal_batch *b, const str
     struct ballot was = v->promised, is = {.round = p->round};
     memcpy(is.proposer.b, p->proposer, 16);
     if (ballot_compare(&is, &was) < 0 && !v->damaged)
-        VIEW_FAIL(v, "its promise regresses from round %llu to %llu in the WAL", LLU(was.round), LLU(is.round));
+        VIEW_FAIL(v, "its promise regresses from round %llu to %llu in the WAL", LLU(was.round),
+                  LLU(is.round));
     if (p->max_lease_ns < v->max_lease_ns && !v->damaged)
         VIEW_FAIL(v, "the largest lease shrinks to %llu ns in the WAL", LLU(p->max_lease_ns));
     v->promised = is;
@@ -234,13 +253,17 @@ bool ck_view_agree(struct ck_view *v, uint64_t through, const char *what)
 {
     struct checks *ck = v->ck;
     if (through > ck->chosen_through) {
-        VIEW_FAIL(v, "agreement: %s through slot %llu, but only %llu are chosen", what, LLU(through), LLU(ck->chosen_through));
+        VIEW_FAIL(v, "agreement: %s through slot %llu, but only %llu are chosen", what,
+                  LLU(through), LLU(ck->chosen_through));
         return false;
     }
     for (uint64_t s = v->agreed + 1; s <= through; s++) {
         uint64_t own = ck_view_hash(v, s), chosen = ck->slot[s].chosen;
         if (own != chosen && !(v->damaged && !own) && chosen != CK_UNSEEN) {
-            VIEW_FAIL(v, "agreement: %s through slot %llu, but its log holds another value in slot %llu than was chosen", what, LLU(through), LLU(s));
+            VIEW_FAIL(v,
+                      "agreement: %s through slot %llu, but its log holds another value in slot "
+                      "%llu than was chosen",
+                      what, LLU(through), LLU(s));
             return false;
         }
         v->agreed = s;
@@ -282,7 +305,8 @@ static void take_record(struct ck_view *v, const struct wal_batch *b, const stru
         if (s->group != SIM_GROUP || s->slot > v->last)
             break;
         if (s->slot <= v->commit && !v->damaged)
-            VIEW_FAIL(v, "slot %llu is cut, and %llu are committed there", LLU(s->slot), LLU(v->commit));
+            VIEW_FAIL(v, "slot %llu is cut, and %llu are committed there", LLU(s->slot),
+                      LLU(v->commit));
         v->last = s->slot - 1;
         if (v->ack_checked > v->last)
             v->ack_checked = v->last;
@@ -318,9 +342,11 @@ static const struct wal_batch *next_batch(struct ck_view *v)
 {
     uint64_t off = v->lsn % v->wal_bytes;
     const struct wal_batch *b = (const void *)sim_disk_page(v->wal, off, true);
-    if (b->magic != WAL_MAGIC || b->lsn != v->lsn || b->seq != v->seq || b->prev_lsn != v->prev_lsn || b->prev_crc != v->prev_crc || b->version != DISK_VERSION)
+    if (b->magic != WAL_MAGIC || b->lsn != v->lsn || b->seq != v->seq ||
+        b->prev_lsn != v->prev_lsn || b->prev_crc != v->prev_crc || b->version != DISK_VERSION)
         return NULL;
-    if (b->flags & WAL_START ? b->incarnation <= v->incarnation : b->incarnation != v->incarnation || b->start_lsn != v->start_lsn)
+    if (b->flags & WAL_START ? b->incarnation <= v->incarnation
+                             : b->incarnation != v->incarnation || b->start_lsn != v->start_lsn)
         return NULL;
     return whole_batch(v, off);
 }
@@ -334,7 +360,10 @@ static const struct wal_record *first_record(const struct wal_batch *b)
 static const struct wal_record *next_record(const struct wal_batch *b, const struct wal_record *r)
 {
     const uint8_t *end = (const uint8_t *)b + b->desc_bytes;
-    return (const uint8_t *)(r + 1) <= end && r->body_bytes <= (size_t)(end - (const uint8_t *)(r + 1)) ? r : NULL;
+    return (const uint8_t *)(r + 1) <= end &&
+                   r->body_bytes <= (size_t)(end - (const uint8_t *)(r + 1))
+               ? r
+               : NULL;
 }
 
 static const struct wal_record *after(const struct wal_record *r)
@@ -342,7 +371,8 @@ static const struct wal_record *after(const struct wal_record *r)
     return (const void *)((const uint8_t *)r + ((sizeof *r + r->body_bytes + 7) & ~(size_t)7));
 }
 
-/* A later batch says that this one was durable; or did, and a restart that believed it has put its START there. */
+/* A later batch says that this one was durable; or did, and a restart that believed it has put its
+ * START there. */
 static bool is_confirmed(const struct ck_view *v, const struct wal_batch *b)
 {
     uint64_t seq = b->seq, lsn = b->lsn, incarnation = b->incarnation;
@@ -350,7 +380,9 @@ static bool is_confirmed(const struct ck_view *v, const struct wal_batch *b)
         const struct wal_batch *later = (const void *)sim_disk_page(v->wal, off, true);
         if (later->magic != WAL_MAGIC || later->lsn <= lsn || later->lsn % v->wal_bytes != off)
             continue;
-        if (later->incarnation == incarnation ? later->durable_seq >= seq : later->incarnation == incarnation + 1 && later->flags == WAL_START)
+        if (later->incarnation == incarnation
+                ? later->durable_seq >= seq
+                : later->incarnation == incarnation + 1 && later->flags == WAL_START)
             return true;
     }
     return false;
@@ -359,15 +391,18 @@ static bool is_confirmed(const struct ck_view *v, const struct wal_batch *b)
 /* Every payload block is on media and is what its record says. */
 static bool payload_is_durable(const struct ck_view *v, const struct wal_batch *b)
 {
-    uint64_t at = v->lsn % v->wal_bytes + (uint64_t)b->desc_pages * BLOCK_SIZE, end = at + (uint64_t)b->payload_pages * BLOCK_SIZE;
+    uint64_t at = v->lsn % v->wal_bytes + (uint64_t)b->desc_pages * BLOCK_SIZE,
+             end = at + (uint64_t)b->payload_pages * BLOCK_SIZE;
     if (b->flags & WAL_PAD)
         return true;
     for (const struct wal_record *r = first_record(b); (r = next_record(b, r)); r = after(r)) {
         struct ck_entry e;
         bool refers = r->type == WAL_WRITE_REF;
-        if ((r->type != WAL_ENTRY && !refers) || !ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e) || e.f.kind != ENTRY_WRITE)
+        if ((r->type != WAL_ENTRY && !refers) ||
+            !ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e) || e.f.kind != ENTRY_WRITE)
             continue;
-        if (refers && !(r->flags & WAL_REFILL) && !slabs_are_durable(v, &e) && !(v->node->io_failed && is_confirmed(v, b)))
+        if (refers && !(r->flags & WAL_REFILL) && !slabs_are_durable(v, &e) &&
+            !(v->node->io_failed && is_confirmed(v, b)))
             return false;
         uint32_t head = ref_head(e.f.block), slabs = refers ? slabs_of(&e) : 0;
         for (uint32_t i = 0; i < e.f.nblocks; i++) {
@@ -383,18 +418,21 @@ static bool payload_is_durable(const struct ck_view *v, const struct wal_batch *
     return at == end;
 }
 
-/* A slab that could not be written may have all of it, and a restart makes that durable before it believes it. */
+/* A slab that could not be written may have all of it, and a restart makes that durable before it
+ * believes it. */
 static void take_values_again(struct ck_view *v)
 {
     for (uint64_t s = v->last; s > v->root_applied && s + 4096 > v->last; s--) {
         uint64_t lsn = v->slot[s].lsn;
-        const struct wal_batch *b = v->slot[s].hash == 0 && lsn > 0 ? whole_batch(v, lsn % v->wal_bytes) : NULL;
+        const struct wal_batch *b =
+            v->slot[s].hash == 0 && lsn > 0 ? whole_batch(v, lsn % v->wal_bytes) : NULL;
         if (!b || b->lsn != lsn || b->flags & WAL_PAD)
             continue;
         for (const struct wal_record *r = first_record(b); (r = next_record(b, r)); r = after(r)) {
             struct ck_entry e;
-            if (r->type == WAL_WRITE_REF && ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e) && e.f.group == SIM_GROUP && e.f.slot == s &&
-                slabs_are_durable(v, &e))
+            if (r->type == WAL_WRITE_REF &&
+                ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e) &&
+                e.f.group == SIM_GROUP && e.f.slot == s && slabs_are_durable(v, &e))
                 v->slot[s].hash = e.hash;
         }
     }
@@ -402,7 +440,8 @@ static void take_values_again(struct ck_view *v)
 
 /* ---- roots ---- */
 
-/* Is it the entry that was chosen there? It keeps the ballot under which it was proposed, whichever it was chosen under. */
+/* Is it the entry that was chosen there? It keeps the ballot under which it was proposed, whichever
+ * it was chosen under. */
 static bool was_chosen(const struct checks *ck, const struct log_pos *at)
 {
     const struct ck_slot *s = &ck->slot[at->slot];
@@ -412,20 +451,26 @@ static bool was_chosen(const struct checks *ck, const struct log_pos *at)
     return true; /* its name is forgotten, or was never seen */
 }
 
-/* The root holds a jump (docs/internals/resync.md): its position is one that was chosen, and what the log was below it counts no more. */
+/* The root holds a jump (docs/internals/resync.md): its position is one that was chosen, and what
+ * the log was below it counts no more. */
 static void take_resync_start(struct ck_view *v, const struct group_page *g)
 {
     struct checks *ck = v->ck;
     if (g->resync_start == v->resync_start)
         return;
-    if (g->resync_start < v->resync_start || g->resync_start > ck->chosen_through || g->applied.slot < g->resync_start) {
-        VIEW_FAIL(v, "jumps to slot %llu, after a jump to %llu, and %llu are chosen", LLU(g->resync_start), LLU(v->resync_start), LLU(ck->chosen_through));
+    if (g->resync_start < v->resync_start || g->resync_start > ck->chosen_through ||
+        g->applied.slot < g->resync_start) {
+        VIEW_FAIL(v, "jumps to slot %llu, after a jump to %llu, and %llu are chosen",
+                  LLU(g->resync_start), LLU(v->resync_start), LLU(ck->chosen_through));
         return;
     }
-    MARK_IF(g->applied.slot == g->resync_start && !ballot_equal(&g->applied.e, &ck->ballot[ck->slot[g->resync_start].chosen_ballot]->b),
-            "checker: a resync start to an entry that a later ballot chose");
+    MARK_IF(
+        g->applied.slot == g->resync_start &&
+            !ballot_equal(&g->applied.e, &ck->ballot[ck->slot[g->resync_start].chosen_ballot]->b),
+        "checker: a resync start to an entry that a later ballot chose");
     if (g->applied.slot == g->resync_start && !was_chosen(ck, &g->applied)) {
-        VIEW_FAIL(v, "jumps to slot %llu of ballot %llu, which is not the one that was chosen", LLU(g->resync_start), LLU(g->applied.e.round));
+        VIEW_FAIL(v, "jumps to slot %llu of ballot %llu, which is not the one that was chosen",
+                  LLU(g->resync_start), LLU(g->applied.e.round));
         return;
     }
     ck->stats.resync_starts++;
@@ -441,7 +486,8 @@ static void take_resync_start(struct ck_view *v, const struct group_page *g)
         v->agreed = g->resync_start;
 }
 
-/* What the root lets go is kept elsewhere: a restart would find all that this replica has ever said. */
+/* What the root lets go is kept elsewhere: a restart would find all that this replica has ever
+ * said. */
 static void root_check(struct ck_view *v, const struct root *r)
 {
     const struct group_page *g = ck_group_page(v->meta, r, true);
@@ -449,9 +495,11 @@ static void root_check(struct ck_view *v, const struct root *r)
     v->root_tail_lsn = r->tail_lsn;
     v->ck->stats.roots++;
     ck_owners_load(v, r, g);
-    /* a write of it went elsewhere, and an older page stands there: no restart would take this checkpoint either */
+    /* a write of it went elsewhere, and an older page stands there: no restart would take this
+     * checkpoint either */
     if (v->damaged && !ck_is_whole(v->meta, r, true)) {
-        MARK_IF(g && g->resync_start > v->resync_start, "checker: a resync start in a checkpoint with damaged pages");
+        MARK_IF(g && g->resync_start > v->resync_start,
+                "checker: a resync start in a checkpoint with damaged pages");
         if (g && g->resync_start > v->resync_start)
             take_resync_start(v, g); /* but the replica that runs has jumped */
         return;
@@ -470,14 +518,18 @@ static void root_check(struct ck_view *v, const struct root *r)
     }
     ck_members_kept(v, g);
     if (v->promised_lsn < r->tail_lsn && ballot_compare(&g->promised, &v->promised) < 0)
-        VIEW_FAIL(v, "checkpoint %llu forgets the promise of round %llu", LLU(r->checkpoint), LLU(v->promised.round));
+        VIEW_FAIL(v, "checkpoint %llu forgets the promise of round %llu", LLU(r->checkpoint),
+                  LLU(v->promised.round));
     if (v->promised_lsn < r->tail_lsn && g->max_lease_ns < v->max_lease_ns)
         VIEW_FAIL(v, "checkpoint %llu forgets the largest lease", LLU(r->checkpoint));
     if (g->applied.slot > v->commit)
-        VIEW_FAIL(v, "checkpoint %llu holds slots through %llu, and the durable commit is %llu", LLU(r->checkpoint), LLU(g->applied.slot), LLU(v->commit));
+        VIEW_FAIL(v, "checkpoint %llu holds slots through %llu, and the durable commit is %llu",
+                  LLU(r->checkpoint), LLU(g->applied.slot), LLU(v->commit));
     for (uint64_t s = g->applied.slot + 1; s <= v->last; s++)
         if (v->slot[s].lsn < r->tail_lsn && v->slot[s].hash) {
-            VIEW_FAIL(v, "checkpoint %llu holds slots through %llu and lets go of slot %llu in the WAL", LLU(r->checkpoint), LLU(g->applied.slot), LLU(s));
+            VIEW_FAIL(
+                v, "checkpoint %llu holds slots through %llu and lets go of slot %llu in the WAL",
+                LLU(r->checkpoint), LLU(g->applied.slot), LLU(s));
             return;
         }
 }
@@ -493,12 +545,14 @@ void ck_view_advance(struct ck_view *v)
 {
     const struct wal_batch *b;
     bool any = false;
-    v->gone =
-        v->gone || v->node->absent || v->node->disks != v->disk || sim_dir_find(v->node->dir, "wal") != v->wal || sim_dir_find(v->node->dir, "meta") != v->meta;
+    v->gone = v->gone || v->node->absent || v->node->disks != v->disk ||
+              sim_dir_find(v->node->dir, "wal") != v->wal ||
+              sim_dir_find(v->node->dir, "meta") != v->meta;
     if (v->gone)
         return;
     while ((b = next_batch(v)) && payload_is_durable(v, b)) {
-        for (const struct wal_record *r = first_record(b); !(b->flags & WAL_PAD) && (r = next_record(b, r)); r = after(r))
+        for (const struct wal_record *r = first_record(b);
+             !(b->flags & WAL_PAD) && (r = next_record(b, r)); r = after(r))
             take_record(v, b, r);
         v->ck->stats.durable_batches++;
         v->prev_lsn = b->lsn;
@@ -537,5 +591,7 @@ void ck_wal_written(struct ck_view *v, const uint8_t *data, uint64_t len)
         return;
     ck_look_at_root(v);
     if (end > v->root_tail_lsn + v->wal_bytes)
-        VIEW_FAIL(v, "the WAL batch at LSN %llu overwrites what the durable root (tail %llu) still needs", LLU(b->lsn), LLU(v->root_tail_lsn));
+        VIEW_FAIL(
+            v, "the WAL batch at LSN %llu overwrites what the durable root (tail %llu) still needs",
+            LLU(b->lsn), LLU(v->root_tail_lsn));
 }

@@ -1,6 +1,9 @@
-/* The end of a run that scrubs: memory of one replica goes bad, so that a block of it changes under a good checksum. No checksum can tell; the
- * comparison with its peers must (docs/internals/resync.md section 9): the block is disowned, and what the others have comes back. Nobody reads meanwhile:
- * whoever read there first would be answered wrongly, which is no bug of a scrub. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The end of a run that scrubs: memory of one replica goes bad, so that a block of it changes under
+ * a good checksum. No checksum can tell; the comparison with its peers must
+ * (docs/internals/resync.md section 9): the block is disowned, and what the others have comes back.
+ * Nobody reads meanwhile: whoever read there first would be answered wrongly, which is no bug of a
+ * scrub. */
 #include <stdio.h>
 
 #include "base/util/crc32c.h"
@@ -29,7 +32,8 @@ static bool is_plain(struct store *s, struct region *r, const struct cached_leaf
     const struct leaf *p = c->page;
     const struct bad_leaf *b = bad_leaf(r, c->number);
     uint64_t block = r->entry->region * (uint64_t)REGION_BLOCKS + c->number * LEAF_BLOCKS + i;
-    return p->slab[i / SLAB_BLOCKS] != SLAB_NONE && !bit_get(p->zero, i) && !bit_get(p->bad, i) && !bit_get(p->lost, i) && !(b && bit_get(b->bits, i)) &&
+    return p->slab[i / SLAB_BLOCKS] != SLAB_NONE && !bit_get(p->zero, i) && !bit_get(p->bad, i) &&
+           !bit_get(p->lost, i) && !(b && bit_get(b->bits, i)) &&
            overlay_find(s, r, block, &page) == OVERLAY_NONE;
 }
 
@@ -39,7 +43,8 @@ static bool alter_block(struct altered *a, struct region *r, struct cached_leaf 
     uint8_t data[BLOCK_SIZE];
     char name[32];
     struct store *s = store_of(a->node);
-    uint32_t per = (uint32_t)(a->run->scale.sizes.extent_bytes / SLAB_BYTES), slab = c->page->slab[i / SLAB_BLOCKS];
+    uint32_t per = (uint32_t)(a->run->scale.sizes.extent_bytes / SLAB_BYTES),
+             slab = c->page->slab[i / SLAB_BLOCKS];
     uint64_t at = slab % per * (uint64_t)SLAB_BYTES + i % SLAB_BLOCKS * (uint64_t)BLOCK_SIZE;
     snprintf(name, sizeof name, "extents/%05u", slab / per);
     struct sim_disk *d = sim_dir_find(a->node->dir, name);
@@ -69,7 +74,8 @@ static bool alter_any(struct altered *a)
     return false;
 }
 
-/* What a scrub that is reading took from the leaf before is not what it finds on disk afterwards: its checksums would not be good. */
+/* What a scrub that is reading took from the leaf before is not what it finds on disk afterwards:
+ * its checksums would not be good. */
 static bool is_not_reading(void *user)
 {
     const struct altered *a = user;
@@ -88,13 +94,16 @@ static bool is_over(void *user)
     const struct opage *page;
     if (!c || c->loading)
         return true; /* it went from memory, and with it the wrong checksum */
-    /* Somebody else who was reading found that data and checksum differ, and the block is repaired for that; or a client
-     * that had been resting has written there. */
-    MARK_IF(overlay_find(s, r, a->block, &page) != OVERLAY_NONE, "checker: an altered block is rewritten before a scrub finds it");
-    return overlay_find(s, r, a->block, &page) != OVERLAY_NONE || c->page->crc[a->block % LEAF_BLOCKS] != a->crc;
+    /* Somebody else who was reading found that data and checksum differ, and the block is repaired
+     * for that; or a client that had been resting has written there. */
+    MARK_IF(overlay_find(s, r, a->block, &page) != OVERLAY_NONE,
+            "checker: an altered block is rewritten before a scrub finds it");
+    return overlay_find(s, r, a->block, &page) != OVERLAY_NONE ||
+           c->page->crc[a->block % LEAF_BLOCKS] != a->crc;
 }
 
-/* What is damaged there may still have to be repaired: from this replica, too, and then two of three have what was changed. */
+/* What is damaged there may still have to be repaired: from this replica, too, and then two of
+ * three have what was changed. */
 static bool others_are_damaged(const struct trial *r, const struct node *n)
 {
     bool damaged = false;
@@ -115,10 +124,12 @@ const char *alter_and_scrub(struct trial *r)
     }
     for (unsigned i = 0; i < c->n_nodes; i++) {
         struct altered a = {.run = r, .node = &c->node[i]};
-        if (!a.node->ready || a.node->io_failed || !cluster_votes(&c->members, a.node) || others_are_damaged(r, a.node))
+        if (!a.node->ready || a.node->io_failed || !cluster_votes(&c->members, a.node) ||
+            others_are_damaged(r, a.node))
             continue;
         checks_end(r->checks); /* what is wrong now is meant to be */
-        if (!sim_run_until(r->world, is_not_reading, &a, HEAL_NS) || c->broken || !a.node->ready || !alter_any(&a))
+        if (!sim_run_until(r->world, is_not_reading, &a, HEAL_NS) || c->broken || !a.node->ready ||
+            !alter_any(&a))
             continue;
         MARK("operator: a block changes under a good checksum");
         if (!sim_run_until(r->world, is_over, &a, HEAL_NS))

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/sim/faults/atlas.h"
 
 #include <stdio.h>
@@ -9,17 +10,20 @@
 
 void atlas_init(struct atlas *a, struct cluster *c, bool beyond, struct fault_rng *g)
 {
-    *a = (struct atlas){.cluster = c, .beyond = beyond, .victim = (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1)};
+    *a = (struct atlas){
+        .cluster = c, .beyond = beyond, .victim = (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1)};
 }
 
 struct node *atlas_choose(struct atlas *a, struct fault_rng *g)
 {
     unsigned any = (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1);
     struct node *n = &a->cluster->node[a->beyond ? any : a->victim];
-    return n->formatting || n->replaced || n->absent || a->damage[n->index] & DAMAGE_STATE ? NULL : n;
+    return n->formatting || n->replaced || n->absent || a->damage[n->index] & DAMAGE_STATE ? NULL
+                                                                                           : n;
 }
 
-/* It holds all that is chosen, or will have it from those that do; and knows by its disk who votes, unless the operator was told that a majority does. */
+/* It holds all that is chosen, or will have it from those that do; and knows by its disk who votes,
+ * unless the operator was told that a majority does. */
 static bool holds_all(struct checks *ck, const struct node *n, uint64_t *commit)
 {
     const struct cluster *c = n->cluster;
@@ -62,10 +66,12 @@ void atlas_new_disk(struct atlas *a, const struct node *n)
 {
     a->damage[n->index] = 0;
     a->superblock_copies[n->index] = 0;
-    a->victim = n->index; /* what else is damaged later is damaged there, where replication has nothing to lose */
+    a->victim = n->index; /* what else is damaged later is damaged there, where replication has
+                             nothing to lose */
 }
 
-/* The others must hold all that is committed, each in reach of the other's log: what they may lack is copied only by issue 4. */
+/* The others must hold all that is committed, each in reach of the other's log: what they may lack
+ * is copied only by issue 4. */
 bool atlas_may_lose(const struct atlas *a, const struct node *n)
 {
     if (a->beyond)
@@ -78,7 +84,8 @@ bool atlas_may_lose(const struct atlas *a, const struct node *n)
             const struct node *other = &a->cluster->node[i];
             if (other == n)
                 continue;
-            struct replica_group *g = other->ready ? replica_find_group(other->replica, SIM_GROUP) : NULL;
+            struct replica_group *g =
+                other->ready ? replica_find_group(other->replica, SIM_GROUP) : NULL;
             if (!g || g->acceptor.needs_resync || g->acceptor.n_lost > 0)
                 return false;
             if (pass == 1 && (g->acceptor.commit < floor || g->acceptor.commit + 32 < commit))
@@ -108,8 +115,12 @@ static void note_batch(struct batches *all, const struct wal_batch *b)
         all->batch = realloc(all->batch, all->cap * sizeof all->batch[0]);
         assert(all->batch);
     }
-    all->batch[all->n++] = (struct found_batch){
-        .lsn = b->lsn, .seq = b->seq, .bytes = wal_batch_bytes(b), .durable_seq = b->durable_seq, .incarnation = b->incarnation, .start_lsn = b->start_lsn};
+    all->batch[all->n++] = (struct found_batch){.lsn = b->lsn,
+                                                .seq = b->seq,
+                                                .bytes = wal_batch_bytes(b),
+                                                .durable_seq = b->durable_seq,
+                                                .incarnation = b->incarnation,
+                                                .start_lsn = b->start_lsn};
 }
 
 /* Batches that would be good if the power failed now and nothing else landed. */
@@ -120,14 +131,16 @@ static void find_batches(struct sim_disk *wal, const uint8_t salt[16], struct ba
     for (uint64_t off = 0; off < size; off += BLOCK_SIZE) {
         const struct wal_batch *page = (const void *)sim_disk_page(wal, off, true);
         uint64_t pages = page->desc_pages;
-        if (page->magic != WAL_MAGIC || page->lsn % size != off || pages == 0 || pages > WAL_DESC_PAGES_MAX || off + pages * BLOCK_SIZE > size)
+        if (page->magic != WAL_MAGIC || page->lsn % size != off || pages == 0 ||
+            pages > WAL_DESC_PAGES_MAX || off + pages * BLOCK_SIZE > size)
             continue;
         const struct wal_batch *b = page;
         if (pages > 1) {
             sim_disk_peek_durable(wal, off, copy, pages * BLOCK_SIZE);
             b = (const void *)copy;
         }
-        if (wal_check_batch(salt, size, b->lsn, (const uint8_t *)b, pages * BLOCK_SIZE) == WAL_CHECK_OK)
+        if (wal_check_batch(salt, size, b->lsn, (const uint8_t *)b, pages * BLOCK_SIZE) ==
+            WAL_CHECK_OK)
             note_batch(all, b);
     }
 }
@@ -165,7 +178,8 @@ static int younger_first(const void *a, const void *b)
 }
 
 /* The proven batch that has `back` younger ones. */
-static void take_batch(struct sim_disk *wal, const struct batches *all, uint32_t back, struct spot *ret)
+static void take_batch(struct sim_disk *wal, const struct batches *all, uint32_t back,
+                       struct spot *ret)
 {
     assert(back < all->n);
     const struct found_batch *b = &all->batch[back];
@@ -204,7 +218,8 @@ bool atlas_wal_batch(struct node *n, struct fault_rng *g, struct spot *ret)
     struct batches all = {0};
     bool found = find_proven(n, &all);
     if (found) { /* more often a young one */
-        uint32_t back = (uint32_t)(fault_chance(g, 2) ? fault_draw(g, 0, all.n - 1) : fault_draw_log(g, 1, all.n) - 1);
+        uint32_t back = (uint32_t)(fault_chance(g, 2) ? fault_draw(g, 0, all.n - 1)
+                                                      : fault_draw_log(g, 1, all.n) - 1);
         take_batch(sim_dir_find(n->dir, "wal"), &all, back, ret);
     }
     free(all.batch);
@@ -224,8 +239,8 @@ unsigned atlas_wal_newest(struct node *n, unsigned want, struct spot *ret)
 
 /* ---- extents ---- */
 
-/* Slabs that large writes wait for which nobody vouches for yet: rot there can't be told from a torn write, like rot
- * of the newest batch. */
+/* Slabs that large writes wait for which nobody vouches for yet: rot there can't be told from a
+ * torn write, like rot of the newest batch. */
 struct stakes {
     uint8_t slab[1 << 16];
 };
@@ -246,7 +261,8 @@ static const struct wal_batch *peek_batch(struct sim_disk *wal, uint64_t off)
     return b;
 }
 
-/* What was copied forward refers to slabs that were durable before: nobody looks at them for its sake. */
+/* What was copied forward refers to slabs that were durable before: nobody looks at them for its
+ * sake. */
 static void stakes_of_batch(struct sim_disk *wal, uint64_t off, struct stakes *s)
 {
     struct wal_cursor c;
@@ -269,7 +285,8 @@ static void stakes_in_memory(const struct store *st, uint64_t proven_lsn, struct
         struct group *g = st->groups[p];
         for (uint64_t slot = g ? g->log.base.slot + 1 : 1; g && slot <= g->last; slot++) {
             const struct slot_info *i = log_slot(g, slot);
-            bool proven = i->ref && i->ref->written && !i->ref->gone && i->place.desc_lsn > 0 && i->place.desc_lsn < proven_lsn;
+            bool proven = i->ref && i->ref->written && !i->ref->gone && i->place.desc_lsn > 0 &&
+                          i->place.desc_lsn < proven_lsn;
             for (uint32_t k = 0; proven && k < i->ref->n; k++)
                 set_stake(s, i->ref->slab[k], false);
         }
@@ -281,7 +298,8 @@ static void find_stakes(struct node *n, struct stakes *s)
     struct superblock sb;
     struct batches all = {0};
     struct sim_disk *wal = sim_dir_find(n->dir, "wal");
-    const struct store *st = n->replica && n->replica->store && n->replica->store->ready ? n->replica->store : NULL;
+    const struct store *st =
+        n->replica && n->replica->store && n->replica->store->ready ? n->replica->store : NULL;
     memset(s, 0, sizeof *s);
     if (read_superblock(n, &sb))
         find_batches(wal, sb.salt, &all);
@@ -301,10 +319,12 @@ static void find_stakes(struct node *n, struct stakes *s)
 
 static uint32_t slab_of(const struct sim_disk *d, uint64_t off)
 {
-    return (uint32_t)(strtoul(sim_disk_name(d) + 8, NULL, 10) * (sim_disk_size(d) / SLAB_BYTES) + off / SLAB_BYTES);
+    return (uint32_t)(strtoul(sim_disk_name(d) + 8, NULL, 10) * (sim_disk_size(d) / SLAB_BYTES) +
+                      off / SLAB_BYTES);
 }
 
-/* The next page, round and round over all extents from a drawn one on, that is a leaf or that is data. */
+/* The next page, round and round over all extents from a drawn one on, that is a leaf or that is
+ * data. */
 static bool find_in_extents(struct node *n, struct fault_rng *g, bool leaf, struct spot *ret)
 {
     struct sim_disk *extent[64];
@@ -316,14 +336,16 @@ static bool find_in_extents(struct node *n, struct fault_rng *g, bool leaf, stru
         return false;
     static struct stakes stakes;
     find_stakes(n, &stakes);
-    uint64_t pages = sim_disk_size(extent[0]) / BLOCK_SIZE, all = pages * n_extents, first = fault_draw(g, 0, all - 1);
+    uint64_t pages = sim_disk_size(extent[0]) / BLOCK_SIZE, all = pages * n_extents,
+             first = fault_draw(g, 0, all - 1);
     for (uint64_t i = 0; i < all; i++) {
         uint64_t p = (first + i) % all;
         struct sim_disk *d = extent[p / pages];
         if (sim_disk_is_blank(d, p % pages * BLOCK_SIZE))
             continue;
         const struct meta_header *h = (const void *)sim_disk_page(d, p % pages * BLOCK_SIZE, false);
-        if ((h->magic == META_MAGIC + META_LEAF) != leaf || stakes.slab[slab_of(d, p % pages * BLOCK_SIZE)])
+        if ((h->magic == META_MAGIC + META_LEAF) != leaf ||
+            stakes.slab[slab_of(d, p % pages * BLOCK_SIZE)])
             continue;
         *ret = (struct spot){.disk = d, .off = p % pages * BLOCK_SIZE, .len = BLOCK_SIZE};
         return true;
@@ -341,7 +363,8 @@ unsigned atlas_all_data(struct node *n, struct spot *ret, unsigned cap)
             continue;
         for (uint64_t off = 0; off < sim_disk_size(d) && count < cap; off += BLOCK_SIZE) {
             const struct meta_header *h = (const void *)sim_disk_page(d, off, false);
-            if (!sim_disk_is_blank(d, off) && h->magic != META_MAGIC + META_LEAF && !stakes.slab[slab_of(d, off)])
+            if (!sim_disk_is_blank(d, off) && h->magic != META_MAGIC + META_LEAF &&
+                !stakes.slab[slab_of(d, off)])
                 ret[count++] = (struct spot){.disk = d, .off = off, .len = BLOCK_SIZE};
         }
     }
@@ -365,18 +388,22 @@ static struct spot slab_spot(struct node *n, uint32_t slab)
     char name[32];
     uint32_t per = (uint32_t)(sim_disk_size(sim_dir_find(n->dir, "extents/00000")) / SLAB_BYTES);
     snprintf(name, sizeof name, "extents/%05u", slab / per);
-    return (struct spot){.disk = sim_dir_find(n->dir, name), .off = slab % per * (uint64_t)SLAB_BYTES, .len = SLAB_BYTES};
+    return (struct spot){.disk = sim_dir_find(n->dir, name),
+                         .off = slab % per * (uint64_t)SLAB_BYTES,
+                         .len = SLAB_BYTES};
 }
 
 static bool holds_value(const struct spot *s, const uint32_t *crc)
 {
     for (uint32_t i = 0; i < SLAB_BLOCKS; i++)
-        if (crc32c(sim_disk_page(s->disk, s->off + i * (uint64_t)BLOCK_SIZE, false), BLOCK_SIZE) != crc[i])
+        if (crc32c(sim_disk_page(s->disk, s->off + i * (uint64_t)BLOCK_SIZE, false), BLOCK_SIZE) !=
+            crc[i])
             return false;
     return true;
 }
 
-unsigned atlas_references_of(struct node *n, const struct spot *batch, struct spot *ret, unsigned cap)
+unsigned atlas_references_of(struct node *n, const struct spot *batch, struct spot *ret,
+                             unsigned cap)
 {
     unsigned count = 0;
     struct wal_cursor c;
@@ -388,7 +415,8 @@ unsigned atlas_references_of(struct node *n, const struct spot *batch, struct sp
         const struct entry_format *e = (const void *)wal_record_body(r);
         for (uint32_t i = 0; i < n_slabs && count < cap; i++) {
             struct spot s = slab_spot(n, slab[i]);
-            if (s.disk && holds_value(&s, (const uint32_t *)(const void *)(e + 1) + ref_head(e->block) + i * SLAB_BLOCKS))
+            if (s.disk && holds_value(&s, (const uint32_t *)(const void *)(e + 1) +
+                                              ref_head(e->block) + i * SLAB_BLOCKS))
                 ret[count++] = s;
         }
     }
@@ -426,7 +454,8 @@ bool atlas_reference(struct node *n, struct fault_rng *g, struct spot *ret)
 /* Within bounds one copy always stays: a replica must start with it. */
 bool atlas_superblock(struct atlas *a, struct node *n, struct fault_rng *g, struct spot *ret)
 {
-    unsigned copy = (unsigned)fault_draw(g, 0, SUPERBLOCK_COPIES - 1), all = (1u << SUPERBLOCK_COPIES) - 1;
+    unsigned copy = (unsigned)fault_draw(g, 0, SUPERBLOCK_COPIES - 1),
+             all = (1u << SUPERBLOCK_COPIES) - 1;
     unsigned damaged = a->superblock_copies[n->index] | 1u << copy;
     if (damaged == all) {
         if (!a->beyond)
@@ -434,14 +463,17 @@ bool atlas_superblock(struct atlas *a, struct node *n, struct fault_rng *g, stru
         atlas_damaged(a, n, DAMAGE_SUPERBLOCK);
     }
     a->superblock_copies[n->index] = damaged;
-    *ret = (struct spot){.disk = sim_dir_find(n->dir, "superblock"), .off = copy * (uint64_t)SUPERBLOCK_STRIDE, .len = BLOCK_SIZE};
+    *ret = (struct spot){.disk = sim_dir_find(n->dir, "superblock"),
+                         .off = copy * (uint64_t)SUPERBLOCK_STRIDE,
+                         .len = BLOCK_SIZE};
     return true;
 }
 
 bool atlas_meta(struct node *n, struct fault_rng *g, struct spot *ret)
 {
     struct sim_disk *meta = sim_dir_find(n->dir, "meta");
-    uint64_t pages = sim_disk_size(meta) / BLOCK_SIZE, first = fault_chance(g, 3) ? fault_draw(g, 0, 1) : fault_draw(g, 0, pages - 1);
+    uint64_t pages = sim_disk_size(meta) / BLOCK_SIZE,
+             first = fault_chance(g, 3) ? fault_draw(g, 0, 1) : fault_draw(g, 0, pages - 1);
     for (uint64_t i = 0; i < pages; i++) {
         uint64_t p = (first + i) % pages;
         if (sim_disk_is_blank(meta, p * BLOCK_SIZE))

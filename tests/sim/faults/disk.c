@@ -1,4 +1,6 @@
-/* What goes wrong with disks: operations that fail or take long, a crash at an operation, lasting damage where the atlas allows it, no room. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What goes wrong with disks: operations that fail or take long, a crash at an operation, lasting
+ * damage where the atlas allows it, no room. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -48,7 +50,9 @@ static void count_error(struct faults *f, struct node *n, const struct sim_io_in
 {
     f->disk->errors[n->index]++;
     n->io_failed = true;
-    fault_count(f, io->kind == SIM_READ ? FAULT_READ_ERROR : io->kind == SIM_FLUSH ? FAULT_FLUSH_ERROR : FAULT_WRITE_ERROR);
+    fault_count(f, io->kind == SIM_READ    ? FAULT_READ_ERROR
+                   : io->kind == SIM_FLUSH ? FAULT_FLUSH_ERROR
+                                           : FAULT_WRITE_ERROR);
 }
 
 static bool matches(const struct armed *x, const struct sim_disk *d, const struct sim_io_info *io)
@@ -57,7 +61,8 @@ static bool matches(const struct armed *x, const struct sim_disk *d, const struc
            strncmp(d ? sim_disk_name(d) : "extents/", x->disk, strlen(x->disk)) == 0;
 }
 
-/* The next death in the WAL, counted from a process's beginning. Its START batch is one of the writes. */
+/* The next death in the WAL, counted from a process's beginning. Its START batch is one of the
+ * writes. */
 static void arm_tear(struct faults *f, unsigned node)
 {
     struct faults_disk *x = f->disk;
@@ -108,9 +113,11 @@ static void on_io(void *user, struct sim_disk *d, const struct sim_io_info *io)
 
 static struct armed draw_armed(struct fault_rng *g, enum fault kind, uint32_t most)
 {
-    static const char *const disks[] = {"", "", "wal", "wal", "meta", "extents/", "extents/", "superblock"};
+    static const char *const disks[] = {"",     "",         "wal",      "wal",
+                                        "meta", "extents/", "extents/", "superblock"};
     struct armed a = {.kind = kind,
-                      .io = fault_chance(g, 3) ? (enum sim_io)fault_draw(g, 0, SIM_IO_KINDS - 1) : SIM_IO_KINDS,
+                      .io = fault_chance(g, 3) ? (enum sim_io)fault_draw(g, 0, SIM_IO_KINDS - 1)
+                                               : SIM_IO_KINDS,
                       .complete = fault_chance(g, 2),
                       .left = (uint32_t)fault_draw_log(g, 1, most) - 1,
                       .how = fault_chance(g, 2) ? SIM_POWER : SIM_KILL,
@@ -126,8 +133,9 @@ static void arm_crash(struct faults *f, struct fault_rng *g, enum fault kind)
     struct armed a = draw_armed(g, kind, kind == FAULT_CRASH_IN_RECOVERY ? 20 : 60);
     uint64_t outage = fault_outage(g);
     enum sim_crash how = fault_chance(g, 2) ? SIM_POWER : SIM_KILL;
-    fault_say(f, "%s crashes (%s) at the %s of operation %u of kind %d on %s*%s", n->host, a.how == SIM_POWER ? "power" : "kill",
-              a.complete ? "completion" : "submission", a.left + 1, (int)a.io, a.disk,
+    fault_say(f, "%s crashes (%s) at the %s of operation %u of kind %d on %s*%s", n->host,
+              a.how == SIM_POWER ? "power" : "kill", a.complete ? "completion" : "submission",
+              a.left + 1, (int)a.io, a.disk,
               kind == FAULT_CRASH_IN_RECOVERY     ? ", counted from its next start"
               : kind == FAULT_CRASH_IN_CHECKPOINT ? ", in a checkpoint"
                                                   : "");
@@ -161,26 +169,33 @@ static struct sim_disk *any_disk(struct node *n, struct fault_rng *g)
     return d;
 }
 
-/* A sector that can't be written any more, for whoever comes back to it: after a crash, or, where a leaf stands, with every second checkpoint. */
+/* A sector that can't be written any more, for whoever comes back to it: after a crash, or, where a
+ * leaf stands, with every second checkpoint. */
 static void wear_out(struct faults *f, struct fault_rng *g, struct node *n)
 {
     struct spot s;
     if (!(fault_chance(g, 2) ? atlas_leaf(n, g, &s) : atlas_data(n, g, &s)))
         return;
-    fault_say(f, "%s: %s: %llu can't be written any more", n->host, sim_disk_name(s.disk), (unsigned long long)s.off);
+    fault_say(f, "%s: %s: %llu can't be written any more", n->host, sim_disk_name(s.disk),
+              (unsigned long long)s.off);
     sim_disk_refuse(s.disk, s.off, BLOCK_SIZE);
 }
 
-/* A failed write or flush is told, so nothing is lost by it; a block that can't be read is one copy less, hence the victim's alone. */
+/* A failed write or flush is told, so nothing is lost by it; a block that can't be read is one copy
+ * less, hence the victim's alone. */
 static void plant_error(struct faults *f, struct fault_rng *g, enum fault kind)
 {
     struct node *n = kind == FAULT_READ_ERROR ? atlas_choose(&f->disk->atlas, g) : any_node(f, g);
     if (!n || n->formatting || n->absent)
         return;
-    enum sim_io io = kind == FAULT_READ_ERROR ? SIM_READ : kind == FAULT_FLUSH_ERROR ? SIM_FLUSH : SIM_WRITE;
+    enum sim_io io = kind == FAULT_READ_ERROR    ? SIM_READ
+                     : kind == FAULT_FLUSH_ERROR ? SIM_FLUSH
+                                                 : SIM_WRITE;
     struct sim_disk *d = any_disk(n, g);
-    uint32_t after = (uint32_t)fault_draw_log(g, 1, 100) - 1, times = fault_chance(g, 4) ? (uint32_t)fault_draw(g, 2, 10) : 1;
-    fault_say(f, "%s: %s: after %u more, %u operations fail (%s)", n->host, sim_disk_name(d), after, times, fault_name(kind));
+    uint32_t after = (uint32_t)fault_draw_log(g, 1, 100) - 1,
+             times = fault_chance(g, 4) ? (uint32_t)fault_draw(g, 2, 10) : 1;
+    fault_say(f, "%s: %s: after %u more, %u operations fail (%s)", n->host, sim_disk_name(d), after,
+              times, fault_name(kind));
     sim_disk_fail(d, io, after, times, EIO);
     if (kind == FAULT_WRITE_ERROR)
         wear_out(f, g, n);
@@ -188,7 +203,8 @@ static void plant_error(struct faults *f, struct fault_rng *g, enum fault kind)
 
 /* ---- lasting damage ---- */
 
-/* Before it is done: from then on nobody may expect of this replica that all that was durable is there. */
+/* Before it is done: from then on nobody may expect of this replica that all that was durable is
+ * there. */
 static void note_damage(struct faults *f, struct node *n, enum damage what)
 {
     atlas_damaged(&f->disk->atlas, n, what);
@@ -202,14 +218,17 @@ static void flip_bits(struct spot *s, struct fault_rng *g)
         uint64_t sector[64];
         for (unsigned i = 0; i < ARRAY_LEN(sector); i++)
             sector[i] = fault_draw(g, 0, UINT64_MAX - 1);
-        sim_disk_poke(s->disk, s->off + fault_draw(g, 0, s->len / 512 - 1) * 512, sector, sizeof sector);
+        sim_disk_poke(s->disk, s->off + fault_draw(g, 0, s->len / 512 - 1) * 512, sector,
+                      sizeof sector);
         return;
     }
     for (uint64_t i = fault_draw_log(g, 1, 8); i > 0; i--)
-        sim_disk_flip(s->disk, s->off + fault_draw(g, 0, s->len - 1), (unsigned)fault_draw(g, 0, 7));
+        sim_disk_flip(s->disk, s->off + fault_draw(g, 0, s->len - 1),
+                      (unsigned)fault_draw(g, 0, 7));
 }
 
-static bool find_spot(struct faults *f, struct node *n, struct fault_rng *g, enum fault kind, struct spot *s, enum damage *what)
+static bool find_spot(struct faults *f, struct node *n, struct fault_rng *g, enum fault kind,
+                      struct spot *s, enum damage *what)
 {
     switch (kind) {
     case FAULT_FLIP_WAL:
@@ -235,18 +254,22 @@ static bool find_spot(struct faults *f, struct node *n, struct fault_rng *g, enu
     }
 }
 
-static void damage_node(struct faults *f, struct node *n, struct fault_rng *g, enum fault kind, uint64_t times)
+static void damage_node(struct faults *f, struct node *n, struct fault_rng *g, enum fault kind,
+                        uint64_t times)
 {
-    bool latent = kind == FAULT_LATENT_WAL || kind == FAULT_LATENT_DATA || kind == FAULT_LATENT_LEAF;
+    bool latent =
+        kind == FAULT_LATENT_WAL || kind == FAULT_LATENT_DATA || kind == FAULT_LATENT_LEAF;
     for (uint64_t i = 0; i < times; i++) {
         struct spot s;
         enum damage what;
         if (!find_spot(f, n, g, kind, &s, &what))
             return;
-        fault_say(f, "%s: %s: %s in %llu + %llu", n->host, sim_disk_name(s.disk), fault_name(kind), (unsigned long long)s.off, (unsigned long long)s.len);
+        fault_say(f, "%s: %s: %s in %llu + %llu", n->host, sim_disk_name(s.disk), fault_name(kind),
+                  (unsigned long long)s.off, (unsigned long long)s.len);
         note_damage(f, n, what);
         if (latent)
-            sim_disk_spoil(s.disk, s.off + fault_draw(g, 0, s.len / BLOCK_SIZE - 1) * BLOCK_SIZE, BLOCK_SIZE);
+            sim_disk_spoil(s.disk, s.off + fault_draw(g, 0, s.len / BLOCK_SIZE - 1) * BLOCK_SIZE,
+                           BLOCK_SIZE);
         else
             flip_bits(&s, g);
         fault_count(f, kind);
@@ -257,8 +280,10 @@ static void damage(struct faults *f, struct fault_rng *g, enum fault kind)
 {
     struct node *n = atlas_choose(&f->disk->atlas, g);
     uint64_t times = fault_chance(g, 3) ? fault_draw_log(g, 1, 30) : 1;
-    bool extents = kind == FAULT_FLIP_DATA || kind == FAULT_LATENT_DATA || kind == FAULT_FLIP_LEAF || kind == FAULT_LATENT_LEAF;
-    if (f->run->options->beyond && extents && fault_chance(g, 3)) { /* so much that no copy of some blocks is left */
+    bool extents = kind == FAULT_FLIP_DATA || kind == FAULT_LATENT_DATA ||
+                   kind == FAULT_FLIP_LEAF || kind == FAULT_LATENT_LEAF;
+    if (f->run->options->beyond && extents &&
+        fault_chance(g, 3)) { /* so much that no copy of some blocks is left */
         for (unsigned i = 0; i < f->run->cluster->n_nodes; i++)
             if (!f->run->cluster->node[i].formatting && !f->run->cluster->node[i].replaced)
                 damage_node(f, &f->run->cluster->node[i], g, kind, 200);
@@ -278,7 +303,8 @@ void faults_note_lost_state(struct faults *f, struct node *n)
 }
 
 /* Slabs of large writes are values, too. */
-static unsigned rot_references(struct faults *f, struct node *n, struct fault_rng *g, const struct spot *batch)
+static unsigned rot_references(struct faults *f, struct node *n, struct fault_rng *g,
+                               const struct spot *batch)
 {
     struct spot s[64];
     unsigned found = atlas_references_of(n, batch, s, ARRAY_LEN(s)), rotten = 0;
@@ -286,18 +312,22 @@ static unsigned rot_references(struct faults *f, struct node *n, struct fault_rn
         if (!atlas_may_overwrite(n, &s[i]) || fault_chance(g, 4))
             continue;
         note_damage(f, n, DAMAGE_DATA);
-        fault_say(f, "%s: %s: a large write's slab at %llu rots", n->host, sim_disk_name(s[i].disk), (unsigned long long)s[i].off);
-        sim_disk_flip(s[i].disk, s[i].off + fault_draw(g, 0, SLAB_BYTES - 1), (unsigned)fault_draw(g, 0, 7));
+        fault_say(f, "%s: %s: a large write's slab at %llu rots", n->host, sim_disk_name(s[i].disk),
+                  (unsigned long long)s[i].off);
+        sim_disk_flip(s[i].disk, s[i].off + fault_draw(g, 0, SLAB_BYTES - 1),
+                      (unsigned)fault_draw(g, 0, 7));
         rotten++;
     }
     return rotten;
 }
 
-/* The values only: a descriptor that is gone together with its successor's would keep the daemon from starting at all. */
+/* The values only: a descriptor that is gone together with its successor's would keep the daemon
+ * from starting at all. */
 unsigned faults_rot_newest(struct faults *f, struct node *n, struct fault_rng *g, unsigned batches)
 {
     struct spot s[16];
-    unsigned found = atlas_wal_newest(n, batches < ARRAY_LEN(s) ? batches : ARRAY_LEN(s), s), rotten = 0;
+    unsigned found = atlas_wal_newest(n, batches < ARRAY_LEN(s) ? batches : ARRAY_LEN(s), s),
+             rotten = 0;
     for (unsigned i = 0; i < found; i++) {
         const struct wal_batch *b = (const void *)sim_disk_page(s[i].disk, s[i].off, true);
         uint64_t desc = b->desc_pages * (uint64_t)BLOCK_SIZE;
@@ -306,10 +336,12 @@ unsigned faults_rot_newest(struct faults *f, struct node *n, struct fault_rng *g
         if (s[i].len <= desc)
             continue;
         note_damage(f, n, DAMAGE_WAL);
-        fault_say(f, "%s: the values of the WAL batch at %llu rot", n->host, (unsigned long long)s[i].off);
+        fault_say(f, "%s: the values of the WAL batch at %llu rot", n->host,
+                  (unsigned long long)s[i].off);
         for (uint64_t at = desc; at < s[i].len; at += BLOCK_SIZE)
             if (!fault_chance(g, 4))
-                sim_disk_flip(s[i].disk, s[i].off + at + fault_draw(g, 0, BLOCK_SIZE - 1), (unsigned)fault_draw(g, 0, 7));
+                sim_disk_flip(s[i].disk, s[i].off + at + fault_draw(g, 0, BLOCK_SIZE - 1),
+                              (unsigned)fault_draw(g, 0, 7));
         rotten += !refers;
     }
     if (rotten)
@@ -326,7 +358,8 @@ void faults_rot_data(struct faults *f, struct node *n, struct fault_rng *g, unsi
     note_damage(f, n, DAMAGE_DATA);
     for (; pages > 0; pages--) {
         const struct spot *at = &s[fault_draw(g, 0, found - 1)];
-        sim_disk_flip(at->disk, at->off + fault_draw(g, 0, BLOCK_SIZE - 1), (unsigned)fault_draw(g, 0, 7));
+        sim_disk_flip(at->disk, at->off + fault_draw(g, 0, BLOCK_SIZE - 1),
+                      (unsigned)fault_draw(g, 0, 7));
     }
 }
 
@@ -340,7 +373,8 @@ void faults_tear_log(struct faults *f, struct node *n, struct fault_rng *g, unsi
     arm_tear(f, n->index);
 }
 
-/* A batch never came to its place, and stands in another one's: what recovery finds when that is noticed at all, that is, after later batches were durable. */
+/* A batch never came to its place, and stands in another one's: what recovery finds when that is
+ * noticed at all, that is, after later batches were durable. */
 static void misdirect_wal(struct faults *f, struct fault_rng *g)
 {
     struct node *n = atlas_choose(&f->disk->atlas, g);
@@ -350,7 +384,8 @@ static void misdirect_wal(struct faults *f, struct fault_rng *g)
         return;
     note_damage(f, n, DAMAGE_WAL);
     uint64_t pages = from.len < to.len ? from.len / BLOCK_SIZE : to.len / BLOCK_SIZE;
-    fault_say(f, "%s: the WAL batch at %llu stands at %llu", n->host, (unsigned long long)from.off, (unsigned long long)to.off);
+    fault_say(f, "%s: the WAL batch at %llu stands at %llu", n->host, (unsigned long long)from.off,
+              (unsigned long long)to.off);
     for (uint64_t i = 0; i < pages && from.off != to.off; i++) {
         sim_disk_peek(from.disk, from.off + i * BLOCK_SIZE, page, BLOCK_SIZE);
         sim_disk_poke(to.disk, to.off + i * BLOCK_SIZE, page, BLOCK_SIZE);
@@ -360,17 +395,19 @@ static void misdirect_wal(struct faults *f, struct fault_rng *g)
     fault_count(f, FAULT_MISDIRECTED_WAL);
 }
 
-/* Not what a large write brings: gone astray, and followed by nothing that vouches for it, it would be taken for torn, as the newest batch of the WAL
- * would be. Nor to where such a one has just come. */
+/* Not what a large write brings: gone astray, and followed by nothing that vouches for it, it would
+ * be taken for torn, as the newest batch of the WAL would be. Nor to where such a one has just
+ * come. */
 static bool may_misdirect(void *user, struct sim_disk *d, const struct sim_io_info *io, uint64_t to)
 {
     if (strncmp(sim_disk_name(d), "extents/", 8) != 0)
         return true;
-    return !(io->flags & IO_DURABLE) && atlas_may_overwrite(user, &(struct spot){.disk = d, .off = to, .len = io->len});
+    return !(io->flags & IO_DURABLE) &&
+           atlas_may_overwrite(user, &(struct spot){.disk = d, .off = to, .len = io->len});
 }
 
-/* What a large write brought never came to its place, where something older stands, and is in another one: noticed, like a misdirected batch, when
- * later ones were durable. */
+/* What a large write brought never came to its place, where something older stands, and is in
+ * another one: noticed, like a misdirected batch, when later ones were durable. */
 static bool misdirect_slab(struct faults *f, struct node *n, struct fault_rng *g)
 {
     struct spot from, to;
@@ -383,8 +420,8 @@ static bool misdirect_slab(struct faults *f, struct node *n, struct fault_rng *g
         return false;
     if (!atlas_may_overwrite(n, &to))
         return false;
-    fault_say(f, "%s: %s: the slab at %llu, of a large write, stands at %llu", n->host, sim_disk_name(from.disk), (unsigned long long)from.off,
-              (unsigned long long)to.off);
+    fault_say(f, "%s: %s: the slab at %llu, of a large write, stands at %llu", n->host,
+              sim_disk_name(from.disk), (unsigned long long)from.off, (unsigned long long)to.off);
     note_damage(f, n, DAMAGE_DATA | DAMAGE_LEAF);
     sim_disk_peek(from.disk, from.off, slab, sizeof slab);
     sim_disk_peek(to.disk, to.off, old, sizeof old);
@@ -402,11 +439,15 @@ static void misdirect_data(struct faults *f, struct fault_rng *g)
     bool meta = fault_chance(g, 4);
     if (!n || !(meta ? atlas_meta(n, g, &s) : atlas_data(n, g, &s)))
         return;
-    uint64_t nth = sim_disk_count(s.disk, SIM_WRITE) + fault_draw_log(g, 1, 100), most = sim_disk_size(s.disk) - 256 * SIM_KIB;
-    uint64_t to = s.off < most && fault_chance(g, 2) ? s.off : fault_draw(g, 0, most / BLOCK_SIZE) * BLOCK_SIZE;
+    uint64_t nth = sim_disk_count(s.disk, SIM_WRITE) + fault_draw_log(g, 1, 100),
+             most = sim_disk_size(s.disk) - 256 * SIM_KIB;
+    uint64_t to = s.off < most && fault_chance(g, 2)
+                      ? s.off
+                      : fault_draw(g, 0, most / BLOCK_SIZE) * BLOCK_SIZE;
     if (!meta && fault_chance(g, 2) && misdirect_slab(f, n, g))
         return;
-    fault_say(f, "%s: %s: write %llu will go to %llu", n->host, sim_disk_name(s.disk), (unsigned long long)nth, (unsigned long long)to);
+    fault_say(f, "%s: %s: write %llu will go to %llu", n->host, sim_disk_name(s.disk),
+              (unsigned long long)nth, (unsigned long long)to);
     note_damage(f, n, meta ? DAMAGE_META : DAMAGE_DATA | DAMAGE_LEAF);
     sim_disk_set_misdirect(s.disk, may_misdirect, n);
     sim_disk_misdirect(s.disk, nth, to);
@@ -441,12 +482,15 @@ void faults_new_disk(struct faults *f, const struct node *n)
 static void set_speed(struct faults *f, struct node *n, uint64_t factor, uint64_t extra_ns)
 {
     const struct sim_config *c = sim_config(f->run->world);
-    const struct sim_range *normal[] = {&c->read_ns, &c->write_ns, &c->durable_ns, &c->flush_ns, &c->discard_ns};
+    const struct sim_range *normal[] = {&c->read_ns, &c->write_ns, &c->durable_ns, &c->flush_ns,
+                                        &c->discard_ns};
     for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d));) {
         struct sim_disk_timing *t = sim_disk_timing(d);
-        struct sim_range *now[] = {&t->read_ns, &t->write_ns, &t->durable_ns, &t->flush_ns, &t->discard_ns};
+        struct sim_range *now[] = {&t->read_ns, &t->write_ns, &t->durable_ns, &t->flush_ns,
+                                   &t->discard_ns};
         for (unsigned i = 0; i < ARRAY_LEN(now); i++)
-            *now[i] = (struct sim_range){normal[i]->min * factor + extra_ns, normal[i]->max * factor + extra_ns};
+            *now[i] = (struct sim_range){normal[i]->min * factor + extra_ns,
+                                         normal[i]->max * factor + extra_ns};
     }
 }
 
@@ -480,10 +524,11 @@ void faults_slow_slabs(struct faults *f, struct node *n, uint64_t late_ns, uint6
 static void slow_disk(struct faults *f, struct fault_rng *g, enum fault kind)
 {
     struct node *n = any_node(f, g);
-    uint64_t ns = fault_outage(g), extra = kind == FAULT_STUCK_DISK ? fault_draw(g, NS_PER_S, 10 * NS_PER_S) : 0;
+    uint64_t ns = fault_outage(g),
+             extra = kind == FAULT_STUCK_DISK ? fault_draw(g, NS_PER_S, 10 * NS_PER_S) : 0;
     uint64_t factor = kind == FAULT_SLOW_DISK ? fault_draw(g, 2, 50) : 1;
-    fault_say(f, "%s: operations take %llu times as long and %.3f s more, for %.3f s", n->host, (unsigned long long)factor, (double)extra / 1e9,
-              (double)ns / 1e9);
+    fault_say(f, "%s: operations take %llu times as long and %.3f s more, for %.3f s", n->host,
+              (unsigned long long)factor, (double)extra / 1e9, (double)ns / 1e9);
     f->disk->slow[n->index]++;
     set_speed(f, n, factor, extra);
     fault_later(f, ns, end_slow, n->index, 0, 0);
@@ -508,7 +553,8 @@ static void make_room(struct fault_action *a)
     struct faults *f = a->faults;
     struct node *n = &f->run->cluster->node[a->a];
     note_refused(f, n);
-    if (sim_now(f->run->world) + GROW_GRACE_NS >= f->disk->full_until_ns) /* it is not full for another reason, longer */
+    if (sim_now(f->run->world) + GROW_GRACE_NS >=
+        f->disk->full_until_ns) /* it is not full for another reason, longer */
         sim_dir_set_capacity(n->dir, ROOM_BYTES);
 }
 
@@ -581,28 +627,34 @@ bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g)
     }
 }
 
-/* What an unreadable leaf had mapped is used by nobody for ever (docs/guide/troubleshooting.md "Effects of failures"). Beyond, all leaves of a tiny store are hit again and again. */
+/* What an unreadable leaf had mapped is used by nobody for ever (docs/guide/troubleshooting.md
+ * "Effects of failures"). Beyond, all leaves of a tiny store are hit again and again. */
 static bool is_out_of_space(const struct faults *f, const struct node *n, bool refused, int err)
 {
-    return f->run->options->beyond && !refused && err == -ENOSPC && f->disk->atlas.damage[n->index] & DAMAGE_LEAF;
+    return f->run->options->beyond && !refused && err == -ENOSPC &&
+           f->disk->atlas.damage[n->index] & DAMAGE_LEAF;
 }
 
-/* A replica ended by itself. It is started again, as a service manager would do; but a disk that it finds rotten time after time it will always find rotten. */
+/* A replica ended by itself. It is started again, as a service manager would do; but a disk that it
+ * finds rotten time after time it will always find rotten. */
 static bool on_node_failed(void *user, struct node *n, bool refused, int err, const char *what)
 {
     struct trial *r = user;
     struct faults *f = r->faults;
     bool had_errors = f->disk->errors[n->index] > 0;
-    bool rotten = refused && atlas_excuses_refusal(&f->disk->atlas, n), full = is_out_of_space(f, n, refused, err);
+    bool rotten = refused && atlas_excuses_refusal(&f->disk->atlas, n),
+         full = is_out_of_space(f, n, refused, err);
     fault_say(f, "%s %s: %s (%d)", n->host, refused ? "can't start" : "ended", what, err);
     MARK_IF(full, "disk: damaged leaves have used up the space");
     if (!had_errors && !rotten && !full)
         return false;
-    if (!had_errors && f->disk->atlas.damage[n->index] & DAMAGE_STATE && err != -EBADMSG) /* the daemon would not report it as lost state */
+    if (!had_errors && f->disk->atlas.damage[n->index] & DAMAGE_STATE &&
+        err != -EBADMSG) /* the daemon would not report it as lost state */
         return false;
     fault_count(f, refused ? FAULT_REFUSED_START : FAULT_RESTART_AFTER_ERROR);
     cluster_crash_node(n, SIM_KILL);
-    if ((rotten || full) && (!had_errors || ++f->disk->failed_starts[n->index] >= FAILED_STARTS_MAX))
+    if ((rotten || full) &&
+        (!had_errors || ++f->disk->failed_starts[n->index] >= FAILED_STARTS_MAX))
         n->refused = true;
     else
         fault_surely(f, 100 * NS_PER_MS, fault_restart_node, n->index, 0, 0);

@@ -1,8 +1,10 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The schedule of faults, and what goes wrong with processes.
  *
- * A seed weighs the kinds: many are off, some come often. Then faults come at drawn times until the run's fault time is over. Fault number i is drawn
- * from a stream made of the seed and i alone: what it is, whom it concerns, for how long, and when it comes after number i - 1. So any of them can be
- * left out (run_options.skip) and the others stay what they are. */
+ * A seed weighs the kinds: many are off, some come often. Then faults come at drawn times until the
+ * run's fault time is over. Fault number i is drawn from a stream made of the seed and i alone:
+ * what it is, whom it concerns, for how long, and when it comes after number i - 1. So any of them
+ * can be left out (run_options.skip) and the others stay what they are. */
 #include "tests/sim/faults/faults.h"
 
 #include <stdarg.h>
@@ -12,7 +14,8 @@
 #include "tests/sim/workload/members.h"
 #include "tests/sim/workload/resizes.h"
 
-/* Two clocks that differ by less than this hold a lease's promise: the holder counts 63/64 of it (P8), and (1 + x) / (1 - x) <= 64/63 for x <= 1/127. */
+/* Two clocks that differ by less than this hold a lease's promise: the holder counts 63/64 of it
+ * (P8), and (1 + x) / (1 - x) <= 64/63 for x <= 1/127. */
 #define DRIFT_MAX_PPM 7800
 
 static const char *const names[FAULT_KINDS] = {
@@ -119,7 +122,9 @@ uint64_t fault_draw_log(struct fault_rng *g, uint64_t min, uint64_t max)
 uint64_t fault_outage(struct fault_rng *g)
 {
     uint64_t x = fault_draw(g, 0, 19);
-    return x < 8 ? fault_draw(g, 0, 20 * NS_PER_MS) : x < 15 ? fault_draw(g, 0, 500 * NS_PER_MS) : fault_draw(g, 0, x < 19 ? 4 * NS_PER_S : 30 * NS_PER_S);
+    return x < 8    ? fault_draw(g, 0, 20 * NS_PER_MS)
+           : x < 15 ? fault_draw(g, 0, 500 * NS_PER_MS)
+                    : fault_draw(g, 0, x < 19 ? 4 * NS_PER_S : 30 * NS_PER_S);
 }
 
 struct faults *faults_of(struct trial *r)
@@ -172,14 +177,17 @@ static void schedule(struct faults *f, uint64_t ns, struct fault_action action)
     sim_at(f->run->world, sim_now(f->run->world) + ns, run_action, act);
 }
 
-void fault_later(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a, unsigned b, uint64_t x)
+void fault_later(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a,
+                 unsigned b, uint64_t x)
 {
     schedule(f, ns, (struct fault_action){.faults = f, .fn = fn, .a = a, .b = b, .x = x});
 }
 
-void fault_surely(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a, unsigned b, uint64_t x)
+void fault_surely(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a,
+                  unsigned b, uint64_t x)
 {
-    schedule(f, ns, (struct fault_action){.faults = f, .fn = fn, .a = a, .b = b, .x = x, .surely = true});
+    schedule(f, ns,
+             (struct fault_action){.faults = f, .fn = fn, .a = a, .b = b, .x = x, .surely = true});
 }
 
 const char *fault_host(struct faults *f, unsigned i)
@@ -250,7 +258,8 @@ static bool crash_node(struct faults *f, struct fault_rng *g, enum sim_crash how
 {
     struct node *n = &f->run->cluster->node[fault_draw(g, 0, f->run->cluster->n_nodes - 1)];
     uint64_t ns = fault_outage(g);
-    fault_say(f, "%s %s, back in %.3f s", n->host, how == SIM_POWER ? "loses power" : "is killed", (double)ns / 1e9);
+    fault_say(f, "%s %s, back in %.3f s", n->host, how == SIM_POWER ? "loses power" : "is killed",
+              (double)ns / 1e9);
     return faults_crash_node(f, n, how, ns);
 }
 
@@ -263,7 +272,8 @@ static bool crash_all(struct faults *f, struct fault_rng *g)
     return any;
 }
 
-bool faults_crash_frontend(struct faults *f, struct frontend *fe, enum sim_crash how, uint64_t outage_ns)
+bool faults_crash_frontend(struct faults *f, struct frontend *fe, enum sim_crash how,
+                           uint64_t outage_ns)
 {
     if (!fe->reactor)
         return false;
@@ -277,7 +287,8 @@ static bool crash_any_frontend(struct faults *f, struct fault_rng *g, enum sim_c
 {
     struct frontend *fe = &f->run->cluster->frontend[fault_draw(g, 0, SIM_FRONTENDS - 1)];
     uint64_t ns = fault_outage(g);
-    fault_say(f, "%s %s, back in %.3f s", fe->host, how == SIM_POWER ? "loses power" : "is killed", (double)ns / 1e9);
+    fault_say(f, "%s %s, back in %.3f s", fe->host, how == SIM_POWER ? "loses power" : "is killed",
+              (double)ns / 1e9);
     return faults_crash_frontend(f, fe, how, ns);
 }
 
@@ -287,7 +298,8 @@ static bool race(struct faults *f, struct fault_rng *g)
     bool any = false;
     fault_say(f, "all front ends are killed, back together in %.3f s", (double)ns / 1e9);
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
-        any |= faults_crash_frontend(f, &f->run->cluster->frontend[i], SIM_KILL, ns + fault_draw(g, 0, NS_PER_MS));
+        any |= faults_crash_frontend(f, &f->run->cluster->frontend[i], SIM_KILL,
+                                     ns + fault_draw(g, 0, NS_PER_MS));
     return any;
 }
 
@@ -296,7 +308,8 @@ static bool pause_host(struct faults *f, struct fault_rng *g, unsigned first, un
     struct cluster *c = f->run->cluster;
     unsigned i = first + (unsigned)fault_draw(g, 0, n - 1);
     uint64_t ns = fault_outage(g);
-    struct sim_reactor *r = i < c->n_nodes ? c->node[i].reactor : c->frontend[i - c->n_nodes].reactor;
+    struct sim_reactor *r =
+        i < c->n_nodes ? c->node[i].reactor : c->frontend[i - c->n_nodes].reactor;
     bool *paused = i < c->n_nodes ? &c->node[i].paused : &c->frontend[i - c->n_nodes].paused;
     fault_say(f, "%s is paused for %.3f s", fault_host(f, i), (double)ns / 1e9);
     if (!r || *paused)
@@ -315,7 +328,8 @@ static bool drift(struct faults *f, struct fault_rng *g)
     unsigned i = (unsigned)fault_draw(g, 0, f->n_hosts - 1);
     uint64_t ppm = fault_chance(g, 2) ? DRIFT_MAX_PPM : fault_draw(g, 0, DRIFT_MAX_PPM);
     int32_t signed_ppm = fault_chance(g, 2) ? -(int32_t)ppm : (int32_t)ppm;
-    struct sim_reactor *r = i < c->n_nodes ? c->node[i].reactor : c->frontend[i - c->n_nodes].reactor;
+    struct sim_reactor *r =
+        i < c->n_nodes ? c->node[i].reactor : c->frontend[i - c->n_nodes].reactor;
     fault_say(f, "the clock of %s drifts by %d ppm", fault_host(f, i), signed_ppm);
     if (!r)
         return false;
@@ -390,7 +404,8 @@ static void fault_event(void *user)
     enum fault kind = choose(f, &g);
     if (!is_skipped(r->options, f->next)) {
         sim_fold(r->world, (uint64_t)kind << 32 | f->next);
-        if (!faults_net_apply(f, kind, &g) && !faults_disk_apply(f, kind, &g) && apply_to_process(f, kind, &g))
+        if (!faults_net_apply(f, kind, &g) && !faults_disk_apply(f, kind, &g) &&
+            apply_to_process(f, kind, &g))
             fault_count(f, kind);
     }
     f->next++;
@@ -410,12 +425,14 @@ static bool is_drawn(unsigned kind)
     return kind != FAULT_RESTART_AFTER_ERROR && kind != FAULT_REFUSED_START;
 }
 
-/* A full disk is noticed where stores must grow: the volume is larger than what they begin with. Without the kinds of damage that cost slabs at once:
- * their replacement is what a reserve is kept for, which is none of so small a store. */
+/* A full disk is noticed where stores must grow: the volume is larger than what they begin with.
+ * Without the kinds of damage that cost slabs at once: their replacement is what a reserve is kept
+ * for, which is none of so small a store. */
 static void make_room_scarce(struct faults *f, struct fault_rng *g)
 {
-    static const enum fault costly[] = {FAULT_LATENT_DATA,      FAULT_LATENT_LEAF, FAULT_FLIP_LEAF, FAULT_FLIP_DATA,
-                                        FAULT_MISDIRECTED_DATA, FAULT_WRITE_ERROR, FAULT_READ_ERROR};
+    static const enum fault costly[] = {
+        FAULT_LATENT_DATA,      FAULT_LATENT_LEAF, FAULT_FLIP_LEAF, FAULT_FLIP_DATA,
+        FAULT_MISDIRECTED_DATA, FAULT_WRITE_ERROR, FAULT_READ_ERROR};
     if (f->weight[FAULT_FULL_DISK] == 0 || f->run->scale.large || fault_chance(g, 3))
         return;
     for (unsigned i = 0; i < ARRAY_LEN(costly); i++) {
@@ -424,7 +441,8 @@ static void make_room_scarce(struct faults *f, struct fault_rng *g)
     }
     f->weight[FAULT_FULL_DISK] += 50;
     f->total += 50;
-    f->run->scale.sizes.extent_bytes = 8 * SIM_MIB; /* smaller ones would hold less in reserve than a single entry may need */
+    f->run->scale.sizes.extent_bytes =
+        8 * SIM_MIB; /* smaller ones would hold less in reserve than a single entry may need */
     f->run->scale.sizes.volume_bytes = fault_draw(g, 10, 20) * SIM_MIB;
     f->run->scale.scattered = true;
     if (f->run->scale.requests < 600)
@@ -436,7 +454,7 @@ static void draw_weights(struct faults *f)
     struct fault_rng g = fault_stream(f, UINT64_MAX);
     uint64_t on_of_ten = fault_draw(&g, 1, 8);
     bool storm = fault_chance(&g, 4) || f->run->options->storms; /* and nothing else */
-    for (unsigned k = 0; k < FAULT_ROT_STORM; k++) {             /* from there on they are of scenarios */
+    for (unsigned k = 0; k < FAULT_ROT_STORM; k++) { /* from there on they are of scenarios */
         uint64_t on = fault_draw(&g, 0, 9), extreme = fault_draw(&g, 0, 9);
         uint64_t weight = extreme == 0 ? fault_draw(&g, 20, 100) : fault_draw(&g, 1, 10);
         f->weight[k] = on < on_of_ten && is_drawn(k) ? (uint32_t)weight : 0;
@@ -460,7 +478,8 @@ static void draw_timing(struct trial *r)
     cfg->write_ns = (struct sim_range){20000, 150000 * slow};
     cfg->durable_ns = (struct sim_range){20000, 200000 * slow};
     cfg->latency_ns = (struct sim_range){5000, 100000 * slow};
-    struct fault_rng g = fault_stream(r->faults, UINT64_MAX - 8); /* its own: the other runs stay as they are */
+    struct fault_rng g =
+        fault_stream(r->faults, UINT64_MAX - 8); /* its own: the other runs stay as they are */
     cfg->cuts_spoil = fault_chance(&g, 8);
 }
 

@@ -1,4 +1,6 @@
-/* The kinds of faults, by name. Each is counted when it really happened, not when it was planned. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The kinds of faults, by name. Each is counted when it really happened, not when it was planned.
+ */
 #ifndef QBD_TESTS_SIM_FAULTS_FAULTS_H
 #define QBD_TESTS_SIM_FAULTS_FAULTS_H
 
@@ -7,7 +9,8 @@ enum fault {
     FAULT_KILL,
     FAULT_POWER,
     FAULT_ALL_POWER,
-    FAULT_CRASH_AT_IO,         /* at the submission or completion of the nth operation of a drawn kind on a drawn disk */
+    FAULT_CRASH_AT_IO, /* at the submission or completion of the nth operation of a drawn kind on a
+                          drawn disk */
     FAULT_CRASH_IN_RECOVERY,   /* the same within a start */
     FAULT_CRASH_IN_CHECKPOINT, /* the same within a checkpoint */
     FAULT_PAUSE_REPLICA,
@@ -48,13 +51,17 @@ enum fault {
     /* what follows from them */
     FAULT_RESTART_AFTER_ERROR, /* a daemon ended by itself because of an error, and came back */
     FAULT_REFUSED_START,       /* a replica found its disk rotten beyond use, and said so */
-    /* those of scenarios: whole sequences, each tried time after time in runs that are given to it (tests/sim/faults/scenario.c) */
-    FAULT_ROT_STORM,    /* the newest of a WAL rots while everybody is down, and the rest comes back without a witness */
-    FAULT_STALE_STREAM, /* a catch-up that began before a stream, and ends when that stream's front end is replaced */
+    /* those of scenarios: whole sequences, each tried time after time in runs that are given to it
+       (tests/sim/faults/scenario.c) */
+    FAULT_ROT_STORM,    /* the newest of a WAL rots while everybody is down, and the rest comes back
+                           without a witness */
+    FAULT_STALE_STREAM, /* a catch-up that began before a stream, and ends when that stream's front
+                           end is replaced */
     FAULT_LATE_ANSWERS, /* a replica's answers arrive when their front end has another ballot */
     FAULT_REPAIR_STORM, /* data rots faster than it is repaired */
     FAULT_TORN_LOG,     /* a replica dies with WAL batches under way, time after time */
-    FAULT_TAILS,        /* streams begin at replicas that were not heard, and hold more than was to be known */
+    FAULT_TAILS, /* streams begin at replicas that were not heard, and hold more than was to be
+                    known */
     /* drawn from a stream of its own (tests/sim/faults/storage.c) */
     FAULT_STORAGE_GONE,
     /* losses of durable state (tests/sim/faults/lost.c) */
@@ -66,11 +73,13 @@ enum fault {
     FAULT_FOREIGN_META,
     /* the scenario `restore` alone (restore.c) */
     FAULT_RESTORED_DISK,
-    FAULT_LASTING, /* a link or a disk is broken for longer than the status may hide it (tests/sim/checks/status.h) */
+    FAULT_LASTING, /* a link or a disk is broken for longer than the status may hide it
+                      (tests/sim/checks/status.h) */
     FAULT_KINDS
 };
 
-/* Some runs have a scenario: nothing happens in them but what is told here, and timing and requests help it. */
+/* Some runs have a scenario: nothing happens in them but what is told here, and timing and requests
+ * help it. */
 enum scenario_kind {
     SCENARIO_DRAWN, /* in options: as the seed says */
     SCENARIO_NONE,
@@ -82,13 +91,19 @@ enum scenario_kind {
     SCENARIO_TORN,
     SCENARIO_SLOW_READS, /* a disk reads more slowly than it writes */
     SCENARIO_TAILS,
-    SCENARIO_SCRUB,   /* only when asked for: an eighth of all small runs scrub anyway */
-    SCENARIO_RESYNC,    /* logs that reach back hardly at all: who was away must copy, again and again. Never drawn: nearly all seeds copy now and then */
-    SCENARIO_MEMBERS, /* voters are replaced, added and removed, and disks are lost for good. A share of the ordinary runs does so, too */
-    SCENARIO_RESIZE,  /* the volume's size changes all the time, with the faults of `members`. A share of the ordinary runs does so, too */
-    SCENARIO_LOST,    /* a replica loses durable state, between frequent checkpoints. One does so in a share of the ordinary runs, too */
-    SCENARIO_RESTORE, /* a restored disk votes, so that committed logs contradict each other. Never drawn: the usual checkers cannot hold */
-    SCENARIO_STATUS,  /* one lasting fault, which the status must show. A share of the ordinary runs has this scenario */
+    SCENARIO_SCRUB,  /* only when asked for: an eighth of all small runs scrub anyway */
+    SCENARIO_RESYNC, /* logs that reach back hardly at all: who was away must copy, again and again.
+                        Never drawn: nearly all seeds copy now and then */
+    SCENARIO_MEMBERS, /* voters are replaced, added and removed, and disks are lost for good. A
+                         share of the ordinary runs does so, too */
+    SCENARIO_RESIZE,  /* the volume's size changes all the time, with the faults of `members`. A
+                         share of the ordinary runs does so, too */
+    SCENARIO_LOST, /* a replica loses durable state, between frequent checkpoints. One does so in a
+                      share of the ordinary runs, too */
+    SCENARIO_RESTORE, /* a restored disk votes, so that committed logs contradict each other. Never
+                         drawn: the usual checkers cannot hold */
+    SCENARIO_STATUS,  /* one lasting fault, which the status must show. A share of the ordinary runs
+                         has this scenario */
     SCENARIO_KINDS
 };
 

@@ -1,4 +1,6 @@
-/* What the parts of fault injection share: faults.c (the schedule, processes), tests/sim/faults/net.c, tests/sim/faults/disk.c, atlas.c (where damage may go). */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the parts of fault injection share: faults.c (the schedule, processes),
+ * tests/sim/faults/net.c, tests/sim/faults/disk.c, atlas.c (where damage may go). */
 #ifndef QBD_TESTS_SIM_FAULTS_INTERNAL_H
 #define QBD_TESTS_SIM_FAULTS_INTERNAL_H
 
@@ -7,7 +9,8 @@
 
 #define FAULT_HOSTS (SIM_NODES + SIM_SESSIONS) /* at most: replicas, then front ends */
 
-/* Each fault draws from a stream of its own, so that leaving one out does not change what the others are. */
+/* Each fault draws from a stream of its own, so that leaving one out does not change what the
+ * others are. */
 struct fault_rng {
     uint64_t state;
 };
@@ -18,7 +21,8 @@ uint64_t fault_draw_log(struct fault_rng *g, uint64_t min, uint64_t max);
 /* How long something is broken: milliseconds, or less than a second, or many seconds. */
 uint64_t fault_outage(struct fault_rng *g);
 
-/* The end of a fault, or its next stage. Void once the faults are over: faults_stop() ends everything by itself. */
+/* The end of a fault, or its next stage. Void once the faults are over: faults_stop() ends
+ * everything by itself. */
 struct fault_action {
     struct list link;
     struct faults *faults;
@@ -49,7 +53,7 @@ struct faults {
     uint64_t count[FAULT_KINDS];
     struct list actions;
     unsigned n_hosts;
-    uint32_t cut[FAULT_HOSTS][FAULT_HOSTS];           /* how many faults hold the link from a to b down */
+    uint32_t cut[FAULT_HOSTS][FAULT_HOSTS]; /* how many faults hold the link from a to b down */
     uint64_t reset_at_byte[FAULT_HOSTS][FAULT_HOSTS]; /* armed */
     struct faults_disk *disk;
     struct faults_lost *lost; /* NULL: no replica loses its state in this run */
@@ -64,17 +68,21 @@ struct faults {
 };
 
 struct faults *faults_of(struct trial *r);
-/* Where what concerns number `index` is drawn from; numbers from UINT64_MAX down concern the whole run. */
+/* Where what concerns number `index` is drawn from; numbers from UINT64_MAX down concern the whole
+ * run. */
 struct fault_rng fault_stream(const struct faults *f, uint64_t index);
 void fault_count(struct faults *f, enum fault kind);
 /* For people: what fault number `index` does. */
 void fault_say(struct faults *f, const char *fmt, ...) PRINTF_LIKE(2, 3);
-void fault_later(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a, unsigned b, uint64_t x);
+void fault_later(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a,
+                 unsigned b, uint64_t x);
 /* The same, also when the faults are over meanwhile. */
-void fault_surely(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a, unsigned b, uint64_t x);
+void fault_surely(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a,
+                  unsigned b, uint64_t x);
 const char *fault_host(struct faults *f, unsigned i);
 void fault_restart_node(struct fault_action *a);
-bool faults_crash_frontend(struct faults *f, struct frontend *fe, enum sim_crash how, uint64_t outage_ns);
+bool faults_crash_frontend(struct faults *f, struct frontend *fe, enum sim_crash how,
+                           uint64_t outage_ns);
 bool faults_crash_node(struct faults *f, struct node *n, enum sim_crash how, uint64_t outage_ns);
 
 /* tests/sim/faults/net.c. False: not a fault of this part. */
@@ -86,7 +94,8 @@ void faults_release(struct faults *f, unsigned a, unsigned b);
 /* From host a to host b only bursts of at most `bytes` pass, until the faults are over. */
 void faults_pass_only(struct faults *f, unsigned a, unsigned b, uint32_t bytes);
 /* What host a sends to host b takes late_ns and ns_per_kib more, for so long. */
-void faults_late(struct faults *f, unsigned a, unsigned b, uint64_t late_ns, uint32_t ns_per_kib, uint64_t for_ns);
+void faults_late(struct faults *f, unsigned a, unsigned b, uint64_t late_ns, uint32_t ns_per_kib,
+                 uint64_t for_ns);
 
 /* tests/sim/faults/storm.c */
 /* False: there is one already. */
@@ -101,7 +110,8 @@ void faults_storage_start(struct faults *f);
 /* tests/sim/faults/scenario.c: after the weights, which it may replace */
 void faults_draw_scenario(struct faults *f);
 
-/* tests/sim/faults/lost.c: decides whether a replica loses durable state in this run, and schedules it. */
+/* tests/sim/faults/lost.c: decides whether a replica loses durable state in this run, and schedules
+ * it. */
 void faults_lost_start(struct faults *f);
 
 /* tests/sim/faults/scene.c. False: one is being played already. */
@@ -125,13 +135,15 @@ bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g);
 void faults_disk_stop(struct faults *f);
 /* The replica that damage may hit, or NULL. */
 struct node *faults_victim(struct faults *f, struct fault_rng *g);
-/* The replica has lost durable state: it may refuse to start, and gets no further damage that could hide the evidence. */
+/* The replica has lost durable state: it may refuse to start, and gets no further damage that could
+ * hide the evidence. */
 void faults_note_lost_state(struct faults *f, struct node *n);
 /* Its newest batches rot, `batches` of those that are proven durable. Returns how many did. */
 unsigned faults_rot_newest(struct faults *f, struct node *n, struct fault_rng *g, unsigned batches);
 /* Up to so many of its data pages rot. */
 void faults_rot_data(struct faults *f, struct node *n, struct fault_rng *g, unsigned pages);
-/* It dies at the submission or completion of this many WAL writes from now, is back at once, and so on, `times` times. */
+/* It dies at the submission or completion of this many WAL writes from now, is back at once, and so
+ * on, `times` times. */
 void faults_tear_log(struct faults *f, struct node *n, struct fault_rng *g, unsigned times);
 
 #endif

@@ -1,7 +1,10 @@
-/* A replica loses durable state while it is down: its WAL is zeroed, or a file is replaced by an older or a foreign one (store.md §2 "Lost state").
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica loses durable state while it is down: its WAL is zeroed, or a file is replaced by an
+ * older or a foreign one (store.md §2 "Lost state").
  *
- * A loss is injected only where the remaining files hold evidence of it, which this file decides by its own reading of the disks. The replica must then
- * never vote again (checks_state_lost). Everything is drawn from a separate stream, so runs without a loss do not depend on this file. */
+ * A loss is injected only where the remaining files hold evidence of it, which this file decides by
+ * its own reading of the disks. The replica must then never vote again (checks_state_lost).
+ * Everything is drawn from a separate stream, so runs without a loss do not depend on this file. */
 #include <stdlib.h>
 
 #include "tests/sim/faults/atlas.h"
@@ -19,7 +22,8 @@ struct faults_lost {
 
 static struct sim_disk *file_of(const struct node *n, enum fault kind)
 {
-    return sim_dir_find(n->dir, kind == FAULT_OLDER_META || kind == FAULT_FOREIGN_META ? "meta" : "wal");
+    return sim_dir_find(n->dir,
+                        kind == FAULT_OLDER_META || kind == FAULT_FOREIGN_META ? "meta" : "wal");
 }
 
 static const struct wal_batch *header_at(const struct sim_disk *wal, uint64_t off)
@@ -30,7 +34,8 @@ static const struct wal_batch *header_at(const struct sim_disk *wal, uint64_t of
 
 /* ---- the losses; each returns false, and changes nothing, if it would leave no evidence ---- */
 
-/* Zeroes from a batch that the root vouches for: either to the end of the lap, or only over the next header, so that later batches survive. */
+/* Zeroes from a batch that the root vouches for: either to the end of the lap, or only over the
+ * next header, so that later batches survive. */
 static bool zero_run(struct sim_disk *wal, const struct root *root, struct fault_rng *g)
 {
     static const uint8_t zeroes[BLOCK_SIZE];
@@ -85,7 +90,8 @@ static bool lose(struct faults_lost *l, struct node *n)
     const struct root *root = ck_root(meta, true);
     if (!root || sim_media_spoiled(meta, 0, 2 * BLOCK_SIZE)) /* recovery might use the other root */
         return false;
-    bool confirms = root->tail_seq < root->durable_seq, has_other = !other->absent && !other->formatting;
+    bool confirms = root->tail_seq < root->durable_seq,
+         has_other = !other->absent && !other->formatting;
     switch (l->kind) {
     case FAULT_BLANK_WAL:
         if (confirms)
@@ -134,7 +140,8 @@ static bool crash_and_lose(struct faults *f, struct node *n)
         return false;
     sim_disk_power_cut(sim_dir_find(n->dir, "wal")); /* no write lands after the loss */
     sim_disk_power_cut(sim_dir_find(n->dir, "meta"));
-    checks_durable_commit(f->run->checks, n->index); /* the checkers read the log for the last time */
+    checks_durable_commit(f->run->checks,
+                          n->index); /* the checkers read the log for the last time */
     fault_say(f, "%s loses power", n->host);
     if (!lose(l, n))
         return false;
@@ -162,7 +169,8 @@ void faults_lost_start(struct faults *f)
 {
     const struct run_options *o = f->run->options;
     struct fault_rng g = fault_stream(f, UINT64_MAX - 47);
-    bool ordinary = !o->storms && o->scenario_kind == SCENARIO_DRAWN && f->scenario_kind == SCENARIO_NONE;
+    bool ordinary =
+        !o->storms && o->scenario_kind == SCENARIO_DRAWN && f->scenario_kind == SCENARIO_NONE;
     if (o->beyond || (f->scenario_kind != SCENARIO_LOST && !(ordinary && fault_chance(&g, 16))))
         return;
     f->lost = calloc(1, sizeof *f->lost);

@@ -1,4 +1,6 @@
-/* What goes wrong between hosts. Links may be down, late or slow for several reasons at once; each reason ends by itself. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What goes wrong between hosts. Links may be down, late or slow for several reasons at once; each
+ * reason ends by itself. */
 #include "tests/sim/faults/internal.h"
 
 static struct sim_world *world_of(struct faults *f)
@@ -62,7 +64,8 @@ static void cut_pair(struct faults *f, struct fault_rng *g, bool one_way)
     unsigned a, b;
     draw_pair(f, g, &a, &b);
     uint64_t ns = fault_outage(g);
-    fault_say(f, "%s %s %s for %.3f s", fault_host(f, a), one_way ? "does not reach" : "is cut from", fault_host(f, b), (double)ns / 1e9);
+    fault_say(f, "%s %s %s for %.3f s", fault_host(f, a),
+              one_way ? "does not reach" : "is cut from", fault_host(f, b), (double)ns / 1e9);
     cut_link(f, a, b, ns);
     if (!one_way)
         cut_link(f, b, a, ns);
@@ -71,8 +74,13 @@ static void cut_pair(struct faults *f, struct fault_rng *g, bool one_way)
 static void isolate_host(struct faults *f, struct fault_rng *g)
 {
     unsigned a = (unsigned)fault_draw(g, 0, f->n_hosts - 1);
-    uint64_t how = fault_draw(g, 0, 3), ns = fault_outage(g); /* 0: it hears but is not heard; 1: the other way round */
-    fault_say(f, "%s is isolated%s for %.3f s", fault_host(f, a), how == 0 ? " (hears)" : how == 1 ? " (is heard)" : "", (double)ns / 1e9);
+    uint64_t how = fault_draw(g, 0, 3),
+             ns = fault_outage(g); /* 0: it hears but is not heard; 1: the other way round */
+    fault_say(f, "%s is isolated%s for %.3f s", fault_host(f, a),
+              how == 0   ? " (hears)"
+              : how == 1 ? " (is heard)"
+                         : "",
+              (double)ns / 1e9);
     for (unsigned b = 0; b < f->n_hosts; b++) {
         if (b == a)
             continue;
@@ -88,7 +96,8 @@ static void isolate_pair(struct faults *f, struct fault_rng *g)
     unsigned a, b;
     draw_pair(f, g, &a, &b);
     uint64_t ns = fault_outage(g);
-    fault_say(f, "%s and %s hear only each other for %.3f s", fault_host(f, a), fault_host(f, b), (double)ns / 1e9);
+    fault_say(f, "%s and %s hear only each other for %.3f s", fault_host(f, a), fault_host(f, b),
+              (double)ns / 1e9);
     for (unsigned x = 0; x < f->n_hosts; x++) {
         if (x == a || x == b)
             continue;
@@ -123,7 +132,8 @@ static void reset_at_byte(struct faults *f, struct fault_rng *g)
     draw_pair(f, g, &a, &b);
     uint64_t n = fault_draw_log(g, 1, 200000);
     note_reset_at_byte(f, a, b);
-    fault_say(f, "the connection that carries byte %llu from now from %s to %s is reset there", (unsigned long long)n, fault_host(f, a), fault_host(f, b));
+    fault_say(f, "the connection that carries byte %llu from now from %s to %s is reset there",
+              (unsigned long long)n, fault_host(f, a), fault_host(f, b));
     f->reset_at_byte[a][b] = link_of(f, a, b)->reset_after_bytes = n;
 }
 
@@ -134,14 +144,18 @@ static void break_old(struct fault_action *x)
         fault_count(f, FAULT_OLD_CONNECTION);
 }
 
-/* What one end has sent waits on its way; that end loses the connection and makes a new one; then the old bytes arrive. */
+/* What one end has sent waits on its way; that end loses the connection and makes a new one; then
+ * the old bytes arrive. */
 static void old_connection(struct faults *f, struct fault_rng *g)
 {
     unsigned a, b;
     draw_pair(f, g, &a, &b);
-    uint64_t part = fault_draw_log(g, 100000, 500 * NS_PER_MS), rest = fault_draw_log(g, 100000, 5 * NS_PER_S);
-    fault_say(f, "bytes from %s to %s wait; in %.6f s it loses these connections, in %.6f s more the bytes arrive", fault_host(f, a), fault_host(f, b),
-              (double)part / 1e9, (double)rest / 1e9);
+    uint64_t part = fault_draw_log(g, 100000, 500 * NS_PER_MS),
+             rest = fault_draw_log(g, 100000, 5 * NS_PER_S);
+    fault_say(f,
+              "bytes from %s to %s wait; in %.6f s it loses these connections, in %.6f s more the "
+              "bytes arrive",
+              fault_host(f, a), fault_host(f, b), (double)part / 1e9, (double)rest / 1e9);
     sim_hold(world_of(f), fault_host(f, a), fault_host(f, b), part + rest);
     fault_later(f, part, break_old, a, b, 0);
 }
@@ -161,8 +175,9 @@ static void delay_tail(struct faults *f, struct fault_rng *g)
     struct sim_link *l = link_of(f, a, b);
     l->tail_one_in = (uint32_t)fault_draw_log(g, 2, 200);
     l->tail_ns = (struct sim_range){100000, fault_draw_log(g, NS_PER_MS, 5 * NS_PER_S)};
-    fault_say(f, "one in %u pieces from %s to %s is late by up to %.3f s, for %.3f s", l->tail_one_in, fault_host(f, a), fault_host(f, b),
-              (double)l->tail_ns.max / 1e9, (double)ns / 1e9);
+    fault_say(f, "one in %u pieces from %s to %s is late by up to %.3f s, for %.3f s",
+              l->tail_one_in, fault_host(f, a), fault_host(f, b), (double)l->tail_ns.max / 1e9,
+              (double)ns / 1e9);
     fault_later(f, ns, end_tail, a, b, 0);
 }
 
@@ -178,7 +193,8 @@ static void end_slow(struct fault_action *x)
     make_fast(x->faults, x->a, x->b);
 }
 
-void faults_late(struct faults *f, unsigned a, unsigned b, uint64_t late_ns, uint32_t ns_per_kib, uint64_t for_ns)
+void faults_late(struct faults *f, unsigned a, unsigned b, uint64_t late_ns, uint32_t ns_per_kib,
+                 uint64_t for_ns)
 {
     struct sim_link *l = link_of(f, a, b);
     l->latency_ns = (struct sim_range){late_ns, late_ns};
@@ -194,8 +210,9 @@ static void slow_link(struct faults *f, struct fault_rng *g)
     struct sim_link *l = link_of(f, a, b);
     l->ns_per_kib = (uint32_t)fault_draw_log(g, 1000, 10 * NS_PER_MS);
     l->latency_ns = (struct sim_range){latency / 2, latency};
-    fault_say(f, "%s to %s: %.3f ms per KiB, %.3f ms latency, for %.3f s", fault_host(f, a), fault_host(f, b), (double)l->ns_per_kib / 1e6,
-              (double)latency / 1e6, (double)ns / 1e9);
+    fault_say(f, "%s to %s: %.3f ms per KiB, %.3f ms latency, for %.3f s", fault_host(f, a),
+              fault_host(f, b), (double)l->ns_per_kib / 1e6, (double)latency / 1e6,
+              (double)ns / 1e9);
     fault_later(f, ns, end_slow, a, b, 0);
 }
 

@@ -1,6 +1,8 @@
-/* Two replicas choose entries while the third is away. One of the two is then restored from an older image, and chooses other entries with the third.
- * Acknowledged writes are lost by then, so the usual checkers are switched off at the restore. This file checks what must still hold when the replica
- * with the lost writes returns (protocol.md D1 to D3):
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Two replicas choose entries while the third is away. One of the two is then restored from an
+ * older image, and chooses other entries with the third. Acknowledged writes are lost by then, so
+ * the usual checkers are switched off at the restore. This file checks what must still hold when
+ * the replica with the lost writes returns (protocol.md D1 to D3):
  *  - every replica reports the contradiction, also after a restart without its peers;
  *  - neither side is overwritten from the other;
  *  - the majority goes on serving. */
@@ -14,7 +16,8 @@
 
 #define STEP_NS (5 * NS_PER_MS)
 #define PATIENCE_NS (60 * NS_PER_S)
-#define WATCH_NS (2 * CATCHUP_DECIDE_NS) /* long enough for a replica to decide on a copy and to finish it */
+#define WATCH_NS \
+    (2 * CATCHUP_DECIDE_NS) /* long enough for a replica to decide on a copy and to finish it */
 
 /* Evaluates to false, and fails the run, if the condition does not become true in time. */
 #define AWAIT(r, condition, what)                                                          \
@@ -29,9 +32,9 @@
 
 struct restore {
     struct trial *run;
-    struct node *superblock_writer;   /* holds the writes that the others lose */
-    struct node *restored; /* acknowledged those writes and forgets them */
-    struct node *absent;   /* never saw them */
+    struct node *superblock_writer; /* holds the writes that the others lose */
+    struct node *restored;          /* acknowledged those writes and forgets them */
+    struct node *absent;            /* never saw them */
     struct sim_dir *image[2];
     uint64_t common_last; /* neither the image nor the absent replica has a slot above this one */
 };
@@ -62,8 +65,9 @@ static bool reports(const struct node *n, const char *state)
     bool found = false;
     json_array_foreach(json_object_get(status, "groups"), i, group) {
         json_array_foreach(json_object_get(group, "problems"), k, problem)
-            found |= strcmp(json_string_value(json_object_get(problem, "code")), "log_diverged") == 0 &&
-                     strcmp(json_string_value(json_object_get(group, "state")), state) == 0;
+            found |=
+                strcmp(json_string_value(json_object_get(problem, "code")), "log_diverged") == 0 &&
+                strcmp(json_string_value(json_object_get(group, "state")), state) == 0;
     }
     json_decref(status);
     return found;
@@ -104,7 +108,8 @@ static uint64_t checkpoints(const struct node *n)
     return stats.checkpoints_done;
 }
 
-/* A commit that is known only in memory is no proof after a crash. The checkpoint that is under way may be too old, so this waits for two. */
+/* A commit that is known only in memory is no proof after a crash. The checkpoint that is under way
+ * may be too old, so this waits for two. */
 static bool make_durable(struct trial *r, struct node *n)
 {
     for (unsigned i = 0; i < 2; i++) {
@@ -150,17 +155,22 @@ static bool commit_first_log(struct restore *s)
     if (!AWAIT(r, applied(s->restored) > 0 && applied(s->absent) > 0, "the volume does not start"))
         return false;
     sim_run_for(r->world, draw(r, 0, 300) * NS_PER_MS);
-    if (!AWAIT(r, is_complete(s->superblock_writer) && is_complete(s->restored), "a resync does not end"))
+    if (!AWAIT(r, is_complete(s->superblock_writer) && is_complete(s->restored),
+               "a resync does not end"))
         return false;
     copy_dir(r->world, s->image[0], s->restored->dir);
     copy_dir(r->world, s->image[1], s->restored->idle_dir);
-    uint64_t in_image = paxos_log_last(&acceptor_of(s->restored)->log).slot, at_absent = paxos_log_last(&acceptor_of(s->absent)->log).slot;
+    uint64_t in_image = paxos_log_last(&acceptor_of(s->restored)->log).slot,
+             at_absent = paxos_log_last(&acceptor_of(s->absent)->log).slot;
     s->common_last = in_image > at_absent ? in_image : at_absent;
     cluster_crash_node(s->absent, SIM_KILL);
     sim_run_for(r->world, draw(r, 1, 1000) * NS_PER_MS);
     if (applied(s->superblock_writer) <= s->common_last)
-        restart_frontends(r->cluster); /* The clients are idle, but a session start is an entry too. */
-    return AWAIT(r, applied(s->superblock_writer) > s->common_last, "two replicas commit nothing") && make_durable(r, s->superblock_writer);
+        restart_frontends(
+            r->cluster); /* The clients are idle, but a session start is an entry too. */
+    return AWAIT(r, applied(s->superblock_writer) > s->common_last,
+                 "two replicas commit nothing") &&
+           make_durable(r, s->superblock_writer);
 }
 
 static bool has_committed_newest_session(const struct node *n)
@@ -175,22 +185,28 @@ static bool commit_second_log(struct restore *s)
 {
     struct trial *r = s->run;
     set_isolated(r->cluster, s->superblock_writer, true);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) /* Late messages of the first session would legally change the keeper's data. */
+    for (unsigned i = 0; i < SIM_FRONTENDS;
+         i++) /* Late messages of the first session would legally change the keeper's data. */
         sim_reset(r->world, s->superblock_writer->host, r->cluster->frontend[i].host);
     sim_reset(r->world, s->superblock_writer->host, s->restored->host);
     cluster_crash_node(s->restored, SIM_POWER);
     copy_dir(r->world, s->restored->dir, s->image[0]);
     copy_dir(r->world, s->restored->idle_dir, s->image[1]);
     fault_count(r->faults, FAULT_RESTORED_DISK);
-    fault_tell(r, "%s is restored from an image, and %s is cut off", s->restored->host, s->superblock_writer->host);
+    fault_tell(r, "%s is restored from an image, and %s is cut off", s->restored->host,
+               s->superblock_writer->host);
     restart_frontends(r->cluster);
     cluster_start_node(s->restored);
     cluster_start_node(s->absent);
-    if (!AWAIT(r, has_committed_newest_session(s->restored) && has_committed_newest_session(s->absent), "the restored replica commits nothing"))
+    if (!AWAIT(r,
+               has_committed_newest_session(s->restored) && has_committed_newest_session(s->absent),
+               "the restored replica commits nothing"))
         return false;
-    /* After a short time the second log is shorter than the first. After a long time the two no longer overlap. */
+    /* After a short time the second log is shorter than the first. After a long time the two no
+     * longer overlap. */
     for (uint64_t sessions = draw(r, 1, 3); sessions > 0; sessions--) {
-        sim_run_for(r->world, sim_chance(r->world, 2) ? draw(r, 1, 50) * NS_PER_MS : draw(r, 500, 3000) * NS_PER_MS);
+        sim_run_for(r->world, sim_chance(r->world, 2) ? draw(r, 1, 50) * NS_PER_MS
+                                                      : draw(r, 500, 3000) * NS_PER_MS);
         if (sessions > 1)
             restart_frontends(r->cluster);
     }
@@ -199,7 +215,8 @@ static bool commit_second_log(struct restore *s)
 
 static bool all_report(const struct restore *s)
 {
-    return reports(s->superblock_writer, "diverged") && reports(s->restored, "up to date") && reports(s->absent, "up to date");
+    return reports(s->superblock_writer, "diverged") && reports(s->restored, "up to date") &&
+           reports(s->absent, "up to date");
 }
 
 static void judge_return(struct restore *s)
@@ -211,22 +228,27 @@ static void judge_return(struct restore *s)
         cluster_crash_node(s->superblock_writer, SIM_KILL);
         cluster_start_node(s->superblock_writer);
     }
-    if (!AWAIT(r, s->superblock_writer->ready, "a replica does not start") || !take_digest(r, s->superblock_writer, &before))
+    if (!AWAIT(r, s->superblock_writer->ready, "a replica does not start") ||
+        !take_digest(r, s->superblock_writer, &before))
         return;
     set_isolated(c, s->superblock_writer, false);
     if (sim_chance(r->world, 2))
         restart_frontends(c); /* The next session may hear promises from both sides. */
-    if (!AWAIT(r, all_report(s), "committed logs contradict each other, and the status does not say so"))
+    if (!AWAIT(r, all_report(s),
+               "committed logs contradict each other, and the status does not say so"))
         return;
     sim_run_for(r->world, WATCH_NS);
     uint64_t reached = applied(s->restored);
     restart_frontends(c);
-    if (!AWAIT(r, applied(s->restored) > reached && all_report(s), "the majority does not go on with its own log"))
+    if (!AWAIT(r, applied(s->restored) > reached && all_report(s),
+               "the majority does not go on with its own log"))
         return;
     set_isolated(c, s->superblock_writer, true);
     cluster_crash_node(s->superblock_writer, SIM_POWER);
     cluster_start_node(s->superblock_writer);
-    if (!AWAIT(r, reports(s->superblock_writer, "diverged"), "a restart forgets the contradiction") || !take_digest(r, s->superblock_writer, &after))
+    if (!AWAIT(r, reports(s->superblock_writer, "diverged"),
+               "a restart forgets the contradiction") ||
+        !take_digest(r, s->superblock_writer, &after))
         return;
     if (!has_same_data(&before, &after))
         fail_with_positions(c, "the data of the outvoted replica was changed");
@@ -240,7 +262,8 @@ void restore_play(struct trial *r)
                         .superblock_writer = &c->node[first],
                         .restored = &c->node[(first + 1) % SIM_REPLICAS],
                         .absent = &c->node[(first + 2) % SIM_REPLICAS],
-                        .image = {sim_dir_new(r->world, "image", UINT64_MAX), sim_dir_new(r->world, "idle-image", UINT64_MAX)}};
+                        .image = {sim_dir_new(r->world, "image", UINT64_MAX),
+                                  sim_dir_new(r->world, "idle-image", UINT64_MAX)}};
     if (!commit_first_log(&s))
         return;
     struct checks *checks = r->checks;

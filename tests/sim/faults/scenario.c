@@ -1,15 +1,21 @@
-/* Themes: a quarter of the small runs are given to one kind of trouble that needs many things at once, more than
- * independent faults and the usual requests bring together. A scenario replaces the weights of faults, and sets what of
- * timing, sizes and requests it needs.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Themes: a quarter of the small runs are given to one kind of trouble that needs many things at
+ * once, more than independent faults and the usual requests bring together. A scenario replaces the
+ * weights of faults, and sets what of timing, sizes and requests it needs.
  *
- * It is drawn from a stream of its own: runs without a scenario are what they would be without this file. */
+ * It is drawn from a stream of its own: runs without a scenario are what they would be without this
+ * file. */
 #include "tests/sim/checks/status.h"
 
 static const char *const names[SCENARIO_KINDS] = {
-    [SCENARIO_NONE] = "none",     [SCENARIO_ROT] = "rot",       [SCENARIO_STALE] = "stale",     [SCENARIO_ANSWERS] = "answers",
-    [SCENARIO_CROWD] = "crowd",   [SCENARIO_REPAIR] = "repair", [SCENARIO_TORN] = "torn",       [SCENARIO_SLOW_READS] = "slow-reads",
-    [SCENARIO_TAILS] = "tails",   [SCENARIO_SCRUB] = "scrub",   [SCENARIO_RESYNC] = "resync",       [SCENARIO_MEMBERS] = "members",
-    [SCENARIO_RESIZE] = "resize", [SCENARIO_LOST] = "lost",     [SCENARIO_RESTORE] = "restore", [SCENARIO_STATUS] = "status",
+    [SCENARIO_NONE] = "none",       [SCENARIO_ROT] = "rot",
+    [SCENARIO_STALE] = "stale",     [SCENARIO_ANSWERS] = "answers",
+    [SCENARIO_CROWD] = "crowd",     [SCENARIO_REPAIR] = "repair",
+    [SCENARIO_TORN] = "torn",       [SCENARIO_SLOW_READS] = "slow-reads",
+    [SCENARIO_TAILS] = "tails",     [SCENARIO_SCRUB] = "scrub",
+    [SCENARIO_RESYNC] = "resync",   [SCENARIO_MEMBERS] = "members",
+    [SCENARIO_RESIZE] = "resize",   [SCENARIO_LOST] = "lost",
+    [SCENARIO_RESTORE] = "restore", [SCENARIO_STATUS] = "status",
 };
 
 const char *scenario_name(unsigned scenario_kind)
@@ -20,7 +26,8 @@ const char *scenario_name(unsigned scenario_kind)
 static enum scenario_kind choose(const struct trial *r, struct fault_rng *g)
 {
     bool any = fault_chance(g, 4);
-    enum scenario_kind drawn = (enum scenario_kind)fault_draw(g, SCENARIO_NONE + 1, SCENARIO_SCRUB - 1);
+    enum scenario_kind drawn =
+        (enum scenario_kind)fault_draw(g, SCENARIO_NONE + 1, SCENARIO_SCRUB - 1);
     if (r->options->scenario_kind != SCENARIO_DRAWN)
         return r->options->scenario_kind;
     bool plain = r->options->storms || r->options->beyond || r->scale.large || r->scale.scattered;
@@ -59,7 +66,8 @@ static void draw_slow_reads(struct faults *f, struct fault_rng *g)
     f->total = 0;
 }
 
-/* Replicas scrub in an eighth of the small runs, and then all the time: from a stream of its own, so that the other runs stay as they are. */
+/* Replicas scrub in an eighth of the small runs, and then all the time: from a stream of its own,
+ * so that the other runs stay as they are. */
 static void draw_scrub(struct faults *f)
 {
     struct fault_rng g = fault_stream(f, UINT64_MAX - 3);
@@ -74,7 +82,8 @@ static void draw_scrub(struct faults *f)
 /* Things rot in every place where a scrub looks. */
 static void rot_everywhere(struct faults *f)
 {
-    static const enum fault kinds[] = {FAULT_FLIP_DATA, FAULT_LATENT_DATA, FAULT_FLIP_LEAF, FAULT_FLIP_META, FAULT_FLIP_SUPERBLOCK};
+    static const enum fault kinds[] = {FAULT_FLIP_DATA, FAULT_LATENT_DATA, FAULT_FLIP_LEAF,
+                                       FAULT_FLIP_META, FAULT_FLIP_SUPERBLOCK};
     only(f, FAULT_FLIP_DATA, 100 * NS_PER_MS);
     f->total = 0;
     for (unsigned i = 0; i < ARRAY_LEN(kinds); i++)
@@ -83,10 +92,23 @@ static void rot_everywhere(struct faults *f)
 
 static void draw_resync(struct faults *f, struct fault_rng *g)
 {
-    static const enum fault kinds[] = {
-        FAULT_KILL,          FAULT_POWER,         FAULT_ALL_POWER, FAULT_CRASH_AT_IO, FAULT_CRASH_IN_RECOVERY, FAULT_CRASH_IN_CHECKPOINT, FAULT_PAUSE_REPLICA,
-        FAULT_FRONTEND_KILL, FAULT_ISOLATED_HOST, FAULT_ONE_WAY,   FAULT_RESET,       FAULT_SLOW_LINK,         FAULT_SLOW_DISK,           FAULT_LATENT_LEAF,
-        FAULT_FLIP_DATA,     FAULT_FLIP_LEAF,     FAULT_FLIP_WAL};
+    static const enum fault kinds[] = {FAULT_KILL,
+                                       FAULT_POWER,
+                                       FAULT_ALL_POWER,
+                                       FAULT_CRASH_AT_IO,
+                                       FAULT_CRASH_IN_RECOVERY,
+                                       FAULT_CRASH_IN_CHECKPOINT,
+                                       FAULT_PAUSE_REPLICA,
+                                       FAULT_FRONTEND_KILL,
+                                       FAULT_ISOLATED_HOST,
+                                       FAULT_ONE_WAY,
+                                       FAULT_RESET,
+                                       FAULT_SLOW_LINK,
+                                       FAULT_SLOW_DISK,
+                                       FAULT_LATENT_LEAF,
+                                       FAULT_FLIP_DATA,
+                                       FAULT_FLIP_LEAF,
+                                       FAULT_FLIP_WAL};
     struct scale *s = &f->run->scale;
     memset(f->weight, 0, sizeof f->weight);
     f->total = 0;
@@ -106,20 +128,38 @@ static void draw_resync(struct faults *f, struct fault_rng *g)
     s->sizes.inflight_bytes = s->sizes.wal_bytes >> fault_draw(g, 3, 4);
     s->sizes.retain_bytes = 16 * SIM_KIB << fault_draw(g, 0, 3);
     s->sizes.overlay_bytes = 256 * SIM_KIB << fault_draw(g, 0, 6);
-    s->sizes.resync_ceiling_bytes_per_s = 2 * SIM_MIB << fault_draw(g, 0, 6); /* so that a copy takes longer than the next fault does */
+    s->sizes.resync_ceiling_bytes_per_s =
+        2 * SIM_MIB << fault_draw(g, 0,
+                                  6); /* so that a copy takes longer than the next fault does */
     s->request_max_bytes = (uint32_t)(s->sizes.wal_bytes / 32);
     s->requests = (uint32_t)fault_draw(g, 800, 3000);
     s->fault_ns = fault_draw(g, 1500, 6000) * NS_PER_MS;
 }
 
-/* Processes and links fail all the time, disks are slow or lost; nothing rots, so that a disk may be given up again and again. */
+/* Processes and links fail all the time, disks are slow or lost; nothing rots, so that a disk may
+ * be given up again and again. */
 static void draw_members(struct faults *f, struct fault_rng *g)
 {
-    static const enum fault kinds[] = {
-        FAULT_KILL,          FAULT_POWER,         FAULT_ALL_POWER,      FAULT_CRASH_AT_IO,   FAULT_CRASH_IN_RECOVERY, FAULT_CRASH_IN_CHECKPOINT,
-        FAULT_PAUSE_REPLICA, FAULT_FRONTEND_KILL, FAULT_FRONTEND_POWER, FAULT_FRONTEND_RACE, FAULT_PAUSE_FRONTEND,    FAULT_CUT,
-        FAULT_ONE_WAY,       FAULT_ISOLATED_HOST, FAULT_ISOLATED_PAIR,  FAULT_RESET,         FAULT_OLD_CONNECTION,    FAULT_SLOW_LINK,
-        FAULT_SLOW_DISK,     FAULT_DRIFT};
+    static const enum fault kinds[] = {FAULT_KILL,
+                                       FAULT_POWER,
+                                       FAULT_ALL_POWER,
+                                       FAULT_CRASH_AT_IO,
+                                       FAULT_CRASH_IN_RECOVERY,
+                                       FAULT_CRASH_IN_CHECKPOINT,
+                                       FAULT_PAUSE_REPLICA,
+                                       FAULT_FRONTEND_KILL,
+                                       FAULT_FRONTEND_POWER,
+                                       FAULT_FRONTEND_RACE,
+                                       FAULT_PAUSE_FRONTEND,
+                                       FAULT_CUT,
+                                       FAULT_ONE_WAY,
+                                       FAULT_ISOLATED_HOST,
+                                       FAULT_ISOLATED_PAIR,
+                                       FAULT_RESET,
+                                       FAULT_OLD_CONNECTION,
+                                       FAULT_SLOW_LINK,
+                                       FAULT_SLOW_DISK,
+                                       FAULT_DRIFT};
     struct scale *s = &f->run->scale;
     memset(f->weight, 0, sizeof f->weight);
     f->total = 0;
@@ -149,7 +189,8 @@ void faults_draw_scenario(struct faults *f)
     if (f->scenario_kind == SCENARIO_NONE)
         return;
     s->scattered = false;
-    s->sizes.volume_bytes = s->sizes.volume_bytes < 2 * SIM_MIB ? s->sizes.volume_bytes : 2 * SIM_MIB;
+    s->sizes.volume_bytes =
+        s->sizes.volume_bytes < 2 * SIM_MIB ? s->sizes.volume_bytes : 2 * SIM_MIB;
     s->sizes.lease_ms = (uint32_t)fault_draw(&g, 20, 80);
     s->requests = (uint32_t)fault_draw(&g, 300, 1000);
     s->fault_ns = fault_draw(&g, 700, 2500) * NS_PER_MS;
@@ -173,7 +214,8 @@ void faults_draw_scenario(struct faults *f)
     case SCENARIO_REPAIR:
         only(f, FAULT_REPAIR_STORM, 100 * NS_PER_MS);
         small_overlay(f, &g);
-        s->crowded = (uint32_t)fault_draw(&g, 3, 24); /* a block is written now and then, and rots in between */
+        s->crowded = (uint32_t)fault_draw(
+            &g, 3, 24); /* a block is written now and then, and rots in between */
         break;
     case SCENARIO_TORN:
         only(f, FAULT_TORN_LOG, 50 * NS_PER_MS);

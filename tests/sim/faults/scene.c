@@ -1,19 +1,22 @@
-/* Scenes: sequences of events that independent faults hardly ever bring about. A fault of a scenario begins one, which
- * goes through its steps, some of them as soon as the cluster is in a state that is waited for.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Scenes: sequences of events that independent faults hardly ever bring about. A fault of a
+ * scenario begins one, which goes through its steps, some of them as soon as the cluster is in a
+ * state that is waited for.
  *
- *  - rot: one replica gets its entries late, then everybody dies. The newest of another's WAL rot, and these two come
- *    back without the third, which has the values: what is lost may be chosen, and nobody there can say that it is not
- *    (P3, P4, wrong 12).
- *  - stale: a replica that was away catches up from peers and gets its stream again. Its next question to them waits,
- *    while its front end loses the others and is replaced behind its back: the answer contradicts what the stream
- *    brought meanwhile (A7).
- *  - answers: a front end reaches one replica alone, whose answers wait. A rival that dies makes it prepare again, so
- *    they arrive under another ballot (P5), while one of the others is slow.
- *  - repair: data of one replica rots faster than it is repaired, while answers of its peers are slow or its own stream
- *    is (ST3, wrong 16).
- *  - tails: front ends begin a stream at a replica whose promise came too late to be heard. Either it alone holds what
- *    a front end could send nobody else, and that one's successors have got less far (wrong 2); or it is one of the two
- *    that hold something chosen, and the front end and the other one die when the stream has just begun (wrong 5).
+ *  - rot: one replica gets its entries late, then everybody dies. The newest of another's WAL rot,
+ * and these two come back without the third, which has the values: what is lost may be chosen, and
+ * nobody there can say that it is not (P3, P4, wrong 12).
+ *  - stale: a replica that was away catches up from peers and gets its stream again. Its next
+ * question to them waits, while its front end loses the others and is replaced behind its back: the
+ * answer contradicts what the stream brought meanwhile (A7).
+ *  - answers: a front end reaches one replica alone, whose answers wait. A rival that dies makes it
+ * prepare again, so they arrive under another ballot (P5), while one of the others is slow.
+ *  - repair: data of one replica rots faster than it is repaired, while answers of its peers are
+ * slow or its own stream is (ST3, wrong 16).
+ *  - tails: front ends begin a stream at a replica whose promise came too late to be heard. Either
+ * it alone holds what a front end could send nobody else, and that one's successors have got less
+ * far (wrong 2); or it is one of the two that hold something chosen, and the front end and the
+ * other one die when the stream has just begun (wrong 5).
  *  - torn log: see tests/sim/faults/disk.c.
  *
  * What follows is drawn from the fault that began the scene. One scene at a time. */
@@ -77,14 +80,19 @@ static void rot_crash(struct fault_action *a)
     struct scene *s = &f->scene;
     struct cluster *c = f->run->cluster;
     enum sim_crash how = fault_chance(&s->g, 2) ? SIM_POWER : SIM_KILL;
-    uint64_t away_ns = fault_chance(&s->g, 6) ? NS_PER_MS : 3 * lease_of(f) + fault_draw_log(&s->g, 20 * NS_PER_MS, NS_PER_S);
+    uint64_t away_ns = fault_chance(&s->g, 6)
+                           ? NS_PER_MS
+                           : 3 * lease_of(f) + fault_draw_log(&s->g, 20 * NS_PER_MS, NS_PER_S);
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) /* they would have the values, too */
         if (!fault_chance(&s->g, 8))
-            faults_crash_frontend(f, &c->frontend[i], SIM_KILL, fault_draw_log(&s->g, NS_PER_MS / 10, 20 * NS_PER_MS));
+            faults_crash_frontend(f, &c->frontend[i], SIM_KILL,
+                                  fault_draw_log(&s->g, NS_PER_MS / 10, 20 * NS_PER_MS));
     if (!fault_chance(&s->g, 6))
-        faults_crash_node(f, &c->node[s->other[0]], how, fault_draw_log(&s->g, NS_PER_MS / 10, 10 * NS_PER_MS));
+        faults_crash_node(f, &c->node[s->other[0]], how,
+                          fault_draw_log(&s->g, NS_PER_MS / 10, 10 * NS_PER_MS));
     faults_crash_node(f, &c->node[s->other[1]], how, away_ns);
-    faults_crash_node(f, &c->node[s->victim], how, fault_draw_log(&s->g, NS_PER_MS / 10, 10 * NS_PER_MS));
+    faults_crash_node(f, &c->node[s->victim], how,
+                      fault_draw_log(&s->g, NS_PER_MS / 10, 10 * NS_PER_MS));
     faults_rot_newest(f, &c->node[s->victim], &s->g, (unsigned)fault_draw_log(&s->g, 1, 12));
     end_in(f, away_ns + fault_draw_log(&s->g, 10 * NS_PER_MS, 200 * NS_PER_MS));
 }
@@ -116,8 +124,12 @@ static void stale_replaced(struct faults *f)
             faults_late(f, frontend_host(old->index), s->other[k], 2 * ns, 0, ns + lease_of(f));
     }
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
-        bool is_old = old && old->index == i; /* what it sends comes bit by bit: some of it before that answer, some after */
-        faults_late(f, frontend_host(i), s->victim, is_old ? NS_PER_MS / 10 : 2 * ns, is_old ? (uint32_t)fault_draw_log(&s->g, 200000, 10 * NS_PER_MS) : 0,
+        bool is_old =
+            old &&
+            old->index ==
+                i; /* what it sends comes bit by bit: some of it before that answer, some after */
+        faults_late(f, frontend_host(i), s->victim, is_old ? NS_PER_MS / 10 : 2 * ns,
+                    is_old ? (uint32_t)fault_draw_log(&s->g, 200000, 10 * NS_PER_MS) : 0,
                     is_old ? 2 * ns : ns + lease_of(f));
     }
     fault_count(f, FAULT_STALE_STREAM);
@@ -140,7 +152,8 @@ static bool play_stale(struct faults *f)
 {
     struct scene *s = &f->scene;
     cast(s, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
-    uint64_t away_ns = fault_draw_log(&s->g, 20 * NS_PER_MS, 300 * NS_PER_MS), slow_ns = fault_draw_log(&s->g, NS_PER_MS, 16 * NS_PER_MS);
+    uint64_t away_ns = fault_draw_log(&s->g, 20 * NS_PER_MS, 300 * NS_PER_MS),
+             slow_ns = fault_draw_log(&s->g, NS_PER_MS, 16 * NS_PER_MS);
     if (!faults_crash_node(f, &f->run->cluster->node[s->victim], SIM_KILL, away_ns))
         return false;
     for (unsigned k = 0; k < 2; k++)
@@ -173,7 +186,8 @@ static void answers_watch_again(struct fault_action *a)
 {
     struct faults *f = a->faults;
     const struct proposer *p = proposer_of(f, f->scene.frontend);
-    if (p && p->ballot.round != f->scene.round && p->state == (f->scene.left ? PROPOSER_SERVING : PROPOSER_STARTING))
+    if (p && p->ballot.round != f->scene.round &&
+        p->state == (f->scene.left ? PROPOSER_SERVING : PROPOSER_STARTING))
         fault_later(f, fault_draw(&f->scene.g, 0, 2 * NS_PER_MS), answers_arrive, 0, 0, 0);
     else if (p && now(f) < f->scene.until_ns)
         fault_later(f, WATCH_NS, answers_watch_again, 0, 0, 0);
@@ -211,7 +225,8 @@ static bool play_answers(struct faults *f)
     s->round = p->ballot.round;
     s->left = fault_draw(&s->g, 0, 3) > 0;
     unsigned host = frontend_host(fe->index);
-    uint64_t lease_ns = lease_of(f), ns = 2 * lease_ns + fault_draw(&s->g, 0, 50 * NS_PER_MS), slow_ns = fault_draw_log(&s->g, NS_PER_MS, 60 * NS_PER_MS);
+    uint64_t lease_ns = lease_of(f), ns = 2 * lease_ns + fault_draw(&s->g, 0, 50 * NS_PER_MS),
+             slow_ns = fault_draw_log(&s->g, NS_PER_MS, 60 * NS_PER_MS);
     for (unsigned k = 0; k < 2; k++)
         faults_late(f, host, s->other[k], ns, 0, ns);
     /* Until then it can be read from: parts of blocks are written, too. */
@@ -230,7 +245,8 @@ static struct frontend *find_next(struct faults *f, enum proposer_state state)
 {
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
         const struct proposer *p = proposer_of(f, i);
-        if (p && p->ballot.round > f->scene.round && p->state >= state && p->state <= PROPOSER_SERVING)
+        if (p && p->ballot.round > f->scene.round && p->state >= state &&
+            p->state <= PROPOSER_SERVING)
             return &f->run->cluster->frontend[i];
     }
     return NULL;
@@ -239,7 +255,8 @@ static struct frontend *find_next(struct faults *f, enum proposer_state state)
 static void kill_frontends(struct faults *f)
 {
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
-        faults_crash_frontend(f, &f->run->cluster->frontend[i], SIM_KILL, fault_draw_log(&f->scene.g, NS_PER_MS / 10, 8 * NS_PER_MS));
+        faults_crash_frontend(f, &f->run->cluster->frontend[i], SIM_KILL,
+                              fault_draw_log(&f->scene.g, NS_PER_MS / 10, 8 * NS_PER_MS));
 }
 
 /* Its successor finds a commit that is above where the victim's log parted from the others'. */
@@ -250,7 +267,8 @@ static void lone_tail_met(struct fault_action *a)
     fault_count(f, FAULT_TAILS);
     kill_frontends(f);
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
-        faults_late(f, frontend_host(i), s->victim, fault_draw_log(&s->g, NS_PER_MS / 4, 8 * NS_PER_MS), 0, 5 * lease_of(f));
+        faults_late(f, frontend_host(i), s->victim,
+                    fault_draw_log(&s->g, NS_PER_MS / 4, 8 * NS_PER_MS), 0, 5 * lease_of(f));
     end_in(f, 5 * lease_of(f) + fault_draw_log(&s->g, 10 * NS_PER_MS, 100 * NS_PER_MS));
 }
 
@@ -271,7 +289,8 @@ static void tails_watch(struct fault_action *a)
     struct scene *s = &f->scene;
     bool lone = s->left > 0;
     if (find_next(f, lone ? PROPOSER_SERVING : PROPOSER_STARTING))
-        fault_later(f, fault_draw_log(&s->g, NS_PER_MS / 4, 8 * NS_PER_MS), lone ? lone_tail_met : second_copy_met, 0, 0, 0);
+        fault_later(f, fault_draw_log(&s->g, NS_PER_MS / 4, 8 * NS_PER_MS),
+                    lone ? lone_tail_met : second_copy_met, 0, 0, 0);
     else if (now(f) < s->until_ns)
         fault_later(f, WATCH_NS / 4, tails_watch, 0, 0, 0);
     else
@@ -291,7 +310,8 @@ static void play_lone_tail(struct faults *f, unsigned frontend)
     fault_later(f, lease_of(f) / 2, tails_watch, 0, 0, 0);
 }
 
-/* What is large comes slowly to both that the successor must bring level: it is begun with, no more. */
+/* What is large comes slowly to both that the successor must bring level: it is begun with, no
+ * more. */
 static void first_dies(struct fault_action *a)
 {
     struct faults *f = a->faults;
@@ -301,7 +321,8 @@ static void first_dies(struct fault_action *a)
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
         uint32_t slow = (uint32_t)fault_draw_log(&s->g, NS_PER_MS / 2, 8 * NS_PER_MS);
         faults_late(f, frontend_host(i), s->other[0], NS_PER_MS / 20, slow, ns);
-        faults_late(f, frontend_host(i), s->victim, fault_draw_log(&s->g, NS_PER_MS / 4, 4 * NS_PER_MS), slow, ns);
+        faults_late(f, frontend_host(i), s->victim,
+                    fault_draw_log(&s->g, NS_PER_MS / 4, 4 * NS_PER_MS), slow, ns);
     }
     s->until_ns = now(f) + ns;
     tails_watch(a);
@@ -340,7 +361,8 @@ static void on_read(struct store_read *r)
     free(r);
 }
 
-/* As a scrub would: front ends read mostly elsewhere. Nobody dies in this scenario, so each read is answered. */
+/* As a scrub would: front ends read mostly elsewhere. Nobody dies in this scenario, so each read is
+ * answered. */
 static void read_crowded(struct faults *f, struct node *n)
 {
     const struct cell_area *area = &f->run->workload->cells.area[0];
@@ -380,16 +402,20 @@ static bool play_repair(struct faults *f)
         return false;
     cast(s, victim->index);
     s->left = (unsigned)fault_draw_log(&s->g, 20, 160);
-    uint64_t late_ns = fault_draw_log(&s->g, 8 * NS_PER_MS, 256 * NS_PER_MS), for_ns = s->left * 5 * NS_PER_MS;
-    bool behind = fault_chance(&s->g, 3); /* it gets its entries late; or its peers' answers, and then it is the one to be read from */
+    uint64_t late_ns = fault_draw_log(&s->g, 8 * NS_PER_MS, 256 * NS_PER_MS),
+             for_ns = s->left * 5 * NS_PER_MS;
+    bool behind = fault_chance(&s->g, 3); /* it gets its entries late; or its peers' answers, and
+                                             then it is the one to be read from */
     for (unsigned k = 0; k < 2; k++) {
         if (!behind)
             faults_late(f, s->other[k], s->victim, late_ns, 0, for_ns);
         for (unsigned i = 0; i < SIM_FRONTENDS && !behind; i++)
-            faults_late(f, frontend_host(i), s->other[k], fault_draw_log(&s->g, NS_PER_MS / 4, 4 * NS_PER_MS), 0, for_ns);
+            faults_late(f, frontend_host(i), s->other[k],
+                        fault_draw_log(&s->g, NS_PER_MS / 4, 4 * NS_PER_MS), 0, for_ns);
     }
     for (unsigned i = 0; i < SIM_FRONTENDS && behind; i++)
-        faults_late(f, frontend_host(i), s->victim, fault_draw_log(&s->g, NS_PER_MS, 30 * NS_PER_MS), 0, for_ns);
+        faults_late(f, frontend_host(i), s->victim,
+                    fault_draw_log(&s->g, NS_PER_MS, 30 * NS_PER_MS), 0, for_ns);
     fault_later(f, 0, repair_step, 0, 0, 0);
     return true;
 }
@@ -400,7 +426,8 @@ static bool play_torn(struct faults *f)
 {
     struct scene *s = &f->scene;
     cast(s, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
-    faults_tear_log(f, &f->run->cluster->node[s->victim], &s->g, (unsigned)fault_draw(&s->g, 3, 10));
+    faults_tear_log(f, &f->run->cluster->node[s->victim], &s->g,
+                    (unsigned)fault_draw(&s->g, 3, 10));
     end_in(f, fault_draw_log(&s->g, 20 * NS_PER_MS, 300 * NS_PER_MS));
     return true;
 }
@@ -420,5 +447,6 @@ bool faults_scene(struct faults *f, enum fault kind, struct fault_rng *g)
     s->on = plays;
     if (plays)
         fault_say(f, "%s, with r%u", fault_name(kind), s->victim + 1);
-    return plays && kind == FAULT_REPAIR_STORM; /* the others are counted when they come to their point */
+    return plays &&
+           kind == FAULT_REPAIR_STORM; /* the others are counted when they come to their point */
 }

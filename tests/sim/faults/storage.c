@@ -1,7 +1,10 @@
-/* A running replica's directory, or one file in it, is no longer where a restart would look for it. Its open devices keep working.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A running replica's directory, or one file in it, is no longer where a restart would look for it.
+ * Its open devices keep working.
  *
- * The operator brings the files back after a while, or before the replica's next start. tests/sim/checks/messages.c demands that the replica stops voting
- * meanwhile, and the liveness checks demand that it votes again afterwards. A share of the ordinary runs has this fault. */
+ * The operator brings the files back after a while, or before the replica's next start.
+ * tests/sim/checks/messages.c demands that the replica stops voting meanwhile, and the liveness
+ * checks demand that it votes again afterwards. A share of the ordinary runs has this fault. */
 #include "tests/sim/faults/internal.h"
 
 #define STREAM (UINT64_MAX - 20)
@@ -18,7 +21,8 @@ static void bring_back(struct fault_action *a)
 {
     struct faults *f = a->faults;
     struct node *n = &f->run->cluster->node[a->a];
-    if (n->storage_gone_ns && a->b == DIR_DELETED) /* the rescue: a copy of the open files, kill -9, and a restart */
+    if (n->storage_gone_ns &&
+        a->b == DIR_DELETED) /* the rescue: a copy of the open files, kill -9, and a restart */
         faults_crash_node(f, n, SIM_KILL, fault_outage(&f->storage_rng));
     cluster_restore_storage(n);
     plan(f);
@@ -38,9 +42,12 @@ static void lose_storage(struct fault_action *a)
         plan(f);
         return;
     }
-    /* Of two shards, the first has the superblock open. Losing a file of the idle shard must stop the other shard too. */
-    bool idle_shard = c->sizes.threads && (strcmp(name, "superblock") == 0 ? n->shard != 0 : fault_chance(g, 2));
-    fault_tell(f->run, "%s: storage fault %d at \"%s\"%s for %.3f s", n->host, (int)fault, name, idle_shard ? " of the idle shard" : "", (double)ns / 1e9);
+    /* Of two shards, the first has the superblock open. Losing a file of the idle shard must stop
+     * the other shard too. */
+    bool idle_shard =
+        c->sizes.threads && (strcmp(name, "superblock") == 0 ? n->shard != 0 : fault_chance(g, 2));
+    fault_tell(f->run, "%s: storage fault %d at \"%s\"%s for %.3f s", n->host, (int)fault, name,
+               idle_shard ? " of the idle shard" : "", (double)ns / 1e9);
     sim_dir_set_fault(idle_shard ? n->idle_dir : n->dir, fault, name);
     n->storage_gone_ns = sim_now(c->world);
     fault_count(f, FAULT_STORAGE_GONE);
@@ -51,7 +58,8 @@ void faults_storage_draw(struct faults *f)
 {
     const struct run_options *o = f->run->options;
     f->storage_rng = fault_stream(f, STREAM);
-    f->loses_storage = !o->storms && f->scenario_kind == SCENARIO_NONE && o->scenario_kind == SCENARIO_DRAWN && fault_chance(&f->storage_rng, 12);
+    f->loses_storage = !o->storms && f->scenario_kind == SCENARIO_NONE &&
+                       o->scenario_kind == SCENARIO_DRAWN && fault_chance(&f->storage_rng, 12);
     if (f->loses_storage && f->run->scale.fault_ns < RUN_NS)
         f->run->scale.fault_ns = RUN_NS;
 }

@@ -1,28 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* A storm of take-overs: what brings logs apart.
  *
- * Independent faults seldom leave an unchosen tail on one replica, then an attachment that does not see it, then one that does. A storm tries such
- * sequences by the dozen. Most steps are random: what each front end sends to some of the replicas is late by more than a lease, the one that serves
- * dies and comes back at once, replicas die and come back. The others go, with drawn times, along the path that the wrong rules of protocol.md fear:
- *   TAIL:  the front end that serves reaches one replica alone, which gets what nobody else has;
- *   ELUDE: it dies (or lives on, reaching that replica alone), and for a while its successor goes on without that replica;
- *   MEET:  the successor dies too, and the next one reaches that replica and not all of the others;
- *   FORGET: one replica does not hear from the front end that serves until its lease there is over;
- *   RESTART: then another one restarts, and must remember that it gave a lease;
- *   RIVAL: the front end that serves reaches one replica alone;
- *   RIVAL_DIES: another one is about to take over, and dies before it did: the first has to find out what became of its writes.
- * In some storms the WALs rot, within what the atlas allows.
- * Steps follow from the number of the fault that began the storm. One storm at a time: two would only keep everybody from everything. */
+ * Independent faults seldom leave an unchosen tail on one replica, then an attachment that does not
+ * see it, then one that does. A storm tries such sequences by the dozen. Most steps are random:
+ * what each front end sends to some of the replicas is late by more than a lease, the one that
+ * serves dies and comes back at once, replicas die and come back. The others go, with drawn times,
+ * along the path that the wrong rules of protocol.md fear: TAIL:  the front end that serves reaches
+ * one replica alone, which gets what nobody else has; ELUDE: it dies (or lives on, reaching that
+ * replica alone), and for a while its successor goes on without that replica; MEET:  the successor
+ * dies too, and the next one reaches that replica and not all of the others; FORGET: one replica
+ * does not hear from the front end that serves until its lease there is over; RESTART: then another
+ * one restarts, and must remember that it gave a lease; RIVAL: the front end that serves reaches
+ * one replica alone; RIVAL_DIES: another one is about to take over, and dies before it did: the
+ * first has to find out what became of its writes. In some storms the WALs rot, within what the
+ * atlas allows. Steps follow from the number of the fault that began the storm. One storm at a
+ * time: two would only keep everybody from everything. */
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/sim/faults/internal.h"
 
 #define KILL_WATCH_NS 10000u
 #define RIVAL_WATCH_NS (NS_PER_MS / 2)
 
-enum phase { PHASE_RANDOM, PHASE_TAIL, PHASE_ELUDE, PHASE_MEET, PHASE_FORGET, PHASE_RESTART, PHASE_RIVAL, PHASE_RIVAL_DIES, PHASES };
+enum phase {
+    PHASE_RANDOM,
+    PHASE_TAIL,
+    PHASE_ELUDE,
+    PHASE_MEET,
+    PHASE_FORGET,
+    PHASE_RESTART,
+    PHASE_RIVAL,
+    PHASE_RIVAL_DIES,
+    PHASES
+};
 
 static struct sim_link *link_to(struct faults *f, unsigned frontend, unsigned replica)
 {
-    return sim_link(f->run->world, fault_host(f, f->run->cluster->n_nodes + frontend), fault_host(f, replica));
+    return sim_link(f->run->world, fault_host(f, f->run->cluster->n_nodes + frontend),
+                    fault_host(f, replica));
 }
 
 static void end_late(struct fault_action *a)
@@ -30,7 +44,8 @@ static void end_late(struct fault_action *a)
     link_to(a->faults, a->a, a->b)->latency_ns = sim_config(a->faults->run->world)->latency_ns;
 }
 
-static void make_late(struct faults *f, unsigned frontend, unsigned mask, uint64_t late_ns, uint64_t for_ns)
+static void make_late(struct faults *f, unsigned frontend, unsigned mask, uint64_t late_ns,
+                      uint64_t for_ns)
 {
     for (unsigned k = 0; k < SIM_REPLICAS; k++) {
         if (!(mask >> k & 1))
@@ -43,11 +58,13 @@ static void make_late(struct faults *f, unsigned frontend, unsigned mask, uint64
 static void kill_again(struct fault_action *a)
 {
     struct fault_rng g = {a->x};
-    faults_crash_node(a->faults, &a->faults->run->cluster->node[a->a], SIM_KILL, fault_draw_log(&g, NS_PER_MS / 10, 10 * NS_PER_MS));
+    faults_crash_node(a->faults, &a->faults->run->cluster->node[a->a], SIM_KILL,
+                      fault_draw_log(&g, NS_PER_MS / 10, 10 * NS_PER_MS));
 }
 
-/* Killed with a write of its WAL under way, which may land when its successor has read the WAL already, if that did not wait for the lock; and once
- * more, so that another one reads what has become of it. */
+/* Killed with a write of its WAL under way, which may land when its successor has read the WAL
+ * already, if that did not wait for the lock; and once more, so that another one reads what has
+ * become of it. */
 static void kill_writing(struct fault_action *a)
 {
     struct faults *f = a->faults;
@@ -63,7 +80,8 @@ static void kill_writing(struct fault_action *a)
     sim_disk_set_late(wal, 2, 20 * NS_PER_MS);
     uint64_t outage_ns = fault_draw_log(&g, NS_PER_MS / 10, 10 * NS_PER_MS);
     faults_crash_node(f, n, SIM_KILL, outage_ns);
-    fault_later(f, outage_ns + fault_draw_log(&g, NS_PER_MS, 50 * NS_PER_MS), kill_again, a->a, 0, g.state);
+    fault_later(f, outage_ns + fault_draw_log(&g, NS_PER_MS, 50 * NS_PER_MS), kill_again, a->a, 0,
+                g.state);
 }
 
 static void restart(struct faults *f, struct fault_rng *g, unsigned replica)
@@ -75,7 +93,8 @@ static void restart(struct faults *f, struct fault_rng *g, unsigned replica)
         return;
     }
     enum sim_crash how = fault_chance(g, 2) ? SIM_POWER : SIM_KILL;
-    faults_crash_node(f, &f->run->cluster->node[replica], how, fault_draw_log(g, NS_PER_MS / 10, 50 * NS_PER_MS));
+    faults_crash_node(f, &f->run->cluster->node[replica], how,
+                      fault_draw_log(g, NS_PER_MS / 10, 50 * NS_PER_MS));
 }
 
 static void crash_serving(struct faults *f, struct fault_rng *g)
@@ -92,7 +111,8 @@ static unsigned but(unsigned replica)
     return ((1u << SIM_REPLICAS) - 1) & ~(1u << replica);
 }
 
-/* Which replicas a front end does not reach in time: most often none or one, so that somebody can go on. */
+/* Which replicas a front end does not reach in time: most often none or one, so that somebody can
+ * go on. */
 static unsigned draw_mask(struct fault_rng *g)
 {
     uint64_t x = fault_draw(g, 0, 9);
@@ -159,7 +179,8 @@ struct frontend *faults_find_rival(struct faults *f)
 /* Returns how long the step lasts. */
 static uint64_t take_step(struct faults *f, struct fault_rng *g, enum phase phase, unsigned victim)
 {
-    uint64_t lease_ns = f->run->cluster->config.lease_ms * NS_PER_MS, most_ns = 2 * lease_ns + 60 * NS_PER_MS, ns;
+    uint64_t lease_ns = f->run->cluster->config.lease_ms * NS_PER_MS,
+             most_ns = 2 * lease_ns + 60 * NS_PER_MS, ns;
     unsigned other = (victim + (unsigned)fault_draw(g, 1, SIM_REPLICAS - 1)) % SIM_REPLICAS;
     switch (phase) {
     case PHASE_TAIL:
@@ -186,7 +207,8 @@ static uint64_t take_step(struct faults *f, struct fault_rng *g, enum phase phas
         return rival(f, g, victim, lease_ns);
     case PHASE_RIVAL_DIES:
         if (faults_find_rival(f))
-            faults_crash_frontend(f, faults_find_rival(f), fault_chance(g, 2) ? SIM_POWER : SIM_KILL, 5 * lease_ns);
+            faults_crash_frontend(f, faults_find_rival(f),
+                                  fault_chance(g, 2) ? SIM_POWER : SIM_KILL, 5 * lease_ns);
         return 3 * lease_ns;
     default:
         return random_step(f, g, most_ns);
@@ -195,7 +217,8 @@ static uint64_t take_step(struct faults *f, struct fault_rng *g, enum phase phas
 
 static enum phase next_phase(struct fault_rng *g, enum phase phase)
 {
-    if (phase == PHASE_TAIL || phase == PHASE_ELUDE || phase == PHASE_FORGET || phase == PHASE_RIVAL)
+    if (phase == PHASE_TAIL || phase == PHASE_ELUDE || phase == PHASE_FORGET ||
+        phase == PHASE_RIVAL)
         return phase + 1;
     uint64_t x = fault_draw(g, 0, 9);
     return x < 4 ? PHASE_TAIL : x < 5 ? PHASE_FORGET : x < 8 ? PHASE_RIVAL : PHASE_RANDOM;
@@ -207,7 +230,8 @@ static void step(struct fault_action *a)
     struct fault_rng g = {a->x};
     enum phase phase = a->b % PHASES;
     unsigned victim = a->b / PHASES;
-    if (phase == PHASE_RIVAL_DIES && !faults_find_rival(f) && sim_now(f->run->world) < f->rival_until_ns) {
+    if (phase == PHASE_RIVAL_DIES && !faults_find_rival(f) &&
+        sim_now(f->run->world) < f->rival_until_ns) {
         fault_later(f, fault_draw(&g, 1, RIVAL_WATCH_NS), step, a->a, a->b, g.state);
         return;
     }

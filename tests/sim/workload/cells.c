@@ -1,8 +1,10 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/sim/workload/cells.h"
 
 #include <stdlib.h>
 
-/* Odd, so that it has an inverse: from any 8 bytes of a cell its write follows, and a mixture of two writes' bytes gives a number that no write has. */
+/* Odd, so that it has an inverse: from any 8 bytes of a cell its write follows, and a mixture of
+ * two writes' bytes gives a number that no write has. */
 #define MIX UINT64_C(0x9e3779b97f4a7c15)
 #define UNMIX UINT64_C(0xf1de83e19937733d)
 #define PLACE UINT64_C(0xc2b2ae3d27d4eb4f)
@@ -20,7 +22,8 @@ void cells_init(struct cells *c)
 {
     area_init(&c->area[0], 0);
     area_init(&c->area[1], c->area[0].n);
-    assert(c->area[1].n == 0 || (c->area[1].bytes == 1 && c->area[1].block >= c->area[0].block + c->area[0].n_blocks));
+    assert(c->area[1].n == 0 ||
+           (c->area[1].bytes == 1 && c->area[1].block >= c->area[0].block + c->area[0].n_blocks));
     c->n = c->area[0].n + c->area[1].n;
     c->byte_count = calloc(c->area[1].n + 1, sizeof *c->byte_count);
     c->byte_write = calloc((c->area[1].n + 1) * 256u, sizeof *c->byte_write);
@@ -42,7 +45,8 @@ uint64_t cells_offset(const struct cells *c, uint32_t cell)
 {
     const struct cell_area *a = cells_area(c, cell);
     uint32_t i = cell - a->first;
-    return (uint64_t)(a->block + i / a->per_block) * BLOCK_SIZE + a->phase + i % a->per_block * a->stride;
+    return (uint64_t)(a->block + i / a->per_block) * BLOCK_SIZE + a->phase +
+           i % a->per_block * a->stride;
 }
 
 static uint64_t word(uint32_t write, uint32_t cell, uint32_t k)
@@ -58,7 +62,8 @@ bool cells_may_fill(const struct cells *c, uint32_t first, uint32_t n)
     return true;
 }
 
-bool cells_fill(struct cells *c, uint8_t *data, uint64_t offset, uint32_t first, uint32_t n, uint32_t write)
+bool cells_fill(struct cells *c, uint8_t *data, uint64_t offset, uint32_t first, uint32_t n,
+                uint32_t write)
 {
     if (!cells_may_fill(c, first, n))
         return false;
@@ -103,19 +108,22 @@ uint32_t cells_parse(const struct cells *c, const uint8_t *data, uint64_t offset
 /* An area's cells in blocks [from, to). */
 static uint32_t area_cells(const struct cell_area *a, uint64_t from, uint64_t to, uint32_t *first)
 {
-    uint64_t lo = from > a->block ? from : a->block, end = (uint64_t)a->block + a->n_blocks, hi = to < end ? to : end;
+    uint64_t lo = from > a->block ? from : a->block, end = (uint64_t)a->block + a->n_blocks,
+             hi = to < end ? to : end;
     if (a->n == 0 || lo >= hi)
         return 0;
     *first = a->first + (uint32_t)(lo - a->block) * a->per_block;
     return (uint32_t)(hi - lo) * a->per_block;
 }
 
-uint32_t cells_in_whole_blocks(const struct cells *c, uint64_t offset, uint64_t end, uint32_t *first)
+uint32_t cells_in_whole_blocks(const struct cells *c, uint64_t offset, uint64_t end,
+                               uint32_t *first)
 {
     uint64_t from = (offset + BLOCK_SIZE - 1) / BLOCK_SIZE, to = end / BLOCK_SIZE;
     uint32_t start[2] = {0}, n[2];
     for (unsigned i = 0; i < 2; i++)
         n[i] = area_cells(&c->area[i], from, to, &start[i]);
     *first = n[0] ? start[0] : start[1];
-    return n[0] + n[1]; /* both: then the first one's last cell is covered, and they are neighbours */
+    return n[0] +
+           n[1]; /* both: then the first one's last cell is covered, and they are neighbours */
 }

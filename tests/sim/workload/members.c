@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/sim/workload/members.h"
 
 #include <stdio.h>
@@ -80,7 +81,8 @@ static void write_section(struct members *m, const struct node *n)
         cfg->n_replicas = n->index + 1;
 }
 
-/* A machine that does not vote: without a disk, or with that of a former voter. The file lists them without gaps. */
+/* A machine that does not vote: without a disk, or with that of a former voter. The file lists them
+ * without gaps. */
 static struct node *find_spare(struct members *m)
 {
     struct cluster *c = m->run->cluster;
@@ -119,7 +121,8 @@ static void new_disk(struct members *m, struct node *n)
 
 /* ---- a creation that somebody repeats ---- */
 
-/* As the group was founded: to the identity that the disk of this machine had then. Whoever is another disk must refuse it. */
+/* As the group was founded: to the identity that the disk of this machine had then. Whoever is
+ * another disk must refuse it. */
 struct founder {
     struct members *members;
     struct sim_reactor *reactor;
@@ -135,7 +138,10 @@ static struct uuid founding_identity(const struct cluster *c, unsigned i)
 static void founder_open(struct wire_peer *p)
 {
     struct founder *x = p->user;
-    struct msg m = {.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = x->members->run->cluster->config.id}};
+    struct msg m = {.type = MSG_HELLO,
+                    .u.hello = {.version = WIRE_VERSION,
+                                .role = ROLE_TOOL,
+                                .cluster = x->members->run->cluster->config.id}};
     strcpy(m.u.hello.name, "founder");
     wire_peer_send(p, &m);
 }
@@ -146,12 +152,14 @@ static void founder_msg(struct wire_peer *p, const struct msg *m, struct buf *pa
     struct cluster *c = x->members->run->cluster;
     (void)payload;
     if (m->type == MSG_HELLO) {
-        struct msg create = {.type = MSG_CREATE, .group = SIM_GROUP, .target = founding_identity(c, x->node->index)};
+        struct msg create = {
+            .type = MSG_CREATE, .group = SIM_GROUP, .target = founding_identity(c, x->node->index)};
         create.u.create.size_blocks = cluster_created_bytes(c) / BLOCK_SIZE;
         create.u.create.membership = c->founders;
         wire_peer_send(p, &create);
     } else if (m->type == MSG_CREATED && m->u.created.error == 0) {
-        cluster_fail(c, "%s founds the group under the identity of a disk that is lost", x->node->host);
+        cluster_fail(c, "%s founds the group under the identity of a disk that is lost",
+                     x->node->host);
     } else {
         MARK("operator: a creation is repeated on a new disk");
     }
@@ -164,7 +172,8 @@ static void founder_closed(struct wire_peer *p, int err, const char *reason)
     (void)reason;
 }
 
-static const struct wire_handler founder_handler = {.on_open = founder_open, .on_msg = founder_msg, .on_closed = founder_closed};
+static const struct wire_handler founder_handler = {
+    .on_open = founder_open, .on_msg = founder_msg, .on_closed = founder_closed};
 
 static void founder_leaves(void *user)
 {
@@ -182,7 +191,8 @@ static void found_again(struct fault_action *a)
     sim_bury(x);
     x->members = m;
     x->node = n;
-    if (!n->ready || n->index >= SIM_REPLICAS || uuid_equal(&n->identity, &m->run->cluster->founders.voter[n->index]))
+    if (!n->ready || n->index >= SIM_REPLICAS ||
+        uuid_equal(&n->identity, &m->run->cluster->founders.voter[n->index]))
         return;
     snprintf(name, sizeof name, "founder%u", ++m->run->n_tools);
     snprintf(address, sizeof address, "unix:%.8s", n->host);
@@ -223,7 +233,8 @@ static void detach(struct members *m)
 
 /* ---- what is aimed at the moment of the change ---- */
 
-/* Links between the front end and some replicas, or these themselves, fail while the new voters are proposed; or the front end does. */
+/* Links between the front end and some replicas, or these themselves, fail while the new voters are
+ * proposed; or the front end does. */
 static void at_the_change(void *user)
 {
     struct members *m = user;
@@ -248,7 +259,11 @@ static void at_the_change(void *user)
         else
             faults_crash_node(f, &c->node[i], how == 4 ? SIM_KILL : SIM_POWER, ns);
     }
-    tell(m, how < 4 ? "the change comes late to some" : how < 6 ? "some die at the change" : "the front end dies at the change", NULL);
+    tell(m,
+         how < 4   ? "the change comes late to some"
+         : how < 6 ? "some die at the change"
+                   : "the front end dies at the change",
+         NULL);
     if (how == 3 || how > 5)
         m->frontend_dies = fe;
 }
@@ -259,10 +274,12 @@ static void frontend_dies(void *user)
     struct frontend *fe = m->frontend_dies;
     m->frontend_dies = NULL;
     if (fe && !m->over && !m->run->cluster->broken)
-        faults_crash_frontend(m->run->faults, fe, fault_chance(&m->g, 2) ? SIM_KILL : SIM_POWER, fault_draw_log(&m->g, NS_PER_MS, NS_PER_S));
+        faults_crash_frontend(m->run->faults, fe, fault_chance(&m->g, 2) ? SIM_KILL : SIM_POWER,
+                              fault_draw_log(&m->g, NS_PER_MS, NS_PER_S));
 }
 
-/* A voter has taken the proposal, and hears no more: neither that it is chosen, nor anything after it. */
+/* A voter has taken the proposal, and hears no more: neither that it is chosen, nor anything after
+ * it. */
 static void leave_behind(void *user)
 {
     struct members *m = user;
@@ -312,11 +329,12 @@ static void job_done(struct members *m)
     if (m->jobs > 0)
         m->jobs--;
     if (m->jobs > 0 && !m->over)
-        fault_surely(m->run->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, 2 * NS_PER_S), job_step, 0, 0, 0);
+        fault_surely(m->run->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, 2 * NS_PER_S), job_step,
+                     0, 0, 0);
 }
 
-/* A voter without which no disk says who votes now, and who voted before as well: those that are left may be no majority of the
- * old ones. When a change is called done there must be none. */
+/* A voter without which no disk says who votes now, and who voted before as well: those that are
+ * left may be no majority of the old ones. When a change is called done there must be none. */
 static struct node *find_indispensable(struct members *m)
 {
     struct cluster *c = m->run->cluster;
@@ -341,11 +359,14 @@ static struct node *find_acquaintance(struct members *m)
 {
     struct cluster *c = m->run->cluster;
     const struct node *behind = m->behind;
-    const struct replica_group *g = behind && behind->ready && votes(m, behind) ? replica_find_group(behind->replica, SIM_GROUP) : NULL;
+    const struct replica_group *g = behind && behind->ready && votes(m, behind)
+                                        ? replica_find_group(behind->replica, SIM_GROUP)
+                                        : NULL;
     struct node *found = NULL;
     for (unsigned i = 0; i < c->n_nodes && g; i++) {
         struct node *n = &c->node[i];
-        if (n == behind || !votes(m, n) || !membership_has_voter(&g->acceptor.committed, &n->identity))
+        if (n == behind || !votes(m, n) ||
+            !membership_has_voter(&g->acceptor.committed, &n->identity))
             continue;
         if (found)
             return NULL;
@@ -354,11 +375,13 @@ static struct node *find_acquaintance(struct members *m)
     return found;
 }
 
-/* The command says that it is done: from now on a disk may be lost. All replicas lose power in this very moment, and one of them does not come back. */
+/* The command says that it is done: from now on a disk may be lost. All replicas lose power in this
+ * very moment, and one of them does not come back. */
 static bool lose_at_once(struct members *m)
 {
     struct cluster *c = m->run->cluster;
-    struct node *n = find_voter(m), *worst = find_indispensable(m), *acquaintance = find_acquaintance(m);
+    struct node *n = find_voter(m), *worst = find_indispensable(m),
+                *acquaintance = find_acquaintance(m);
     bool knows = worst;
     if (!worst)
         worst = acquaintance;
@@ -367,14 +390,17 @@ static bool lose_at_once(struct members *m)
     if (!n || !faults_may_lose(m->run->faults, n))
         return false;
     MARK_IF(knows, "operator: the disk is lost without which none says who votes");
-    MARK_IF(worst && !knows, "operator: the disk is lost of the only voter that one who was left behind knows");
+    MARK_IF(worst && !knows,
+            "operator: the disk is lost of the only voter that one who was left behind knows");
     MARK("operator: power fails and a disk is lost as soon as voters are changed");
     for (unsigned i = 0; i < c->n_nodes; i++)
         if (&c->node[i] != n)
-            faults_crash_node(m->run->faults, &c->node[i], SIM_POWER, fault_draw_log(&m->g, NS_PER_MS, 200 * NS_PER_MS));
+            faults_crash_node(m->run->faults, &c->node[i], SIM_POWER,
+                              fault_draw_log(&m->g, NS_PER_MS, 200 * NS_PER_MS));
     for (unsigned i = 0; worst && i < SIM_SESSIONS; i++) /* they know it, too */
         if (c->frontend[i].reactor)
-            faults_crash_frontend(m->run->faults, &c->frontend[i], SIM_POWER, fault_draw_log(&m->g, NS_PER_MS, 200 * NS_PER_MS));
+            faults_crash_frontend(m->run->faults, &c->frontend[i], SIM_POWER,
+                                  fault_draw_log(&m->g, NS_PER_MS, 200 * NS_PER_MS));
     start_frontends(m);
     name_of(n, m->leaving);
     m->joining[0] = 0;
@@ -389,14 +415,17 @@ static bool lose_at_once(struct members *m)
     return true;
 }
 
-/* As soon as the one who was left behind lacks entries that it can have from other replicas alone. */
+/* As soon as the one who was left behind lacks entries that it can have from other replicas alone.
+ */
 static void lose_acquaintance(struct fault_action *a)
 {
     struct members *m = members_of(a);
     const struct node *last = find_acquaintance(m);
     if (last && !m->over && now(m) < m->behind_until_ns) {
-        uint64_t has = paxos_log_last(&replica_find_group(m->behind->replica, SIM_GROUP)->acceptor.log).slot;
-        const struct replica_group *g = last->ready ? replica_find_group(last->replica, SIM_GROUP) : NULL;
+        uint64_t has =
+            paxos_log_last(&replica_find_group(m->behind->replica, SIM_GROUP)->acceptor.log).slot;
+        const struct replica_group *g =
+            last->ready ? replica_find_group(last->replica, SIM_GROUP) : NULL;
         if (!g || g->acceptor.commit < has + BEHIND_SLOTS) {
             fault_surely(m->run->faults, BEHIND_NS, lose_acquaintance, 0, 0, 0);
             return;
@@ -407,7 +436,8 @@ static void lose_acquaintance(struct fault_action *a)
     m->behind = NULL;
 }
 
-/* Who was to join got its vote, and another disk meanwhile; or it voted once, and missed that it does no more. The command says what to do then. */
+/* Who was to join got its vote, and another disk meanwhile; or it voted once, and missed that it
+ * does no more. The command says what to do then. */
 static void take_advice(struct members *m)
 {
     struct cluster *c = m->run->cluster;
@@ -467,12 +497,14 @@ static bool change_is_open(const struct members *m)
 {
     const struct cluster *c = m->run->cluster;
     for (unsigned i = 0; i < c->n_nodes; i++) {
-        const struct replica_group *g = c->node[i].ready ? replica_find_group(c->node[i].replica, SIM_GROUP) : NULL;
+        const struct replica_group *g =
+            c->node[i].ready ? replica_find_group(c->node[i].replica, SIM_GROUP) : NULL;
         if (g && g->acceptor.has_uncommitted)
             return true;
     }
     for (unsigned i = 0; i < SIM_SESSIONS; i++)
-        if (c->frontend[i].volume && c->frontend[i].volume->group[0].proposer && c->frontend[i].volume->group[0].proposer->has_uncommitted)
+        if (c->frontend[i].volume && c->frontend[i].volume->group[0].proposer &&
+            c->frontend[i].volume->group[0].proposer->has_uncommitted)
             return true;
     return false;
 }
@@ -483,7 +515,8 @@ static void disturb(struct fault_action *a)
     struct members *m = members_of(a);
     if (m->over || !m->tool || a->x != m->attempts)
         return;
-    bool disk = m->target && !m->target->formatting && !m->target->absent && !votes(m, m->target) && !change_is_open(m) && fault_chance(&m->g, 4);
+    bool disk = m->target && !m->target->formatting && !m->target->absent && !votes(m, m->target) &&
+                !change_is_open(m) && fault_chance(&m->g, 4);
     if (!disk && fault_chance(&m->g, 4)) {
         rebuild_tool_interrupt(m->tool);
         return;
@@ -493,7 +526,8 @@ static void disturb(struct fault_action *a)
     rebuild_tool_kill(m->tool);
     m->tool = NULL;
     struct cluster *c = m->run->cluster;
-    if (disk && !membership_has_voter(&c->members, &m->target->identity) && faults_may_lose(m->run->faults, m->target)) {
+    if (disk && !membership_has_voter(&c->members, &m->target->identity) &&
+        faults_may_lose(m->run->faults, m->target)) {
         MARK("operator: a learner's disk is lost");
         tell(m, "the disk is lost that copies, of", m->target);
         new_disk(m, m->target);
@@ -501,12 +535,14 @@ static void disturb(struct fault_action *a)
     try_again(m, fault_draw_log(&m->g, NS_PER_MS, 3 * NS_PER_S));
 }
 
-/* The disk of whoever joins has rotted so far that it is refused: nothing but another one helps, and nobody but the operator can give it. What it
- * held is gone either way. */
+/* The disk of whoever joins has rotted so far that it is refused: nothing but another one helps,
+ * and nobody but the operator can give it. What it held is gone either way. */
 static bool renew_target(struct members *m)
 {
     struct node *n = m->target;
-    bool again = m->job == JOB_REPLACE && m->joining[0] == 0; /* it votes by now, and is to be replaced once more under the same name */
+    bool again = m->job == JOB_REPLACE &&
+                 m->joining[0] ==
+                     0; /* it votes by now, and is to be replaced once more under the same name */
     if (!n || !n->refused || n->formatting || (votes(m, n) && !again))
         return false;
     MARK("operator: a refused disk of who joins is replaced");
@@ -541,7 +577,8 @@ static void run_tool(struct fault_action *a)
     if (m->over || ++m->attempts > 6)
         start_frontends(m);
     m->a = (struct rebuild_arguments){.lost = m->job == JOB_REPLACE ? m->leaving : NULL,
-                                      .onto = m->job == JOB_REPLACE && m->joining[0] ? m->joining : NULL,
+                                      .onto = m->job == JOB_REPLACE && m->joining[0] ? m->joining
+                                                                                     : NULL,
                                       .add = m->job == JOB_ADD ? m->joining : NULL,
                                       .remove = m->job == JOB_REMOVE ? m->leaving : NULL,
                                       .live = m->live};
@@ -553,7 +590,8 @@ static void run_tool(struct fault_action *a)
     m->tool = rebuild_tool_start(m->run, &m->a, on_ended, m);
     fault_surely(m->run->faults, NS_PER_S, watch, 0, 0, m->attempts);
     if (!m->over && fault_chance(&m->g, 2))
-        fault_later(m->run->faults, fault_draw_log(&m->g, 5 * NS_PER_MS, 8 * NS_PER_S), disturb, 0, 0, m->attempts);
+        fault_later(m->run->faults, fault_draw_log(&m->g, 5 * NS_PER_MS, 8 * NS_PER_S), disturb, 0,
+                    0, m->attempts);
 }
 
 static void try_again(struct members *m, uint64_t ns)
@@ -573,7 +611,8 @@ static bool prepare_target(struct members *m, struct node *n)
         return false;
     m->target = n;
     name_of(n, m->joining);
-    bool knows = !n->absent && n->disks > 0 && n->ready && replica_find_group(n->replica, SIM_GROUP);
+    bool knows =
+        !n->absent && n->disks > 0 && n->ready && replica_find_group(n->replica, SIM_GROUP);
     if (n->absent || !knows || !fault_chance(&m->g, 3)) {
         if (!n->absent && !faults_may_lose(m->run->faults, n))
             return false;
@@ -658,12 +697,14 @@ static void lose(struct members *m)
     faults_new_disk(m->run->faults, n);
     if (!m->comes_back && m->joining[0])
         return;
-    /* Before anybody asks for a rebuild it starts under its old name, with the file as it was, or with its new identity written down. */
+    /* Before anybody asks for a rebuild it starts under its old name, with the file as it was, or
+     * with its new identity written down. */
     cluster_new_disk(n);
     if (m->joining[0] == 0 || fault_chance(&m->g, 2))
         write_section(m, n);
     if (fault_chance(&m->g, 2))
-        fault_later(m->run->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, NS_PER_S), found_again, n->index, 0, 0);
+        fault_later(m->run->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, NS_PER_S), found_again,
+                    n->index, 0, 0);
 }
 
 static void job_step(struct fault_action *a)
@@ -709,8 +750,10 @@ void members_draw(struct faults *f)
     struct trial *r = f->run;
     struct fault_rng g = fault_stream(f, UINT64_MAX - 4);
     const struct run_options *o = r->options;
-    bool in_scenario = f->scenario_kind == SCENARIO_MEMBERS || (f->scenario_kind == SCENARIO_RESIZE && fault_chance(&g, 2));
-    bool plain = o->storms || o->beyond || r->scale.large || r->scale.scattered || f->scenario_kind != SCENARIO_NONE || o->scenario_kind != SCENARIO_DRAWN;
+    bool in_scenario = f->scenario_kind == SCENARIO_MEMBERS ||
+                       (f->scenario_kind == SCENARIO_RESIZE && fault_chance(&g, 2));
+    bool plain = o->storms || o->beyond || r->scale.large || r->scale.scattered ||
+                 f->scenario_kind != SCENARIO_NONE || o->scenario_kind != SCENARIO_DRAWN;
     if (!in_scenario && (plain || !fault_chance(&g, 16)))
         return;
     struct members *m = calloc(1, sizeof *m);
@@ -734,10 +777,12 @@ void members_start(struct trial *r)
         return;
     m->begun = true;
     r->cluster->on_voters_proposed = on_voters_proposed;
-    fault_surely(r->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, r->scale.fault_ns / 2), job_step, 0, 0, 0);
+    fault_surely(r->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, r->scale.fault_ns / 2), job_step,
+                 0, 0, 0);
 }
 
-/* Whoever could not be told where replicas live says so, and is started again by the operator, whom the command tells as much. */
+/* Whoever could not be told where replicas live says so, and is started again by the operator, whom
+ * the command tells as much. */
 static bool has_old_file(const struct cluster_config *file, const struct cluster_config *has)
 {
     bool old = file->n_replicas != has->n_replicas;
@@ -756,10 +801,12 @@ void members_stop(struct trial *r)
     m->jobs = 0;
     start_frontends(m);
     for (unsigned i = 0; i < c->n_nodes; i++)
-        if (c->node[i].reactor && has_old_file(&c->config, &c->node[i].config) && !c->node[i].formatting)
+        if (c->node[i].reactor && has_old_file(&c->config, &c->node[i].config) &&
+            !c->node[i].formatting)
             cluster_crash_node(&c->node[i], SIM_KILL);
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
-        if (c->frontend[i].reactor && has_old_file(&c->config, &c->frontend[i].config) && !c->frontend[i].draining)
+        if (c->frontend[i].reactor && has_old_file(&c->config, &c->frontend[i].config) &&
+            !c->frontend[i].draining)
             cluster_crash_frontend(&c->frontend[i], SIM_KILL);
 }
 
@@ -773,7 +820,8 @@ const char *members_describe(const struct trial *r)
 {
     static char text[500];
     const struct members *m = r->members;
-    snprintf(text, sizeof text, "%s (last failure: %s)", m->tool ? rebuild_tool_said(m->tool) : "waits", m->why);
+    snprintf(text, sizeof text, "%s (last failure: %s)",
+             m->tool ? rebuild_tool_said(m->tool) : "waits", m->why);
     return text;
 }
 

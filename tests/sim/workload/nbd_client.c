@@ -1,5 +1,6 @@
-/* See nbd_client.h. What always holds: a READ's bytes are each received once, and a request leaves `pending` with its last chunk or when the
- * connection ends. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See nbd_client.h. What always holds: a READ's bytes are each received once, and a request leaves
+ * `pending` with its last chunk or when the connection ends. */
 #include "tests/sim/workload/nbd_client.h"
 
 #include <stdarg.h>
@@ -73,7 +74,8 @@ static void send_option(struct nbd_client *c)
         memcpy(data, c->options.export_name, len = name_len);
     } else if (option == NBD_OPT_GO || option == NBD_OPT_INFO) {
         uint32_t be_len = htobe32(name_len);
-        uint16_t infos[4] = {htobe16(3), htobe16(NBD_INFO_BLOCK_SIZE), htobe16(NBD_INFO_NAME), htobe16(NBD_INFO_DESCRIPTION)};
+        uint16_t infos[4] = {htobe16(3), htobe16(NBD_INFO_BLOCK_SIZE), htobe16(NBD_INFO_NAME),
+                             htobe16(NBD_INFO_DESCRIPTION)};
         memcpy(data, &be_len, 4);
         memcpy(data + 4, c->options.export_name, name_len);
         memcpy(data + 4 + name_len, infos, sizeof infos);
@@ -84,7 +86,8 @@ static void send_option(struct nbd_client *c)
         memcpy(data + len, &one, 4);
         len += 4 + put_string(data + len + 4, NBD_BASE_ALLOCATION);
     }
-    struct nbd_option_header h = {.magic = htobe64(NBD_OPTION_MAGIC), .option = htobe32(option), .length = htobe32(len)};
+    struct nbd_option_header h = {
+        .magic = htobe64(NBD_OPTION_MAGIC), .option = htobe32(option), .length = htobe32(len)};
     send_bytes(c, &h, sizeof h);
     if (len > 0)
         send_bytes(c, data, len);
@@ -113,7 +116,8 @@ static size_t on_greeting(struct nbd_client *c, const uint8_t *p, size_t len)
         wrong(c, "handshake flags 0x%x", be16toh(g.flags));
         return sizeof g;
     }
-    uint32_t flags = htobe32(NBD_FLAG_C_FIXED_NEWSTYLE | (c->options.no_zeroes ? NBD_FLAG_C_NO_ZEROES : 0));
+    uint32_t flags =
+        htobe32(NBD_FLAG_C_FIXED_NEWSTYLE | (c->options.no_zeroes ? NBD_FLAG_C_NO_ZEROES : 0));
     send_bytes(c, &flags, sizeof flags);
     send_option(c);
     return sizeof g;
@@ -121,11 +125,14 @@ static size_t on_greeting(struct nbd_client *c, const uint8_t *p, size_t len)
 
 static bool check_export(struct nbd_client *c, uint64_t size_bytes, uint16_t flags)
 {
-    uint16_t expected = NBD_FLAG_HAS_FLAGS | NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA | NBD_FLAG_SEND_TRIM | NBD_FLAG_SEND_WRITE_ZEROES |
-                        NBD_FLAG_CAN_MULTI_CONN | NBD_FLAG_SEND_CACHE | NBD_FLAG_SEND_FAST_ZERO | (c->structured ? NBD_FLAG_SEND_DF : 0) |
+    uint16_t expected = NBD_FLAG_HAS_FLAGS | NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA |
+                        NBD_FLAG_SEND_TRIM | NBD_FLAG_SEND_WRITE_ZEROES | NBD_FLAG_CAN_MULTI_CONN |
+                        NBD_FLAG_SEND_CACHE | NBD_FLAG_SEND_FAST_ZERO |
+                        (c->structured ? NBD_FLAG_SEND_DF : 0) |
                         (c->extended && c->allocation ? NBD_FLAG_BLOCK_STATUS_PAYLOAD : 0);
     if (c->options.size_bytes && size_bytes != c->options.size_bytes)
-        wrong(c, "the export has %llu bytes, not %llu", (unsigned long long)size_bytes, (unsigned long long)c->options.size_bytes);
+        wrong(c, "the export has %llu bytes, not %llu", (unsigned long long)size_bytes,
+              (unsigned long long)c->options.size_bytes);
     else if (flags != expected)
         wrong(c, "transmission flags 0x%x, not 0x%x", flags, expected);
     c->flags = flags;
@@ -140,7 +147,8 @@ static void become_ready(struct nbd_client *c)
 
 static size_t on_export_name(struct nbd_client *c, const uint8_t *p, size_t len)
 {
-    size_t want = c->options.no_zeroes ? offsetof(struct nbd_export_name_reply, zeroes) : sizeof(struct nbd_export_name_reply);
+    size_t want = c->options.no_zeroes ? offsetof(struct nbd_export_name_reply, zeroes)
+                                       : sizeof(struct nbd_export_name_reply);
     if (len < want)
         return 0;
     for (size_t i = offsetof(struct nbd_export_name_reply, zeroes); i < want; i++)
@@ -162,7 +170,8 @@ static void on_info(struct nbd_client *c, const uint8_t *p, uint32_t len)
         else
             c->has_info = check_export(c, get64(p + 2), get16(p + 10));
     } else if (type == NBD_INFO_BLOCK_SIZE) {
-        if (len != 14 || get32(p + 2) != 1 || get32(p + 6) != BLOCK_SIZE || get32(p + 10) != NBD_PAYLOAD_MAX)
+        if (len != 14 || get32(p + 2) != 1 || get32(p + 6) != BLOCK_SIZE ||
+            get32(p + 10) != NBD_PAYLOAD_MAX)
             wrong(c, "block sizes that were not agreed on");
     } else if (type == NBD_INFO_NAME) {
         size_t n = strlen(c->options.export_name); /* 0: whatever the default's name is */
@@ -197,15 +206,22 @@ static void on_option_error(struct nbd_client *c, uint32_t option, uint32_t type
 {
     bool is_go = option == NBD_OPT_GO || option == NBD_OPT_INFO;
     bool is_context = option == NBD_OPT_LIST_META_CONTEXT || option == NBD_OPT_SET_META_CONTEXT;
-    bool offered = is_go || is_context || option == NBD_OPT_LIST || option == NBD_OPT_STRUCTURED_REPLY || option == NBD_OPT_EXTENDED_HEADERS;
-    bool fine = type == NBD_REP_ERR_SHUTDOWN || (option == NBD_OPT_SET_META_CONTEXT && !c->structured && type == NBD_REP_ERR_INVALID) ||
-                (option == NBD_OPT_STRUCTURED_REPLY && c->extended && type == NBD_REP_ERR_EXT_HEADER_REQD) || (!offered && type == NBD_REP_ERR_UNSUP) ||
-                (is_go && (type == NBD_REP_ERR_POLICY || type == NBD_REP_ERR_UNKNOWN)) ||
-                (is_context && type == NBD_REP_ERR_UNKNOWN && c->options.export_name[0] == 0); /* with several volumes there is no default */
+    bool offered = is_go || is_context || option == NBD_OPT_LIST ||
+                   option == NBD_OPT_STRUCTURED_REPLY || option == NBD_OPT_EXTENDED_HEADERS;
+    bool fine =
+        type == NBD_REP_ERR_SHUTDOWN ||
+        (option == NBD_OPT_SET_META_CONTEXT && !c->structured && type == NBD_REP_ERR_INVALID) ||
+        (option == NBD_OPT_STRUCTURED_REPLY && c->extended &&
+         type == NBD_REP_ERR_EXT_HEADER_REQD) ||
+        (!offered && type == NBD_REP_ERR_UNSUP) ||
+        (is_go && (type == NBD_REP_ERR_POLICY || type == NBD_REP_ERR_UNKNOWN)) ||
+        (is_context && type == NBD_REP_ERR_UNKNOWN &&
+         c->options.export_name[0] == 0); /* with several volumes there is no default */
     if (!fine) {
         wrong(c, "option %u was answered with error 0x%x", option, type);
     } else if (option == NBD_OPT_GO) {
-        struct nbd_option_header h = {.magic = htobe64(NBD_OPTION_MAGIC), .option = htobe32(NBD_OPT_ABORT)};
+        struct nbd_option_header h = {.magic = htobe64(NBD_OPTION_MAGIC),
+                                      .option = htobe32(NBD_OPT_ABORT)};
         send_bytes(c, &h, sizeof h);
         c->handler->refused(c, type);
         if (c->state != NBD_CLIENT_CLOSING)
@@ -223,7 +239,8 @@ static size_t on_option_reply(struct nbd_client *c, const uint8_t *p, size_t len
         return 0;
     memcpy(&h, p, sizeof h);
     uint32_t option = option_now(c), type = be32toh(h.type), n = be32toh(h.length);
-    if (be64toh(h.magic) != NBD_REPLY_MAGIC || be32toh(h.option) != option || n > OPTION_REPLY_MAX) {
+    if (be64toh(h.magic) != NBD_REPLY_MAGIC || be32toh(h.option) != option ||
+        n > OPTION_REPLY_MAX) {
         wrong(c, "an option's reply with another magic or option, or of %u bytes", n);
         return sizeof h;
     }
@@ -234,7 +251,8 @@ static size_t on_option_reply(struct nbd_client *c, const uint8_t *p, size_t len
         on_ack(c, option, n);
     else if (type == NBD_REP_INFO && (option == NBD_OPT_GO || option == NBD_OPT_INFO))
         on_info(c, data, n);
-    else if (type == NBD_REP_META_CONTEXT && (option == NBD_OPT_LIST_META_CONTEXT || option == NBD_OPT_SET_META_CONTEXT) &&
+    else if (type == NBD_REP_META_CONTEXT &&
+             (option == NBD_OPT_LIST_META_CONTEXT || option == NBD_OPT_SET_META_CONTEXT) &&
              n == 4 + strlen(NBD_BASE_ALLOCATION))
         c->allocation |= option == NBD_OPT_SET_META_CONTEXT;
     else if (type == NBD_REP_SERVER && option == NBD_OPT_LIST && n >= 4 && get32(data) <= n - 4)
@@ -295,8 +313,10 @@ static void set_error(struct nbd_client *c, struct nbd_io *io, uint32_t error)
 /* "The server MUST NOT send chunks that overlap", nor outside of what was asked for. */
 static bool take_range(struct nbd_client *c, struct nbd_io *io, uint64_t offset, uint32_t len)
 {
-    if (io->type != NBD_CMD_READ || len == 0 || offset < io->offset || offset - io->offset > io->length || len > io->length - (offset - io->offset)) {
-        wrong(c, "content %llu+%u for command %u at %llu+%u", (unsigned long long)offset, len, io->type, (unsigned long long)io->offset, io->length);
+    if (io->type != NBD_CMD_READ || len == 0 || offset < io->offset ||
+        offset - io->offset > io->length || len > io->length - (offset - io->offset)) {
+        wrong(c, "content %llu+%u for command %u at %llu+%u", (unsigned long long)offset, len,
+              io->type, (unsigned long long)io->offset, io->length);
         return false;
     }
     uint32_t from = (uint32_t)(offset - io->offset);
@@ -305,7 +325,8 @@ static bool take_range(struct nbd_client *c, struct nbd_io *io, uint64_t offset,
             wrong(c, "content at %u is sent twice", from);
             return false;
         }
-    if (io->n_ranges == NBD_CLIENT_RANGES_MAX || (io->n_ranges > 0 && io->flags & NBD_CMD_FLAG_DF)) {
+    if (io->n_ranges == NBD_CLIENT_RANGES_MAX ||
+        (io->n_ranges > 0 && io->flags & NBD_CMD_FLAG_DF)) {
         wrong(c, "more than %u content chunks", io->n_ranges);
         return false;
     }
@@ -330,7 +351,8 @@ static void last_chunk(struct nbd_client *c, struct nbd_io *io)
     io_done(c, io);
 }
 
-static void begin_fill(struct nbd_client *c, struct nbd_io *io, uint32_t at, uint32_t len, bool last)
+static void begin_fill(struct nbd_client *c, struct nbd_io *io, uint32_t at, uint32_t len,
+                       bool last)
 {
     c->filling = io;
     c->fill_at = at;
@@ -365,7 +387,8 @@ static size_t on_simple_reply(struct nbd_client *c, const uint8_t *p, size_t len
         wrong(c, "a reply to a request that is not pending");
         return sizeof r;
     }
-    if (io->n_ranges > 0 || io->has_error || (c->structured && (io->type == NBD_CMD_READ || io->type == NBD_CMD_BLOCK_STATUS))) {
+    if (io->n_ranges > 0 || io->has_error ||
+        (c->structured && (io->type == NBD_CMD_READ || io->type == NBD_CMD_BLOCK_STATUS))) {
         wrong(c, "a simple reply where a structured one belongs");
         return sizeof r;
     }
@@ -384,7 +407,8 @@ static size_t on_simple_reply(struct nbd_client *c, const uint8_t *p, size_t len
     return sizeof r;
 }
 
-static size_t on_error_chunk(struct nbd_client *c, struct nbd_io *io, const uint8_t *p, size_t len, uint32_t n)
+static size_t on_error_chunk(struct nbd_client *c, struct nbd_io *io, const uint8_t *p, size_t len,
+                             uint32_t n)
 {
     if (n < 6 || n > 6 + NBD_STRING_MAX) {
         wrong(c, "an error chunk of %u bytes", n);
@@ -400,8 +424,10 @@ static size_t on_error_chunk(struct nbd_client *c, struct nbd_io *io, const uint
     return n;
 }
 
-/* "The server MUST return at least one status descriptor"; none is empty, none here goes beyond the request. */
-static size_t on_status_chunk(struct nbd_client *c, struct nbd_io *io, const uint8_t *p, size_t len, uint32_t n)
+/* "The server MUST return at least one status descriptor"; none is empty, none here goes beyond the
+ * request. */
+static size_t on_status_chunk(struct nbd_client *c, struct nbd_io *io, const uint8_t *p, size_t len,
+                              uint32_t n)
 {
     uint32_t head = c->extended ? 8 : 4, each = c->extended ? 16 : 8;
     if (io->type != NBD_CMD_BLOCK_STATUS || io->told || n < head + each || (n - head) % each) {
@@ -417,13 +443,17 @@ static size_t on_status_chunk(struct nbd_client *c, struct nbd_io *io, const uin
     for (uint32_t i = 0; i < io->n_told; i++) {
         const uint8_t *at = p + head + each * i;
         struct nbd_told *t = &io->told[i];
-        *t = c->extended ? (struct nbd_told){get64(at), get64(at + 8)} : (struct nbd_told){get32(at), get32(at + 4)};
+        *t = c->extended ? (struct nbd_told){get64(at), get64(at + 8)}
+                         : (struct nbd_told){get32(at), get32(at + 4)};
         sum += t->length;
-        if (t->length == 0 || t->status > (NBD_STATE_HOLE | NBD_STATE_ZERO) || (i > 0 && io->flags & NBD_CMD_FLAG_REQ_ONE))
-            wrong(c, "extent %u of %u: %llu bytes, status %llu", i, io->n_told, (unsigned long long)t->length, (unsigned long long)t->status);
+        if (t->length == 0 || t->status > (NBD_STATE_HOLE | NBD_STATE_ZERO) ||
+            (i > 0 && io->flags & NBD_CMD_FLAG_REQ_ONE))
+            wrong(c, "extent %u of %u: %llu bytes, status %llu", i, io->n_told,
+                  (unsigned long long)t->length, (unsigned long long)t->status);
     }
     if (sum > io->length)
-        wrong(c, "the status of %llu bytes, %u were asked for", (unsigned long long)sum, io->length);
+        wrong(c, "the status of %llu bytes, %u were asked for", (unsigned long long)sum,
+              io->length);
     return n;
 }
 
@@ -456,11 +486,15 @@ static size_t on_chunk(struct nbd_client *c, const uint8_t *p, size_t len)
     const uint8_t *body = p + k.head;
     size_t rest = len - k.head;
     if (!c->structured || !io || flags & ~NBD_REPLY_FLAG_DONE) {
-        wrong(c, !c->structured ? "a structured reply that was not negotiated" : !io ? "a chunk of a request that is not pending" : "unknown chunk flags");
+        wrong(c, !c->structured ? "a structured reply that was not negotiated"
+                 : !io          ? "a chunk of a request that is not pending"
+                                : "unknown chunk flags");
         return k.head;
     }
-    if (c->extended && k.offset != io->offset) { /* "MUST match the offset of the client's request" */
-        wrong(c, "a chunk of offset %llu for a request at %llu", (unsigned long long)k.offset, (unsigned long long)io->offset);
+    if (c->extended &&
+        k.offset != io->offset) { /* "MUST match the offset of the client's request" */
+        wrong(c, "a chunk of offset %llu for a request at %llu", (unsigned long long)k.offset,
+              (unsigned long long)io->offset);
         return k.head;
     }
     if (type == NBD_REPLY_TYPE_OFFSET_DATA) {
@@ -476,7 +510,8 @@ static size_t on_chunk(struct nbd_client *c, const uint8_t *p, size_t len)
     if (type == NBD_REPLY_TYPE_OFFSET_HOLE) {
         if (rest < 12)
             return 0;
-        if (n != 12 || (io->flags & NBD_CMD_FLAG_DF) || !take_range(c, io, get64(body), get32(body + 8))) {
+        if (n != 12 || (io->flags & NBD_CMD_FLAG_DF) ||
+            !take_range(c, io, get64(body), get32(body + 8))) {
             wrong(c, "a hole chunk of %u bytes", n);
             return k.head;
         }
@@ -484,7 +519,8 @@ static size_t on_chunk(struct nbd_client *c, const uint8_t *p, size_t len)
     } else if (type == NBD_REPLY_TYPE_ERROR) {
         if (on_error_chunk(c, io, body, rest, n) == 0)
             return 0;
-    } else if (type == (c->extended ? NBD_REPLY_TYPE_BLOCK_STATUS_EXT : NBD_REPLY_TYPE_BLOCK_STATUS)) {
+    } else if (type ==
+               (c->extended ? NBD_REPLY_TYPE_BLOCK_STATUS_EXT : NBD_REPLY_TYPE_BLOCK_STATUS)) {
         if (on_status_chunk(c, io, body, rest, n) == 0)
             return 0;
     } else if (type != NBD_REPLY_TYPE_NONE || n != 0 || !last) {
@@ -569,9 +605,11 @@ static void on_closed(struct conn *conn, int err)
     c->handler->down(c, err, unanswered);
 }
 
-static const struct conn_handler conn_callbacks = {.on_open = on_open, .on_data = on_data, .on_closed = on_closed};
+static const struct conn_handler conn_callbacks = {
+    .on_open = on_open, .on_data = on_data, .on_closed = on_closed};
 
-void nbd_client_init(struct nbd_client *c, struct reactor *r, const struct nbd_client_handler *h, void *user)
+void nbd_client_init(struct nbd_client *c, struct reactor *r, const struct nbd_client_handler *h,
+                     void *user)
 {
     memset(c, 0, sizeof *c);
     c->reactor = r;
@@ -582,7 +620,8 @@ void nbd_client_init(struct nbd_client *c, struct reactor *r, const struct nbd_c
 
 void nbd_client_connect(struct nbd_client *c, const struct nbd_client_options *o)
 {
-    assert(c->state == NBD_CLIENT_DOWN && o->n_options > 0 && o->n_options <= NBD_CLIENT_OPTIONS_MAX);
+    assert(c->state == NBD_CLIENT_DOWN && o->n_options > 0 &&
+           o->n_options <= NBD_CLIENT_OPTIONS_MAX);
     c->options = *o;
     c->option = 0;
     c->structured = c->extended = c->has_info = c->disc_sent = c->allocation = false;
@@ -600,20 +639,25 @@ static void send_request(struct nbd_client *c, const struct nbd_io *io)
                                    .cookie = io->cookie,
                                    .offset = htobe64(io->offset),
                                    .length = htobe32(io->length)};
-    struct nbd_extended_request e = {.magic = htobe32(NBD_EXTENDED_REQUEST_MAGIC),
-                                     .flags = htobe16(io->flags | (payload ? NBD_CMD_FLAG_PAYLOAD_LEN : 0)),
-                                     .type = h.type,
-                                     .cookie = h.cookie,
-                                     .offset = h.offset,
-                                     .length = htobe64(io->length)};
-    struct segment seg[2] = {{NULL, c->extended ? (void *)&e : (void *)&h, c->extended ? sizeof e : sizeof h}, {NULL, io->data, io->length}};
+    struct nbd_extended_request e = {
+        .magic = htobe32(NBD_EXTENDED_REQUEST_MAGIC),
+        .flags = htobe16(io->flags | (payload ? NBD_CMD_FLAG_PAYLOAD_LEN : 0)),
+        .type = h.type,
+        .cookie = h.cookie,
+        .offset = h.offset,
+        .length = htobe64(io->length)};
+    struct segment seg[2] = {
+        {NULL, c->extended ? (void *)&e : (void *)&h, c->extended ? sizeof e : sizeof h},
+        {NULL, io->data, io->length}};
     conn_send(c->conn, seg, payload && io->length > 0 ? 2 : 1);
 }
 
 void nbd_client_submit(struct nbd_client *c, struct nbd_io *io)
 {
     assert(c->state == NBD_CLIENT_READY && !c->disc_sent);
-    io->cookie = ++c->serial * UINT64_C(0x9e3779b97f4a7c15); /* any value: the server may not make anything of it */
+    io->cookie =
+        ++c->serial *
+        UINT64_C(0x9e3779b97f4a7c15); /* any value: the server may not make anything of it */
     io->error = 0;
     io->has_error = false;
     io->n_ranges = 0;

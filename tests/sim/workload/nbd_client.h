@@ -1,10 +1,14 @@
-/* An NBD client over base/io/io.h: one connection, from the handshake to its end, with requests in a pipeline.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* An NBD client over base/io/io.h: one connection, from the handshake to its end, with requests in
+ * a pipeline.
  *
- * It trusts the server in nothing: magic, cookies, chunk lengths, what was negotiated, errors that the specification does not have, replies that
- * nobody asked for. Whatever is wrong is told to the owner (wrong), and the connection is closed. What the contents of a read mean is the owner's
+ * It trusts the server in nothing: magic, cookies, chunk lengths, what was negotiated, errors that
+ * the specification does not have, replies that nobody asked for. Whatever is wrong is told to the
+ * owner (wrong), and the connection is closed. What the contents of a read mean is the owner's
  * business.
  *
- * Every request that was submitted is given back exactly once: replied, or lost when the connection ends. */
+ * Every request that was submitted is given back exactly once: replied, or lost when the connection
+ * ends. */
 #ifndef QBD_TESTS_SIM_WORKLOAD_NBD_CLIENT_H
 #define QBD_TESTS_SIM_WORKLOAD_NBD_CLIENT_H
 
@@ -21,7 +25,8 @@ enum nbd_client_state {
 };
 
 #define NBD_CLIENT_OPTIONS_MAX 8u
-#define NBD_CLIENT_RANGES_MAX 40u /* a reply's content chunks: a READ of 32 MiB has at most 33 pieces */
+#define NBD_CLIENT_RANGES_MAX \
+    40u /* a reply's content chunks: a READ of 32 MiB has at most 33 pieces */
 
 struct nbd_client_options {
     const char *address; /* lives as long as the connection */
@@ -44,7 +49,8 @@ struct nbd_io {
     uint16_t type, flags; /* as on the wire */
     uint64_t offset;
     uint32_t length;
-    uint8_t *data; /* WRITE: the payload, needed during nbd_client_submit() only; READ: where length bytes go */
+    uint8_t *data; /* WRITE: the payload, needed during nbd_client_submit() only; READ: where length
+                      bytes go */
     void *user;
     /* result */
     uint32_t error;        /* 0 or one of the eight */
@@ -64,10 +70,12 @@ struct nbd_client;
 
 struct nbd_client_handler {
     void (*ready)(struct nbd_client *c);
-    void (*refused)(struct nbd_client *c, uint32_t type); /* GO's error reply; the client closes by itself */
+    void (*refused)(struct nbd_client *c,
+                    uint32_t type); /* GO's error reply; the client closes by itself */
     void (*replied)(struct nbd_client *c, struct nbd_io *io);
     void (*lost)(struct nbd_client *c, struct nbd_io *io);
-    /* the last callback; may connect again. err as in conn_handler; unanswered: how many were lost just now */
+    /* the last callback; may connect again. err as in conn_handler; unanswered: how many were lost
+     * just now */
     void (*down)(struct nbd_client *c, int err, uint32_t unanswered);
     void (*wrong)(struct nbd_client *c, const char *what);
 };
@@ -79,10 +87,11 @@ struct nbd_client {
     struct nbd_client_options options;
     struct conn *conn;
     enum nbd_client_state state;
-    uint32_t option;                                /* index of the one whose reply is awaited */
-    bool structured, extended, has_info, disc_sent; /* extended headers come with structured replies' chunks */
-    bool allocation;                                /* BLOCK_STATUS may be asked */
-    uint16_t flags;                                 /* transmission flags */
+    uint32_t option; /* index of the one whose reply is awaited */
+    bool structured, extended, has_info,
+        disc_sent;   /* extended headers come with structured replies' chunks */
+    bool allocation; /* BLOCK_STATUS may be asked */
+    uint16_t flags;  /* transmission flags */
     uint64_t serial;
     uint64_t bytes_received;
     struct list pending;
@@ -93,7 +102,8 @@ struct nbd_client {
     bool fill_last;
 };
 
-void nbd_client_init(struct nbd_client *c, struct reactor *r, const struct nbd_client_handler *h, void *user);
+void nbd_client_init(struct nbd_client *c, struct reactor *r, const struct nbd_client_handler *h,
+                     void *user);
 /* Down before. */
 void nbd_client_connect(struct nbd_client *c, const struct nbd_client_options *o);
 /* READY, and no DISC sent. */

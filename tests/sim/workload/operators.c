@@ -1,5 +1,7 @@
-/* What happens around clients and is no fault of the machines: front ends are stopped and started in order, a volume is taken over by force, somebody
- * asks for the status, clients' machines crash or lose their network for a while, and strangers talk nonsense to the NBD port. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What happens around clients and is no fault of the machines: front ends are stopped and started
+ * in order, a volume is taken over by force, somebody asks for the status, clients' machines crash
+ * or lose their network for a while, and strangers talk nonsense to the NBD port. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -11,14 +13,25 @@
 
 #define TOOL_NS (2 * NS_PER_S) /* a tool's life */
 
-enum { OP_STOP, OP_FORCE, OP_STATUS, OP_CLIENT_CRASH, OP_CLIENT_CUT, OP_CLIENT_RESET, OP_PENDING_CONN, OP_KINDS };
+enum {
+    OP_STOP,
+    OP_FORCE,
+    OP_STATUS,
+    OP_CLIENT_CRASH,
+    OP_CLIENT_CUT,
+    OP_CLIENT_RESET,
+    OP_PENDING_CONN,
+    OP_KINDS
+};
 static_assert(OP_KINDS <= ARRAY_LEN(((struct operators *)0)->weight), "each has a weight");
 
 static void again(struct workload *w);
 
 static uint64_t outage(struct trial *r)
 {
-    return r->faults_over ? 0 : draw(r, 0, 2) ? draw(r, 0, 50 * NS_PER_MS) : draw(r, 0, 3 * NS_PER_S);
+    return r->faults_over  ? 0
+           : draw(r, 0, 2) ? draw(r, 0, 50 * NS_PER_MS)
+                           : draw(r, 0, 3 * NS_PER_S);
 }
 
 /* ---- front ends that stop and return ---- */
@@ -66,7 +79,10 @@ static void tool_end(void *user)
 static void tool_open(struct wire_peer *p)
 {
     struct tool *t = p->user;
-    struct msg m = {.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = t->workload->run->cluster->config.id}};
+    struct msg m = {.type = MSG_HELLO,
+                    .u.hello = {.version = WIRE_VERSION,
+                                .role = ROLE_TOOL,
+                                .cluster = t->workload->run->cluster->config.id}};
     strcpy(m.u.hello.name, "operator");
     wire_peer_send(p, &m);
 }
@@ -96,10 +112,12 @@ static void tool_closed(struct wire_peer *p, int err, const char *reason)
     struct tool *t = p->user;
     (void)err;
     if (reason)
-        cluster_fail(t->workload->run->cluster, "a tool was answered against the protocol: %s", reason);
+        cluster_fail(t->workload->run->cluster, "a tool was answered against the protocol: %s",
+                     reason);
 }
 
-static const struct wire_handler tool_handler = {.on_open = tool_open, .on_msg = tool_msg, .on_closed = tool_closed};
+static const struct wire_handler tool_handler = {
+    .on_open = tool_open, .on_msg = tool_msg, .on_closed = tool_closed};
 
 static struct tool *tool_new(struct workload *w, const struct msg *m)
 {
@@ -118,7 +136,8 @@ static struct tool *tool_new(struct workload *w, const struct msg *m)
 
 static void tool_connect(struct tool *t, const char *address)
 {
-    int err = wire_peer_connect(&t->peer[t->n++], sim_reactor_io(t->reactor), address, &tool_handler, t);
+    int err =
+        wire_peer_connect(&t->peer[t->n++], sim_reactor_io(t->reactor), address, &tool_handler, t);
     assert(err == 0);
 }
 
@@ -128,12 +147,14 @@ static void ask_status(struct workload *w)
     struct tool *t = tool_new(w, &(struct msg){.type = MSG_STATUS});
     uint64_t i = draw(w->run, 0, SIM_REPLICAS + SIM_FRONTENDS - 1);
     t->is_status = true;
-    tool_connect(t, i < SIM_REPLICAS ? c->config.replicas[i].address : c->frontend[i - SIM_REPLICAS].status_address);
+    tool_connect(t, i < SIM_REPLICAS ? c->config.replicas[i].address
+                                     : c->frontend[i - SIM_REPLICAS].status_address);
 }
 
-/* After a front end's death, for an operator who knows that it is dead and does not want to wait: all replicas let in this one alone, before the dead
- * one's lease is over. While another runs it would be wrong (leases are what reads rest on), so nobody does it then, and cluster.c sees to it that
- * none comes back before the force is over. */
+/* After a front end's death, for an operator who knows that it is dead and does not want to wait:
+ * all replicas let in this one alone, before the dead one's lease is over. While another runs it
+ * would be wrong (leases are what reads rest on), so nobody does it then, and cluster.c sees to it
+ * that none comes back before the force is over. */
 static void force(struct workload *w)
 {
     struct cluster *c = w->run->cluster;
@@ -150,7 +171,9 @@ static void force(struct workload *w)
         MARK("operator: forces a take-over for the one that serves");
     else
         MARK("operator: forces a take-over");
-    struct msg m = {.type = MSG_FORCE, .group = SIM_GROUP, .ballot = {.round = BALLOT_ROUND_MAX, .proposer = f->volume->proposer_id}};
+    struct msg m = {.type = MSG_FORCE,
+                    .group = SIM_GROUP,
+                    .ballot = {.round = BALLOT_ROUND_MAX, .proposer = f->volume->proposer_id}};
     m.u.force.expiry_ns = draw(w->run, 1, 3000) * NS_PER_MS;
     c->forced = f;
     c->forced_until_ns = sim_now(c->world) + m.u.force.expiry_ns + TOOL_NS;
@@ -238,11 +261,13 @@ static void say_flags(struct conn *c, uint32_t flags)
 
 static void say_option(struct conn *c, uint32_t option, uint32_t length)
 {
-    struct nbd_option_header h = {.magic = htobe64(NBD_OPTION_MAGIC), .option = htobe32(option), .length = htobe32(length)};
+    struct nbd_option_header h = {
+        .magic = htobe64(NBD_OPTION_MAGIC), .option = htobe32(option), .length = htobe32(length)};
     conn_send(c, &(struct segment){NULL, &h, sizeof h}, 1);
 }
 
-/* Into transmission without waiting for anything, then what is no request, or a WRITE whose payload never comes. */
+/* Into transmission without waiting for anything, then what is no request, or a WRITE whose payload
+ * never comes. */
 static void say_go(struct stranger *s, struct conn *c)
 {
     static const uint8_t nothing[6]; /* the default export, no information */
@@ -254,7 +279,9 @@ static void say_go(struct stranger *s, struct conn *c)
         return;
     }
     uint32_t length = (uint32_t)draw(s->workload->run, 601, 100000);
-    struct nbd_request_header h = {.magic = htobe32(NBD_REQUEST_MAGIC), .type = htobe16(NBD_CMD_WRITE), .length = htobe32(length)};
+    struct nbd_request_header h = {.magic = htobe32(NBD_REQUEST_MAGIC),
+                                   .type = htobe16(NBD_CMD_WRITE),
+                                   .length = htobe32(length)};
     conn_send(c, &(struct segment){NULL, &h, sizeof h}, 1);
     say_random(s, c, 600);
 }
@@ -277,7 +304,8 @@ static void stranger_open(struct conn *c)
         break;
     case 4: /* an option that never ends */
         say_flags(c, NBD_FLAG_C_FIXED_NEWSTYLE);
-        say_option(c, (uint32_t)draw(s->workload->run, 0, 12), (uint32_t)draw(s->workload->run, 1, UINT32_MAX));
+        say_option(c, (uint32_t)draw(s->workload->run, 0, 12),
+                   (uint32_t)draw(s->workload->run, 1, UINT32_MAX));
         say_random(s, c, 600);
         break;
     case 5: /* options that make no sense, then ABORT */
@@ -308,7 +336,8 @@ static void stranger_closed(struct conn *c, int err)
     (void)err;
 }
 
-static const struct conn_handler stranger_handler = {.on_open = stranger_open, .on_data = stranger_data, .on_closed = stranger_closed};
+static const struct conn_handler stranger_handler = {
+    .on_open = stranger_open, .on_data = stranger_data, .on_closed = stranger_closed};
 
 static void stranger_leaves(void *user)
 {
@@ -329,7 +358,9 @@ static void stranger_comes(struct workload *w)
     snprintf(name, sizeof name, "stranger%u", ++w->operators.serial);
     s->reactor = sim_reactor_new(r->world, name, 4 * SIM_MIB);
     sim_bury(s);
-    int err = io_connect(sim_reactor_io(s->reactor), r->cluster->frontend[draw(r, 0, SIM_FRONTENDS - 1)].nbd_address, &stranger_handler, s, &c);
+    int err = io_connect(sim_reactor_io(s->reactor),
+                         r->cluster->frontend[draw(r, 0, SIM_FRONTENDS - 1)].nbd_address,
+                         &stranger_handler, s, &c);
     assert(err == 0);
     sim_at(r->world, sim_now(r->world) + draw(r, 10, 3000) * NS_PER_MS, stranger_leaves, s);
 }
@@ -379,7 +410,8 @@ static void operator_event(void *user)
 
 static void again(struct workload *w)
 {
-    sim_at(w->run->world, sim_now(w->run->world) + draw(w->run, 1, 2 * w->operators.gap_ns), operator_event, w);
+    sim_at(w->run->world, sim_now(w->run->world) + draw(w->run, 1, 2 * w->operators.gap_ns),
+           operator_event, w);
 }
 
 void operators_draw(struct workload *w)

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/sim/workload/rebuild_tool.h"
 
 #include <errno.h>
@@ -61,7 +62,8 @@ static void switch_to(struct rebuild_tool *t, bool into)
     if (into)
         __sanitizer_start_switch_fiber(&fake, t->stack, STACK_BYTES);
     else
-        __sanitizer_start_switch_fiber(t->finished ? NULL : &t->fake, t->world_stack, t->world_stack_bytes);
+        __sanitizer_start_switch_fiber(t->finished ? NULL : &t->fake, t->world_stack,
+                                       t->world_stack_bytes);
 #endif
     swapcontext(into ? &t->world : &t->own, into ? &t->own : &t->world);
 #ifdef __SANITIZE_ADDRESS__
@@ -113,7 +115,8 @@ static void wake(struct rebuild_tool *t, uint64_t at_ns)
 }
 
 /* Until done(c), or so long. Returns done(c). */
-static bool wait_for(struct rebuild_tool *t, bool (*done)(const struct call *c), const struct call *c, uint64_t ns)
+static bool wait_for(struct rebuild_tool *t, bool (*done)(const struct call *c),
+                     const struct call *c, uint64_t ns)
 {
     uint64_t until = now(t) + ns;
     wake(t, until);
@@ -139,7 +142,9 @@ void sleep_ms(unsigned ms)
 static void on_open(struct wire_peer *p)
 {
     struct call *c = p->user;
-    struct msg m = {.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = c->tool->b.conf.id}};
+    struct msg m = {
+        .type = MSG_HELLO,
+        .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = c->tool->b.conf.id}};
     strcpy(m.u.hello.name, "qbd");
     wire_peer_send(p, &m);
 }
@@ -167,11 +172,15 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
     struct call *c = p->user;
     c->closed = true;
     if (!c->refused[0])
-        snprintf(c->refused, sizeof c->refused, "%s", reason ? reason : err ? strerror(err < 0 ? -err : err) : "the daemon closed the connection");
+        snprintf(c->refused, sizeof c->refused, "%s",
+                 reason ? reason
+                 : err  ? strerror(err < 0 ? -err : err)
+                        : "the daemon closed the connection");
     wake(c->tool, now(c->tool));
 }
 
-static const struct wire_handler handler = {.on_open = on_open, .on_msg = on_msg, .on_closed = on_closed};
+static const struct wire_handler handler = {
+    .on_open = on_open, .on_msg = on_msg, .on_closed = on_closed};
 
 static bool is_greeted(const struct call *c)
 {
@@ -183,7 +192,8 @@ static bool is_answered(const struct call *c)
     return c->answered || c->closed || c->refused[0];
 }
 
-int client_open(struct client *c, const char *address, const struct uuid *cluster, const struct uuid *target, unsigned timeout_ms, struct why *why)
+int client_open(struct client *c, const char *address, const struct uuid *cluster,
+                const struct uuid *target, unsigned timeout_ms, struct why *why)
 {
     struct rebuild_tool *t = running;
     struct call *call = calloc(1, sizeof *call);
@@ -198,10 +208,14 @@ int client_open(struct client *c, const char *address, const struct uuid *cluste
     if (came && call->greeted && (uuid_is_zero(target) || uuid_equal(&call->identity, target)))
         return 0;
     client_close(c);
-    return because(why, "%s: %s", address, call->greeted ? "another replica answers there" : call->refused[0] ? call->refused : "no answer in time");
+    return because(why, "%s: %s", address,
+                   call->greeted      ? "another replica answers there"
+                   : call->refused[0] ? call->refused
+                                      : "no answer in time");
 }
 
-int client_call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret, struct why *why)
+int client_call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
+                struct why *why)
 {
     struct call *call = (struct call *)(void *)c->body;
     struct rebuild_tool *t = call->tool;
@@ -226,13 +240,16 @@ void client_close(struct client *c)
         wire_peer_close(&call->peer);
 }
 
-json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target, unsigned timeout_ms, struct why *why)
+json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
+                      unsigned timeout_ms, struct why *why)
 {
     struct client c;
     struct msg ask = {.type = MSG_STATUS, .target = *target}, answer;
     if (client_open(&c, address, cluster, target, timeout_ms, why) < 0)
         return NULL;
-    json_t *s = client_call(&c, &ask, MSG_STATUS_REPLY, &answer, why) == 0 ? ((struct call *)(void *)c.body)->status : NULL;
+    json_t *s = client_call(&c, &ask, MSG_STATUS_REPLY, &answer, why) == 0
+                    ? ((struct call *)(void *)c.body)->status
+                    : NULL;
     client_close(&c);
     return s;
 }
@@ -260,7 +277,8 @@ int rebuild_session_start(struct rebuild *b, char ret_status[CONFIG_ADDRESS_MAX]
 bool rebuild_session_runs(struct rebuild *b, struct why *why)
 {
     struct cluster *c = running->run->cluster;
-    if (session_of(running)->reactor || c->forced) /* or it is about to: no front end starts while a take-over is forced */
+    if (session_of(running)->reactor ||
+        c->forced) /* or it is about to: no front end starts while a take-over is forced */
         return true;
     b->session = -1;
     because(why, "the session ended");
@@ -312,7 +330,8 @@ int rebuild_record(struct rebuild *b, struct why *why)
 void rebuild_show(struct rebuild *b, const struct resync_progress *p)
 {
     (void)b;
-    snprintf(running->said, sizeof running->said, "resyncing: %s, %lld bytes left", p->state, (long long)p->left_bytes);
+    snprintf(running->said, sizeof running->said, "resyncing: %s, %lld bytes left", p->state,
+             (long long)p->left_bytes);
 }
 
 void rebuild_note(const struct rebuild *b, const char *fmt, ...)
@@ -347,7 +366,9 @@ bool cluster_replica_formatted(const struct cluster_dir *d, const char *name)
 
 /* ---- its life ---- */
 
-struct rebuild_tool *rebuild_tool_start(struct trial *r, const struct rebuild_arguments *a, void (*ended)(void *user, int err, const char *why), void *user)
+struct rebuild_tool *rebuild_tool_start(struct trial *r, const struct rebuild_arguments *a,
+                                        void (*ended)(void *user, int err, const char *why),
+                                        void *user)
 {
     struct rebuild_tool *t = calloc(1, sizeof *t);
     char host[24];
@@ -363,7 +384,8 @@ struct rebuild_tool *rebuild_tool_start(struct trial *r, const struct rebuild_ar
     t->b.session = -1;
     t->b.conf = r->cluster->config;
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
-        snprintf(t->b.frontend[t->b.n_frontends++], CONFIG_ADDRESS_MAX, "%s", r->cluster->frontend[i].status_address);
+        snprintf(t->b.frontend[t->b.n_frontends++], CONFIG_ADDRESS_MAX, "%s",
+                 r->cluster->frontend[i].status_address);
     snprintf(host, sizeof host, "rebuild%u", ++r->n_tools);
     t->reactor = sim_reactor_new(r->world, host, ARENA_BYTES);
     getcontext(&t->own);

@@ -1,4 +1,6 @@
-/* What clients ask, and what becomes of the answers: contents and times go into the history, errors must have a reason. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What clients ask, and what becomes of the answers: contents and times go into the history, errors
+ * must have a reason. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -52,13 +54,19 @@ void requests_draw(struct workload *w)
 
 /* ---- choosing ---- */
 
-/* Cells [first, first + n) of an area as bytes [offset, end): as they are, or with the bytes around them that are nobody's, or as whole blocks. */
-static void choose_range(struct request *q, const struct cell_area *a, uint32_t area_n, uint32_t max_bytes, bool whole)
+/* Cells [first, first + n) of an area as bytes [offset, end): as they are, or with the bytes around
+ * them that are nobody's, or as whole blocks. */
+static void choose_range(struct request *q, const struct cell_area *a, uint32_t area_n,
+                         uint32_t max_bytes, bool whole)
 {
     struct trial *r = q->lane->workload->run;
     const struct cells *c = &r->workload->cells;
     uint64_t shape = draw(r, 0, 99);
-    uint32_t most = shape < 35 ? 0 : shape < 65 ? 4 * KIB : shape < 93 ? 16 * KIB : shape < 98 ? 64 * KIB : (uint32_t)SIM_MIB;
+    uint32_t most = shape < 35   ? 0
+                    : shape < 65 ? 4 * KIB
+                    : shape < 93 ? 16 * KIB
+                    : shape < 98 ? 64 * KIB
+                                 : (uint32_t)SIM_MIB;
     if (most > max_bytes)
         most = max_bytes;
     q->n = 1 + (uint32_t)draw(r, 0, most) / a->stride;
@@ -87,11 +95,14 @@ static void choose_range(struct request *q, const struct cell_area *a, uint32_t 
 static bool choose_slabs(struct request *q, const struct cell_area *a, uint32_t max_bytes)
 {
     struct trial *r = q->lane->workload->run;
-    uint32_t first = (a->block + SLAB_BLOCKS - 1) / SLAB_BLOCKS, end = (a->block + a->n_blocks) / SLAB_BLOCKS, most = max_bytes / SLAB_BYTES;
+    uint32_t first = (a->block + SLAB_BLOCKS - 1) / SLAB_BLOCKS,
+             end = (a->block + a->n_blocks) / SLAB_BLOCKS, most = max_bytes / SLAB_BYTES;
     if (most == 0 || first >= end)
         return false;
-    uint32_t slab = (uint32_t)draw(r, first, end - 1), n = (uint32_t)draw(r, 1, most < end - slab ? most : end - slab);
-    uint32_t from = slab * SLAB_BLOCKS, to = from + n * SLAB_BLOCKS, area_end = a->block + a->n_blocks, more = (uint32_t)draw(r, 0, 3);
+    uint32_t slab = (uint32_t)draw(r, first, end - 1),
+             n = (uint32_t)draw(r, 1, most < end - slab ? most : end - slab);
+    uint32_t from = slab * SLAB_BLOCKS, to = from + n * SLAB_BLOCKS,
+             area_end = a->block + a->n_blocks, more = (uint32_t)draw(r, 0, 3);
     if (more & 1 && (to - from) * BLOCK_SIZE < max_bytes)
         from -= from - a->block < 3 ? from - a->block : (uint32_t)draw(r, 1, 3);
     if (more & 2 && (to - from) * BLOCK_SIZE < max_bytes)
@@ -116,9 +127,16 @@ static void choose_place(struct request *q)
         return;
     }
     uint32_t max = q->io.type == NBD_CMD_WRITE ? r->scale.request_max_bytes : (uint32_t)SIM_MIB;
-    if (q->io.type == NBD_CMD_WRITE && w->slabs_one_in && draw(r, 1, w->slabs_one_in) == 1 && choose_slabs(q, large, max))
+    if (q->io.type == NBD_CMD_WRITE && w->slabs_one_in && draw(r, 1, w->slabs_one_in) == 1 &&
+        choose_slabs(q, large, max))
         return;
-    choose_range(q, large, draw(r, 0, 99) < (r->scale.scattered ? 20 : r->scale.crowded ? 97 : 85) ? w->hot : large->n, max, draw(r, 0, 2) == 0);
+    choose_range(q, large,
+                 draw(r, 0, 99) < (r->scale.scattered ? 20
+                                   : r->scale.crowded ? 97
+                                                      : 85)
+                     ? w->hot
+                     : large->n,
+                 max, draw(r, 0, 2) == 0);
 }
 
 static void choose_command(struct request *q)
@@ -249,7 +267,9 @@ static bool take_all(struct request *q)
 {
     struct workload *w = q->lane->workload;
     struct trial *r = w->run;
-    if ((q->io.type != NBD_CMD_TRIM && q->io.type != NBD_CMD_WRITE_ZEROES && q->io.type != NBD_CMD_BLOCK_STATUS) || draw(r, 0, 19))
+    if ((q->io.type != NBD_CMD_TRIM && q->io.type != NBD_CMD_WRITE_ZEROES &&
+         q->io.type != NBD_CMD_BLOCK_STATUS) ||
+        draw(r, 0, 19))
         return false;
     MARK_IF(q->io.type == NBD_CMD_BLOCK_STATUS, "client: asks for the status of the whole volume");
     MARK_IF(q->io.type != NBD_CMD_BLOCK_STATUS, "client: zeroes the whole volume");
@@ -267,7 +287,8 @@ bool request_make(struct lane *l)
         choose_nonsense(q);
     } else {
         choose_command(q);
-        if (l->workload->run->scale.never_frees && (q->io.type == NBD_CMD_TRIM || q->io.type == NBD_CMD_WRITE_ZEROES))
+        if (l->workload->run->scale.never_frees &&
+            (q->io.type == NBD_CMD_TRIM || q->io.type == NBD_CMD_WRITE_ZEROES))
             q->io = (struct nbd_io){.type = NBD_CMD_WRITE};
         if (q->io.type != NBD_CMD_FLUSH) {
             if (!take_all(q))
@@ -326,7 +347,8 @@ static void take_read(struct request *q)
     for (uint32_t i = 0; i < q->n; i++) {
         value[i] = cells_parse(c, q->io.data, q->io.offset, q->first + i);
         if (value[i] == CELL_TORN)
-            lane_wrong(q->lane, "cell %u is torn: it holds parts of several writes, or of none", q->first + i);
+            lane_wrong(q->lane, "cell %u is torn: it holds parts of several writes, or of none",
+                       q->first + i);
     }
     if (!r->cluster->broken)
         history_read(r->history, q->began, sim_now(r->world), q->session, q->first, q->n, value);
@@ -350,7 +372,8 @@ static void take_status(struct request *q)
             cell++;
         if (q->io.told[i].status & NBD_STATE_ZERO && cell > first && !r->cluster->broken) {
             MARK("client: was told of zeroes");
-            history_read(r->history, q->began, sim_now(r->world), q->session, first, cell - first, zeroes);
+            history_read(r->history, q->began, sim_now(r->world), q->session, first, cell - first,
+                         zeroes);
         }
         at = stop;
     }
@@ -360,12 +383,17 @@ static void take_status(struct request *q)
 /* The checkers want to see what was said to be done as the front end sees it. */
 static void tell_checks(struct request *q)
 {
-    static const enum export_op op[] = {[NBD_CMD_WRITE] = EXPORT_WRITE, [NBD_CMD_TRIM] = EXPORT_TRIM, [NBD_CMD_WRITE_ZEROES] = EXPORT_ZERO};
+    static const enum export_op op[] = {[NBD_CMD_WRITE] = EXPORT_WRITE,
+                                        [NBD_CMD_TRIM] = EXPORT_TRIM,
+                                        [NBD_CMD_WRITE_ZEROES] = EXPORT_ZERO};
     const struct nbd_io *io = &q->io;
     if (q->write == 0)
         return;
     struct buf payload = {.data = io->data, .cap = io->length, .refs = 1};
-    struct export_request x = {.op = op[io->type], .offset = io->offset, .length = io->length, .n_pieces = io->data ? 1 : 0};
+    struct export_request x = {.op = op[io->type],
+                               .offset = io->offset,
+                               .length = io->length,
+                               .n_pieces = io->data ? 1 : 0};
     x.data[0] = io->data ? &payload : NULL;
     x.data_len[0] = io->length;
     checks_answered(q->lane->workload->run->checks, &x, q->began);
@@ -375,8 +403,8 @@ static void take_success(struct request *q)
 {
     struct trial *r = q->lane->workload->run;
     if (q->expect) {
-        lane_wrong(q->lane, "command %u at %llu+%u, flags 0x%x, must be refused and was not", q->io.type, (unsigned long long)q->io.offset, q->io.length,
-                   q->io.flags);
+        lane_wrong(q->lane, "command %u at %llu+%u, flags 0x%x, must be refused and was not",
+                   q->io.type, (unsigned long long)q->io.offset, q->io.length, q->io.flags);
     } else if (q->write) {
         tell_checks(q);
         history_written(r->history, sim_now(r->world), q->write);
@@ -399,8 +427,12 @@ static const char *check_error(const struct request *q)
     if (q->expect)
         return error == q->expect ? NULL : "another error than the one that belongs here";
     bool grows = q->io.type == NBD_CMD_WRITE || q->io.type == NBD_CMD_WRITE_ZEROES;
-    uint64_t since = r->cluster->n_sessions > q->session ? 0 : q->began; /* a front end that was replaced, and does not know yet, has an old idea of the size */
-    if (error == (grows ? NBD_ENOSPC : NBD_EINVAL) && resizes_may_refuse(r, q->io.offset + q->io.length, since)) {
+    uint64_t since = r->cluster->n_sessions > q->session
+                         ? 0
+                         : q->began; /* a front end that was replaced, and does not know yet, has an
+                                        old idea of the size */
+    if (error == (grows ? NBD_ENOSPC : NBD_EINVAL) &&
+        resizes_may_refuse(r, q->io.offset + q->io.length, since)) {
         MARK("client: beyond the end of a volume that shrank");
         return NULL;
     }
@@ -434,10 +466,12 @@ static void take_error(struct request *q)
     struct trial *r = q->lane->workload->run;
     const char *why = check_error(q);
     if (why)
-        lane_wrong(q->lane, "command %u at %llu+%u got error %u (%s): %s", q->io.type, (unsigned long long)q->io.offset, q->io.length, q->io.error,
+        lane_wrong(q->lane, "command %u at %llu+%u got error %u (%s): %s", q->io.type,
+                   (unsigned long long)q->io.offset, q->io.length, q->io.error,
                    strerror((int)q->io.error), why);
     if (q->io.error == NBD_ENOSPC && q->write && q->one_block)
-        history_refused(r->history, q->write); /* "ENOSPC is answered before a write has any effect" */
+        history_refused(r->history,
+                        q->write); /* "ENOSPC is answered before a write has any effect" */
     if (!q->expect)
         r->lost++;
     final_again(q);
@@ -453,9 +487,13 @@ void request_replied(struct request *q)
         r->longest_wait_ns = now - q->began;
     /* P7: a fenced attachment never resumes, and a connection dies with it. */
     if (q->session < l->workload->cap_sessions && l->workload->session_over[q->session] < q->began)
-        lane_wrong(l, "a request that was sent after the end of session %u was answered on a connection of it", q->session);
+        lane_wrong(l,
+                   "a request that was sent after the end of session %u was answered on a "
+                   "connection of it",
+                   q->session);
     if (!q->expect)
-        status_note_reply(r, l->frontend, q->began, q->write && q->io.type == NBD_CMD_WRITE, q->io.error);
+        status_note_reply(r, l->frontend, q->began, q->write && q->io.type == NBD_CMD_WRITE,
+                          q->io.error);
     if (q->io.error)
         take_error(q);
     else

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/sim/workload/resizes.h"
 
 #include <errno.h>
@@ -74,7 +75,8 @@ static void on_done(void *user, int err, const char *text)
 static void expect(struct resizes *z, struct order *o, const struct frontend *f)
 {
     struct trial *r = z->run;
-    uint32_t first, n = cells_in_whole_blocks(&r->workload->cells, o->bytes, r->cluster->sizes.volume_bytes, &first);
+    uint32_t first, n = cells_in_whole_blocks(&r->workload->cells, o->bytes,
+                                              r->cluster->sizes.volume_bytes, &first);
     if (n > 0)
         o->zeroed = history_write(r->history, sim_now(r->world), f->session, first, n, true);
     if (o->bytes < smallest(z))
@@ -91,7 +93,8 @@ static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
     assert(o);
     sim_bury(o);
     *o = (struct order){.of = z, .bytes = bytes};
-    int rc = volume_members(f->volume, shrink ? MEMBERS_SHRINK : MEMBERS_GROW, &m, on_done, o, &text);
+    int rc =
+        volume_members(f->volume, shrink ? MEMBERS_SHRINK : MEMBERS_GROW, &m, on_done, o, &text);
     if (rc != -EINPROGRESS) {
         MARK("operator: a resize is refused");
         return;
@@ -129,7 +132,8 @@ static void step(struct fault_action *a)
     uint64_t bytes = choose_size(z);
     if (f && !f->paused && !(z->full && bytes == r->cluster->sizes.volume_bytes))
         ask(z, f, bytes);
-    again(z, z->order || z->over ? AGAIN_NS : fault_draw_log(&z->g, NS_PER_MS, r->scale.fault_ns / 4));
+    again(z,
+          z->order || z->over ? AGAIN_NS : fault_draw_log(&z->g, NS_PER_MS, r->scale.fault_ns / 4));
 }
 
 /* ---- the run ---- */
@@ -140,7 +144,8 @@ void resizes_draw(struct faults *f)
     struct fault_rng g = fault_stream(f, UINT64_MAX - 5);
     const struct run_options *o = r->options;
     bool in_scenario = f->scenario_kind == SCENARIO_RESIZE;
-    if (!in_scenario && (o->storms || f->scenario_kind != SCENARIO_NONE || o->scenario_kind != SCENARIO_DRAWN || !fault_chance(&g, 16)))
+    if (!in_scenario && (o->storms || f->scenario_kind != SCENARIO_NONE ||
+                         o->scenario_kind != SCENARIO_DRAWN || !fault_chance(&g, 16)))
         return;
     struct resizes *z = calloc(1, sizeof *z);
     assert(z);
@@ -149,7 +154,8 @@ void resizes_draw(struct faults *f)
     z->g = g;
     z->shrinks = (unsigned)fault_draw(&z->g, 1, SHRINKS_MAX);
     if (fault_chance(&z->g, 2)) /* it was not always as large */
-        r->scale.sizes.created_bytes = fault_draw(&z->g, 1, r->scale.sizes.volume_bytes / BLOCK_SIZE) * BLOCK_SIZE;
+        r->scale.sizes.created_bytes =
+            fault_draw(&z->g, 1, r->scale.sizes.volume_bytes / BLOCK_SIZE) * BLOCK_SIZE;
 }
 
 void resizes_start(struct trial *r)

@@ -1,14 +1,18 @@
-/* Changes of the volume's size: an operator has it shrink and grow again while clients go on asking, and everything else goes wrong that a seed draws.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Changes of the volume's size: an operator has it shrink and grow again while clients go on
+ * asking, and everything else goes wrong that a seed draws.
  *
- * What always holds: it is never larger than sizes.volume_bytes, which is what clients ask for, and after the faults it is as large as that. A size
- * that a front end said to be in force stays so until the next one is asked for. What is cut off is zero when it comes back: for the history a shrink
- * is a zeroing of those cells. */
+ * What always holds: it is never larger than sizes.volume_bytes, which is what clients ask for, and
+ * after the faults it is as large as that. A size that a front end said to be in force stays so
+ * until the next one is asked for. What is cut off is zero when it comes back: for the history a
+ * shrink is a zeroing of those cells. */
 #ifndef QBD_TESTS_SIM_WORKLOAD_RESIZES_H
 #define QBD_TESTS_SIM_WORKLOAD_RESIZES_H
 
 #include "tests/sim/faults/internal.h"
 
-/* Whether this run resizes its volume; with a scenario of its own, or beside what it draws otherwise. */
+/* Whether this run resizes its volume; with a scenario of its own, or beside what it draws
+ * otherwise. */
 void resizes_draw(struct faults *f);
 void resizes_start(struct trial *r);
 /* The volume gets its full size, and keeps it. */

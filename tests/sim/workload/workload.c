@@ -1,4 +1,6 @@
-/* Clients: their connections, when they ask, and what they may be answered. What they ask is requests.c's. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Clients: their connections, when they ask, and what they may be answered. What they ask is
+ * requests.c's. */
 #include "tests/sim/workload/workload_internal.h"
 
 #include <errno.h>
@@ -21,7 +23,8 @@ void lane_wrong(struct lane *l, const char *fmt, ...)
     va_start(ap, fmt);
     vsnprintf(text, sizeof text, fmt, ap);
     va_end(ap);
-    cluster_fail(l->workload->run->cluster, "NBD client at %s of %s: %s", l->host->name, l->frontend ? l->frontend->host : "nobody", text);
+    cluster_fail(l->workload->run->cluster, "NBD client at %s of %s: %s", l->host->name,
+                 l->frontend ? l->frontend->host : "nobody", text);
 }
 
 /* ---- what may be expected of a connection ---- */
@@ -51,8 +54,8 @@ static void lane_plan(struct lane *l, uint64_t in_ns)
     sim_at(w, at, lane_event, l);
 }
 
-/* The next burst, and when it begins. Clients in a hurry begin it with the next answer: they have asked for all that they want long before the faults
- * are over. */
+/* The next burst, and when it begins. Clients in a hurry begin it with the next answer: they have
+ * asked for all that they want long before the faults are over. */
 static void lane_rest(struct lane *l)
 {
     struct trial *r = l->workload->run;
@@ -116,7 +119,8 @@ static void choose_options(struct lane *l, struct nbd_client_options *o)
     if (draw(r, 0, 7) == 0)
         add_option(o, not_offered[draw(r, 0, ARRAY_LEN(not_offered) - 1)]);
     if (l->structured)
-        add_option(o, l->export_name || draw(r, 0, 2) ? NBD_OPT_STRUCTURED_REPLY : NBD_OPT_EXTENDED_HEADERS);
+        add_option(o, l->export_name || draw(r, 0, 2) ? NBD_OPT_STRUCTURED_REPLY
+                                                      : NBD_OPT_EXTENDED_HEADERS);
     if (draw(r, 0, 7) == 0)
         add_option(o, NBD_OPT_LIST_META_CONTEXT);
     if (draw(r, 0, 3))
@@ -130,7 +134,8 @@ static void lane_connect(struct lane *l)
 {
     struct trial *r = l->workload->run;
     struct cluster *c = r->cluster;
-    struct frontend *f = draw(r, 0, 5) || r->faults_over ? cluster_serving(c, sim_rand(r->world)) : NULL;
+    struct frontend *f =
+        draw(r, 0, 5) || r->faults_over ? cluster_serving(c, sim_rand(r->world)) : NULL;
     if (!f && draw(r, 0, 1))
         f = &c->frontend[draw(r, 0, SIM_FRONTENDS - 1)];
     if (!f) {
@@ -190,7 +195,8 @@ static void on_refused(struct nbd_client *c, uint32_t type)
         MARK("client: refused, another front end has the volume");
     else
         MARK("client: refused, the volume is not attached in time");
-    if (type == NBD_REP_ERR_SHUTDOWN && l->frontend->starts == l->starts && l->frontend->reactor && !l->frontend->draining)
+    if (type == NBD_REP_ERR_SHUTDOWN && l->frontend->starts == l->starts && l->frontend->reactor &&
+        !l->frontend->draining)
         lane_wrong(l, "refused because of a shutdown that nobody asked for");
 }
 
@@ -236,8 +242,8 @@ static void on_lost(struct nbd_client *c, struct nbd_io *io)
     request_lost(container_of(io, struct request, io));
 }
 
-/* A connection in transmission is closed for a reason: DISC (and then "the server MUST handle all outstanding requests"), a fence, a stop, a crash,
- * the network. */
+/* A connection in transmission is closed for a reason: DISC (and then "the server MUST handle all
+ * outstanding requests"), a fence, a stop, a crash, the network. */
 static void on_down(struct nbd_client *c, int err, uint32_t unanswered)
 {
     struct lane *l = c->user;
@@ -247,7 +253,8 @@ static void on_down(struct nbd_client *c, int err, uint32_t unanswered)
         if (!c->disc_sent)
             lane_wrong(l, "the server closed the connection for no reason");
         else if (unanswered > 0)
-            lane_wrong(l, "after DISC the connection ended with %u requests unanswered", unanswered);
+            lane_wrong(l, "after DISC the connection ended with %u requests unanswered",
+                       unanswered);
     }
     l->session = 0;
     lane_plan(l, draw(r, 0, 3) ? draw(r, 0, 5 * NS_PER_MS) : draw(r, 0, 100 * NS_PER_MS));
@@ -258,13 +265,18 @@ static void on_wrong(struct nbd_client *c, const char *what)
     lane_wrong(c->user, "%s", what);
 }
 
-static const struct nbd_client_handler handler = {
-    .ready = on_ready, .refused = on_refused, .replied = on_replied, .lost = on_lost, .down = on_down, .wrong = on_wrong};
+static const struct nbd_client_handler handler = {.ready = on_ready,
+                                                  .refused = on_refused,
+                                                  .replied = on_replied,
+                                                  .lost = on_lost,
+                                                  .down = on_down,
+                                                  .wrong = on_wrong};
 
 /* ---- watching ---- */
 
-/* A peer that lost power says nothing for ever. As TCP's keep-alive would: say something, so that its successor denies the connection. A request that
- * is not answered on a living connection is nobody's fault but the server's, and is waited for. */
+/* A peer that lost power says nothing for ever. As TCP's keep-alive would: say something, so that
+ * its successor denies the connection. A request that is not answered on a living connection is
+ * nobody's fault but the server's, and is waited for. */
 static void lane_watch(void *user)
 {
     struct lane *l = user;
@@ -285,9 +297,11 @@ static void lane_watch(void *user)
             nbd_client_drop(&l->nbd);
         }
     } else if (l->nbd.disc_sent) {
-        if (now - l->heard_ns > l->patience_ns) /* nothing may be said any more, so nothing is learned */
+        if (now - l->heard_ns >
+            l->patience_ns) /* nothing may be said any more, so nothing is learned */
             nbd_client_drop(&l->nbd);
-    } else if (quiet && l->nbd.n_pending > 0 && now - l->probed_ns > PROBE_NS && l->paused_serial != l->serial) {
+    } else if (quiet && l->nbd.n_pending > 0 && now - l->probed_ns > PROBE_NS &&
+               l->paused_serial != l->serial) {
         l->probed_ns = now; /* once is not enough: the peer may lose power after it was received */
         request_make_probe(l);
     }
@@ -386,7 +400,8 @@ void workload_start(struct trial *r)
     }
     for (uint32_t i = 0; i < w->n_lanes; i++)
         sim_at(r->world, sim_now(r->world) + draw(r, 1, WATCH_NS), lane_watch, &w->lane[i]);
-    if (r->faults->scenario_kind != SCENARIO_STATUS) /* there, nothing else may keep requests waiting */
+    if (r->faults->scenario_kind !=
+        SCENARIO_STATUS) /* there, nothing else may keep requests waiting */
         operators_start(w);
 }
 

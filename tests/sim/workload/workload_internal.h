@@ -1,4 +1,6 @@
-/* The clients' side of a run, shared by workload.c (lanes and what they expect), requests.c (what they ask) and operators.c (what people and strangers do).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The clients' side of a run, shared by workload.c (lanes and what they expect), requests.c (what
+ * they ask) and operators.c (what people and strangers do).
  *
  *   host       a machine with clients: one process
  *   lane       one NBD connection of it to one front end after another, with a pipeline of requests
@@ -39,10 +41,12 @@ struct lane {
     unsigned starts;  /* the front end's process */
     unsigned fenced;  /* ... and how often it had been fenced */
     uint32_t session; /* see history.h */
-    uint32_t serial;  /* counts connections, so that what was planned for an earlier one does not meet a later one */
+    uint32_t serial;  /* counts connections, so that what was planned for an earlier one does not
+                         meet a later one */
     uint64_t since_ns, heard_ns, seen_bytes;
-    uint64_t probed_ns;     /* when a FLUSH was sent only to learn whether the other end is still there */
-    uint32_t burst;         /* requests left of it */
+    uint64_t
+        probed_ns;  /* when a FLUSH was sent only to learn whether the other end is still there */
+    uint32_t burst; /* requests left of it */
     uint64_t rest_until_ns; /* it begins then */
     bool planned;           /* lane_event() will come */
     uint64_t planned_ns;

@@ -1,13 +1,16 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The host's page cache in front of a disk: what dev_read_cached() may answer from.
  *
- * A page comes in with a cached read, and a few behind it as the kernel reads ahead. From then on its contents are the
- * cache's: rot, latent errors and misdirected writes of the medium do not show there, and a read that finds all its pages
- * has no part in the disk's faults. A write drops the pages of its range when it begins and when it is over. By chance one
- * stays and is stale from then on: a kernel's cache is right, but nobody may have to believe it. A killed process leaves
- * the cache behind, a power cut does not.
+ * A page comes in with a cached read, and a few behind it as the kernel reads ahead. From then on
+ * its contents are the cache's: rot, latent errors and misdirected writes of the medium do not show
+ * there, and a read that finds all its pages has no part in the disk's faults. A write drops the
+ * pages of its range when it begins and when it is over. By chance one stays and is stale from then
+ * on: a kernel's cache is right, but nobody may have to believe it. A killed process leaves the
+ * cache behind, a power cut does not.
  *
- * Which page stays is a function of the write, and no cached read takes longer or shorter than a direct one, so that the
- * cache costs no chance and no time: a history changes only where its contents matter. */
+ * Which page stays is a function of the write, and no cached read takes longer or shorter than a
+ * direct one, so that the cache costs no chance and no time: a history changes only where its
+ * contents matter. */
 #include "tests/sim/world/disk.h"
 
 #include <stdlib.h>

@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* A process's end of a connection: base/io/io.h's conn.
  *
- * What always holds: callbacks of a conn come from sock_iteration() and from a listener's turn only; on_closed() is the
- * last; bytes are presented in order, each once consumed never again. */
+ * What always holds: callbacks of a conn come from sock_iteration() and from a listener's turn
+ * only; on_closed() is the last; bytes are presented in order, each once consumed never again. */
 #include "tests/sim/world/net.h"
 
 #include <errno.h>
@@ -138,7 +139,8 @@ void sim_net_send(struct conn *c, const struct segment *segs, unsigned n)
         return;
     const struct sim_tap *tap = &s->reactor->world->tap;
     if (tap->sent && s->wire)
-        tap->sent(tap->user, s->reactor->host->name, 2 * s->wire->id + s->side, s->wire->address, segs, n);
+        tap->sent(tap->user, s->reactor->host->name, 2 * s->wire->id + s->side, s->wire->address,
+                  segs, n);
     const struct sim_trace *trace = &s->reactor->world->trace;
     if (trace->sent && s->wire)
         trace->sent(trace->user, s->reactor->host->name, s->wire->host[1 - s->side]->name, segs, n);
@@ -152,7 +154,8 @@ void sim_net_send(struct conn *c, const struct segment *segs, unsigned n)
         o->buf = g->buf;
         if (g->buf) {
             const uint8_t *ptr = g->ptr;
-            assert(ptr >= g->buf->data && ptr + g->len <= g->buf->data + g->buf->cap && "a segment lies inside its buffer");
+            assert(ptr >= g->buf->data && ptr + g->len <= g->buf->data + g->buf->cap &&
+                   "a segment lies inside its buffer");
             o->ptr = ptr;
             buf_ref(g->buf);
         } else {
@@ -187,8 +190,8 @@ static bool may_receive(const struct sim_sock *s)
     return s->wire && !s->paused && !s->finishing && !s->closed && !s->moving && !s->reactor->gone;
 }
 
-/* Presents the window: a copy of exactly its length that is gone after the call, so that reading beyond it or later is
- * seen. */
+/* Presents the window: a copy of exactly its length that is gone after the call, so that reading
+ * beyond it or later is seen. */
 static size_t present(struct sim_sock *s, const uint8_t *data, size_t len)
 {
     uint8_t *copy = malloc(len);
@@ -232,7 +235,8 @@ static void sock_deliver(struct sim_sock *s)
         if (!s->wire)
             return;
         sim_pipe_consume(p, used);
-        assert((used > 0 || len < CONN_WINDOW || !may_receive(s) || s->into) && "what must be seen whole does not fit the window");
+        assert((used > 0 || len < CONN_WINDOW || !may_receive(s) || s->into) &&
+               "what must be seen whole does not fit the window");
     }
 }
 
@@ -266,7 +270,8 @@ static void sock_tell_closed(struct sim_sock *s, int err)
     if (s->wire)
         sim_wire_drop_end(s->wire, s->side, false);
     out_drop(s);
-    sim_note(r->world, r, 81, (uint64_t)(int64_t)err, "connection to %s closed: %d", s->c.peer, err);
+    sim_note(r->world, r, 81, (uint64_t)(int64_t)err, "connection to %s closed: %d", s->c.peer,
+             err);
     s->c.handler->on_closed(&s->c, err);
     sock_free(s);
 }
@@ -296,7 +301,8 @@ static void sock_iteration(struct sim_ready *ready)
     if (r->gone || s->moving)
         return;
     if (s->closed) {
-        if (s->ready.node.next == &s->ready.node) /* else it was closed in this very turn, and is told in the next */
+        if (s->ready.node.next ==
+            &s->ready.node) /* else it was closed in this very turn, and is told in the next */
             sock_tell_closed(s, -ECANCELED);
     } else if (s->failed) {
         sock_tell_closed(s, -s->failed);
@@ -380,7 +386,8 @@ struct sim_sock *sim_sock_new(struct sim_reactor *r, struct sim_wire *w, unsigne
     return s;
 }
 
-int sim_net_connect(struct reactor *io, const char *address, const struct conn_handler *h, void *user, struct conn **ret)
+int sim_net_connect(struct reactor *io, const char *address, const struct conn_handler *h,
+                    void *user, struct conn **ret)
 {
     struct sim_reactor *r = sim_reactor_of(io);
     int err = sim_address_check(address);
@@ -414,7 +421,8 @@ void sim_net_close(struct conn *c)
     out_drop(s);
     s->closed = true;
     s->into = NULL;
-    list_remove(&s->ready.node); /* it may be waiting in this very turn: on_closed() comes in a later one */
+    list_remove(
+        &s->ready.node); /* it may be waiting in this very turn: on_closed() comes in a later one */
     sim_sock_wake(s);
 }
 

@@ -1,7 +1,9 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Devices of a process: operations under way on a disk, their completion, failure and loss.
  *
- * What always holds: an operation changes media at its completion and not before; its owner hears of it in a later
- * turn; the operations in flight on one disk do not overlap, as io.h demands of the owner. */
+ * What always holds: an operation changes media at its completion and not before; its owner hears
+ * of it in a later turn; the operations in flight on one disk do not overlap, as io.h demands of
+ * the owner. */
 #include "tests/sim/world/disk.h"
 
 #include <errno.h>
@@ -29,7 +31,8 @@ struct sim_op {
     struct sim_io_info info;
     int err;       /* what will be reported */
     uint64_t done; /* FLUSH: what it covers */
-    uint8_t *data; /* WRITE: the bytes as they were at submission; READ: what the host's cache had then */
+    uint8_t *data; /* WRITE: the bytes as they were at submission; READ: what the host's cache had
+                      then */
     bool cached;   /* READ: through the host's cache */
     unsigned n_iov;
     struct iovec iov[];
@@ -61,7 +64,8 @@ static void op_tell(struct sim_ready *s)
     bool bytes = o->info.kind == SIM_READ || o->info.kind == SIM_WRITE;
     op->result = o->err ? -o->err : bytes ? (int64_t)o->info.len : 0;
     op->link = NULL;
-    sim_note(o->reactor->world, o->reactor, 30 + o->info.kind, (uint64_t)op->result, "%s: %s %llu is told: %lld", o->disk->name, io_names[o->info.kind],
+    sim_note(o->reactor->world, o->reactor, 30 + o->info.kind, (uint64_t)op->result,
+             "%s: %s %llu is told: %lld", o->disk->name, io_names[o->info.kind],
              (unsigned long long)o->info.nth, (long long)op->result);
     o->dev->n_ops--;
     op_free(o);
@@ -80,7 +84,8 @@ static void check_unchanged(const struct sim_op *o)
 {
     const uint8_t *at = o->data;
     for (unsigned i = 0; i < o->n_iov; i++) {
-        assert(memcmp(at, o->iov[i].iov_base, o->iov[i].iov_len) == 0 && "memory was changed while it was being written");
+        assert(memcmp(at, o->iov[i].iov_base, o->iov[i].iov_len) == 0 &&
+               "memory was changed while it was being written");
         at += o->iov[i].iov_len;
     }
 }
@@ -118,7 +123,8 @@ static void complete_write(struct sim_op *o)
         d->salt = sim_rand(d->world);
         sim_media_write_torn(d, o->info.nth, o->info.off, o->data, o->info.len);
     } else {
-        if (o->info.nth == d->misdirect_nth && d->may_misdirect && !d->may_misdirect(d->may_misdirect_user, d, &o->info, d->misdirect_off))
+        if (o->info.nth == d->misdirect_nth && d->may_misdirect &&
+            !d->may_misdirect(d->may_misdirect_user, d, &o->info, d->misdirect_off))
             d->misdirect_nth = d->count[SIM_WRITE] + 1;
         o->info.misdirected = o->info.nth == d->misdirect_nth;
         uint64_t off = o->info.misdirected ? d->misdirect_off : o->info.off;
@@ -139,7 +145,8 @@ static void op_complete(struct sim_event *e)
     struct sim_op *o = container_of(e, struct sim_op, event);
     struct sim_reactor *r = o->reactor;
     list_remove(&o->disk_node);
-    sim_note(r->world, r, 40 + o->info.kind, o->info.nth, "%s: %s %llu completes%s", o->disk->name, io_names[o->info.kind], (unsigned long long)o->info.nth,
+    sim_note(r->world, r, 40 + o->info.kind, o->info.nth, "%s: %s %llu completes%s", o->disk->name,
+             io_names[o->info.kind], (unsigned long long)o->info.nth,
              o->err ? " with an error" : "");
     switch (o->info.kind) {
     case SIM_READ:
@@ -172,8 +179,8 @@ static void op_complete(struct sim_event *e)
 
 /* ---- submission ---- */
 
-/* io.h: overlapping writes in flight, or a read overlapping a write in flight, are the caller's mistake. A discard is a
- * write here. */
+/* io.h: overlapping writes in flight, or a read overlapping a write in flight, are the caller's
+ * mistake. A discard is a write here. */
 static void check_overlap(const struct sim_disk *d, const struct sim_io_info *info)
 {
     if (info->kind == SIM_FLUSH)
@@ -182,17 +189,20 @@ static void check_overlap(const struct sim_disk *d, const struct sim_io_info *in
         const struct sim_io_info *other = &container_of(l, struct sim_op, disk_node)->info;
         if (other->kind == SIM_FLUSH || (other->kind == SIM_READ && info->kind == SIM_READ))
             continue;
-        assert((info->off + info->len <= other->off || other->off + other->len <= info->off) && "operations in flight overlap");
+        assert((info->off + info->len <= other->off || other->off + other->len <= info->off) &&
+               "operations in flight overlap");
     }
 }
 
-static uint64_t draw_latency(struct sim_world *w, const struct sim_disk_timing *t, const struct sim_io_info *info)
+static uint64_t draw_latency(struct sim_world *w, const struct sim_disk_timing *t,
+                             const struct sim_io_info *info)
 {
     switch (info->kind) {
     case SIM_READ:
         return sim_draw(w, t->read_ns);
     case SIM_WRITE:
-        return sim_draw(w, t->write_ns) + (info->flags & IO_DURABLE ? sim_draw(w, t->durable_ns) : 0);
+        return sim_draw(w, t->write_ns) +
+               (info->flags & IO_DURABLE ? sim_draw(w, t->durable_ns) : 0);
     case SIM_FLUSH:
         return sim_draw(w, t->flush_ns);
     case SIM_DISCARD:
@@ -218,14 +228,17 @@ static int take_fault(struct sim_fault *f)
 }
 
 /* hit: the disk has no part in it. */
-static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info, const struct iovec *iov, unsigned n, struct io_op *op, bool hit)
+static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
+                                const struct iovec *iov, unsigned n, struct io_op *op, bool hit)
 {
     struct sim_reactor *r = dev->reactor;
     struct sim_disk *d = dev->disk;
     assert(op->fn && "an operation needs its callback");
-    assert(info.off % BLOCK_SIZE == 0 && info.len % BLOCK_SIZE == 0 && info.off <= d->size_bytes && info.len <= d->size_bytes - info.off);
+    assert(info.off % BLOCK_SIZE == 0 && info.len % BLOCK_SIZE == 0 && info.off <= d->size_bytes &&
+           info.len <= d->size_bytes - info.off);
     list_for_each(l, &r->ops)
-        assert(container_of(l, struct sim_op, node)->op != op && "an operation was submitted again while in flight");
+        assert(container_of(l, struct sim_op, node)->op != op &&
+               "an operation was submitted again while in flight");
     check_overlap(d, &info);
 
     info.nth = ++d->count[info.kind];
@@ -253,13 +266,17 @@ static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info, co
     dev->n_ops++;
     list_push_back(&d->in_flight, &o->disk_node);
     list_push_back(&r->ops, &o->node);
-    sim_note(r->world, r, 50 + info.kind, sim_mix(info.off) ^ info.len ^ (uint64_t)info.flags << 56, "%s: %s %llu: %llu + %llu%s", d->name, io_names[info.kind],
-             (unsigned long long)info.nth, (unsigned long long)info.off, (unsigned long long)info.len, info.flags & IO_DURABLE ? " durable" : "");
-    sim_event_set(r->world, &o->event, r->world->now_ns + draw_latency(r->world, &d->timing, &info));
+    sim_note(r->world, r, 50 + info.kind, sim_mix(info.off) ^ info.len ^ (uint64_t)info.flags << 56,
+             "%s: %s %llu: %llu + %llu%s", d->name, io_names[info.kind],
+             (unsigned long long)info.nth, (unsigned long long)info.off,
+             (unsigned long long)info.len, info.flags & IO_DURABLE ? " durable" : "");
+    sim_event_set(r->world, &o->event,
+                  r->world->now_ns + draw_latency(r->world, &d->timing, &info));
     return o;
 }
 
-static struct sim_op *submit(struct sim_dev *dev, struct sim_io_info info, const struct iovec *iov, unsigned n, struct io_op *op)
+static struct sim_op *submit(struct sim_dev *dev, struct sim_io_info info, const struct iovec *iov,
+                             unsigned n, struct io_op *op)
 {
     return submit_op(dev, info, iov, n, op, false);
 }
@@ -269,13 +286,15 @@ static uint64_t check_iov(const struct iovec *iov, unsigned n)
     uint64_t len = 0;
     assert(n >= 1 && n <= IO_IOV_MAX);
     for (unsigned i = 0; i < n; i++) {
-        assert((uintptr_t)iov[i].iov_base % BLOCK_SIZE == 0 && iov[i].iov_len % BLOCK_SIZE == 0 && iov[i].iov_len > 0);
+        assert((uintptr_t)iov[i].iov_base % BLOCK_SIZE == 0 && iov[i].iov_len % BLOCK_SIZE == 0 &&
+               iov[i].iov_len > 0);
         len += iov[i].iov_len;
     }
     return len;
 }
 
-static void begin_read(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op, bool cached)
+static void begin_read(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
+                       struct io_op *op, bool cached)
 {
     struct sim_dev *d = sim_dev_of(dev);
     if (d->reactor->gone)
@@ -299,23 +318,27 @@ static void begin_read(struct dev *dev, const struct iovec *iov, unsigned n, uin
             memset((uint8_t *)iov[i].iov_base + at, 0xE5, 64);
 }
 
-void sim_dev_read(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op)
+void sim_dev_read(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
+                  struct io_op *op)
 {
     begin_read(dev, iov, n, off, op, false);
 }
 
-void sim_dev_read_cached(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op)
+void sim_dev_read_cached(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
+                         struct io_op *op)
 {
     begin_read(dev, iov, n, off, op, true);
 }
 
-void sim_dev_write(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off, unsigned flags, struct io_op *op)
+void sim_dev_write(struct dev *dev, const struct iovec *iov, unsigned n, uint64_t off,
+                   unsigned flags, struct io_op *op)
 {
     struct sim_dev *d = sim_dev_of(dev);
     if (d->reactor->gone)
         return;
     assert((flags & ~IO_DURABLE) == 0);
-    struct sim_io_info info = {.kind = SIM_WRITE, .off = off, .len = check_iov(iov, n), .flags = flags};
+    struct sim_io_info info = {
+        .kind = SIM_WRITE, .off = off, .len = check_iov(iov, n), .flags = flags};
     struct sim_op *o = submit(d, info, iov, n, op);
     if (!o)
         return;
@@ -527,7 +550,11 @@ static void create_complete(struct sim_event *e)
     c->op->op.result = err;
     c->op->dev = dev;
     if (c->dir->hook) {
-        struct sim_io_info info = {.kind = SIM_CREATE, .nth = c->dir->creates, .len = c->size_bytes, .complete = true, .err = -err};
+        struct sim_io_info info = {.kind = SIM_CREATE,
+                                   .nth = c->dir->creates,
+                                   .len = c->size_bytes,
+                                   .complete = true,
+                                   .err = -err};
         c->dir->hook(c->dir->hook_user, err ? NULL : disk, &info);
         if (r->gone)
             return;
@@ -535,12 +562,14 @@ static void create_complete(struct sim_event *e)
     sim_ready_add(r, &c->ready);
 }
 
-void sim_dev_create(struct dir *dir, const char *name, uint64_t size_bytes, struct dev_create_op *op)
+void sim_dev_create(struct dir *dir, const char *name, uint64_t size_bytes,
+                    struct dev_create_op *op)
 {
     struct sim_reactor *r = sim_reactor_of(dir->reactor);
     if (r->gone)
         return;
-    assert(op->op.fn && size_bytes > 0 && size_bytes % BLOCK_SIZE == 0 && strlen(name) < NAME_MAX_BYTES);
+    assert(op->op.fn && size_bytes > 0 && size_bytes % BLOCK_SIZE == 0 &&
+           strlen(name) < NAME_MAX_BYTES);
     struct sim_dir *d = container_of(dir, struct sim_dir_handle, dir)->sim_dir;
     d->creates++;
     if (d->hook) {
@@ -563,7 +592,8 @@ void sim_dev_create(struct dir *dir, const char *name, uint64_t size_bytes, stru
     strcpy(c->name, name);
     list_push_back(&r->creates, &c->node);
     sim_note(r->world, r, 61, size_bytes, "%s: is being made", name);
-    sim_event_set(r->world, &c->event, r->world->now_ns + sim_draw(r->world, r->world->config.create_ns));
+    sim_event_set(r->world, &c->event,
+                  r->world->now_ns + sim_draw(r->world, r->world->config.create_ns));
 }
 
 /* ---- the process ends ---- */
@@ -602,7 +632,8 @@ static void op_crash(struct sim_op *o, enum sim_crash how)
     list_remove(&o->disk_node);
 }
 
-/* Of the first write that was under way. What stands there is nothing, also for who looks past the error. */
+/* Of the first write that was under way. What stands there is nothing, also for who looks past the
+ * error. */
 static void spoil_a_page(struct sim_reactor *r)
 {
     static const uint8_t junk[BLOCK_SIZE] = {0x77};

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Media: images, crash model, faults of contents. */
 #include "tests/sim/world/disk.h"
 
@@ -78,7 +79,8 @@ static void page_drop_versions(struct sim_page *p)
     }
 }
 
-static void page_add_version(struct sim_disk *d, struct sim_page *p, uint64_t nth, const uint8_t *from)
+static void page_add_version(struct sim_disk *d, struct sim_page *p, uint64_t nth,
+                             const uint8_t *from)
 {
     struct sim_version *v = calloc(1, sizeof *v);
     assert(v);
@@ -97,7 +99,8 @@ static void page_add_version(struct sim_disk *d, struct sim_page *p, uint64_t nt
 
 void sim_media_read(const struct sim_disk *d, uint64_t off, uint8_t *to, uint64_t len)
 {
-    uint64_t zeroes = 0; /* bytes in front of i that are still to be zeroed: most of a disk was never written */
+    uint64_t zeroes =
+        0; /* bytes in front of i that are still to be zeroed: most of a disk was never written */
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE) {
         const uint8_t *from = page_current(page_find(d, (off + i) / BLOCK_SIZE));
         if (from == zero_page) {
@@ -132,7 +135,8 @@ bool sim_media_refuses(const struct sim_disk *d, uint64_t off, uint64_t len)
     return false;
 }
 
-void sim_media_write(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from, uint64_t len, bool durable)
+void sim_media_write(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from,
+                     uint64_t len, bool durable)
 {
     d->done++;
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE) {
@@ -156,8 +160,8 @@ void sim_media_write(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8
     }
 }
 
-/* By chance: of each write everything, nothing, or any sectors. A function of the crash and the write alone, so that it
- * needs no memory. */
+/* By chance: of each write everything, nothing, or any sectors. A function of the crash and the
+ * write alone, so that it needs no memory. */
 static bool has_landed(struct sim_disk *d, uint64_t nth, uint64_t off)
 {
     if (d->landed)
@@ -171,14 +175,16 @@ static bool has_landed(struct sim_disk *d, uint64_t nth, uint64_t off)
 }
 
 /* Puts those sectors of `from` that landed over `to`. */
-static void overlay_sectors(struct sim_disk *d, uint64_t nth, uint64_t off, uint8_t *to, const uint8_t *from)
+static void overlay_sectors(struct sim_disk *d, uint64_t nth, uint64_t off, uint8_t *to,
+                            const uint8_t *from)
 {
     for (uint32_t s = 0; s < BLOCK_SIZE; s += SECTOR_SIZE)
         if (has_landed(d, nth, off + s))
             memcpy(to + s, from + s, SECTOR_SIZE);
 }
 
-void sim_media_write_torn(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from, uint64_t len)
+void sim_media_write_torn(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from,
+                          uint64_t len)
 {
     d->done++;
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE) {
@@ -240,7 +246,8 @@ void sim_media_settle(struct sim_disk *d)
 static void late_land(struct sim_late *late)
 {
     struct sim_disk *d = late->disk;
-    sim_note(d->world, NULL, 20, late->nth, "%s: write %llu of a killed process lands late", d->name, (unsigned long long)late->nth);
+    sim_note(d->world, NULL, 20, late->nth, "%s: write %llu of a killed process lands late",
+             d->name, (unsigned long long)late->nth);
     sim_media_write_torn(d, late->nth, late->off, late->data, late->len);
     sim_cache_drop(d, late->nth, late->off, late->len);
     sim_event_cancel(d->world, &late->event);
@@ -260,11 +267,13 @@ void sim_media_land_late(struct sim_disk *d)
         late_land(container_of(l, struct sim_late, node));
 }
 
-void sim_media_add_late(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t len, uint8_t *data, uint64_t at_ns)
+void sim_media_add_late(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t len, uint8_t *data,
+                        uint64_t at_ns)
 {
     struct sim_late *late = calloc(1, sizeof *late);
     assert(late);
-    *late = (struct sim_late){.event.fn = late_event, .disk = d, .nth = nth, .off = off, .len = len, .data = data};
+    *late = (struct sim_late){
+        .event.fn = late_event, .disk = d, .nth = nth, .off = off, .len = len, .data = data};
     list_push_back(&d->late, &late->node);
     sim_event_set(d->world, &late->event, at_ns);
 }
@@ -350,22 +359,27 @@ void sim_disk_flip(struct sim_disk *d, uint64_t byte_off, unsigned bit)
     uint8_t byte;
     sim_disk_peek(d, byte_off, &byte, 1);
     byte ^= (uint8_t)(1u << (bit & 7));
-    sim_note(d->world, NULL, 21, byte_off, "%s: bit %u of byte %llu rots", d->name, bit, (unsigned long long)byte_off);
+    sim_note(d->world, NULL, 21, byte_off, "%s: bit %u of byte %llu rots", d->name, bit,
+             (unsigned long long)byte_off);
     sim_disk_poke(d, byte_off, &byte, 1);
 }
 
 void sim_disk_spoil(struct sim_disk *d, uint64_t off, uint64_t len)
 {
-    assert(off % BLOCK_SIZE == 0 && len % BLOCK_SIZE == 0 && off <= d->size_bytes && len <= d->size_bytes - off);
-    sim_note(d->world, NULL, 22, off, "%s: %llu bytes at %llu can't be read any more", d->name, (unsigned long long)len, (unsigned long long)off);
+    assert(off % BLOCK_SIZE == 0 && len % BLOCK_SIZE == 0 && off <= d->size_bytes &&
+           len <= d->size_bytes - off);
+    sim_note(d->world, NULL, 22, off, "%s: %llu bytes at %llu can't be read any more", d->name,
+             (unsigned long long)len, (unsigned long long)off);
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE)
         page_get(d, (off + i) / BLOCK_SIZE)->spoiled = true;
 }
 
 void sim_disk_refuse(struct sim_disk *d, uint64_t off, uint64_t len)
 {
-    assert(off % BLOCK_SIZE == 0 && len % BLOCK_SIZE == 0 && off <= d->size_bytes && len <= d->size_bytes - off);
-    sim_note(d->world, NULL, 25, off, "%s: %llu bytes at %llu can't be written any more", d->name, (unsigned long long)len, (unsigned long long)off);
+    assert(off % BLOCK_SIZE == 0 && len % BLOCK_SIZE == 0 && off <= d->size_bytes &&
+           len <= d->size_bytes - off);
+    sim_note(d->world, NULL, 25, off, "%s: %llu bytes at %llu can't be written any more", d->name,
+             (unsigned long long)len, (unsigned long long)off);
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE)
         page_get(d, (off + i) / BLOCK_SIZE)->refuses = true;
 }
@@ -429,7 +443,8 @@ void sim_disk_copy(struct sim_disk *to, const struct sim_disk *from)
     }
 }
 
-struct sim_disk *sim_disk_new(struct sim_world *w, struct sim_dir *dir, const char *name, uint64_t size_bytes)
+struct sim_disk *sim_disk_new(struct sim_world *w, struct sim_dir *dir, const char *name,
+                              uint64_t size_bytes)
 {
     assert(size_bytes > 0 && size_bytes % BLOCK_SIZE == 0 && strlen(name) < NAME_MAX_BYTES);
     assert(!dir || !sim_dir_find(dir, name));
@@ -449,7 +464,9 @@ struct sim_disk *sim_disk_new(struct sim_world *w, struct sim_dir *dir, const ch
     list_init(&d->dir_node);
     d->late_one_in = 4;
     d->late_ns = 5 * NS_PER_MS;
-    d->timing = (struct sim_disk_timing){w->config.read_ns, w->config.write_ns, w->config.durable_ns, w->config.flush_ns, w->config.discard_ns};
+    d->timing =
+        (struct sim_disk_timing){w->config.read_ns, w->config.write_ns, w->config.durable_ns,
+                                 w->config.flush_ns, w->config.discard_ns};
     list_push_back(&w->disks, &d->node);
     if (dir) {
         list_push_back(&dir->disks, &d->dir_node);
@@ -494,7 +511,9 @@ void sim_dir_set_capacity(struct sim_dir *d, uint64_t capacity_bytes)
     d->capacity_bytes = capacity_bytes;
 }
 
-void sim_dir_set_hook(struct sim_dir *d, void (*hook)(void *, struct sim_disk *, const struct sim_io_info *), void *user)
+void sim_dir_set_hook(struct sim_dir *d,
+                      void (*hook)(void *, struct sim_disk *, const struct sim_io_info *),
+                      void *user)
 {
     d->hook = hook;
     d->hook_user = user;
@@ -564,13 +583,16 @@ struct sim_disk_timing *sim_disk_timing(struct sim_disk *d)
     return &d->timing;
 }
 
-void sim_disk_set_hook(struct sim_disk *d, void (*hook)(void *, struct sim_disk *, const struct sim_io_info *), void *user)
+void sim_disk_set_hook(struct sim_disk *d,
+                       void (*hook)(void *, struct sim_disk *, const struct sim_io_info *),
+                       void *user)
 {
     d->hook = hook;
     d->hook_user = user;
 }
 
-void sim_disk_set_landing(struct sim_disk *d, bool (*landed)(void *, struct sim_disk *, uint64_t, uint64_t), void *user)
+void sim_disk_set_landing(struct sim_disk *d,
+                          bool (*landed)(void *, struct sim_disk *, uint64_t, uint64_t), void *user)
 {
     d->landed = landed;
     d->landed_user = user;
@@ -595,7 +617,10 @@ void sim_disk_misdirect(struct sim_disk *d, uint64_t nth, uint64_t to_off)
     d->misdirect_off = to_off;
 }
 
-void sim_disk_set_misdirect(struct sim_disk *d, bool (*may)(void *user, struct sim_disk *d, const struct sim_io_info *io, uint64_t to_off), void *user)
+void sim_disk_set_misdirect(struct sim_disk *d,
+                            bool (*may)(void *user, struct sim_disk *d,
+                                        const struct sim_io_info *io, uint64_t to_off),
+                            void *user)
 {
     d->may_misdirect = may;
     d->may_misdirect_user = user;

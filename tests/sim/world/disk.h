@@ -1,8 +1,10 @@
-/* A disk's media: two images, what is durable and what a read gives, and what becomes of them in a crash (store.md §1).
- * For tests/sim/world/disk.c and tests/sim/world/dev.c.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A disk's media: two images, what is durable and what a read gives, and what becomes of them in a
+ * crash (store.md §1). For tests/sim/world/disk.c and tests/sim/world/dev.c.
  *
- * All writes are of whole 4 KiB pages. A page has its durable contents and a chain of versions, one per completed write
- * that is not durable, oldest first. A read gives the last version. Contents that are all zero take no memory. */
+ * All writes are of whole 4 KiB pages. A page has its durable contents and a chain of versions, one
+ * per completed write that is not durable, oldest first. A read gives the last version. Contents
+ * that are all zero take no memory. */
 #ifndef QBD_TESTS_SIM_WORLD_DISK_H
 #define QBD_TESTS_SIM_WORLD_DISK_H
 
@@ -51,7 +53,8 @@ struct sim_disk {
     uint32_t id;
     char name[NAME_MAX_BYTES];
     uint64_t size_bytes;
-    struct sim_page ***leaves; /* page n is leaves[n / LEAF_PAGES][n % LEAF_PAGES]; either may be NULL */
+    struct sim_page **
+        *leaves; /* page n is leaves[n / LEAF_PAGES][n % LEAF_PAGES]; either may be NULL */
     uint64_t n_leaves;
     struct list volatile_pages;
     uint64_t done;             /* completions so far */
@@ -64,7 +67,8 @@ struct sim_disk {
     struct sim_fault fault[SIM_IO_KINDS];
     uint64_t salt; /* of the last crash: decides by chance what landed */
     uint64_t misdirect_nth, misdirect_off;
-    bool (*may_misdirect)(void *user, struct sim_disk *d, const struct sim_io_info *io, uint64_t to_off);
+    bool (*may_misdirect)(void *user, struct sim_disk *d, const struct sim_io_info *io,
+                          uint64_t to_off);
     void *may_misdirect_user;
     uint32_t late_one_in;
     uint64_t late_ns;
@@ -89,9 +93,11 @@ struct sim_dir {
 void sim_media_read(const struct sim_disk *d, uint64_t off, uint8_t *to, uint64_t len);
 int sim_media_spoiled(const struct sim_disk *d, uint64_t off, uint64_t len);
 bool sim_media_refuses(const struct sim_disk *d, uint64_t off, uint64_t len);
-void sim_media_write(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from, uint64_t len, bool durable);
+void sim_media_write(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from,
+                     uint64_t len, bool durable);
 /* Some sectors only, those that landed; never durable. */
-void sim_media_write_torn(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from, uint64_t len);
+void sim_media_write_torn(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from,
+                          uint64_t len);
 /* Each page that was ever written keeps its contents, or is zero, or garbage. */
 void sim_media_discard(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t len);
 /* Everything completed up to `done` is durable. */
@@ -100,10 +106,12 @@ void sim_media_flush(struct sim_disk *d, uint64_t done);
 void sim_media_settle(struct sim_disk *d);
 /* Late writes land now. */
 void sim_media_land_late(struct sim_disk *d);
-void sim_media_add_late(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t len, uint8_t *data, uint64_t at_ns);
+void sim_media_add_late(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t len, uint8_t *data,
+                        uint64_t at_ns);
 void sim_disk_free(struct sim_disk *d);
 
-/* The host's page cache (tests/sim/world/cache.c). True when all of it is there: then it is copied. */
+/* The host's page cache (tests/sim/world/cache.c). True when all of it is there: then it is copied.
+ */
 bool sim_cache_get(const struct sim_disk *d, uint64_t off, uint8_t *to, uint64_t len);
 /* A cached read of these pages is over. */
 void sim_cache_fill(struct sim_disk *d, uint64_t off, uint64_t len);

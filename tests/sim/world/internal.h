@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* What the simulator's files share. Tests see simio.h only. */
 #ifndef QBD_TESTS_SIM_WORLD_INTERNAL_H
 #define QBD_TESTS_SIM_WORLD_INTERNAL_H
@@ -5,8 +6,8 @@
 #include "base/io/timer.h"
 #include "tests/sim/world/simio.h"
 
-/* Something that happens at a time, outside of processes: a device finishes, bytes arrive, a reactor's turn begins.
- * Events of the same time happen in the order in which they were set. */
+/* Something that happens at a time, outside of processes: a device finishes, bytes arrive, a
+ * reactor's turn begins. Events of the same time happen in the order in which they were set. */
 struct sim_event {
     uint64_t at_ns;
     uint64_t seq;
@@ -25,7 +26,8 @@ struct sim_host {
     struct list node;
     uint32_t id;
     char name[NAME_MAX_BYTES];
-    uint64_t clock_world_ns, clock_local_ns; /* they were equal in time when the drift was last set */
+    uint64_t clock_world_ns,
+        clock_local_ns; /* they were equal in time when the drift was last set */
     int32_t drift_ppm;
     bool silent; /* without power: nobody answers */
 };
@@ -62,7 +64,8 @@ struct sim_reactor {
     uint64_t busy_until_ns;
     bool wake; /* a turn is wanted although nothing is ready */
     bool paused;
-    bool startled; /* it was stopped in its sleep: the next turn comes before the kernel has given it anything */
+    bool startled; /* it was stopped in its sleep: the next turn comes before the kernel has given
+                      it anything */
     bool in_turn;
     bool in_call; /* inside of a call whose hook may end the process */
     bool gone;    /* crashed: its calls are void */
@@ -72,12 +75,12 @@ struct sim_reactor {
     struct list ready, batch;
     struct timer_heap timers;
     struct list devs, dir_handles, ops, creates;
-    struct list conns, listeners;      /* tests/sim/world/net.c's */
-    struct sim_reactor *first;         /* of the process: itself for most */
-    unsigned n_siblings;               /* the first's: how many others there are */
-    struct list msg_queue;                  /* sim_msg_queue on its way to this one */
+    struct list conns, listeners;     /* tests/sim/world/net.c's */
+    struct sim_reactor *first;        /* of the process: itself for most */
+    unsigned n_siblings;              /* the first's: how many others there are */
+    struct list msg_queue;            /* sim_msg_queue on its way to this one */
     uint64_t msg_at_ns[REACTORS_MAX]; /* when the last message from each sibling comes */
-    struct list kick;                  /* connections with something to send at the end of the turn */
+    struct list kick; /* connections with something to send at the end of the turn */
 };
 
 /* tests/sim/world/world.c */
@@ -88,7 +91,8 @@ uint64_t sim_rng_next(uint64_t rng[4]);
 uint64_t sim_mix(uint64_t x);
 struct sim_host *sim_host_get(struct sim_world *w, const char *name);
 /* Each event of the history: folded into the hash, and told to the trace. */
-void sim_note(struct sim_world *w, const struct sim_reactor *r, uint64_t a, uint64_t b, const char *fmt, ...) PRINTF_LIKE(5, 6);
+void sim_note(struct sim_world *w, const struct sim_reactor *r, uint64_t a, uint64_t b,
+              const char *fmt, ...) PRINTF_LIKE(5, 6);
 
 /* tests/sim/world/reactor.c */
 static inline struct sim_reactor *sim_reactor_of(struct reactor *r)
@@ -103,9 +107,12 @@ void sim_msg_queue_post(struct reactor *from, struct reactor *to, struct reactor
 void sim_msg_queue_reap(struct sim_reactor *r);
 
 /* tests/sim/world/dev.c, tests/sim/world/net.c: their part of the vtable, and of a process's end */
-void sim_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op);
-void sim_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op);
-void sim_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, unsigned flags, struct io_op *op);
+void sim_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                  struct io_op *op);
+void sim_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                         struct io_op *op);
+void sim_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, unsigned flags,
+                   struct io_op *op);
 void sim_dev_flush(struct dev *d, struct io_op *op);
 void sim_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op);
 void sim_dev_create(struct dir *d, const char *name, uint64_t size_bytes, struct dev_create_op *op);
@@ -116,9 +123,12 @@ void sim_disks_free(struct sim_world *w);
 
 struct sim_net *sim_net_new(struct sim_world *w);
 void sim_net_free(struct sim_world *w);
-int sim_net_listen(struct reactor *r, const char *address, void (*on_accept)(struct listener *, struct conn *), void *user, struct listener **ret);
+int sim_net_listen(struct reactor *r, const char *address,
+                   void (*on_accept)(struct listener *, struct conn *), void *user,
+                   struct listener **ret);
 void sim_net_listener_close(struct listener *l);
-int sim_net_connect(struct reactor *r, const char *address, const struct conn_handler *h, void *user, struct conn **ret);
+int sim_net_connect(struct reactor *r, const char *address, const struct conn_handler *h,
+                    void *user, struct conn **ret);
 void sim_net_send(struct conn *c, const struct segment *segs, unsigned n);
 void sim_net_recv_into(struct conn *c, void *ptr, size_t len);
 void sim_net_recv_pause(struct conn *c, bool on);

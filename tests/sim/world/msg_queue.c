@@ -1,4 +1,6 @@
-/* Messages between the reactors of a process: each takes an instant that is drawn, and those of one sender stay in order. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Messages between the reactors of a process: each takes an instant that is drawn, and those of one
+ * sender stay in order. */
 #include "tests/sim/world/internal.h"
 
 #include <stdlib.h>
@@ -48,7 +50,8 @@ void sim_msg_queue_post(struct reactor *from_io, struct reactor *to_io, struct r
     m->ready.fn = msg_queue_read;
     list_init(&m->ready.node);
     list_push_back(&to->msg_queue, &m->node);
-    uint64_t at = to->world->now_ns + sim_draw(to->world, to->world->config.message_ns), *last = &to->msg_at_ns[from->r.index];
+    uint64_t at = to->world->now_ns + sim_draw(to->world, to->world->config.message_ns),
+             *last = &to->msg_at_ns[from->r.index];
     *last = at > *last ? at : *last;
     sim_event_set(to->world, &m->event, *last);
 }

@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* What is between processes: links, wires, and their bytes under way.
  *
- * What always holds: the bytes of one direction arrive in order and once, or the connection ends; a link that is down
- * delays them (as TCP repeats what was lost) and loses nothing by itself. */
+ * What always holds: the bytes of one direction arrive in order and once, or the connection ends; a
+ * link that is down delays them (as TCP repeats what was lost) and loses nothing by itself. */
 #include "tests/sim/world/net.h"
 
 #include <errno.h>
@@ -143,7 +144,8 @@ void sim_pipe_consume(struct sim_pipe *p, size_t n)
     p->rx_n -= n;
     p->held -= n;
     if (n && sender && sender->blocked && !p->space.index)
-        sim_event_set(wire->world, &p->space, wire->world->now_ns + link_delay(wire->world, p->link, 0));
+        sim_event_set(wire->world, &p->space,
+                      wire->world->now_ns + link_delay(wire->world, p->link, 0));
 }
 
 static void pipe_purge(struct sim_pipe *p)
@@ -156,8 +158,9 @@ static void pipe_purge(struct sim_pipe *p)
     pipe_arm(p);
 }
 
-/* Room at the end of rx for what arrives: it never holds more than pipe_bytes, but begins anywhere. Most connections never have much unread, and what is
- * read at once stays in the same few cache lines. */
+/* Room at the end of rx for what arrives: it never holds more than pipe_bytes, but begins anywhere.
+ * Most connections never have much unread, and what is read at once stays in the same few cache
+ * lines. */
 static uint8_t *pipe_rx_tail(struct sim_pipe *p, uint32_t len)
 {
     size_t need = p->rx_n + len;
@@ -198,8 +201,10 @@ static void data_arrives(struct sim_pipe *p, struct sim_piece *piece, struct sim
 {
     struct sim_link *link = p->link;
     uint32_t len = piece->len;
-    /* Not of one that is about to end by a reset anyway: more may come before that, and no stream has a gap. */
-    MARK_IF(link->reset_after_bytes && p->rst_queued, "network: a reset is due on a connection that is already being reset");
+    /* Not of one that is about to end by a reset anyway: more may come before that, and no stream
+     * has a gap. */
+    MARK_IF(link->reset_after_bytes && p->rst_queued,
+            "network: a reset is due on a connection that is already being reset");
     bool reset = link->reset_after_bytes && len >= link->reset_after_bytes && !p->rst_queued;
     if (reset)
         len = (uint32_t)link->reset_after_bytes;
@@ -264,14 +269,16 @@ static void pipe_arrival(struct sim_event *e)
     }
     p->retry_ns = 0;
     list_remove(&piece->node);
-    sim_note(w, to ? to->reactor : NULL, 73 + piece->kind, (uint64_t)wire->id << 32 | piece->len, "connection %u: %s arrives from %s, %u bytes", wire->id,
-             names[piece->kind], wire->host[1 - to_side]->name, piece->len);
+    sim_note(w, to ? to->reactor : NULL, 73 + piece->kind, (uint64_t)wire->id << 32 | piece->len,
+             "connection %u: %s arrives from %s, %u bytes", wire->id, names[piece->kind],
+             wire->host[1 - to_side]->name, piece->len);
     pipe_arm(p);
     if (to) {
         piece_arrives(p, piece, to);
     } else {
         p->held -= piece->len;
-        if (piece->kind == PIECE_DATA || piece->kind == PIECE_OPEN) /* "there is no such connection" */
+        if (piece->kind == PIECE_DATA ||
+            piece->kind == PIECE_OPEN) /* "there is no such connection" */
             sim_pipe_put(&wire->pipe[to_side], PIECE_RST, NULL);
     }
     free(piece);
@@ -299,7 +306,8 @@ void sim_wire_drop_end(struct sim_wire *w, unsigned side, bool silent)
     w->silent[side] = silent;
     in->held -= in->rx_n;
     in->rx_n = 0;
-    /* The room that this made: whoever still has something to send finds out that nobody wants it. */
+    /* The room that this made: whoever still has something to send finds out that nobody wants it.
+     */
     struct sim_sock *peer = w->end[1 - side];
     if (peer && peer->blocked && !silent && !in->space.index)
         sim_event_set(w->world, &in->space, w->world->now_ns + link_delay(w->world, in->link, 0));
@@ -312,13 +320,15 @@ void sim_reset(struct sim_world *w, const char *a, const char *b)
     struct sim_host *ha = sim_host_get(w, a), *hb = sim_host_get(w, b);
     list_for_each(l, &w->net->wires) {
         struct sim_wire *wire = container_of(l, struct sim_wire, node);
-        if ((wire->host[0] == ha && wire->host[1] == hb) || (wire->host[0] == hb && wire->host[1] == ha))
+        if ((wire->host[0] == ha && wire->host[1] == hb) ||
+            (wire->host[0] == hb && wire->host[1] == ha))
             wire_reset(wire);
     }
 }
 
 /* The side of a wire between the two hosts that is `from`'s, or -1. */
-static int side_of(const struct sim_wire *wire, const struct sim_host *from, const struct sim_host *to)
+static int side_of(const struct sim_wire *wire, const struct sim_host *from,
+                   const struct sim_host *to)
 {
     for (int side = 0; side < 2; side++)
         if (wire->host[side] == from && wire->host[1 - side] == to)
@@ -330,7 +340,8 @@ void sim_hold(struct sim_world *w, const char *from, const char *to, uint64_t ns
 {
     struct sim_host *hf = sim_host_get(w, from), *ht = sim_host_get(w, to);
     uint64_t at = w->now_ns + ns;
-    sim_note(w, NULL, 84, host_pair(w, from, to), "connections %s -> %s are held for %llu ns", from, to, (unsigned long long)ns);
+    sim_note(w, NULL, 84, host_pair(w, from, to), "connections %s -> %s are held for %llu ns", from,
+             to, (unsigned long long)ns);
     list_for_each(l, &w->net->wires) {
         struct sim_wire *wire = container_of(l, struct sim_wire, node);
         int side = side_of(wire, hf, ht);
@@ -393,7 +404,8 @@ static void wire_set_target(struct sim_wire *w, struct sim_host *to)
     w->pipe[1].link = link_get(w->world, to, w->host[0]);
 }
 
-/* The request to connect reaches the other host: its kernel answers, whatever the process there is doing. */
+/* The request to connect reaches the other host: its kernel answers, whatever the process there is
+ * doing. */
 static void syn_arrives(struct sim_event *e)
 {
     struct sim_wire *w = container_of(e, struct sim_wire, syn);
@@ -409,7 +421,8 @@ static void syn_arrives(struct sim_event *e)
         sim_event_set(world, &w->syn, world->now_ns + next_retry(&w->syn_retry_ns));
         return;
     }
-    sim_note(world, NULL, 78, w->id, "connection %u to %s: %s", w->id, w->address, listener ? "made" : "refused");
+    sim_note(world, NULL, 78, w->id, "connection %u to %s: %s", w->id, w->address,
+             listener ? "made" : "refused");
     if (!listener) {
         sim_pipe_put(&w->pipe[1], PIECE_RST, NULL);
         return;
@@ -450,8 +463,8 @@ struct sim_wire *sim_wire_new(struct sim_sock *from, const char *address)
 
 /* ---- listening ---- */
 
-/* "unix:/path", "HOST:PORT" or "[v6]:PORT". Sets *ret_port, not 0 for unix. Returns the length before the port,
- * -EINVAL. */
+/* "unix:/path", "HOST:PORT" or "[v6]:PORT". Sets *ret_port, not 0 for unix. Returns the length
+ * before the port, -EINVAL. */
 static int address_parse(const char *address, unsigned *ret_port)
 {
     size_t len = strlen(address);
@@ -464,7 +477,8 @@ static int address_parse(const char *address, unsigned *ret_port)
     const char *colon = strrchr(address, ':');
     if (!colon || colon == address || !colon[1] || strlen(colon + 1) > 5)
         return -EINVAL;
-    if ((address[0] == '[') != (colon[-1] == ']') || (address[0] != '[' && memchr(address, ':', (size_t)(colon - address))))
+    if ((address[0] == '[') != (colon[-1] == ']') ||
+        (address[0] != '[' && memchr(address, ':', (size_t)(colon - address))))
         return -EINVAL;
     unsigned port = 0;
     for (const char *p = colon + 1; *p; p++) {
@@ -504,7 +518,9 @@ static void backlog_accept(struct sim_ready *ready)
     }
 }
 
-int sim_net_listen(struct reactor *io, const char *address, void (*on_accept)(struct listener *, struct conn *), void *user, struct listener **ret)
+int sim_net_listen(struct reactor *io, const char *address,
+                   void (*on_accept)(struct listener *, struct conn *), void *user,
+                   struct listener **ret)
 {
     struct sim_reactor *r = sim_reactor_of(io);
     struct sim_net *net = r->world->net;
@@ -595,7 +611,8 @@ void sim_net_crash(struct sim_reactor *r, enum sim_crash how)
         if (!s->wire)
             continue;
         if (how == SIM_KILL)
-            sim_pipe_put(&s->wire->pipe[s->side], sim_chance(r->world, 3) ? PIECE_RST : PIECE_FIN, NULL);
+            sim_pipe_put(&s->wire->pipe[s->side], sim_chance(r->world, 3) ? PIECE_RST : PIECE_FIN,
+                         NULL);
         sim_wire_drop_end(s->wire, s->side, how == SIM_POWER);
     }
 }

@@ -1,7 +1,9 @@
-/* The network's parts, for tests/sim/world/net.c (what is between processes) and tests/sim/world/conn.c (a process's end).
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The network's parts, for tests/sim/world/net.c (what is between processes) and
+ * tests/sim/world/conn.c (a process's end).
  *
- * A wire is a connection seen from outside: two pipes, one per direction, and up to two ends. An end leaves when its
- * process closes it or dies; what is in the pipe by then still arrives. */
+ * A wire is a connection seen from outside: two pipes, one per direction, and up to two ends. An
+ * end leaves when its process closes it or dies; what is in the pipe by then still arrives. */
 #ifndef QBD_TESTS_SIM_WORLD_NET_H
 #define QBD_TESTS_SIM_WORLD_NET_H
 
@@ -118,8 +120,10 @@ struct sim_net {
 };
 
 /* tests/sim/world/net.c */
-void sim_wire_drop_end(struct sim_wire *w, unsigned side, bool silent);               /* the process's end leaves; tells nobody */
-void sim_pipe_put(struct sim_pipe *p, enum piece_kind kind, struct sim_piece *piece); /* piece NULL: one without data */
+void sim_wire_drop_end(struct sim_wire *w, unsigned side,
+                       bool silent); /* the process's end leaves; tells nobody */
+void sim_pipe_put(struct sim_pipe *p, enum piece_kind kind,
+                  struct sim_piece *piece); /* piece NULL: one without data */
 size_t sim_pipe_room(const struct sim_pipe *p);
 void sim_pipe_consume(struct sim_pipe *p, size_t n); /* the receiver took n of rx */
 int sim_address_check(const char *address);          /* 0, -EINVAL */

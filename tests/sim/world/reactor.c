@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* A simulated process: its loop, its clock and timers, its end.
  *
- * What always holds: callbacks of a process are called in its turn and nowhere else; a process that is gone has no
- * callbacks, and its calls change nothing. */
+ * What always holds: callbacks of a process are called in its turn and nowhere else; a process that
+ * is gone has no callbacks, and its calls change nothing. */
 #include "tests/sim/world/internal.h"
 
 #include <errno.h>
@@ -13,7 +14,8 @@
 
 static uint64_t host_clock(const struct sim_host *h, uint64_t world_ns)
 {
-    if (world_ns >= h->clock_world_ns && world_ns - h->clock_world_ns < SHORT_NS) { /* nearly always, and the same */
+    if (world_ns >= h->clock_world_ns &&
+        world_ns - h->clock_world_ns < SHORT_NS) { /* nearly always, and the same */
         int64_t d = (int64_t)(world_ns - h->clock_world_ns);
         return h->clock_local_ns + (uint64_t)(d + d * h->drift_ppm / 1000000);
     }
@@ -30,8 +32,10 @@ static uint64_t host_clock_reaches(const struct sim_host *h, uint64_t local_ns)
         return UINT64_MAX; /* never */
     uint64_t d = local_ns - h->clock_local_ns, rate = (uint64_t)(1000000 + h->drift_ppm);
     unsigned __int128 at = h->clock_world_ns;
-    at += d < SHORT_NS ? (d * 1000000 + rate - 1) / rate : ((unsigned __int128)d * 1000000 + rate - 1) / rate;
-    /* host_clock() rounds towards zero, which for a slow clock is up: look one step back and forth. */
+    at += d < SHORT_NS ? (d * 1000000 + rate - 1) / rate
+                       : ((unsigned __int128)d * 1000000 + rate - 1) / rate;
+    /* host_clock() rounds towards zero, which for a slow clock is up: look one step back and forth.
+     */
     uint64_t t = at > UINT64_MAX ? UINT64_MAX : (uint64_t)at;
     while (t > h->clock_world_ns && host_clock(h, t - 1) >= local_ns)
         t--;
@@ -40,7 +44,8 @@ static uint64_t host_clock_reaches(const struct sim_host *h, uint64_t local_ns)
     return t;
 }
 
-static void host_clock_set(struct sim_world *w, struct sim_host *h, uint64_t local_ns, int32_t drift_ppm)
+static void host_clock_set(struct sim_world *w, struct sim_host *h, uint64_t local_ns,
+                           int32_t drift_ppm)
 {
     h->clock_local_ns = local_ns;
     h->clock_world_ns = w->now_ns;
@@ -286,7 +291,8 @@ void sim_reactor_crash(struct sim_reactor *r, enum sim_crash how)
             crash_one(other, how);
     }
     host->silent = true;
-    host_clock_set(w, host, NS_PER_S + sim_rand(w) % (100 * NS_PER_S), host->drift_ppm); /* a new boot */
+    host_clock_set(w, host, NS_PER_S + sim_rand(w) % (100 * NS_PER_S),
+                   host->drift_ppm); /* a new boot */
 }
 
 void sim_on_crash(struct sim_reactor *r, void (*on_crash)(void *user), void *user)
@@ -336,7 +342,8 @@ static const struct io_vtable sim_vtable = {
     .post = sim_msg_queue_post,
 };
 
-struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host, uint64_t arena_limit_bytes)
+struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host,
+                                    uint64_t arena_limit_bytes)
 {
     struct sim_reactor *r = calloc(1, sizeof *r);
     assert(r);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The world: virtual clock, event queue, chance, the hash of the history. */
 #include "tests/sim/world/internal.h"
 
@@ -196,7 +197,8 @@ void sim_fold(struct sim_world *w, uint64_t x)
     w->hash = sim_mix(w->hash ^ x);
 }
 
-void sim_note(struct sim_world *w, const struct sim_reactor *r, uint64_t a, uint64_t b, const char *fmt, ...)
+void sim_note(struct sim_world *w, const struct sim_reactor *r, uint64_t a, uint64_t b,
+              const char *fmt, ...)
 {
     sim_fold(w, w->now_ns);
     sim_fold(w, r ? r->id : 0);
@@ -289,7 +291,8 @@ void sim_world_free(struct sim_world *w)
         sim_reactor_crash(container_of(l, struct sim_reactor, node), SIM_KILL);
     sim_net_free(w);
     sim_disks_free(w);
-    /* What is left in the queue are tests' own events; everything else was taken out by its owner. */
+    /* What is left in the queue are tests' own events; everything else was taken out by its owner.
+     */
     while (w->n_heap) {
         struct sim_event *e = w->heap[1];
         assert(e->fn == user_event);

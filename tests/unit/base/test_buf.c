@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The arena: size classes, the limit, reuse, memory given back. */
 #include <malloc.h>
 #include <setjmp.h>
@@ -17,8 +18,13 @@ static void test_classes(void **state)
         size_t len;
         uint32_t cap;
     } cases[] = {
-        {0, 256},           {1, 256},     {256, 256},    {257, 1024},    {1024, 1024},    {1025, 4096},       {4096, 4096},
-        {4097, 8192},       {8192, 8192}, {8193, 16384}, {65536, 65536}, {65537, 131072}, {1 << 20, 1 << 20}, {(1 << 20) + 1, 2 << 20},
+        {0, 256},           {1, 256},
+        {256, 256},         {257, 1024},
+        {1024, 1024},       {1025, 4096},
+        {4096, 4096},       {4097, 8192},
+        {8192, 8192},       {8193, 16384},
+        {65536, 65536},     {65537, 131072},
+        {1 << 20, 1 << 20}, {(1 << 20) + 1, 2 << 20},
         {2 << 20, 2 << 20},
     };
     struct arena *a = arena_new(64 * MIB);
@@ -72,7 +78,8 @@ static void test_limit_counts_capacity(void **state)
     arena_free(a);
 }
 
-/* Random traffic over all classes against a model: no two buffers in use share a byte, and the sum is right. */
+/* Random traffic over all classes against a model: no two buffers in use share a byte, and the sum
+ * is right. */
 static void traffic(bool huge_pages)
 {
     struct arena *a = arena_new(32 * MIB);
@@ -124,8 +131,8 @@ static void test_traffic_in_huge_pages(void **state)
     traffic(true);
 }
 
-/* Four times 512 KiB for buffers of one size, with one of them still in use; then of others: what is free of a chunk is used again, whatever it was
- * cut into. */
+/* Four times 512 KiB for buffers of one size, with one of them still in use; then of others: what
+ * is free of a chunk is used again, whatever it was cut into. */
 static void test_chunks_are_cut_anew(void **state)
 {
     struct arena *a = arena_new(64 * MIB);
@@ -140,7 +147,8 @@ static void test_chunks_are_cut_anew(void **state)
         if (i != 7)
             buf_unref(b[i]);
     }
-    struct buf *large = buf_alloc(a, MIB), *half = buf_alloc(a, MIB / 2), *whole = buf_alloc(a, 2 * MIB);
+    struct buf *large = buf_alloc(a, MIB), *half = buf_alloc(a, MIB / 2),
+               *whole = buf_alloc(a, 2 * MIB);
     assert_true(large->data > first && large->data < end && half->data > first && half->data < end);
     assert_true(whole->data + 2 * MIB <= first || whole->data >= end);
     assert_int_equal((uintptr_t)whole->data % (2 * MIB), 0);
@@ -158,8 +166,8 @@ static void test_chunks_are_cut_anew(void **state)
     arena_free(a);
 }
 
-/* The limit's worth of small buffers, then of larger ones, class after class: what is held must not become the sum over
- * the classes. */
+/* The limit's worth of small buffers, then of larger ones, class after class: what is held must not
+ * become the sum over the classes. */
 #if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
 static uint64_t allocated(void)
 {
@@ -221,8 +229,9 @@ static void test_memory_comes_back(void **state)
 }
 #endif
 
-/* After a burst of large buffers, small ones that come and go as a replica's overlay does: up to 48 MiB, most of it freed at once, and
- * some that stays. What is held comes down to what is needed, though the burst left those that stay all over its memory. */
+/* After a burst of large buffers, small ones that come and go as a replica's overlay does: up to 48
+ * MiB, most of it freed at once, and some that stays. What is held comes down to what is needed,
+ * though the burst left those that stay all over its memory. */
 static void test_few_buffers_do_not_hold_much_memory(void **state)
 {
     enum { N = 48 * MIB / 4096 };
@@ -255,7 +264,8 @@ static void test_few_buffers_do_not_hold_much_memory(void **state)
     arena_free(a);
 }
 
-/* Small buffers of which each is replaced as soon as it is freed, at random, so that no slab ever becomes idle by itself. */
+/* Small buffers of which each is replaced as soon as it is freed, at random, so that no slab ever
+ * becomes idle by itself. */
 struct churn {
     struct arena *arena;
     struct buf *buf[32 * MIB / 4096];
@@ -273,7 +283,8 @@ static void churn_second(struct churn *c)
     arena_settle(c->arena);
 }
 
-/* Large buffers take three quarters of each chunk for a moment, and leave the small ones one slab in each. */
+/* Large buffers take three quarters of each chunk for a moment, and leave the small ones one slab
+ * in each. */
 static void churn_burst(struct churn *c)
 {
     enum { LARGE = 512 << 10, SMALL_IN_LARGE = LARGE / 4096 };
@@ -290,7 +301,8 @@ static void churn_burst(struct churn *c)
         buf_unref(large[--n]);
 }
 
-/* Memory is what it was soon after the burst is forgotten; and a burst that comes while chunks drain takes those, not more. */
+/* Memory is what it was soon after the burst is forgotten; and a burst that comes while chunks
+ * drain takes those, not more. */
 static void test_chunks_drain(void **state)
 {
     static struct churn c = {.x = 1};

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The configuration file: what it accepts, and that each mistake is refused with its line. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -57,9 +58,11 @@ static int teardown(void **state)
 static void reads_a_whole_cluster(void **state)
 {
     /* Volumes may come before the replicas that they name. */
-    int r = load("; a comment\n" HEAD "lease_ms = 1500 ; why not\n\n"
-                 "[volume vol0]\ngroup = 1\nsize = 1G\nreplicas = r1 r2, r3\n" R1 R2 R3 "[frontend fe-1]\naddress = 192.0.2.1:10809\n"
-                 "# another\n[volume vol.1-x]\ngroup = 18446744073709551615\nsize = 4096\nreplicas = r3");
+    int r = load(
+        "; a comment\n" HEAD "lease_ms = 1500 ; why not\n\n"
+        "[volume vol0]\ngroup = 1\nsize = 1G\nreplicas = r1 r2, r3\n" R1 R2 R3
+        "[frontend fe-1]\naddress = 192.0.2.1:10809\n"
+        "# another\n[volume vol.1-x]\ngroup = 18446744073709551615\nsize = 4096\nreplicas = r3");
     if (r < 0)
         fail_msg("%s", why);
     char text[37];
@@ -90,7 +93,8 @@ static void reads_a_whole_cluster(void **state)
 /* inih would take an indented line for more of the value before it. */
 static void lines_may_be_indented(void **state)
 {
-    if (load("  [cluster]\n    id = " ID1 "\n  # the first\n\t[replica r1]\n\tidentity = " ID1 "\n\taddress = unix:/tmp/r1\n") < 0)
+    if (load("  [cluster]\n    id = " ID1 "\n  # the first\n\t[replica r1]\n\tidentity = " ID1
+             "\n\taddress = unix:/tmp/r1\n") < 0)
         fail_msg("%s", why);
     assert_string_equal(config_find_replica(&config, "r1")->address, "unix:/tmp/r1");
 }
@@ -116,7 +120,8 @@ static void says_which_volumes_are_read_only(void **state)
     static const char *const lines[] = {"", "read_only = no\n", "read_only = yes\n"};
     for (unsigned i = 0; i < ARRAY_LEN(lines); i++) {
         char text[2000];
-        snprintf(text, sizeof text, "%s[volume v]\ngroup = 1\nsize = 1G\nreplicas = r1\n%s", HEAD R1, lines[i]);
+        snprintf(text, sizeof text, "%s[volume v]\ngroup = 1\nsize = 1G\nreplicas = r1\n%s",
+                 HEAD R1, lines[i]);
         assert_int_equal(load(text), 0);
         assert_int_equal(config.volumes[0].read_only, i == 2);
     }
@@ -124,7 +129,9 @@ static void says_which_volumes_are_read_only(void **state)
 
 static void clients_are_named_by_subject_or_key(void **state)
 {
-    assert_int_equal(load(HEAD "tls = pki\n" R1 "[volume a]\ngroup = 1\nsize = 1M\nreplicas = r1\nclient = subject CN=app-1,O=A Company\nclient = psk  backup\n"
+    assert_int_equal(load(HEAD "tls = pki\n" R1
+                               "[volume a]\ngroup = 1\nsize = 1M\nreplicas = r1\nclient = subject "
+                               "CN=app-1,O=A Company\nclient = psk  backup\n"
                                "[volume b]\ngroup = 2\nsize = 1M\nreplicas = r1\n"),
                      0);
     assert_string_equal(config.tls, "pki"); /* beside the file, which is here */
@@ -176,7 +183,8 @@ static const struct mistake mistakes[] = {
     {HEAD "[replica x] y\n", 3, "text after"},
     {HEAD "[replica a/b]\n", 3, "name"},
     {HEAD "[replica ..]\n", 3, "name"},
-    {HEAD "[replica 0123456789012345678901234567890123456789012345678901234567890123]\n", 3, "name"},
+    {HEAD "[replica 0123456789012345678901234567890123456789012345678901234567890123]\n", 3,
+     "name"},
     {HEAD "[replica r1]\naddress = unix:/x\n", 3, "identity and address"},
     {HEAD "[replica r1]\nidentity = " ID1 "\n[volume v]\n", 3, "identity and address"},
     {HEAD R1 R1, 6, "second replica"},
@@ -203,8 +211,10 @@ static const struct mistake mistakes[] = {
     {VOLUME("stripes = 2\n"), 13, "unknown key stripes"},
     {VOLUME("export = a\xff\n"), 13, "UTF-8"},
     {VOLUME("export = a@holder\n"), 13, "ends with @holder"},
-    {VOLUME("group = 1\nsize = 1M\nreplicas = r1\nexport = x\n[volume x]\n"), 17, "a second volume"},
-    {VOLUME("group = 1\nsize = 1M\nreplicas = r1\nexport = x\n[volume y]\nexport = x\n"), 18, "exported under that name"},
+    {VOLUME("group = 1\nsize = 1M\nreplicas = r1\nexport = x\n[volume x]\n"), 17,
+     "a second volume"},
+    {VOLUME("group = 1\nsize = 1M\nreplicas = r1\nexport = x\n[volume y]\nexport = x\n"), 18,
+     "exported under that name"},
     {VOLUME("read_only = 1\n"), 13, "read_only is yes or no"},
     {VOLUME("read_only = no\nread_only = yes\n"), 14, "second time"},
     {VOLUME("group = 1\nsize = 1G\nreplicas = r1 r9\n"), 15, "r9"},
@@ -269,18 +279,25 @@ static void limits_are_held(void **state)
     for (unsigned count = CONFIG_REPLICAS_MAX; count <= CONFIG_REPLICAS_MAX + 1; count++) {
         int n = sprintf(text, HEAD);
         for (unsigned i = 0; i < count; i++)
-            n += sprintf(text + n, "[replica r%u]\nidentity = 11111111-2222-3333-4444-5555555%05u\naddress = h:%u\n", i, i + 1, i + 1);
+            n += sprintf(
+                text + n,
+                "[replica r%u]\nidentity = 11111111-2222-3333-4444-5555555%05u\naddress = h:%u\n",
+                i, i + 1, i + 1);
         assert_int_equal(load(text), count > CONFIG_REPLICAS_MAX ? -EINVAL : 0);
     }
     for (unsigned count = CONFIG_VOLUMES_MAX; count <= CONFIG_VOLUMES_MAX + 1; count++) {
         int n = sprintf(text, HEAD R1);
         for (unsigned i = 0; i < count; i++)
-            n += sprintf(text + n, "[volume v%u]\ngroup = %u\nsize = 4K\nreplicas = r1\n", i, i + 1);
+            n +=
+                sprintf(text + n, "[volume v%u]\ngroup = %u\nsize = 4K\nreplicas = r1\n", i, i + 1);
         assert_int_equal(load(text), count > CONFIG_VOLUMES_MAX ? -EINVAL : 0);
     }
     int n = sprintf(text, HEAD);
     for (unsigned i = 0; i < MEMBERS_MAX + 1; i++)
-        n += sprintf(text + n, "[replica r%u]\nidentity = 11111111-2222-3333-4444-5555555%05u\naddress = h:%u\n", i, i + 1, i + 1);
+        n += sprintf(
+            text + n,
+            "[replica r%u]\nidentity = 11111111-2222-3333-4444-5555555%05u\naddress = h:%u\n", i,
+            i + 1, i + 1);
     sprintf(text + n, "[volume v]\ngroup = 1\nsize = 4K\nreplicas = r0 r1 r2 r3 r4 r5 r6 r7\n");
     assert_int_equal(load(text), -EINVAL);
     assert_non_null(strstr(why, "more than 7"));

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* CRC32C against the RFC's vectors and a table version written from the definition. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -59,7 +60,8 @@ static void test_against_table(void **state)
     uint32_t x = 1;
     for (size_t i = 0; i < sizeof bytes; i++)
         bytes[i] = (uint8_t)((x = x * 1664525u + 1013904223u) >> 24);
-    /* Every short length at every alignment, then long ones around the block sizes of the vectorised code. */
+    /* Every short length at every alignment, then long ones around the block sizes of the
+     * vectorised code. */
     for (size_t off = 0; off < 16; off++)
         for (size_t n = 0; n < 600; n++)
             assert_int_equal(crc32c(bytes + off, n), oracle(bytes + off, n));

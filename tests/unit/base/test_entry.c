@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Entries: ownership, checksums, and a decoder that takes nothing malformed. */
 #include <errno.h>
 #include <setjmp.h>
@@ -188,7 +189,13 @@ static int decode_format(const struct entry_format *f)
 
 static void test_malformed(void **state)
 {
-    const struct entry_format good = {.group = 1, .slot = 1, .e_round = 1, .e_proposer = {1}, .block = 0, .nblocks = 1, .kind = ENTRY_WRITE};
+    const struct entry_format good = {.group = 1,
+                                      .slot = 1,
+                                      .e_round = 1,
+                                      .e_proposer = {1},
+                                      .block = 0,
+                                      .nblocks = 1,
+                                      .kind = ENTRY_WRITE};
     struct entry_format f;
     assert_int_equal(decode_format(&good), 0);
 #define BAD(...)                                       \

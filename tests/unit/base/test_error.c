@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The filter that keeps repeated failures out of the log. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -11,7 +12,8 @@ static void alternating_causes_are_admitted_once_each(void **state)
 {
     struct error_filter f = {0};
     for (uint64_t s = 0; s < 1000; s++)
-        assert_int_equal(error_filter_admits(&f, s * NS_PER_S, s % 2 ? "timed out" : "no route to host"), s < 2);
+        assert_int_equal(
+            error_filter_admits(&f, s * NS_PER_S, s % 2 ? "timed out" : "no route to host"), s < 2);
     assert_true(error_filter_admits(&f, 1000 * NS_PER_S, "refused"));
 }
 

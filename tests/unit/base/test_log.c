@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Log lines and uuids as text. */
 #include <errno.h>
 #include <fcntl.h>
@@ -117,7 +118,9 @@ static void test_on_stderr(void **state)
         if (journal) {
             assert_string_equal(line, "<7>qbd-replica: hello 1\n");
         } else {
-            assert_int_equal(sscanf(line, "%4d-%2d-%2dT%2d:%2d:%2d.%3dZ%n", &year, &month, &day, &hour, &minute, &second, &ms, &at), 7);
+            assert_int_equal(sscanf(line, "%4d-%2d-%2dT%2d:%2d:%2d.%3dZ%n", &year, &month, &day,
+                                    &hour, &minute, &second, &ms, &at),
+                             7);
             assert_int_equal(at, 24);
             assert_string_equal(line + at, " qbd-replica debug: hello 1\n");
         }
@@ -135,7 +138,8 @@ static void test_on_stderr(void **state)
 
 enum ending { END_EXIT, END_ASSERTION };
 
-/* Starts a process that logs into a pipe which is not being read. Returns when that process has logged everything and is about to end. */
+/* Starts a process that logs into a pipe which is not being read. Returns when that process has
+ * logged everything and is about to end. */
 static pid_t start_flood(enum ending ending, FILE **ret_log)
 {
     int lines[2], flooded[2];
@@ -156,7 +160,8 @@ static pid_t start_flood(enum ending ending, FILE **ret_log)
         for (unsigned i = 0; i < FLOOD_LINES; i++)
             log_info("line %u of the flood", i);
         log_error("the last error");
-        if (log_dropped_lines() == 0 || fcntl(STDERR_FILENO, F_GETFL) & O_NONBLOCK || write(flooded[1], "x", 1) != 1)
+        if (log_dropped_lines() == 0 || fcntl(STDERR_FILENO, F_GETFL) & O_NONBLOCK ||
+            write(flooded[1], "x", 1) != 1)
             _exit(3);
         assert(ending != END_ASSERTION);
         exit(0);
@@ -173,7 +178,8 @@ static void expect_ending(pid_t pid, enum ending ending)
 {
     int status;
     assert_int_equal(waitpid(pid, &status, 0), pid);
-    assert_true(ending == END_EXIT ? status == 0 : WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT);
+    assert_true(ending == END_EXIT ? status == 0
+                                   : WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT);
 }
 
 static void test_every_line_is_written_or_counted(void **state)

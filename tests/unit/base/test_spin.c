@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* When a reactor polls, and when it leaves it. */
 #include <setjmp.h>
 #include <stdarg.h>

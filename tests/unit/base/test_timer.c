@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The timer heap against a list that is searched. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -68,7 +69,8 @@ static struct probe *model_next(void)
     struct probe *best = NULL;
     for (unsigned i = 0; i < N; i++) {
         struct probe *p = &probes[i];
-        if (p->set && (!best || p->at_ns < best->at_ns || (p->at_ns == best->at_ns && p->order < best->order)))
+        if (p->set && (!best || p->at_ns < best->at_ns ||
+                       (p->at_ns == best->at_ns && p->order < best->order)))
             best = p;
     }
     return best;
@@ -171,7 +173,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(fires_in_order_of_time_then_of_setting, setup, teardown),
-        cmocka_unit_test_setup_teardown(what_is_set_for_the_past_while_firing_waits_for_the_next_run, setup, teardown),
+        cmocka_unit_test_setup_teardown(
+            what_is_set_for_the_past_while_firing_waits_for_the_next_run, setup, teardown),
         cmocka_unit_test_setup_teardown(a_timer_may_cancel_another_that_is_due, setup, teardown),
         cmocka_unit_test_setup_teardown(agrees_with_a_list, setup, teardown),
     };

@@ -1,4 +1,6 @@
-/* TLS on connections of the real reactor, with OpenSSL's own client at the other end: who is let in, as whom, and what becomes of those who are not. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* TLS on connections of the real reactor, with OpenSSL's own client at the other end: who is let
+ * in, as whom, and what becomes of those who are not. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -19,9 +21,10 @@
 /* ---- the client, in a thread of its own ---- */
 
 struct caller {
-    const char *party; /* whose certificate it shows, a path below the program's directory; NULL: none */
-    int version;       /* 0: the best */
-    const char *psk;   /* a name to ask for, with the key of 16 times key_byte */
+    const char
+        *party;  /* whose certificate it shows, a path below the program's directory; NULL: none */
+    int version; /* 0: the best */
+    const char *psk; /* a name to ask for, with the key of 16 times key_byte */
     uint8_t key_byte;
     const char *suites; /* of TLS 1.3; NULL: all */
     const char *raw;    /* says this instead of a handshake ... */
@@ -35,7 +38,8 @@ struct caller {
 
 static struct caller *current; /* OpenSSL's callbacks know no better */
 
-static unsigned give_key(SSL *ssl, const char *hint, char *name, unsigned name_max, unsigned char *key, unsigned key_max)
+static unsigned give_key(SSL *ssl, const char *hint, char *name, unsigned name_max,
+                         unsigned char *key, unsigned key_max)
 {
     snprintf(name, name_max, "%s", current->psk);
     memset(key, current->key_byte, 16);
@@ -43,13 +47,15 @@ static unsigned give_key(SSL *ssl, const char *hint, char *name, unsigned name_m
 }
 
 /* A key of TLS 1.3 for a suite that the server's keys are not for. */
-static int give_session(SSL *ssl, const EVP_MD *md, const unsigned char **id, size_t *id_len, SSL_SESSION **session)
+static int give_session(SSL *ssl, const EVP_MD *md, const unsigned char **id, size_t *id_len,
+                        SSL_SESSION **session)
 {
     uint8_t key[48];
     memset(key, current->key_byte, sizeof key);
     const unsigned char aes256[] = {0x13, 0x02};
     SSL_SESSION *s = SSL_SESSION_new();
-    assert_true(SSL_SESSION_set1_master_key(s, key, sizeof key) && SSL_SESSION_set_cipher(s, SSL_CIPHER_find(ssl, aes256)) &&
+    assert_true(SSL_SESSION_set1_master_key(s, key, sizeof key) &&
+                SSL_SESSION_set_cipher(s, SSL_CIPHER_find(ssl, aes256)) &&
                 SSL_SESSION_set_protocol_version(s, TLS1_3_VERSION));
     *id = (const unsigned char *)current->psk;
     *id_len = strlen(current->psk);
@@ -93,7 +99,8 @@ static void speak(struct caller *c, int fd)
         (void)!send(fd, "no record", 9, MSG_NOSIGNAL);
         poll(&(struct pollfd){.fd = fd}, 1, -1);
     }
-    c->greeted = c->greeted && !c->deaf && SSL_read(ssl, back, 5) == 5 && memcmp(back, "hello", 5) == 0;
+    c->greeted =
+        c->greeted && !c->deaf && SSL_read(ssl, back, 5) == 5 && memcmp(back, "hello", 5) == 0;
     SSL_free(ssl);
     SSL_CTX_free(ctx);
 }
@@ -135,7 +142,9 @@ static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
     n_heard++;
     static const uint8_t zeroes[16 << 20];
     assert_true(more <= sizeof zeroes);
-    conn_send(c, (struct segment[]){{.ptr = data, .len = (uint32_t)len}, {.ptr = zeroes, .len = more}}, 2);
+    conn_send(c,
+              (struct segment[]){{.ptr = data, .len = (uint32_t)len}, {.ptr = zeroes, .len = more}},
+              2);
     return len;
 }
 
@@ -198,7 +207,8 @@ static struct tls *nbd_credentials(bool any_client)
     snprintf(dir, sizeof dir, "%s/server", in_dir("pki"));
     snprintf(keys, sizeof keys, "%s", in_dir("keys.psk"));
     FILE *f = fopen(keys, "w");
-    fprintf(f, "# made for a test\nother:00ff\n\r\n#%1000s\nbackup:%s\r\n", "a long comment", "abababababababababababababababab");
+    fprintf(f, "# made for a test\nother:00ff\n\r\n#%1000s\nbackup:%s\r\n", "a long comment",
+            "abababababababababababababababab");
     fclose(f);
     struct tls_options o = {.certificates = dir, .psk_file = keys, .any_client = any_client};
     struct tls *t = NULL;
@@ -220,10 +230,12 @@ static void certificates_say_who_it_is(void **state)
         assert_string_equal(seen.name, "app-1");
         assert_string_equal(seen.unit, "client");
         assert_string_equal(seen.psk, "");
-        assert_non_null(strstr(seen.how, version == TLS1_2_VERSION ? "TLSv1.2" : "TLSv1.3, TLS_AES_128_GCM_SHA256"));
+        assert_non_null(strstr(
+            seen.how, version == TLS1_2_VERSION ? "TLSv1.2" : "TLSv1.3, TLS_AES_128_GCM_SHA256"));
         assert_int_equal(closed_err, 0);
     }
-    expect_refusal((struct caller){.party = "pki/app-1", .version = TLS1_1_VERSION}, "unsupported protocol");
+    expect_refusal((struct caller){.party = "pki/app-1", .version = TLS1_1_VERSION},
+                   "unsupported protocol");
     end();
 }
 
@@ -282,12 +294,22 @@ static void what_is_no_handshake_ends_it(void **state)
     for (size_t i = 0; i < sizeof empty_records; i += 5)
         memcpy(empty_records + i, "\x16\3\1\0", 5);
     serve(tls_of("replica-1"));
-    expect_refusal((struct caller){.raw = hello, .raw_len = sizeof hello, .hangs = true}, "does not speak TLS");
-    expect_refusal((struct caller){.raw = "GET / HTTP/1.1\r\n\r\n", .raw_len = 18, .hangs = true}, "does not speak TLS");
-    expect_refusal((struct caller){.raw = (const char *)half, .raw_len = sizeof half}, "closed the connection where TLS begins");
-    expect_refusal((struct caller){.raw = "", .raw_len = 0}, "closed the connection where TLS begins");
-    expect_refusal((struct caller){.raw = (const char *)empty_records, .raw_len = sizeof empty_records, .hangs = true}, "");
-    expect_refusal((struct caller){.raw = (const char *)huge_record, .raw_len = sizeof huge_record, .hangs = true}, "");
+    expect_refusal((struct caller){.raw = hello, .raw_len = sizeof hello, .hangs = true},
+                   "does not speak TLS");
+    expect_refusal((struct caller){.raw = "GET / HTTP/1.1\r\n\r\n", .raw_len = 18, .hangs = true},
+                   "does not speak TLS");
+    expect_refusal((struct caller){.raw = (const char *)half, .raw_len = sizeof half},
+                   "closed the connection where TLS begins");
+    expect_refusal((struct caller){.raw = "", .raw_len = 0},
+                   "closed the connection where TLS begins");
+    expect_refusal((struct caller){.raw = (const char *)empty_records,
+                                   .raw_len = sizeof empty_records,
+                                   .hangs = true},
+                   "");
+    expect_refusal((struct caller){.raw = (const char *)huge_record,
+                                   .raw_len = sizeof huge_record,
+                                   .hangs = true},
+                   "");
     expect_refusal((struct caller){.raw = zeroes, .raw_len = sizeof zeroes}, "");
     end();
 }
@@ -304,7 +326,17 @@ static void garbage_of_any_kind_ends_it(void **state)
             noise[k] = (uint8_t)x;
         }
         if (i % 2) { /* at least a record's and a ClientHello's beginning */
-            const uint8_t begin[] = {22, 3, 1, (uint8_t)((len - 5) >> 8), (uint8_t)(len - 5), 1, 0, (uint8_t)((len - 9) >> 8), (uint8_t)(len - 9), 3, 3};
+            const uint8_t begin[] = {22,
+                                     3,
+                                     1,
+                                     (uint8_t)((len - 5) >> 8),
+                                     (uint8_t)(len - 5),
+                                     1,
+                                     0,
+                                     (uint8_t)((len - 9) >> 8),
+                                     (uint8_t)(len - 9),
+                                     3,
+                                     3};
             memcpy(noise, begin, len < sizeof begin ? len : sizeof begin);
         }
         expect_refusal((struct caller){.raw = (const char *)noise, .raw_len = len}, "");
@@ -316,7 +348,8 @@ static void garbage_of_any_kind_ends_it(void **state)
 static void a_handshake_that_stops_holds_nobody_up(void **state)
 {
     static const uint8_t half[] = {22, 3, 1, 1, 0, 1, 0, 0, 0xfc, 3, 3, 1, 2, 3};
-    struct caller quiet = {.raw = (const char *)half, .raw_len = sizeof half, .hangs = true}, good = {.party = "pki/replica-1"};
+    struct caller quiet = {.raw = (const char *)half, .raw_len = sizeof half, .hangs = true},
+                  good = {.party = "pki/replica-1"};
     serve(tls_of("replica-1"));
     n_closed = 0;
     pthread_create(&quiet.thread, NULL, call, &quiet);
@@ -398,15 +431,18 @@ static void one_authority_takes_over_from_another(void **state)
 /* An empty list of what the authority has revoked, good for so many days. */
 static void make_list(int days)
 {
-    FILE *k = fopen(in_dir("pki/ca-key.pem"), "r"), *c = fopen(in_dir("pki/ca-cert.pem"), "r"), *to = fopen(in_dir("pki/heir/ca-crl.pem"), "w");
+    FILE *k = fopen(in_dir("pki/ca-key.pem"), "r"), *c = fopen(in_dir("pki/ca-cert.pem"), "r"),
+         *to = fopen(in_dir("pki/heir/ca-crl.pem"), "w");
     assert_true(k && c && to);
     EVP_PKEY *key = PEM_read_PrivateKey(k, NULL, NULL, NULL);
     X509 *ca = PEM_read_X509(c, NULL, NULL, NULL);
     X509_CRL *list = X509_CRL_new();
-    ASN1_TIME *begin = X509_gmtime_adj(NULL, -30 * 86400L), *until = X509_gmtime_adj(NULL, days * 86400L);
-    assert_true(X509_CRL_set_version(list, X509_CRL_VERSION_2) && X509_CRL_set_issuer_name(list, X509_get_subject_name(ca)) &&
-                X509_CRL_set1_lastUpdate(list, begin) && X509_CRL_set1_nextUpdate(list, until) && X509_CRL_sign(list, key, EVP_sha256()) &&
-                PEM_write_X509_CRL(to, list));
+    ASN1_TIME *begin = X509_gmtime_adj(NULL, -30 * 86400L),
+              *until = X509_gmtime_adj(NULL, days * 86400L);
+    assert_true(X509_CRL_set_version(list, X509_CRL_VERSION_2) &&
+                X509_CRL_set_issuer_name(list, X509_get_subject_name(ca)) &&
+                X509_CRL_set1_lastUpdate(list, begin) && X509_CRL_set1_nextUpdate(list, until) &&
+                X509_CRL_sign(list, key, EVP_sha256()) && PEM_write_X509_CRL(to, list));
     ASN1_TIME_free(begin);
     ASN1_TIME_free(until);
     X509_CRL_free(list);
@@ -477,9 +513,10 @@ static void wrong_files_are_named(void **state)
 {
     static const struct {
         const char *text, *says;
-    } keys[] = {{"", "there is no key"}, {"name\n", ":1: a key is NAME:HEX"},
-                {"a:00\nb:0\n", ":2:"},  {"a:0x12\n", ":1:"},
-                {":00\n", ":1:"},        {"a:00\n\r\nb:00\na:01\n", ":4: the key a for the second time"}};
+    } keys[] = {
+        {"", "there is no key"}, {"name\n", ":1: a key is NAME:HEX"},
+        {"a:00\nb:0\n", ":2:"},  {"a:0x12\n", ":1:"},
+        {":00\n", ":1:"},        {"a:00\n\r\nb:00\na:01\n", ":4: the key a for the second time"}};
     char text[TLS_WHY_MAX], path[300];
     struct tls *t = NULL;
     snprintf(path, sizeof path, "%s", in_dir("bad.psk"));
@@ -502,9 +539,12 @@ static void wrong_files_are_named(void **state)
 static int make_files(void **state)
 {
     struct why text;
-    return make_dir(state) || make_authority("replica", "replica-1") || make_party("pki", "client", "app-1", 5) || make_party("pki", "frontend", "server", 5) ||
-           make_party("pki", "replica", "expired", -1) || make_party("pki", "replica", "renewed", 3) || make_party("pki", "replica", "heir", 5) ||
-           pki_init(in_dir("foreign"), 5, &text) || make_party("foreign", "replica", "replica-1", 5);
+    return make_dir(state) || make_authority("replica", "replica-1") ||
+           make_party("pki", "client", "app-1", 5) || make_party("pki", "frontend", "server", 5) ||
+           make_party("pki", "replica", "expired", -1) ||
+           make_party("pki", "replica", "renewed", 3) || make_party("pki", "replica", "heir", 5) ||
+           pki_init(in_dir("foreign"), 5, &text) ||
+           make_party("foreign", "replica", "replica-1", 5);
 }
 
 #define TEST(f) cmocka_unit_test_setup_teardown(f, setup_reactor, teardown_reactor)

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Tests base/tls/stream.c against a plain OpenSSL peer in every TLS 1.3 cipher suite, including
  * forged records, and the keys that base/tls/ktls.c derives. */
 #include <setjmp.h>
@@ -28,9 +29,11 @@ static SSL *peer;
 static struct tls_secrets secrets;
 static unsigned key_updates; /* that the peer has received */
 
-static void count_key_updates(int sent, int version, int type, const void *message, size_t len, SSL *ssl, void *arg)
+static void count_key_updates(int sent, int version, int type, const void *message, size_t len,
+                              SSL *ssl, void *arg)
 {
-    key_updates += !sent && type == SSL3_RT_HANDSHAKE && *(const uint8_t *)message == SSL3_MT_KEY_UPDATE;
+    key_updates +=
+        !sent && type == SSL3_RT_HANDSHAKE && *(const uint8_t *)message == SSL3_MT_KEY_UPDATE;
 }
 
 static void to_peer(void)
@@ -46,7 +49,8 @@ static size_t from_peer(uint8_t *to, size_t piece, size_t bite)
     size_t got = 0, room;
     while (!ours->failed && !ours->ended && BIO_pending(SSL_get_wbio(peer))) {
         uint8_t *space = tls_stream_space(ours, &room);
-        tls_stream_came(ours, (size_t)BIO_read(SSL_get_wbio(peer), space, (int)(piece < room ? piece : room)));
+        tls_stream_came(
+            ours, (size_t)BIO_read(SSL_get_wbio(peer), space, (int)(piece < room ? piece : room)));
         for (size_t n; (n = tls_stream_read(ours, exact, bite)); got += n)
             memcpy(to + got, exact, n);
     }
@@ -90,7 +94,8 @@ static void expect_to_go(size_t len, size_t cut)
     uint8_t said[DATA_MAX], heard[DATA_MAX];
     pattern_at(said, len, cut, 1);
     cut %= len;
-    const struct iovec iov[] = {{said, cut / 2}, {said + cut / 2, cut - cut / 2}, {said, 0}, {said + cut, len - cut}};
+    const struct iovec iov[] = {
+        {said, cut / 2}, {said + cut / 2, cut - cut / 2}, {said, 0}, {said + cut, len - cut}};
     assert_int_equal(tls_stream_write(ours, iov, ARRAY_LEN(iov)), len);
     to_peer();
     for (size_t got = 0, n; got < len; got += n)
@@ -140,7 +145,8 @@ static void small_segments_share_a_record(void **state)
 {
     char text[] = "hello";
     begin(true);
-    assert_int_equal(tls_stream_write(ours, (struct iovec[]){{text, 5}, {text, 2}, {text, 3}}, 3), 10);
+    assert_int_equal(tls_stream_write(ours, (struct iovec[]){{text, 5}, {text, 2}, {text, 3}}, 3),
+                     10);
     assert_int_equal(tls_stream_unsent(ours), 10 + OVERHEAD);
     end();
 }
@@ -159,7 +165,8 @@ static void the_peer_changes_keys_and_asks_for_it(void **state)
 {
     begin(true);
     for (unsigned i = 0; i < 100; i++) {
-        assert_true(SSL_key_update(peer, i % 2 ? SSL_KEY_UPDATE_NOT_REQUESTED : SSL_KEY_UPDATE_REQUESTED));
+        assert_true(
+            SSL_key_update(peer, i % 2 ? SSL_KEY_UPDATE_NOT_REQUESTED : SSL_KEY_UPDATE_REQUESTED));
         expect_to_come(100, 7, 1 + i);
         expect_to_go(100, i);
         assert_int_equal(key_updates, 1 + i / 2);
@@ -247,7 +254,8 @@ static void a_flood_of_key_updates_is_refused(void **state)
     for (unsigned n = 32; n <= 33; n++) {
         begin(true);
         for (unsigned i = 0; i < n; i++)
-            assert_true(SSL_key_update(peer, SSL_KEY_UPDATE_REQUESTED) && SSL_do_handshake(peer) == 1);
+            assert_true(SSL_key_update(peer, SSL_KEY_UPDATE_REQUESTED) &&
+                        SSL_do_handshake(peer) == 1);
         assert_int_equal(SSL_write(peer, "hello", 5), 5);
         assert_int_equal(hear_all(), n == 32 ? 5 : 0);
         assert_int_equal(ours->failed && strstr(ours->why, "without data"), n == 33);
@@ -274,7 +282,8 @@ static void expect_key_decrypts(int direction, const uint8_t *first_record)
     uint8_t text[5];
     int n;
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
-    assert_true(EVP_DecryptInit(ctx, EVP_chacha20_poly1305(), given[direction].key, given[direction].iv));
+    assert_true(
+        EVP_DecryptInit(ctx, EVP_chacha20_poly1305(), given[direction].key, given[direction].iv));
     assert_true(EVP_DecryptUpdate(ctx, text, &n, first_record + HEADER_BYTES, sizeof text));
     assert_memory_equal(text, "hello", sizeof text);
     EVP_CIPHER_CTX_free(ctx);
@@ -295,7 +304,8 @@ static void the_kernel_gets_the_keys_of_both_directions(void **state)
 
 int main(void)
 {
-    static const char *const suites[] = {"TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"};
+    static const char *const suites[] = {"TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384",
+                                         "TLS_CHACHA20_POLY1305_SHA256"};
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(data_of_any_size_in_any_pieces),
         cmocka_unit_test(who_asks_for_small_records_gets_them),
@@ -316,7 +326,8 @@ int main(void)
         print_message("%s\n", suite);
         failed += cmocka_run_group_tests(tests, NULL, NULL);
     }
-    const struct CMUnitTest kernel_tests[] = {cmocka_unit_test(the_kernel_gets_the_keys_of_both_directions)};
+    const struct CMUnitTest kernel_tests[] = {
+        cmocka_unit_test(the_kernel_gets_the_keys_of_both_directions)};
     failed += cmocka_run_group_tests(kernel_tests, NULL, NULL);
     tls_free(credentials);
     return remove_dir(NULL) || failed;

@@ -1,4 +1,6 @@
-/* The io_uring reactor with real files and sockets: io.h's promises, one by one. tests/unit/base/test_uring_conn.c has the connections. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The io_uring reactor with real files and sockets: io.h's promises, one by one.
+ * tests/unit/base/test_uring_conn.c has the connections. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -80,7 +82,8 @@ static void on_nudge(int signo, void *user)
     timer_set(reactor, user, io_now(reactor) + NS_PER_MS);
 }
 
-/* The ring's alarm outlives a sleep. Here a signal ends the sleep for a late timer, and an early one is set: the alarm has to move. */
+/* The ring's alarm outlives a sleep. Here a signal ends the sleep for a late timer, and an early
+ * one is set: the alarm has to move. */
 static void a_timer_before_the_one_that_was_slept_for(void **state)
 {
     static const int nudge[] = {SIGALRM};
@@ -219,7 +222,8 @@ static void devices_are_made_and_hold_what_is_written(void **state)
     for (size_t i = 0; i < 3 << 20; i++)
         assert_int_equal(a[i], 0);
 
-    /* One durable write, one gathered from 300 pieces that go backwards in memory, a flush, and read scattered. */
+    /* One durable write, one gathered from 300 pieces that go backwards in memory, a flush, and
+     * read scattered. */
     pattern(a, 3 << 20, 1);
     assert_int_equal(rw(d, true, a, 64 << 10, 0, IO_DURABLE), 64 << 10);
     struct iovec iov[300];
@@ -276,11 +280,13 @@ static void a_cached_read_sees_every_completed_write(void **state)
     struct dev *d = create("extents/cached", 1 << 20);
     uint8_t *a = aligned_alloc(4096, 64 << 10), *b = aligned_alloc(4096, 64 << 10);
     for (unsigned round = 0; round < 100; round++) {
-        /* All of it is in the cache; then one block is written while its neighbours are read through the cache, and those behind them ahead. */
+        /* All of it is in the cache; then one block is written while its neighbours are read
+         * through the cache, and those behind them ahead. */
         uint64_t at = round * 7 % 16 * 4096;
         assert_int_equal(read_cached(d, b, 64 << 10, 0), 64 << 10);
         pattern(a, 4096, round);
-        struct io_op write = {.fn = on_counted}, before = {.fn = on_counted}, behind = {.fn = on_counted};
+        struct io_op write = {.fn = on_counted}, before = {.fn = on_counted},
+                     behind = {.fn = on_counted};
         n_counted = 0;
         dev_write(d, &(struct iovec){a, 4096}, 1, at, round % 2 ? IO_DURABLE : 0, &write);
         dev_read_cached(d, &(struct iovec){b, 4096}, 1, (at + 60 * 4096) % (64 << 10), &before);
@@ -339,7 +345,8 @@ static void cached_reads_are_direct_where_there_is_no_descriptor(void **state)
 
 static void short_reads_go_on_where_they_stopped(void **state)
 {
-    /* The end of the file comes in the middle of the third of five pieces: two blocks and a half are read, two of them count, and the rest is an error. */
+    /* The end of the file comes in the middle of the third of five pieces: two blocks and a half
+     * are read, two of them count, and the rest is an error. */
     int fd = open(in_dir("odd"), O_CREAT | O_RDWR, 0600);
     assert_int_equal(ftruncate(fd, 5 * 4096), 0);
     struct dev *d;
@@ -360,7 +367,17 @@ static void short_reads_go_on_where_they_stopped(void **state)
 static void bad_devices_are_refused(void **state)
 {
     static const char *const names[] = {
-        "", ".", "..", "../x", "/x", "x/", "a/b/c", "a/../b", ".hidden", "a/.b", "0123456789012345678901234567890123456789012345678901234567890123"};
+        "",
+        ".",
+        "..",
+        "../x",
+        "/x",
+        "x/",
+        "a/b/c",
+        "a/../b",
+        ".hidden",
+        "a/.b",
+        "0123456789012345678901234567890123456789012345678901234567890123"};
     struct dev *d = NULL;
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         assert_int_equal(create_fails(names[i], 4096), -EINVAL);
@@ -469,7 +486,8 @@ static void a_locked_device_is_refused_then_waited_for(void **state)
     uring_dev_close(d);
 }
 
-/* The answer is late, the result and the contents are what they were; reads are as fast as ever, and it can be switched off. */
+/* The answer is late, the result and the contents are what they were; reads are as fast as ever,
+ * and it can be switched off. */
 static void slow_writes_are_answered_late(void **state)
 {
     struct dev_slowness s = {.on = true, .delay_ns = 30 * NS_PER_MS};
@@ -590,7 +608,8 @@ static void read_again(struct io_op *op)
 /* The helper makes room for the reactor's own operations, and still comes to an end. */
 static void devices_are_made_beside_other_work(void **state)
 {
-    struct reader r = {.op.fn = read_again, .d = create("busy", 4096), .iov = {aligned_alloc(4096, 4096), 4096}};
+    struct reader r = {
+        .op.fn = read_again, .d = create("busy", 4096), .iov = {aligned_alloc(4096, 4096), 4096}};
     dev_read(r.d, &r.iov, 1, 0, &r.op);
     struct dev *d = create("beside", 24 << 20);
     assert_true(r.n > 0);
@@ -650,7 +669,8 @@ static void forbidden(int error, const char *says)
             BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
         };
         struct sock_fprog prog = {.len = ARRAY_LEN(filter), .filter = filter};
-        if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) < 0 || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &prog) < 0)
+        if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) < 0 ||
+            prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &prog) < 0)
             _exit(77);
         struct uring_options opt = {.arena_limit_bytes = 1 << 20};
         struct reactor *r = NULL;

@@ -1,5 +1,6 @@
-/* Connections of the io_uring reactor over real unix and TCP sockets: io.h's promises, one by one. They hold over TLS, too.
- * How they come about: test_uring_connect.c. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Connections of the io_uring reactor over real unix and TCP sockets: io.h's promises, one by one.
+ * They hold over TLS, too. How they come about: test_uring_connect.c. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -51,7 +52,8 @@ static void large_streams_flow_both_ways(void **state)
     }
 }
 
-/* More than the sockets hold: the kernel has a send of ours while more is queued, and takes parts of it. */
+/* More than the sockets hold: the kernel has a send of ours while more is queued, and takes parts
+ * of it. */
 static void what_the_socket_does_not_take_is_sent_later(void **state)
 {
     for (unsigned where = 0; where < 3; where++) {
@@ -79,8 +81,10 @@ static void finish_sends_everything_first(void **state)
 {
     for (unsigned where = 0; where < 3; where++) {
         client.received = client.queued = server.received = server.queued = 0;
-        client.to_send = server.to_receive = 900 << 10; /* under a megabyte: all is queued at once */
-        /* The server sends what nobody will take: the client wants nothing more, and loses nothing of its own by that. */
+        client.to_send = server.to_receive = 900
+                                             << 10; /* under a megabyte: all is queued at once */
+        /* The server sends what nobody will take: the client wants nothing more, and loses nothing
+         * of its own by that. */
         server.to_send = 4096;
         client.to_receive = 4096;
         begin(where);
@@ -141,7 +145,8 @@ static void close_drops_what_is_unsent(void **state)
         server.to_send = client.to_receive = 64 << 20;
         server.use_fill = client.use_fill = true;
         begin(where);
-        /* Closes in the middle of everything: both queues full, a receive and a send in the kernel's hands. */
+        /* Closes in the middle of everything: both queues full, a receive and a send in the
+         * kernel's hands. */
         while (server.received == 0)
             run_for(NS_PER_MS / 10);
         client.in_call = true;
@@ -166,7 +171,8 @@ static size_t swallow(struct conn *c, const uint8_t *data, size_t len)
     return len;
 }
 
-/* The kernel is to send 64 MiB, and the other side takes a part of it: it is seen to take something. */
+/* The kernel is to send 64 MiB, and the other side takes a part of it: it is seen to take
+ * something. */
 static void who_takes_slowly_is_seen_to_take(void **state)
 {
     static const struct conn_handler swallows = {.on_data = swallow, .on_closed = peer_on_closed};
@@ -197,7 +203,8 @@ static void who_takes_slowly_is_seen_to_take(void **state)
     end();
 }
 
-/* The server reads nothing: the client's send and its fill stay with the kernel, until it closes. */
+/* The server reads nothing: the client's send and its fill stay with the kernel, until it closes.
+ */
 static void close_takes_back_what_the_kernel_has(void **state)
 {
     for (unsigned where = 0; where < 3; where++) {
@@ -209,7 +216,8 @@ static void close_takes_back_what_the_kernel_has(void **state)
             run_for(NS_PER_MS);
         conn_recv_pause(server.conn, true);
         server.paused = true;
-        for (uint64_t queued = 0; queued != client.queued || !conn_unsent(client.conn);) { /* until the sockets are full */
+        for (uint64_t queued = 0; queued != client.queued ||
+                                  !conn_unsent(client.conn);) { /* until the sockets are full */
             queued = client.queued;
             run_for(20 * NS_PER_MS);
         }
@@ -262,7 +270,8 @@ static size_t takes_nothing(struct conn *c, const uint8_t *data, size_t len)
 
 static void what_never_fits_the_window_ends_the_connection(void **state)
 {
-    static const struct conn_handler stubborn = {.on_data = takes_nothing, .on_closed = peer_on_closed};
+    static const struct conn_handler stubborn = {.on_data = takes_nothing,
+                                                 .on_closed = peer_on_closed};
     client.to_send = 4 << 20;
     server_handler = &stubborn;
     begin(0);
@@ -305,7 +314,8 @@ static void close_on_accept(struct listener *l, struct conn *c)
 static void an_acceptor_may_refuse(void **state)
 {
     assert_int_equal(io_listen(reactor, address_of(0), close_on_accept, &server, &listener), 0);
-    assert_int_equal(io_connect(reactor, listener->address, &peer_handler, &client, &client.conn), 0);
+    assert_int_equal(io_connect(reactor, listener->address, &peer_handler, &client, &client.conn),
+                     0);
     open_ends = 2;
     run();
     assert_int_equal(server.err, -ECANCELED);
@@ -327,7 +337,8 @@ static void last_words_are_heard(void **state)
             run_for(NS_PER_MS);
         conn_finish(server.conn);
         run_for(10 * NS_PER_MS);
-        if (where == 0) { /* over TCP, the reset that follows takes unread bytes with it: that is TCP's */
+        if (where ==
+            0) { /* over TCP, the reset that follows takes unread bytes with it: that is TCP's */
             conn_close(server.conn);
             run_for(10 * NS_PER_MS);
             uint8_t word[1000] = {0};

@@ -1,4 +1,6 @@
-/* How connections of the io_uring reactor come about: addresses, names, listeners. What they carry: test_uring_conn.c. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* How connections of the io_uring reactor come about: addresses, names, listeners. What they carry:
+ * test_uring_conn.c. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -30,7 +32,8 @@ static int connect_result(const char *address)
     return client.err;
 }
 
-/* The connected TCP sockets of this process, and how many of them wait for acknowledgements before they send more. */
+/* The connected TCP sockets of this process, and how many of them wait for acknowledgements before
+ * they send more. */
 static unsigned tcp_sockets(unsigned *ret_waiting)
 {
     unsigned n = 0;
@@ -39,7 +42,8 @@ static unsigned tcp_sockets(unsigned *ret_waiting)
         struct sockaddr_storage peer;
         int at_once;
         socklen_t peer_len = sizeof peer, len = sizeof at_once;
-        if (getpeername(fd, (struct sockaddr *)&peer, &peer_len) < 0 || getsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &at_once, &len) < 0)
+        if (getpeername(fd, (struct sockaddr *)&peer, &peer_len) < 0 ||
+            getsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &at_once, &len) < 0)
             continue;
         n++;
         *ret_waiting += !at_once;
@@ -47,7 +51,8 @@ static unsigned tcp_sockets(unsigned *ret_waiting)
     return n;
 }
 
-/* "Both the client and server SHOULD disable Nagle's algorithm", says NBD, and all that is spoken here is of its kind. */
+/* "Both the client and server SHOULD disable Nagle's algorithm", says NBD, and all that is spoken
+ * here is of its kind. */
 static void small_messages_are_not_held_back(void **state)
 {
     unsigned waiting;
@@ -74,8 +79,11 @@ static void connecting_to_nobody_is_told(void **state)
     snprintf(taken, sizeof taken, "%s", listener->address);
     listener_close(listener);
     assert_int_equal(connect_result(taken), -ECONNREFUSED);
-    static const char *const bad[] = {"",           "unix:",      "x",     "host",  ":1",     "1.2.3.4", "1.2.3.4:", "1.2.3.4:0",     "1.2.3.4:65536",
-                                      "1.2.3.4:1x", "1.2.3.4:-1", "::1:5", "[::1]", "[::1:5", "[]:5",    "[x]:5",    "1.2.3.4:123456"};
+    static const char *const bad[] = {
+        "",           "unix:",         "x",         "host",          ":1",
+        "1.2.3.4",    "1.2.3.4:",      "1.2.3.4:0", "1.2.3.4:65536", "1.2.3.4:1x",
+        "1.2.3.4:-1", "::1:5",         "[::1]",     "[::1:5",        "[]:5",
+        "[x]:5",      "1.2.3.4:123456"};
     for (unsigned i = 0; i < ARRAY_LEN(bad); i++) {
         int r = connect_result(bad[i]);
         if (r != -EINVAL)
@@ -114,15 +122,18 @@ static void a_connection_that_is_not_there_yet_may_be_closed(void **state)
     close(fd);
 }
 
-/* In place of the C library's: whoever looks up NOBODY waits until the test lets go, and TWO has two addresses. */
+/* In place of the C library's: whoever looks up NOBODY waits until the test lets go, and TWO has
+ * two addresses. */
 #define NOBODY "nobody.invalid"
 #define TWO "two.invalid"
 static atomic_bool stuck;
 static atomic_uint n_lookups;
 
-int getaddrinfo(const char *restrict name, const char *restrict service, const struct addrinfo *restrict hints, struct addrinfo **restrict ret)
+int getaddrinfo(const char *restrict name, const char *restrict service,
+                const struct addrinfo *restrict hints, struct addrinfo **restrict ret)
 {
-    int (*real)(const char *, const char *, const struct addrinfo *, struct addrinfo **) = dlsym(RTLD_NEXT, "getaddrinfo");
+    int (*real)(const char *, const char *, const struct addrinfo *, struct addrinfo **) =
+        dlsym(RTLD_NEXT, "getaddrinfo");
     if (strcmp(name, TWO) == 0 && !(hints->ai_flags & AI_NUMERICHOST)) {
         int err = real("127.0.0.2", service, hints, ret);
         return err ? err : real("127.0.0.1", service, hints, &(*ret)->ai_next);
@@ -190,7 +201,9 @@ static void a_silent_address_makes_way_for_the_next(void **state)
     int queued[3];
     assert_int_equal(io_listen(reactor, "127.0.0.1:0", on_accept, &server, &listener), 0);
     const char *port = strrchr(listener->address, ':') + 1;
-    struct sockaddr_in silent = {.sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(port)), .sin_addr.s_addr = htonl(0x7f000002)};
+    struct sockaddr_in silent = {.sin_family = AF_INET,
+                                 .sin_port = htons((uint16_t)atoi(port)),
+                                 .sin_addr.s_addr = htonl(0x7f000002)};
     int fd = socket(AF_INET, SOCK_STREAM, 0);
     assert_int_equal(bind(fd, (struct sockaddr *)&silent, sizeof silent), 0);
     assert_int_equal(listen(fd, 0), 0);
@@ -243,7 +256,8 @@ static void listeners_replace_stale_sockets_and_no_others(void **state)
 
     assert_int_equal(io_listen(reactor, "127.0.0.1:0", on_accept, &server, &listener), 0);
     assert_null(strstr(listener->address, ":0"));
-    assert_int_equal(io_listen(reactor, listener->address, on_accept, &server, &second), -EADDRINUSE);
+    assert_int_equal(io_listen(reactor, listener->address, on_accept, &server, &second),
+                     -EADDRINUSE);
     listener_close(listener);
     assert_int_equal(io_listen(reactor, "nonsense", on_accept, &server, &second), -EINVAL);
     run_for(NS_PER_MS);

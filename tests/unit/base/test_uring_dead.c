@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Peers that are gone without a word: their connections are asked whether anybody is there. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -25,7 +26,8 @@ static void on_open(struct conn *c)
 {
 }
 
-static const struct conn_handler handler = {.on_open = on_open, .on_data = on_data, .on_closed = on_closed};
+static const struct conn_handler handler = {
+    .on_open = on_open, .on_data = on_data, .on_closed = on_closed};
 
 static void on_accept(struct listener *l, struct conn *c)
 {
@@ -33,7 +35,8 @@ static void on_accept(struct listener *l, struct conn *c)
     reactor->stopping = true;
 }
 
-/* After how many seconds the peer of this socket is given up; 0: never, or it is no TCP connection. */
+/* After how many seconds the peer of this socket is given up; 0: never, or it is no TCP connection.
+ */
 static int timed_out_after_s(int fd)
 {
     int kept = 0, listening = 0, idle = 0, interval = 0, tries = 0;
@@ -57,7 +60,8 @@ static void silent_peers_are_asked_at_both_ends(void **state)
     unsigned ends = 0;
     for (int fd = 3; fd < 100; fd++) {
         int s = timed_out_after_s(fd);
-        assert_true(s == 0 || (s >= 120 && s <= 600)); /* a network that is away for a minute loses nobody */
+        assert_true(s == 0 ||
+                    (s >= 120 && s <= 600)); /* a network that is away for a minute loses nobody */
         ends += s > 0;
     }
     assert_int_equal(ends, 2);
@@ -67,7 +71,8 @@ static void silent_peers_are_asked_at_both_ends(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(silent_peers_are_asked_at_both_ends, setup_reactor, teardown_reactor),
+        cmocka_unit_test_setup_teardown(silent_peers_are_asked_at_both_ends, setup_reactor,
+                                        teardown_reactor),
     };
     return cmocka_run_group_tests(tests, make_dir, remove_dir);
 }

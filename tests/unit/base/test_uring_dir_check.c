@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* dir_check() on a real file system. cluster/storage_lost has the cases that need mounts. */
 #include <fcntl.h>
 #include <setjmp.h>
@@ -103,8 +104,10 @@ static void the_loop_runs_while_work_blocks(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(finds_each_change_of_a_name, setup_reactor, teardown_reactor),
-        cmocka_unit_test_setup_teardown(the_loop_runs_while_work_blocks, setup_reactor, teardown_reactor),
+        cmocka_unit_test_setup_teardown(finds_each_change_of_a_name, setup_reactor,
+                                        teardown_reactor),
+        cmocka_unit_test_setup_teardown(the_loop_runs_while_work_blocks, setup_reactor,
+                                        teardown_reactor),
     };
     return cmocka_run_group_tests(tests, make_dir, remove_dir);
 }

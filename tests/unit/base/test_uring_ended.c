@@ -1,5 +1,6 @@
-/* Connections that nobody reads, and whose other side hangs up with more unsent than this side takes: how that is
- * noticed (docs/guide/failover.md, R4). */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Connections that nobody reads, and whose other side hangs up with more unsent than this side
+ * takes: how that is noticed (docs/guide/failover.md, R4). */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -1,4 +1,6 @@
-/* The reactor when the kernel takes no submissions for a moment: what completed meanwhile is handled once. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The reactor when the kernel takes no submissions for a moment: what completed meanwhile is
+ * handled once. */
 #include "base/uring/uring_internal.h"
 
 #include <setjmp.h>
@@ -79,7 +81,8 @@ static void each_completion_is_handled_once(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(each_completion_is_handled_once, setup_reactor, teardown_reactor),
+        cmocka_unit_test_setup_teardown(each_completion_is_handled_once, setup_reactor,
+                                        teardown_reactor),
     };
     return cmocka_run_group_tests(tests, make_dir, remove_dir);
 }

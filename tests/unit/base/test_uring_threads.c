@@ -1,6 +1,9 @@
-/* Several reactors of a process: their messages, and connections that go from one to another while bytes flow both ways.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Several reactors of a process: their messages, and connections that go from one to another while
+ * bytes flow both ways.
  *
- * Callbacks run in other threads, where cmocka's assertions may not be used: CHECK ends the program. */
+ * Callbacks run in other threads, where cmocka's assertions may not be used: CHECK ends the
+ * program. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -221,7 +224,8 @@ static void pump(struct end *e)
     }
 }
 
-/* The client ends it when it has everything and nothing is left to be queued: what is queued is still sent. */
+/* The client ends it when it has everything and nothing is left to be queued: what is queued is
+ * still sent. */
 static void maybe_finish(struct end *e)
 {
     if (e == &client_end && e->received == e->to_receive && e->queued == e->to_send)
@@ -309,7 +313,8 @@ static void end_open(struct conn *c)
 {
 }
 
-static const struct conn_handler end_handler = {end_open, end_data, end_filled, end_drained, end_closed};
+static const struct conn_handler end_handler = {end_open, end_data, end_filled, end_drained,
+                                                end_closed};
 
 static struct tls *secret; /* NULL: plain text */
 
@@ -343,12 +348,23 @@ static void begin_stream(uint64_t bytes, unsigned moves, unsigned close_after)
     static uint64_t seed = 0x2545F4914F6CDD1D;
     char address[300];
     snprintf(address, sizeof address, "unix:%s", in_dir("socket"));
-    client_end = (struct end){.to_receive = bytes, .to_send = bytes, .stream_in = 1, .stream_out = 2, .seed = seed += 77777, .moves_max = moves};
-    server_end = (struct end){.to_receive = bytes, .to_send = bytes, .stream_in = 2, .stream_out = 1, .seed = seed += 99999, .moves_max = moves};
+    client_end = (struct end){.to_receive = bytes,
+                              .to_send = bytes,
+                              .stream_in = 1,
+                              .stream_out = 2,
+                              .seed = seed += 77777,
+                              .moves_max = moves};
+    server_end = (struct end){.to_receive = bytes,
+                              .to_send = bytes,
+                              .stream_in = 2,
+                              .stream_out = 1,
+                              .seed = seed += 99999,
+                              .moves_max = moves};
     break_after = close_after;
     open_ends = 2;
     assert_int_equal(io_listen(member(0), address, on_accept, NULL, &the_listener), 0);
-    assert_int_equal(io_connect(member(0), address, &end_handler, &client_end, &client_end.conn), 0);
+    assert_int_equal(io_connect(member(0), address, &end_handler, &client_end, &client_end.conn),
+                     0);
     if (secret)
         conn_start_tls(client_end.conn, secret);
     conn_set_low_water(client_end.conn, 256 << 10);
@@ -397,7 +413,8 @@ static int make_files(void **state)
     return make_dir(state) || make_authority("replica", "replica-1");
 }
 
-/* The other end goes at any moment, also while nobody has the connection: on_closed comes, once, wherever it is then. */
+/* The other end goes at any moment, also while nobody has the connection: on_closed comes, once,
+ * wherever it is then. */
 static void connections_may_break_on_their_way(void **state)
 {
     for (unsigned round = 0; round < 60; round++) {
@@ -410,7 +427,8 @@ static void connections_may_break_on_their_way(void **state)
     }
 }
 
-/* Everything ends while messages and connections are under way; the sanitizers say whether something of it was lost. */
+/* Everything ends while messages and connections are under way; the sanitizers say whether
+ * something of it was lost. */
 static void on_enough(struct timer *t)
 {
     member(0)->stopping = true;

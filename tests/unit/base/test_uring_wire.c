@@ -1,4 +1,6 @@
-/* Frames (base/proto/wire.h) over real sockets: entries one way, acknowledgements the other, and a refusal at the end. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Frames (base/proto/wire.h) over real sockets: entries one way, acknowledgements the other, and a
+ * refusal at the end. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -89,7 +91,8 @@ static void far_on_any(struct wire_peer *p, const struct msg *m, struct buf *pay
     }
 }
 
-static const struct wire_handler near_handler = {.on_open = wire_on_open, .on_msg = near_on_msg, .on_closed = wire_on_closed};
+static const struct wire_handler near_handler = {
+    .on_open = wire_on_open, .on_msg = near_on_msg, .on_closed = wire_on_closed};
 static const struct wire_handler far_handler = {.on_msg = far_on_any, .on_closed = wire_on_closed};
 
 static void wire_on_accept(struct listener *l, struct conn *c)
@@ -106,7 +109,9 @@ static void frames_travel_over_sockets(void **state)
         memset(&far_end, 0, sizeof far_end);
         heard_refusal = false;
         assert_int_equal(io_listen(reactor, address_of(where), wire_on_accept, NULL, &listener), 0);
-        assert_int_equal(wire_peer_connect(&near_end.peer, reactor, listener->address, &near_handler, &near_end), 0);
+        assert_int_equal(
+            wire_peer_connect(&near_end.peer, reactor, listener->address, &near_handler, &near_end),
+            0);
         run();
         assert_int_equal(near_end.n, FRAMES);
         assert_int_equal(far_end.n, FRAMES);
@@ -133,8 +138,10 @@ static int teardown_spinning(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(frames_travel_over_sockets, setup_reactor, teardown_reactor),
-        cmocka_unit_test_setup_teardown(frames_travel_over_sockets, setup_spinning, teardown_spinning),
+        cmocka_unit_test_setup_teardown(frames_travel_over_sockets, setup_reactor,
+                                        teardown_reactor),
+        cmocka_unit_test_setup_teardown(frames_travel_over_sockets, setup_spinning,
+                                        teardown_spinning),
     };
     return cmocka_run_group_tests(tests, make_dir, remove_dir);
 }

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Frames: every message there and back, every mutilation refused. */
 #include "tests/lib/base/wire_samples.h"
 
@@ -22,16 +23,21 @@ static void assert_same(const struct msg *a, const struct msg *b)
     struct msg x = *a, y = *b;
     switch (a->type) {
     case MSG_PROMISE:
-        assert_memory_equal(a->u.promise.runs, b->u.promise.runs, a->u.promise.n_runs * sizeof(struct run));
-        assert_memory_equal(a->u.promise.lost, b->u.promise.lost, a->u.promise.n_lost * sizeof(uint64_t));
-        assert_memory_equal(a->u.promise.memberships, b->u.promise.memberships, a->u.promise.n_memberships * sizeof(struct membership));
+        assert_memory_equal(a->u.promise.runs, b->u.promise.runs,
+                            a->u.promise.n_runs * sizeof(struct run));
+        assert_memory_equal(a->u.promise.lost, b->u.promise.lost,
+                            a->u.promise.n_lost * sizeof(uint64_t));
+        assert_memory_equal(a->u.promise.memberships, b->u.promise.memberships,
+                            a->u.promise.n_memberships * sizeof(struct membership));
         x.u.promise.runs = y.u.promise.runs = NULL;
         x.u.promise.lost = y.u.promise.lost = NULL;
         x.u.promise.memberships = y.u.promise.memberships = NULL;
         break;
     case MSG_MISMATCH:
-        assert_memory_equal(a->u.mismatch.runs, b->u.mismatch.runs, a->u.mismatch.n_runs * sizeof(struct run));
-        assert_memory_equal(a->u.mismatch.lost, b->u.mismatch.lost, a->u.mismatch.n_lost * sizeof(uint64_t));
+        assert_memory_equal(a->u.mismatch.runs, b->u.mismatch.runs,
+                            a->u.mismatch.n_runs * sizeof(struct run));
+        assert_memory_equal(a->u.mismatch.lost, b->u.mismatch.lost,
+                            a->u.mismatch.n_lost * sizeof(uint64_t));
         x.u.mismatch.runs = y.u.mismatch.runs = NULL;
         x.u.mismatch.lost = y.u.mismatch.lost = NULL;
         break;
@@ -52,27 +58,34 @@ static void assert_same(const struct msg *a, const struct msg *b)
         break;
     case MSG_BLOCK_STATUS_REPLY:
         if (a->u.block_status.n > 0)
-            assert_memory_equal(a->u.block_status.extent, b->u.block_status.extent, a->u.block_status.n * sizeof(struct status_extent));
+            assert_memory_equal(a->u.block_status.extent, b->u.block_status.extent,
+                                a->u.block_status.n * sizeof(struct status_extent));
         x.u.block_status.extent = y.u.block_status.extent = NULL;
         break;
     case MSG_REGIONS_REPLY:
         if (a->u.regions_reply.n > 0)
-            assert_memory_equal(a->u.regions_reply.region, b->u.regions_reply.region, a->u.regions_reply.n * sizeof(struct listed_region));
+            assert_memory_equal(a->u.regions_reply.region, b->u.regions_reply.region,
+                                a->u.regions_reply.n * sizeof(struct listed_region));
         x.u.regions_reply.region = y.u.regions_reply.region = NULL;
         break;
     case MSG_CHUNKS_REPLY:
         if (a->u.chunks_reply.status == SOURCE_OK)
-            assert_memory_equal(a->u.chunks_reply.changed_at, b->u.chunks_reply.changed_at, REGION_CHUNKS * sizeof(uint64_t));
+            assert_memory_equal(a->u.chunks_reply.changed_at, b->u.chunks_reply.changed_at,
+                                REGION_CHUNKS * sizeof(uint64_t));
         else
             assert_null(b->u.chunks_reply.changed_at);
         x.u.chunks_reply.changed_at = y.u.chunks_reply.changed_at = NULL;
         break;
     case MSG_BLOCKS_REPLY:
         if (a->u.blocks_reply.status == SOURCE_OK) {
-            assert_memory_equal(a->u.blocks_reply.crc, b->u.blocks_reply.crc, a->u.blocks_reply.nblocks * sizeof(uint32_t));
-            assert_memory_equal(a->u.blocks_reply.zero, b->u.blocks_reply.zero, WIRE_ZERO_WORDS * sizeof(uint64_t));
-            assert_memory_equal(a->u.blocks_reply.bad, b->u.blocks_reply.bad, WIRE_ZERO_WORDS * sizeof(uint64_t));
-            assert_memory_equal(a->u.blocks_reply.lost, b->u.blocks_reply.lost, WIRE_ZERO_WORDS * sizeof(uint64_t));
+            assert_memory_equal(a->u.blocks_reply.crc, b->u.blocks_reply.crc,
+                                a->u.blocks_reply.nblocks * sizeof(uint32_t));
+            assert_memory_equal(a->u.blocks_reply.zero, b->u.blocks_reply.zero,
+                                WIRE_ZERO_WORDS * sizeof(uint64_t));
+            assert_memory_equal(a->u.blocks_reply.bad, b->u.blocks_reply.bad,
+                                WIRE_ZERO_WORDS * sizeof(uint64_t));
+            assert_memory_equal(a->u.blocks_reply.lost, b->u.blocks_reply.lost,
+                                WIRE_ZERO_WORDS * sizeof(uint64_t));
         } else {
             assert_null(b->u.blocks_reply.crc);
             assert_null(b->u.blocks_reply.zero);
@@ -84,14 +97,16 @@ static void assert_same(const struct msg *a, const struct msg *b)
         break;
     case MSG_DIGESTS_REPLY:
         if (a->u.digests_reply.status == SOURCE_OK)
-            assert_memory_equal(a->u.digests_reply.chunk, b->u.digests_reply.chunk, REGION_CHUNKS * sizeof(struct chunk_digest));
+            assert_memory_equal(a->u.digests_reply.chunk, b->u.digests_reply.chunk,
+                                REGION_CHUNKS * sizeof(struct chunk_digest));
         else
             assert_null(b->u.digests_reply.chunk);
         x.u.digests_reply.chunk = y.u.digests_reply.chunk = NULL;
         break;
     case MSG_CRCS_REPLY:
         if (a->u.crcs_reply.status == SOURCE_OK)
-            assert_memory_equal(a->u.crcs_reply.crc, b->u.crcs_reply.crc, a->u.crcs_reply.nblocks * sizeof(uint32_t));
+            assert_memory_equal(a->u.crcs_reply.crc, b->u.crcs_reply.crc,
+                                a->u.crcs_reply.nblocks * sizeof(uint32_t));
         else
             assert_null(b->u.crcs_reply.crc);
         x.u.crcs_reply.crc = y.u.crcs_reply.crc = NULL;
@@ -191,7 +206,8 @@ static void headers_out_of_bounds_are_refused(void **state)
             h.header_crc = crc32c(&h, sizeof h);
             assert_non_null(wire_check_header(&h));
         }
-        uint32_t payloads[] = {1, 4095, 4097, WIRE_PAYLOAD_MAX + BLOCK_SIZE, UINT32_MAX, UINT32_MAX - 4095};
+        uint32_t payloads[] = {
+            1, 4095, 4097, WIRE_PAYLOAD_MAX + BLOCK_SIZE, UINT32_MAX, UINT32_MAX - 4095};
         for (unsigned k = 0; k < ARRAY_LEN(payloads); k++) {
             h = good;
             h.payload_len = payloads[k];
@@ -214,7 +230,8 @@ static void headers_out_of_bounds_are_refused(void **state)
     }
 }
 
-/* Every length from 0 on: the checksum refuses it; with the right checksum the lengths inside do. */
+/* Every length from 0 on: the checksum refuses it; with the right checksum the lengths inside do.
+ */
 static void every_truncation_is_refused(void **state)
 {
     for (unsigned i = 0; i < n_samples; i++) {
@@ -235,7 +252,8 @@ static void every_truncation_is_refused(void **state)
             const char *why = decode_exact(&cut, frame + sizeof h, &m, &memory);
             free(memory);
             if (!why && h.type != MSG_STATUS_REPLY) /* any text is one */
-                fail_msg("sample %u (%s): cut to %u of %u bytes and accepted", i, wire_type_name(h.type), len, h.body_len);
+                fail_msg("sample %u (%s): cut to %u of %u bytes and accepted", i,
+                         wire_type_name(h.type), len, h.body_len);
         }
     }
 }
@@ -261,12 +279,14 @@ static void a_body_that_is_too_long_is_refused(void **state)
             const char *why = decode_exact(&longer, frame + sizeof h, &m, &memory);
             free(memory);
             if (!why)
-                fail_msg("sample %u (%s): %u bytes too long and accepted", i, wire_type_name(h.type), more);
+                fail_msg("sample %u (%s): %u bytes too long and accepted", i,
+                         wire_type_name(h.type), more);
         }
     }
 }
 
-/* What wire_decode lets through, wire_encode's assertions hold for: that is what "validated at the border" means. */
+/* What wire_decode lets through, wire_encode's assertions hold for: that is what "validated at the
+ * border" means. */
 static void flipped_bits_are_refused_or_harmless(void **state)
 {
     static _Alignas(8) uint8_t again[FRAME_MAX];
@@ -282,10 +302,12 @@ static void flipped_bits_are_refused_or_harmless(void **state)
             continue;
         unsigned tries = h.body_len < 512 ? 8 * h.body_len : 500;
         for (unsigned k = 0; k < tries; k++) {
-            uint32_t bit = h.body_len < 512 ? k : (uint32_t)(next_random() % (8 * (uint64_t)h.body_len));
+            uint32_t bit =
+                h.body_len < 512 ? k : (uint32_t)(next_random() % (8 * (uint64_t)h.body_len));
             uint8_t *b = frame + sizeof h + bit / 8;
             *b ^= (uint8_t)(1 << bit % 8);
-            assert_non_null(decode_exact(&h, frame + sizeof h, &m, &memory)); /* the checksum covers it */
+            assert_non_null(
+                decode_exact(&h, frame + sizeof h, &m, &memory)); /* the checksum covers it */
             free(memory);
             struct wire_header sealed = h;
             seal(&sealed, frame + sizeof h);
@@ -317,7 +339,9 @@ static void random_bodies_are_survived(void **state)
             continue;
         memcpy(body, frame + sizeof h, h.body_len);
         for (unsigned n = 1 + next_random() % 16; n && h.body_len; n--)
-            body[next_random() % h.body_len] = next_random() & 1 ? (uint8_t)next_random() : next_random() & 1 ? 0 : 0xff;
+            body[next_random() % h.body_len] = next_random() & 1   ? (uint8_t)next_random()
+                                               : next_random() & 1 ? 0
+                                                                   : 0xff;
         seal(&h, body);
         if (wire_check_header(&h) == NULL && decode_exact(&h, body, &m, &memory) == NULL)
             entry_unref(wire_msg_entry(&m));

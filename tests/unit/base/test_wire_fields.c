@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Frames: fields that must be refused, one by one. */
 #include "tests/lib/base/wire_samples.h"
 
@@ -24,7 +25,8 @@ struct bad_field {
 static const struct bad_field bad_fields[] = {
     BAD(MSG_HELLO, 0, wire_hello, role, 0),
     BAD(MSG_HELLO, 0, wire_hello, role, 4),
-    BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name), '\n'), /* a line of its own in somebody's log */
+    BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name),
+             '\n'), /* a line of its own in somebody's log */
     BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name), 0xc3),
     BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name), 0), /* and the rest behind the end */
     BAD_BYTE(MSG_REFUSED, 0, 1, 0x1b),
@@ -84,10 +86,18 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_BLOCK_STATUS_REPLY, 0, wire_block_status_reply, n, STATUS_EXTENTS_PER_MESSAGE - 1),
     BAD(MSG_BLOCK_STATUS_REPLY, 0, wire_block_status_reply, n, UINT32_MAX),
     BAD(MSG_BLOCK_STATUS_REPLY, 0, wire_block_status_reply, block, UINT64_MAX >> BLOCK_SHIFT),
-    {MSG_BLOCK_STATUS_REPLY, 0, sizeof(struct wire_block_status_reply) + offsetof(struct status_extent, nblocks), sizeof(uint32_t), 0},
-    {MSG_BLOCK_STATUS_REPLY, 0, sizeof(struct wire_block_status_reply) + offsetof(struct status_extent, flags), sizeof(uint32_t), STATUS_EXTENT_HOLE}, /* not zero */
-    {MSG_BLOCK_STATUS_REPLY, 0, sizeof(struct wire_block_status_reply) + offsetof(struct status_extent, flags), sizeof(uint32_t), STATUS_EXTENT_ZERO}, /* as the next one */
-    {MSG_BLOCK_STATUS_REPLY, 0, sizeof(struct wire_block_status_reply) + offsetof(struct status_extent, flags), sizeof(uint32_t), 4},
+    {MSG_BLOCK_STATUS_REPLY, 0,
+     sizeof(struct wire_block_status_reply) + offsetof(struct status_extent, nblocks),
+     sizeof(uint32_t), 0},
+    {MSG_BLOCK_STATUS_REPLY, 0,
+     sizeof(struct wire_block_status_reply) + offsetof(struct status_extent, flags),
+     sizeof(uint32_t), STATUS_EXTENT_HOLE}, /* not zero */
+    {MSG_BLOCK_STATUS_REPLY, 0,
+     sizeof(struct wire_block_status_reply) + offsetof(struct status_extent, flags),
+     sizeof(uint32_t), STATUS_EXTENT_ZERO}, /* as the next one */
+    {MSG_BLOCK_STATUS_REPLY, 0,
+     sizeof(struct wire_block_status_reply) + offsetof(struct status_extent, flags),
+     sizeof(uint32_t), 4},
     BAD(MSG_BLOCK_STATUS_REPLY, 1, wire_block_status_reply, status, DATA_OK),
     BAD(MSG_BLOCK_STATUS_REPLY, 1, wire_block_status_reply, status, DATA_BAD),
     BAD(MSG_DATA, 0, wire_data, status, 4),
@@ -108,8 +118,10 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_REGIONS_REPLY, 0, wire_regions_reply, more, 2),
     BAD(MSG_REGIONS_REPLY, 0, wire_regions_reply, reserved, 1),
     BAD(MSG_REGIONS_REPLY, 0, wire_regions_reply, membership.n_voters, 0),
-    {MSG_REGIONS_REPLY, 0, sizeof(struct wire_regions_reply), sizeof(uint32_t), UINT32_MAX}, /* not ascending */
-    {MSG_REGIONS_REPLY, 1, sizeof(struct wire_regions_reply) + 777 * sizeof(struct listed_region), sizeof(uint32_t), 5},
+    {MSG_REGIONS_REPLY, 0, sizeof(struct wire_regions_reply), sizeof(uint32_t),
+     UINT32_MAX}, /* not ascending */
+    {MSG_REGIONS_REPLY, 1, sizeof(struct wire_regions_reply) + 777 * sizeof(struct listed_region),
+     sizeof(uint32_t), 5},
     BAD(MSG_REGIONS_REPLY, 2, wire_regions_reply, at.slot, 1),
     BAD(MSG_REGIONS_REPLY, 2, wire_regions_reply, more, 1),
     BAD(MSG_REGIONS_REPLY, 2, wire_regions_reply, status, SOURCE_OK),
@@ -145,9 +157,10 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, next, 7),
     BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, next, 0),
     BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, reserved, 1),
-    BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, applied, 629),  /* the last chunk changed at 630 */
+    BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, applied, 629), /* the last chunk changed at 630 */
     BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, comparable, 1), /* the others have content */
-    {MSG_DIGESTS_REPLY, 0, sizeof(struct wire_digests_reply) + sizeof(struct chunk_digest) + 8, 8, 1},
+    {MSG_DIGESTS_REPLY, 0, sizeof(struct wire_digests_reply) + sizeof(struct chunk_digest) + 8, 8,
+     1},
     BAD(MSG_DIGESTS_REPLY, 1, wire_digests_reply, status, SOURCE_OK),
     BAD(MSG_DIGESTS_REPLY, 1, wire_digests_reply, applied, 1),
     BAD(MSG_DIGESTS_REPLY, 1, wire_digests_reply, comparable, 1),
@@ -197,7 +210,8 @@ static const struct bad_field bad_fields[] = {
     BAD_BYTE(MSG_DONE, 0, sizeof(struct wire_done) - 1, 'x'),
     BAD_BYTE(MSG_ACCEPT, 0, sizeof(struct wire_accept) + offsetof(struct entry_format, group), 1),
     BAD_BYTE(MSG_ACCEPT, 0, sizeof(struct wire_accept) + offsetof(struct entry_format, kind), 99),
-    BAD_BYTE(MSG_ACCEPT, 0, sizeof(struct wire_accept) + offsetof(struct entry_format, kind), ENTRY_TRIM),
+    BAD_BYTE(MSG_ACCEPT, 0, sizeof(struct wire_accept) + offsetof(struct entry_format, kind),
+             ENTRY_TRIM),
     BAD_BYTE(MSG_ACCEPT, 1, sizeof(struct wire_accept) + offsetof(struct entry_format, nblocks), 2),
 };
 

@@ -1,7 +1,8 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Frames on a connection: every split of the stream understood, every violation told.
  *
- * The connection under a peer is a mock of io.h here: it keeps the window's and conn_recv_into()'s promises and
- * nothing else. */
+ * The connection under a peer is a mock of io.h here: it keeps the window's and conn_recv_into()'s
+ * promises and nothing else. */
 #include "tests/lib/base/wire_samples.h"
 
 #include <errno.h>
@@ -82,7 +83,8 @@ static const struct io_vtable mock_io = {
     .conn_finish = mock_finish,
 };
 
-/* A peer's struct msg is used for one message after another: only what its type has is compared, as it is encoded. */
+/* A peer's struct msg is used for one message after another: only what its type has is compared, as
+ * it is encoded. */
 static void assert_same_bytes(const struct sample *s, const struct msg *m)
 {
     static _Alignas(8) uint8_t a[FRAME_MAX], b[FRAME_MAX];
@@ -211,7 +213,8 @@ static uint8_t *bytes_of(const struct sample *only, size_t *ret_len)
             continue;
         if (s->payload) {
             /* In two pieces: DATA's payload is gathered from where it is. */
-            struct segment two[2] = {{s->payload, s->payload->data, 2048}, {s->payload, s->payload->data + 2048, s->payload_len - 2048}};
+            struct segment two[2] = {{s->payload, s->payload->data, 2048},
+                                     {s->payload, s->payload->data + 2048, s->payload_len - 2048}};
             wire_send(&k.conn, &s->m, two, 2);
         } else {
             wire_peer_send(&k.peer, &s->m);
@@ -230,7 +233,8 @@ static void a_frame_may_be_split_at_every_byte(void **state)
         const struct sample *s = &samples[i];
         size_t len;
         uint8_t *bytes = bytes_of(s, &len);
-        /* Small frames: at every byte of the header and the body's beginning; then, and in large ones, in steps. */
+        /* Small frames: at every byte of the header and the body's beginning; then, and in large
+         * ones, in steps. */
         for (size_t at = 0; at <= len; at += len > 16384 ? 1021 : at < 600 ? 1 : 61) {
             struct mock k;
             mock_start(&k);
@@ -255,8 +259,11 @@ static void a_stream_may_come_in_any_pieces(void **state)
         struct mock k;
         mock_start(&k);
         k.all = true;
-        size_t max = round == 0 ? 1 : round == 1 ? len : 1 + next_random() % (round % 2 ? 5000 : 300000);
-        size_t limit = round == 0 && len > 20000 ? 20000 : len; /* byte by byte, the beginning is enough */
+        size_t max = round == 0   ? 1
+                     : round == 1 ? len
+                                  : 1 + next_random() % (round % 2 ? 5000 : 300000);
+        size_t limit =
+            round == 0 && len > 20000 ? 20000 : len; /* byte by byte, the beginning is enough */
         for (size_t at = 0; at < limit;) {
             size_t n = 1 + next_random() % max;
             if (n > limit - at)
@@ -358,7 +365,9 @@ static void a_violation_ends_the_connection_with_its_reason(void **state)
     violation_at(sizeof(struct wire_header) + body, s, "payload");
     violation_at(sizeof(struct wire_header) + body + 3 * BLOCK_SIZE - 1, s, "payload");
     s = nth_sample(MSG_ACCEPT, 6); /* 1 MiB: straight to its buffer */
-    violation_at(sizeof(struct wire_header) + sizeof(struct wire_accept) + WIRE_ENTRY_MAX + ENTRY_MAX_BYTES - 1, s, "payload");
+    violation_at(sizeof(struct wire_header) + sizeof(struct wire_accept) + WIRE_ENTRY_MAX +
+                     ENTRY_MAX_BYTES - 1,
+                 s, "payload");
 }
 
 static void payloads_are_not_looked_at_unless_asked_for(void **state)
@@ -396,7 +405,8 @@ static void on_data_msg(struct wire_peer *p, const struct msg *m, struct buf *pa
 
 static void data_goes_where_the_owner_wants_it(void **state)
 {
-    static const struct wire_handler h = {.on_msg = on_data_msg, .payload_buf = give_buf, .on_closed = on_closed};
+    static const struct wire_handler h = {
+        .on_msg = on_data_msg, .payload_buf = give_buf, .on_closed = on_closed};
     const struct sample *s = nth_sample(MSG_DATA, 0);
     size_t len;
     uint8_t *bytes = bytes_of(s, &len);

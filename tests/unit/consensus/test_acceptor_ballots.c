@@ -1,5 +1,6 @@
-/* The acceptor's promises, Opens and leases (protocol.md A1-A3, A8): what it says to whom, and what must be durable
- * before it does. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The acceptor's promises, Opens and leases (protocol.md A1-A3, A8): what it says to whom, and what
+ * must be durable before it does. */
 #include "tests/lib/consensus/acceptor_rig.h"
 
 /* ---- A1: promises ---- */
@@ -50,8 +51,8 @@ static void test_same_prepare_is_answered_again(void **state)
     assert_null(find(r, ACCEPTOR_PROMISE)); /* nothing new to record */
 }
 
-/* Wrong rule 9: a Promise must list the log as it stands at its record, and let no Accept of a lower ballot slip in
- * behind. */
+/* Wrong rule 9: a Promise must list the log as it stands at its record, and let no Accept of a
+ * lower ballot slip in behind. */
 static void test_promise_covers_what_was_appended_and_nothing_after(void **state)
 {
     struct rig *r = *state;
@@ -212,7 +213,8 @@ static void test_commit_from_disk_stays_below_what_is_lost(void **state)
     assert_int_equal(find(r, ACCEPTOR_COMMIT)->slot, 6);
 }
 
-/* Invariant V: it leaves the stream, may come back to it, and says in all that it says that it does not count. */
+/* Invariant V: it leaves the stream, may come back to it, and says in all that it says that it does
+ * not count. */
 static void test_a_replica_that_needs_a_resync_says_so(void **state)
 {
     struct rig *r = *state;

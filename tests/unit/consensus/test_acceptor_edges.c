@@ -1,5 +1,6 @@
-/* The acceptor at the edges of its rules: late and malformed messages, full tables, and what a restart or a lost value
- * leaves half known. Rule by rule: the other test_acceptor_*.c. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The acceptor at the edges of its rules: late and malformed messages, full tables, and what a
+ * restart or a lost value leaves half known. Rule by rule: the other test_acceptor_*.c. */
 #include "tests/lib/consensus/acceptor_rig.h"
 
 /* ---- messages that come too late, too early or from nowhere ---- */
@@ -47,7 +48,11 @@ static void what_is_no_message_for_an_acceptor_changes_nothing(void **state)
     say(r, 1, force); /* of an operator who looked long ago */
     assert_non_null(sent(r, MSG_NACK));
     assert_int_equal(r->a.force_until_ns, 0);
-    struct msg read = {.type = MSG_READ, .ballot = A(5), .group = GROUP + 1, .target = r->identity, .u.read.watermark = 1};
+    struct msg read = {.type = MSG_READ,
+                       .ballot = A(5),
+                       .group = GROUP + 1,
+                       .target = r->identity,
+                       .u.read.watermark = 1};
     for (unsigned i = 0; i < 2; i++) {
         assert_int_equal(acceptor_read(&r->a, r->now, 1, &read, &r->fx), ACCEPTOR_READ_NACK);
         assert_int_equal(sent(r, MSG_NACK)->msg.u.holder.unknown, 1);
@@ -59,7 +64,8 @@ static void what_is_no_message_for_an_acceptor_changes_nothing(void **state)
     assert_null(find(r, ACCEPTOR_APPEND));
 }
 
-/* The group had 1000 blocks at first. Whether it has more by now only the proposer knows for sure (docs/guide/resize.md S1). */
+/* The group had 1000 blocks at first. Whether it has more by now only the proposer knows for sure
+ * (docs/guide/resize.md S1). */
 static void entries_are_refused_without_a_ballot_but_not_for_where_they_reach(void **state)
 {
     struct rig *r = *state;
@@ -82,7 +88,11 @@ static void pieces_that_do_not_add_up_are_ignored(void **state)
     all_durable(r);
     for (unsigned i = 0; i < 4; i++)
         list[i] = entry(r, 4 + i, A(1));
-    struct acceptor_event good = {.type = ACCEPTOR_CAUGHT_UP, .from = pos(3, A(1)), .through = pos(7, A(1)), .entries = list, .n_entries = 4};
+    struct acceptor_event good = {.type = ACCEPTOR_CAUGHT_UP,
+                                  .from = pos(3, A(1)),
+                                  .through = pos(7, A(1)),
+                                  .entries = list,
+                                  .n_entries = 4};
     struct acceptor_event bad[] = {good, good, good, good};
     bad[0].n_entries = 0;
     bad[1].n_entries = 3;
@@ -151,7 +161,11 @@ static void a_cut_within_what_is_pending_keeps_the_rest_of_it(void **state)
     struct entry *list[4];
     for (uint64_t s = 1; s <= 4; s++) /* 4 and 5 were never chosen */
         list[s - 1] = entry(r, s, s < 4 ? A(1) : B(2));
-    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .from = pos(0, A(0)), .through = pos(4, B(2)), .entries = list, .n_entries = 4});
+    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP,
+                                    .from = pos(0, A(0)),
+                                    .through = pos(4, B(2)),
+                                    .entries = list,
+                                    .n_entries = 4});
     assert_int_equal(find(r, ACCEPTOR_CUT)->slot, 4);
     assert_int_equal(paxos_log_last(&r->a.log).slot, 4);
     assert_int_equal(r->a.durable, 0);
@@ -189,7 +203,8 @@ static void a_trim_below_the_floor_is_nothing(void **state)
 
 /* ---- lost values and memberships that are known in part ---- */
 
-static void with_lost(struct rig *r, uint64_t last, uint32_t n, const uint64_t *lost, const struct membership *committed, const struct membership *uncommitted,
+static void with_lost(struct rig *r, uint64_t last, uint32_t n, const uint64_t *lost,
+                      const struct membership *committed, const struct membership *uncommitted,
                       uint64_t commit)
 {
     static struct paxos_log log;
@@ -204,14 +219,18 @@ static void with_lost(struct rig *r, uint64_t last, uint32_t n, const uint64_t *
                                       .lost = lost,
                                       .commit = commit,
                                       .restarted = true,
-                                      .committed = committed ? *committed : (struct membership){.n_voters = 3},
+                                      .committed = committed ? *committed
+                                                             : (struct membership){.n_voters = 3},
                                       .uncommitted = uncommitted});
 }
 
 static void refill(struct rig *r, uint64_t from, struct entry **list, uint32_t n)
 {
-    step(r, (struct acceptor_event){
-                .type = ACCEPTOR_CAUGHT_UP, .from = pos(from, A(from ? 1 : 0)), .through = pos(from + n, A(1)), .entries = list, .n_entries = n});
+    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP,
+                                    .from = pos(from, A(from ? 1 : 0)),
+                                    .through = pos(from + n, A(1)),
+                                    .entries = list,
+                                    .n_entries = n});
 }
 
 static void durable_stands_below_what_is_refilled_and_what_is_lost(void **state)
@@ -299,7 +318,8 @@ static void a_restart_knows_what_its_checkpoint_knew(void **state)
     static struct paxos_log log; /* what the floor covers is committed, whatever else is known */
     memset(&log, 0, sizeof log);
     log.base = pos(7, A(1));
-    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .commit = 2, .restarted = true});
+    begin(r,
+          &(struct acceptor_state){.promised = A(1), .log = &log, .commit = 2, .restarted = true});
     assert_int_equal(r->a.commit, 7);
 }
 
@@ -329,7 +349,8 @@ static void malformed_logs_are_told_from_logs(void **state)
     assert_false(paxos_runs_valid(&base, 1, runs));
     runs[0].last = UINT64_MAX - 1;
     assert_false(paxos_runs_valid(&base, 1, runs));
-    runs[0] = (struct run){.e = A(BALLOT_ROUND_MAX + 1), .first = 6, .last = 9}; /* nothing could outbid it */
+    runs[0] = (struct run){
+        .e = A(BALLOT_ROUND_MAX + 1), .first = 6, .last = 9}; /* nothing could outbid it */
     assert_false(paxos_runs_valid(&base, 1, runs));
     assert_false(paxos_runs_valid(&base, RUNS_MAX + 1, runs));
     for (uint32_t i = 0; i <= LOST_MAX; i++)
@@ -355,7 +376,8 @@ static void malformed_logs_are_told_from_logs(void **state)
 
     struct membership many = {.n_voters = 255};
     struct uuid nobody = {{0x99}};
-    assert_false(membership_has_voter(&many, &nobody)); /* and looks no further than there are places */
+    assert_false(
+        membership_has_voter(&many, &nobody)); /* and looks no further than there are places */
 }
 
 #define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)

@@ -1,5 +1,6 @@
-/* The acceptor's log (protocol.md A4-A6): what it takes, when that is durable, what is committed; memberships in it,
- * and trimming. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The acceptor's log (protocol.md A4-A6): what it takes, when that is durable, what is committed;
+ * memberships in it, and trimming. */
 #include "tests/lib/consensus/acceptor_rig.h"
 
 /* ---- A4: Accept ---- */
@@ -22,7 +23,8 @@ static void test_accept_replaces_another_ballots_tail(void **state)
     assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.through, 3);
 }
 
-/* Wrong rule 4: the stream of an old proposer must not replace what catch-up has brought as committed since. */
+/* Wrong rule 4: the stream of an old proposer must not replace what catch-up has brought as
+ * committed since. */
 static void test_accept_never_replaces_what_is_committed(void **state)
 {
     struct rig *r = *state;
@@ -88,7 +90,8 @@ static void test_late_bytes_of_an_old_connection(void **state)
     assert_null(find(r, ACCEPTOR_APPEND));
 }
 
-/* The stream went with a connection that nobody else knows: who has nothing to send hears it from a beat. */
+/* The stream went with a connection that nobody else knows: who has nothing to send hears it from a
+ * beat. */
 static void test_a_beat_finds_the_stream_gone(void **state)
 {
     struct rig *r = *state;
@@ -188,7 +191,8 @@ static void test_pending_table_holds_back(void **state)
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
     uint64_t lease = MS, s = 1;
-    while (acceptor_has_room(&r->a)) { /* every append is followed by another record: no two make a run */
+    while (acceptor_has_room(
+        &r->a)) { /* every append is followed by another record: no two make a run */
         accept_on(r, 1, A(1), entry(r, s, A(1)), 0);
         assert_non_null(find(r, ACCEPTOR_APPEND));
         beat(r, A(1), lease++, pos(0, A(0)));
@@ -238,7 +242,9 @@ static void test_commit_needs_an_open_stream_of_the_ballot(void **state)
 
 static void hold_on(struct rig *r, uint32_t link, struct ballot b, uint64_t slot, uint64_t commit)
 {
-    struct msg m = {.type = MSG_ACCEPT, .ballot = b, .u.accept = {.entry = entry(r, slot, b), .commit = commit}};
+    struct msg m = {.type = MSG_ACCEPT,
+                    .ballot = b,
+                    .u.accept = {.entry = entry(r, slot, b), .commit = commit}};
     step(r, (struct acceptor_event){.type = ACCEPTOR_HELD, .link = link, .msg = &m});
 }
 
@@ -286,7 +292,8 @@ static void test_reads(void **state)
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
     fill(r, A(1), 1, 5, A(1));
-    assert_int_equal(read_at(r, A(1), 4), ACCEPTOR_READ_OK); /* the watermark is an announced commit */
+    assert_int_equal(read_at(r, A(1), 4),
+                     ACCEPTOR_READ_OK); /* the watermark is an announced commit */
     assert_int_equal(r->a.commit, 4);
     assert_int_equal(find(r, ACCEPTOR_COMMIT)->slot, 4);
     /* Wrong rule 3, in reads: slot 5 here is A's, not the one B means. */
@@ -321,7 +328,8 @@ static void test_membership_entries(void **state)
     assert_int_equal(p->u.promise.memberships[1].n_voters, 5);
     assert_int_equal(p->u.promise.memberships[1].slot, 2);
     stream(r, A(2), pos(2, A(1)));
-    accept_on(r, 1, A(2), member(r, 3, A(2), 4), 0); /* P9: nobody proposes it before the first one is committed, heard or not */
+    accept_on(r, 1, A(2), member(r, 3, A(2), 4),
+              0); /* P9: nobody proposes it before the first one is committed, heard or not */
     assert_non_null(find(r, ACCEPTOR_APPEND));
     assert_int_equal(r->a.committed.n_voters, 5);
     assert_int_equal(r->a.uncommitted.n_voters, 4);
@@ -335,8 +343,13 @@ static void test_membership_entries(void **state)
 static void test_memberships_by_catchup(void **state)
 {
     struct rig *r = *state;
-    struct entry *list[] = {entry(r, 1, A(1)), member(r, 2, A(1), 5), entry(r, 3, A(1)), member(r, 4, A(1), 4)};
-    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .from = pos(0, A(0)), .through = pos(4, A(1)), .entries = list, .n_entries = 4});
+    struct entry *list[] = {entry(r, 1, A(1)), member(r, 2, A(1), 5), entry(r, 3, A(1)),
+                            member(r, 4, A(1), 4)};
+    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP,
+                                    .from = pos(0, A(0)),
+                                    .through = pos(4, A(1)),
+                                    .entries = list,
+                                    .n_entries = 4});
     assert_int_equal(count(r, ACCEPTOR_MEMBERSHIP), 1);
     assert_int_equal(r->a.committed.n_voters, 4);
     assert_int_equal(r->a.committed.slot, 4);
@@ -358,7 +371,8 @@ static void test_trim(void **state)
     fill(r, A(2), 6, 7, A(2));
 }
 
-/* Catch-up and a checkpoint may overtake a stream; what it still brings lies below the log's base. */
+/* Catch-up and a checkpoint may overtake a stream; what it still brings lies below the log's base.
+ */
 static void test_a_stream_that_was_overtaken(void **state)
 {
     struct rig *r = *state;
@@ -380,7 +394,8 @@ static void test_more_sessions_than_runs(void **state)
         open_on(r, 1, A(s), pos(s - 1, A(s - 1)));
         assert_non_null(sent(r, MSG_OPENED));
         accept_on(r, 1, A(s), entry(r, s, A(s)), 0);
-        if (s > RUNS_MAX) { /* whoever persists them has no more room either, before a checkpoint makes it */
+        if (s > RUNS_MAX) { /* whoever persists them has no more room either, before a checkpoint
+                               makes it */
             assert_null(find(r, ACCEPTOR_APPEND));
             step(r, (struct acceptor_event){.type = ACCEPTOR_TRIM, .trim = s - RUNS_MAX});
             open_on(r, 1, A(s), pos(s - 1, A(s - 1)));

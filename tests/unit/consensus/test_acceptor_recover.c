@@ -1,5 +1,7 @@
-/* The last resort (docs/internals/resync.md "Recovery"): the other voters are gone for good, and an operator makes what stands at
- * one replica the group's. When that is refused, and what it leaves. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The last resort (docs/internals/resync.md "Recovery"): the other voters are gone for good, and an
+ * operator makes what stands at one replica the group's. When that is refused, and what it leaves.
+ */
 #include "tests/lib/consensus/acceptor_rig.h"
 
 static const struct uuid two = {{2}}, three = {{3}};
@@ -22,7 +24,8 @@ static void recover(struct rig *r, struct ballot b)
 {
     struct entry *e = member(r, 0, A(0), 1);
     e->u[0].membership.voter[0] = r->identity;
-    step(r, (struct acceptor_event){.type = ACCEPTOR_RECOVER, .entries = &e, .n_entries = 1, .ballot = b});
+    step(r, (struct acceptor_event){
+                .type = ACCEPTOR_RECOVER, .entries = &e, .n_entries = 1, .ballot = b});
 }
 
 static bool refused_for(const struct rig *r, const char *what)
@@ -42,7 +45,8 @@ static void test_a_survivor_is_made_the_group(void **state)
     assert_int_equal(find(r, ACCEPTOR_CUT)->slot, 4); /* its value is nowhere, and 5 stood on it */
     assert_int_equal(find(r, ACCEPTOR_APPEND)->slot, 4);
     assert_int_equal(count(r, ACCEPTOR_PROMISE), 1);
-    assert_int_equal(find(r, ACCEPTOR_COMMIT)->slot, 3); /* the change itself not before it is durable */
+    assert_int_equal(find(r, ACCEPTOR_COMMIT)->slot,
+                     3); /* the change itself not before it is durable */
     assert_true(holds(r, 3, A(1)) && holds(r, 4, B(2)));
     assert_int_equal(r->a.n_lost, 0);
     all_durable(r);
@@ -55,7 +59,8 @@ static void test_a_survivor_is_made_the_group(void **state)
     assert_non_null(sent(r, MSG_NACK)); /* whoever was under way is outbid */
 }
 
-/* Entries that nobody announced as chosen are the group's as well: nobody can say any more that they were not. */
+/* Entries that nobody announced as chosen are the group's as well: nobody can say any more that
+ * they were not. */
 static void test_a_survivor_without_rot_keeps_all_it_has(void **state)
 {
     struct rig *r = *state;
@@ -76,12 +81,14 @@ static void test_a_survivor_without_rot_keeps_all_it_has(void **state)
     assert_true(uuid_equal(&p->u.promise.memberships[0].voter[0], &r->identity));
 }
 
-/* A lone voter was about to get company, which is gone before it voted: without this no quorum would ever be there again. */
+/* A lone voter was about to get company, which is gone before it voted: without this no quorum
+ * would ever be there again. */
 static void test_a_lone_voter_takes_back_a_change_under_way(void **state)
 {
     struct rig *r = *state;
     struct membership alone = {.n_voters = 1, .size_blocks = 70, .voter = {r->identity}},
-                      both = {.slot = 3, .n_voters = 2, .size_blocks = 80, .voter = {r->identity, two}};
+                      both = {
+                          .slot = 3, .n_voters = 2, .size_blocks = 80, .voter = {r->identity, two}};
     survivor(r, (struct acceptor_state){.committed = alone, .uncommitted = &both, .commit = 2});
     assert_null(acceptor_may_recover(&r->a, r->now));
     recover(r, B(2));
@@ -91,7 +98,8 @@ static void test_a_lone_voter_takes_back_a_change_under_way(void **state)
     assert_int_equal(r->a.committed.n_voters, 1);
     assert_false(r->a.has_uncommitted);
     assert_true(acceptor_is_voter(&r->a));
-    assert_int_equal(r->a.committed.size_blocks, 80); /* its size is that of the log which counts now */
+    assert_int_equal(r->a.committed.size_blocks,
+                     80); /* its size is that of the log which counts now */
     assert_true(refused_for(r, "only voter already"));
 }
 
@@ -99,7 +107,9 @@ static void test_a_lone_voter_takes_back_a_change_under_way(void **state)
 static void test_a_complete_learner_is_made_the_group(void **state)
 {
     struct rig *r = *state;
-    survivor(r, (struct acceptor_state){.committed = {.slot = 3, .n_voters = 1, .size_blocks = 70, .voter = {two}}, .commit = 4});
+    survivor(r, (struct acceptor_state){
+                    .committed = {.slot = 3, .n_voters = 1, .size_blocks = 70, .voter = {two}},
+                    .commit = 4});
     assert_null(acceptor_may_recover(&r->a, r->now));
     recover(r, B(2));
     all_durable(r);
@@ -115,9 +125,17 @@ static void test_a_complete_learner_is_made_the_group(void **state)
 static void test_a_committed_membership_is_cut_as_well(void **state)
 {
     struct rig *r = *state;
-    struct membership first = {.slot = 4, .n_voters = 3, .size_blocks = 70, .voter = {r->identity, two, three}}, second = first;
+    struct membership first = {.slot = 4,
+                               .n_voters = 3,
+                               .size_blocks = 70,
+                               .voter = {r->identity, two, three}},
+                      second = first;
     second.slot = 5;
-    survivor(r, (struct acceptor_state){.n_lost = 1, .lost = (uint64_t[]){2}, .commit = 1, .committed = first, .uncommitted = &second});
+    survivor(r, (struct acceptor_state){.n_lost = 1,
+                                        .lost = (uint64_t[]){2},
+                                        .commit = 1,
+                                        .committed = first,
+                                        .uncommitted = &second});
     recover(r, B(2));
     all_durable(r);
     assert_int_equal(r->a.committed.slot, 2);
@@ -137,7 +155,8 @@ static void test_who_has_nothing_to_say_is_not_recovered(void **state)
     assert_true(refused_for(r, "complete copy"));
     acceptor_set_needs_resync(&r->a, false);
     assert_null(acceptor_may_recover(&r->a, r->now));
-    survivor(r, (struct acceptor_state){.committed = {.n_voters = 2, .voter = {two, three}}, .retired = true});
+    survivor(r, (struct acceptor_state){.committed = {.n_voters = 2, .voter = {two, three}},
+                                        .retired = true});
     assert_true(refused_for(r, "voted out"));
     survivor(r, (struct acceptor_state){.committed = {.n_voters = 1, .voter = {r->identity}}});
     assert_true(refused_for(r, "only voter already"));
@@ -184,7 +203,8 @@ static void test_not_while_a_table_is_full(void **state)
 
     survivor(r, (struct acceptor_state){0});
     stream(r, A(2), pos(5, A(1)));
-    for (uint64_t s = 6, lease = 1; acceptor_has_room(&r->a); s++) { /* a record between two appends: each is a run */
+    for (uint64_t s = 6, lease = 1; acceptor_has_room(&r->a);
+         s++) { /* a record between two appends: each is a run */
         accept_on(r, 1, A(2), entry(r, s, A(2)), 0);
         beat(r, A(2), lease++, pos(0, A(0)));
     }

@@ -1,5 +1,6 @@
-/* How an acceptor that fell behind comes back: catch-up (protocol.md A7), the jump of a copy (docs/internals/resync.md section
- * 3), and what one says that was voted out meanwhile. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* How an acceptor that fell behind comes back: catch-up (protocol.md A7), the jump of a copy
+ * (docs/internals/resync.md section 3), and what one says that was voted out meanwhile. */
 #include "tests/lib/consensus/acceptor_rig.h"
 
 /* ---- A7: catch-up ---- */
@@ -24,8 +25,13 @@ static void test_catchup_replaces_from_the_first_other_entry(void **state)
     fill(r, A(1), 1, 6, A(1));
     prepare(r, B(2), 0);
     all_durable(r);
-    struct entry *list[] = {entry(r, 1, A(1)), entry(r, 2, A(1)), entry(r, 3, B(2)), entry(r, 4, B(2))};
-    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .from = pos(0, A(0)), .through = pos(4, B(2)), .entries = list, .n_entries = 4});
+    struct entry *list[] = {entry(r, 1, A(1)), entry(r, 2, A(1)), entry(r, 3, B(2)),
+                            entry(r, 4, B(2))};
+    step(r, (struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP,
+                                    .from = pos(0, A(0)),
+                                    .through = pos(4, B(2)),
+                                    .entries = list,
+                                    .n_entries = 4});
     assert_int_equal(count(r, ACCEPTOR_CUT), 1);
     assert_int_equal(find(r, ACCEPTOR_CUT)->slot, 3);
     assert_int_equal(count(r, ACCEPTOR_APPEND), 2);
@@ -36,7 +42,8 @@ static void test_catchup_replaces_from_the_first_other_entry(void **state)
     assert_int_equal(find(r, ACCEPTOR_COMMIT)->slot, 4);
 }
 
-/* A peer's log begins above the own commit, but the own log holds its floor: the logs meet there after all. */
+/* A peer's log begins above the own commit, but the own log holds its floor: the logs meet there
+ * after all. */
 static void test_the_floor_of_a_peers_log_confirms_for_the_own_one(void **state)
 {
     struct rig *r = *state;
@@ -107,18 +114,25 @@ static void test_a_piece_behind_an_uncommitted_slot_is_ignored(void **state)
 static void resync_start(struct rig *r, struct log_pos to, const struct membership *m)
 {
     struct membership same = r->a.committed;
-    step(r, (struct acceptor_event){.type = ACCEPTOR_RESYNC_START, .to = to, .membership = m ? m : &same});
+    step(r, (struct acceptor_event){
+                .type = ACCEPTOR_RESYNC_START, .to = to, .membership = m ? m : &same});
 }
 
-/* It was in the majority that chose slots 4 and 5; the value of slot 2 rotted, and the peers' logs begin above it. */
+/* It was in the majority that chose slots 4 and 5; the value of slot 2 rotted, and the peers' logs
+ * begin above it. */
 static void test_a_resync_start_keeps_the_tail_above_what_the_log_holds(void **state)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
     fill(r, A(1), 1, 5, A(1));
     struct paxos_log log = r->a.log;
-    begin(r,
-          &(struct acceptor_state){.promised = A(1), .log = &log, .n_lost = 2, .lost = (uint64_t[]){2, 5}, .commit = 1, .restarted = true, .needs_resync = true});
+    begin(r, &(struct acceptor_state){.promised = A(1),
+                                      .log = &log,
+                                      .n_lost = 2,
+                                      .lost = (uint64_t[]){2, 5},
+                                      .commit = 1,
+                                      .restarted = true,
+                                      .needs_resync = true});
     r->a.identity = r->identity;
     resync_start(r, pos(3, A(1)), NULL);
     assert_null(find(r, ACCEPTOR_CUT));
@@ -166,7 +180,8 @@ static void test_a_resync_start_to_what_the_log_does_not_hold_empties_it(void **
     assert_int_equal(paxos_log_last(&r->a.log).slot, 100);
 }
 
-/* The entries that the stream had matched may be gone after a jump, so the proposer must open the stream again. */
+/* The entries that the stream had matched may be gone after a jump, so the proposer must open the
+ * stream again. */
 static void test_a_resync_start_closes_the_stream(void **state)
 {
     struct rig *r = *state;
@@ -247,37 +262,53 @@ static void test_a_resync_start_brings_the_membership(void **state)
     struct membership uncommitted = with;
     uncommitted.slot = 3;
     struct paxos_log log = {.n = 1, .run = {{A(1), 1, 4}}};
-    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .committed = with, .uncommitted = &uncommitted, .needs_resync = true});
+    begin(r, &(struct acceptor_state){.promised = A(1),
+                                      .log = &log,
+                                      .committed = with,
+                                      .uncommitted = &uncommitted,
+                                      .needs_resync = true});
     assert_true(acceptor_is_voter(&r->a));
     resync_start(r, pos(9, B(2)), &without);
     assert_non_null(find(r, ACCEPTOR_MEMBERSHIP));
     assert_int_equal(r->a.committed.slot, 7);
     assert_false(r->a.has_uncommitted);
     assert_true(r->a.retired);
-    /* Its own uncommitted one at or below the place, in a log that holds the place, is committed. */
-    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .committed = with, .uncommitted = &uncommitted, .needs_resync = true});
+    /* Its own uncommitted one at or below the place, in a log that holds the place, is committed.
+     */
+    begin(r, &(struct acceptor_state){.promised = A(1),
+                                      .log = &log,
+                                      .committed = with,
+                                      .uncommitted = &uncommitted,
+                                      .needs_resync = true});
     resync_start(r, pos(4, A(1)), &with);
     assert_int_equal(r->a.committed.slot, 3);
     assert_false(r->a.has_uncommitted);
     (void)empty;
 }
 
-/* One that stands above the place is not known to be chosen by the jump; it may be, by this replica's vote. */
+/* One that stands above the place is not known to be chosen by the jump; it may be, by this
+ * replica's vote. */
 static void test_a_resync_start_below_an_uncommitted_membership_keeps_it(void **state)
 {
     struct rig *r = *state;
-    struct membership committed = {.n_voters = 3, .voter = {r->identity, {{2}}, {{3}}}}, next = committed;
+    struct membership committed = {.n_voters = 3, .voter = {r->identity, {{2}}, {{3}}}},
+                      next = committed;
     next.slot = 5;
     next.voter[2] = (struct uuid){{4}};
     struct paxos_log log = {.n = 1, .run = {{A(1), 1, 6}}};
-    begin(r, &(struct acceptor_state){.promised = A(1), .log = &log, .committed = committed, .uncommitted = &next, .needs_resync = true});
+    begin(r, &(struct acceptor_state){.promised = A(1),
+                                      .log = &log,
+                                      .committed = committed,
+                                      .uncommitted = &next,
+                                      .needs_resync = true});
     resync_start(r, pos(3, A(1)), &committed);
     assert_int_equal(r->a.commit, 3);
     assert_int_equal(r->a.committed.slot, 0);
     assert_true(r->a.has_uncommitted);
     prepare(r, A(2), 0);
     const struct msg *p = &sent(r, MSG_PROMISE)->msg;
-    assert_int_equal(p->u.promise.n_memberships, 2); /* whoever takes the log over has to ask the new voters as well */
+    assert_int_equal(p->u.promise.n_memberships,
+                     2); /* whoever takes the log over has to ask the new voters as well */
     assert_int_equal(p->u.promise.memberships[1].slot, 5);
     stream(r, A(2), pos(6, A(1)));
     beat(r, A(2), 0, pos(4, A(1)));
@@ -309,7 +340,8 @@ static void test_a_replica_that_was_voted_out_says_so(void **state)
     assert_int_equal(sent(r, MSG_BEAT_ACK)->msg.u.beat_ack.retired, 1);
     simple(r, MSG_QUERY, B(0));
     assert_int_equal(sent(r, MSG_QUERY_ACK)->msg.u.holder.retired, 1);
-    prepare(r, A(2), 0); /* what it knows may be needed by somebody who does not know of the new ones */
+    prepare(r, A(2),
+            0); /* what it knows may be needed by somebody who does not know of the new ones */
     assert_int_equal(sent(r, MSG_PROMISE)->msg.u.promise.retired, 1);
     assert_int_equal(sent(r, MSG_PROMISE)->msg.u.promise.commit.slot, 1);
     prepare(r, A(1), 0);

@@ -1,9 +1,12 @@
-/* A seeded random explorer over real acceptors and proposers (px_cluster.h says what is checked): racing and dying
- * front ends, connections that break and deliver late, records that become durable late and singly, crashes, rot,
- * trimming, catch-up in pieces that come late and twice. When the faults stop, everything must come to rest: the front
- * end serves, every replica has what is chosen.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A seeded random explorer over real acceptors and proposers (px_cluster.h says what is checked):
+ * racing and dying front ends, connections that break and deliver late, records that become durable
+ * late and singly, crashes, rot, trimming, catch-up in pieces that come late and twice. When the
+ * faults stop, everything must come to rest: the front end serves, every replica has what is
+ * chosen.
  *
- *   test_explore [FIRST_SEED N_SEEDS [trace]]     default: some hundred seeds, for the unit test run */
+ *   test_explore [FIRST_SEED N_SEEDS [trace]]     default: some hundred seeds, for the unit test
+ * run */
 #include "tests/lib/consensus/px_cluster.h"
 
 #include <inttypes.h>
@@ -75,12 +78,14 @@ static void step_catchup(struct px_cluster *c)
     }
 }
 
-/* How far back a node may fall: with copying, to its own checkpoint; else no log reaches further back than this anywhere. */
+/* How far back a node may fall: with copying, to its own checkpoint; else no log reaches further
+ * back than this anywhere. */
 static uint64_t trimmed(const struct px_cluster *c, const struct plan *p, unsigned own)
 {
     uint64_t slot = 0;
     if (p->copy)
-        return c->node[own].floor.slot > c->node[own].known_from ? c->node[own].floor.slot : c->node[own].known_from;
+        return c->node[own].floor.slot > c->node[own].known_from ? c->node[own].floor.slot
+                                                                 : c->node[own].known_from;
     for (unsigned n = 0; n < c->n_nodes; n++)
         slot = c->node[n].floor.slot > slot ? c->node[n].floor.slot : slot;
     return slot;
@@ -123,9 +128,11 @@ static void step_resync(struct px_cluster *c)
     for (unsigned k = 0; k < c->n_nodes; k++)
         complete += !c->node[k].needs_resync;
     /* Now and then one that need not: nothing may rest on its judgement. */
-    if (!d->needs_resync && (px_is_too_old(c, n) || (complete == c->n_nodes && px_random(c, 12) == 0)))
+    if (!d->needs_resync &&
+        (px_is_too_old(c, n) || (complete == c->n_nodes && px_random(c, 12) == 0)))
         px_need_resync(c, n);
-    else if (d->needs_resync && (d->resync_started == 0 || px_is_too_old(c, n) || px_random(c, 8) == 0))
+    else if (d->needs_resync &&
+             (d->resync_started == 0 || px_is_too_old(c, n) || px_random(c, 8) == 0))
         px_resync_start(c, n, peer);
     else if (d->needs_resync)
         px_complete(c, n);
@@ -153,7 +160,8 @@ static void step_repair(struct px_cluster *c, const struct plan *p)
 static void step_trim(struct px_cluster *c, const struct plan *p)
 {
     unsigned n = (unsigned)px_random(c, c->n_nodes);
-    /* Without copying, checkpoints go no further than the slowest replica's, whose commit survives a restart so far. */
+    /* Without copying, checkpoints go no further than the slowest replica's, whose commit survives
+     * a restart so far. */
     uint64_t low = c->node[n].a.told;
     for (unsigned k = 0; k < c->n_nodes && !p->copy; k++) {
         uint64_t told = c->node[k].up ? c->node[k].a.told : trimmed(c, p, k);
@@ -163,13 +171,15 @@ static void step_trim(struct px_cluster *c, const struct plan *p)
         px_trim(c, n, 1 + px_random(c, low));
 }
 
-/* A learner is taken in, or voters come or go: one at a time mostly, several at once as the rules allow it too. */
+/* A learner is taken in, or voters come or go: one at a time mostly, several at once as the rules
+ * allow it too. */
 static void step_change(struct px_cluster *c, unsigned f)
 {
     const struct proposer *p = c->front[f].p;
     uint32_t voters = px_voter_mask(c, &p->committed), mask = voters;
     unsigned n = (unsigned)px_random(c, c->n_nodes), out = (unsigned)px_random(c, c->n_nodes);
-    bool learns = c->front[f].link_of[n] != PROPOSER_NOBODY && p->replica[c->front[f].link_of[n]].learner;
+    bool learns =
+        c->front[f].link_of[n] != PROPOSER_NOBODY && p->replica[c->front[f].link_of[n]].learner;
     if (!(voters >> n & 1) && !learns) {
         px_learn(c, f, n);
         return;
@@ -184,7 +194,8 @@ static void step_change(struct px_cluster *c, unsigned f)
     if (m.n_voters < 3 || (mask == voters && m.n_voters == p->committed.n_voters))
         return;
     if (px_random(c, 3) == 0)
-        px_settle(c, f, (uint32_t)px_random(c, 1u << c->n_nodes)); /* the pipeline drains, if it can */
+        px_settle(c, f,
+                  (uint32_t)px_random(c, 1u << c->n_nodes)); /* the pipeline drains, if it can */
     if (c->front[f].p->state == PROPOSER_SERVING)
         c->n_changes += px_change_to(c, f, &m) == 0;
 }
@@ -237,19 +248,26 @@ static void fail(const struct px_cluster *c, const char *what)
     for (unsigned n = 0; n < c->n_nodes; n++) {
         const struct acceptor *a = &c->node[n].a;
         fprintf(stderr,
-                "  node %u: promised %" PRIu64 " commit %" PRIu64 " told %" PRIu64 " durable %" PRIu64 " lost %u stream %d match %d/%" PRIu64 "%s: %s\n", n,
-                a->promised.round, a->commit, a->told, a->durable, a->n_lost, (int)a->stream, a->match_valid, a->match,
-                c->node[n].needs_resync ? " needs resync" : "", px_log_text(c, n, buf, sizeof buf));
+                "  node %u: promised %" PRIu64 " commit %" PRIu64 " told %" PRIu64
+                " durable %" PRIu64 " lost %u stream %d match %d/%" PRIu64 "%s: %s\n",
+                n, a->promised.round, a->commit, a->told, a->durable, a->n_lost, (int)a->stream,
+                a->match_valid, a->match, c->node[n].needs_resync ? " needs resync" : "",
+                px_log_text(c, n, buf, sizeof buf));
     }
     for (unsigned f = 0; f < c->n_fronts; f++) {
         const struct proposer *p = c->front[f].p;
         if (!p)
             continue;
-        fprintf(stderr, "  front %u: alive %d state %d ballot %" PRIu64 " floor %" PRIu64 " chosen %" PRIu64 " next %" PRIu64 " missing %" PRIu64 "\n", f,
-                c->front[f].alive, p->state, p->ballot.round, p->floor, p->chosen, p->next, p->n_missing);
+        fprintf(stderr,
+                "  front %u: alive %d state %d ballot %" PRIu64 " floor %" PRIu64 " chosen %" PRIu64
+                " next %" PRIu64 " missing %" PRIu64 "\n",
+                f, c->front[f].alive, p->state, p->ballot.round, p->floor, p->chosen, p->next,
+                p->n_missing);
         for (unsigned n = 0; n < c->n_nodes; n++)
-            fprintf(stderr, "    replica %u: stream %d promised %d acked %" PRIu64 " commit %" PRIu64 "\n", n, p->replica[n].stream, p->replica[n].has_promised,
-                    p->replica[n].acked, p->replica[n].commit);
+            fprintf(stderr,
+                    "    replica %u: stream %d promised %d acked %" PRIu64 " commit %" PRIu64 "\n",
+                    n, p->replica[n].stream, p->replica[n].has_promised, p->replica[n].acked,
+                    p->replica[n].commit);
     }
     abort();
 }
@@ -298,7 +316,8 @@ static void rest(struct px_cluster *c, const struct plan *p)
 }
 
 struct totals {
-    uint64_t steps, chosen, acked, reads, fenced, unplaced, refills, cuts, mismatch, changes, resync_starts, kept, completed, wiped, wanted;
+    uint64_t steps, chosen, acked, reads, fenced, unplaced, refills, cuts, mismatch, changes,
+        resync_starts, kept, completed, wiped, wanted;
 };
 
 static void run(uint64_t seed, bool trace, struct totals *t)
@@ -328,7 +347,9 @@ static void run(uint64_t seed, bool trace, struct totals *t)
     if (px_random(c, 4) == 0)
         c->retain_bytes = 4096 * (2 + px_random(c, 30));
     if (px_random(c, 3) == 0)
-        c->lease_ns = px_random(c, 2) ? 0 : PX_LEASE_NS / 50; /* off, or so short that holders keep losing it */
+        c->lease_ns = px_random(c, 2)
+                          ? 0
+                          : PX_LEASE_NS / 50; /* off, or so short that holders keep losing it */
     for (unsigned i = 0; i < c->n_nodes; i++)
         c->node[i].skew_ppm = (int64_t)px_random(c, 10000) - 5000;
     for (unsigned f = 0; f < c->n_fronts; f++) {
@@ -370,13 +391,16 @@ int main(int argc, char **argv)
     struct totals t = {0};
     for (uint64_t seed = first; seed < first + n; seed++)
         run(seed, argc > 3, &t);
-    printf("%" PRIu64 " seeds, %" PRIu64 " steps: %" PRIu64 " slots chosen, %" PRIu64 " writes acknowledged, %" PRIu64 " reads, %" PRIu64 " fenced, %" PRIu64
-           " unplaced, %" PRIu64 " cuts, %" PRIu64 " refills, %" PRIu64 " mismatches, %" PRIu64 " membership changes, %" PRIu64 " jumps (%" PRIu64
-           " kept a tail), %" PRIu64 " copied, %" PRIu64 " disks lost, %" PRIu64 " links asked for\n",
-           n, t.steps, t.chosen, t.acked, t.reads, t.fenced, t.unplaced, t.cuts, t.refills, t.mismatch, t.changes, t.resync_starts, t.kept, t.completed, t.wiped,
-           t.wanted);
+    printf("%" PRIu64 " seeds, %" PRIu64 " steps: %" PRIu64 " slots chosen, %" PRIu64
+           " writes acknowledged, %" PRIu64 " reads, %" PRIu64 " fenced, %" PRIu64
+           " unplaced, %" PRIu64 " cuts, %" PRIu64 " refills, %" PRIu64 " mismatches, %" PRIu64
+           " membership changes, %" PRIu64 " jumps (%" PRIu64 " kept a tail), %" PRIu64
+           " copied, %" PRIu64 " disks lost, %" PRIu64 " links asked for\n",
+           n, t.steps, t.chosen, t.acked, t.reads, t.fenced, t.unplaced, t.cuts, t.refills,
+           t.mismatch, t.changes, t.resync_starts, t.kept, t.completed, t.wiped, t.wanted);
     /* An explorer that reaches nothing proves nothing. */
-    bool reached = n < 100 || (t.acked > n && t.reads && t.fenced && t.unplaced && t.cuts && t.refills && t.mismatch && t.changes && t.resync_starts && t.kept &&
+    bool reached = n < 100 || (t.acked > n && t.reads && t.fenced && t.unplaced && t.cuts &&
+                               t.refills && t.mismatch && t.changes && t.resync_starts && t.kept &&
                                t.completed && t.wiped && t.wanted);
     if (!reached)
         fprintf(stderr, "the explorer did not reach what it is for\n");

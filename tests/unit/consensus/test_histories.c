@@ -1,9 +1,11 @@
-/* The histories behind "What looks right and is wrong" (protocol.md): for each wrong rule that has a place in
- * consensus/, the interleaving in which it loses or forks, played with real acceptors and proposers, and what the right
- * rules make of it. px_cluster.c checks agreement all along; tests/mutants/run plants the wrong rules and
- * demands that these (or others) fail.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The histories behind "What looks right and is wrong" (protocol.md): for each wrong rule that has
+ * a place in consensus/, the interleaving in which it loses or forks, played with real acceptors
+ * and proposers, and what the right rules make of it. px_cluster.c checks agreement all along;
+ * tests/mutants/run plants the wrong rules and demands that these (or others) fail.
  *
- * Rules 11, 16 and 18 belong to the store, 15 to the volume session; 17 is in test_acceptor_resync.c. */
+ * Rules 11, 16 and 18 belong to the store, 15 to the volume session; 17 is in
+ * test_acceptor_resync.c. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -93,8 +95,8 @@ static void all_equal(struct px_cluster *c, unsigned f)
             assert_string_equal(px_log_text(c, 0, a, sizeof a), px_log_text(c, n, b, sizeof b));
 }
 
-/* 1. "The newest contact has the newest log." Node 2 was talked to last, but got only an old entry; what 0 and 1 chose
- * is not there. */
+/* 1. "The newest contact has the newest log." Node 2 was talked to last, but got only an old entry;
+ * what 0 and 1 chose is not there. */
 static void test_1_last_contact_is_not_the_newest_log(void **state)
 {
     struct px_cluster *c = begin(state, 3);
@@ -140,7 +142,8 @@ static void test_1_old_entries_keep_their_ballot(void **state)
     all_equal(c, 1);
 }
 
-/* Node 0 holds two writes of front 0 that nobody else has; front 1 has chosen others in their slots, with 1 and 2. */
+/* Node 0 holds two writes of front 0 that nobody else has; front 1 has chosen others in their
+ * slots, with 1 and 2. */
 static void fork_at_node_0(struct px_cluster *c, uint32_t *mine)
 {
     attach(c, 0, ALL);
@@ -178,25 +181,34 @@ static void test_3_watermark_of_unmatched_slots(void **state)
     uint32_t w;
     fork_at_node_0(c, &w);
     px_connect(c, 1, 0);
-    struct msg m = {.type = MSG_BEAT, .group = PX_GROUP, .target = c->node[0].identity, .ballot = c->front[1].p->ballot};
+    struct msg m = {.type = MSG_BEAT,
+                    .group = PX_GROUP,
+                    .target = c->node[0].identity,
+                    .ballot = c->front[1].p->ballot};
     m.u.beat.commit = (struct log_pos){.slot = 3, .e = c->front[1].p->ballot};
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = 99, .msg = &m};
     /* The promise came from elsewhere; the stream is not open. */
-    struct msg p = {.type = MSG_PREPARE, .group = PX_GROUP, .target = c->node[0].identity, .ballot = c->front[1].p->ballot};
+    struct msg p = {.type = MSG_PREPARE,
+                    .group = PX_GROUP,
+                    .target = c->node[0].identity,
+                    .ballot = c->front[1].p->ballot};
     px_node_step(c, 0, &(struct acceptor_event){.type = ACCEPTOR_MSG, .link = 99, .msg = &p});
     px_durable(c, 0, UINT32_MAX);
     px_node_step(c, 0, &ev);
     assert_true(c->node[0].a.commit < 2);
     assert_true(c->node[0].wants_catchup);
-    struct msg r = {.type = MSG_READ, .group = PX_GROUP, .target = c->node[0].identity, .ballot = c->front[1].p->ballot};
+    struct msg r = {.type = MSG_READ,
+                    .group = PX_GROUP,
+                    .target = c->node[0].identity,
+                    .ballot = c->front[1].p->ballot};
     r.u.read.watermark = 3;
     assert_int_equal(acceptor_read(&c->node[0].a, c->now_ns, 99, &r, &c->fx), ACCEPTOR_READ_BEHIND);
     all_equal(c, 1);
     assert_true(node_has(c, 0, w));
 }
 
-/* 4. The old front end's stream to node 0 is open and full; meanwhile node 0 has learned from node 1 what the new one
- * chose. */
+/* 4. The old front end's stream to node 0 is open and full; meanwhile node 0 has learned from node
+ * 1 what the new one chose. */
 static void test_4_old_stream_against_catch_up(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -222,8 +234,8 @@ static void test_4_old_stream_against_catch_up(void **state)
     all_equal(c, 1);
 }
 
-/* 5. "The first Accept of a ballot cuts the tail." The bytes of an earlier connection arrive after a later one has
- * brought more, which is acknowledged. */
+/* 5. "The first Accept of a ballot cuts the tail." The bytes of an earlier connection arrive after
+ * a later one has brought more, which is acknowledged. */
 static void test_5_replayed_stream_cuts_nothing(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -252,8 +264,8 @@ static void test_5_replayed_stream_cuts_nothing(void **state)
     all_equal(c, 1);
 }
 
-/* 6. A change from {0,1,2} to {2,3,4} reached only node 2. Whoever took it for granted would have a majority without 0
- * and 1, beside one without 3 and 4. */
+/* 6. A change from {0,1,2} to {2,3,4} reached only node 2. Whoever took it for granted would have a
+ * majority without 0 and 1, beside one without 3 and 4. */
 static void test_6_uncommitted_membership_decides_nothing(void **state)
 {
     struct px_cluster *c = px_new_group(1, 5, 3, 3);
@@ -272,8 +284,8 @@ static void test_6_uncommitted_membership_decides_nothing(void **state)
     connect_to(c, 1, NODE(2) | NODE(3) | NODE(4));
     px_settle(c, 1, 31);
     assert_int_equal(c->front[1].p->state, PROPOSER_PREPARING);
-    /* Front 2 reaches 0 and 1: a majority of what is committed, and their logs know of no other. (4, which knows of
-     * nothing, only makes up the number to be asked first.) */
+    /* Front 2 reaches 0 and 1: a majority of what is committed, and their logs know of no other.
+     * (4, which knows of nothing, only makes up the number to be asked first.) */
     attach(c, 2, NODE(0) | NODE(1) | NODE(4));
     uint32_t w = px_write(c, 2);
     px_settle(c, 2, 31);
@@ -322,7 +334,8 @@ static void test_6_membership_change_completes(void **state)
 
 /* ---- changing the voters (docs/internals/resync.md section 6) ---- */
 
-/* Everything about to happen between f and the nodes of mask, one message or record at a time, `n` of them at most. */
+/* Everything about to happen between f and the nodes of mask, one message or record at a time, `n`
+ * of them at most. */
 static unsigned some_steps(struct px_cluster *c, unsigned f, uint32_t mask, unsigned n)
 {
     unsigned done = 0;
@@ -343,7 +356,8 @@ static unsigned some_steps(struct px_cluster *c, unsigned f, uint32_t mask, unsi
     return done;
 }
 
-/* Four nodes, three voters; 3 is a learner, complete, when node 0's disk is lost and node 3 is to take its place. */
+/* Four nodes, three voters; 3 is a learner, complete, when node 0's disk is lost and node 3 is to
+ * take its place. */
 static struct px_cluster *replacing(void **state, uint32_t *w)
 {
     struct px_cluster *c = px_new_group(1, 4, 3, 2);
@@ -381,9 +395,9 @@ static struct px_cluster *replacing(void **state, uint32_t *w)
     return c;
 }
 
-/* The front end dies after each number of steps from proposing on. Its successor has the old configuration, and no more than
- * a majority of either; whatever it finds it ends, or it was nothing. Then the group serves with one more of the old ones
- * away, if the change was made. */
+/* The front end dies after each number of steps from proposing on. Its successor has the old
+ * configuration, and no more than a majority of either; whatever it finds it ends, or it was
+ * nothing. Then the group serves with one more of the old ones away, if the change was made. */
 static void test_a_change_survives_the_death_of_its_proposer_at_any_point(void **state)
 {
     bool made[2] = {false, false}, over = false;
@@ -424,7 +438,8 @@ static void test_a_change_survives_the_death_of_its_proposer_at_any_point(void *
     assert_true(made[0] && made[1]);
 }
 
-/* 0 was away while it was replaced. Back again it hears of it from its peers, and says so; it is no part of any majority. */
+/* 0 was away while it was replaced. Back again it hears of it from its peers, and says so; it is no
+ * part of any majority. */
 static void test_a_replaced_voter_that_returns_is_retired(void **state)
 {
     uint32_t w;
@@ -469,8 +484,9 @@ static void test_a_replaced_voter_that_returns_is_retired(void **state)
     assert_true(px_converge(c, 1, 100));
 }
 
-/* 18. Node 1's disk is lost and another one stands there. It is nobody: with it and node 2 there is no majority of {0, 1, 2},
- * and what 0 and 1 chose is not forgotten. As a learner it gets everything and takes the lost one's place. */
+/* 18. Node 1's disk is lost and another one stands there. It is nobody: with it and node 2 there is
+ * no majority of {0, 1, 2}, and what 0 and 1 chose is not forgotten. As a learner it gets
+ * everything and takes the lost one's place. */
 static void test_18_a_wiped_disk_is_somebody_else(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -522,7 +538,8 @@ static void test_18_a_wiped_disk_is_somebody_else(void **state)
     acked(c, x);
 }
 
-/* The complete learner alone holds the newest log: it may be chosen, and what it holds of the change is found in it. */
+/* The complete learner alone holds the newest log: it may be chosen, and what it holds of the
+ * change is found in it. */
 static void test_three_to_five_and_back(void **state)
 {
     struct px_cluster *c = px_new_group(1, 5, 3, 1);
@@ -566,7 +583,8 @@ static void test_three_to_five_and_back(void **state)
     acked(c, x);
 }
 
-/* 7. Node 1 lost what its peers' logs do not reach any more. It answers, but no majority is made of it. */
+/* 7. Node 1 lost what its peers' logs do not reach any more. It answers, but no majority is made of
+ * it. */
 static void test_7_needs_resync_is_no_voter(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -583,7 +601,8 @@ static void test_7_needs_resync_is_no_voter(void **state)
         px_tick(c, 1);
         px_settle(c, 1, ALL);
         c->now_ns += PX_BEAT_NS;
-        assert_true(c->front[1].p->state < PROPOSER_RECOVERING || c->front[1].p->state == PROPOSER_WAITING);
+        assert_true(c->front[1].p->state < PROPOSER_RECOVERING ||
+                    c->front[1].p->state == PROPOSER_WAITING);
     }
     px_restart(c, 0, 0);
     px_connect(c, 1, 0);
@@ -594,9 +613,9 @@ static void test_7_needs_resync_is_no_voter(void **state)
     assert_true(node_has(c, 2, w));
 }
 
-/* Emptying the log at a jump although it holds the place. Writes a, b stand on 0 and 1 (2 is slow); slot 2 rots at 1, and
- * 0's log begins above it by then: 1 jumps to what 0 has applied, which is below b. Then 0's machine is away, with no disk
- * lost: b is on 1 and must be found there. */
+/* Emptying the log at a jump although it holds the place. Writes a, b stand on 0 and 1 (2 is slow);
+ * slot 2 rots at 1, and 0's log begins above it by then: 1 jumps to what 0 has applied, which is
+ * below b. Then 0's machine is away, with no disk lost: b is on 1 and must be found there. */
 static void test_a_resync_start_forgets_nothing_that_its_vote_chose(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -661,7 +680,8 @@ static void test_a_resync_start_that_was_not_durable_has_not_been(void **state)
     assert_false(c->node[2].a.needs_resync);
 }
 
-/* 8. A checkpoint (trim) and a restart later, the promise still stands against the old stream's bytes. */
+/* 8. A checkpoint (trim) and a restart later, the promise still stands against the old stream's
+ * bytes. */
 static void test_8_promise_outlives_checkpoint_and_restart(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -690,8 +710,8 @@ static void test_8_promise_outlives_checkpoint_and_restart(void **state)
     all_equal(c, 1);
 }
 
-/* 9. An Accept of the old ballot arrives when the Promise of the new one is under way to the disk: it is not in the
- * Promise, so it must not be acknowledged. */
+/* 9. An Accept of the old ballot arrives when the Promise of the new one is under way to the disk:
+ * it is not in the Promise, so it must not be acknowledged. */
 static void test_9_no_accept_behind_the_promise(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -722,7 +742,8 @@ static void test_9_no_accept_behind_the_promise(void **state)
     all_equal(c, 1);
 }
 
-/* 10. The same place, a new process: its ballots are new. The answers to the old one's Prepare count for nothing. */
+/* 10. The same place, a new process: its ballots are new. The answers to the old one's Prepare
+ * count for nothing. */
 static void test_10_ballots_are_never_reused(void **state)
 {
     struct px_cluster *c = begin(state, 1);
@@ -744,8 +765,8 @@ static void test_10_ballots_are_never_reused(void **state)
     all_equal(c, 0);
 }
 
-/* 12. Chosen by 0 and 1; 0's value rots, 1 is away. Nobody who answers can give it, but it may be chosen: no attach
- * before 1 is back. */
+/* 12. Chosen by 0 and 1; 0's value rots, 1 is away. Nobody who answers can give it, but it may be
+ * chosen: no attach before 1 is back. */
 static void test_12_lost_but_maybe_chosen(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -775,7 +796,8 @@ static void test_12_lost_but_maybe_chosen(void **state)
         assert_true(node_has(c, n, w));
 }
 
-/* ... and one that only node 0 ever had is given up as soon as both others say so, and not before. */
+/* ... and one that only node 0 ever had is given up as soon as both others say so, and not before.
+ */
 static void test_12_lost_and_never_chosen(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -799,8 +821,8 @@ static void test_12_lost_and_never_chosen(void **state)
     assert_int_equal(c->node[0].a.n_lost, 0);
 }
 
-/* 13. Front 0 reads under the leases of 0 and 1. Node 1 restarts: front 1, with 1 and 2, must not get anything chosen
- * while front 0 may still read. */
+/* 13. Front 0 reads under the leases of 0 and 1. Node 1 restarts: front 1, with 1 and 2, must not
+ * get anything chosen while front 0 may still read. */
 static void test_13_lease_outlives_a_restart(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -823,7 +845,8 @@ static void test_13_lease_outlives_a_restart(void **state)
             acked(c, w);
         }
         px_read(c, 0, 0); /* checks that no acknowledged write is missed */
-        assert_int_equal(proposer_can_read(c->front[0].p, c->now_ns, &watermark), c->now_ns < until);
+        assert_int_equal(proposer_can_read(c->front[0].p, c->now_ns, &watermark),
+                         c->now_ns < until);
         c->now_ns += PX_LEASE_NS / 20;
     }
     assert_true(takeover >= until);
@@ -857,7 +880,8 @@ static void test_13_holder_is_named_and_release_frees(void **state)
     assert_true(px_converge(c, 1, 15)); /* within a second: it polls */
 }
 
-/* 14. Front 0 was cut off with writes pending; front 1 served meanwhile. What front 0 still has must not come after it.
+/* 14. Front 0 was cut off with writes pending; front 1 served meanwhile. What front 0 still has
+ * must not come after it.
  */
 static void test_14_no_resuming_after_a_foreign_session(void **state)
 {
@@ -890,8 +914,8 @@ static void test_14_no_resuming_after_a_foreign_session(void **state)
         assert_true(c->chosen[s].id != c->op[a].id);
 }
 
-/* ... but when nobody served in between it goes on: what is found is acknowledged once, the rest is proposed again, in
- * order. */
+/* ... but when nobody served in between it goes on: what is found is acknowledged once, the rest is
+ * proposed again, in order. */
 static void test_14_resuming_when_nobody_served_between(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -923,7 +947,8 @@ static void test_14_resuming_when_nobody_served_between(void **state)
     all_equal(c, 0);
 }
 
-/* All at once, in the middle of it: nothing that was acknowledged is missing, whatever landed of the rest. */
+/* All at once, in the middle of it: nothing that was acknowledged is missing, whatever landed of
+ * the rest. */
 static void test_power_cut_of_everything(void **state)
 {
     struct px_cluster *c = begin(state, 1);

@@ -1,5 +1,6 @@
-/* Logs as runs of one ballot each: finding the last place that two have in common, their order, and what may come from
- * outside. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Logs as runs of one ballot each: finding the last place that two have in common, their order, and
+ * what may come from outside. */
 #include "tests/lib/consensus/acceptor_rig.h"
 
 /* ---- logs as runs ---- */
@@ -11,7 +12,12 @@ static void test_log_match(void **state)
     assert_true(paxos_log_match(a, b, &m));
     assert_int_equal(m.slot, 0);
     for (uint64_t s = 1; s <= 10; s++) {
-        struct ballot e = s <= 3 ? A(1) : s <= 7 ? A(2) : A(4), f = s <= 3 ? A(1) : s <= 5 ? A(2) : B(3);
+        struct ballot e = s <= 3   ? A(1)
+                          : s <= 7 ? A(2)
+                                   : A(4),
+                      f = s <= 3   ? A(1)
+                          : s <= 5 ? A(2)
+                                   : B(3);
         assert_true(paxos_log_append(a, s, &e));
         assert_true(paxos_log_append(b, s, &f));
     }
@@ -34,7 +40,8 @@ static void test_log_match(void **state)
     free(b);
 }
 
-/* Wrong rule 1: the ballot of the last entry decides, then the length; not the length, not the last contact. */
+/* Wrong rule 1: the ballot of the last entry decides, then the length; not the length, not the last
+ * contact. */
 static void test_order_of_logs(void **state)
 {
     struct log_pos longer = pos(9, A(1)), newer = pos(5, A(2)), newest = pos(6, A(2));
@@ -48,7 +55,8 @@ static void test_runs_from_outside_are_checked(void **state)
     struct log_pos base = pos(2, A(1));
     struct run ok[] = {{A(1), 3, 4}, {A(2), 5, 5}};
     assert_true(paxos_runs_valid(&base, 2, ok));
-    struct run gap[] = {{A(1), 4, 4}}, reversed[] = {{A(1), 3, 2}}, falls[] = {{A(2), 3, 3}, {A(1), 4, 4}}, twice[] = {{A(2), 3, 3}, {A(2), 4, 4}},
+    struct run gap[] = {{A(1), 4, 4}}, reversed[] = {{A(1), 3, 2}},
+               falls[] = {{A(2), 3, 3}, {A(1), 4, 4}}, twice[] = {{A(2), 3, 3}, {A(2), 4, 4}},
                below[] = {{A(0), 3, 3}};
     assert_false(paxos_runs_valid(&base, 1, gap));
     assert_false(paxos_runs_valid(&base, 1, reversed));

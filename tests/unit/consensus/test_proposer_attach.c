@@ -1,5 +1,6 @@
-/* The proposer becomes the holder, stays it or loses it (protocol.md P1, P7, P8), against answers written by hand:
- * attaching, a lost ballot and what becomes of the own writes, leases. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The proposer becomes the holder, stays it or loses it (protocol.md P1, P7, P8), against answers
+ * written by hand: attaching, a lost ballot and what becomes of the own writes, leases. */
 #include "tests/lib/consensus/proposer_rig.h"
 
 /* ---- P1 ---- */
@@ -41,7 +42,8 @@ static void test_no_majority_to_ask(void **state)
     up(r, 2);
     assert_non_null(sent(r, 2, MSG_QUERY));
     query_ack(r, 2, NULL, 0, zero);
-    assert_int_equal(r->p.state, PROPOSER_QUERYING); /* the first one's answer belongs to the earlier question */
+    assert_int_equal(
+        r->p.state, PROPOSER_QUERYING); /* the first one's answer belongs to the earlier question */
     query_ack(r, 0, NULL, 0, zero);
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
 }
@@ -74,7 +76,8 @@ static void test_losers_release_and_back_off(void **state)
         tick(r, r->p.retry_at_ns - r->now);
         query_ack(r, 0, NULL, 0, zero);
         query_ack(r, 1, NULL, 0, zero);
-        assert_int_equal(r->p.ballot.round, 10 + i); /* a round is never used twice (wrong rule 10) */
+        assert_int_equal(r->p.ballot.round,
+                         10 + i); /* a round is never used twice (wrong rule 10) */
         nack(r, 1, NULL, 0, other(10 + (uint64_t)i));
     }
     assert_true(r->p.retry_at_ns - r->now > 4 * first);
@@ -133,19 +136,22 @@ static void test_own_writes_found_and_not_found(void **state)
     struct log_text t = {.n_runs = 1, .run = {{mine(1), 1, 4}}, .commit = pos(2, mine(1))};
     promise(r, 0, &t);
     promise(r, 1, &t);
-    assert_int_equal(n_sent(r, MSG_FETCH), 0); /* what is known to be chosen, and the own ones, are here */
+    assert_int_equal(n_sent(r, MSG_FETCH),
+                     0); /* what is known to be chosen, and the own ones, are here */
     session_entry(r);
     assert_int_equal(r->p.session_slot, 5);
-    assert_int_equal(r->p.recovered_commit.slot, 3); /* it saw that chosen itself, whatever the replicas remember */
+    assert_int_equal(r->p.recovered_commit.slot,
+                     3); /* it saw that chosen itself, whatever the replicas remember */
     opened(r, 0, 4);
     opened(r, 1, 4);
     accepted(r, 0, 4);
     accepted(r, 1, 4);
     accepted(r, 0, 5);
-    assert_null(find(r, PROPOSER_UNPLACED)); /* not before the session start is chosen: the old places could come back */
+    assert_null(find(r, PROPOSER_UNPLACED)); /* not before the session start is chosen: the old
+                                                places could come back */
     accepted(r, 1, 5);
-    /* In order, before the CHOSEN that covers their old slots' numbers, in the state in which they may be submitted
-     * again. */
+    /* In order, before the CHOSEN that covers their old slots' numbers, in the state in which they
+     * may be submitted again. */
     assert_int_equal(r->effect[0].type, PROPOSER_UNPLACED);
     assert_ptr_equal(r->effect[0].entry, e[3]);
     assert_int_equal(r->effect[1].type, PROPOSER_UNPLACED);
@@ -158,8 +164,8 @@ static void test_own_writes_found_and_not_found(void **state)
     assert_int_equal(e[3]->slot, 6);
 }
 
-/* An attempt that sees a shorter log fails; the next one finds the writes after all. They must not have been given back
- * in between. */
+/* An attempt that sees a shorter log fails; the next one finds the writes after all. They must not
+ * have been given back in between. */
 static void test_a_place_that_comes_back(void **state)
 {
     struct rig *r = *state;
@@ -175,7 +181,8 @@ static void test_a_place_that_comes_back(void **state)
     tick(r, 200 * MS);
     query_ack(r, 0, NULL, 0, other(11));
     query_ack(r, 2, NULL, 0, other(11));
-    promise(r, 2, &(struct log_text){.n_runs = 1, .run = {{mine(1), 1, 6}}, .commit = pos(3, mine(1))});
+    promise(r, 2,
+            &(struct log_text){.n_runs = 1, .run = {{mine(1), 1, 6}}, .commit = pos(3, mine(1))});
     promise(r, 1, &shorter);
     session_entry(r);
     assert_int_equal(r->p.session_slot, 7);
@@ -197,7 +204,8 @@ static void test_fenced_by_a_foreign_session_start(void **state)
     struct rig *r = *state;
     struct entry *e[5];
     lose(r, e);
-    struct log_text t = {.n_runs = 2, .run = {{mine(1), 1, 4}, {other(7), 5, 5}}, .commit = pos(3, mine(1))};
+    struct log_text t = {
+        .n_runs = 2, .run = {{mine(1), 1, 4}, {other(7), 5, 5}}, .commit = pos(3, mine(1))};
     promise(r, 0, &t);
     promise(r, 1, &t);
     assert_int_equal(r->p.state, PROPOSER_FENCED);

@@ -1,17 +1,22 @@
-/* Which log the proposer takes over (protocol.md P2, P3), against answers written by hand: what it must not take for
- * chosen, and what it must not lose. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Which log the proposer takes over (protocol.md P2, P3), against answers written by hand: what it
+ * must not take for chosen, and what it must not lose. */
 #include "tests/lib/consensus/proposer_rig.h"
 
 /* ---- P2: the choice ---- */
 
-/* Wrong rule 1: by length, slot 9 of ballot 1 would win, and with it slot 5 of ballot 2, which may be chosen, would be
- * lost. */
+/* Wrong rule 1: by length, slot 9 of ballot 1 would win, and with it slot 5 of ballot 2, which may
+ * be chosen, would be lost. */
 static void test_best_log_by_ballot_then_length(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    promise(r, 0, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 9}}, .commit = pos(2, other(1))});
-    promise(r, 1, &(struct log_text){.n_runs = 2, .run = {{other(1), 1, 4}, {other(2), 5, 5}}, .commit = pos(4, other(1))});
+    promise(r, 0,
+            &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 9}}, .commit = pos(2, other(1))});
+    promise(r, 1,
+            &(struct log_text){.n_runs = 2,
+                               .run = {{other(1), 1, 4}, {other(2), 5, 5}},
+                               .commit = pos(4, other(1))});
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
     assert_int_equal(paxos_log_last(&r->p.log).slot, 5);
     assert_int_equal(r->p.recovered_commit.slot, 4); /* W: the highest commit of any answer */
@@ -30,9 +35,11 @@ static void test_best_log_by_ballot_then_length(void **state)
     assert_int_equal(n_sent(r, MSG_ACCEPT), 1);
     const struct proposer_effect *a = sent(r, 0, MSG_ACCEPT);
     struct ballot e = other(2);
-    assert_true(ballot_equal(&a->msg.u.accept.entry->e, &e)); /* older entries keep their e (wrong rule 1, second half) */
+    assert_true(ballot_equal(&a->msg.u.accept.entry->e,
+                             &e)); /* older entries keep their e (wrong rule 1, second half) */
     assert_int_equal(a->msg.u.accept.commit, 4);
-    /* The session start follows when a quorum has what is below it: attempts that get no further leave nothing behind. */
+    /* The session start follows when a quorum has what is below it: attempts that get no further
+     * leave nothing behind. */
     opened(r, 1, 5);
     accepted(r, 1, 5);
     assert_int_equal(n_sent(r, MSG_ACCEPT), 0);
@@ -67,7 +74,10 @@ static void test_answers_that_cannot_be(void **state)
     promise(r, 0, &(struct log_text){.n_runs = 1, .run = {{other(1), 2, 3}}}); /* a gap */
     assert_non_null(find(r, PROPOSER_DISCONNECT));
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
-    promise(r, 1, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 3}}, .commit = pos(2, other(2))}); /* committed what it does not hold */
+    promise(r, 1,
+            &(struct log_text){.n_runs = 1,
+                               .run = {{other(1), 1, 3}},
+                               .commit = pos(2, other(2))}); /* committed what it does not hold */
     assert_non_null(find(r, PROPOSER_DISCONNECT));
     promise(r, 2, &(struct log_text){.n_lost = 1, .lost = {4}});
     assert_non_null(find(r, PROPOSER_DISCONNECT));
@@ -79,11 +89,15 @@ static void test_answers_that_cannot_be(void **state)
 /* {0, 1, 2}, and {2, 3, 4} in slot 2, above the commit. */
 static struct log_text with_two_memberships(void)
 {
-    return (struct log_text){
-        .n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1)), .n_memberships = 2, .membership = {voters(0, 3, 0), voters(2, 3, 2)}};
+    return (struct log_text){.n_runs = 1,
+                             .run = {{other(1), 1, 2}},
+                             .commit = pos(1, other(1)),
+                             .n_memberships = 2,
+                             .membership = {voters(0, 3, 0), voters(2, 3, 2)}};
 }
 
-/* Wrong rule 6: the uncommitted membership in the chosen log asks for both quorums, and replaces nothing. */
+/* Wrong rule 6: the uncommitted membership in the chosen log asks for both quorums, and replaces
+ * nothing. */
 static void test_uncommitted_membership_needs_both(void **state)
 {
     struct rig *r = *state;
@@ -94,7 +108,8 @@ static void test_uncommitted_membership_needs_both(void **state)
     promise(r, 0, &without);
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
     promise(r, 1, &with);
-    assert_int_equal(r->p.state, PROPOSER_PREPARING); /* {0, 1}: the old majority, none of the new */
+    assert_int_equal(r->p.state,
+                     PROPOSER_PREPARING); /* {0, 1}: the old majority, none of the new */
     assert_true(r->p.has_uncommitted);
     promise(r, 3, &without);
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
@@ -120,8 +135,8 @@ static void test_uncommitted_membership_needs_both(void **state)
     assert_true(membership_has_voter(&r->p.committed, &(struct uuid[1]){node_id(4)}[0]));
 }
 
-/* One slot, two memberships: a disk that was put in by making the group anew on it. A majority of the wrong one would
- * not meet those that chose. */
+/* One slot, two memberships: a disk that was put in by making the group anew on it. A majority of
+ * the wrong one would not meet those that chose. */
 static void test_conflicting_memberships_are_not_believed(void **state)
 {
     struct rig *r = *state;
@@ -148,14 +163,18 @@ static void test_new_voters_alone_are_no_quorum(void **state)
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
 }
 
-/* The membership's value was lost at those who listed their logs: it comes with a value, and asks for both all the
- * same. */
+/* The membership's value was lost at those who listed their logs: it comes with a value, and asks
+ * for both all the same. */
 static void test_membership_found_by_its_value(void **state)
 {
     struct rig *r = *state;
     begin(r, 4);
     preparing(r);
-    struct log_text lost = {.n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1)), .n_lost = 1, .lost = {2}};
+    struct log_text lost = {.n_runs = 1,
+                            .run = {{other(1), 1, 2}},
+                            .commit = pos(1, other(1)),
+                            .n_lost = 1,
+                            .lost = {2}};
     struct log_text holds = {.n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1))};
     promise(r, 0, &lost);
     promise(r, 1, &holds);
@@ -174,9 +193,14 @@ static void test_lost_slot_that_may_be_chosen_is_waited_for(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    struct log_text lost = {.n_runs = 1, .run = {{other(1), 1, 3}}, .commit = pos(1, other(1)), .n_lost = 1, .lost = {2}};
+    struct log_text lost = {.n_runs = 1,
+                            .run = {{other(1), 1, 3}},
+                            .commit = pos(1, other(1)),
+                            .n_lost = 1,
+                            .lost = {2}};
     promise(r, 0, &lost);
-    promise(r, 1, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 1}}, .commit = pos(1, other(1))});
+    promise(r, 1,
+            &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 1}}, .commit = pos(1, other(1))});
     /* Replica 0 lost it, 1 does not have it, 2 was not heard: 0 and 2 may be a majority. */
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
     assert_int_equal(n_sent(r, MSG_FETCH), 1);
@@ -187,7 +211,8 @@ static void test_lost_slot_that_may_be_chosen_is_waited_for(void **state)
     assert_null(find(r, PROPOSER_WANT_SESSION_ENTRY));
     assert_int_equal(r->p.next, 4);
     /* The third one has it. */
-    promise(r, 2, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1))});
+    promise(r, 2,
+            &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1))});
     assert_non_null(sent(r, 2, MSG_FETCH));
     value(r, 2, 2, other(1), ENTRY_WRITE);
     assert_non_null(find(r, PROPOSER_WANT_SESSION_ENTRY));
@@ -199,7 +224,11 @@ static void test_lost_slot_that_was_never_chosen_is_cut(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    struct log_text lost = {.n_runs = 1, .run = {{other(1), 1, 3}}, .commit = pos(1, other(1)), .n_lost = 1, .lost = {2}};
+    struct log_text lost = {.n_runs = 1,
+                            .run = {{other(1), 1, 3}},
+                            .commit = pos(1, other(1)),
+                            .n_lost = 1,
+                            .lost = {2}};
     struct log_text shorter = {.n_runs = 1, .run = {{other(1), 1, 1}}, .commit = pos(1, other(1))};
     promise(r, 0, &lost);
     promise(r, 1, &shorter);
@@ -217,7 +246,11 @@ static void test_a_replica_is_opened_below_what_it_lost(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    struct log_text lost = {.n_runs = 1, .run = {{other(1), 1, 5}}, .commit = pos(2, other(1)), .n_lost = 2, .lost = {4, 5}};
+    struct log_text lost = {.n_runs = 1,
+                            .run = {{other(1), 1, 5}},
+                            .commit = pos(2, other(1)),
+                            .n_lost = 2,
+                            .lost = {4, 5}};
     struct log_text whole = {.n_runs = 1, .run = {{other(1), 1, 5}}, .commit = pos(2, other(1))};
     promise(r, 0, &lost);
     promise(r, 1, &whole);
@@ -241,7 +274,11 @@ static void test_lost_at_two_is_never_shortened(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    struct log_text lost = {.n_runs = 1, .run = {{other(1), 1, 3}}, .commit = pos(1, other(1)), .n_lost = 1, .lost = {3}};
+    struct log_text lost = {.n_runs = 1,
+                            .run = {{other(1), 1, 3}},
+                            .commit = pos(1, other(1)),
+                            .n_lost = 1,
+                            .lost = {3}};
     struct log_text shorter = {.n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1))};
     promise(r, 0, &lost);
     promise(r, 1, &lost);
@@ -301,14 +338,18 @@ static void test_a_tail_longer_than_the_ring(void **state)
     assert_int_equal(sent(r, 2, MSG_BEAT)->msg.u.beat.commit.slot, 101);
 }
 
-/* What nobody can donate would have to pass through here (test_what_nobody_can_serve_passes_through_the_ring), and does not
- * fit. The group goes on with what does: its committed slots are for catch-up to bring, as soon as anybody can. */
+/* What nobody can donate would have to pass through here
+ * (test_what_nobody_can_serve_passes_through_the_ring), and does not fit. The group goes on with
+ * what does: its committed slots are for catch-up to bring, as soon as anybody can. */
 static void test_what_nobody_can_serve_does_not_fit(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    promise(r, 2, &(struct log_text){.base = pos(40, other(1)), .commit = pos(40, other(1)), .needs_resync = 1});
-    promise(r, 0, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 41}}, .n_lost = 1, .lost = {1}});
+    promise(r, 2,
+            &(struct log_text){
+                .base = pos(40, other(1)), .commit = pos(40, other(1)), .needs_resync = 1});
+    promise(r, 0,
+            &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 41}}, .n_lost = 1, .lost = {1}});
     promise(r, 1, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 1}}});
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
     assert_int_equal(r->p.floor, 40);
@@ -321,15 +362,16 @@ static void test_what_nobody_can_serve_does_not_fit(void **state)
     assert_int_equal(sent(r, 2, MSG_OPEN)->msg.u.open.at.slot, 40);
     assert_null(sent(r, 0, MSG_OPEN)); /* below the ring */
     assert_null(sent(r, 1, MSG_OPEN));
-    assert_int_equal(sent(r, 1, MSG_BEAT)->msg.u.beat.commit.slot, 40); /* they know what to look for */
+    assert_int_equal(sent(r, 1, MSG_BEAT)->msg.u.beat.commit.slot,
+                     40); /* they know what to look for */
     beat_ack(r, 1, r->now, LEASE, 40);
     assert_int_equal(sent(r, 1, MSG_OPEN)->msg.u.open.at.slot, 40);
 }
 
 /* ---- a long tail that is fetched ---- */
 
-/* 32 values are asked for at a time. Somebody says "not found" of one whose turn has not come: those before it are asked for all
- * the same, and that one elsewhere. */
+/* 32 values are asked for at a time. Somebody says "not found" of one whose turn has not come:
+ * those before it are asked for all the same, and that one elsewhere. */
 static void test_not_found_before_it_was_asked_for(void **state)
 {
     struct rig *r = *state;
@@ -351,8 +393,9 @@ static void test_not_found_before_it_was_asked_for(void **state)
     assert_non_null(find(r, PROPOSER_WANT_SESSION_ENTRY));
 }
 
-/* As many sessions as a log can list, of which none is known to be chosen: there is no place for the own one. The ballot is given
- * up, its entry kept, and the next attempt finds that a replica has heard of a commit. */
+/* As many sessions as a log can list, of which none is known to be chosen: there is no place for
+ * the own one. The ballot is given up, its entry kept, and the next attempt finds that a replica
+ * has heard of a commit. */
 static void test_a_log_of_as_many_sessions_as_there_are_runs(void **state)
 {
     struct rig *r = *state;

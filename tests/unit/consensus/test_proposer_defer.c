@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Entries for replicas that do not count go out together, later (consensus/proposer_defer.c). */
 #include "tests/lib/consensus/proposer_rig.h"
 
@@ -9,7 +10,10 @@ static int setup_with_learner(void **state)
     struct rig *r = calloc(1, sizeof *r);
     begin(r, N);
     serving(r);
-    step(r, (struct proposer_event){.type = PROPOSER_ADD_LINK, .link = LEARNER, .identity = node_id(LEARNER), .learner = true});
+    step(r, (struct proposer_event){.type = PROPOSER_ADD_LINK,
+                                    .link = LEARNER,
+                                    .identity = node_id(LEARNER),
+                                    .learner = true});
     up(r, LEARNER);
     opened_as(r, LEARNER, 1, true);
     *state = r;
@@ -82,8 +86,8 @@ static void who_leaves_leaves_nothing_unsent(void **state)
     assert_true(sent(r, LEARNER, MSG_ACCEPT) < sent(r, LEARNER, MSG_RELEASE));
 }
 
-/* Who was voted out, and is no learner any more, leaves the stream when it says next that it was voted out. Until then
- * entries may be waiting for it. */
+/* Who was voted out, and is no learner any more, leaves the stream when it says next that it was
+ * voted out. Until then entries may be waiting for it. */
 static void a_learner_that_was_voted_out_is_dismissed(void **state)
 {
     struct rig *r = *state;
@@ -91,7 +95,8 @@ static void a_learner_that_was_voted_out_is_dismissed(void **state)
     m.u.beat_ack.retired = m.u.beat_ack.needs_resync = 1;
     say(r, LEARNER, m);
     assert_int_equal(r->p.replica[LEARNER].stream, STREAM_OPEN);
-    step(r, (struct proposer_event){.type = PROPOSER_ADD_LINK, .link = LEARNER, .identity = node_id(LEARNER)});
+    step(r, (struct proposer_event){
+                .type = PROPOSER_ADD_LINK, .link = LEARNER, .identity = node_id(LEARNER)});
     for (unsigned i = 0; i < 3; i++) {
         write_one(r);
         for (unsigned v = 0; v < N; v++)

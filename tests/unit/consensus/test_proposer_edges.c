@@ -1,5 +1,7 @@
-/* The proposer at the edges of its rules: answers that nobody asked for or that can't be, memberships known in part,
- * tails that can't be held. Rule by rule: the other test_proposer_*.c. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The proposer at the edges of its rules: answers that nobody asked for or that can't be,
+ * memberships known in part, tails that can't be held. Rule by rule: the other test_proposer_*.c.
+ */
 #include "tests/lib/consensus/proposer_rig.h"
 
 /* ---- links and messages ---- */
@@ -129,7 +131,9 @@ static void opened_elsewhere_or_twice_is_not_opened(void **state)
     assert_int_equal(r->p.replica[1].stream, STREAM_DOWN);
     down(r, 1);
     up(r, 1);
-    mismatch(r, 1, &(struct log_text){.base = pos(UINT64_MAX - 1, other(1)), .commit = pos(UINT64_MAX - 1, other(1))});
+    mismatch(r, 1,
+             &(struct log_text){.base = pos(UINT64_MAX - 1, other(1)),
+                                .commit = pos(UINT64_MAX - 1, other(1))});
     assert_int_equal(find(r, PROPOSER_DISCONNECT)->link, 1);
 }
 
@@ -140,7 +144,10 @@ static void a_replica_that_committed_something_else_is_left_alone(void **state)
     serving(r);
     down(r, 2);
     up(r, 2);
-    mismatch(r, 2, &(struct log_text){.n_runs = 2, .run = {{mine(1), 1, 1}, {other(7), 2, 2}}, .commit = pos(2, other(7))});
+    mismatch(r, 2,
+             &(struct log_text){.n_runs = 2,
+                                .run = {{mine(1), 1, 1}, {other(7), 2, 2}},
+                                .commit = pos(2, other(7))});
     assert_int_equal(r->p.replica[2].stream, STREAM_BEHIND);
     assert_int_equal(n_sent(r, MSG_OPEN), 0);
 }
@@ -221,7 +228,9 @@ static void other_voters_in_the_same_slot_are_a_conflict(void **state)
     begin(r, 4);
     preparing(r);
     promise(r, 0, &(struct log_text){0});
-    promise(r, 1, &(struct log_text){.n_memberships = 1, .membership = {voters(1, 3, 0)}}); /* as many, and not the same */
+    promise(r, 1,
+            &(struct log_text){.n_memberships = 1,
+                               .membership = {voters(1, 3, 0)}}); /* as many, and not the same */
     assert_int_equal(r->p.state, PROPOSER_WAITING);
     assert_false(r->p.has_membership); /* either may be the wrong one */
 }
@@ -232,7 +241,11 @@ static void a_voter_that_is_not_configured_may_be_missing(void **state)
     struct rig *r = *state;
     begin(r, 2);
     preparing(r);
-    struct log_text lost = {.n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1)), .n_lost = 1, .lost = {2}};
+    struct log_text lost = {.n_runs = 1,
+                            .run = {{other(1), 1, 2}},
+                            .commit = pos(1, other(1)),
+                            .n_lost = 1,
+                            .lost = {2}};
     struct log_text shorter = {.n_runs = 1, .run = {{other(1), 1, 1}}, .commit = pos(1, other(1))};
     promise(r, 0, &lost);
     promise(r, 1, &shorter);
@@ -247,8 +260,11 @@ static void a_listed_membership_below_w_is_the_committed_one(void **state)
     struct rig *r = *state;
     begin(r, 4);
     preparing(r);
-    struct log_text lists = {
-        .n_runs = 1, .run = {{other(1), 1, 4}}, .commit = pos(1, other(1)), .n_memberships = 2, .membership = {voters(0, 3, 0), voters(1, 3, 2)}};
+    struct log_text lists = {.n_runs = 1,
+                             .run = {{other(1), 1, 4}},
+                             .commit = pos(1, other(1)),
+                             .n_memberships = 2,
+                             .membership = {voters(0, 3, 0), voters(1, 3, 2)}};
     struct log_text knows = {.n_runs = 1, .run = {{other(1), 1, 4}}, .commit = pos(3, other(1))};
     promise(r, 1, &lists);
     promise(r, 2, &knows);
@@ -258,7 +274,8 @@ static void a_listed_membership_below_w_is_the_committed_one(void **state)
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
 }
 
-/* Two of them in one log, in either order of hearing: the first is committed, for the second was proposed only then. */
+/* Two of them in one log, in either order of hearing: the first is committed, for the second was
+ * proposed only then. */
 static void of_two_listed_memberships_the_first_is_committed(void **state)
 {
     struct rig *r = *state;
@@ -267,11 +284,12 @@ static void of_two_listed_memberships_the_first_is_committed(void **state)
         preparing(r);
         struct log_text t[2];
         for (unsigned i = 0; i < 2; i++)
-            t[i] = (struct log_text){.n_runs = 1,
-                                     .run = {{other(1), 1, 4}},
-                                     .commit = pos(1, other(1)),
-                                     .n_memberships = 2,
-                                     .membership = {voters(0, 3, 0), i ? voters(0, 4, 4) : voters(1, 3, 2)}};
+            t[i] = (struct log_text){
+                .n_runs = 1,
+                .run = {{other(1), 1, 4}},
+                .commit = pos(1, other(1)),
+                .n_memberships = 2,
+                .membership = {voters(0, 3, 0), i ? voters(0, 4, 4) : voters(1, 3, 2)}};
         promise(r, 1, &t[first]);
         promise(r, 2, &t[!first]);
         assert_int_equal(r->p.committed.slot, 2);
@@ -285,9 +303,13 @@ static void a_membership_of_another_log_is_not_adopted(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    struct log_text lists = {
-        .n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1)), .n_memberships = 2, .membership = {voters(0, 3, 0), voters(1, 3, 2)}};
-    struct log_text best = {.n_runs = 2, .run = {{other(1), 1, 1}, {other(2), 2, 2}}, .commit = pos(1, other(1))};
+    struct log_text lists = {.n_runs = 1,
+                             .run = {{other(1), 1, 2}},
+                             .commit = pos(1, other(1)),
+                             .n_memberships = 2,
+                             .membership = {voters(0, 3, 0), voters(1, 3, 2)}};
+    struct log_text best = {
+        .n_runs = 2, .run = {{other(1), 1, 1}, {other(2), 2, 2}}, .commit = pos(1, other(1))};
     promise(r, 0, &lists);
     promise(r, 1, &best);
     assert_false(r->p.has_uncommitted); /* slot 2 of the chosen log is something else */
@@ -369,8 +391,11 @@ static void a_membership_beyond_its_own_log_is_not_adopted(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    struct log_text t = {
-        .n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1)), .n_memberships = 2, .membership = {voters(0, 3, 0), voters(0, 2, 9)}};
+    struct log_text t = {.n_runs = 1,
+                         .run = {{other(1), 1, 2}},
+                         .commit = pos(1, other(1)),
+                         .n_memberships = 2,
+                         .membership = {voters(0, 3, 0), voters(0, 2, 9)}};
     promise(r, 0, &t);
     promise(r, 1, &t);
     assert_false(r->p.has_uncommitted);
@@ -381,8 +406,13 @@ static void memberships_told_by_values_take_their_place_in_the_order(void **stat
     struct rig *r = *state;
     begin(r, 4);
     preparing(r);
-    /* Slot 2's is committed already, says a replica that has not heard of slot 2's commit otherwise. */
-    struct log_text known = {.n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1)), .n_memberships = 1, .membership = {voters(1, 3, 2)}};
+    /* Slot 2's is committed already, says a replica that has not heard of slot 2's commit
+     * otherwise. */
+    struct log_text known = {.n_runs = 1,
+                             .run = {{other(1), 1, 2}},
+                             .commit = pos(1, other(1)),
+                             .n_memberships = 1,
+                             .membership = {voters(1, 3, 2)}};
     promise(r, 1, &known);
     promise(r, 2, &known);
     value(r, sent(r, 1, MSG_FETCH) ? 1 : 2, 2, other(1), ENTRY_MEMBER);
@@ -393,8 +423,11 @@ static void memberships_told_by_values_take_their_place_in_the_order(void **stat
     /* Slot 3's is listed; that slot 2 holds one as well shows its value only. */
     begin(r, 4);
     preparing(r);
-    struct log_text lists = {
-        .n_runs = 1, .run = {{other(1), 1, 3}}, .commit = pos(1, other(1)), .n_memberships = 2, .membership = {voters(0, 3, 0), voters(0, 4, 3)}};
+    struct log_text lists = {.n_runs = 1,
+                             .run = {{other(1), 1, 3}},
+                             .commit = pos(1, other(1)),
+                             .n_memberships = 2,
+                             .membership = {voters(0, 3, 0), voters(0, 4, 3)}};
     promise(r, 1, &lists);
     promise(r, 2, &lists);
     assert_int_equal(r->p.state, PROPOSER_PREPARING); /* {1, 2} are two of four */
@@ -459,7 +492,8 @@ static void own_writes_that_others_know_to_be_chosen_are_done(void **state)
     assert_int_equal(find(r, PROPOSER_CHOSEN)->slot, 7);
 }
 
-/* A session start of an attempt that came to nothing, lost by the one that has it, where own writes stood before. */
+/* A session start of an attempt that came to nothing, lost by the one that has it, where own writes
+ * stood before. */
 static void a_cut_where_own_writes_stood_leaves_them_unplaced(void **state)
 {
     struct rig *r = *state;
@@ -475,7 +509,12 @@ static void a_cut_where_own_writes_stood_leaves_them_unplaced(void **state)
     query_ack(r, 2, NULL, 0, other(11));
     promise(r, 0, &shorter);
     promise(r, 1, &shorter);
-    promise(r, 2, &(struct log_text){.n_runs = 2, .run = {{mine(1), 1, 3}, {mine(8), 4, 4}}, .commit = pos(3, mine(1)), .n_lost = 1, .lost = {4}});
+    promise(r, 2,
+            &(struct log_text){.n_runs = 2,
+                               .run = {{mine(1), 1, 3}, {mine(8), 4, 4}},
+                               .commit = pos(3, mine(1)),
+                               .n_lost = 1,
+                               .lost = {4}});
     assert_int_equal(r->p.next, 4); /* one of three at most ever held it */
     session_entry(r);
     for (unsigned i = 0; i < 2; i++) {
@@ -496,7 +535,10 @@ static void fenced_with_own_writes_found_lets_go_of_all(void **state)
     promise(r, 0, &t);
     promise(r, 1, &t);
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
-    promise(r, 2, &(struct log_text){.n_runs = 2, .run = {{mine(1), 1, 4}, {other(7), 5, 5}}, .commit = pos(3, mine(1))});
+    promise(r, 2,
+            &(struct log_text){.n_runs = 2,
+                               .run = {{mine(1), 1, 4}, {other(7), 5, 5}},
+                               .commit = pos(3, mine(1))});
     assert_int_equal(r->p.state, PROPOSER_FENCED);
     assert_int_equal(total_refs(r), 0);
     session_entry(r); /* it was on its way */
@@ -508,7 +550,8 @@ static void a_conflict_while_it_served_does_not_shake_what_it_knows(void **state
 {
     struct rig *r = *state;
     lost_ballot(r);
-    struct log_text t = {.n_runs = 1, .run = {{mine(1), 1, 6}}, .commit = pos(3, mine(1))}, wrong = t;
+    struct log_text t = {.n_runs = 1, .run = {{mine(1), 1, 6}}, .commit = pos(3, mine(1))},
+                    wrong = t;
     wrong.n_memberships = 1;
     wrong.membership[0] = voters(0, 1, 0);
     promise(r, 0, &wrong);
@@ -566,8 +609,11 @@ static void a_membership_that_is_known_already_changes_nothing_by_its_value(void
     struct rig *r = *state;
     begin(r, 4);
     preparing(r);
-    struct log_text lists = {
-        .n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(1, other(1)), .n_memberships = 2, .membership = {voters(0, 3, 0), voters(1, 3, 2)}};
+    struct log_text lists = {.n_runs = 1,
+                             .run = {{other(1), 1, 2}},
+                             .commit = pos(1, other(1)),
+                             .n_memberships = 2,
+                             .membership = {voters(0, 3, 0), voters(1, 3, 2)}};
     promise(r, 1, &lists);
     promise(r, 2, &lists);
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
@@ -583,7 +629,8 @@ static void a_commit_that_no_voter_holds_ends_the_attempt(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    struct log_text away = {.n_runs = 1, .run = {{other(1), 1, 9}}, .commit = pos(9, other(1)), .needs_resync = 1};
+    struct log_text away = {
+        .n_runs = 1, .run = {{other(1), 1, 9}}, .commit = pos(9, other(1)), .needs_resync = 1};
     struct log_text t = {.n_runs = 1, .run = {{other(1), 1, 3}}, .commit = pos(3, other(1))};
     promise(r, 2, &away);
     promise(r, 0, &t);
@@ -613,13 +660,15 @@ static void a_tail_that_no_quorum_holds_and_the_ring_cannot(void **state)
     promise(r, 1, &lost);
     assert_int_equal(r->p.floor, 89);
     assert_int_equal(n_sent(r, MSG_FETCH), 11);
-    assert_null(sent(r, 1, MSG_FETCH) && sent(r, 1, MSG_FETCH)->msg.u.fetch.at.slot == 90 ? r : NULL);
+    assert_null(sent(r, 1, MSG_FETCH) && sent(r, 1, MSG_FETCH)->msg.u.fetch.at.slot == 90 ? r
+                                                                                          : NULL);
     step(r, (struct proposer_event){.type = PROPOSER_DETACH});
 
     /* One that lost a value above where the logs part: that counts for nothing. */
     begin(r, N);
     preparing(r);
-    struct log_text parted = {.n_runs = 2, .run = {{other(1), 1, 95}, {other(2), 96, 97}}, .commit = pos(1, other(1))};
+    struct log_text parted = {
+        .n_runs = 2, .run = {{other(1), 1, 95}, {other(2), 96, 97}}, .commit = pos(1, other(1))};
     lost.lost[0] = 99;
     promise(r, 0, &parted);
     promise(r, 1, &lost);
@@ -629,7 +678,10 @@ static void a_tail_that_no_quorum_holds_and_the_ring_cannot(void **state)
     /* One whose log begins above the other's end has nothing in common with it. */
     begin(r, N);
     preparing(r);
-    struct log_text above = {.base = pos(60, other(1)), .n_runs = 1, .run = {{other(1), 61, 100}}, .commit = pos(60, other(1))};
+    struct log_text above = {.base = pos(60, other(1)),
+                             .n_runs = 1,
+                             .run = {{other(1), 61, 100}},
+                             .commit = pos(60, other(1))};
     promise(r, 0, &above);
     promise(r, 1, &shorter);
     assert_int_equal(r->p.state, PROPOSER_WAITING);

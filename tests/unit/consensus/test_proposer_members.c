@@ -1,5 +1,6 @@
-/* The proposer and its replicas (protocol.md P9, docs/internals/resync.md), against answers written by hand: replicas that need
- * a copy, links that come and go, learners, changes of the voters. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The proposer and its replicas (protocol.md P9, docs/internals/resync.md), against answers written
+ * by hand: replicas that need a copy, links that come and go, learners, changes of the voters. */
 #include "tests/lib/consensus/proposer_rig.h"
 
 /* ---- a replica that needs a resync (docs/internals/resync.md "Counting") ---- */
@@ -36,8 +37,9 @@ static void test_an_incomplete_replica_is_sent_everything_and_counts_for_nothing
     assert_int_equal(r->p.floor, e->slot); /* what it has received need not be kept for it */
 }
 
-/* The tempting variant: `acked` from before. Node 1 acknowledged slot 2 and then found that it needs a resync (its disk
- * lost what the peers' logs do not reach): with node 0's late acknowledgement slot 2 would stand on one disk. */
+/* The tempting variant: `acked` from before. Node 1 acknowledged slot 2 and then found that it
+ * needs a resync (its disk lost what the peers' logs do not reach): with node 0's late
+ * acknowledgement slot 2 would stand on one disk. */
 static void test_what_was_acknowledged_before_needing_a_resync_does_not_count(void **state)
 {
     struct rig *r = *state;
@@ -83,7 +85,8 @@ static void test_the_lease_of_an_incomplete_replica_does_not_count(void **state)
     assert_true(proposer_can_read(&r->p, r->now, &watermark));
 }
 
-/* P10: its space is no space of a majority; and with the two others there, nobody waits for it either. */
+/* P10: its space is no space of a majority; and with the two others there, nobody waits for it
+ * either. */
 static void test_an_incomplete_replica_gives_no_credit(void **state)
 {
     struct rig *r = *state;
@@ -125,7 +128,10 @@ static void test_an_incomplete_replica_is_no_holder_for_a_membership(void **stat
 
 static void add_link(struct rig *r, uint32_t link, unsigned node, bool learner)
 {
-    step(r, (struct proposer_event){.type = PROPOSER_ADD_LINK, .link = link, .identity = node_id(node), .learner = learner});
+    step(r, (struct proposer_event){.type = PROPOSER_ADD_LINK,
+                                    .link = link,
+                                    .identity = node_id(node),
+                                    .learner = learner});
 }
 
 static bool wants_link(const struct rig *r, unsigned node)
@@ -137,12 +143,17 @@ static bool wants_link(const struct rig *r, unsigned node)
     return false;
 }
 
-/* The configuration names {0, 1, 2}; 3 has replaced 0 since. It is asked for, and counts like any other. */
+/* The configuration names {0, 1, 2}; 3 has replaced 0 since. It is asked for, and counts like any
+ * other. */
 static void test_a_voter_that_is_not_configured_is_asked_for(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    struct log_text t = {.n_runs = 1, .run = {{other(1), 1, 4}}, .commit = pos(4, other(1)), .n_memberships = 1, .membership = {voters(1, 3, 4)}};
+    struct log_text t = {.n_runs = 1,
+                         .run = {{other(1), 1, 4}},
+                         .commit = pos(4, other(1)),
+                         .n_memberships = 1,
+                         .membership = {voters(1, 3, 4)}};
     promise(r, 1, &t);
     assert_true(wants_link(r, 3));
     assert_false(wants_link(r, 1));
@@ -174,15 +185,16 @@ static void test_a_voter_that_is_not_configured_is_asked_for(void **state)
     assert_false(wants_link(r, 3));
 }
 
-/* The configuration names {0, 1, 2}; 0 was replaced by 3, and 1 is down: 2 and 3 are a majority. That 3 has to be asked for,
- * 2 tells when it is asked whether the group is free. */
+/* The configuration names {0, 1, 2}; 0 was replaced by 3, and 1 is down: 2 and 3 are a majority.
+ * That 3 has to be asked for, 2 tells when it is asked whether the group is free. */
 static void test_a_query_tells_whom_to_ask(void **state)
 {
     struct rig *r = *state;
     up(r, 2);
     step(r, (struct proposer_event){.type = PROPOSER_ATTACH});
     struct msg m = {.type = MSG_QUERY_ACK, .ballot.proposer = me()};
-    m.u.holder.membership = voters(3, 2, 4); /* it is none of them, but a learner: its word does not count, theirs would */
+    m.u.holder.membership = voters(
+        3, 2, 4); /* it is none of them, but a learner: its word does not count, theirs would */
     say(r, 2, m);
     assert_false(r->p.has_membership);
     assert_true(wants_link(r, 3) && wants_link(r, 4));
@@ -200,7 +212,11 @@ static void test_a_query_tells_whom_to_ask(void **state)
     assert_non_null(sent(r, 3, MSG_QUERY));
     say(r, 3, m);
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
-    struct log_text t = {.n_runs = 1, .run = {{other(1), 1, 4}}, .commit = pos(4, other(1)), .n_memberships = 1, .membership = {voters(1, 3, 4)}};
+    struct log_text t = {.n_runs = 1,
+                         .run = {{other(1), 1, 4}},
+                         .commit = pos(4, other(1)),
+                         .n_memberships = 1,
+                         .membership = {voters(1, 3, 4)}};
     promise(r, 2, &t);
     promise(r, 3, &t);
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
@@ -222,15 +238,18 @@ static void test_a_missing_link_is_asked_for_again(void **state)
     assert_true(wants_link(r, 3));
 }
 
-/* A learner was made with whatever somebody took for the membership. Even complete it is not asked who votes, alone or
- * beside others. */
+/* A learner was made with whatever somebody took for the membership. Even complete it is not asked
+ * who votes, alone or beside others. */
 static void test_a_learner_says_nothing_of_memberships(void **state)
 {
     struct rig *r = *state;
     preparing(r);
     add_link(r, 3, 3, true);
     up(r, 3);
-    struct log_text t = {.n_memberships = 1, .membership = {voters(0, 2, 9)}, .n_runs = 1, .run = {{other(1), 1, 9}}};
+    struct log_text t = {.n_memberships = 1,
+                         .membership = {voters(0, 2, 9)},
+                         .n_runs = 1,
+                         .run = {{other(1), 1, 9}}};
     promise(r, 3, &t);
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
     assert_false(r->p.has_membership);
@@ -243,7 +262,8 @@ static void test_a_learner_says_nothing_of_memberships(void **state)
     step(r, (struct proposer_event){.type = PROPOSER_DETACH});
 }
 
-/* Somebody who was voted out knows who votes now, and may be the only one that this front end knows. */
+/* Somebody who was voted out knows who votes now, and may be the only one that this front end
+ * knows. */
 static void test_one_who_was_voted_out_tells_of_its_successors(void **state)
 {
     struct rig *r = *state;
@@ -274,7 +294,8 @@ static void test_one_who_was_voted_out_tells_of_its_successors(void **state)
     assert_non_null(sent(r, 3, MSG_OPEN));
 }
 
-/* ... and says so as well when it refuses: a lease that nobody holds any more but it. It is sent nothing, whoever votes. */
+/* ... and says so as well when it refuses: a lease that nobody holds any more but it. It is sent
+ * nothing, whoever votes. */
 static void test_one_who_was_voted_out_refuses(void **state)
 {
     struct rig *r = *state;
@@ -287,7 +308,11 @@ static void test_one_who_was_voted_out_refuses(void **state)
     say(r, 0, m);
     assert_int_equal(r->p.state, PROPOSER_PREPARING);
     assert_true(r->p.replica[0].retired);
-    struct log_text t = {.n_runs = 1, .run = {{other(1), 1, 4}}, .commit = pos(4, other(1)), .n_memberships = 1, .membership = {voters(1, 3, 4)}};
+    struct log_text t = {.n_runs = 1,
+                         .run = {{other(1), 1, 4}},
+                         .commit = pos(4, other(1)),
+                         .n_memberships = 1,
+                         .membership = {voters(1, 3, 4)}};
     promise(r, 1, &t);
     promise(r, 2, &t);
     session_entry(r);
@@ -309,8 +334,8 @@ static void test_one_who_was_voted_out_refuses(void **state)
     assert_null(sent(r, 0, MSG_OPEN));
 }
 
-/* Two answers name different voters for one slot. The one that was heard first is as good as the other: its voters are not looked
- * for any more. */
+/* Two answers name different voters for one slot. The one that was heard first is as good as the
+ * other: its voters are not looked for any more. */
 static void test_voters_that_are_not_believed_are_not_looked_for(void **state)
 {
     struct rig *r = *state;
@@ -382,7 +407,8 @@ static void test_a_replacement(void **state)
     w = write_one(r);
     send_deferred(r);
     accepted(r, 1, w->slot);
-    accepted(r, 2, w->slot); /* chosen, and a majority of the new ones holds it: without the one that comes in */
+    accepted(r, 2, w->slot); /* chosen, and a majority of the new ones holds it: without the one
+                                that comes in */
     assert_int_equal(proposer_may_change(&r->p, &m, &why), -EAGAIN);
     accepted(r, 3, w->slot);
     assert_int_equal(proposer_may_change(&r->p, &m, &why), 0);
@@ -396,7 +422,8 @@ static void test_a_replacement(void **state)
     accepted(r, 1, e->slot);
     assert_int_equal(r->p.chosen, e->slot);
     assert_int_equal(r->p.committed.slot, e->slot);
-    /* 0 learns of it and is sent nothing more; what it says of that it cannot unsay by being slow. */
+    /* 0 learns of it and is sent nothing more; what it says of that it cannot unsay by being slow.
+     */
     struct msg b = answer(r, MSG_BEAT_ACK);
     b.u.beat_ack.retired = 1;
     say(r, 0, b);
@@ -432,7 +459,8 @@ static void test_no_change_by_one_that_does_not_serve(void **state)
     for (unsigned i = 0; i < 2; i++)
         query_ack(r, i, NULL, 0, other(7));
     assert_int_equal(proposer_may_change(&r->p, &m, &why), -ENOTCONN);
-    struct log_text t = {.n_runs = 2, .run = {{mine(1), 1, 1}, {other(7), 2, 2}}, .commit = pos(1, mine(1))};
+    struct log_text t = {
+        .n_runs = 2, .run = {{mine(1), 1, 1}, {other(7), 2, 2}}, .commit = pos(1, mine(1))};
     promise(r, 0, &t);
     promise(r, 1, &t);
     assert_int_equal(r->p.state, PROPOSER_FENCED);
@@ -463,14 +491,17 @@ static void test_those_that_stay_must_hold_everything(void **state)
     assert_int_equal(proposer_may_change(&r->p, &m, &why), 0);
 }
 
-/* Only an incomplete replica knows that slot 2 is committed, and it donates nothing. 0 has it and lost slot 1, 1 has slot 1:
- * neither can catch up from the other, so both pass through here. */
+/* Only an incomplete replica knows that slot 2 is committed, and it donates nothing. 0 has it and
+ * lost slot 1, 1 has slot 1: neither can catch up from the other, so both pass through here. */
 static void test_what_nobody_can_serve_passes_through_the_ring(void **state)
 {
     struct rig *r = *state;
     preparing(r);
-    promise(r, 2, &(struct log_text){.base = pos(2, other(1)), .commit = pos(2, other(1)), .needs_resync = 1});
-    promise(r, 0, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 2}}, .n_lost = 1, .lost = {1}});
+    promise(r, 2,
+            &(struct log_text){
+                .base = pos(2, other(1)), .commit = pos(2, other(1)), .needs_resync = 1});
+    promise(r, 0,
+            &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 2}}, .n_lost = 1, .lost = {1}});
     promise(r, 1, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 1}}});
     assert_int_equal(r->p.state, PROPOSER_RECOVERING);
     assert_int_equal(r->p.floor, 0);
@@ -492,7 +523,8 @@ static void test_what_nobody_can_serve_passes_through_the_ring(void **state)
     step(r, (struct proposer_event){.type = PROPOSER_DETACH});
     begin(r, N);
     preparing(r);
-    promise(r, 0, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(2, other(1))});
+    promise(r, 0,
+            &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 2}}, .commit = pos(2, other(1))});
     promise(r, 1, &(struct log_text){.n_runs = 1, .run = {{other(1), 1, 1}}});
     assert_int_equal(r->p.floor, 2);
 }
@@ -531,8 +563,8 @@ static void test_growing_and_shrinking(void **state)
 
 /* ---- P9: memberships ---- */
 
-/* Wrong rules 6, 7 and 13: from proposing it on, both memberships have to agree, on writes and on leases, and the new
- * voters must hold everything. */
+/* Wrong rules 6, 7 and 13: from proposing it on, both memberships have to agree, on writes and on
+ * leases, and the new voters must hold everything. */
 static void test_proposing_a_membership(void **state)
 {
     struct rig *r = *state;
@@ -576,7 +608,8 @@ static void test_proposing_a_membership(void **state)
     assert_int_equal(r->p.chosen, m->slot);
     assert_int_equal(r->p.committed.slot, m->slot);
     beat_ack(r, 3, r->now, LEASE, 1);
-    assert_false(proposer_can_read(&r->p, r->now, &watermark)); /* those of the old ones are of no use any more */
+    assert_false(proposer_can_read(&r->p, r->now,
+                                   &watermark)); /* those of the old ones are of no use any more */
     beat_ack(r, 4, r->now, LEASE, 1);
     assert_true(proposer_can_read(&r->p, r->now, &watermark));
     struct entry *s = entry_at(r, ENTRY_SESSION, 0, zero);
@@ -592,7 +625,8 @@ static void test_proposing_a_membership(void **state)
     assert_int_equal(r->p.chosen, m->slot);
     accepted(r, 3, again->slot);
     assert_int_equal(r->p.committed.slot, again->slot);
-    assert_int_equal(r->p.chosen, w->slot); /* what is behind it needs the new ones alone, and they have it */
+    assert_int_equal(r->p.chosen,
+                     w->slot); /* what is behind it needs the new ones alone, and they have it */
 }
 
 /* ---- sizes (docs/guide/resize.md) ---- */
@@ -616,7 +650,8 @@ static uint64_t propose_size(struct rig *r, uint64_t size_blocks)
     return e->slot;
 }
 
-/* S1, S3: more than there was only when that is committed, less at once. The promises told 1000 blocks. */
+/* S1, S3: more than there was only when that is committed, less at once. The promises told 1000
+ * blocks. */
 static void test_entries_lie_within_the_smaller_size(void **state)
 {
     struct rig *r = *state;

@@ -1,5 +1,6 @@
-/* The proposer's streams (protocol.md P4, P5, P10), against answers written by hand: where they begin, what is chosen,
- * how much may be under way, and what is kept for those that are away. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The proposer's streams (protocol.md P4, P5, P10), against answers written by hand: where they
+ * begin, what is chosen, how much may be under way, and what is kept for those that are away. */
 #include "tests/lib/consensus/proposer_rig.h"
 
 /* ---- P4: streams ---- */
@@ -15,9 +16,11 @@ static void test_a_replica_below_the_ring_catches_up_first(void **state)
     session_entry(r);
     assert_int_equal(r->p.replica[2].stream, STREAM_BEHIND);
     assert_null(sent(r, 2, MSG_OPEN));
-    assert_int_equal(sent(r, 2, MSG_BEAT)->msg.u.beat.commit.slot, 9); /* that is where it has to get to */
+    assert_int_equal(sent(r, 2, MSG_BEAT)->msg.u.beat.commit.slot,
+                     9); /* that is where it has to get to */
     opened(r, 0, 9);
-    /* Replica 1 comes late, and was never promised: opened where the ring begins, its log is told by the Mismatch. */
+    /* Replica 1 comes late, and was never promised: opened where the ring begins, its log is told
+     * by the Mismatch. */
     assert_int_equal(r->p.replica[1].stream, STREAM_OPENING);
     mismatch(r, 1, &behind);
     assert_int_equal(r->p.replica[1].stream, STREAM_BEHIND);
@@ -42,7 +45,8 @@ static void test_mismatch_finds_the_place(void **state)
     accepted(r, 1, 6);
     up(r, 2);
     assert_int_equal(sent(r, 2, MSG_OPEN)->msg.u.open.at.slot, 1); /* the last one acknowledged */
-    mismatch(r, 2, &(struct log_text){.n_runs = 1, .run = {{mine(1), 1, 3}}, .commit = pos(3, mine(1))});
+    mismatch(r, 2,
+             &(struct log_text){.n_runs = 1, .run = {{mine(1), 1, 3}}, .commit = pos(3, mine(1))});
     assert_int_equal(sent(r, 2, MSG_OPEN)->msg.u.open.at.slot, 3);
     opened(r, 2, 3);
     assert_int_equal(n_sent(r, MSG_ACCEPT), 3);
@@ -50,7 +54,8 @@ static void test_mismatch_finds_the_place(void **state)
     assert_int_equal(r->p.floor, 6);
 }
 
-/* A replica that needs a resync refuses the place where its log does match. It is asked again, but not for ever at once.
+/* A replica that needs a resync refuses the place where its log does match. It is asked again, but
+ * not for ever at once.
  */
 static void test_refused_at_the_matching_place(void **state)
 {
@@ -65,10 +70,12 @@ static void test_refused_at_the_matching_place(void **state)
     assert_int_equal(n_sent(r, MSG_OPEN), 0);
     assert_int_equal(r->p.replica[2].stream, STREAM_BEHIND);
     tick(r, 1100 * MS);
-    assert_int_equal(n_sent(r, MSG_OPEN), 0); /* what it lacks is not here any more: no use to ask */
+    assert_int_equal(n_sent(r, MSG_OPEN),
+                     0); /* what it lacks is not here any more: no use to ask */
     beat_ack(r, 2, r->now, 0, 1);
     assert_int_equal(sent(r, 2, MSG_OPEN)->msg.u.open.at.slot, 1); /* it has moved */
-    mismatch(r, 2, &(struct log_text){.n_runs = 1, .run = {{mine(1), 1, 1}}, .commit = pos(1, mine(1))});
+    mismatch(r, 2,
+             &(struct log_text){.n_runs = 1, .run = {{mine(1), 1, 1}}, .commit = pos(1, mine(1))});
     assert_int_equal(n_sent(r, MSG_OPEN), 0);
     tick(r, 1100 * MS);
     assert_int_equal(n_sent(r, MSG_OPEN), 1); /* now and then */
@@ -125,8 +132,8 @@ static void test_chosen_needs_the_own_session_start(void **state)
     session_entry(r);
     opened(r, 0, 4);
     opened(r, 1, 4);
-    /* All of the old tail is at a majority under the own ballot: that alone chooses nothing (a longer log of a ballot
-     * in between could still replace it). */
+    /* All of the old tail is at a majority under the own ballot: that alone chooses nothing (a
+     * longer log of a ballot in between could still replace it). */
     accepted(r, 0, 4);
     accepted(r, 1, 4);
     assert_null(find(r, PROPOSER_CHOSEN));
@@ -196,7 +203,8 @@ static void test_slots_within_the_space_of_a_majority(void **state)
     accepted_with(r, 0, 3, (struct credits){.slabs = 0, .slot_limit = 100});
     assert_int_equal(submit(r, f), -ENOSPC);
     accepted_with(r, 0, 3, (struct credits){.slabs = 1, .slot_limit = 3});
-    assert_int_equal(submit(r, f), -EAGAIN); /* space, but no room in the log: a checkpoint brings it */
+    assert_int_equal(submit(r, f),
+                     -EAGAIN); /* space, but no room in the log: a checkpoint brings it */
     accepted_with(r, 0, 3, (struct credits){.slabs = 1, .slot_limit = 4});
     assert_int_equal(submit(r, f), 0);
 }
@@ -253,7 +261,8 @@ static void test_bytes_under_way_are_bounded(void **state)
         if (rc == 0)
             continue;
         assert_int_equal(rc, -EAGAIN);
-        assert_int_equal(k, 15); /* with what an entry costs beyond its payload, 16 would be too many */
+        assert_int_equal(
+            k, 15); /* with what an entry costs beyond its payload, 16 would be too many */
         accepted(r, 0, 2);
         accepted(r, 1, 2);
         assert_int_equal(submit(r, e), 0);
@@ -306,7 +315,8 @@ static void test_a_replica_too_far_behind_is_cut_off(void **state)
     down(r, 2);
     up(r, 2);
     assert_true(sent(r, 2, MSG_OPEN)->msg.u.open.at.slot >= r->p.floor);
-    mismatch(r, 2, &(struct log_text){.n_runs = 1, .run = {{mine(1), 1, 2}}, .commit = pos(1, mine(1))});
+    mismatch(r, 2,
+             &(struct log_text){.n_runs = 1, .run = {{mine(1), 1, 2}}, .commit = pos(1, mine(1))});
     assert_int_equal(r->p.replica[2].stream, STREAM_BEHIND);
 }
 
@@ -343,7 +353,8 @@ static void test_opened_too_late(void **state)
     assert_true(r->p.floor > 1);
     opened(r, 2, 1);
     assert_int_equal(n_sent(r, MSG_ACCEPT), 0);
-    assert_true(sent(r, 2, MSG_OPEN)->msg.u.open.at.slot >= r->p.floor); /* ends what the replica believes to be a stream */
+    assert_true(sent(r, 2, MSG_OPEN)->msg.u.open.at.slot >=
+                r->p.floor); /* ends what the replica believes to be a stream */
 }
 
 #define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)

@@ -1,4 +1,6 @@
-/* Block locks: who waits for whom, in which order they are granted, and a random run against a naive model. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Block locks: who waits for whom, in which order they are granted, and a random run against a
+ * naive model. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -69,7 +71,8 @@ static void test_neighbours_do_not_wait(void **state)
     assert_true(a.held && b.held && c.held);
 }
 
-/* A stream of whole-block writes must not starve a sub-block write: those that come after it wait behind it. */
+/* A stream of whole-block writes must not starve a sub-block write: those that come after it wait
+ * behind it. */
 static void test_fifo_fair(void **state)
 {
     struct block_locks t;
@@ -171,7 +174,11 @@ static void test_random_against_model(void **state)
         for (unsigned step = 0; step < 2000; step++) {
             unsigned i = draw(OWNERS);
             if (!m[i].in) {
-                m[i] = (struct model){.in = true, .exclusive = draw(2), .block = draw(BLOCKS), .n = 1 + draw(draw(4) ? 3 : BLOCKS), .order = order++};
+                m[i] = (struct model){.in = true,
+                                      .exclusive = draw(2),
+                                      .block = draw(BLOCKS),
+                                      .n = 1 + draw(draw(4) ? 3 : BLOCKS),
+                                      .order = order++};
                 take(&t, &o[i], m[i].block, m[i].n, m[i].exclusive);
             } else if (m[i].exclusive && o[i].held && draw(2)) {
                 m[i].exclusive = false;
@@ -184,7 +191,8 @@ static void test_random_against_model(void **state)
             }
             for (unsigned k = 0; k < OWNERS; k++)
                 if (m[k].in && o[k].held != model_held(m, k))
-                    fail_msg("seed %u step %u: lock %u is %s, the model says otherwise", keep, step, k, o[k].held ? "held" : "waiting");
+                    fail_msg("seed %u step %u: lock %u is %s, the model says otherwise", keep, step,
+                             k, o[k].held ? "held" : "waiting");
         }
         seed = keep;
     }

@@ -1,6 +1,7 @@
-/* Extended headers over simulated connections: what must be agreed on first, lengths of 64 bits, payloads where they belong
- * and where they don't. Everything else that the transmission phase does runs with them too, in test_nbd_transmit.c and
- * test_nbd_status.c.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Extended headers over simulated connections: what must be agreed on first, lengths of 64 bits,
+ * payloads where they belong and where they don't. Everything else that the transmission phase does
+ * runs with them too, in test_nbd_transmit.c and test_nbd_status.c.
  *
  * The numbers in names are those of docs/internals/nbd-conformance.md. */
 #include "tests/lib/nbdserver/nbd_harness.h"
@@ -44,7 +45,8 @@ static void test_37_precedence(void **state)
     expect_option_error(&c, NBD_OPT_STRUCTURED_REPLY, NBD_REP_ERR_EXT_HEADER_REQD, "precedence");
     send_option(&c, NBD_OPT_EXTENDED_HEADERS, "x", 1);
     expect_option_error(&c, NBD_OPT_EXTENDED_HEADERS, NBD_REP_ERR_INVALID, "no data");
-    assert_int_equal(client_go(&c, "disk"), 0xded); /* DF, and no payload of BLOCK_STATUS: no context was selected */
+    assert_int_equal(client_go(&c, "disk"),
+                     0xded); /* DF, and no payload of BLOCK_STATUS: no context was selected */
     expect_alive(&c, true);
     client_close(&c);
     /* After STRUCTURED_REPLY it is agreed on all the same. */
@@ -72,7 +74,8 @@ static void test_37_export_name(void **state)
 
 static void test_37_every_reply_names_the_offset(void **state)
 {
-    static const uint16_t types[] = {NBD_CMD_WRITE, NBD_CMD_TRIM, NBD_CMD_WRITE_ZEROES, NBD_CMD_CACHE, 77};
+    static const uint16_t types[] = {NBD_CMD_WRITE, NBD_CMD_TRIM, NBD_CMD_WRITE_ZEROES,
+                                     NBD_CMD_CACHE, 77};
     client_enter(&c, &h, "disk", true);
     for (size_t i = 0; i < ARRAY_LEN(types); i++)
         for (uint64_t offset = 5; offset < 1000 * GIB; offset *= 100) {
@@ -119,12 +122,14 @@ static void test_38_long_status(void **state)
 /* What is left of these in 32 bits would be in bounds. */
 static void test_38_nothing_is_truncated(void **state)
 {
-    static const uint64_t lengths[] = {UINT64_C(1) << 32, (UINT64_C(1) << 32) + 4096, UINT64_C(1) << 63, UINT64_MAX};
+    static const uint64_t lengths[] = {UINT64_C(1) << 32, (UINT64_C(1) << 32) + 4096,
+                                       UINT64_C(1) << 63, UINT64_MAX};
     static const struct {
         uint16_t type;
         uint32_t error;
-    } cases[] = {{NBD_CMD_READ, NBD_EINVAL},  {NBD_CMD_TRIM, NBD_EINVAL},  {NBD_CMD_WRITE_ZEROES, NBD_ENOSPC},
-                 {NBD_CMD_CACHE, NBD_EINVAL}, {NBD_CMD_FLUSH, NBD_EINVAL}, {NBD_CMD_BLOCK_STATUS, NBD_EINVAL}};
+    } cases[] = {{NBD_CMD_READ, NBD_EINVAL},         {NBD_CMD_TRIM, NBD_EINVAL},
+                 {NBD_CMD_WRITE_ZEROES, NBD_ENOSPC}, {NBD_CMD_CACHE, NBD_EINVAL},
+                 {NBD_CMD_FLUSH, NBD_EINVAL},        {NBD_CMD_BLOCK_STATUS, NBD_EINVAL}};
     client_greet_structured(&c, &h);
     select_allocation(&c, "disk");
     client_go(&c, "disk");
@@ -147,7 +152,12 @@ static void test_38_nothing_is_truncated(void **state)
 static void test_38_write_without_payload(void **state)
 {
     client_enter(&c, &h, "disk", true);
-    struct nbd_extended_request r = {htobe32(NBD_EXTENDED_REQUEST_MAGIC), 0, htobe16(NBD_CMD_WRITE), 6, htobe64(4096), htobe64(100)};
+    struct nbd_extended_request r = {htobe32(NBD_EXTENDED_REQUEST_MAGIC),
+                                     0,
+                                     htobe16(NBD_CMD_WRITE),
+                                     6,
+                                     htobe64(4096),
+                                     htobe64(100)};
     client_send(&c, &r, sizeof r);
     expect_reply(&c, true, NBD_CMD_WRITE, 6, NBD_EINVAL);
     assert_int_equal(h.disk.submitted, 0);
@@ -157,7 +167,13 @@ static void test_38_write_without_payload(void **state)
 
 static void test_39_unexpected_payloads(void **state)
 {
-    static const uint16_t types[] = {NBD_CMD_READ, NBD_CMD_FLUSH, NBD_CMD_TRIM, NBD_CMD_CACHE, NBD_CMD_WRITE_ZEROES, NBD_CMD_BLOCK_STATUS, 99};
+    static const uint16_t types[] = {NBD_CMD_READ,
+                                     NBD_CMD_FLUSH,
+                                     NBD_CMD_TRIM,
+                                     NBD_CMD_CACHE,
+                                     NBD_CMD_WRITE_ZEROES,
+                                     NBD_CMD_BLOCK_STATUS,
+                                     99};
     client_enter(&c, &h, "disk", true); /* no context: BLOCK_STATUS has no payload either */
     for (size_t i = 0; i < ARRAY_LEN(types); i++)
         for (uint32_t length = 1; length < 100000; length = 3 * length + 9) {
@@ -202,7 +218,8 @@ static void test_40_status_payload(void **state)
     struct {
         uint64_t length;
         uint32_t id[3];
-    } p = {htobe64(BIG_BYTES - 512), {htobe32(NBD_BASE_ALLOCATION_ID), htobe32(NBD_BASE_ALLOCATION_ID), 0}};
+    } p = {htobe64(BIG_BYTES - 512),
+           {htobe32(NBD_BASE_ALLOCATION_ID), htobe32(NBD_BASE_ALLOCATION_ID), 0}};
     client_greet_structured(&c, &h);
     select_allocation(&c, "big");
     client_go(&c, "big");
@@ -219,7 +236,8 @@ static void test_40_status_payload(void **state)
     client_close(&c);
 }
 
-/* "Servers MUST NOT advertise this bit unless the client successfully negotiates extended headers". */
+/* "Servers MUST NOT advertise this bit unless the client successfully negotiates extended headers".
+ */
 static void test_40_compact_status_has_no_payload(void **state)
 {
     h.extended = false;
@@ -250,9 +268,19 @@ static void test_wrong_magic(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        BOTH(test_37_precedence),      BOTH(test_37_export_name),          BOTH(test_37_every_reply_names_the_offset),  BOTH(test_38_long_requests),
-        BOTH(test_38_long_status),     BOTH(test_38_nothing_is_truncated), BOTH(test_38_write_without_payload),         BOTH(test_39_unexpected_payloads),
-        BOTH(test_39_endless_payload), BOTH(test_40_status_payload),       BOTH(test_40_compact_status_has_no_payload), BOTH(test_wrong_magic),
+        BOTH(test_37_precedence),
+        BOTH(test_37_export_name),
+        BOTH(test_37_every_reply_names_the_offset),
+        BOTH(test_38_long_requests),
+        BOTH(test_38_long_status),
+        BOTH(test_38_nothing_is_truncated),
+        BOTH(test_38_write_without_payload),
+        BOTH(test_39_unexpected_payloads),
+        BOTH(test_39_endless_payload),
+        BOTH(test_40_status_payload),
+        BOTH(test_40_compact_status_has_no_payload),
+        BOTH(test_wrong_magic),
     };
-    return cmocka_run_group_tests_name("nbd extended headers", tests, harness_buffers_make, harness_buffers_free);
+    return cmocka_run_group_tests_name("nbd extended headers", tests, harness_buffers_make,
+                                       harness_buffers_free);
 }

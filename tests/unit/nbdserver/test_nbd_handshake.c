@@ -1,5 +1,6 @@
-/* Fixed newstyle negotiation, driven over simulated connections: every option, every malformed form of it, waiting for
- * an export, limits, shutdown.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Fixed newstyle negotiation, driven over simulated connections: every option, every malformed form
+ * of it, waiting for an export, limits, shutdown.
  *
  * The numbers in names are those of docs/internals/nbd-conformance.md. */
 #include "tests/lib/nbdserver/nbd_harness.h"
@@ -11,9 +12,11 @@
 
 /* Tests and server have these from the same header; here they are as the specification has them. */
 static_assert(NBD_STRING_MAX == 4096, "Conventions");
-static_assert(NBD_REP_ACK == 1 && NBD_REP_SERVER == 2 && NBD_REP_INFO == 3 && NBD_REP_META_CONTEXT == 4 && NBD_REP_ERR_UNSUP == 0x80000001 &&
-                  NBD_REP_ERR_POLICY == 0x80000002 && NBD_REP_ERR_INVALID == 0x80000003 && NBD_REP_ERR_TLS_REQD == 0x80000005 &&
-                  NBD_REP_ERR_UNKNOWN == 0x80000006 && NBD_REP_ERR_SHUTDOWN == 0x80000007 && NBD_REP_ERR_TOO_BIG == 0x80000009 &&
+static_assert(NBD_REP_ACK == 1 && NBD_REP_SERVER == 2 && NBD_REP_INFO == 3 &&
+                  NBD_REP_META_CONTEXT == 4 && NBD_REP_ERR_UNSUP == 0x80000001 &&
+                  NBD_REP_ERR_POLICY == 0x80000002 && NBD_REP_ERR_INVALID == 0x80000003 &&
+                  NBD_REP_ERR_TLS_REQD == 0x80000005 && NBD_REP_ERR_UNKNOWN == 0x80000006 &&
+                  NBD_REP_ERR_SHUTDOWN == 0x80000007 && NBD_REP_ERR_TOO_BIG == 0x80000009 &&
                   NBD_REP_ERR_EXT_HEADER_REQD == 0x8000000a,
               "Option reply types");
 
@@ -120,11 +123,13 @@ static void test_6_export_name_refused(void **state)
     static const struct {
         const char *name;
         uint32_t len;
-    } bad[] = {{"nosuch", 6}, {"disk\0", 5}, {"dis\0k", 5}, {"\xff\xfe", 2}, {"DISK", 4}, {"disk ", 5}};
+    } bad[] = {{"nosuch", 6},   {"disk\0", 5}, {"dis\0k", 5},
+               {"\xff\xfe", 2}, {"DISK", 4},   {"disk ", 5}};
     for (size_t i = 0; i < ARRAY_LEN(bad) + 2; i++) {
         bool table = i < ARRAY_LEN(bad);
         client_greet(&c, &h, 3);
-        send_option(&c, NBD_OPT_EXPORT_NAME, table ? (const void *)bad[i].name : longest, table ? bad[i].len : NBD_STRING_MAX + (uint32_t)(i - ARRAY_LEN(bad)));
+        send_option(&c, NBD_OPT_EXPORT_NAME, table ? (const void *)bad[i].name : longest,
+                    table ? bad[i].len : NBD_STRING_MAX + (uint32_t)(i - ARRAY_LEN(bad)));
         expect_end(&c); /* without a byte */
         client_close(&c);
         assert_int_equal(log_warning_count(), i + 1);
@@ -163,7 +168,8 @@ static void test_7_longest_name(void **state)
 
 static void test_3_unknown_options(void **state)
 {
-    static const uint32_t numbers[] = {0, NBD_OPT_PEEK_EXPORT, NBD_OPT_STARTTLS, 12, 0x7fffffff, 0x80000000u, 0xffffffffu};
+    static const uint32_t numbers[] = {0,          NBD_OPT_PEEK_EXPORT, NBD_OPT_STARTTLS, 12,
+                                       0x7fffffff, 0x80000000u,         0xffffffffu};
     static const uint32_t lengths[] = {0, 1, 16, 5000};
     /* Data that looks like an option must be skipped all the same. */
     static uint8_t data[5000];
@@ -227,7 +233,8 @@ static void test_4_abort(void **state)
         expect_end(&c);
         client_close(&c);
     }
-    /* "The server SHOULD gracefully handle the client sending an ABORT and closing without waiting for a reply." */
+    /* "The server SHOULD gracefully handle the client sending an ABORT and closing without waiting
+     * for a reply." */
     client_greet(&c, &h, 3);
     send_option(&c, NBD_OPT_ABORT, NULL, 0);
     conn_finish(c.conn);
@@ -296,7 +303,9 @@ static void test_wrong_option_magic(void **state)
 
 static void test_9_info_then_go(void **state)
 {
-    static const uint16_t infos[] = {NBD_INFO_BLOCK_SIZE, NBD_INFO_NAME, NBD_INFO_DESCRIPTION, 17, 0xffff, NBD_INFO_EXPORT, NBD_INFO_NAME};
+    static const uint16_t infos[] = {
+        NBD_INFO_BLOCK_SIZE, NBD_INFO_NAME, NBD_INFO_DESCRIPTION, 17, 0xffff,
+        NBD_INFO_EXPORT,     NBD_INFO_NAME};
     static const uint8_t block_size[14] = {0, 3, 0, 0, 0, 1, 0, 0, 0x10, 0, 2, 0, 0, 0};
     static const uint8_t export_info[12] = {0, 0, 0, 0, 0, 0, 0, 0x10, 0, 0, 0x05, 0x8f};
     uint8_t data[128], seen[2][512];
@@ -329,7 +338,8 @@ static void test_9_info_then_go(void **state)
             memcpy(seen[k] + len[k], a.data, a.len);
             len[k] += a.len;
         }
-        assert_int_equal(n_infos, 4); /* the repeated request was answered once, unknown ones not at all */
+        assert_int_equal(n_infos,
+                         4); /* the repeated request was answered once, unknown ones not at all */
         assert_int_equal(n_exports, 1);
     }
     assert_int_equal(len[0], len[1]); /* "the server MUST reply with the same set of information" */
@@ -368,7 +378,8 @@ static void test_10_unknown_export(void **state)
     client_greet(&c, &h, 3);
     for (uint32_t option = NBD_OPT_INFO; option <= NBD_OPT_GO; option++) {
         send_go(&c, option, "nosuch");
-        expect_option_error(&c, option, NBD_REP_ERR_UNKNOWN, "no such export"); /* the first reply: no INFO before it */
+        expect_option_error(&c, option, NBD_REP_ERR_UNKNOWN,
+                            "no such export"); /* the first reply: no INFO before it */
     }
     h.server.exports.default_export = NULL;
     send_go(&c, NBD_OPT_GO, "");
@@ -394,7 +405,8 @@ static void test_7_inner_lengths(void **state)
         send_option(&c, NBD_OPT_INFO, data, n);
         expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_INVALID, "the option's data");
     }
-    static const uint32_t name_lengths[] = {0, 3, 5, 6, 7, 8, 9, 100, 0x7fffffff, 0xfffffffa, 0xfffffffb, 0xfffffffe, 0xffffffff};
+    static const uint32_t name_lengths[] = {
+        0, 3, 5, 6, 7, 8, 9, 100, 0x7fffffff, 0xfffffffa, 0xfffffffb, 0xfffffffe, 0xffffffff};
     for (size_t i = 0; i < ARRAY_LEN(name_lengths); i++) {
         uint32_t be = htobe32(name_lengths[i]);
         memcpy(data, &be, 4);
@@ -432,8 +444,9 @@ static void test_7_strings(void **state)
                                       "\xff",
                                       "ab\xfe",
                                       "\xf0\x9f\x98"};
-    static const char *const fine[] = {"\xc2\x80",     "\xdf\xbf",         "\xe0\xa0\x80",     "\xed\x9f\xbf", "\xee\x80\x80",
-                                       "\xef\xbf\xbf", "\xf0\x90\x80\x80", "\xf4\x8f\xbf\xbf", "\x7f"};
+    static const char *const fine[] = {"\xc2\x80",         "\xdf\xbf",         "\xe0\xa0\x80",
+                                       "\xed\x9f\xbf",     "\xee\x80\x80",     "\xef\xbf\xbf",
+                                       "\xf0\x90\x80\x80", "\xf4\x8f\xbf\xbf", "\x7f"};
     client_greet(&c, &h, 3);
     for (size_t i = 0; i < ARRAY_LEN(bad); i++) {
         send_go(&c, NBD_OPT_GO, bad[i]);
@@ -463,12 +476,15 @@ static void detach_disk(const char *why, bool refused)
     snprintf(h.disk.x.state, sizeof h.disk.x.state, "%s", why);
 }
 
-/* An export's state may repeat what some other machine said, cut anywhere. What a client is told is UTF-8 all the same. */
+/* An export's state may repeat what some other machine said, cut anywhere. What a client is told is
+ * UTF-8 all the same. */
 static void test_7_error_texts(void **state)
 {
     static const struct {
         const char *state, *told;
-    } cases[] = {{"held by caf\xc3\xa9", "held by caf\xc3\xa9"}, {"held by caf\xc3", "held by caf?"}, {"\xff\xfe, \xe2\x82", "??, ??"}};
+    } cases[] = {{"held by caf\xc3\xa9", "held by caf\xc3\xa9"},
+                 {"held by caf\xc3", "held by caf?"},
+                 {"\xff\xfe, \xe2\x82", "??, ??"}};
     client_greet(&c, &h, 3);
     for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
         detach_disk(cases[i].state, true);
@@ -522,7 +538,8 @@ static void test_attach_time_out(void **state)
     send_go(&c, NBD_OPT_INFO, "");
     run_ms(&h, 29900);
     assert_int_equal(unread(&c), 0);
-    expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_UNKNOWN, "disk is not available: no majority of replicas");
+    expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_UNKNOWN,
+                        "disk is not available: no majority of replicas");
     /* The wait does not count against the handshake. */
     run_ms(&h, 5000);
     expect_in_step(&c);
@@ -532,7 +549,8 @@ static void test_attach_time_out(void **state)
     run_ms(&h, 2000);
     expect_end(&c);
     client_close(&c);
-    assert_true(logged("EXPORT_NAME cannot be served: disk is not available: no majority of replicas"));
+    assert_true(
+        logged("EXPORT_NAME cannot be served: disk is not available: no majority of replicas"));
 }
 
 static void test_attach_refused(void **state)
@@ -541,7 +559,8 @@ static void test_attach_refused(void **state)
     client_greet(&c, &h, 3);
     send_go(&c, NBD_OPT_GO, "disk");
     uint64_t before = sim_now(h.w);
-    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_POLICY, "held by nbdserver-1 (lease ends in 1.2 s)");
+    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_POLICY,
+                        "held by nbdserver-1 (lease ends in 1.2 s)");
     assert_true(sim_now(h.w) - before < 100 * NS_PER_MS);
     expect_in_step(&c);
     /* while waiting */
@@ -562,7 +581,8 @@ static void test_attach_impatient_client(void **state)
     detach_disk("", false);
     client_greet(&c, &h, 3);
     send_go(&c, NBD_OPT_INFO, "disk");
-    send_option(&c, 99, NULL, 0); /* must not, before the final reply; it is answered in order all the same */
+    send_option(&c, 99, NULL,
+                0); /* must not, before the final reply; it is answered in order all the same */
     send_option(&c, NBD_OPT_LIST, NULL, 0);
     expect_nothing(&c);
     h.disk.x.attached = true;
@@ -586,7 +606,8 @@ static void test_attach_impatient_client(void **state)
 
 static void test_handshake_timeout(void **state)
 {
-    static const uint8_t partial[20] = {0, 0, 0, 3, 'I', 'H', 'A', 'V', 'E', 'O', 'P', 'T', 0, 0, 0, 3};
+    static const uint8_t partial[20] = {0,   0,   0,   3,   'I', 'H', 'A', 'V',
+                                        'E', 'O', 'P', 'T', 0,   0,   0,   3};
     for (size_t n = 0; n <= 20; n += 5) {
         client_open(&c, &h);
         take(&c, 18);
@@ -739,10 +760,13 @@ static void test_garbage(void **state)
         client_open(&c, &h);
         send_client_flags(&c, sim_rand(h.w) % 8 == 0 ? (uint32_t)sim_rand(h.w) : 3);
         for (int i = 0; i < 4; i++) {
-            uint32_t len = (uint32_t)(sim_rand(h.w) % 64), declared = sim_rand(h.w) % 8 == 0 ? (uint32_t)sim_rand(h.w) : len;
+            uint32_t len = (uint32_t)(sim_rand(h.w) % 64),
+                     declared = sim_rand(h.w) % 8 == 0 ? (uint32_t)sim_rand(h.w) : len;
             for (size_t j = 0; j < len; j++)
                 junk[j] = sim_rand(h.w) % 2 ? 0 : (uint8_t)sim_rand(h.w);
-            struct nbd_option_header o = {htobe64(NBD_OPTION_MAGIC), htobe32((uint32_t)(sim_rand(h.w) % 13)), htobe32(declared)};
+            struct nbd_option_header o = {htobe64(NBD_OPTION_MAGIC),
+                                          htobe32((uint32_t)(sim_rand(h.w) % 13)),
+                                          htobe32(declared)};
             if (sim_rand(h.w) % 16 == 0)
                 ((uint8_t *)&o)[sim_rand(h.w) % sizeof o] ^= (uint8_t)sim_rand(h.w);
             client_send(&c, &o, sizeof o);

@@ -1,5 +1,6 @@
-/* The NBD side's limits and ends, over simulated connections: who is held back and in which order, who is dropped, what
- * a fence and a shutdown leave behind. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The NBD side's limits and ends, over simulated connections: who is held back and in which order,
+ * who is dropped, what a fence and a shutdown leave behind. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 static struct harness h;
@@ -49,8 +50,8 @@ static void test_in_flight_limit(void **state)
     client_close(&c);
 }
 
-/* One client has a thousand requests under way. When another one comes he gets fewer, and all of them again when that one
- * is silent. */
+/* One client has a thousand requests under way. When another one comes he gets fewer, and all of
+ * them again when that one is silent. */
 static void test_fair_shares(void **state)
 {
     struct client other;
@@ -67,7 +68,8 @@ static void test_fair_shares(void **state)
             send_request(&other, NBD_CMD_READ, 0, 7, 0, 4096);
             run_ms(&h, 1);
             assert_true(h.disk.submitted > before);
-            memory_export_complete(&h.disk, h.disk.n_held - 1); /* it is the newest: nothing came with it */
+            memory_export_complete(&h.disk,
+                                   h.disk.n_held - 1); /* it is the newest: nothing came with it */
             expect_reply_of_read(&other);
         }
         memory_export_complete(&h.disk, 0);
@@ -84,8 +86,8 @@ static void test_fair_shares(void **state)
     client_close(&c);
 }
 
-/* A TRIM of 4 GiB is as much work for the volume as 64 writes, a CACHE of it reads a MiB at a time; and another client's
- * small request is not to wait for a hundred of them. */
+/* A TRIM of 4 GiB is as much work for the volume as 64 writes, a CACHE of it reads a MiB at a time;
+ * and another client's small request is not to wait for a hundred of them. */
 static void test_fair_shares_of_large_ranges(void **state)
 {
     struct client other;
@@ -134,7 +136,8 @@ static void test_shares_of_a_holder(void **state)
     memory_export_free(&session);
 }
 
-/* Four clients, and memory for one request and a bit: each waits for its turn, in order, and nothing is lost. */
+/* Four clients, and memory for one request and a bit: each waits for its turn, in order, and
+ * nothing is lost. */
 static void test_payload_limit(void **state)
 {
     struct client k[4];
@@ -192,7 +195,8 @@ static void test_payload_limit_of_each_volume(void **state)
     for (uint32_t i = 0; i < 3; i++) {
         client_enter(&dead[i], &h, "disk", true);
         for (uint32_t j = 0; j < 64; j++)
-            send_request(&dead[i], i == 0 ? NBD_CMD_READ : NBD_CMD_TRIM, 0, j, j * (MIB / 8), MIB / 8);
+            send_request(&dead[i], i == 0 ? NBD_CMD_READ : NBD_CMD_TRIM, 0, j, j * (MIB / 8),
+                         MIB / 8);
         send_write(&dead[i], 0, 64, 0, pattern, MIB / 8);
     }
     run_ms(&h, 100);
@@ -220,7 +224,8 @@ static void test_payload_limit_of_each_volume(void **state)
         client_close(&dead[i]);
 }
 
-/* What takes no memory waits for none: other front ends take a holder that does not answer a FLUSH for dead. */
+/* What takes no memory waits for none: other front ends take a holder that does not answer a FLUSH
+ * for dead. */
 static void test_flush_needs_no_memory(void **state)
 {
     struct client k[2];
@@ -246,7 +251,8 @@ static void test_flush_needs_no_memory(void **state)
 static void test_arena_used_up(void **state)
 {
     struct client k[4];
-    struct buf *taken = buf_alloc(sim_reactor_io(h.server_host)->arena, 2 * MIB); /* somebody else's */
+    struct buf *taken =
+        buf_alloc(sim_reactor_io(h.server_host)->arena, 2 * MIB); /* somebody else's */
     assert_non_null(taken);
     h.disk.mode = MEMORY_HOLD;
     for (uint32_t i = 0; i < 4; i++) {
@@ -254,7 +260,8 @@ static void test_arena_used_up(void **state)
         send_write(&k[i], 0, i, i * 2 * MIB + 1, pattern + i, MIB + 5);
     }
     run_ms(&h, 2000);
-    assert_int_equal(h.disk.n_held, 0); /* each needs two buffers of 1 MiB or so: none is half admitted */
+    assert_int_equal(h.disk.n_held,
+                     0); /* each needs two buffers of 1 MiB or so: none is half admitted */
     assert_int_equal(arena_used_bytes(sim_reactor_io(h.server_host)->arena), 2 * MIB);
     buf_unref(taken);
     for (uint32_t n = 0; n < 4; n++) {
@@ -269,8 +276,8 @@ static void test_arena_used_up(void **state)
     }
 }
 
-/* A client that does not take its replies is not read, and gets them all later. Replies are the export's buffers, not
- * copies. */
+/* A client that does not take its replies is not read, and gets them all later. Replies are the
+ * export's buffers, not copies. */
 static void test_unsent_limit(void **state)
 {
     h.server.unsent_max_bytes = 4 * MIB;
@@ -354,7 +361,8 @@ static void test_slow_client_that_was_first(void **state)
     client_close(&c);
 }
 
-/* Who holds memory, makes no progress and lets others wait is dropped after a while; alone it may take its time. */
+/* Who holds memory, makes no progress and lets others wait is dropped after a while; alone it may
+ * take its time. */
 static void test_stalled_client(void **state)
 {
     struct client payload, replies, elsewhere;
@@ -377,7 +385,8 @@ static void test_stalled_client(void **state)
     assert_int_equal(unread(&c), 0);
     assert_false(payload.gone || replies.gone);
     run_ms(&h, 20000);
-    assert_true(logged("(a write's payload is outstanding) while others wait for the memory it holds"));
+    assert_true(
+        logged("(a write's payload is outstanding) while others wait for the memory it holds"));
     assert_true(logged("(it does not take its replies) while others wait for the memory it holds"));
     expect_reply(&c, false, NBD_CMD_WRITE, 5, 0);
     assert_int_equal(log_warning_count(), 2);
@@ -399,7 +408,8 @@ static void test_stalled_but_alone(void **state)
     client_close(&c);
 }
 
-/* A payload that comes bit by bit has all the time while nobody else wants the memory, or only now and then. */
+/* A payload that comes bit by bit has all the time while nobody else wants the memory, or only now
+ * and then. */
 static void test_payload_by_driblets(void **state)
 {
     struct client slow;
@@ -464,7 +474,8 @@ static void test_replies_by_driblets(void **state)
     take_by_driblets(4096, false);
 }
 
-/* A client gives up, and writes over another connection. What had to wait in the socket of the old one is older. */
+/* A client gives up, and writes over another connection. What had to wait in the socket of the old
+ * one is older. */
 static void test_held_back_and_given_up(void **state)
 {
     struct client old;
@@ -488,8 +499,8 @@ static void test_held_back_and_given_up(void **state)
     client_close(&c);
 }
 
-/* More waits behind it than the network takes, so the old connection's end is not seen. The server is slow, or was
- * stopped. */
+/* More waits behind it than the network takes, so the old connection's end is not seen. The server
+ * is slow, or was stopped. */
 static void test_given_up_behind_a_backlog(void **state)
 {
     struct client old;
@@ -523,7 +534,8 @@ static void test_given_up_behind_a_backlog(void **state)
     client_close(&c);
 }
 
-/* Another front end, which may have been stopped, is to say that its client lives. That must not have taken it long. */
+/* Another front end, which may have been stopped, is to say that its client lives. That must not
+ * have taken it long. */
 static void test_held_back_for_another_front_end(void **state)
 {
     h.server.in_flight_max = 1;
@@ -601,7 +613,8 @@ static void test_held_back_for_another_front_end_in_a_payload(void **state)
     client_close(&c);
 }
 
-/* What it had asked for may be waiting at another front end, and ends with it: soon, also where nothing else happens. */
+/* What it had asked for may be waiting at another front end, and ends with it: soon, also where
+ * nothing else happens. */
 static void test_held_back_and_gone(void **state)
 {
     h.server.in_flight_max = 1;
@@ -682,7 +695,8 @@ static void test_reads_of_one_who_hung_up_are_bounded(void **state)
     assert_int_equal(h.server.n_connections, 0);
 }
 
-/* They come again and again, and say nothing, or not what they want. Who is served stays, and who comes is served. */
+/* They come again and again, and say nothing, or not what they want. Who is served stays, and who
+ * comes is served. */
 static void test_strangers_keep_nobody_out(void **state)
 {
     struct client silent[8], other;
@@ -705,7 +719,8 @@ static void test_strangers_keep_nobody_out(void **state)
     client_close(&c);
 }
 
-/* Their volume does not answer, and they said DISC and left. What they had written is done all the same. */
+/* Their volume does not answer, and they said DISC and left. What they had written is done all the
+ * same. */
 static void test_those_who_left_keep_nobody_out(void **state)
 {
     struct client left[8], other;
@@ -885,5 +900,6 @@ int main(void)
         WITH(set_up, test_33_shutdown),
         WITH(set_up, test_33_shutdown_of_a_stopped_client),
     };
-    return cmocka_run_group_tests_name("nbd limits", tests, harness_buffers_make, harness_buffers_free);
+    return cmocka_run_group_tests_name("nbd limits", tests, harness_buffers_make,
+                                       harness_buffers_free);
 }

@@ -1,5 +1,6 @@
-/* The connection between front ends against a server that says anything: what is malformed ends it, with a reason, and
- * gives back what was not answered. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The connection between front ends against a server that says anything: what is malformed ends it,
+ * with a reason, and gives back what was not answered. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -66,13 +67,16 @@ static void say(struct stage *s, const void *p, uint32_t len)
 
 static void greet(struct stage *s)
 {
-    struct nbd_greeting g = {htobe64(NBD_MAGIC), htobe64(NBD_OPTION_MAGIC), htobe16(NBD_FLAG_FIXED_NEWSTYLE | NBD_FLAG_NO_ZEROES)};
+    struct nbd_greeting g = {htobe64(NBD_MAGIC), htobe64(NBD_OPTION_MAGIC),
+                             htobe16(NBD_FLAG_FIXED_NEWSTYLE | NBD_FLAG_NO_ZEROES)};
     say(s, &g, sizeof g);
 }
 
-static void option_reply(struct stage *s, uint32_t type, const void *data, uint32_t len, uint32_t claimed)
+static void option_reply(struct stage *s, uint32_t type, const void *data, uint32_t len,
+                         uint32_t claimed)
 {
-    struct nbd_option_reply h = {htobe64(NBD_REPLY_MAGIC), htobe32(NBD_OPT_GO), htobe32(type), htobe32(claimed)};
+    struct nbd_option_reply h = {htobe64(NBD_REPLY_MAGIC), htobe32(NBD_OPT_GO), htobe32(type),
+                                 htobe32(claimed)};
     say(s, &h, sizeof h);
     if (len > 0)
         say(s, data, len);
@@ -89,10 +93,12 @@ static void agree(struct stage *s)
 
 static void accept_go(struct stage *s)
 {
-    struct nbd_info_export e = {htobe16(NBD_INFO_EXPORT), htobe64(1 << 20), htobe16(NBD_FLAG_HAS_FLAGS)};
+    struct nbd_info_export e = {htobe16(NBD_INFO_EXPORT), htobe64(1 << 20),
+                                htobe16(NBD_FLAG_HAS_FLAGS)};
     agree(s);
-    assert_memory_equal(s->flags, "\0\0\0\1", 4);   /* nothing that only some servers offer */
-    option_reply(s, NBD_REP_INFO, "\0\x11?", 3, 3); /* "MUST ignore information types that it does not recognize" */
+    assert_memory_equal(s->flags, "\0\0\0\1", 4); /* nothing that only some servers offer */
+    option_reply(s, NBD_REP_INFO, "\0\x11?", 3,
+                 3); /* "MUST ignore information types that it does not recognize" */
     option_reply(s, NBD_REP_INFO, &e, sizeof e, sizeof e);
     option_reply(s, NBD_REP_ACK, NULL, 0, 0);
     assert_true(s->up);
@@ -106,9 +112,11 @@ static void reply(struct stage *s, uint32_t magic, uint32_t error, uint64_t cook
 }
 
 /* Of the first request; `more` bytes are said to follow the body. */
-static void chunk(struct stage *s, uint16_t type, bool done, const void *body, uint32_t len, uint32_t more)
+static void chunk(struct stage *s, uint16_t type, bool done, const void *body, uint32_t len,
+                  uint32_t more)
 {
-    struct nbd_chunk h = {htobe32(NBD_STRUCTURED_REPLY_MAGIC), htobe16(done), htobe16(type), 1, htobe32(len + more)};
+    struct nbd_chunk h = {htobe32(NBD_STRUCTURED_REPLY_MAGIC), htobe16(done), htobe16(type), 1,
+                          htobe32(len + more)};
     conn_send(s->conn, &(struct segment){NULL, &h, sizeof h}, 1);
     say(s, body, len);
 }
@@ -153,7 +161,8 @@ static struct stage *stage_new(void)
     s->w = sim_world_new(1);
     s->server = sim_reactor_new(s->w, "server", 1u << 28);
     s->client = sim_reactor_new(s->w, "client", 1u << 28);
-    assert_int_equal(io_listen(sim_reactor_io(s->server), "server:1", on_accept, s, &s->listener), 0);
+    assert_int_equal(io_listen(sim_reactor_io(s->server), "server:1", on_accept, s, &s->listener),
+                     0);
     nbd_link_init(&s->link, sim_reactor_io(s->client), &link_handler, s);
     assert_true(nbd_link_open(&s->link, "server:1", "vol0@holder"));
     sim_run_for(s->w, 20 * NS_PER_MS);
@@ -162,7 +171,8 @@ static struct stage *stage_new(void)
 
 static void send_read(struct stage *s, uint32_t length)
 {
-    s->r = (struct export_request){.op = EXPORT_READ, .offset = 5000, .length = length, .done = on_done};
+    s->r = (struct export_request){
+        .op = EXPORT_READ, .offset = 5000, .length = length, .done = on_done};
     nbd_link_send(&s->link, &s->r);
     sim_run_for(s->w, 20 * NS_PER_MS);
 }
@@ -269,7 +279,8 @@ static void a_long_zeroing_goes_part_by_part(void **state)
 {
     struct stage *s = stage_new();
     accept_go(s);
-    s->r = (struct export_request){.op = EXPORT_ZERO, .length = (UINT64_C(5) << 30) + 4096, .done = on_done};
+    s->r = (struct export_request){
+        .op = EXPORT_ZERO, .length = (UINT64_C(5) << 30) + 4096, .done = on_done};
     nbd_link_send(&s->link, &s->r);
     for (uint64_t part = 1; part <= 6; part++) {
         sim_run_for(s->w, 20 * NS_PER_MS);
@@ -299,7 +310,8 @@ static void an_end_amid_the_data(void **state)
     stage_free(s);
 }
 
-/* Of 100 bytes at 5000 the first 5 have come. No read succeeds that was not answered byte for byte. */
+/* Of 100 bytes at 5000 the first 5 have come. No read succeeds that was not answered byte for byte.
+ */
 static void chunks_that_do_not_make_up_the_read(void **state)
 {
     static const struct {
@@ -332,13 +344,21 @@ static void chunks_that_do_not_make_up_the_read(void **state)
 
 static void extents_are_cut_to_what_was_asked(void **state)
 {
-    const uint32_t said[] = {htobe32(1), htobe32(4096), htobe32(0xff), htobe32(1 << 20), 0, htobe32(4096), 0};
+    const uint32_t said[] = {
+        htobe32(1), htobe32(4096), htobe32(0xff), htobe32(1 << 20), 0, htobe32(4096), 0};
     for (uint32_t most = 1; most <= 3; most++) {
-        struct export_extent block_status[3] = {0}, want[3] = {{4096, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO}, {most > 1 ? 100 : 0, 0}};
+        struct export_extent block_status[3] = {0},
+                             want[3] = {{4096, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO},
+                                        {most > 1 ? 100 : 0, 0}};
         struct buf room = {.data = (uint8_t *)block_status, .cap = sizeof block_status, .refs = 2};
         struct stage *s = stage_new();
         accept_go(s);
-        s->r = (struct export_request){.op = EXPORT_BLOCK_STATUS, .length = 4196, .most = most, .n_pieces = 1, .data = {&room}, .done = on_done};
+        s->r = (struct export_request){.op = EXPORT_BLOCK_STATUS,
+                                       .length = 4196,
+                                       .most = most,
+                                       .n_pieces = 1,
+                                       .data = {&room},
+                                       .done = on_done};
         nbd_link_send(&s->link, &s->r);
         chunk(s, NBD_REPLY_TYPE_BLOCK_STATUS, true, said, sizeof said, 0);
         assert_true(s->done && s->r.error == 0 && s->r.n_status_extents == (most > 1 ? 2 : 1));
@@ -352,11 +372,16 @@ static bool last_said(const struct stage *s, const void *p, size_t len)
     return memcmp(s->last + sizeof s->last - len, p, len) == 0;
 }
 
-/* R4: a holder that was slow does nothing until it has heard that the client lives, and is then asked again. */
+/* R4: a holder that was slow does nothing until it has heard that the client lives, and is then
+ * asked again. */
 static void a_holder_in_doubt_is_answered(void **state)
 {
-    struct nbd_request_header lives = {.magic = htobe32(NBD_REQUEST_MAGIC), .type = htobe16(NBD_CMD_FLUSH)},
-                              read = {.magic = htobe32(NBD_REQUEST_MAGIC), .cookie = 2, .offset = htobe64(5000), .length = htobe32(512)};
+    struct nbd_request_header lives = {.magic = htobe32(NBD_REQUEST_MAGIC),
+                                       .type = htobe16(NBD_CMD_FLUSH)},
+                              read = {.magic = htobe32(NBD_REQUEST_MAGIC),
+                                      .cookie = 2,
+                                      .offset = htobe64(5000),
+                                      .length = htobe32(512)};
     struct stage *s = stage_new();
     accept_go(s);
     send_read(s, 512);
@@ -376,7 +401,8 @@ static void a_holder_in_doubt_is_answered(void **state)
 static void the_end_is_said_when_nothing_is_under_way(void **state)
 {
     struct nbd_option_header abort = {htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_ABORT), 0};
-    struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC), .type = htobe16(NBD_CMD_DISC)};
+    struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC),
+                                      .type = htobe16(NBD_CMD_DISC)};
     struct stage *s = stage_new();
     greet(s);
     option_reply(s, NBD_REP_ERR_POLICY, "held by fe-3", 12, 12);
@@ -403,11 +429,12 @@ static void the_end_is_said_when_nothing_is_under_way(void **state)
     stage_free(s);
 }
 
-/* Whoever sits between the two can say no to STARTTLS, and hears nothing for it. What comes behind a yes takes real sockets:
- * tests/cluster/test_tls.py. */
+/* Whoever sits between the two can say no to STARTTLS, and hears nothing for it. What comes behind
+ * a yes takes real sockets: tests/cluster/test_tls.py. */
 static void with_credentials_nothing_is_said_in_plain_text(void **state)
 {
-    struct nbd_option_header said[] = {{htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_STARTTLS), 0}, {htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_ABORT), 0}};
+    struct nbd_option_header said[] = {{htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_STARTTLS), 0},
+                                       {htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_ABORT), 0}};
     struct stage *s = stage_new();
     s->link.tls = (struct tls *)s; /* none that could be used */
     greet(s);

@@ -1,5 +1,6 @@
-/* Metadata contexts and BLOCK_STATUS over simulated connections: which selection counts, every malformed option, and
- * extents that are true.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Metadata contexts and BLOCK_STATUS over simulated connections: which selection counts, every
+ * malformed option, and extents that are true.
  *
  * The numbers in names are those of docs/internals/nbd-conformance.md. */
 #include "tests/lib/nbdserver/nbd_harness.h"
@@ -39,7 +40,8 @@ static int tear_down(void **state)
 
 /* ---- 15 to 17: the options ---- */
 
-/* Sends the option with these queries (up to NULL); whether base:allocation came, once and under this id. */
+/* Sends the option with these queries (up to NULL); whether base:allocation came, once and under
+ * this id. */
 static bool finds(uint32_t option, const char *const *queries, uint32_t id)
 {
     uint8_t data[4096];
@@ -78,7 +80,8 @@ static void test_15_queries(void **state)
     client_greet_structured(&c, &h);
     for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
         assert_int_equal(finds(NBD_OPT_LIST_META_CONTEXT, cases[i].query, 0), cases[i].list);
-        assert_int_equal(finds(NBD_OPT_SET_META_CONTEXT, cases[i].query, NBD_BASE_ALLOCATION_ID), cases[i].set);
+        assert_int_equal(finds(NBD_OPT_SET_META_CONTEXT, cases[i].query, NBD_BASE_ALLOCATION_ID),
+                         cases[i].set);
     }
     expect_nothing(&c);
     client_close(&c);
@@ -119,7 +122,8 @@ static void test_16_the_last_selection_counts(void **state)
     client_greet_structured(&c, &h);
     select_allocation(&c, "disk");
     send_option(&c, NBD_OPT_SET_META_CONTEXT, data, 3);
-    expect_option_error(&c, NBD_OPT_SET_META_CONTEXT, NBD_REP_ERR_INVALID, "longer than the option's data");
+    expect_option_error(&c, NBD_OPT_SET_META_CONTEXT, NBD_REP_ERR_INVALID,
+                        "longer than the option's data");
     assert_false(is_told("disk"));
     /* LIST selects nothing, and forgets nothing. */
     client_greet_structured(&c, &h);
@@ -142,8 +146,8 @@ static void test_17_without_structured_replies(void **state)
     client_close(&c);
 }
 
-/* Every shorter and every longer form of a good option, and every inner length that is wrong: an error, and the next
- * option is understood. */
+/* Every shorter and every longer form of a good option, and every inner length that is wrong: an
+ * error, and the next option is understood. */
 static void test_17_malformed(void **state)
 {
     static const char *const queries[] = {"base:allocation", "x:y"};
@@ -167,7 +171,8 @@ static void test_17_malformed(void **state)
                 memcpy(bad + lengths[i], &be, 4);
                 send_option(&c, options[o], bad, len);
                 struct option_answer a = take_option_reply(&c, options[o]);
-                /* An empty name leaves its bytes to be the number of queries, and so on: never a context. */
+                /* An empty name leaves its bytes to be the number of queries, and so on: never a
+                 * context. */
                 assert_true(a.type == NBD_REP_ERR_INVALID || a.type == NBD_REP_ERR_UNKNOWN);
             }
     }
@@ -224,7 +229,11 @@ static void expect_extents(const struct reply_seen *s, const struct export_exten
 
 static void test_18_extents(void **state)
 {
-    static const struct export_extent whole[] = {{MIB, 3}, {8192, 0}, {4096, 2}, {DISK_BYTES - MIB - 12288, 3}}, part[] = {{10, 3}, {5000, 0}};
+    static const struct export_extent whole[] = {{MIB, 3},
+                                                 {8192, 0},
+                                                 {4096, 2},
+                                                 {DISK_BYTES - MIB - 12288, 3}},
+                                      part[] = {{10, 3}, {5000, 0}};
     enter("disk");
     do_write(&c, true, MIB, pattern, 8192);
     send_request(&c, NBD_CMD_WRITE_ZEROES, NBD_CMD_FLAG_NO_HOLE, 1, MIB + 8192, 4096);
@@ -319,5 +328,6 @@ int main(void)
         ONCE(test_19_read_only),
         EACH(test_32_cache),
     };
-    return cmocka_run_group_tests_name("nbd block status", tests, harness_buffers_make, harness_buffers_free);
+    return cmocka_run_group_tests_name("nbd block status", tests, harness_buffers_make,
+                                       harness_buffers_free);
 }

@@ -1,5 +1,6 @@
-/* What an NBD client is told before TLS: NOTLS, SELECTIVETLS and FORCEDTLS, rule by rule. What comes after STARTTLS takes real sockets:
- * test_tls.c and tests/nbd/check_tls.py. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What an NBD client is told before TLS: NOTLS, SELECTIVETLS and FORCEDTLS, rule by rule. What
+ * comes after STARTTLS takes real sockets: test_tls.c and tests/nbd/check_tls.py. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <stdio.h>
@@ -42,7 +43,13 @@ static unsigned count_listed(const char *name)
 
 static void forced_tls_answers_nothing_else(void **state)
 {
-    static const uint32_t numbers[] = {NBD_OPT_LIST, NBD_OPT_INFO, NBD_OPT_GO, NBD_OPT_STRUCTURED_REPLY, NBD_OPT_PEEK_EXPORT, NBD_OPT_SET_META_CONTEXT, 99};
+    static const uint32_t numbers[] = {NBD_OPT_LIST,
+                                       NBD_OPT_INFO,
+                                       NBD_OPT_GO,
+                                       NBD_OPT_STRUCTURED_REPLY,
+                                       NBD_OPT_PEEK_EXPORT,
+                                       NBD_OPT_SET_META_CONTEXT,
+                                       99};
     uint8_t data[64];
     open_harness(true);
     client_greet(&c, &h, 3);
@@ -66,7 +73,8 @@ static void forced_tls_answers_nothing_else(void **state)
     harness_close(&h);
 }
 
-/* "The server MUST operate in NOTLS mode unless ... the client replied with NBD_FLAG_C_FIXED_NEWSTYLE", and there it never says TLS_REQD. */
+/* "The server MUST operate in NOTLS mode unless ... the client replied with
+ * NBD_FLAG_C_FIXED_NEWSTYLE", and there it never says TLS_REQD. */
 static void old_clients_hear_nothing_of_tls(void **state)
 {
     open_harness(true);
@@ -131,13 +139,18 @@ static void no_tls_never_asks_for_it(void **state)
     harness_close(&h);
 }
 
-/* Who has compared its clients with the list itself; but only by a certificate of the cluster's authority. */
+/* Who has compared its clients with the list itself; but only by a certificate of the cluster's
+ * authority. */
 static void front_ends_are_on_every_list(void **state)
 {
     static const struct {
         const char *unit;
         bool cluster, may;
-    } cases[] = {{"frontend", true, true}, {"operator", true, true}, {"frontend", false, false}, {"client", true, false}, {"", true, false}};
+    } cases[] = {{"frontend", true, true},
+                 {"operator", true, true},
+                 {"frontend", false, false},
+                 {"client", true, false},
+                 {"", true, false}};
     for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
         struct tls_identity who = {.subject = "CN=fe-2"};
         snprintf(who.unit, sizeof who.unit, "%s", cases[i].unit);

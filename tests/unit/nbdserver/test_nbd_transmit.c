@@ -1,5 +1,7 @@
-/* The transmission phase over simulated connections: every command, flag and error; payloads at every alignment;
- * out-of-order completion; clients that vanish; random sessions against a model. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The transmission phase over simulated connections: every command, flag and error; payloads at
+ * every alignment; out-of-order completion; clients that vanish; random sessions against a model.
+ */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <errno.h>
@@ -40,8 +42,20 @@ static int tear_down(void **state)
 
 static void test_cut(void **state)
 {
-    static const uint64_t offsets[] = {0, 1, 511, 4095, 4096, 4097, MIB - 1, MIB, MIB + 1, 5 * MIB + 4097, UINT64_C(1) << 40, (UINT64_C(1) << 40) - 1};
-    static const uint32_t lengths[] = {1, 2, 511, 4096, 4097, MIB - 1, MIB, MIB + 1, 2 * MIB, 32 * MIB - 1, 32 * MIB};
+    static const uint64_t offsets[] = {0,
+                                       1,
+                                       511,
+                                       4095,
+                                       4096,
+                                       4097,
+                                       MIB - 1,
+                                       MIB,
+                                       MIB + 1,
+                                       5 * MIB + 4097,
+                                       UINT64_C(1) << 40,
+                                       (UINT64_C(1) << 40) - 1};
+    static const uint32_t lengths[] = {1,   2,       511,     4096,         4097,    MIB - 1,
+                                       MIB, MIB + 1, 2 * MIB, 32 * MIB - 1, 32 * MIB};
     uint32_t off[EXPORT_PIECES_MAX], len[EXPORT_PIECES_MAX];
     assert_int_equal(export_cut(5, 0, off, len), 0);
     for (size_t i = 0; i < ARRAY_LEN(offsets); i++)
@@ -64,15 +78,18 @@ static void test_cut(void **state)
 
 static void test_round_trips(bool structured, uint32_t step)
 {
-    static const uint32_t offsets[] = {0, 1, 4095, 4096, 4097, MIB - 1, MIB, MIB + 511, 3 * MIB - 4096};
-    static const uint32_t lengths[] = {1, 2, 511, 512, 4095, 4096, 4097, 32768, 32769, MIB - 1, MIB, MIB + 1, 3 * MIB + 5};
+    static const uint32_t offsets[] = {0,       1,   4095,      4096,          4097,
+                                       MIB - 1, MIB, MIB + 511, 3 * MIB - 4096};
+    static const uint32_t lengths[] = {1,     2,     511,     512, 4095,    4096,       4097,
+                                       32768, 32769, MIB - 1, MIB, MIB + 1, 3 * MIB + 5};
     client_enter(&c, &h, "disk", structured);
     uint32_t n = 0;
     for (size_t i = 0; i < ARRAY_LEN(offsets); i++)
         for (size_t j = 0; j < ARRAY_LEN(lengths); j += step, n++) {
             do_write(&c, structured, offsets[i], pattern + n, lengths[j]);
             assert_memory_equal(h.disk.bytes + offsets[i], pattern + n, lengths[j]);
-            expect_read(&c, structured, structured && n % 2 ? NBD_CMD_FLAG_DF : 0, offsets[i], lengths[j], pattern + n);
+            expect_read(&c, structured, structured && n % 2 ? NBD_CMD_FLAG_DF : 0, offsets[i],
+                        lengths[j], pattern + n);
         }
     expect_alive(&c, structured);
     client_close(&c);
@@ -127,12 +144,14 @@ static void test_21_holes(void **state)
     static const struct {
         uint32_t offset, length;
         unsigned n_data, n_holes;
-    } cases[] = {{0, DISK_BYTES, 2, 3}, {0, MIB, 0, 1},     {MIB, 2 * MIB, 1, 0},      {MIB - 1, 2, 1, 1},
-                 {3, 4, 0, 1},          {MIB + 3, 4, 1, 0}, {DISK_BYTES - 1, 1, 0, 1}, {100, 6 * MIB, 2, 3}};
+    } cases[] = {{0, DISK_BYTES, 2, 3},     {0, MIB, 0, 1},      {MIB, 2 * MIB, 1, 0},
+                 {MIB - 1, 2, 1, 1},        {3, 4, 0, 1},        {MIB + 3, 4, 1, 0},
+                 {DISK_BYTES - 1, 1, 0, 1}, {100, 6 * MIB, 2, 3}};
     for (size_t i = 0; i < ARRAY_LEN(cases); i++)
         for (uint16_t flags = 0; flags <= NBD_CMD_FLAG_DF; flags += NBD_CMD_FLAG_DF) {
             send_request(&c, NBD_CMD_READ, flags, 8, cases[i].offset, cases[i].length);
-            struct reply_seen s = take_reply(&c, true, NBD_CMD_READ, flags, cases[i].offset, cases[i].length, buffer);
+            struct reply_seen s =
+                take_reply(&c, true, NBD_CMD_READ, flags, cases[i].offset, cases[i].length, buffer);
             assert_int_equal(s.error, 0);
             assert_memory_equal(buffer, all + cases[i].offset, cases[i].length);
             assert_int_equal(s.n_data, flags ? 1 : cases[i].n_data);
@@ -164,7 +183,8 @@ struct expectation {
 static struct expectation expected(uint16_t type, uint16_t flags, bool structured, bool read_only)
 {
     uint16_t allowed = NBD_CMD_FLAG_FUA;
-    bool known = type <= NBD_CMD_WRITE_ZEROES && type != NBD_CMD_DISC; /* no context was selected for BLOCK_STATUS */
+    bool known = type <= NBD_CMD_WRITE_ZEROES &&
+                 type != NBD_CMD_DISC; /* no context was selected for BLOCK_STATUS */
     if (type == NBD_CMD_READ && structured)
         allowed |= NBD_CMD_FLAG_DF;
     if (type == NBD_CMD_WRITE_ZEROES)
@@ -186,7 +206,8 @@ static void test_every_command_with_every_flag(bool structured, bool read_only)
     client_enter(&c, &h, m->x.name, structured);
     for (size_t t = 0; t < ARRAY_LEN(types); t++)
         for (uint32_t f = 0; f < 38; f++) {
-            uint16_t flags = f < 32 ? (uint16_t)f : (uint16_t)(1u << (f - 32 + 5) << (f > 35 ? 5 : 0));
+            uint16_t flags =
+                f < 32 ? (uint16_t)f : (uint16_t)(1u << (f - 32 + 5) << (f > 35 ? 5 : 0));
             struct expectation e = expected(types[t], flags, structured, read_only);
             uint64_t submitted = m->submitted, cookie = ((uint64_t)t << 32) + flags;
             uint32_t length = types[t] == NBD_CMD_FLUSH ? 0 : 100;
@@ -199,14 +220,17 @@ static void test_every_command_with_every_flag(bool structured, bool read_only)
             struct reply_seen s = take_reply(&c, structured, types[t], flags, 0, length, buffer);
             assert_int_equal(s.error, e.error);
             assert_true(s.cookie == cookie);
-            assert_int_equal(s.was_structured, structured && (h.extended || e.error || types[t] == NBD_CMD_READ));
+            assert_int_equal(s.was_structured,
+                             structured && (h.extended || e.error || types[t] == NBD_CMD_READ));
             assert_int_equal(m->submitted - submitted, e.submitted);
             if (!e.submitted) {
                 assert_memory_equal(before, m->bytes, sizeof before);
                 continue;
             }
             /* 27, 31: the flags reach the export */
-            assert_int_equal(m->last.flags, (flags & NBD_CMD_FLAG_FUA ? EXPORT_FUA : 0) | (flags & NBD_CMD_FLAG_NO_HOLE ? EXPORT_NO_HOLE : 0));
+            assert_int_equal(m->last.flags,
+                             (flags & NBD_CMD_FLAG_FUA ? EXPORT_FUA : 0) |
+                                 (flags & NBD_CMD_FLAG_NO_HOLE ? EXPORT_NO_HOLE : 0));
             assert_int_equal(m->last.length, length);
         }
     expect_alive(&c, structured);
@@ -260,7 +284,10 @@ static void test_24_bounds(void **state)
     static const struct {
         uint16_t type;
         uint32_t beyond;
-    } commands[] = {{NBD_CMD_READ, NBD_EINVAL}, {NBD_CMD_WRITE, NBD_ENOSPC}, {NBD_CMD_TRIM, NBD_EINVAL}, {NBD_CMD_WRITE_ZEROES, NBD_ENOSPC}};
+    } commands[] = {{NBD_CMD_READ, NBD_EINVAL},
+                    {NBD_CMD_WRITE, NBD_ENOSPC},
+                    {NBD_CMD_TRIM, NBD_EINVAL},
+                    {NBD_CMD_WRITE_ZEROES, NBD_ENOSPC}};
     for (int structured = 0; structured < 2; structured++) {
         client_enter(&c, &h, "disk", structured);
         for (size_t i = 0; i < ARRAY_LEN(cases); i++)
@@ -271,7 +298,8 @@ static void test_24_bounds(void **state)
                 send_request(&c, commands[k].type, 0, i, cases[i].offset, cases[i].length);
                 if (commands[k].type == NBD_CMD_WRITE)
                     client_send(&c, pattern, cases[i].length);
-                struct reply_seen s = take_reply(&c, structured, commands[k].type, 0, cases[i].offset, cases[i].length, buffer);
+                struct reply_seen s = take_reply(&c, structured, commands[k].type, 0,
+                                                 cases[i].offset, cases[i].length, buffer);
                 assert_int_equal(s.error, cases[i].fits ? 0 : commands[k].beyond);
                 assert_int_equal(h.disk.submitted - submitted, cases[i].fits);
             }
@@ -282,7 +310,8 @@ static void test_24_bounds(void **state)
 
 static void test_29_zero_length(void **state)
 {
-    static const uint16_t types[] = {NBD_CMD_READ, NBD_CMD_WRITE, NBD_CMD_TRIM, NBD_CMD_WRITE_ZEROES};
+    static const uint16_t types[] = {NBD_CMD_READ, NBD_CMD_WRITE, NBD_CMD_TRIM,
+                                     NBD_CMD_WRITE_ZEROES};
     static const uint64_t offsets[] = {0, 1, DISK_BYTES - 1, DISK_BYTES};
     for (int structured = 0; structured < 2; structured++) {
         client_enter(&c, &h, "disk", structured);
@@ -326,7 +355,8 @@ static void test_25_oversized_write(void **state)
     send_write(&c, 0, 3, BIG_BYTES - 5, pattern, 6);
     expect_reply(&c, false, NBD_CMD_WRITE, 3, NBD_ENOSPC);
     assert_int_equal(h.big.submitted, 0);
-    assert_in_range(h.server.payload_bytes, 0, 100); /* thrown away, not kept (an unsent reply may be counted) */
+    assert_in_range(h.server.payload_bytes, 0,
+                    100); /* thrown away, not kept (an unsent reply may be counted) */
     do_write(&c, false, 0, pattern, 100);
     client_close(&c);
 }
@@ -347,7 +377,8 @@ static void test_28_oversized_read(void **state)
 static void test_30_whole_32_bit_length(void **state)
 {
     client_enter(&c, &h, "big", false);
-    static const uint16_t types[] = {NBD_CMD_TRIM, NBD_CMD_WRITE_ZEROES, NBD_CMD_WRITE_ZEROES}, flags[] = {0, 0, NBD_CMD_FLAG_FAST_ZERO};
+    static const uint16_t types[] = {NBD_CMD_TRIM, NBD_CMD_WRITE_ZEROES, NBD_CMD_WRITE_ZEROES},
+                          flags[] = {0, 0, NBD_CMD_FLAG_FAST_ZERO};
     for (size_t i = 0; i < ARRAY_LEN(types); i++) {
         uint64_t off = 4099;
         memset(h.big.bytes + off - 1, 0x77, 3);
@@ -358,8 +389,10 @@ static void test_30_whole_32_bit_length(void **state)
         expect_reply(&c, false, types[i], 1, 0);
         assert_int_equal(h.big.submitted - submitted, 1); /* one request, all of it */
         assert_true(h.big.last.length == 0xffffffffu && h.big.last.offset == off);
-        assert_true(h.big.bytes[off - 1] == 0x77 && h.big.bytes[off] == 0 && h.big.bytes[UINT64_C(2) << 30] == 0);
-        assert_true(h.big.bytes[off + 0xffffffffu - 1] == 0 && h.big.bytes[off + 0xffffffffu] == 0x77);
+        assert_true(h.big.bytes[off - 1] == 0x77 && h.big.bytes[off] == 0 &&
+                    h.big.bytes[UINT64_C(2) << 30] == 0);
+        assert_true(h.big.bytes[off + 0xffffffffu - 1] == 0 &&
+                    h.big.bytes[off + 0xffffffffu] == 0x77);
     }
     client_close(&c);
 }
@@ -430,7 +463,8 @@ static void test_23_out_of_order(void **state)
     static const uint32_t order[] = {3, 0, 4, 2, 1}, held_index[] = {3, 0, 2, 1, 0};
     for (uint32_t i = 0; i < 5; i++) {
         memory_export_complete(&h.disk, held_index[i]);
-        struct reply_seen s = take_reply(&c, true, NBD_CMD_READ, 0, order[i], 10 + order[i], buffer);
+        struct reply_seen s =
+            take_reply(&c, true, NBD_CMD_READ, 0, order[i], 10 + order[i], buffer);
         assert_true(s.cookie == cookies[order[i]]);
         assert_int_equal(s.error, 0);
     }
@@ -438,7 +472,8 @@ static void test_23_out_of_order(void **state)
     client_close(&c);
 }
 
-/* 33: "The server MUST handle all outstanding requests", then close, without a reply to DISC itself. */
+/* 33: "The server MUST handle all outstanding requests", then close, without a reply to DISC
+ * itself. */
 static void test_33_disconnect(void **state)
 {
     client_enter(&c, &h, "disk", false);
@@ -520,7 +555,8 @@ static void test_vanishing_client(void **state)
 static void test_truncation_everywhere(void **state)
 {
     uint8_t script[28 + 300];
-    struct nbd_request_header r = {htobe32(NBD_REQUEST_MAGIC), 0, htobe16(NBD_CMD_WRITE), 1, 0, htobe32(300)};
+    struct nbd_request_header r = {
+        htobe32(NBD_REQUEST_MAGIC), 0, htobe16(NBD_CMD_WRITE), 1, 0, htobe32(300)};
     memcpy(script, &r, sizeof r);
     memcpy(script + 28, pattern, 300);
     h.disk.mode = MEMORY_HOLD;
@@ -542,7 +578,8 @@ static void test_wrong_magic(void **state)
     struct client witness;
     client_enter(&witness, &h, "disk", false);
     for (int i = 0; i < 4; i++) {
-        struct nbd_request_header r = {htobe32(NBD_REQUEST_MAGIC), 0, htobe16(NBD_CMD_FLUSH), 1, 0, 0};
+        struct nbd_request_header r = {
+            htobe32(NBD_REQUEST_MAGIC), 0, htobe16(NBD_CMD_FLUSH), 1, 0, 0};
         ((uint8_t *)&r)[i] ^= 0x20;
         client_enter(&c, &h, "disk", i & 1);
         client_send(&c, &r, sizeof r);
@@ -559,7 +596,9 @@ static void test_wrong_magic(void **state)
 
 #define SESSIONS 3
 #define SLOTS 16u
-#define AREA (64u << 10) /* each slot of each client has its own bytes, so that any order gives one result */
+#define AREA                                                                                      \
+    (64u << 10) /* each slot of each client has its own bytes, so that any order gives one result \
+                 */
 
 struct operation {
     bool busy, structured;
@@ -572,7 +611,9 @@ static struct operation operations[SESSIONS][SLOTS];
 
 static void start_operation(struct client *k, uint32_t s, uint32_t slot)
 {
-    static const uint16_t types[] = {NBD_CMD_READ, NBD_CMD_READ, NBD_CMD_WRITE, NBD_CMD_WRITE, NBD_CMD_WRITE_ZEROES, NBD_CMD_TRIM, NBD_CMD_FLUSH};
+    static const uint16_t types[] = {NBD_CMD_READ,  NBD_CMD_READ,         NBD_CMD_WRITE,
+                                     NBD_CMD_WRITE, NBD_CMD_WRITE_ZEROES, NBD_CMD_TRIM,
+                                     NBD_CMD_FLUSH};
     struct operation *o = &operations[s][slot];
     o->busy = true;
     o->type = types[sim_rand(h.w) % ARRAY_LEN(types)];
@@ -594,7 +635,8 @@ static void start_operation(struct client *k, uint32_t s, uint32_t slot)
     }
 }
 
-/* The cookie stands at the same place in both kinds of headers' first 16 bytes: simple at 8, structured at 8. */
+/* The cookie stands at the same place in both kinds of headers' first 16 bytes: simple at 8,
+ * structured at 8. */
 static uint32_t peek_slot(struct client *k)
 {
     uint64_t cookie;
@@ -620,7 +662,8 @@ static void test_random_sessions(void **state)
                 operations[s][i].structured = s & 1;
         }
         for (uint32_t n = 0; n < 900; n++) {
-            uint32_t s = (uint32_t)(sim_rand(h.w) % SESSIONS), slot = (uint32_t)(sim_rand(h.w) % SLOTS);
+            uint32_t s = (uint32_t)(sim_rand(h.w) % SESSIONS),
+                     slot = (uint32_t)(sim_rand(h.w) % SLOTS);
             struct operation *o = &operations[s][slot];
             if (!o->busy) {
                 start_operation(&k[s], s, slot);
@@ -630,7 +673,8 @@ static void test_random_sessions(void **state)
             o = &operations[s][slot];
             assert_true(o->busy);
             uint64_t at = (uint64_t)(s * SLOTS + slot) * AREA + o->offset;
-            struct reply_seen seen = take_reply(&k[s], o->structured, o->type, o->flags, at, o->length, buffer);
+            struct reply_seen seen =
+                take_reply(&k[s], o->structured, o->type, o->flags, at, o->length, buffer);
             assert_int_equal(seen.error, 0);
             if (o->type == NBD_CMD_READ)
                 assert_memory_equal(buffer, o->model + o->offset, o->length);
@@ -641,7 +685,8 @@ static void test_random_sessions(void **state)
             client_close(&k[s]);
         run_ms(&h, 100);
         for (uint32_t i = 0; i < SESSIONS * SLOTS; i++)
-            assert_memory_equal(h.disk.bytes + (size_t)i * AREA, operations[i / SLOTS][i % SLOTS].model, AREA);
+            assert_memory_equal(h.disk.bytes + (size_t)i * AREA,
+                                operations[i / SLOTS][i % SLOTS].model, AREA);
         assert_int_equal(log_warning_count(), 0);
         harness_close(&h);
     }
@@ -728,5 +773,6 @@ int main(void)
         cmocka_unit_test(test_random_sessions),
         WITH(set_up, test_garbage),
     };
-    return cmocka_run_group_tests_name("nbd transmission", tests, harness_buffers_make, harness_buffers_free);
+    return cmocka_run_group_tests_name("nbd transmission", tests, harness_buffers_make,
+                                       harness_buffers_free);
 }

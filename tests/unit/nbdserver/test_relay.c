@@ -1,5 +1,7 @@
-/* Two front ends of one volume (docs/guide/failover.md): clients of the one that stands by are served through the holder,
- * and see one disk, whatever happens to front ends and to the network between them. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Two front ends of one volume (docs/guide/failover.md): clients of the one that stands by are
+ * served through the holder, and see one disk, whatever happens to front ends and to the network
+ * between them. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -40,7 +42,11 @@ static void start_front(struct house *h, unsigned i)
 {
     struct front *f = &h->front[i];
     const struct frontend_config *c = &h->rig->config.frontends[i];
-    struct service_options o = {.config = &h->rig->config, .name = c->name, .pid = 1, .payload_limit_bytes = 64u << 20, .fail_after_ns = h->fail_after_ns};
+    struct service_options o = {.config = &h->rig->config,
+                                .name = c->name,
+                                .pid = 1,
+                                .payload_limit_bytes = 64u << 20,
+                                .fail_after_ns = h->fail_after_ns};
     f->sim = sim_reactor_new(h->rig->world, c->name, UINT64_C(1) << 30);
     f->service = calloc(1, sizeof *f->service);
     assert_non_null(f->service);
@@ -152,7 +158,8 @@ static void link_closed(struct nbd_link *l)
     struct client *c = l->user;
     c->ended++;
     for (struct list *n; (n = list_pop_front(&l->sent));) {
-        struct asked *a = container_of(container_of(n, struct export_request, link), struct asked, r);
+        struct asked *a =
+            container_of(container_of(n, struct export_request, link), struct asked, r);
         a->r.error = EXPORT_IN_DOUBT;
         a->r.done(&a->r);
     }
@@ -168,7 +175,8 @@ static void client_make(struct client *c, struct house *h, unsigned front)
 
 static bool try_to_open(struct client *c, const char *name)
 {
-    return c->link.state == NBD_LINK_CLOSED && nbd_link_open(&c->link, c->house->rig->config.frontends[c->front].address, name);
+    return c->link.state == NBD_LINK_CLOSED &&
+           nbd_link_open(&c->link, c->house->rig->config.frontends[c->front].address, name);
 }
 
 static bool is_settled(void *user)
@@ -192,10 +200,12 @@ static void client_close(struct client *c)
     assert_true(sim_run_until(c->house->rig->world, is_settled, c, 20 * NS_PER_S));
 }
 
-/* Says DISC with requests under way and hangs up, as the kernel does when its device is detached. */
+/* Says DISC with requests under way and hangs up, as the kernel does when its device is detached.
+ */
 static void client_leave(struct client *c)
 {
-    struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC), .type = htobe16(NBD_CMD_DISC)};
+    struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC),
+                                      .type = htobe16(NBD_CMD_DISC)};
     conn_send(c->link.conn, &(struct segment){NULL, &disc, sizeof disc}, 1);
     c->link.state = NBD_LINK_CLOSING;
     conn_finish(c->link.conn);
@@ -218,7 +228,8 @@ static void on_done(struct export_request *r)
     }
 }
 
-static struct asked *ask(struct client *c, enum export_op op, uint64_t offset, uint32_t length, uint8_t value)
+static struct asked *ask(struct client *c, enum export_op op, uint64_t offset, uint32_t length,
+                         uint8_t value)
 {
     struct asked *a = calloc(1, sizeof *a);
     assert_non_null(a);
@@ -228,7 +239,8 @@ static struct asked *ask(struct client *c, enum export_op op, uint64_t offset, u
     if (op == EXPORT_WRITE) {
         a->r.n_pieces = export_cut(offset, length, a->r.data_off, a->r.data_len);
         for (uint32_t i = 0; i < a->r.n_pieces; i++) {
-            a->r.data[i] = buf_alloc_must(c->link.reactor->arena, a->r.data_off[i] + a->r.data_len[i]);
+            a->r.data[i] =
+                buf_alloc_must(c->link.reactor->arena, a->r.data_off[i] + a->r.data_len[i]);
             memset(a->r.data[i]->data, value, a->r.data[i]->cap);
         }
     }
@@ -320,7 +332,8 @@ static bool has_ended(void *user)
     return *(int *)user != 1;
 }
 
-/* It asked the holder in the middle of a shrink, which came to nothing: the replicas have no news, and the volume is as large as it was. */
+/* It asked the holder in the middle of a shrink, which came to nothing: the replicas have no news,
+ * and the volume is as large as it was. */
 static void a_standby_forgets_a_size_that_never_was(void **state)
 {
     struct house *h = house_new(9);
@@ -334,7 +347,9 @@ static void a_standby_forgets_a_size_that_never_was(void **state)
     assert_true(sim_run_until(h->rig->world, somebody_holds, h, 20 * NS_PER_S));
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(h->rig, 0, i);
-    assert_int_equal(volume_members(h->front[0].service->volume[0].volume, MEMBERS_SHRINK, &half, on_resized, &err, &text), -EINPROGRESS);
+    assert_int_equal(volume_members(h->front[0].service->volume[0].volume, MEMBERS_SHRINK, &half,
+                                    on_resized, &err, &text),
+                     -EINPROGRESS);
     start_front(h, 1);
     assert_true(sim_run_until(h->rig->world, all_serve, h, NS_PER_S));
     assert_int_equal(h->front[1].service->export[0] -> size_bytes, VOLUME_BYTES / 2);
@@ -354,7 +369,8 @@ static void a_standby_forgets_a_size_that_never_was(void **state)
     house_free(h);
 }
 
-/* The holder dies, and with it most replicas: nobody is left whom a standby could ask, and its clients were promised an end. */
+/* The holder dies, and with it most replicas: nobody is left whom a standby could ask, and its
+ * clients were promised an end. */
 static void who_asks_a_standby_in_vain_is_told(void **state)
 {
     struct house *h = house_new(11);
@@ -444,11 +460,13 @@ static void end_in_order(uint64_t seed)
     put(&writer, 2);
     for (unsigned i = 0; i < REPLICAS; i++)
         h->rig->replica[i].durable_ns = (struct sim_range){300 * NS_PER_MS, 300 * NS_PER_MS};
-    struct asked *before[] = {ask(&writer, EXPORT_WRITE, 0, 4096, 3), ask(&direct, EXPORT_WRITE, 4096, 4096, 3)};
+    struct asked *before[] = {ask(&writer, EXPORT_WRITE, 0, 4096, 3),
+                              ask(&direct, EXPORT_WRITE, 4096, 4096, 3)};
     sim_run_for(h->rig->world, 100 * NS_PER_MS);
     service_stop(h->front[0].service);
     sim_run_for(h->rig->world, 50 * NS_PER_MS);
-    struct asked *after[] = {ask(&writer, EXPORT_WRITE, 0, 4096, 4), ask(&direct, EXPORT_WRITE, 4096, 4096, 4)};
+    struct asked *after[] = {ask(&writer, EXPORT_WRITE, 0, 4096, 4),
+                             ask(&direct, EXPORT_WRITE, 4096, 4096, 4)};
     for (unsigned i = 0; i < 2; i++) {
         assert_int_equal(await_answer(before[i], NULL), 0);
         assert_int_equal(await_answer(after[i], NULL), EXPORT_IN_DOUBT);
@@ -460,7 +478,8 @@ static void end_in_order(uint64_t seed)
     house_free(h);
 }
 
-/* Nobody hears of an error: who knows of other front ends is not told "shutting down", but done with and left. */
+/* Nobody hears of an error: who knows of other front ends is not told "shutting down", but done
+ * with and left. */
 static void a_holder_ends_in_order(void **state)
 {
     for (uint64_t seed = 1; seed <= 12; seed++)
@@ -479,7 +498,8 @@ static void turn_away(struct listener *l, struct conn *conn)
     conn_close(conn);
 }
 
-/* Whoever is at the holder's address has better things to do than to refuse a standby all the time. */
+/* Whoever is at the holder's address has better things to do than to refuse a standby all the time.
+ */
 static void a_standby_that_is_turned_away_asks_now_and_then(void **state)
 {
     struct house *h = house_new(10);
@@ -489,7 +509,9 @@ static void a_standby_that_is_turned_away_asks_now_and_then(void **state)
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(h->rig, 1, i);
     struct sim_reactor *stranger = sim_reactor_new(h->rig->world, "frontend-1", UINT64_C(1) << 20);
-    assert_int_equal(io_listen(sim_reactor_io(stranger), h->rig->config.frontends[0].address, turn_away, &asked, &l), 0);
+    assert_int_equal(io_listen(sim_reactor_io(stranger), h->rig->config.frontends[0].address,
+                               turn_away, &asked, &l),
+                     0);
     sim_run_for(h->rig->world, NS_PER_S);
     assert_in_range(asked, 8, 12);
     listener_close(l);
@@ -524,8 +546,8 @@ static void a_holder_that_wakes_up_undoes_nothing(void **state)
     house_free(h);
 }
 
-/* R4, as the kernel's nbd client gives up and repeats: what a stopped front end finds of it when it wakes up is not
- * done any more. */
+/* R4, as the kernel's nbd client gives up and repeats: what a stopped front end finds of it when it
+ * wakes up is not done any more. */
 static void give_up_and_repeat(uint64_t seed, unsigned stopped, uint64_t ns)
 {
     struct house *h = house_new(seed);
@@ -534,7 +556,8 @@ static void give_up_and_repeat(uint64_t seed, unsigned stopped, uint64_t ns)
     client_open(&new, h, 0);
     put(&old, 1);
     put(&new, 2);
-    h->front[stopped].service->nbd.in_flight_max = 1; /* it does not get to the connection's end in one go */
+    h->front[stopped].service->nbd.in_flight_max =
+        1; /* it does not get to the connection's end in one go */
     sim_pause(h->front[stopped].sim);
     struct asked *given_up[2];
     for (unsigned i = 0; i < 2; i++)
@@ -572,7 +595,8 @@ static void give_up_when_held_back(uint64_t seed, unsigned at)
     for (unsigned i = 0; i < REPLICAS; i++)
         h->rig->replica[i].durable_ns = (struct sim_range){2 * NS_PER_S, 2 * NS_PER_S};
     for (unsigned i = 0; i < FRONTS; i++)
-        h->front[i].service->nbd.in_flight_max = 1 + i; /* one waits in the holder's socket, one in the standby's */
+        h->front[i].service->nbd.in_flight_max =
+            1 + i; /* one waits in the holder's socket, one in the standby's */
     struct asked *given_up[3];
     for (unsigned i = 0; i < 3; i++)
         given_up[i] = ask(&old, EXPORT_WRITE, 4096, 8192, 2);
@@ -607,7 +631,8 @@ static void hold_back(struct house *h, uint64_t durable_ns, bool memory)
         h->front[0].service->nbd.in_flight_max = 1;
 }
 
-/* The holder finds an old write in its socket, and the standby that sent it can't say that its client gave it up. */
+/* The holder finds an old write in its socket, and the standby that sent it can't say that its
+ * client gave it up. */
 static void give_up_behind_a_stopped_standby(uint64_t seed, bool memory, bool lost)
 {
     struct house *h = house_new(seed);
@@ -643,7 +668,8 @@ static void a_standby_that_stopped_undoes_nothing(void **state)
         give_up_behind_a_stopped_standby(seed, seed & 1, seed & 2);
 }
 
-/* A standby that is being stopped still waits for the holder's answers, but not for clients that are gone meanwhile. */
+/* A standby that is being stopped still waits for the holder's answers, but not for clients that
+ * are gone meanwhile. */
 static void a_standby_that_ends_undoes_nothing(void **state)
 {
     struct house *h = house_new(69);
@@ -786,7 +812,8 @@ static void ask_something(struct load *l, struct client *c)
     bool write = draw(l, 2);
     uint32_t len = 1 + (uint32_t)draw(l, 3 * BLOCK_SIZE);
     uint64_t at = draw(l, REGION - len + 1);
-    l->asked[l->n++] = ask(c, write ? EXPORT_WRITE : EXPORT_READ, at, len, write ? (uint8_t)++l->values : 0);
+    l->asked[l->n++] =
+        ask(c, write ? EXPORT_WRITE : EXPORT_READ, at, len, write ? (uint8_t)++l->values : 0);
 }
 
 static void trouble(struct load *l)
@@ -852,7 +879,11 @@ static void judge(struct load *l, uint64_t seed)
         bool write = a->r.op == EXPORT_WRITE;
         if (write || a->r.error == 0) {
             struct history_op *o = byte_history_add(l->history);
-            *o = (struct history_op){.write = write, .start = a->r.offset, .len = a->r.length, .begin = a->begin, .end = a->r.error ? HISTORY_NEVER : a->end};
+            *o = (struct history_op){.write = write,
+                                     .start = a->r.offset,
+                                     .len = a->r.length,
+                                     .begin = a->begin,
+                                     .end = a->r.error ? HISTORY_NEVER : a->end};
             if (write)
                 o->value = a->value;
             else
@@ -904,7 +935,8 @@ static void clients_of_both_see_one_disk(void **state)
         run_load(seed, 0, false);
 }
 
-/* Holders hold standbys back, doubt that their clients live, and are asked again: nothing is done twice. */
+/* Holders hold standbys back, doubt that their clients live, and are asked again: nothing is done
+ * twice. */
 static void clients_of_slow_front_ends_see_one_disk(void **state)
 {
     for (uint64_t seed = 1300; seed < 1330; seed++)

@@ -1,5 +1,6 @@
-/* The front end as a whole over fake replicas: NBD clients on one side, a volume on the other, the status socket beside them, and the ends that it
- * may come to. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The front end as a whole over fake replicas: NBD clients on one side, a volume on the other, the
+ * status socket beside them, and the ends that it may come to. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <errno.h>
@@ -43,8 +44,12 @@ static void make(struct front *f, uint64_t seed)
     f->h.w = f->rig->world;
     f->h.client_host = sim_reactor_new(f->rig->world, "client", UINT64_C(1) << 28);
     f->sim = sim_reactor_new(f->rig->world, "frontend-1", UINT64_C(1) << 30);
-    struct service_options o = {.config = &f->rig->config, .name = "frontend-1", .pid = 4711, .payload_limit_bytes = 64u << 20};
-    struct service_callbacks cb = {.on_state = on_state, .on_fenced = on_fenced, .on_stopped = on_stopped, .user = f};
+    struct service_options o = {.config = &f->rig->config,
+                                .name = "frontend-1",
+                                .pid = 4711,
+                                .payload_limit_bytes = 64u << 20};
+    struct service_callbacks cb = {
+        .on_state = on_state, .on_fenced = on_fenced, .on_stopped = on_stopped, .user = f};
     service_init(&f->service, sim_reactor_io(f->sim), &o, &cb);
 }
 
@@ -114,7 +119,8 @@ static void asker_closed(struct wire_peer *p, int err, const char *reason)
     assert_null(reason);
 }
 
-static const struct wire_handler asker_wire = {.on_open = asker_open, .on_msg = asker_msg, .on_closed = asker_closed};
+static const struct wire_handler asker_wire = {
+    .on_open = asker_open, .on_msg = asker_msg, .on_closed = asker_closed};
 
 static bool heard(void *user)
 {
@@ -125,7 +131,9 @@ static bool heard(void *user)
 static void asker_connect(struct front *f, struct asker *a)
 {
     memset(a, 0, sizeof *a);
-    assert_int_equal(wire_peer_connect(&a->peer, sim_reactor_io(f->h.client_host), "frontend-1:9", &asker_wire, a), 0);
+    assert_int_equal(wire_peer_connect(&a->peer, sim_reactor_io(f->h.client_host), "frontend-1:9",
+                                       &asker_wire, a),
+                     0);
 }
 
 static const struct msg *ask(struct front *f, struct asker *a, struct msg m)
@@ -139,7 +147,12 @@ static const struct msg *ask(struct front *f, struct asker *a, struct msg m)
 static const struct msg *greet(struct front *f, struct asker *a)
 {
     asker_connect(f, a);
-    return ask(f, a, (struct msg){.type = MSG_HELLO, .cookie = 3, .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = f->rig->config.id}});
+    return ask(
+        f, a,
+        (struct msg){
+            .type = MSG_HELLO,
+            .cookie = 3,
+            .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = f->rig->config.id}});
 }
 
 static void let_go(struct front *f, struct asker *a)
@@ -153,7 +166,8 @@ static json_t *status(struct front *f)
 {
     struct asker a;
     assert_int_equal(greet(f, &a)->type, MSG_HELLO);
-    assert_int_equal(ask(f, &a, (struct msg){.type = MSG_STATUS, .cookie = 8})->type, MSG_STATUS_REPLY);
+    assert_int_equal(ask(f, &a, (struct msg){.type = MSG_STATUS, .cookie = 8})->type,
+                     MSG_STATUS_REPLY);
     assert_int_equal(a.last.cookie, 8);
     json_t *o = json_loads(a.json, 0, NULL);
     if (!o)
@@ -213,7 +227,8 @@ static void the_status_is_readable_whatever_replicas_say(void **state)
     fake_replica_drop_sessions(&f.rig->replica[2]);
     sim_run_for(f.rig->world, 5 * NS_PER_S);
     json_t *o = status(&f), *v = json_array_get(json_object_get(o, "volumes"), 0);
-    check_string(json_array_get(json_object_get(v, "replicas"), 2), "problem", "refused: ? \"gr\xc3\xbc\xc3\x9f dich\" \\ ??? ??");
+    check_string(json_array_get(json_object_get(v, "replicas"), 2), "problem",
+                 "refused: ? \"gr\xc3\xbc\xc3\x9f dich\" \\ ??? ??");
     json_decref(o);
     end_within(&f, 10 * NS_PER_S);
 }
@@ -232,7 +247,8 @@ static void the_operators_socket_takes_nothing_else(void **state)
     assert_false(uuid_is_zero(&m->u.hello.identity));
     m = ask(&f, &a, (struct msg){.type = MSG_QUERY, .group = GROUP});
     assert_int_equal(m->type, MSG_REFUSED);
-    assert_string_equal(m->u.refused.reason, "frontend-1: STATUS, ADDRESS and MEMBERS are answered here, nothing else");
+    assert_string_equal(m->u.refused.reason,
+                        "frontend-1: STATUS, ADDRESS and MEMBERS are answered here, nothing else");
     let_go(&f, &a);
 
     asker_connect(&f, &a);
@@ -242,17 +258,26 @@ static void the_operators_socket_takes_nothing_else(void **state)
     let_go(&f, &a);
 
     asker_connect(&f, &a);
-    m = ask(&f, &a, (struct msg){.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION + 7, .role = ROLE_TOOL}});
+    m = ask(&f, &a,
+            (struct msg){.type = MSG_HELLO,
+                         .u.hello = {.version = WIRE_VERSION + 7, .role = ROLE_TOOL}});
     assert_int_equal(m->type, MSG_REFUSED);
     assert_non_null(strstr(m->u.refused.reason, "protocol version 4, not 11"));
     let_go(&f, &a);
 
     asker_connect(&f, &a); /* of another cluster: it may look, and change nothing */
-    assert_int_equal(ask(&f, &a, (struct msg){.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL}})->type, MSG_HELLO);
+    assert_int_equal(ask(&f, &a,
+                         (struct msg){.type = MSG_HELLO,
+                                      .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL}})
+                         ->type,
+                     MSG_HELLO);
     assert_int_equal(ask(&f, &a, (struct msg){.type = MSG_STATUS})->type, MSG_STATUS_REPLY);
     m = ask(
         &f, &a,
-        (struct msg){.type = MSG_MEMBERS, .group = GROUP, .u.members = {.verb = MEMBERS_LEARN, .membership = {.n_voters = 1, .voter = {f.rig->config.id}}}});
+        (struct msg){.type = MSG_MEMBERS,
+                     .group = GROUP,
+                     .u.members = {.verb = MEMBERS_LEARN,
+                                   .membership = {.n_voters = 1, .voter = {f.rig->config.id}}}});
     assert_int_equal(m->type, MSG_REFUSED);
     assert_non_null(strstr(m->u.refused.reason, "another cluster"));
     let_go(&f, &a);
@@ -354,10 +379,12 @@ static void the_status_names_all_volumes(void **state)
     assert_int_equal(service_listen_status(&f.service, "frontend-1:9"), 0);
     sim_run_for(f.rig->world, NS_PER_S);
     char *buf = malloc(WIRE_BODY_MAX); /* the sanitizer looks at its end */
-    json_t *o = json_loadb(buf, f.service.operators.render(f.service.operators.user, buf), 0, NULL), *volumes = json_object_get(o, "volumes");
+    json_t *o = json_loadb(buf, f.service.operators.render(f.service.operators.user, buf), 0, NULL),
+           *volumes = json_object_get(o, "volumes");
     assert_int_equal(json_array_size(volumes), CONFIG_VOLUMES_MAX);
     for (unsigned i = 0; i < CONFIG_VOLUMES_MAX; i++)
-        assert_string_equal(json_string_value(json_object_get(json_array_get(volumes, i), "name")), c->volumes[i].name);
+        assert_string_equal(json_string_value(json_object_get(json_array_get(volumes, i), "name")),
+                            c->volumes[i].name);
     json_decref(o);
     free(buf);
     end_within(&f, 10 * NS_PER_S);
@@ -407,11 +434,13 @@ static void stopping_completes_what_is_under_way_and_lets_the_volume_go(void **s
     service_stop(&f.service);
     assert_false(f.service.stopped);
     expect_reply(&c, true, NBD_CMD_WRITE, 77, 0);
-    assert_true(sim_run_until(f.rig->world, is_stopped, &f, 2 * NS_PER_S)); /* not the drain's timeout */
+    assert_true(
+        sim_run_until(f.rig->world, is_stopped, &f, 2 * NS_PER_S)); /* not the drain's timeout */
     uint64_t at = sim_now(f.rig->world);
     rig_start_frontend(f.rig, 1, 0);
     assert_true(sim_run_until(f.rig->world, rival_is_attached, &f, 20 * NS_PER_S));
-    assert_true(sim_now(f.rig->world) - at < f.rig->config.lease_ms * NS_PER_MS * 9 / 10 + NS_PER_S); /* released, not waited for */
+    assert_true(sim_now(f.rig->world) - at < f.rig->config.lease_ms * NS_PER_MS * 9 / 10 +
+                                                 NS_PER_S); /* released, not waited for */
     client_close(&c);
     client_close(&late);
     end_within(&f, 1);

@@ -1,4 +1,6 @@
-/* A front end of two threads over fake replicas: clients come to the one and go to the other, the status is of both, and both end. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A front end of two threads over fake replicas: clients come to the one and go to the other, the
+ * status is of both, and both end. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <errno.h>
@@ -11,7 +13,8 @@
 
 #define THREADS 2
 
-/* Three volumes: 0 and 2 are the first thread's and never attach (no replica has their groups), vol0 is the second's. */
+/* Three volumes: 0 and 2 are the first thread's and never attach (no replica has their groups),
+ * vol0 is the second's. */
 struct front {
     struct rig *rig;
     struct harness h; /* for clients: world and hosts only */
@@ -33,7 +36,8 @@ static bool is_attached(void *user)
 
 static void add_volume(struct cluster_config *c, uint32_t at, const char *name, uint64_t group)
 {
-    c->volumes[at] = (struct volume_config){.group = group, .size_bytes = VOLUME_BYTES, .n_replicas = REPLICAS, .replica = {0, 1, 2}};
+    c->volumes[at] = (struct volume_config){
+        .group = group, .size_bytes = VOLUME_BYTES, .n_replicas = REPLICAS, .replica = {0, 1, 2}};
     strcpy(c->volumes[at].name, name);
     c->n_volumes = at + 1;
 }
@@ -47,21 +51,28 @@ static void begin_with(struct front *f, uint64_t seed, uint32_t n_volumes)
     for (uint32_t i = 0; i < n_volumes; i++) {
         char name[NAME_MAX_BYTES];
         snprintf(name, sizeof name, "%0*u", NAME_MAX_BYTES - 1, i);
-        add_volume(&f->rig->config, i, i < ARRAY_LEN(names) ? names[i] : name, i == 1 ? GROUP : 90 + i);
+        add_volume(&f->rig->config, i, i < ARRAY_LEN(names) ? names[i] : name,
+                   i == 1 ? GROUP : 90 + i);
     }
     f->h.w = f->rig->world;
     f->h.client_host = sim_reactor_new(f->rig->world, "client", UINT64_C(1) << 28);
-    struct service_options o = {.config = &f->rig->config, .name = "frontend-1", .pid = 4711, .payload_limit_bytes = 64u << 20};
+    struct service_options o = {.config = &f->rig->config,
+                                .name = "frontend-1",
+                                .pid = 4711,
+                                .payload_limit_bytes = 64u << 20};
     struct service_callbacks cb = {.on_stopped = on_stopped, .user = f};
     struct service *services[THREADS];
     for (unsigned i = 0; i < THREADS; i++) {
-        f->sim[i] = i ? sim_reactor_another(f->sim[0], UINT64_C(1) << 30) : sim_reactor_new(f->rig->world, "frontend-1", UINT64_C(1) << 30);
+        f->sim[i] = i ? sim_reactor_another(f->sim[0], UINT64_C(1) << 30)
+                      : sim_reactor_new(f->rig->world, "frontend-1", UINT64_C(1) << 30);
         services[i] = &f->service[i];
         service_init(services[i], sim_reactor_io(f->sim[i]), &o, &cb);
         services[i]->nbd.attach_wait_ns = 100 * NS_PER_MS;
     }
     for (uint32_t i = 0; i < n_volumes; i++)
-        assert_int_equal(service_add_volume(services[pool_index(i, THREADS)], f->rig->config.volumes[i].name), 0);
+        assert_int_equal(
+            service_add_volume(services[pool_index(i, THREADS)], f->rig->config.volumes[i].name),
+            0);
     pool_init(&f->pool, services, THREADS);
     assert_int_equal(service_listen(services[0], "unix:/nbd"), 0);
     assert_int_equal(service_listen_status(services[0], "frontend-1:9"), 0);
@@ -111,7 +122,8 @@ static void a_client_goes_where_its_volume_is(void **state)
     end(&f);
 }
 
-/* Haggling: each option that names an export is answered by the thread that has it, whoever was asked before. */
+/* Haggling: each option that names an export is answered by the thread that has it, whoever was
+ * asked before. */
 /* What it selected, and agreed on, is asked of one thread and used on another. */
 static void a_selected_context_goes_with_its_client(void **state)
 {
@@ -152,17 +164,21 @@ static void a_client_may_ask_for_one_volume_after_the_other(void **state)
             }
             assert_int_equal(take_option_reply(&c, NBD_OPT_LIST).type, NBD_REP_ACK);
             send_go(&c, NBD_OPT_INFO, "vol0");
-            send_go(&c, NBD_OPT_INFO, "first"); /* at once: what the first thread gets goes along with the connection */
+            send_go(
+                &c, NBD_OPT_INFO,
+                "first"); /* at once: what the first thread gets goes along with the connection */
             send_go(&c, NBD_OPT_INFO, "nowhere");
             send_go(&c, NBD_OPT_INFO, "vol0");
             assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).type, NBD_REP_INFO);
             assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).type, NBD_REP_ACK);
-            expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_UNKNOWN, NULL); /* it is not attached */
+            expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_UNKNOWN,
+                                NULL); /* it is not attached */
             expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_UNKNOWN, "no such export");
             assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).type, NBD_REP_INFO);
             assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).type, NBD_REP_ACK);
             send_go(&c, NBD_OPT_INFO, "");
-            expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_UNKNOWN, "there is no default export");
+            expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_UNKNOWN,
+                                "there is no default export");
         }
         send_go(&c, NBD_OPT_GO, "vol0");
         assert_int_equal(take_option_reply(&c, NBD_OPT_GO).type, NBD_REP_INFO);
@@ -274,8 +290,13 @@ static const struct msg *ask(struct front *f, struct asker *a, struct msg m)
 static void greet(struct front *f, struct asker *a)
 {
     memset(a, 0, sizeof *a);
-    assert_int_equal(wire_peer_connect(&a->peer, sim_reactor_io(f->h.client_host), "frontend-1:9", &asker_wire, a), 0);
-    ask(f, a, (struct msg){.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = f->rig->config.id}});
+    assert_int_equal(wire_peer_connect(&a->peer, sim_reactor_io(f->h.client_host), "frontend-1:9",
+                                       &asker_wire, a),
+                     0);
+    ask(f, a,
+        (struct msg){
+            .type = MSG_HELLO,
+            .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = f->rig->config.id}});
 }
 
 static void let_go(struct front *f, struct asker *a)
@@ -301,7 +322,8 @@ static void the_status_names_as_many_volumes_as_there_may_be(void **state)
     assert_int_equal(json_array_size(volumes), CONFIG_VOLUMES_MAX);
     for (unsigned i = 0; i < CONFIG_VOLUMES_MAX; i++) {
         json_t *v = json_array_get(volumes, i);
-        assert_string_equal(json_string_value(json_object_get(v, "name")), f.rig->config.volumes[i].name);
+        assert_string_equal(json_string_value(json_object_get(v, "name")),
+                            f.rig->config.volumes[i].name);
         assert_int_equal(json_array_size(json_object_get(v, "replicas")), REPLICAS);
     }
     json_decref(o);
@@ -319,7 +341,8 @@ static void the_status_is_of_all_threads(void **state)
     client_enter(&c, &f.h, "vol0", true);
     do_write(&c, true, 0, pattern, 8192);
     greet(&f, &a);
-    assert_int_equal(ask(&f, &a, (struct msg){.type = MSG_STATUS, .cookie = 8})->type, MSG_STATUS_REPLY);
+    assert_int_equal(ask(&f, &a, (struct msg){.type = MSG_STATUS, .cookie = 8})->type,
+                     MSG_STATUS_REPLY);
     assert_int_equal(a.last.cookie, 8);
     json_t *o = json_loads(a.json, 0, NULL);
     if (!o)
@@ -331,8 +354,10 @@ static void the_status_is_of_all_threads(void **state)
     json_t *v = json_object_get(o, "volumes");
     assert_int_equal(json_array_size(v), 3);
     for (unsigned i = 0; i < 3; i++) {
-        assert_string_equal(json_string_value(json_object_get(json_array_get(v, i), "name")), names[i]);
-        assert_string_equal(json_string_value(json_object_get(json_array_get(v, i), "state")), i == 1 ? "attached" : "waiting");
+        assert_string_equal(json_string_value(json_object_get(json_array_get(v, i), "name")),
+                            names[i]);
+        assert_string_equal(json_string_value(json_object_get(json_array_get(v, i), "state")),
+                            i == 1 ? "attached" : "waiting");
     }
     json_decref(o);
     /* Who asks and goes is no trouble; nor is who asks much. */
@@ -349,7 +374,8 @@ static void the_status_is_of_all_threads(void **state)
     end(&f);
 }
 
-/* One of them does nothing for a while, as if it were stuck in a system call: it is named, and what it says later is nobody's. */
+/* One of them does nothing for a while, as if it were stuck in a system call: it is named, and what
+ * it says later is nobody's. */
 static void a_thread_that_does_not_answer_is_named(void **state)
 {
     struct front f;
@@ -362,7 +388,8 @@ static void a_thread_that_does_not_answer_is_named(void **state)
     assert_true(sim_now(f.rig->world) - at < POOL_STATUS_WAIT_NS + 200 * NS_PER_MS);
     json_t *o = json_loads(a.json, 0, NULL);
     assert_non_null(o);
-    assert_int_equal(json_integer_value(json_array_get(json_object_get(o, "missing_threads"), 0)), 1);
+    assert_int_equal(json_integer_value(json_array_get(json_object_get(o, "missing_threads"), 0)),
+                     1);
     assert_int_equal(json_array_size(json_object_get(o, "volumes")), 2);
     json_decref(o);
     sim_run_for(f.rig->world, 5 * NS_PER_S);
@@ -394,7 +421,8 @@ static void orders_go_to_the_thread_that_has_the_volume(void **state)
     assert_int_equal(m->type, MSG_DONE);
     assert_int_equal(m->cookie, 5);
     assert_int_equal(m->u.done.error, 0);
-    struct msg learn = {.type = MSG_MEMBERS, .cookie = 6, .group = GROUP, .u.members.verb = MEMBERS_LEARN};
+    struct msg learn = {
+        .type = MSG_MEMBERS, .cookie = 6, .group = GROUP, .u.members.verb = MEMBERS_LEARN};
     learn.u.members.membership.n_voters = 1;
     learn.u.members.membership.voter[0] = where.u.address.identity;
     m = ask(&f, &a, learn);

@@ -1,5 +1,7 @@
-/* The volume session, with the real proposer, the real wire, simulated connections, and replicas made of the real
- * acceptor: what clients see of sizes, edges, majorities that come and go, and space. Virtual time. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The volume session, with the real proposer, the real wire, simulated connections, and replicas
+ * made of the real acceptor: what clients see of sizes, edges, majorities that come and go, and
+ * space. Virtual time. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -17,7 +19,8 @@
 static void test_unwritten_reads_as_zero_pieces(void **state)
 {
     struct rig *rig = rig_attached(1);
-    struct request *q = submit(&rig->frontend[0], EXPORT_READ, 0, (uint32_t)VOLUME_BYTES, NULL, 0, 0);
+    struct request *q =
+        submit(&rig->frontend[0], EXPORT_READ, 0, (uint32_t)VOLUME_BYTES, NULL, 0, 0);
     assert_int_equal(await(rig, q), 0);
     assert_true(q->all_zero_pieces);
     assert_int_equal(q->r.n_pieces, VOLUME_BYTES / MIB);
@@ -50,10 +53,12 @@ static void test_sizes_and_offsets(void **state)
     for (unsigned i = 0; i < ARRAY_LEN(cases); i++) {
         write_value(rig, cases[i].offset, cases[i].length, (uint8_t)(i + 1));
         memset(model + cases[i].offset, (int)i + 1, cases[i].length);
-        struct request *q = submit(&rig->frontend[0], EXPORT_READ, 0, (uint32_t)VOLUME_BYTES, NULL, 0, 0);
+        struct request *q =
+            submit(&rig->frontend[0], EXPORT_READ, 0, (uint32_t)VOLUME_BYTES, NULL, 0, 0);
         assert_int_equal(await(rig, q), 0);
         if (memcmp(q->data, model, VOLUME_BYTES) != 0)
-            fail_msg("write of %u bytes at %llu", cases[i].length, (unsigned long long)cases[i].offset);
+            fail_msg("write of %u bytes at %llu", cases[i].length,
+                     (unsigned long long)cases[i].offset);
     }
     free(model);
     rig_free(rig);
@@ -63,20 +68,27 @@ static void test_zero_and_trim(void **state)
 {
     struct rig *rig = rig_attached(3);
     write_value(rig, 0, (uint32_t)VOLUME_BYTES, 7);
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_ZERO, 1000, 2 * 1048576, NULL, 0, EXPORT_NO_HOLE)), 0);
+    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_ZERO, 1000, 2 * 1048576, NULL, 0,
+                                       EXPORT_NO_HOLE)),
+                     0);
     check_value(rig, 0, 1000, 7);
     check_value(rig, 1000, 2 * 1048576, 0);
     check_value(rig, 1000 + 2 * 1048576, 10000, 7);
     /* TRIM leaves the parts of blocks at its ends alone */
     uint64_t at = 3 * MIB;
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_TRIM, at + 10, 3 * BLOCK_SIZE, NULL, 0, 0)), 0);
+    assert_int_equal(
+        await(rig, submit(&rig->frontend[0], EXPORT_TRIM, at + 10, 3 * BLOCK_SIZE, NULL, 0, 0)), 0);
     check_value(rig, at, BLOCK_SIZE, 7);
     check_value(rig, at + BLOCK_SIZE, 2 * BLOCK_SIZE, 0);
     check_value(rig, at + 3 * BLOCK_SIZE, BLOCK_SIZE, 7);
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_TRIM, at + 4 * BLOCK_SIZE + 10, 4000, NULL, 0, 0)), 0);
+    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_TRIM, at + 4 * BLOCK_SIZE + 10,
+                                       4000, NULL, 0, 0)),
+                     0);
     check_value(rig, at + 4 * BLOCK_SIZE, BLOCK_SIZE, 7);
     /* ZERO within one block, without a hole's flag */
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_ZERO, at + 5 * BLOCK_SIZE + 10, 100, NULL, 0, 0)), 0);
+    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_ZERO, at + 5 * BLOCK_SIZE + 10,
+                                       100, NULL, 0, 0)),
+                     0);
     check_value(rig, at + 5 * BLOCK_SIZE, 10, 7);
     check_value(rig, at + 5 * BLOCK_SIZE + 10, 100, 0);
     check_value(rig, at + 5 * BLOCK_SIZE + 110, BLOCK_SIZE - 110, 7);
@@ -86,7 +98,8 @@ static void test_zero_and_trim(void **state)
 static void test_nothing_to_do_completes(void **state)
 {
     struct rig *rig = rig_attached(4);
-    static const enum export_op ops[] = {EXPORT_READ, EXPORT_WRITE, EXPORT_TRIM, EXPORT_ZERO, EXPORT_FLUSH};
+    static const enum export_op ops[] = {EXPORT_READ, EXPORT_WRITE, EXPORT_TRIM, EXPORT_ZERO,
+                                         EXPORT_FLUSH};
     for (unsigned i = 0; i < ARRAY_LEN(ops); i++) {
         struct request *q = submit(&rig->frontend[0], ops[i], 5000, 0, NULL, 0, 0);
         assert_true(q->done); /* at once */
@@ -95,7 +108,8 @@ static void test_nothing_to_do_completes(void **state)
     rig_free(rig);
 }
 
-/* FLUSH covers what was answered before it, which is durable already: it never waits, not even without a majority. */
+/* FLUSH covers what was answered before it, which is durable already: it never waits, not even
+ * without a majority. */
 static void test_flush_is_free(void **state)
 {
     struct rig *rig = rig_attached(5);
@@ -126,8 +140,8 @@ static void test_sub_block_writes_of_one_block(void **state)
     rig_free(rig);
 }
 
-/* A sub-block write in front of a whole-block write of the same block, submitted in one turn: the later one wins as a whole, or the earlier one's
- * bytes stand in it; never anything else. */
+/* A sub-block write in front of a whole-block write of the same block, submitted in one turn: the
+ * later one wins as a whole, or the earlier one's bytes stand in it; never anything else. */
 static void test_sub_block_before_whole_block(void **state)
 {
     for (uint64_t seed = 61; seed < 81; seed++) {
@@ -158,7 +172,8 @@ static void test_one_replica_lost_stalls_nothing(void **state)
             assert_int_equal(await(rig, w), 0);
             struct request *r = submit(&rig->frontend[0], EXPORT_READ, i * 5000, 5000, NULL, 0, 0);
             assert_int_equal(await(rig, r), 0);
-            if (w->answered_ns - w->submitted_ns > 50 * NS_PER_MS || r->answered_ns - r->submitted_ns > 50 * NS_PER_MS)
+            if (w->answered_ns - w->submitted_ns > 50 * NS_PER_MS ||
+                r->answered_ns - r->submitted_ns > 50 * NS_PER_MS)
                 fail_msg("replica %u lost: request %u waited", lost, i);
         }
         compare_replicas(rig);
@@ -167,12 +182,14 @@ static void test_one_replica_lost_stalls_nothing(void **state)
 }
 
 /* Returns the longest latency of 50 writes at queue depth 1. If `victim` is not NULL, that replica
- * fails while the first write is in flight: it freezes, or it closes its connections as a killed process does. */
+ * fails while the first write is in flight: it freezes, or it closes its connections as a killed
+ * process does. */
 static uint64_t longest_write_ns(struct rig *rig, struct fake_replica *victim, bool killed)
 {
     uint64_t longest_ns = 0;
     for (unsigned i = 0; i < 50; i++) {
-        struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, i * BLOCK_SIZE, BLOCK_SIZE, NULL, 3, 0);
+        struct request *w =
+            submit(&rig->frontend[0], EXPORT_WRITE, i * BLOCK_SIZE, BLOCK_SIZE, NULL, 3, 0);
         if (victim && i == 0) {
             sim_run_for(rig->world, 20000);
             assert_false(w->done);
@@ -187,7 +204,8 @@ static uint64_t longest_write_ns(struct rig *rig, struct fake_replica *victim, b
     return longest_ns;
 }
 
-/* The bound that tests/bench/kill_pause.py measures on real daemons, asserted here in virtual time. */
+/* The bound that tests/bench/kill_pause.py measures on real daemons, asserted here in virtual time.
+ */
 static void test_replica_failure_delays_no_write_by_50_ms(void **state)
 {
     for (unsigned round = 0; round < 4 * REPLICAS; round++) {
@@ -210,7 +228,8 @@ static void test_fail_after(void **state)
     cut(rig, 0, 0);
     cut(rig, 0, 1);
     struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 2, 0);
-    struct request *s = submit(&rig->frontend[0], EXPORT_WRITE, 10, 10, NULL, 3, 0); /* waits for the lock of w's block */
+    struct request *s = submit(&rig->frontend[0], EXPORT_WRITE, 10, 10, NULL, 3,
+                               0); /* waits for the lock of w's block */
     struct request *r = submit(&rig->frontend[0], EXPORT_READ, 4096, 4096, NULL, 0, 0);
     sim_run_for(rig->world, NS_PER_S);
     assert_false(w->done || s->done);
@@ -251,7 +270,8 @@ static uint64_t marked(const char *name)
     return count;
 }
 
-/* The replicas were there all the time: what waited while the front end slept is answered, and no connection is given up. */
+/* The replicas were there all the time: what waited while the front end slept is answered, and no
+ * connection is given up. */
 static void test_a_sleep_is_no_outage(void **state)
 {
     struct rig *rig = rig_new(121);
@@ -279,7 +299,8 @@ static void test_abandoned_requests_get_no_slot(void **state)
     cut(rig, 0, 0);
     cut(rig, 0, 1);
     sim_run_for(rig->world, 3 * NS_PER_S);
-    struct request *s = submit(f, EXPORT_WRITE, 20 * BLOCK_SIZE + 5, 10, NULL, 3, 0); /* its read waits for the lease */
+    struct request *s = submit(f, EXPORT_WRITE, 20 * BLOCK_SIZE + 5, 10, NULL, 3,
+                               0); /* its read waits for the lease */
     s->r.abandoned = true;
     heal(rig, 0, 0);
     heal(rig, 0, 1);
@@ -313,7 +334,8 @@ static void test_no_space(void **state)
     rig_free(rig);
 }
 
-/* One full replica of three is none of the clients' business; while space is being made, writes wait. */
+/* One full replica of three is none of the clients' business; while space is being made, writes
+ * wait. */
 static void test_space_at_a_majority_and_growing(void **state)
 {
     struct rig *rig = rig_attached(141);
@@ -349,9 +371,10 @@ static void count_said(void *user, enum log_level level, const char *text)
 static void test_volume_that_was_never_created(void **state)
 {
     struct rig *rig = rig_new(170);
-    struct said said[] = {
-        {"volume vol0 does not exist on its replicas, or most have lost it: see qbd status. If it is new: qbd volume create --cluster FILE vol0", 0},
-        {NULL, 0}};
+    struct said said[] = {{"volume vol0 does not exist on its replicas, or most have lost it: see "
+                           "qbd status. If it is new: qbd volume create --cluster FILE vol0",
+                           0},
+                          {NULL, 0}};
     log_set_sink(count_said, said);
     rig->replica[0].absent = true; /* one new disk is not a volume that does not exist */
     for (unsigned i = 1; i < REPLICAS; i++)
@@ -374,8 +397,10 @@ static void test_volume_that_was_never_created(void **state)
 static void test_majority_lost_and_found_is_said_once(void **state)
 {
     struct rig *rig = rig_attached(171);
-    struct said said[] = {
-        {"volume vol0: no majority of replicas answers; requests wait", 0}, {"volume vol0 serves again after ", 0}, {"is being attached", 0}, {NULL, 0}};
+    struct said said[] = {{"volume vol0: no majority of replicas answers; requests wait", 0},
+                          {"volume vol0 serves again after ", 0},
+                          {"is being attached", 0},
+                          {NULL, 0}};
     sim_run_for(rig->world, 2 * NS_PER_S);
     log_set_sink(count_said, said);
     cut(rig, 0, 0);
@@ -414,7 +439,8 @@ static void test_wrong_identity_is_not_used(void **state)
     assert_non_null(strstr(json, "\"state\":\"attached\""));
     assert_non_null(strstr(json, "another replica or a new disk stands there"));
     char small[200];
-    n = volume_status(rig->frontend[0].volume, small, sizeof small); /* what does not fit is not cut in the middle */
+    n = volume_status(rig->frontend[0].volume, small,
+                      sizeof small); /* what does not fit is not cut in the middle */
     small[n] = 0;
     assert_string_equal(small, "{\"error\":\"status does not fit\"}");
     rig_free(rig);
@@ -428,7 +454,8 @@ static void test_wrong_cluster_is_not_used(void **state)
     rig_start_frontend(rig, 0, 0);
     sim_run_for(rig->world, 5 * NS_PER_S);
     assert_false(rig->frontend[0].export->attached || rig->frontend[0].export->refused);
-    assert_non_null(strstr(rig->frontend[0].export->state, "waits for a majority of its replicas: 1 of 3 are connected"));
+    assert_non_null(strstr(rig->frontend[0].export->state,
+                           "waits for a majority of its replicas: 1 of 3 are connected"));
     rig_free(rig);
 }
 

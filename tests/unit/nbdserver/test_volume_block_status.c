@@ -1,5 +1,7 @@
-/* The volume session, with the real proposer, the real wire, simulated connections, and replicas made of the real
- * acceptor: what it tells the block status, and what it has cached. Virtual time. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The volume session, with the real proposer, the real wire, simulated connections, and replicas
+ * made of the real acceptor: what it tells the block status, and what it has cached. Virtual time.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -10,13 +12,16 @@
 
 #include "tests/lib/nbdserver/volume_harness.h"
 
-static void expect_block_status(struct rig *rig, struct request *q, const struct export_extent *want, uint32_t n)
+static void expect_block_status(struct rig *rig, struct request *q,
+                                const struct export_extent *want, uint32_t n)
 {
     assert_int_equal(await(rig, q), 0);
     assert_int_equal(q->r.n_status_extents, n);
     for (uint32_t i = 0; i < n; i++)
         if (q->extent[i].length != want[i].length || q->extent[i].flags != want[i].flags)
-            fail_msg("span %u is %llu bytes, flags %llu", i, (unsigned long long)q->extent[i].length, (unsigned long long)q->extent[i].flags);
+            fail_msg("span %u is %llu bytes, flags %llu", i,
+                     (unsigned long long)q->extent[i].length,
+                     (unsigned long long)q->extent[i].flags);
 }
 
 /* Data in blocks 2..4 and 8; the fakes tell three spans at most. */
@@ -32,8 +37,11 @@ static void test_block_status_are_the_request_s(void **state)
 {
     struct rig *rig = written(300);
     struct rig_frontend *f = &rig->frontend[0];
-    const struct export_extent whole[] = {{2 * BLOCK_SIZE, STATUS_EXTENT_ZERO}, {3 * BLOCK_SIZE, 0}, {3 * BLOCK_SIZE, STATUS_EXTENT_ZERO}};
-    expect_block_status(rig, ask_block_status(f, 0, VOLUME_BYTES, STATUS_EXTENTS_PER_MESSAGE), whole, 3);
+    const struct export_extent whole[] = {{2 * BLOCK_SIZE, STATUS_EXTENT_ZERO},
+                                          {3 * BLOCK_SIZE, 0},
+                                          {3 * BLOCK_SIZE, STATUS_EXTENT_ZERO}};
+    expect_block_status(rig, ask_block_status(f, 0, VOLUME_BYTES, STATUS_EXTENTS_PER_MESSAGE),
+                        whole, 3);
     expect_block_status(rig, ask_block_status(f, 0, VOLUME_BYTES, 1), whole, 1);
     /* From within a block to within a block. */
     const struct export_extent part[] = {{BLOCK_SIZE - 10, STATUS_EXTENT_ZERO}, {7, 0}};
@@ -52,7 +60,8 @@ static void test_block_status_see_what_was_answered(void **state)
         uint64_t at = i % 50 * BLOCK_SIZE;
         bool zero = i / 50 % 2;
         if (zero)
-            assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_ZERO, at, BLOCK_SIZE, NULL, 0, 0)), 0);
+            assert_int_equal(
+                await(rig, submit(&rig->frontend[0], EXPORT_ZERO, at, BLOCK_SIZE, NULL, 0, 0)), 0);
         else
             write_value(rig, at, BLOCK_SIZE, 1);
         struct request *q = ask_block_status(&rig->frontend[0], at, BLOCK_SIZE, 1);
@@ -70,7 +79,8 @@ static void test_block_status_are_asked_elsewhere(void **state)
     expect_block_status(rig, ask_block_status(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1), data, 1);
     rig->replica[1].mute_reads = true;
     for (unsigned i = 0; i < 20; i++)
-        expect_block_status(rig, ask_block_status(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1), data, 1);
+        expect_block_status(rig, ask_block_status(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1), data,
+                            1);
     struct request *q = ask_block_status(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1);
     fake_replica_drop_sessions(&rig->replica[0]);
     expect_block_status(rig, q, data, 1);
@@ -91,7 +101,8 @@ static void test_cache_reaches_a_replica(void **state)
     struct rig *rig = written(303);
     assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_CACHE, 100, 1, NULL, 0, 0)), 0);
     assert_int_equal(cached(rig), 1);
-    struct request *q = submit(&rig->frontend[0], EXPORT_CACHE, BLOCK_SIZE - 1, 3 * MIB, NULL, 0, 0);
+    struct request *q =
+        submit(&rig->frontend[0], EXPORT_CACHE, BLOCK_SIZE - 1, 3 * MIB, NULL, 0, 0);
     assert_int_equal(await(rig, q), 0);
     assert_int_equal(q->r.n_pieces, 0);
     assert_int_equal(cached(rig), 1 + 3 * MIB / BLOCK_SIZE + 1);
@@ -102,9 +113,11 @@ static void test_cache_of_what_nobody_has(void **state)
 {
     struct rig *rig = written(304);
     rig->replica[0].bad[3] = rig->replica[1].bad[3] = true;
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_CACHE, 0, 10 * BLOCK_SIZE, NULL, 0, 0)), 0);
+    assert_int_equal(
+        await(rig, submit(&rig->frontend[0], EXPORT_CACHE, 0, 10 * BLOCK_SIZE, NULL, 0, 0)), 0);
     rig->replica[2].bad[3] = true;
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_CACHE, 0, 10 * BLOCK_SIZE, NULL, 0, 0)), EIO);
+    assert_int_equal(
+        await(rig, submit(&rig->frontend[0], EXPORT_CACHE, 0, 10 * BLOCK_SIZE, NULL, 0, 0)), EIO);
     check_value(rig, 4 * BLOCK_SIZE, BLOCK_SIZE, 5);
     rig_free(rig);
 }
@@ -123,8 +136,12 @@ static void test_cache_ends_with_its_client(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_block_status_are_the_request_s), cmocka_unit_test(test_block_status_see_what_was_answered), cmocka_unit_test(test_block_status_are_asked_elsewhere),
-        cmocka_unit_test(test_cache_reaches_a_replica), cmocka_unit_test(test_cache_of_what_nobody_has),    cmocka_unit_test(test_cache_ends_with_its_client),
+        cmocka_unit_test(test_block_status_are_the_request_s),
+        cmocka_unit_test(test_block_status_see_what_was_answered),
+        cmocka_unit_test(test_block_status_are_asked_elsewhere),
+        cmocka_unit_test(test_cache_reaches_a_replica),
+        cmocka_unit_test(test_cache_of_what_nobody_has),
+        cmocka_unit_test(test_cache_ends_with_its_client),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,5 +1,7 @@
-/* The volume session, with the real proposer, the real wire, simulated connections, and replicas made of the real
- * acceptor: another front end takes over, tries to, or comes to nothing. Virtual time. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The volume session, with the real proposer, the real wire, simulated connections, and replicas
+ * made of the real acceptor: another front end takes over, tries to, or comes to nothing. Virtual
+ * time. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -20,7 +22,8 @@ static void test_second_front_end_is_told_who_holds_it(void **state)
     struct rig_frontend *second = &rig->frontend[1];
     assert_false(second->export->attached);
     assert_true(second->export->refused);
-    assert_non_null(strstr(second->export->state, "volume vol0 is held by frontend-1; its lease ends in "));
+    assert_non_null(
+        strstr(second->export->state, "volume vol0 is held by frontend-1; its lease ends in "));
     assert_true(rig->frontend[0].export->attached); /* the healthy holder is not disturbed (P1) */
     assert_int_equal(rig->frontend[0].fenced, 0);
     /* an orderly end releases the lease: the second one has it at once */
@@ -40,8 +43,8 @@ static void partition_first(struct rig *rig, bool on)
         (on ? cut : heal)(rig, 0, i);
 }
 
-/* P7: the first front end is cut off, the second takes over, the first comes back: all its requests fail, its clients are dropped, and it waits to
- * attach as somebody new. */
+/* P7: the first front end is cut off, the second takes over, the first comes back: all its requests
+ * fail, its clients are dropped, and it waits to attach as somebody new. */
 static void test_fenced(void **state)
 {
     struct rig *rig = rig_attached(151);
@@ -82,7 +85,8 @@ static void test_fenced(void **state)
     rig_free(rig);
 }
 
-/* Many times back and forth with requests in flight: what was answered with success by either is what stands there. */
+/* Many times back and forth with requests in flight: what was answered with success by either is
+ * what stands there. */
 static void test_back_and_forth(void **state)
 {
     struct rig *rig = rig_attached(152);
@@ -136,7 +140,10 @@ static void intruder_msg(struct wire_peer *p, const struct msg *m, struct buf *p
 {
     struct intruder *in = p->user;
     if (m->type == MSG_HELLO) {
-        struct msg prepare = {.type = MSG_PREPARE, .group = GROUP, .target = in->rig->config.replicas[p - in->peer].identity, .ballot = in->ballot};
+        struct msg prepare = {.type = MSG_PREPARE,
+                              .group = GROUP,
+                              .target = in->rig->config.replicas[p - in->peer].identity,
+                              .ballot = in->ballot};
         wire_peer_send(p, &prepare);
     }
     in->promises += m->type == MSG_PROMISE;
@@ -147,14 +154,17 @@ static void intruder_closed(struct wire_peer *p, int err, const char *reason)
 {
 }
 
-static const struct wire_handler intruder_wire = {.on_open = intruder_open, .on_msg = intruder_msg, .on_closed = intruder_closed};
+static const struct wire_handler intruder_wire = {
+    .on_open = intruder_open, .on_msg = intruder_msg, .on_closed = intruder_closed};
 
 static void test_foreign_ballot_without_session(void **state)
 {
     for (uint64_t seed = 160; seed < 170; seed++) {
         struct rig *rig = rig_attached(seed);
         struct rig_frontend *f = &rig->frontend[0];
-        struct intruder in = {.rig = rig, .sim = sim_reactor_new(rig->world, "intruder", 1u << 24), .ballot = {.round = 1000, .proposer.b = {1}}};
+        struct intruder in = {.rig = rig,
+                              .sim = sim_reactor_new(rig->world, "intruder", 1u << 24),
+                              .ballot = {.round = 1000, .proposer.b = {1}}};
         write_value(rig, 0, 64 * BLOCK_SIZE, 1);
         /* Writes get slots and reach one replica, or none, and the lease runs out. */
         cut(rig, 0, 0);
@@ -165,7 +175,10 @@ static void test_foreign_ballot_without_session(void **state)
             submit(f, EXPORT_WRITE, i * 3000, 3000, NULL, (uint8_t)(100 + i), 0);
         sim_run_for(rig->world, 3 * NS_PER_S);
         for (unsigned i = 0; i < 2; i++)
-            assert_int_equal(wire_peer_connect(&in.peer[i], sim_reactor_io(in.sim), rig->config.replicas[i].address, &intruder_wire, &in), 0);
+            assert_int_equal(wire_peer_connect(&in.peer[i], sim_reactor_io(in.sim),
+                                               rig->config.replicas[i].address, &intruder_wire,
+                                               &in),
+                             0);
         sim_run_for(rig->world, NS_PER_S);
         assert_int_equal(in.promises, 2);
         partition_first(rig, false);
@@ -180,28 +193,36 @@ static void test_foreign_ballot_without_session(void **state)
     }
 }
 
-/* A sub-block write and a whole-block write of the same block, both with slots that the new log does not hold: they are proposed again in the same
- * order, or the merged block would bury the later write. */
+/* A sub-block write and a whole-block write of the same block, both with slots that the new log
+ * does not hold: they are proposed again in the same order, or the merged block would bury the
+ * later write. */
 static void test_unplaced_writes_keep_their_order(void **state)
 {
     for (uint64_t seed = 165; seed < 170; seed++) {
         struct rig *rig = rig_attached(seed);
         struct rig_frontend *f = &rig->frontend[0];
-        struct intruder in = {.rig = rig, .sim = sim_reactor_new(rig->world, "intruder", 1u << 24), .ballot = {.round = 1000, .proposer.b = {1}}};
+        struct intruder in = {.rig = rig,
+                              .sim = sim_reactor_new(rig->world, "intruder", 1u << 24),
+                              .ballot = {.round = 1000, .proposer.b = {1}}};
         write_value(rig, 0, 64 * BLOCK_SIZE, 1);
         sim_run_for(rig->world, NS_PER_S);
         cut(rig, 0, 0);
         cut(rig, 0, 1);
-        struct request *s = submit(f, EXPORT_WRITE, 40 * BLOCK_SIZE + 100, 100, NULL, 60, 0); /* read at replica 3 while the lease lasts */
+        struct request *s = submit(f, EXPORT_WRITE, 40 * BLOCK_SIZE + 100, 100, NULL, 60,
+                                   0); /* read at replica 3 while the lease lasts */
         sim_run_for(rig->world, 30 * NS_PER_MS);
         struct request *w = submit(f, EXPORT_WRITE, 40 * BLOCK_SIZE, BLOCK_SIZE, NULL, 70, 0);
         sim_run_for(rig->world, 30 * NS_PER_MS);
         uint64_t last = paxos_log_last(&rig->replica[2].acceptor->log).slot;
-        assert_int_equal(last, rig->replica[0].acceptor->commit + 2); /* both have their slots, there alone */
+        assert_int_equal(last, rig->replica[0].acceptor->commit +
+                                   2); /* both have their slots, there alone */
         cut(rig, 0, 2);
         sim_run_for(rig->world, 3 * NS_PER_S);
         for (unsigned i = 0; i < 2; i++)
-            assert_int_equal(wire_peer_connect(&in.peer[i], sim_reactor_io(in.sim), rig->config.replicas[i].address, &intruder_wire, &in), 0);
+            assert_int_equal(wire_peer_connect(&in.peer[i], sim_reactor_io(in.sim),
+                                               rig->config.replicas[i].address, &intruder_wire,
+                                               &in),
+                             0);
         sim_run_for(rig->world, NS_PER_S);
         assert_int_equal(in.promises, 2);
         heal(rig, 0, 0);

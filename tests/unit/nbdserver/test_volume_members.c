@@ -1,5 +1,6 @@
-/* Who a volume's replicas are, from the front end's side: learners, changes of the voters under load, voters that the configuration does not name,
- * and what the one who asked is told. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Who a volume's replicas are, from the front end's side: learners, changes of the voters under
+ * load, voters that the configuration does not name, and what the one who asked is told. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -29,7 +30,8 @@ static int setup(void **state)
     struct test *t = calloc(1, sizeof *t);
     t->rig = rig_new(7);
     t->spare_id = (struct uuid){{4, 4, 4}};
-    fake_replica_open(&t->spare, t->rig->world, "replica-4", &t->rig->config.id, &t->spare_id, &t->rig->members, GROUP, t->rig->replica, REPLICAS);
+    fake_replica_open(&t->spare, t->rig->world, "replica-4", &t->rig->config.id, &t->spare_id,
+                      &t->rig->members, GROUP, t->rig->replica, REPLICAS);
     acceptor_set_needs_resync(t->spare.acceptor, true);
     t->spare_open = true;
     *state = t;
@@ -131,7 +133,8 @@ static void take_learner(struct test *t)
 {
     struct membership m = learner(t);
     assert_int_equal(ask(t, MEMBERS_LEARN, &m), -EHOSTUNREACH); /* nobody has said where it is */
-    assert_int_equal(volume_learn_address(volume(t), &t->spare_id, "replica-4", "replica-4:7000"), 0);
+    assert_int_equal(volume_learn_address(volume(t), &t->spare_id, "replica-4", "replica-4:7000"),
+                     0);
     assert_int_equal(ask(t, MEMBERS_LEARN, &m), 0);
     assert_int_equal(ask(t, MEMBERS_LEARN, &m), 0); /* and again */
     sim_run_for(t->rig->world, 3 * NS_PER_S);
@@ -156,10 +159,12 @@ static void a_disk_is_replaced_while_the_volume_serves(void **state)
     assert_non_null(strstr(t->text, "not complete"));
     write_value(t->rig, 64 << 10, 64 << 10, 2);
     complete(t);
-    /* Writes are under way all the time; those that come in while the pipeline drains wait a little. */
+    /* Writes are under way all the time; those that come in while the pipeline drains wait a
+     * little. */
     struct request *w[40];
     for (unsigned i = 0; i < 40; i++)
-        w[i] = submit(&t->rig->frontend[0], EXPORT_WRITE, i * 4096, 4096, NULL, (uint8_t)(10 + i), 0);
+        w[i] =
+            submit(&t->rig->frontend[0], EXPORT_WRITE, i * 4096, 4096, NULL, (uint8_t)(10 + i), 0);
     assert_int_equal(ask(t, MEMBERS_CHANGE, &m), 0);
     for (unsigned i = 0; i < 40; i++)
         assert_int_equal(await(t->rig, w[i]), 0);
@@ -194,7 +199,8 @@ static void replace(struct test *t)
     assert_int_equal(ask(t, MEMBERS_CHANGE, &m), 0);
 }
 
-/* Two who change the voters at once: the later one has to look again, or it would undo what the earlier one did. */
+/* Two who change the voters at once: the later one has to look again, or it would undo what the
+ * earlier one did. */
 static void who_does_not_know_the_voters_changes_none(void **state)
 {
     struct test *t = *state;
@@ -208,12 +214,14 @@ static void who_does_not_know_the_voters_changes_none(void **state)
     assert_int_equal(ask_of(t, MEMBERS_CHANGE, &m, old), 0);
     assert_int_equal(ask_of(t, MEMBERS_CHANGE, &two, old), -ESTALE);
     assert_non_null(strstr(t->text, "look again"));
-    assert_int_equal(ask_of(t, MEMBERS_CHANGE, &m, old), 0); /* repeated by one who did not hear the answer */
+    assert_int_equal(ask_of(t, MEMBERS_CHANGE, &m, old),
+                     0); /* repeated by one who did not hear the answer */
     two.voter[0] = t->spare_id;
     assert_int_equal(ask_of(t, MEMBERS_CHANGE, &two, slot_in_force(t)), 0);
 }
 
-/* A front end with the old configuration finds the new voter by its identity, where any [replica] section has it. */
+/* A front end with the old configuration finds the new voter by its identity, where any [replica]
+ * section has it. */
 static void a_new_front_end_finds_a_voter_that_its_volume_does_not_name(void **state)
 {
     struct test *t = *state;
@@ -245,12 +253,14 @@ static void a_missing_voter_may_be_pointed_out(void **state)
     assert_false(t->rig->frontend[0].export->attached); /* 1 and 2: a majority of nothing */
     assert_int_equal(volume_learn_address(volume(t), &t->spare_id, "replica-4", "nowhere:7000"), 0);
     sim_run_for(t->rig->world, NS_PER_S);
-    assert_int_equal(volume_learn_address(volume(t), &t->spare_id, "replica-4", "replica-4:7000"), 0);
+    assert_int_equal(volume_learn_address(volume(t), &t->spare_id, "replica-4", "replica-4:7000"),
+                     0);
     rig_attach(t->rig, 0);
     write_value(t->rig, 0, 4096, 52);
 }
 
-/* The new voter is in the stream and acknowledges nothing: writes wait for the change no longer than a second. */
+/* The new voter is in the stream and acknowledges nothing: writes wait for the change no longer
+ * than a second. */
 static void a_change_that_does_not_come_off_holds_writes_back_for_a_moment(void **state)
 {
     struct test *t = *state;
@@ -263,7 +273,8 @@ static void a_change_that_does_not_come_off_holds_writes_back_for_a_moment(void 
     const char *text;
     t->answers = 0;
     uint64_t began = sim_now(t->rig->world);
-    assert_int_equal(volume_members(volume(t), MEMBERS_CHANGE, &m, on_done, t, &text), -EINPROGRESS);
+    assert_int_equal(volume_members(volume(t), MEMBERS_CHANGE, &m, on_done, t, &text),
+                     -EINPROGRESS);
     assert_int_equal(volume_members(volume(t), MEMBERS_CHANGE, &m, on_done, t, &text), -EBUSY);
     struct request *w = submit(&t->rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 61, 0);
     assert_int_equal(await(t->rig, w), 0);
@@ -289,10 +300,12 @@ static void learners_come_and_go(void **state)
         sim_run_for(t->rig->world, NS_PER_S);
         assert_true(status_has(t, "\"learner\":true"));
     }
-    assert_int_equal(ask(t, MEMBERS_FORGET, &m), 0); /* and the front end ends while the link does */
+    assert_int_equal(ask(t, MEMBERS_FORGET, &m),
+                     0); /* and the front end ends while the link does */
 }
 
-/* One disk after the other fails in the same place while the front end lives: what is gone takes no room for ever. */
+/* One disk after the other fails in the same place while the front end lives: what is gone takes no
+ * room for ever. */
 static void a_disk_may_be_replaced_any_number_of_times(void **state)
 {
     struct test *t = *state;
@@ -306,7 +319,8 @@ static void a_disk_may_be_replaced_any_number_of_times(void **state)
         check_value(t->rig, 0, 4096, (uint8_t)(100 + k));
         fake_replica_close(&t->spare);
         t->spare_id = (struct uuid){{4, 4, 5, (uint8_t)k}};
-        fake_replica_open(&t->spare, t->rig->world, "replica-4", &t->rig->config.id, &t->spare_id, &m, GROUP, t->rig->replica, REPLICAS);
+        fake_replica_open(&t->spare, t->rig->world, "replica-4", &t->rig->config.id, &t->spare_id,
+                          &m, GROUP, t->rig->replica, REPLICAS);
         acceptor_set_needs_resync(t->spare.acceptor, true);
     }
     unsigned n = 0;
@@ -339,7 +353,8 @@ static void impossible_requests_are_refused(void **state)
     t->answers = 0;
     const char *text;
     (void)submit(&t->rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 61, 0);
-    assert_int_equal(volume_members(volume(t), MEMBERS_CHANGE, &two, on_done, t, &text), -EINPROGRESS);
+    assert_int_equal(volume_members(volume(t), MEMBERS_CHANGE, &two, on_done, t, &text),
+                     -EINPROGRESS);
     rig_stop_frontend(t->rig, 0);
     assert_int_equal(t->answers, 1);
     assert_true(t->err < 0);

@@ -1,6 +1,7 @@
-/* The volume session, with the real proposer, the real wire, simulated connections, and replicas made of the real
- * acceptor: many overlapping requests at once against a model of what each byte may be, in any order of completion,
- * while replicas come and go and rot. Virtual time. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The volume session, with the real proposer, the real wire, simulated connections, and replicas
+ * made of the real acceptor: many overlapping requests at once against a model of what each byte
+ * may be, in any order of completion, while replicas come and go and rot. Virtual time. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -57,9 +58,13 @@ static void submit_random(struct load *l)
     uint32_t len;
     draw_range(l, &at, &len);
     unsigned what = (unsigned)draw(l, 100);
-    enum export_op op = what < 45 && l->values < 240 ? EXPORT_WRITE : what < 85 ? EXPORT_READ : what < 93 ? EXPORT_ZERO : EXPORT_TRIM;
+    enum export_op op = what < 45 && l->values < 240 ? EXPORT_WRITE
+                        : what < 85                  ? EXPORT_READ
+                        : what < 93                  ? EXPORT_ZERO
+                                                     : EXPORT_TRIM;
     struct history_op *o = byte_history_add(l->history);
-    *o = (struct history_op){.write = op != EXPORT_READ, .start = at, .len = len, .end = HISTORY_NEVER};
+    *o = (struct history_op){
+        .write = op != EXPORT_READ, .start = at, .len = len, .end = HISTORY_NEVER};
     if (op == EXPORT_WRITE)
         o->value = (uint8_t)(l->first_value + l->values++);
     if (op == EXPORT_TRIM) { /* only whole blocks */
@@ -68,7 +73,8 @@ static void submit_random(struct load *l)
         o->len = last > first ? (last - first) * BLOCK_SIZE : 0;
     }
     l->op[l->n] = o;
-    l->request[l->n] = submit(&l->rig->frontend[0], op, REGION_START + at, len, NULL, o->value, draw(l, 2) ? EXPORT_NO_HOLE : 0);
+    l->request[l->n] = submit(&l->rig->frontend[0], op, REGION_START + at, len, NULL, o->value,
+                              draw(l, 2) ? EXPORT_NO_HOLE : 0);
     l->n++;
 }
 
@@ -105,7 +111,8 @@ static uint8_t *read_region(struct rig *rig)
 
 static void run_phase(struct load *l, unsigned phase)
 {
-    write_value(l->rig, REGION_START, REGION, phase % 2 ? 250 : 251); /* the values of earlier phases are used again */
+    write_value(l->rig, REGION_START, REGION,
+                phase % 2 ? 250 : 251); /* the values of earlier phases are used again */
     uint8_t *initial = read_region(l->rig);
     l->history = byte_history_new(REGION, initial);
     l->first_value = 1;
@@ -126,7 +133,8 @@ static void run_phase(struct load *l, unsigned phase)
     struct history_op *o = byte_history_add(l->history);
     *o = (struct history_op){.len = REGION};
     l->op[l->n] = o;
-    l->request[l->n++] = submit(&l->rig->frontend[0], EXPORT_READ, REGION_START, REGION, NULL, 0, 0);
+    l->request[l->n++] =
+        submit(&l->rig->frontend[0], EXPORT_READ, REGION_START, REGION, NULL, 0, 0);
     await_all(l->rig);
     collect(l);
     const char *why = byte_history_check(l->history);
@@ -135,7 +143,8 @@ static void run_phase(struct load *l, unsigned phase)
         fail_msg("seed %llu phase %u: %s", (unsigned long long)l->seed, phase, why);
 }
 
-static void run_load(uint64_t seed, unsigned phases, unsigned max_open, void (*fault)(struct load *))
+static void run_load(uint64_t seed, unsigned phases, unsigned max_open,
+                     void (*fault)(struct load *))
 {
     struct load *l = calloc(1, sizeof *l);
     assert_non_null(l);
@@ -186,7 +195,8 @@ static void test_model_replicas_come_and_go(void **state)
         run_load(seed, 3, 20, lose_and_return);
 }
 
-/* Also all connections at once, again and again: requests wait, nothing is lost or done twice in a way that shows. */
+/* Also all connections at once, again and again: requests wait, nothing is lost or done twice in a
+ * way that shows. */
 static void lose_all(struct load *l)
 {
     if (draw(l, 15) != 0)
@@ -212,10 +222,12 @@ static void rot(struct load *l)
         for (unsigned i = 0; i < REPLICAS; i++)
             l->rig->replica[i].bad[b] = l->rig->replica[i].corrupt[b] = false;
     for (unsigned k = 0; k < 4; k++) {
-        unsigned b = (unsigned)(REGION_START / BLOCK_SIZE + draw(l, REGION_BLOCKS)), i = (unsigned)draw(l, REPLICAS);
+        unsigned b = (unsigned)(REGION_START / BLOCK_SIZE + draw(l, REGION_BLOCKS)),
+                 i = (unsigned)draw(l, REPLICAS);
         l->rig->replica[i].bad[b] = draw(l, 2);
         l->rig->replica[(i + 1) % REPLICAS].corrupt[b] = draw(l, 2);
-        struct fake_replica *good = &l->rig->replica[(i + 2) % REPLICAS]; /* also when a block is drawn twice */
+        struct fake_replica *good =
+            &l->rig->replica[(i + 2) % REPLICAS]; /* also when a block is drawn twice */
         good->bad[b] = good->corrupt[b] = false;
     }
     l->rig->replica[draw(l, REPLICAS)].behind += 2;

@@ -1,5 +1,7 @@
-/* The volume session, with the real proposer, the real wire, simulated connections, and replicas made of the real
- * acceptor: where reads go when a replica is bad, slow, mute or gone, and when they must wait. Virtual time. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The volume session, with the real proposer, the real wire, simulated connections, and replicas
+ * made of the real acceptor: where reads go when a replica is bad, slow, mute or gone, and when
+ * they must wait. Virtual time. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -31,11 +33,14 @@ static void test_bad_everywhere_is_eio(void **state)
     write_value(rig, 0, 64 * BLOCK_SIZE, 5);
     for (unsigned i = 0; i < REPLICAS; i++)
         rig->replica[i].bad[10] = true;
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_READ, 10 * BLOCK_SIZE, 100, NULL, 0, 0)), EIO);
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_READ, 0, 64 * BLOCK_SIZE, NULL, 0, 0)), EIO);
+    assert_int_equal(
+        await(rig, submit(&rig->frontend[0], EXPORT_READ, 10 * BLOCK_SIZE, 100, NULL, 0, 0)), EIO);
+    assert_int_equal(
+        await(rig, submit(&rig->frontend[0], EXPORT_READ, 0, 64 * BLOCK_SIZE, NULL, 0, 0)), EIO);
     check_value(rig, 0, 10 * BLOCK_SIZE, 5);
     /* a sub-block write of a block that nobody can read fails; a whole-block write heals it */
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_WRITE, 10 * BLOCK_SIZE, 100, NULL, 6, 0)), EIO);
+    assert_int_equal(
+        await(rig, submit(&rig->frontend[0], EXPORT_WRITE, 10 * BLOCK_SIZE, 100, NULL, 6, 0)), EIO);
     rig_free(rig);
 }
 
@@ -45,7 +50,9 @@ static void test_bad_in_different_places(void **state)
     struct rig *rig = rig_attached(92);
     for (unsigned b = 0; b < 40; b++)
         write_value(rig, b * BLOCK_SIZE, BLOCK_SIZE, (uint8_t)(b + 1));
-    assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_TRIM, 20 * BLOCK_SIZE, BLOCK_SIZE, NULL, 0, 0)), 0);
+    assert_int_equal(
+        await(rig, submit(&rig->frontend[0], EXPORT_TRIM, 20 * BLOCK_SIZE, BLOCK_SIZE, NULL, 0, 0)),
+        0);
     for (unsigned i = 0; i < REPLICAS; i++)
         rig->replica[i].bad[10 + i] = true;
     rig->replica[0].corrupt[30] = rig->replica[1].bad[30] = true;
@@ -89,7 +96,8 @@ static void test_bad_and_given_up(void **state)
     lose_block(rig);
     struct request *read = submit(&rig->frontend[0], EXPORT_READ, 0, 4 * BLOCK_SIZE, NULL, 0, 0);
     struct request *part = submit(&rig->frontend[0], EXPORT_WRITE, 2 * BLOCK_SIZE, 100, NULL, 6, 0);
-    struct request *whole = submit(&rig->frontend[0], EXPORT_WRITE, 2 * BLOCK_SIZE, BLOCK_SIZE, NULL, 7, 0);
+    struct request *whole =
+        submit(&rig->frontend[0], EXPORT_WRITE, 2 * BLOCK_SIZE, BLOCK_SIZE, NULL, 7, 0);
     sim_run_for(rig->world, 5 * NS_PER_S);
     assert_false(read->done || part->done || whole->done);
     read->r.abandoned = part->r.abandoned = true;
@@ -131,7 +139,8 @@ static void test_slow_read_is_hedged(void **state)
             assert_int_equal(await(rig, q), 0);
             assert_int_equal(q->data[7], 5);
             if (q->answered_ns - q->submitted_ns > 60 * NS_PER_MS)
-                fail_msg("a read waited %llu us for a slow replica", (unsigned long long)(q->answered_ns - q->submitted_ns) / 1000);
+                fail_msg("a read waited %llu us for a slow replica",
+                         (unsigned long long)(q->answered_ns - q->submitted_ns) / 1000);
         }
         rig->replica[i].read_ns = fast;
         sim_run_for(rig->world, NS_PER_S); /* the late answers come, and find nobody */
@@ -222,7 +231,8 @@ static void test_each_mib_has_a_home(void **state)
         home[mib] = home_of(rig, mib);
         homes |= 1u << home[mib];
         uint64_t cached = rig->replica[home[mib]].n_cached;
-        assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_CACHE, mib * MIB, MIB, NULL, 0, 0)), 0);
+        assert_int_equal(
+            await(rig, submit(&rig->frontend[0], EXPORT_CACHE, mib * MIB, MIB, NULL, 0, 0)), 0);
         assert_int_equal(rig->replica[home[mib]].n_cached - cached, MIB / BLOCK_SIZE);
     }
     assert_true(__builtin_popcount(homes) > 1);
@@ -240,7 +250,8 @@ static void test_what_is_cached_first_goes_home(void **state)
     struct rig *rig = rig_of_equals(961);
     uint64_t expected[REPLICAS] = {0};
     for (unsigned mib = 0; mib < MIBS; mib++)
-        assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_CACHE, mib * MIB, MIB, NULL, 0, 0)), 0);
+        assert_int_equal(
+            await(rig, submit(&rig->frontend[0], EXPORT_CACHE, mib * MIB, MIB, NULL, 0, 0)), 0);
     for (unsigned mib = 0; mib < MIBS; mib++)
         expected[home_of(rig, mib)] += MIB / BLOCK_SIZE;
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -307,7 +318,8 @@ static void test_hedging_has_a_budget(void **state)
     rig_free(rig);
 }
 
-/* A connection whose other end is gone without a word is given up, and one that only stalled is made anew. */
+/* A connection whose other end is gone without a word is given up, and one that only stalled is
+ * made anew. */
 static void test_silent_link_is_made_anew(void **state)
 {
     struct rig *rig = rig_attached(98);
@@ -317,7 +329,8 @@ static void test_silent_link_is_made_anew(void **state)
     check_value(rig, 0, MIB, 5);
     sim_resume(rig->replica[0].sim);
     sim_run_for(rig->world, 10 * NS_PER_S);
-    unsigned long long connects = status_number(&rig->frontend[0], "\"connects\":"); /* of the first replica */
+    unsigned long long connects =
+        status_number(&rig->frontend[0], "\"connects\":"); /* of the first replica */
     assert_in_range(connects, 2, 3);
     compare_replicas(rig);
     rig_free(rig);

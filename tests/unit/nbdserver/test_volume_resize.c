@@ -1,5 +1,6 @@
-/* A volume that grows and shrinks while it serves (docs/guide/resize.md): what clients see, what is left beyond the end, and what becomes of it when the
- * front end dies at any moment. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A volume that grows and shrinks while it serves (docs/guide/resize.md): what clients see, what is
+ * left beyond the end, and what becomes of it when the front end dies at any moment. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -66,7 +67,8 @@ static void what_was_cut_off_is_zero_when_it_comes_back(void **state)
     struct rig *rig = rig_attached(1);
     struct export *x = rig->frontend[0].export;
     write_value(rig, 0, VOLUME_BYTES, 1);
-    assert_int_equal(resize(rig, MEMBERS_GROW, HALF), -EINVAL); /* whoever asks may have an old idea of its size */
+    assert_int_equal(resize(rig, MEMBERS_GROW, HALF),
+                     -EINVAL); /* whoever asks may have an old idea of its size */
     assert_int_equal(x->size_bytes, VOLUME_BYTES);
     unsigned states = rig->frontend[0].states;
     assert_int_equal(resize(rig, MEMBERS_SHRINK, HALF), 0);
@@ -88,7 +90,9 @@ static void what_was_cut_off_is_zero_when_it_comes_back(void **state)
     two.slot = rig->frontend[0].volume->group[0].proposer->committed.slot;
     two.n_voters = 2;
     memset(&two.voter[2], 0, sizeof two.voter[2]);
-    assert_int_equal(volume_members(rig->frontend[0].volume, MEMBERS_CHANGE, &two, on_done, &z, &text), -EINPROGRESS);
+    assert_int_equal(
+        volume_members(rig->frontend[0].volume, MEMBERS_CHANGE, &two, on_done, &z, &text),
+        -EINPROGRESS);
     assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
     assert_int_equal(z.err, 0);
     assert_int_equal(x->size_bytes, HALF);
@@ -107,7 +111,8 @@ static void requests_under_way_end_before_the_volume_does(void **state)
     struct request *q[60];
     struct resize z;
     for (unsigned i = 0; i < 60; i++)
-        q[i] = submit(&rig->frontend[0], EXPORT_WRITE, VOLUME_BYTES - (i + 1) * (VOLUME_BYTES / 61) + 512, 3000, NULL, 7, 0);
+        q[i] = submit(&rig->frontend[0], EXPORT_WRITE,
+                      VOLUME_BYTES - (i + 1) * (VOLUME_BYTES / 61) + 512, 3000, NULL, 7, 0);
     assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, HALF), -EINPROGRESS);
     assert_int_equal(begin(rig, &(struct resize){0}, MEMBERS_GROW, VOLUME_BYTES), -EBUSY);
     for (unsigned i = 0; i < 60; i++)
@@ -119,16 +124,19 @@ static void requests_under_way_end_before_the_volume_does(void **state)
     rig_free(rig);
 }
 
-/* A write across the new end waits for a part of a block before it, below the end: that is nothing to the trim, which would get its slot first.
- * (Where the new end is also an end of entries, there is no such write.) */
+/* A write across the new end waits for a part of a block before it, below the end: that is nothing
+ * to the trim, which would get its slot first. (Where the new end is also an end of entries, there
+ * is no such write.) */
 static void a_write_across_the_new_end_is_not_overtaken_by_the_trim(void **state)
 {
     const uint64_t end = HALF + 5 * 4096;
     for (unsigned seed = 1; seed <= 8; seed++) {
         struct rig *rig = rig_attached(seed);
         struct resize z;
-        struct request *part = submit(&rig->frontend[0], EXPORT_WRITE, end - 4096 + 512, 512, NULL, 6, 0);
-        struct request *across = submit(&rig->frontend[0], EXPORT_WRITE, end - 4096, 3 * 4096, NULL, 7, 0);
+        struct request *part =
+            submit(&rig->frontend[0], EXPORT_WRITE, end - 4096 + 512, 512, NULL, 6, 0);
+        struct request *across =
+            submit(&rig->frontend[0], EXPORT_WRITE, end - 4096, 3 * 4096, NULL, 7, 0);
         assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, end), -EINPROGRESS);
         assert_int_equal(await(rig, part), 0);
         assert_int_equal(await(rig, across), 0);
@@ -141,7 +149,8 @@ static void a_write_across_the_new_end_is_not_overtaken_by_the_trim(void **state
     }
 }
 
-/* The front end ends at some moment of a resize. Its successor finds one size or the other, and whoever shrank it asks again. */
+/* The front end ends at some moment of a resize. Its successor finds one size or the other, and
+ * whoever shrank it asks again. */
 static void any_end_of_the_front_end_leaves_one_size_or_the_other(void **state)
 {
     unsigned old = 0, new = 0;
@@ -180,7 +189,8 @@ static bool is_proposed(void *user)
     return ((struct rig *)user)->frontend[0].volume->group[0].proposer->has_uncommitted;
 }
 
-/* Proposed when the replicas were lost: whoever asked was told that it is open, and asks for another size. */
+/* Proposed when the replicas were lost: whoever asked was told that it is open, and asks for
+ * another size. */
 static void no_other_size_before_the_last_one_is_committed(void **state)
 {
     struct rig *rig = rig_attached(5);

@@ -1,5 +1,6 @@
-/* What the front end notes of sampled writes: each slot that is a multiple of TRACE_EVERY once, every replica's acknowledgement of it, and whose made
- * it chosen. Virtual time. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the front end notes of sampled writes: each slot that is a multiple of TRACE_EVERY once,
+ * every replica's acknowledgement of it, and whose made it chosen. Virtual time. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -52,7 +53,8 @@ static void test_each_sampled_slot_once(void **state)
         const struct write_sample *s = &t->sample[i];
         assert_int_equal(s->slot, (i + 1) * TRACE_EVERY);
         assert_int_equal(s->nblocks, 1);
-        assert_true(s->arrived_ns <= s->placed_ns && s->placed_ns < s->chosen_ns && s->chosen_ns <= s->replied_ns);
+        assert_true(s->arrived_ns <= s->placed_ns && s->placed_ns < s->chosen_ns &&
+                    s->chosen_ns <= s->replied_ns);
         uint64_t second = s->acked_ns[0] > s->acked_ns[1] ? s->acked_ns[0] : s->acked_ns[1];
         assert_int_equal(second, s->chosen_ns); /* a majority of three */
         assert_true(s->acked_ns[2] >= s->placed_ns + 20 * NS_PER_MS);
@@ -71,7 +73,8 @@ static void check_status(struct rig *rig, const char *want)
     assert_null(strstr(json, "does not fit"));
 }
 
-/* A replica that is away for longer than samples are kept, and comes back: what is gone is not told, and everything else once. */
+/* A replica that is away for longer than samples are kept, and comes back: what is gone is not
+ * told, and everything else once. */
 static void test_ring_goes_over_what_is_late(void **state)
 {
     struct rig *rig = rig_attached(71);
@@ -95,7 +98,8 @@ static void test_ring_goes_over_what_is_late(void **state)
 /* As room gets less, one thing after the other is left out, and what is left is whole. */
 static void test_status_with_little_room(void **state)
 {
-    static const char *const goes[] = {"\"samples\":[[", "\"traced_acks\":", "\"reads_hedged\":", "\"replicas\":", "\"state\":\"attached\""};
+    static const char *const goes[] = {"\"samples\":[[", "\"traced_acks\":", "\"reads_hedged\":",
+                                       "\"replicas\":", "\"state\":\"attached\""};
     static char text[1 << 16];
     struct rig *rig = rig_attached(72);
     write_until_slot(rig, TRACE_TOLD * TRACE_EVERY);

@@ -1,7 +1,9 @@
-/* A lost disk is replaced while the volume is written to: whole replicas on simulated disks, the front end's volume session, and an operator who
- * repeats each step until it is done. The new replica, its donors and the front end are killed at random moments meanwhile. Then the change must come
- * to its end, a second of the old replicas is taken away, and every block must hold what the clients may find there: the last write that was
- * answered, or one behind it that was not.
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A lost disk is replaced while the volume is written to: whole replicas on simulated disks, the
+ * front end's volume session, and an operator who repeats each step until it is done. The new
+ * replica, its donors and the front end are killed at random moments meanwhile. Then the change
+ * must come to its end, a second of the old replicas is taken away, and every block must hold what
+ * the clients may find there: the last write that was answered, or one behind it that was not.
  *
  *   test_rebuild [FIRST_SEED N_SEEDS]      default: a dozen */
 #include <errno.h>
@@ -24,14 +26,15 @@
 #define OPEN_MAX 6u
 #define PIECE 16u /* blocks of a write or a read at most */
 
-#define CHECK(b, cond, ...)                                                                                           \
-    do {                                                                                                              \
-        if (!(cond)) {                                                                                                \
-            fprintf(stderr, "seed %" PRIu64 " at %.3f s: %s: ", (b)->seed, (double)sim_now((b)->world) / 1e9, #cond); \
-            fprintf(stderr, __VA_ARGS__);                                                                             \
-            fputc('\n', stderr);                                                                                      \
-            abort();                                                                                                  \
-        }                                                                                                             \
+#define CHECK(b, cond, ...)                                                \
+    do {                                                                   \
+        if (!(cond)) {                                                     \
+            fprintf(stderr, "seed %" PRIu64 " at %.3f s: %s: ", (b)->seed, \
+                    (double)sim_now((b)->world) / 1e9, #cond);             \
+            fprintf(stderr, __VA_ARGS__);                                  \
+            fputc('\n', stderr);                                           \
+            abort();                                                       \
+        }                                                                  \
     } while (0)
 
 struct bench;
@@ -197,7 +200,10 @@ static void start_box(struct box *x)
                                 .superblock = &x->sb,
                                 .listen_address = x->bench->config.replicas[x->index].address,
                                 .pid = (int)x->index + 1,
-                                .store = {.overlay_bytes = 8u << 20, .leaf_cache_bytes = 64u << 10, .checkpoint_idle_ns = 2 * NS_PER_S, .write_back_depth = 4}};
+                                .store = {.overlay_bytes = 8u << 20,
+                                          .leaf_cache_bytes = 64u << 10,
+                                          .checkpoint_idle_ns = 2 * NS_PER_S,
+                                          .write_back_depth = 4}};
     open_devices(x, &o.devices);
     struct replica_callbacks cb = {.on_ready = on_ready, .on_fatal = on_fatal, .user = x};
     x->ready = false;
@@ -266,7 +272,8 @@ static void check_read(struct bench *b, struct write *w)
         for (uint32_t k = 0; k < w->r.data_len[i]; k++, at++) {
             uint8_t v = w->r.data[i] ? w->r.data[i]->data[w->r.data_off[i] + k] : 0;
             uint64_t block = w->block + at / BLOCK_SIZE;
-            CHECK(b, v < 64 && (b->may[block] >> v & 1), "block %" PRIu64 " holds %u, and may hold %" PRIx64, block, v, b->may[block]);
+            CHECK(b, v < 64 && (b->may[block] >> v & 1),
+                  "block %" PRIu64 " holds %u, and may hold %" PRIx64, block, v, b->may[block]);
         }
     CHECK(b, at == (uint64_t)w->n * BLOCK_SIZE, "%" PRIu64 " bytes", at);
     b->n_read++;
@@ -303,16 +310,25 @@ static struct write *idle_write(struct bench *b)
 static void submit(struct bench *b, struct write *w, bool is_read, uint64_t block, uint32_t n)
 {
     struct bench *bench = w->bench;
-    *w = (struct write){.bench = bench, .block = block, .n = n, .is_read = is_read, .busy = true, .session = b->session};
-    w->r =
-        (struct export_request){.op = is_read ? EXPORT_READ : EXPORT_WRITE, .offset = block * BLOCK_SIZE, .length = n * BLOCK_SIZE, .done = on_done, .user = w};
+    *w = (struct write){.bench = bench,
+                        .block = block,
+                        .n = n,
+                        .is_read = is_read,
+                        .busy = true,
+                        .session = b->session};
+    w->r = (struct export_request){.op = is_read ? EXPORT_READ : EXPORT_WRITE,
+                                   .offset = block * BLOCK_SIZE,
+                                   .length = n * BLOCK_SIZE,
+                                   .done = on_done,
+                                   .user = w};
     if (!is_read) {
         bool clash = true;
         while (clash) {
             b->next_value = (uint8_t)(b->next_value % 63 + 1);
             clash = false;
             for (uint32_t k = 0; k < n; k++)
-                clash |= (b->may[block + k] >> b->next_value & 1) && b->may[block + k] != ~UINT64_C(0);
+                clash |=
+                    (b->may[block + k] >> b->next_value & 1) && b->may[block + k] != ~UINT64_C(0);
         }
         w->value = b->next_value;
         for (uint32_t k = 0; k < n; k++) {
@@ -321,7 +337,8 @@ static void submit(struct bench *b, struct write *w, bool is_read, uint64_t bloc
         }
         w->r.n_pieces = export_cut(w->r.offset, w->r.length, w->r.data_off, w->r.data_len);
         for (uint32_t i = 0; i < w->r.n_pieces; i++) {
-            w->r.data[i] = buf_alloc_must(sim_reactor_io(b->front)->arena, w->r.data_off[i] + w->r.data_len[i]);
+            w->r.data[i] = buf_alloc_must(sim_reactor_io(b->front)->arena,
+                                          w->r.data_off[i] + w->r.data_len[i]);
             memset(w->r.data[i]->data, w->value, w->r.data_off[i] + w->r.data_len[i]);
         }
     }
@@ -351,7 +368,9 @@ static void client(void *user)
 static void peer_open(struct wire_peer *p)
 {
     struct bench *b = p->user;
-    struct msg m = {.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = b->config.id}};
+    struct msg m = {
+        .type = MSG_HELLO,
+        .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = b->config.id}};
     strcpy(m.u.hello.name, "operator");
     wire_peer_send(p, &m);
 }
@@ -371,7 +390,8 @@ static void peer_closed(struct wire_peer *p, int err, const char *reason)
     ((struct bench *)p->user)->peer_closed = true;
 }
 
-static const struct wire_handler peer_handler = {.on_open = peer_open, .on_msg = peer_msg, .on_closed = peer_closed};
+static const struct wire_handler peer_handler = {
+    .on_open = peer_open, .on_msg = peer_msg, .on_closed = peer_closed};
 
 static bool is_greeted(void *user)
 {
@@ -393,11 +413,18 @@ static void create(struct bench *b, unsigned box, const struct membership *membe
     const struct replica_config *rc = &b->config.replicas[box];
     memset(&b->peer, 0, sizeof b->peer);
     b->greeted = b->created = b->peer_closed = false;
-    int rc_connect = wire_peer_connect(&b->peer, sim_reactor_io(b->tool), rc->address, &peer_handler, b);
-    CHECK(b, rc_connect == 0 && sim_run_until(b->world, is_greeted, b, 10 * NS_PER_S), "replica-%u is not there", box + 1);
-    struct msg m = {.type = MSG_CREATE, .cookie = 1, .group = GROUP, .target = rc->identity, .u.create = {.size_blocks = BLOCKS, .membership = *members}};
+    int rc_connect =
+        wire_peer_connect(&b->peer, sim_reactor_io(b->tool), rc->address, &peer_handler, b);
+    CHECK(b, rc_connect == 0 && sim_run_until(b->world, is_greeted, b, 10 * NS_PER_S),
+          "replica-%u is not there", box + 1);
+    struct msg m = {.type = MSG_CREATE,
+                    .cookie = 1,
+                    .group = GROUP,
+                    .target = rc->identity,
+                    .u.create = {.size_blocks = BLOCKS, .membership = *members}};
     wire_peer_send(&b->peer, &m);
-    CHECK(b, sim_run_until(b->world, is_created, b, 10 * NS_PER_S) && b->create_error == 0, "CREATE: %d", b->create_error);
+    CHECK(b, sim_run_until(b->world, is_created, b, 10 * NS_PER_S) && b->create_error == 0,
+          "CREATE: %d", b->create_error);
     wire_peer_close(&b->peer);
     CHECK(b, sim_run_until(b->world, is_peer_closed, b, 10 * NS_PER_S), "closed");
 }
@@ -478,11 +505,13 @@ static bool enough_writes(void *user)
 
 static void check_all(struct bench *b)
 {
-    CHECK(b, sim_run_until(b->world, is_attached, b, 60 * NS_PER_S), "attached: %s", b->volume ? volume_export(b->volume)->state : "no front end");
+    CHECK(b, sim_run_until(b->world, is_attached, b, 60 * NS_PER_S), "attached: %s",
+          b->volume ? volume_export(b->volume)->state : "no front end");
     CHECK(b, sim_run_until(b->world, is_quiet, b, 60 * NS_PER_S), "all answered");
     for (uint64_t block = 0; block < BLOCKS; block += PIECE) {
         submit(b, b->write[0], true, block, PIECE);
-        CHECK(b, sim_run_until(b->world, is_quiet, b, 60 * NS_PER_S), "block %" PRIu64 " is read", block);
+        CHECK(b, sim_run_until(b->world, is_quiet, b, 60 * NS_PER_S), "block %" PRIu64 " is read",
+              block);
     }
 }
 
@@ -495,7 +524,11 @@ static void setup(struct bench *b, uint64_t seed)
     b->config.lease_ms = 500;
     b->config.n_replicas = BOXES;
     b->config.n_volumes = 1;
-    b->config.volumes[0] = (struct volume_config){.name = "vol0", .group = GROUP, .size_bytes = BLOCKS * BLOCK_SIZE, .n_replicas = 3, .replica = {0, 1, 2}};
+    b->config.volumes[0] = (struct volume_config){.name = "vol0",
+                                                  .group = GROUP,
+                                                  .size_bytes = BLOCKS * BLOCK_SIZE,
+                                                  .n_replicas = 3,
+                                                  .replica = {0, 1, 2}};
     for (unsigned i = 0; i < BOXES; i++) {
         struct replica_config *c = &b->config.replicas[i];
         snprintf(c->name, sizeof c->name, "replica-%u", i + 1);
@@ -546,7 +579,8 @@ static void run(uint64_t seed, uint64_t *kills)
     start_front(b);
     b->writing = true;
     client(b);
-    CHECK(b, sim_run_until(b->world, enough_writes, b, 120 * NS_PER_S), "%" PRIu64 " writes", b->n_acked);
+    CHECK(b, sim_run_until(b->world, enough_writes, b, 120 * NS_PER_S), "%" PRIu64 " writes",
+          b->n_acked);
     kill_box(&b->box[0], true); /* for good: its disk is lost */
     members.n_learners = 1;
     members.learner[0] = b->config.replicas[3].identity;
@@ -554,8 +588,10 @@ static void run(uint64_t seed, uint64_t *kills)
     if (seed % 4)
         faults(b);
     operator_turn(b);
-    CHECK(b, sim_run_until(b->world, is_replaced, b, 300 * NS_PER_S), "not replaced; %u refusals, %" PRIu64 " kills", b->refusals, b->n_kills);
-    /* Whatever the faults took down comes back; then one more of the old ones goes, and the new one is needed. */
+    CHECK(b, sim_run_until(b->world, is_replaced, b, 300 * NS_PER_S),
+          "not replaced; %u refusals, %" PRIu64 " kills", b->refusals, b->n_kills);
+    /* Whatever the faults took down comes back; then one more of the old ones goes, and the new one
+     * is needed. */
     sim_run_for(b->world, 3 * NS_PER_S);
     check_all(b);
     kill_box(&b->box[1 + seed % 2], true);
@@ -573,15 +609,17 @@ static void run(uint64_t seed, uint64_t *kills)
             start_box(&b->box[i]);
     start_front(b);
     check_all(b);
-    printf("seed %" PRIu64 ": replaced with %" PRIu64 " kills and %u refusals, %" PRIu64 " writes answered, %" PRIu64 " lost, %.1f s\n", seed, b->n_kills,
-           b->refusals, b->n_acked, b->n_lost, (double)sim_now(b->world) / 1e9);
+    printf("seed %" PRIu64 ": replaced with %" PRIu64 " kills and %u refusals, %" PRIu64
+           " writes answered, %" PRIu64 " lost, %.1f s\n",
+           seed, b->n_kills, b->refusals, b->n_acked, b->n_lost, (double)sim_now(b->world) / 1e9);
     *kills += b->n_kills;
     teardown(b);
 }
 
 int main(int argc, char **argv)
 {
-    uint64_t first = argc > 1 ? strtoull(argv[1], NULL, 10) : 1, n = argc > 2 ? strtoull(argv[2], NULL, 10) : 12, kills = 0;
+    uint64_t first = argc > 1 ? strtoull(argv[1], NULL, 10) : 1,
+             n = argc > 2 ? strtoull(argv[2], NULL, 10) : 12, kills = 0;
     for (uint64_t seed = first; seed < first + n; seed++)
         run(seed, &kills);
     return n < 8 || kills > n ? 0 : 1; /* a test of kills that kills nobody tests nothing */

@@ -1,4 +1,6 @@
-/* A replica seen from its connections: who is let in, what is refused and in which words, groups, reads, and what the status says of it all. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica seen from its connections: who is let in, what is refused and in which words, groups,
+ * reads, and what the status says of it all. */
 #include "tests/lib/replica/replica_harness.h"
 
 #include <errno.h>
@@ -57,11 +59,16 @@ static void strangers_say_hello_first(void **state)
         rr_refused(p, "replica-1: no HELLO");
     }
     struct rr_probe *p = rr_connect(rr);
-    rr_say(p, (struct msg){.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION + 1, .role = ROLE_FRONTEND, .cluster = rr->config.id}});
+    rr_say(p, (struct msg){.type = MSG_HELLO,
+                           .u.hello = {.version = WIRE_VERSION + 1,
+                                       .role = ROLE_FRONTEND,
+                                       .cluster = rr->config.id}});
     rr_refused(p, "another protocol version");
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_REPLICA; role++) {
         p = rr_connect(rr);
-        rr_say(p, (struct msg){.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = {{9}}}});
+        rr_say(p,
+               (struct msg){.type = MSG_HELLO,
+                            .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = {{9}}}});
         rr_refused(p, "it belongs to another cluster");
     }
     assert_int_equal(rr->replica->n_refused, 6);
@@ -73,14 +80,17 @@ static void a_tool_of_another_cluster_gets_the_status_only(void **state)
 {
     struct rr *rr = begin(2);
     struct rr_probe *p = rr_connect(rr);
-    rr_say(p, (struct msg){.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = {{9}}}});
+    rr_say(p,
+           (struct msg){.type = MSG_HELLO,
+                        .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = {{9}}}});
     assert_true(uuid_equal(&rr_take(p, MSG_HELLO)->m.u.hello.cluster, &rr->config.id));
     rr_say(p, (struct msg){.type = MSG_STATUS, .cookie = 7});
     json_t *o = parsed(rr_take(p, MSG_STATUS_REPLY)->json);
     p->got[p->next - 1].json = NULL;
     assert_string_equal(string_of(o, "name"), "replica-1");
     json_decref(o);
-    struct msg create = {.type = MSG_CREATE, .u.create = {.size_blocks = 8, .membership.n_voters = 1}};
+    struct msg create = {.type = MSG_CREATE,
+                         .u.create = {.size_blocks = 8, .membership.n_voters = 1}};
     create.u.create.membership.voter[0] = rr->config.replicas[0].identity;
     rr_say(p, create);
     rr_refused(p, "it belongs to another cluster");
@@ -101,9 +111,11 @@ static void messages_for_another_disk_or_role_end_the_connection(void **state)
 
     /* A group that is not here is never answered as an empty log. */
     p = rr_greet(rr, ROLE_FRONTEND);
-    static const enum msg_type types[] = {MSG_QUERY, MSG_PREPARE, MSG_OPEN, MSG_BEAT, MSG_FETCH, MSG_CATCHUP};
+    static const enum msg_type types[] = {MSG_QUERY, MSG_PREPARE, MSG_OPEN,
+                                          MSG_BEAT,  MSG_FETCH,   MSG_CATCHUP};
     for (unsigned i = 0; i < ARRAY_LEN(types); i++) {
-        rr_say(p, (struct msg){.type = types[i], .group = 77, .cookie = 100 + i, .ballot = rr_ballot(3)});
+        rr_say(p, (struct msg){
+                      .type = types[i], .group = 77, .cookie = 100 + i, .ballot = rr_ballot(3)});
         struct rr_got *g = rr_take(p, MSG_NACK);
         assert_int_equal(g->m.cookie, 100 + i);
         assert_int_equal(g->m.group, 77);
@@ -114,9 +126,13 @@ static void messages_for_another_disk_or_role_end_the_connection(void **state)
 
 /* ---- groups ---- */
 
-static int create_error(struct rr_probe *p, uint64_t group, uint64_t blocks, const struct membership *m)
+static int create_error(struct rr_probe *p, uint64_t group, uint64_t blocks,
+                        const struct membership *m)
 {
-    rr_say(p, (struct msg){.type = MSG_CREATE, .group = group, .cookie = group, .u.create = {.size_blocks = blocks, .membership = *m}});
+    rr_say(p, (struct msg){.type = MSG_CREATE,
+                           .group = group,
+                           .cookie = group,
+                           .u.create = {.size_blocks = blocks, .membership = *m}});
     struct rr_got *g = rr_take(p, MSG_CREATED);
     assert_int_equal(g->m.group, group);
     return g->m.u.created.error;
@@ -130,7 +146,8 @@ static void groups_are_created_once_and_stay(void **state)
     for (unsigned i = 0; i < RR_REPLICAS; i++)
         m.voter[i] = rr->config.replicas[RR_REPLICAS - 1 - i].identity; /* in any order */
     assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS, &m), 0);
-    assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS, &m), 0); /* the answer was lost, the tool asks again */
+    assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS, &m),
+                     0); /* the answer was lost, the tool asks again */
     assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS + 1, &m), EEXIST);
     struct membership two = m;
     two.n_voters = 2;
@@ -160,13 +177,17 @@ static void groups_are_created_once_and_stay(void **state)
     rr_free(rr);
 }
 
-/* It joins a group that was resized: the others were created with another size (docs/guide/resize.md). */
+/* It joins a group that was resized: the others were created with another size
+ * (docs/guide/resize.md). */
 static void a_learners_membership_says_the_size(void **state)
 {
     struct rr *rr = begin(5);
     struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
-    struct membership m = {
-        .slot = 70, .n_voters = 1, .n_learners = 1, .voter = {rr->config.replicas[1].identity}, .learner = {rr->config.replicas[0].identity}};
+    struct membership m = {.slot = 70,
+                           .n_voters = 1,
+                           .n_learners = 1,
+                           .voter = {rr->config.replicas[1].identity},
+                           .learner = {rr->config.replicas[0].identity}};
     assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS, &m), 0);
     assert_int_equal(rr_group(rr)->acceptor.committed.size_blocks, RR_BLOCKS);
     rr_crash(rr, SIM_POWER);
@@ -195,7 +216,8 @@ static void the_status_says_who_holds_the_volume_and_how_far_it_is(void **state)
     assert_false(json_is_true(json_object_get(g, "in_stream")));
     json_t *voters = json_object_get(g, "voters");
     assert_int_equal(json_array_size(voters), 3);
-    assert_string_equal(json_string_value(json_array_get(voters, 1)), "d2d2d2d2-d2d2-d2d2-d2d2-d2d2d2d2d2d2");
+    assert_string_equal(json_string_value(json_array_get(voters, 1)),
+                        "d2d2d2d2-d2d2-d2d2-d2d2-d2d2d2d2d2d2");
     assert_int_equal(json_array_size(json_object_get(g, "learners")), 0);
     json_decref(all);
 
@@ -217,7 +239,8 @@ static void the_status_says_who_holds_the_volume_and_how_far_it_is(void **state)
     assert_int_equal(number_of(g, "durable"), 4);
     assert_true(json_is_true(json_object_get(g, "in_stream")));
     assert_int_equal(number_of(json_object_get(all, "counters"), "accepts"), 4);
-    assert_true(number_of(json_object_get(json_object_get(all, "store"), "wal"), "bytes") >= 8 * BLOCK_SIZE);
+    assert_true(number_of(json_object_get(json_object_get(all, "store"), "wal"), "bytes") >=
+                8 * BLOCK_SIZE);
     json_decref(all);
 
     rr_run(rr, 2 * NS_PER_S); /* nobody renewed the lease */
@@ -240,9 +263,13 @@ static void the_status_says_who_holds_the_volume_and_how_far_it_is(void **state)
 
 /* ---- reads ---- */
 
-static void say_read(struct rr_probe *p, uint64_t round, uint64_t cookie, uint64_t block, uint32_t n, uint64_t watermark)
+static void say_read(struct rr_probe *p, uint64_t round, uint64_t cookie, uint64_t block,
+                     uint32_t n, uint64_t watermark)
 {
-    rr_say(p, (struct msg){.type = MSG_READ, .cookie = cookie, .ballot = rr_ballot(round), .u.read = {.block = block, .nblocks = n, .watermark = watermark}});
+    rr_say(p, (struct msg){.type = MSG_READ,
+                           .cookie = cookie,
+                           .ballot = rr_ballot(round),
+                           .u.read = {.block = block, .nblocks = n, .watermark = watermark}});
 }
 
 static struct rr_got *take_data(struct rr_probe *p, uint64_t cookie, enum data_status status)
@@ -253,7 +280,8 @@ static struct rr_got *take_data(struct rr_probe *p, uint64_t cookie, enum data_s
     return g;
 }
 
-/* Three writes, all committed, under round 3: blocks 10..11 are 1, 12..13 zero, 14 is 2, 15 is 3. */
+/* Three writes, all committed, under round 3: blocks 10..11 are 1, 12..13 zero, 14 is 2, 15 is 3.
+ */
 static struct rr_probe *written(struct rr *rr)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -268,8 +296,8 @@ static struct rr_probe *written(struct rr *rr)
     return p;
 }
 
-/* The volume may have grown, and not all replicas have heard of it: whoever proposes an entry, or asks for blocks, knows where it ends
- * (docs/guide/resize.md S1, S2). */
+/* The volume may have grown, and not all replicas have heard of it: whoever proposes an entry, or
+ * asks for blocks, knows where it ends (docs/guide/resize.md S1, S2). */
 static void the_group_has_no_end_for_a_replica(void **state)
 {
     static const uint64_t block[] = {RR_BLOCKS - 1, 3 * RR_BLOCKS, GROUP_BLOCKS_MAX - 2};
@@ -309,14 +337,18 @@ static void reads_give_the_image_with_its_checksums(void **state)
     rr_free(rr);
 }
 
-static void say_block_status(struct rr_probe *p, uint64_t round, uint64_t cookie, uint64_t block, uint32_t n, uint64_t watermark)
+static void say_block_status(struct rr_probe *p, uint64_t round, uint64_t cookie, uint64_t block,
+                             uint32_t n, uint64_t watermark)
 {
-    rr_say(p,
-           (struct msg){
-               .type = MSG_BLOCK_STATUS, .cookie = cookie, .ballot = rr_ballot(round), .u.read = {.block = block, .nblocks = n, .most = 5, .watermark = watermark}});
+    rr_say(p, (struct msg){
+                  .type = MSG_BLOCK_STATUS,
+                  .cookie = cookie,
+                  .ballot = rr_ballot(round),
+                  .u.read = {.block = block, .nblocks = n, .most = 5, .watermark = watermark}});
 }
 
-static struct rr_got *take_block_status(struct rr_probe *p, uint64_t cookie, enum data_status status)
+static struct rr_got *take_block_status(struct rr_probe *p, uint64_t cookie,
+                                        enum data_status status)
 {
     struct rr_got *g = rr_take(p, MSG_BLOCK_STATUS_REPLY);
     assert_int_equal(g->m.cookie, cookie);
@@ -327,7 +359,12 @@ static struct rr_got *take_block_status(struct rr_probe *p, uint64_t cookie, enu
 /* Under the same rules as a read: not below the watermark, not for a ballot that is over. */
 static void block_status_are_told_as_reads_are_answered(void **state)
 {
-    static const struct status_extent want[] = {{10, STATUS_EXTENT_ZERO}, {2, 0}, {2, STATUS_EXTENT_ZERO}, {2, 0}, {RR_BLOCKS - 16, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO}};
+    static const struct status_extent want[] = {
+        {10, STATUS_EXTENT_ZERO},
+        {2, 0},
+        {2, STATUS_EXTENT_ZERO},
+        {2, 0},
+        {RR_BLOCKS - 16, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO}};
     struct rr *rr = begin(29);
     struct rr_probe *p = written(rr);
     say_block_status(p, 3, 60, 0, RR_BLOCKS, 3);
@@ -352,16 +389,22 @@ static void caching_answers_without_data(void **state)
 {
     struct rr *rr = begin(30);
     struct rr_probe *p = written(rr);
-    rr_say(p, (struct msg){.type = MSG_CACHE, .cookie = 70, .ballot = rr_ballot(3), .u.read = {.block = 10, .nblocks = 200, .watermark = 3}});
+    rr_say(p, (struct msg){.type = MSG_CACHE,
+                           .cookie = 70,
+                           .ballot = rr_ballot(3),
+                           .u.read = {.block = 10, .nblocks = 200, .watermark = 3}});
     struct rr_got *g = take_data(p, 70, DATA_CACHED);
     assert_int_equal(g->m.u.data.nblocks, 200);
     assert_int_equal(g->data_len, 0);
     rr_free(rr);
 }
 
-static void say_blocks(struct rr_probe *p, uint64_t cookie, uint64_t block, uint32_t n, struct log_pos at)
+static void say_blocks(struct rr_probe *p, uint64_t cookie, uint64_t block, uint32_t n,
+                       struct log_pos at)
 {
-    rr_say(p, (struct msg){.type = MSG_BLOCKS, .cookie = cookie, .u.blocks = {.block = block, .nblocks = n, .at = at}});
+    rr_say(p, (struct msg){.type = MSG_BLOCKS,
+                           .cookie = cookie,
+                           .u.blocks = {.block = block, .nblocks = n, .at = at}});
 }
 
 static struct rr_got *take_blocks(struct rr_probe *p, uint64_t cookie, enum source_status status)
@@ -372,7 +415,8 @@ static struct rr_got *take_blocks(struct rr_probe *p, uint64_t cookie, enum sour
     return g;
 }
 
-/* What replicas ask of each other needs no ballot and no lease, as an image is only used at the slot that it names. */
+/* What replicas ask of each other needs no ballot and no lease, as an image is only used at the
+ * slot that it names. */
 static void blocks_are_given_to_other_replicas(void **state)
 {
     struct rr *rr = begin(27);
@@ -381,7 +425,8 @@ static void blocks_are_given_to_other_replicas(void **state)
     say_blocks(peer, 51, 10, 6, (struct log_pos){.slot = 2, .e = rr_ballot(3)});
     struct rr_got *g = take_blocks(peer, 51, SOURCE_OK);
     assert_int_equal(g->m.u.blocks_reply.at.slot, 3);
-    assert_true(ballot_equal(&g->m.u.blocks_reply.at.e, &(struct ballot){.round = 3, .proposer = rr_ballot(3).proposer}));
+    assert_true(ballot_equal(&g->m.u.blocks_reply.at.e,
+                             &(struct ballot){.round = 3, .proposer = rr_ballot(3).proposer}));
     assert_int_equal(g->zero[0], 0xc);
     assert_int_equal(g->bad[0] | g->lost[0], 0);
     assert_int_equal(g->data_len, 4 * BLOCK_SIZE);
@@ -389,7 +434,8 @@ static void blocks_are_given_to_other_replicas(void **state)
     say_blocks(peer, 52, 15, 1, (struct log_pos){.slot = 5, .e = rr_ballot(3)});
     take_blocks(peer, 52, SOURCE_BEHIND); /* it has heard of no such slot */
 
-    /* A slot that stands in its log and that nobody told it is chosen: who asks vouches for it, if it is the same entry. */
+    /* A slot that stands in its log and that nobody told it is chosen: who asks vouches for it, if
+     * it is the same entry. */
     rr_accept(p, 3, rr_entry(rr, 4, 3, 15, 1, 4), 3);
     rr_accept(p, 3, rr_entry(rr, 5, 3, 15, 1, 5), 3);
     rr_take(p, MSG_ACCEPTED);
@@ -415,10 +461,11 @@ static void reads_wait_for_what_was_chosen_or_are_sent_elsewhere(void **state)
     take_data(p, 60, DATA_BEHIND);
     say_read(p, 2, 61, 10, 1, 3);
     assert_int_equal(rr_take(p, MSG_NACK)->m.cookie, 61); /* a deposed front end's */
-    say_read(p, 4, 62, 10, 1, 3);                         /* a ballot that this one has not heard of yet */
+    say_read(p, 4, 62, 10, 1, 3); /* a ballot that this one has not heard of yet */
     take_data(p, 62, DATA_OK);
 
-    /* Matched and known to be chosen, but its record is not durable: the read waits and then sees it. */
+    /* Matched and known to be chosen, but its record is not durable: the read waits and then sees
+     * it. */
     sim_disk_timing(rr->wal)->write_ns = (struct sim_range){50 * NS_PER_MS, 50 * NS_PER_MS};
     rr_accept(p, 3, rr_entry(rr, 4, 3, 10, 1, 9), 3);
     say_read(p, 3, 63, 10, 1, 4);
@@ -430,12 +477,15 @@ static void reads_wait_for_what_was_chosen_or_are_sent_elsewhere(void **state)
     rr_accept(p, 3, rr_entry(rr, 5, 3, 10, 1, 10), 4);
     say_read(p, 3, 64, 10, 1, 5);
     struct rr_probe *q = rr_greet(rr, ROLE_FRONTEND);
-    rr_say(q, (struct msg){.type = MSG_OPEN, .ballot = rr_ballot(7), .u.open = {.at = {.slot = 5, .e = rr_ballot(3)}}});
+    rr_say(q, (struct msg){.type = MSG_OPEN,
+                           .ballot = rr_ballot(7),
+                           .u.open = {.at = {.slot = 5, .e = rr_ballot(3)}}});
     take_data(p, 64, DATA_BEHIND);
     rr_free(rr);
 }
 
-/* Of its own memory it says nothing that a front end could take for damage: with all replicas short of it, a client would get EIO for what is intact. */
+/* Of its own memory it says nothing that a front end could take for damage: with all replicas short
+ * of it, a client would get EIO for what is intact. */
 static void a_read_that_finds_no_memory_is_sent_elsewhere(void **state)
 {
     struct rr *rr = begin(31);
@@ -478,8 +528,8 @@ static void accept_session(struct rr *rr, struct rr_probe *p, uint64_t slot, uin
     rr_accept(p, round, e, 0);
 }
 
-/* No checkpoint ends, so the log fills: what is held back are entries, not what else comes on their connection, nor a take-over with what it has to
- * bring of the session before. */
+/* No checkpoint ends, so the log fills: what is held back are entries, not what else comes on their
+ * connection, nor a take-over with what it has to bring of the session before. */
 static void a_full_log_holds_back_entries_alone(void **state)
 {
     struct rr_probe *p;
@@ -499,12 +549,14 @@ static void a_full_log_holds_back_entries_alone(void **state)
         assert_true(slot < 1000);
     }
     assert_true(rr->replica->no_room && rr->replica->sessions_paused == 0);
-    uint64_t applied = store_applied(rr->replica->store, RR_GROUP), held = rr_group(rr)->acceptor.match + 1;
+    uint64_t applied = store_applied(rr->replica->store, RR_GROUP),
+             held = rr_group(rr)->acceptor.match + 1;
     assert_true(applied > 4 && held < slot);
     say_read(p, 3, 70, applied % 8 * 64, 1, applied);
     assert_int_equal(take_data(p, 70, DATA_OK)->data[0], (uint8_t)applied);
 
-    /* Who brings more than may be held is not read from any more. The other volume has its lease and its reads. */
+    /* Who brings more than may be held is not read from any more. The other volume has its lease
+     * and its reads. */
     for (uint64_t i = 1; rr->replica->sessions_paused == 0; i++) {
         rr_accept(p, 3, rr_entry(rr, slot + i, 3, 0, 256, 1), slot);
         rr_run(rr, 10 * NS_PER_MS);
@@ -538,8 +590,9 @@ static void a_full_log_holds_back_entries_alone(void **state)
     rr_free(rr);
 }
 
-/* The log is full of what a front end left without a commit, and no checkpoint can help: its successor brings what is missing of that, and its session
- * start, and with their commit there is room again. */
+/* The log is full of what a front end left without a commit, and no checkpoint can help: its
+ * successor brings what is missing of that, and its session start, and with their commit there is
+ * room again. */
 static void a_successor_frees_the_log(void **state)
 {
     struct rr_probe *p;
@@ -571,7 +624,8 @@ static void a_successor_frees_the_log(void **state)
     rr_free(rr);
 }
 
-/* Starts that fail, one after the other, each with a higher ballot: they are refused before nothing is left for what makes room. */
+/* Starts that fail, one after the other, each with a higher ballot: they are refused before nothing
+ * is left for what makes room. */
 static void starts_that_fail_do_not_fill_the_log(void **state)
 {
     struct rr_probe *p;
@@ -640,7 +694,8 @@ static void what_was_held_comes_in_order_when_there_is_room(void **state)
     rr_free(rr);
 }
 
-static struct entry *without_data(struct rr *rr, uint64_t slot, uint64_t round, enum entry_kind kind, uint32_t nblocks)
+static struct entry *without_data(struct rr *rr, uint64_t slot, uint64_t round,
+                                  enum entry_kind kind, uint32_t nblocks)
 {
     struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, kind, 0, nblocks, NULL, 0);
     e->group = RR_GROUP;
@@ -649,7 +704,8 @@ static struct entry *without_data(struct rr *rr, uint64_t slot, uint64_t round, 
     return e;
 }
 
-/* No slab is left and none can be made: only trims give some back, so they get through, also those of a front end that comes now. */
+/* No slab is left and none can be made: only trims give some back, so they get through, also those
+ * of a front end that comes now. */
 static void a_full_replica_takes_trims(void **state)
 {
     struct rr *rr = begin(34);
@@ -672,7 +728,9 @@ static void a_full_replica_takes_trims(void **state)
     assert_true(rr->replica->held_bytes > 0 && rr_group(rr)->acceptor.match == slot);
 
     struct log_pos last = {.slot = slot, .e = rr_ballot(3)};
-    rr_say(p, (struct msg){.type = MSG_OPEN, .ballot = rr_ballot(3), .u.open = {.at = last}}); /* it would bring the same again */
+    rr_say(p, (struct msg){.type = MSG_OPEN,
+                           .ballot = rr_ballot(3),
+                           .u.open = {.at = last}}); /* it would bring the same again */
     assert_int_equal(rr_take(p, MSG_NACK)->m.u.holder.full, 1);
     rr_prepare(q, 5, NS_PER_S);
     rr_open(q, 5, last);
@@ -691,7 +749,8 @@ static void a_full_replica_takes_trims(void **state)
     rr_free(rr);
 }
 
-/* Reads whose connection or replica goes before they are answered leave nothing behind (rr_free looks). */
+/* Reads whose connection or replica goes before they are answered leave nothing behind (rr_free
+ * looks). */
 static void unanswered_reads_are_forgotten(void **state)
 {
     struct rr *rr = begin(9);
@@ -726,7 +785,9 @@ static void fetch_gives_the_entry_that_was_named_only(void **state)
     } asked[] = {{2, 3, true}, {2, 2, false}, {4, 3, false}, {0, 0, false}};
     for (unsigned i = 0; i < ARRAY_LEN(asked); i++) {
         struct log_pos at = {.slot = asked[i].slot, .e = rr_ballot(asked[i].round)};
-        rr_say(p, (struct msg){.type = MSG_FETCH, .cookie = i, .ballot = rr_ballot(3), .u.fetch = {.at = at}});
+        rr_say(p,
+               (struct msg){
+                   .type = MSG_FETCH, .cookie = i, .ballot = rr_ballot(3), .u.fetch = {.at = at}});
         struct rr_got *g = rr_take(p, MSG_VALUE);
         assert_int_equal(g->m.cookie, i);
         assert_int_equal(g->m.u.value.found, asked[i].found);
@@ -772,10 +833,15 @@ static void a_failed_log_ends_the_process_before_anything_is_answered(void **sta
 static void a_failed_replica_answers_status_and_nothing_else(void **state)
 {
     struct rr *rr = rr_new(13);
-    struct superblock sb = {.cluster = rr->config.id, .identity = rr->config.replicas[0].identity, .name = "replica-1"};
+    struct superblock sb = {
+        .cluster = rr->config.id, .identity = rr->config.replicas[0].identity, .name = "replica-1"};
     struct sim_reactor *sim = sim_reactor_new(rr->world, "r1", 16u << 20);
-    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &sb, "not an address", NULL, 4712, "the disk is gone"), -EINVAL);
-    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &sb, rr->config.replicas[0].address, NULL, 4712, "writing the log failed"), 0);
+    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &sb, "not an address", NULL, 4712,
+                                         "the disk is gone"),
+                     -EINVAL);
+    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &sb, rr->config.replicas[0].address,
+                                         NULL, 4712, "writing the log failed"),
+                     0);
 
     json_t *o = parsed(rr_status(rr));
     assert_string_equal(string_of(o, "state"), "failed");
@@ -793,13 +859,19 @@ static void a_failed_replica_answers_status_and_nothing_else(void **state)
     /* A front end hears why, and is never answered as by an empty log. */
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_REPLICA; role++) {
         struct rr_probe *p = rr_connect(rr);
-        rr_say(p, (struct msg){.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = rr->config.id}});
+        rr_say(p,
+               (struct msg){
+                   .type = MSG_HELLO,
+                   .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = rr->config.id}});
         rr_refused(p, "replica-1 has failed: writing the log failed");
     }
-    static const enum msg_type types[] = {MSG_QUERY, MSG_PREPARE, MSG_CREATE, MSG_READ, MSG_CATCHUP};
+    static const enum msg_type types[] = {MSG_QUERY, MSG_PREPARE, MSG_CREATE, MSG_READ,
+                                          MSG_CATCHUP};
     for (unsigned i = 0; i < ARRAY_LEN(types); i++) {
         struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
-        struct msg m = {.type = types[i], .ballot = rr_ballot(1), .u.create.membership = {.n_voters = 1, .voter[0] = {{1}}}};
+        struct msg m = {.type = types[i],
+                        .ballot = rr_ballot(1),
+                        .u.create.membership = {.n_voters = 1, .voter[0] = {{1}}}};
         if (types[i] == MSG_CREATE)
             m.u.create.size_blocks = 8;
         else

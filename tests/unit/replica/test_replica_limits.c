@@ -1,5 +1,6 @@
-/* What one connection may cost a replica's others: silent ones, floods of them, and those that ask and take no
- * answer. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What one connection may cost a replica's others: silent ones, floods of them, and those that ask
+ * and take no answer. */
 #include "tests/lib/replica/replica_harness.h"
 
 #define MIB (UINT64_C(1) << 20)
@@ -76,7 +77,8 @@ static void no_memory_is_taken_for_a_pending_conn(void **state)
     struct entry *e = rr_entry(rr, 1, 1, 0, READ_BLOCKS, 7);
     struct msg m = {.type = MSG_ACCEPT, .group = RR_GROUP, .u.accept.entry = e};
     size_t n = wire_encode(&m, entry_payload_bytes(e), frame);
-    conn_send(p->peer.conn, &(struct segment){.ptr = frame, .len = (uint32_t)n}, 1); /* its megabyte never comes */
+    conn_send(p->peer.conn, &(struct segment){.ptr = frame, .len = (uint32_t)n},
+              1); /* its megabyte never comes */
     entry_unref(e);
     rr_run(rr, 10 * NS_PER_MS);
     assert_true(p->closed);
@@ -106,14 +108,18 @@ static struct rr_probe *writer(struct rr *rr, unsigned nth)
 static void ask_for_data(struct rr_probe *p, unsigned times)
 {
     for (unsigned i = 0; i < times; i++)
-        rr_say(p, (struct msg){.type = MSG_READ, .cookie = 1000 + i, .ballot = rr_ballot(3), .u.read = {.nblocks = READ_BLOCKS}});
+        rr_say(p, (struct msg){.type = MSG_READ,
+                               .cookie = 1000 + i,
+                               .ballot = rr_ballot(3),
+                               .u.read = {.nblocks = READ_BLOCKS}});
 }
 
 static void takes_no_answers(uint64_t seed, unsigned nth)
 {
     struct rr *rr = begin(seed);
     struct rr_probe *p = writer(rr, nth);
-    uint64_t before = arena_used_bytes(rr->r->arena), most = 0, limit = arena_limit_bytes(rr->r->arena);
+    uint64_t before = arena_used_bytes(rr->r->arena), most = 0,
+             limit = arena_limit_bytes(rr->r->arena);
     wire_peer_pause(&p->peer, true);
     ask_for_data(p, 1000);
     for (unsigned i = 0; i < 100; i++) {
@@ -140,7 +146,8 @@ static void nor_does_a_thin_volume_cost_more_than_it_sends(void **state)
     takes_no_answers(6, 64);
 }
 
-/* What has no data is answered with next to nothing: that it is answered does not mean that anything was taken. */
+/* What has no data is answered with next to nothing: that it is answered does not mean that
+ * anything was taken. */
 static void nor_does_who_goes_on_asking_buy_time(void **state)
 {
     struct rr *rr = begin(12);
@@ -149,7 +156,10 @@ static void nor_does_who_goes_on_asking_buy_time(void **state)
     ask_for_data(p, 20);
     for (unsigned i = 0; i < 4; i++) {
         rr_run(rr, 10 * NS_PER_S);
-        rr_say(p, (struct msg){.type = MSG_READ, .cookie = i, .ballot = rr_ballot(3), .u.read = {.block = 4 * READ_BLOCKS, .nblocks = READ_BLOCKS}});
+        rr_say(p, (struct msg){.type = MSG_READ,
+                               .cookie = i,
+                               .ballot = rr_ballot(3),
+                               .u.read = {.block = 4 * READ_BLOCKS, .nblocks = READ_BLOCKS}});
     }
     assert_int_equal(rr->replica->n_connections, 0);
     rr_free(rr);
@@ -196,7 +206,8 @@ static void nor_is_one_that_waits_for_the_disk(void **state)
     struct rr_probe *p = writer(rr, 1);
     store_checkpoint(rr->replica->store);
     rr_run(rr, NS_PER_S);
-    sim_disk_timing(sim_dir_find(rr->dir, "extents/00000"))->read_ns = (struct sim_range){40 * NS_PER_S, 40 * NS_PER_S};
+    sim_disk_timing(sim_dir_find(rr->dir, "extents/00000"))->read_ns =
+        (struct sim_range){40 * NS_PER_S, 40 * NS_PER_S};
     ask_for_data(p, 20);
     rr_run(rr, 39 * NS_PER_S);
     assert_int_equal(rr->replica->n_reads, 20);
@@ -220,7 +231,10 @@ static void expect_reads_and_writes(struct rr *rr, struct rr_probe *p, uint64_t 
         ;
     rr_beat(p, 3, slot);
     rr_applied(rr, slot);
-    rr_say(p, (struct msg){.type = MSG_READ, .cookie = 5, .ballot = rr_ballot(3), .u.read = {.nblocks = READ_BLOCKS, .watermark = slot}});
+    rr_say(p, (struct msg){.type = MSG_READ,
+                           .cookie = 5,
+                           .ballot = rr_ballot(3),
+                           .u.read = {.nblocks = READ_BLOCKS, .watermark = slot}});
     struct rr_got *g = rr_take(p, MSG_DATA);
     assert_int_equal(g->m.u.data.status, DATA_OK);
     assert_int_equal(g->data[0], 77);
@@ -236,7 +250,9 @@ static void many_that_take_few_answers_are_closed_when_memory_is_short(void **st
         greedy[i] = rr_greet(rr, ROLE_REPLICA);
         wire_peer_pause(&greedy[i]->peer, true);
         for (unsigned k = 0; k < 7; k++)
-            rr_say(greedy[i], (struct msg){.type = MSG_BLOCKS, .cookie = k, .u.blocks = {.nblocks = READ_BLOCKS}});
+            rr_say(greedy[i], (struct msg){.type = MSG_BLOCKS,
+                                           .cookie = k,
+                                           .u.blocks = {.nblocks = READ_BLOCKS}});
     }
     rr_run(rr, NS_PER_S);
     assert_true(in_use(rr) > limit / 8 * 7);
@@ -253,7 +269,10 @@ static void begin_entry(struct rr *rr, struct rr_probe *p)
     struct wire_header h;
     static _Alignas(8) uint8_t frame[sizeof h + WIRE_BODY_MAX];
     struct entry *e = rr_entry(rr, 1, 1, 0, READ_BLOCKS, 7);
-    struct msg m = {.type = MSG_ACCEPT, .target = rr->config.replicas[0].identity, .group = RR_GROUP, .u.accept.entry = e};
+    struct msg m = {.type = MSG_ACCEPT,
+                    .target = rr->config.replicas[0].identity,
+                    .group = RR_GROUP,
+                    .u.accept.entry = e};
     size_t n = wire_encode(&m, entry_payload_bytes(e), frame);
     conn_send(p->peer.conn, &(struct segment){.ptr = frame, .len = (uint32_t)n}, 1);
     entry_unref(e);

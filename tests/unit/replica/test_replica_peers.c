@@ -1,5 +1,6 @@
-/* A replica and its peers, which this test plays: catching up from their logs, giving its own, repairing damaged blocks; and peers that are wrong,
- * slow, gone or lying. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica and its peers, which this test plays: catching up from their logs, giving its own,
+ * repairing damaged blocks; and peers that are wrong, slow, gone or lying. */
 #include "tests/lib/replica/replica_harness.h"
 
 #include <errno.h>
@@ -10,11 +11,30 @@
 /* What the donors give; set by each test. */
 static struct {
     unsigned asked;
-    enum { GIVE, GIVE_WRONG_SLOT, GIVE_OTHER_GROUP, END_ELSEWHERE, SAY_TOO_OLD, SAY_UNMATCHED, SAY_UNKNOWN, SAY_NOTHING } how;
+    enum {
+        GIVE,
+        GIVE_WRONG_SLOT,
+        GIVE_OTHER_GROUP,
+        END_ELSEWHERE,
+        SAY_TOO_OLD,
+        SAY_UNMATCHED,
+        SAY_UNKNOWN,
+        SAY_NOTHING
+    } how;
     unsigned wrong_asks; /* so many requests are answered wrongly, then rightly */
     uint64_t per_piece;
     uint32_t blocks; /* in each entry */
-    enum { BLOCKS_GOOD, BLOCKS_ROTTEN, BLOCKS_OLD, BLOCKS_AHEAD, BLOCKS_BEHIND, BLOCKS_BAD, BLOCKS_OTHER_RANGE, BLOCKS_NACK, BLOCKS_NONE } image;
+    enum {
+        BLOCKS_GOOD,
+        BLOCKS_ROTTEN,
+        BLOCKS_OLD,
+        BLOCKS_AHEAD,
+        BLOCKS_BEHIND,
+        BLOCKS_BAD,
+        BLOCKS_OTHER_RANGE,
+        BLOCKS_NACK,
+        BLOCKS_NONE
+    } image;
     unsigned wrong_blocks, blocks_asked;
     uint8_t fill;
     bool zero;
@@ -30,12 +50,15 @@ static struct entry *served(struct rr *rr, uint64_t slot)
     return rr_entry(rr, slot, 3, slot * source.blocks * 2, source.blocks, fill_of(slot));
 }
 
-static void end(struct rr_probe *p, const struct msg *m, enum catchup_status status, uint64_t through)
+static void end(struct rr_probe *p, const struct msg *m, enum catchup_status status,
+                uint64_t through)
 {
-    struct msg e = {.type = MSG_CATCHUP_END,
-                    .cookie = m->cookie,
-                    .group = m->group,
-                    .u.catchup_end = {.status = status, .through = {.slot = through, .e = rr_ballot(through ? 3 : 0)}}};
+    struct msg e = {
+        .type = MSG_CATCHUP_END,
+        .cookie = m->cookie,
+        .group = m->group,
+        .u.catchup_end = {.status = status,
+                          .through = {.slot = through, .e = rr_ballot(through ? 3 : 0)}}};
     e.u.catchup_end.commit = (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)};
     wire_peer_send(&p->peer, &e);
 }
@@ -49,7 +72,10 @@ static void give(struct rr_probe *p, const struct msg *m, bool wrong)
             e->slot++;
         if (wrong && source.how == GIVE_OTHER_GROUP)
             e->group++;
-        struct msg c = {.type = MSG_CATCHUP_ENTRY, .cookie = m->cookie, .group = e->group, .u.catchup_entry.entry = e};
+        struct msg c = {.type = MSG_CATCHUP_ENTRY,
+                        .cookie = m->cookie,
+                        .group = e->group,
+                        .u.catchup_entry.entry = e};
         wire_peer_send(&p->peer, &c);
         entry_unref(e);
     }
@@ -63,12 +89,14 @@ static void give_blocks(struct rr_probe *p, const struct msg *m)
     if (image == BLOCKS_NONE)
         return;
     if (image == BLOCKS_NACK) {
-        struct msg nack = {.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .u.holder.unknown = 1};
+        struct msg nack = {
+            .type = MSG_NACK, .cookie = m->cookie, .group = m->group, .u.holder.unknown = 1};
         wire_peer_send(&p->peer, &nack);
         return;
     }
     uint32_t crc[ENTRY_MAX_BLOCKS], n = m->u.blocks.nblocks;
-    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0}, lost[ENTRY_MAX_BLOCKS / 64] = {0};
+    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0},
+                                     lost[ENTRY_MAX_BLOCKS / 64] = {0};
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     memset(b->data, source.fill, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
@@ -86,20 +114,22 @@ static void give_blocks(struct rr_probe *p, const struct msg *m)
         }
         bytes = 0;
     }
-    struct msg d = {.type = MSG_BLOCKS_REPLY,
-                    .cookie = m->cookie,
-                    .group = m->group,
-                    .u.blocks_reply = {.status = image == BLOCKS_BEHIND ? SOURCE_BEHIND : SOURCE_OK,
-                                      .nblocks = n,
-                                      .block = m->u.blocks.block + (image == BLOCKS_OTHER_RANGE),
-                                      .at = image == BLOCKS_OLD     ? (struct log_pos){0}
-                                            : image == BLOCKS_AHEAD ? (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)}
-                                                                   : m->u.blocks.at,
-                                      .crc = crc,
-                                      .zero = zero,
-                                      .bad = bad,
-                                      .lost = lost,
-                                      .payload_len = source.zero ? 0 : bytes}};
+    struct msg d = {
+        .type = MSG_BLOCKS_REPLY,
+        .cookie = m->cookie,
+        .group = m->group,
+        .u.blocks_reply = {.status = image == BLOCKS_BEHIND ? SOURCE_BEHIND : SOURCE_OK,
+                           .nblocks = n,
+                           .block = m->u.blocks.block + (image == BLOCKS_OTHER_RANGE),
+                           .at = image == BLOCKS_OLD ? (struct log_pos){0}
+                                 : image == BLOCKS_AHEAD
+                                     ? (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)}
+                                     : m->u.blocks.at,
+                           .crc = crc,
+                           .zero = zero,
+                           .bad = bad,
+                           .lost = lost,
+                           .payload_len = source.zero ? 0 : bytes}};
     struct segment seg = {.buf = b, .ptr = b->data, .len = bytes};
     if (d.u.blocks_reply.status != SOURCE_OK)
         d.u.blocks_reply.payload_len = 0;
@@ -114,7 +144,10 @@ static void serve(struct rr_probe *p, const struct msg *m)
         return;
     }
     if (m->type == MSG_REGIONS) { /* no donor for a copy */
-        wire_peer_send(&p->peer, &(struct msg){.type = MSG_REGIONS_REPLY, .cookie = m->cookie, .group = m->group, .u.regions_reply.status = SOURCE_INCOMPLETE});
+        wire_peer_send(&p->peer, &(struct msg){.type = MSG_REGIONS_REPLY,
+                                               .cookie = m->cookie,
+                                               .group = m->group,
+                                               .u.regions_reply.status = SOURCE_INCOMPLETE});
         return;
     }
     if (m->type == MSG_HISTORY)
@@ -128,7 +161,10 @@ static void serve(struct rr_probe *p, const struct msg *m)
     else if (source.how == SAY_UNMATCHED)
         end(p, m, CATCHUP_UNMATCHED, 0);
     else if (source.how == SAY_UNKNOWN)
-        wire_peer_send(&p->peer, &(struct msg){.type = MSG_NACK, .cookie = m->cookie, .group = m->group, .u.holder.unknown = 1});
+        wire_peer_send(&p->peer, &(struct msg){.type = MSG_NACK,
+                                               .cookie = m->cookie,
+                                               .group = m->group,
+                                               .u.holder.unknown = 1});
 }
 
 static struct rr *fresh(uint64_t seed)
@@ -160,7 +196,11 @@ static void check_content(struct rr *rr)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
     for (uint64_t slot = 1; slot <= BEHIND; slot++) {
-        rr_say(p, (struct msg){.type = MSG_BLOCKS, .cookie = slot, .u.blocks = {.block = slot * 4, .nblocks = 2, .at = {.slot = BEHIND, .e = rr_ballot(3)}}});
+        rr_say(p, (struct msg){.type = MSG_BLOCKS,
+                               .cookie = slot,
+                               .u.blocks = {.block = slot * 4,
+                                            .nblocks = 2,
+                                            .at = {.slot = BEHIND, .e = rr_ballot(3)}}});
         struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
         assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
         assert_int_equal(g->m.u.blocks_reply.at.slot, BEHIND);
@@ -179,7 +219,8 @@ static bool says_needs_resync(struct rr *rr)
     return yes;
 }
 
-/* It may have taken itself for one that needs a resync: that the logs suffice is durable, too, before it counts again. */
+/* It may have taken itself for one that needs a resync: that the logs suffice is durable, too,
+ * before it counts again. */
 static void check_complete(struct rr *rr)
 {
     rr_run(rr, 3 * NS_PER_S);
@@ -214,7 +255,8 @@ static void it_catches_up_piece_by_piece(void **state)
 /* Each of these is noticed, costs nothing but time, and the next donor is asked. */
 static void wrong_sources_harm_nothing(void **state)
 {
-    static const int how[] = {GIVE_WRONG_SLOT, GIVE_OTHER_GROUP, END_ELSEWHERE, SAY_TOO_OLD, SAY_UNMATCHED, SAY_UNKNOWN, SAY_NOTHING};
+    static const int how[] = {GIVE_WRONG_SLOT, GIVE_OTHER_GROUP, END_ELSEWHERE, SAY_TOO_OLD,
+                              SAY_UNMATCHED,   SAY_UNKNOWN,      SAY_NOTHING};
     for (unsigned i = 0; i < ARRAY_LEN(how); i++) {
         for (unsigned asks = 1; asks <= 5; asks += 2) {
             struct rr *rr = behind(100 + i);
@@ -241,7 +283,8 @@ static void when_nobodys_log_reaches_back_it_says_so(void **state)
     rr_run(rr, 9 * NS_PER_S);
     assert_false(says_needs_resync(rr)); /* the other one may come, and have it */
     rr_run(rr, 3 * NS_PER_S);
-    /* One that answers is enough: with this one it is a majority of three, and the third may be gone for good. */
+    /* One that answers is enough: with this one it is a majority of three, and the third may be
+     * gone for good. */
     assert_true(says_needs_resync(rr));
     unsigned asked = source.asked;
     rr_run(rr, 20 * NS_PER_S);
@@ -265,8 +308,9 @@ static void serve_no_more(struct rr_probe *p, const struct msg *m)
     wire_peer_send(&p->peer, &e);
 }
 
-/* One peer has more, in a log that does not reach back; the other has as much as this one. Once the first is gone, the two
- * that are left are a majority that lacks nothing: this one must not take itself for incomplete, nor go on doing so. */
+/* One peer has more, in a log that does not reach back; the other has as much as this one. Once the
+ * first is gone, the two that are left are a majority that lacks nothing: this one must not take
+ * itself for incomplete, nor go on doing so. */
 static void nobody_waits_for_one_that_is_gone(void **state)
 {
     for (unsigned late = 0; late < 2; late++) {
@@ -325,12 +369,15 @@ static void a_peer_with_another_identity_is_not_asked(void **state)
     rr_free(rr);
 }
 
-/* The third voter is a disk that is lost; what the configuration names in its place does not vote, as far as this replica knows. */
+/* The third voter is a disk that is lost; what the configuration names in its place does not vote,
+ * as far as this replica knows. */
 static struct rr *behind_with_an_old_membership(uint64_t seed)
 {
     struct rr *rr = fresh(seed);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
-    struct msg m = {.type = MSG_CREATE, .cookie = 1, .u.create = {.size_blocks = RR_BLOCKS, .membership.n_voters = RR_REPLICAS}};
+    struct msg m = {.type = MSG_CREATE,
+                    .cookie = 1,
+                    .u.create = {.size_blocks = RR_BLOCKS, .membership.n_voters = RR_REPLICAS}};
     for (unsigned i = 0; i < RR_REPLICAS; i++)
         m.u.create.membership.voter[i] = rr->config.replicas[i].identity;
     m.u.create.membership.voter[2].b[7] ^= 1;
@@ -340,7 +387,8 @@ static struct rr *behind_with_an_old_membership(uint64_t seed)
     return rr;
 }
 
-/* Its committed membership is an old one, and all of the other voters in it have been replaced since: the configuration names one of the new. */
+/* Its committed membership is an old one, and all of the other voters in it have been replaced
+ * since: the configuration names one of the new. */
 static void voters_that_are_gone_are_not_all_that_it_asks(void **state)
 {
     struct rr *rr = behind_with_an_old_membership(6);
@@ -365,13 +413,15 @@ static void voters_that_are_gone_are_not_all_that_it_asks(void **state)
     rr_free(rr);
 }
 
-/* All others that it knows of have been replaced, and those who vote now may have nobody to ask but this one: it looks for them when it starts, as
- * long as it takes. */
+/* All others that it knows of have been replaced, and those who vote now may have nobody to ask but
+ * this one: it looks for them when it starts, as long as it takes. */
 static void who_knows_none_of_the_voters_looks_around(void **state)
 {
     struct rr *rr = fresh(8);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
-    struct msg m = {.type = MSG_CREATE, .cookie = 1, .u.create = {.size_blocks = RR_BLOCKS, .membership.n_voters = RR_REPLICAS}};
+    struct msg m = {.type = MSG_CREATE,
+                    .cookie = 1,
+                    .u.create = {.size_blocks = RR_BLOCKS, .membership.n_voters = RR_REPLICAS}};
     for (unsigned i = 0; i < RR_REPLICAS; i++) {
         m.u.create.membership.voter[i] = rr->config.replicas[i].identity;
         m.u.create.membership.voter[i].b[7] ^= i > 0;
@@ -427,7 +477,8 @@ static bool status_has(struct rr *rr, const char *text)
 static void assert_names_peer(struct rr *rr, unsigned i, const char *cause)
 {
     char text[400];
-    snprintf(text, sizeof text, "%s (%s): %s", rr->config.replicas[i].name, rr->config.replicas[i].address, cause);
+    snprintf(text, sizeof text, "%s (%s): %s", rr->config.replicas[i].name,
+             rr->config.replicas[i].address, cause);
     if (!status_has(rr, text))
         fail_msg("the status lacks \"%s\": %s", text, rr_status(rr));
 }
@@ -446,9 +497,12 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
         unsigned warnings;
         const char *code, *cause;
     } rows[] = {
-        {GIVE, true, false, 2, "catchup_stalled", "cannot connect: the connection attempt timed out"},
-        {GIVE, false, true, 2, "catchup_stalled", "its identity is not the one in the configuration"},
-        {SAY_NOTHING, false, false, 2, "catchup_stalled", "it is connected but does not answer requests"},
+        {GIVE, true, false, 2, "catchup_stalled",
+         "cannot connect: the connection attempt timed out"},
+        {GIVE, false, true, 2, "catchup_stalled",
+         "its identity is not the one in the configuration"},
+        {SAY_NOTHING, false, false, 2, "catchup_stalled",
+         "it is connected but does not answer requests"},
         {SAY_UNKNOWN, false, false, 1, "catchup_stalled", "it does not have this volume"},
         {SAY_TOO_OLD, false, false, 1, "resync_stalled", "it needs a resync itself"},
     };
@@ -465,18 +519,21 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
             sim_cut_one_way(rr->world, "r1", "others");
         rr_beat(p, 3, BEHIND);
         rr_run(rr, 5 * NS_PER_S);
-        assert_true(rows[i].cut || !status_has(rr, "_stalled")); /* a peer that restarts is no problem */
+        assert_true(rows[i].cut ||
+                    !status_has(rr, "_stalled")); /* a peer that restarts is no problem */
         rr_run(rr, 100 * NS_PER_S);
         log_set_sink(NULL, NULL);
         assert_int_equal(warnings, rows[i].warnings);
         if (rows[i].cut)
             sim_heal(rr->world, "r1", "others");
         json_t *status = replica_status(rr->replica);
-        json_t *problem = json_array_get(json_object_get(json_array_get(json_object_get(status, "groups"), 0), "problems"), 0);
+        json_t *problem = json_array_get(
+            json_object_get(json_array_get(json_object_get(status, "groups"), 0), "problems"), 0);
         assert_non_null(problem);
         assert_string_equal(json_string_value(json_object_get(problem, "code")), rows[i].code);
         const char *message = json_string_value(json_object_get(problem, "message"));
-        if (!strstr(message, rows[i].cause) || !strstr(message, rr->config.replicas[1].address) || !strstr(message, rr->config.replicas[2].address))
+        if (!strstr(message, rows[i].cause) || !strstr(message, rr->config.replicas[1].address) ||
+            !strstr(message, rr->config.replicas[2].address))
             fail_msg("row %u: %s", i, message);
         json_decref(status);
 
@@ -534,12 +591,16 @@ static struct rr *with_log(uint64_t seed, struct rr_probe **ret_proposer)
     return rr;
 }
 
-static void say_catchup(struct rr_probe *p, uint64_t cookie, struct log_pos from, uint64_t max_bytes)
+static void say_catchup(struct rr_probe *p, uint64_t cookie, struct log_pos from,
+                        uint64_t max_bytes)
 {
-    rr_say(p, (struct msg){.type = MSG_CATCHUP, .cookie = cookie, .u.catchup = {.from = from, .max_bytes = max_bytes}});
+    rr_say(p, (struct msg){.type = MSG_CATCHUP,
+                           .cookie = cookie,
+                           .u.catchup = {.from = from, .max_bytes = max_bytes}});
 }
 
-static void check_end(struct rr_probe *p, uint64_t cookie, enum catchup_status status, uint64_t through)
+static void check_end(struct rr_probe *p, uint64_t cookie, enum catchup_status status,
+                      uint64_t through)
 {
     struct rr_got *g = rr_take(p, MSG_CATCHUP_END);
     assert_int_equal(g->m.cookie, cookie);
@@ -554,7 +615,8 @@ static void it_gives_what_is_committed_and_no_more(void **state)
     struct rr *rr = with_log(6, &unused);
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
     say_catchup(p, 1, (struct log_pos){0}, 1 << 20);
-    for (uint64_t slot = 1; slot <= BEHIND - 6; slot++) { /* the watermark of the last Accept is one short of the Beat's */
+    for (uint64_t slot = 1; slot <= BEHIND - 6;
+         slot++) { /* the watermark of the last Accept is one short of the Beat's */
         struct rr_got *g = rr_take(p, MSG_CATCHUP_ENTRY);
         assert_int_equal(g->entry->slot, slot);
         assert_int_equal(entry_block_data(g->entry, 1)[0], fill_of(slot));
@@ -596,7 +658,8 @@ static void it_says_when_its_log_does_not_reach_back(void **state)
     rr_free(rr);
 }
 
-/* One value of the log rots, and what it wrote is in place: peers get no further with this log, and hear that a copy brings them on. */
+/* One value of the log rots, and what it wrote is in place: peers get no further with this log, and
+ * hear that a copy brings them on. */
 static void a_value_that_rotted_ends_the_log(void **state)
 {
     struct rr_probe *unused;
@@ -608,13 +671,16 @@ static void a_value_that_rotted_ends_the_log(void **state)
     check_end(p, 1, CATCHUP_OK, 9);
     say_catchup(p, 2, (struct log_pos){.slot = 9, .e = rr_ballot(3)}, 1 << 20);
     check_end(p, 2, CATCHUP_TOO_OLD, 10);
-    say_catchup(p, 3, (struct log_pos){.slot = 10, .e = rr_ballot(3)}, 1 << 20); /* who holds it needs it not */
+    say_catchup(p, 3, (struct log_pos){.slot = 10, .e = rr_ballot(3)},
+                1 << 20); /* who holds it needs it not */
     check_end(p, 3, CATCHUP_OK, rr_group(rr)->acceptor.commit);
     rr_free(rr);
 }
 
-/* A request that comes while one is being answered is dropped: its sender's timer asks again. And a requester that is gone costs nothing. */
-/* Its log is full of entries of which only the others know that they are chosen: that makes the room that it waits for. */
+/* A request that comes while one is being answered is dropped: its sender's timer asks again. And a
+ * requester that is gone costs nothing. */
+/* Its log is full of entries of which only the others know that they are chosen: that makes the
+ * room that it waits for. */
 static void a_log_full_of_what_is_chosen(void **state)
 {
     struct rr *rr = rr_new(19);
@@ -642,7 +708,8 @@ static void a_log_full_of_what_is_chosen(void **state)
     rr_free(rr);
 }
 
-/* All volumes of a replica that returns ask at once, over one connection: none is left without an answer. */
+/* All volumes of a replica that returns ask at once, over one connection: none is left without an
+ * answer. */
 static void one_piece_at_a_time(void **state)
 {
     struct rr_probe *unused;
@@ -694,7 +761,10 @@ static struct rr *rotten(uint64_t seed, uint8_t *ret_fill)
 static bool is_damaged(struct rr *rr, uint8_t *ret_first)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
-    rr_say(p, (struct msg){.type = MSG_BLOCKS, .u.blocks = {.block = 40, .nblocks = 2, .at = {.slot = BEHIND, .e = rr_ballot(3)}}});
+    rr_say(p,
+           (struct msg){
+               .type = MSG_BLOCKS,
+               .u.blocks = {.block = 40, .nblocks = 2, .at = {.slot = BEHIND, .e = rr_ballot(3)}}});
     struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
     assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
     assert_true(g->bad[0] == 0 || g->bad[0] == 3);
@@ -719,10 +789,12 @@ static void check_repaired(struct rr *rr, uint8_t fill)
     assert_int_equal(got, fill);
 }
 
-/* Damage is answered by BAD, never by bytes, and healed from a peer; a peer that can't help is not the last word. */
+/* Damage is answered by BAD, never by bytes, and healed from a peer; a peer that can't help is not
+ * the last word. */
 static void damaged_blocks_come_back_from_a_peer(void **state)
 {
-    static const int images[] = {BLOCKS_GOOD, BLOCKS_OLD, BLOCKS_BEHIND, BLOCKS_BAD, BLOCKS_OTHER_RANGE, BLOCKS_NACK};
+    static const int images[] = {BLOCKS_GOOD, BLOCKS_OLD,         BLOCKS_BEHIND,
+                                 BLOCKS_BAD,  BLOCKS_OTHER_RANGE, BLOCKS_NACK};
     for (unsigned i = 0; i < ARRAY_LEN(images); i++) {
         uint8_t fill, got;
         struct rr *rr = rotten(300 + i, &fill);
@@ -788,7 +860,8 @@ static void a_peer_that_goes_silent_is_not_waited_for(void **state)
     }
 }
 
-/* The front end died while this replica lagged, and nobody comes to tell it of the rest: it fetches what the peers' images need. */
+/* The front end died while this replica lagged, and nobody comes to tell it of the rest: it fetches
+ * what the peers' images need. */
 static void an_image_from_ahead_is_caught_up_to(void **state)
 {
     struct rr *rr = behind(13);
@@ -808,7 +881,8 @@ static void an_image_from_ahead_is_caught_up_to(void **state)
     rr_source(rr, 1, serve);
     rr_source(rr, 2, serve);
     struct rr_probe *q = rr_greet(rr, ROLE_REPLICA);
-    rr_say(q, (struct msg){.type = MSG_BLOCKS, .u.blocks = {.block = 40, .nblocks = 2, .at = last}});
+    rr_say(q,
+           (struct msg){.type = MSG_BLOCKS, .u.blocks = {.block = 40, .nblocks = 2, .at = last}});
     assert_int_equal(rr_take(q, MSG_BLOCKS_REPLY)->bad[0], 3);
     check_repaired(rr, source.fill);
     rr_free(rr);
@@ -887,13 +961,15 @@ static void serve_other_log(struct rr_probe *p, const struct msg *m)
 {
     if (m->type == MSG_HISTORY) {
         struct log_history log = {.n = 1, .run = {{.e = rr_ballot(3), .first = 2, .last = 2}}};
-        wire_peer_send(&p->peer, &(struct msg){.type = MSG_HISTORY, .group = m->group, .u.history.log = &log});
+        wire_peer_send(
+            &p->peer, &(struct msg){.type = MSG_HISTORY, .group = m->group, .u.history.log = &log});
         return;
     }
     assert_int_equal(m->type, MSG_CATCHUP);
     struct msg e = {.type = MSG_CATCHUP_END, .cookie = m->cookie, .group = m->group};
     e.u.catchup_end.status = CATCHUP_TOO_OLD;
-    e.u.catchup_end.through = e.u.catchup_end.commit = (struct log_pos){.slot = 2, .e = rr_ballot(3)};
+    e.u.catchup_end.through = e.u.catchup_end.commit =
+        (struct log_pos){.slot = 2, .e = rr_ballot(3)};
     wire_peer_send(&p->peer, &e);
 }
 
@@ -938,7 +1014,10 @@ static void a_contradicting_front_end_is_reported_without_peers(void **state)
     struct rr *rr = rr_new(1);
     struct rr_probe *p = commit_own_log(rr);
     rr_prepare(p, 3, 0);
-    rr_say(p, (struct msg){.type = MSG_BEAT, .ballot = rr_ballot(3), .u.beat = {.lease_ns = 10 * NS_PER_S, .commit = {.slot = 2, .e = rr_ballot(3)}}});
+    rr_say(p, (struct msg){
+                  .type = MSG_BEAT,
+                  .ballot = rr_ballot(3),
+                  .u.beat = {.lease_ns = 10 * NS_PER_S, .commit = {.slot = 2, .e = rr_ballot(3)}}});
     rr_run(rr, 2 * NS_PER_S);
     assert_true(status_has(rr, "log_diverged") && status_has(rr, "\"diverged\""));
     assert_false(divergence_is_outvoted(rr_group(rr)));

@@ -1,5 +1,6 @@
-/* A whole replica that needs a resync, and donors that this test plays: the jump, the copier, and donors that are damaged, lying, silent or dying; the
- * replica itself ending at any point. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A whole replica that needs a resync, and donors that this test plays: the jump, the copier, and
+ * donors that are damaged, lying, silent or dying; the replica itself ending at any point. */
 #include "replica/store/store_internal.h"
 #include "tests/lib/replica/replica_harness.h"
 
@@ -25,8 +26,8 @@ static struct {
     bool clients;                        /* they have clients */
     unsigned most_blocks, most_requests; /* that an image was of, that were under way then */
     bool grow;                           /* a slot more with each image */
-    bool trim_at_listing;                /* the logs' floor rises above the position that was listed, once */
-    bool drop_member;                    /* the membership at the donors does not name the replica */
+    bool trim_at_listing; /* the logs' floor rises above the position that was listed, once */
+    bool drop_member;     /* the membership at the donors does not name the replica */
     bool list_in_two, list_two_positions;
     struct membership membership;
 } model;
@@ -86,7 +87,10 @@ static void give_log(struct rr_probe *p, const struct msg *m)
     }
     for (unsigned n = 0; n < 8 && slot < model.pos; n++) {
         struct entry *e = entry_of(p->rr, ++slot);
-        wire_peer_send(&p->peer, &(struct msg){.type = MSG_CATCHUP_ENTRY, .cookie = m->cookie, .group = m->group, .u.catchup_entry.entry = e});
+        wire_peer_send(&p->peer, &(struct msg){.type = MSG_CATCHUP_ENTRY,
+                                               .cookie = m->cookie,
+                                               .group = m->group,
+                                               .u.catchup_entry.entry = e});
         entry_unref(e);
     }
     end.u.catchup_end.through = pos_of(slot);
@@ -112,7 +116,8 @@ static void give_listing(struct rr_probe *p, const struct msg *m)
     struct msg r = {.type = MSG_REGIONS_REPLY,
                     .cookie = m->cookie,
                     .group = m->group,
-                    .u.regions_reply = {.n = 1, .at = pos_of(model.pos), .membership = members, .region = &region}};
+                    .u.regions_reply = {
+                        .n = 1, .at = pos_of(model.pos), .membership = members, .region = &region}};
     if (model.list_in_two || model.list_two_positions) { /* the first of them is empty */
         struct msg first = r;
         first.u.regions_reply.n = 0;
@@ -143,7 +148,9 @@ static void give_delta(struct rr_probe *p, const struct msg *m)
     wire_peer_send(&p->peer, &(struct msg){.type = MSG_CHUNKS_REPLY,
                                            .cookie = m->cookie,
                                            .group = m->group,
-                                           .u.chunks_reply = {.at = pos_of(model.pos), .changed = changed, .changed_at = at}});
+                                           .u.chunks_reply = {.at = pos_of(model.pos),
+                                                              .changed = changed,
+                                                              .changed_at = at}});
 }
 
 static void refuse(struct rr_probe *p, const struct msg *m, enum source_status status)
@@ -151,13 +158,16 @@ static void refuse(struct rr_probe *p, const struct msg *m, enum source_status s
     wire_peer_send(&p->peer, &(struct msg){.type = MSG_BLOCKS_REPLY,
                                            .cookie = m->cookie,
                                            .group = m->group,
-                                           .u.blocks_reply = {.status = status, .nblocks = m->u.blocks.nblocks, .block = m->u.blocks.block}});
+                                           .u.blocks_reply = {.status = status,
+                                                              .nblocks = m->u.blocks.nblocks,
+                                                              .block = m->u.blocks.block}});
 }
 
 static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
 {
     uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.blocks.nblocks, bytes = 0;
-    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0}, none[ENTRY_MAX_BLOCKS / 64] = {0};
+    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0},
+                                     none[ENTRY_MAX_BLOCKS / 64] = {0};
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
         uint64_t block = m->u.blocks.block + i;
@@ -179,16 +189,16 @@ static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
                     .cookie = m->cookie,
                     .group = m->group,
                     .u.blocks_reply = {.nblocks = n,
-                                      .block = m->u.blocks.block + (how == OTHER_RANGE),
-                                      .at = how == TOO_OLD_BLOCKS ? pos_of(1) : pos_of(model.pos),
-                                      .changed_at = model.pos,
-                                      .wal_ns = model.clients ? 300000 : 0,
-                                      .wal_quiet_ns = 100000,
-                                      .crc = crc,
-                                      .zero = zero,
-                                      .bad = bad,
-                                      .lost = none,
-                                      .payload_len = bytes}};
+                                       .block = m->u.blocks.block + (how == OTHER_RANGE),
+                                       .at = how == TOO_OLD_BLOCKS ? pos_of(1) : pos_of(model.pos),
+                                       .changed_at = model.pos,
+                                       .wal_ns = model.clients ? 300000 : 0,
+                                       .wal_quiet_ns = 100000,
+                                       .crc = crc,
+                                       .zero = zero,
+                                       .bad = bad,
+                                       .lost = none,
+                                       .payload_len = bytes}};
     struct segment seg = {.buf = b, .ptr = b->data, .len = bytes};
     wire_send(p->peer.conn, &r, &seg, bytes ? 1 : 0);
     buf_unref(b);
@@ -198,9 +208,11 @@ static void on_blocks(struct rr_probe *p, const struct msg *m)
 {
     typeof(model.source[0]) *d = &model.source[p->index];
     int how = d->images++ < d->wrong ? d->how : GOOD;
-    struct replica_group *g = p->rr->replica ? rr_group(p->rr) : NULL; /* it may have ended since it asked */
+    struct replica_group *g =
+        p->rr->replica ? rr_group(p->rr) : NULL; /* it may have ended since it asked */
     unsigned requests = g ? g->resync.n_requests : 0;
-    model.most_blocks = m->u.blocks.nblocks > model.most_blocks ? m->u.blocks.nblocks : model.most_blocks;
+    model.most_blocks =
+        m->u.blocks.nblocks > model.most_blocks ? m->u.blocks.nblocks : model.most_blocks;
     model.most_requests = requests > model.most_requests ? requests : model.most_requests;
     if (model.grow)
         model.pos++;
@@ -274,7 +286,8 @@ static bool is_complete(void *user)
 {
     struct rr *rr = user;
     struct replica_group *g = rr->replica ? rr_group(rr) : NULL;
-    return g && g->resync.phase == RESYNC_NONE && !g->acceptor.needs_resync && store_applied(rr->replica->store, RR_GROUP) >= model.pos;
+    return g && g->resync.phase == RESYNC_NONE && !g->acceptor.needs_resync &&
+           store_applied(rr->replica->store, RR_GROUP) >= model.pos;
 }
 
 static void wait_complete(struct rr *rr)
@@ -282,16 +295,21 @@ static void wait_complete(struct rr *rr)
     if (sim_run_until(rr->world, is_complete, rr, 120 * NS_PER_S))
         return;
     struct replica_group *g = rr_group(rr);
-    fail_msg("phase %d, catch-up %d, applied %d of %d, %u requests", g->resync.phase, g->catchup.state, (int)store_applied(rr->replica->store, RR_GROUP),
-             (int)model.pos, g->resync.n_requests);
+    fail_msg("phase %d, catch-up %d, applied %d of %d, %u requests", g->resync.phase,
+             g->catchup.state, (int)store_applied(rr->replica->store, RR_GROUP), (int)model.pos,
+             g->resync.n_requests);
 }
 
-/* What it would give to others: every block is the model's; those in [bad_from, bad_to) are damaged (lost: and nobody's). */
+/* What it would give to others: every block is the model's; those in [bad_from, bad_to) are damaged
+ * (lost: and nobody's). */
 static void check_blocks(struct rr *rr, uint64_t bad_from, uint64_t bad_to, bool lost)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
     for (uint64_t block = 0; block < RR_BLOCKS; block += ENTRY_MAX_BLOCKS) {
-        rr_say(p, (struct msg){.type = MSG_BLOCKS, .u.blocks = {.block = block, .nblocks = ENTRY_MAX_BLOCKS, .at = pos_of(model.pos)}});
+        rr_say(p, (struct msg){.type = MSG_BLOCKS,
+                               .u.blocks = {.block = block,
+                                            .nblocks = ENTRY_MAX_BLOCKS,
+                                            .at = pos_of(model.pos)}});
         struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
         assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
         const uint8_t *next = g->data;
@@ -299,11 +317,13 @@ static void check_blocks(struct rr *rr, uint64_t bad_from, uint64_t bad_to, bool
             bool is_bad = g->bad[i / 64] >> (i % 64) & 1, is_lost = g->lost[i / 64] >> (i % 64) & 1;
             bool gone = block + i >= bad_from && block + i < bad_to;
             if (is_bad != (gone && !lost) || is_lost != (gone && lost))
-                fail_msg("block %d is%s%s", (int)(block + i), is_bad ? " bad" : " not bad", is_lost ? " lost" : "");
+                fail_msg("block %d is%s%s", (int)(block + i), is_bad ? " bad" : " not bad",
+                         is_lost ? " lost" : "");
             if (is_bad || is_lost)
                 continue;
             bool zero = g->zero[i / 64] >> (i % 64) & 1;
-            uint8_t got = zero ? 0 : next[77], want = fill_at(block + i, g->m.u.blocks_reply.at.slot);
+            uint8_t got = zero ? 0 : next[77],
+                    want = fill_at(block + i, g->m.u.blocks_reply.at.slot);
             next += zero ? 0 : BLOCK_SIZE;
             if (got != want)
                 fail_msg("block %d is %d and not %d", (int)(block + i), got, want);
@@ -364,7 +384,8 @@ static void clients_are_not_disturbed(void **state)
     assert_int_equal(copied(rr).resynced_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
     assert_int_equal(model.most_blocks, RESYNC_GENTLE_BLOCKS);
     assert_in_range(model.most_requests, 1, RESYNC_GENTLE_REQUESTS);
-    assert_int_equal(model.source[1].images + model.source[2].images, 2 * CHUNK_BLOCKS / RESYNC_GENTLE_BLOCKS);
+    assert_int_equal(model.source[1].images + model.source[2].images,
+                     2 * CHUNK_BLOCKS / RESYNC_GENTLE_BLOCKS);
     assert_int_equal(rr->replica->pace.rate, rr->replica->pace.floor); /* their logs are slow */
     assert_true(store_has_clients(rr->replica->store));
     rr_free(rr);
@@ -418,7 +439,8 @@ static void one_that_has_nothing_copies_all(void **state)
     rr_free(rr);
 }
 
-/* The room for what is under way is that of all volumes: a copy that nobody can give anything to takes none of it. */
+/* The room for what is under way is that of all volumes: a copy that nobody can give anything to
+ * takes none of it. */
 static void who_has_nobody_to_ask_takes_no_room(void **state)
 {
     struct rr *rr = left_behind(25);
@@ -505,8 +527,14 @@ static void opens_wait_until_the_resync_start_is_durable(void **state)
         rr_run(rr, NS_PER_MS / 4);
     assert_int_equal(rr_group(rr)->acceptor.commit, POS);
     unsigned next = p->n_got;
-    rr_say(p, (struct msg){.type = MSG_OPEN, .cookie = 5, .ballot = rr_ballot(3), .u.open = {.at = pos_of(POS - 1)}});
-    rr_say(p, (struct msg){.type = MSG_OPEN, .cookie = 6, .ballot = rr_ballot(3), .u.open = {.at = pos_of(POS)}});
+    rr_say(p, (struct msg){.type = MSG_OPEN,
+                           .cookie = 5,
+                           .ballot = rr_ballot(3),
+                           .u.open = {.at = pos_of(POS - 1)}});
+    rr_say(p, (struct msg){.type = MSG_OPEN,
+                           .cookie = 6,
+                           .ballot = rr_ballot(3),
+                           .u.open = {.at = pos_of(POS)}});
     rr_run(rr, 5 * NS_PER_MS);
     assert_int_equal(rr_group(rr)->resync.phase, RESYNC_BEGINNING);
     for (unsigned i = next; i < p->n_got; i++)
@@ -532,7 +560,8 @@ static void opens_wait_until_the_resync_start_is_durable(void **state)
 
 static void wrong_blocks_are_asked_elsewhere(void **state)
 {
-    static const int how[] = {SILENT, DIES, CORRUPT, SAYS_BUSY, SAYS_INCOMPLETE, OTHER_RANGE, TOO_OLD_BLOCKS};
+    static const int how[] = {SILENT,          DIES,        CORRUPT,       SAYS_BUSY,
+                              SAYS_INCOMPLETE, OTHER_RANGE, TOO_OLD_BLOCKS};
     for (unsigned i = 0; i < ARRAY_LEN(how); i++) {
         for (unsigned both = 0; both < 2; both++) {
             struct rr *rr = left_behind(100 + i);
@@ -585,7 +614,8 @@ static void what_no_voter_has_is_lost(void **state)
     rr_free(rr);
 }
 
-/* The third voter is away and may have them: damage that is known, which holds up nothing and is healed when it comes. */
+/* The third voter is away and may have them: damage that is known, which holds up nothing and is
+ * healed when it comes. */
 static void nothing_is_lost_while_a_voter_is_away(void **state)
 {
     struct rr *rr = left_behind(211);
@@ -594,7 +624,8 @@ static void nothing_is_lost_while_a_voter_is_away(void **state)
     rr_source(rr, 1, serve);
     tell_target(rr);
     wait_complete(rr);
-    check_blocks(rr, model.source[1].bad_from, model.source[1].bad_to, false); /* and with this read the repair begins */
+    check_blocks(rr, model.source[1].bad_from, model.source[1].bad_to,
+                 false); /* and with this read the repair begins */
     rr_source(rr, 2, serve);
     rr_run(rr, 20 * NS_PER_S);
     check_content(rr);
@@ -625,7 +656,9 @@ static void one_source_is_enough_after_a_while(void **state)
     rr_source(rr, 2, serve);
     tell_target(rr);
     rr_run(rr, 9 * NS_PER_S);
-    assert_false(rr_group(rr)->acceptor.needs_resync); /* the other may come yet, and its log may reach back */
+    assert_false(
+        rr_group(rr)
+            ->acceptor.needs_resync); /* the other may come yet, and its log may reach back */
     wait_complete(rr);
     check_content(rr);
     rr_free(rr);
@@ -711,7 +744,8 @@ static void it_ends_in_order_at_any_point(void **state)
 
 /* ---- the pace ---- */
 
-static uint64_t run_pace(struct pace *p, uint64_t *now, uint64_t ns, uint64_t wal_ns, uint32_t request)
+static uint64_t run_pace(struct pace *p, uint64_t *now, uint64_t ns, uint64_t wal_ns,
+                         uint32_t request)
 {
     uint64_t taken = 0, end = *now + ns;
     while (*now < end) {
@@ -746,7 +780,8 @@ static void the_pace_gives_way_and_comes_back(void **state)
     assert_int_equal(p.rate, ceiling);
 }
 
-/* However slow the log is meanwhile: the copy's own writes make it so. And whoever comes finds the floor, not what was before. */
+/* However slow the log is meanwhile: the copy's own writes make it so. And whoever comes finds the
+ * floor, not what was before. */
 static void nobody_there_is_given_way_to(void **state)
 {
     struct pace p;

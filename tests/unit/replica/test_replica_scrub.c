@@ -1,5 +1,6 @@
-/* A replica's scrub with peers that this test plays: what rots comes back, what differs is judged by the majority at equal slots and by nothing else,
- * what nobody has is lost alone. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica's scrub with peers that this test plays: what rots comes back, what differs is judged
+ * by the majority at equal slots and by nothing else, what nobody has is lost alone. */
 #include "replica/scrub/scrub_internal.h"
 #include "tests/lib/replica/replica_harness.h"
 
@@ -36,15 +37,15 @@ static void reply_blocks(struct rr_probe *p, const struct msg *m, const struct f
                     .cookie = m->cookie,
                     .group = m->group,
                     .u.blocks_reply = {.status = SOURCE_OK,
-                                      .nblocks = n,
-                                      .block = m->u.blocks.block,
-                                      .at = m->u.blocks.at,
-                                      .changed_at = m->u.blocks.at.slot,
-                                      .crc = crc,
-                                      .zero = none,
-                                      .bad = bad,
-                                      .lost = none,
-                                      .payload_len = f->bad ? 0 : n * BLOCK_SIZE}};
+                                       .nblocks = n,
+                                       .block = m->u.blocks.block,
+                                       .at = m->u.blocks.at,
+                                       .changed_at = m->u.blocks.at.slot,
+                                       .crc = crc,
+                                       .zero = none,
+                                       .bad = bad,
+                                       .lost = none,
+                                       .payload_len = f->bad ? 0 : n * BLOCK_SIZE}};
     struct segment seg = {.buf = b, .ptr = b->data, .len = d.u.blocks_reply.payload_len};
     wire_send(p->peer.conn, &d, &seg, f->bad ? 0 : 1);
     buf_unref(b);
@@ -205,12 +206,16 @@ static json_t *scrub(struct rr *rr, uint32_t flags)
     return last;
 }
 
-#define assert_field(o, name, value) assert_int_equal(json_integer_value(json_object_get(o, name)), value)
+#define assert_field(o, name, value) \
+    assert_int_equal(json_integer_value(json_object_get(o, name)), value)
 
 /* Status of READ and of the bytes. */
 static enum data_status read_block(struct rr *rr, uint64_t block, uint64_t watermark, uint8_t *ret)
 {
-    rr_say(proposer, (struct msg){.type = MSG_READ, .ballot = rr_ballot(3), .u.read = {.block = block, .nblocks = 1, .watermark = watermark}});
+    rr_say(proposer,
+           (struct msg){.type = MSG_READ,
+                        .ballot = rr_ballot(3),
+                        .u.read = {.block = block, .nblocks = 1, .watermark = watermark}});
     struct rr_got *g = rr_take(proposer, MSG_DATA);
     *ret = g->data_len ? g->data[0] : 0;
     return (enum data_status)g->m.u.data.status;
@@ -228,7 +233,8 @@ static void a_pass_verifies_compares_and_says_so(void **state)
         assert_field(last, "unrepaired_blocks", 0);
         assert_field(last, "undecided_blocks", 0);
         assert_field(last, "rewritten_pages", 0);
-        assert_field(last, "compared_chunks", REGION_CHUNKS); /* zeroes beyond the volume's end, too */
+        assert_field(last, "compared_chunks",
+                     REGION_CHUNKS); /* zeroes beyond the volume's end, too */
         json_decref(last);
         assert_true(fake[1].digests_asked > 0 && fake[2].digests_asked > 0);
         assert_int_equal(fake[1].crcs_asked, 0);
@@ -329,7 +335,8 @@ static void what_cannot_be_repaired_is_named(void **state)
     rr_free(rr);
 }
 
-/* Lost only when all the others said so; EIO is for that block alone; a write heals it, as does somebody who has it after all. */
+/* Lost only when all the others said so; EIO is for that block alone; a write heals it, as does
+ * somebody who has it after all. */
 static void what_nobody_has_is_lost_alone(void **state)
 {
     for (unsigned healed_by = 0; healed_by < 2; healed_by++) {
@@ -341,13 +348,15 @@ static void what_nobody_has_is_lost_alone(void **state)
         json_t *last = scrub(rr, 1);
         assert_field(last, "unrepaired_blocks", 2);
         assert_true(fake[1].blocks_asked > 1);
-        assert_true(json_is_false(json_object_get(json_array_get(json_object_get(last, "unrepaired"), 0), "lost"))); /* one is away */
+        assert_true(json_is_false(json_object_get(
+            json_array_get(json_object_get(last, "unrepaired"), 0), "lost"))); /* one is away */
         assert_int_equal(rr->replica->n_lost_blocks, 0);
         json_decref(last);
         rr_source(rr, 2, serve);
         last = scrub(rr, 1);
         assert_field(last, "unrepaired_blocks", 2);
-        assert_true(json_is_true(json_object_get(json_array_get(json_object_get(last, "unrepaired"), 0), "lost")));
+        assert_true(json_is_true(
+            json_object_get(json_array_get(json_object_get(last, "unrepaired"), 0), "lost")));
         assert_int_equal(rr->replica->n_lost_blocks, 2);
         json_decref(last);
         write_back(rr);
@@ -394,7 +403,8 @@ static void the_majority_is_right(void **state)
     rr_free(rr);
 }
 
-/* One differs; one differs and the other is away, or has something else again: nothing is changed here. */
+/* One differs; one differs and the other is away, or has something else again: nothing is changed
+ * here. */
 static void no_majority_against_it_changes_nothing(void **state)
 {
     for (unsigned how = 0; how < 3; how++) {
@@ -461,7 +471,8 @@ static bool has_passed(void *user)
     return place.passes >= 3;
 }
 
-/* In the background, by itself, again and again; one that ends in the middle of it lets go of everything. */
+/* In the background, by itself, again and again; one that ends in the middle of it lets go of
+ * everything. */
 static void it_goes_on_in_the_background(void **state)
 {
     struct rr *rr;

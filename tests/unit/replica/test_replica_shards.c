@@ -1,4 +1,6 @@
-/* A replica of three shards on two threads: each group lives in one of them, whoever connects comes to where his group is, and operators see one replica. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica of three shards on two threads: each group lives in one of them, whoever connects comes
+ * to where his group is, and operators see one replica. */
 #include <errno.h>
 #include <jansson.h>
 
@@ -21,7 +23,9 @@ static struct rr *begin(uint64_t seed)
 /* Of this replica and two that never answer. */
 static int create(struct rr_probe *p, uint64_t group, uint64_t size_blocks)
 {
-    struct msg m = {.type = MSG_CREATE, .group = group, .u.create = {.size_blocks = size_blocks, .membership.n_voters = RR_REPLICAS}};
+    struct msg m = {.type = MSG_CREATE,
+                    .group = group,
+                    .u.create = {.size_blocks = size_blocks, .membership.n_voters = RR_REPLICAS}};
     for (unsigned i = 0; i < RR_REPLICAS; i++)
         m.u.create.membership.voter[i] = p->rr->config.replicas[i].identity;
     rr_say(p, m);
@@ -129,7 +133,9 @@ static void a_front_end_comes_to_its_group(void **state)
             rr_accept(p, 1, rr_entry(rr, slot, 1, slot, 1, (uint8_t)slot), slot - 1);
         rr_beat(p, 1, 20);
         rr_applied(rr, 20);
-        rr_say(p, (struct msg){.type = MSG_READ, .ballot = rr_ballot(1), .u.read = {.block = 7, .nblocks = 1, .watermark = 20}});
+        rr_say(p, (struct msg){.type = MSG_READ,
+                               .ballot = rr_ballot(1),
+                               .u.read = {.block = 7, .nblocks = 1, .watermark = 20}});
         struct rr_got *g = rr_take(p, MSG_DATA);
         assert_int_equal(g->data_len, BLOCK_SIZE);
         assert_int_equal(g->data[0], 7);
@@ -139,7 +145,8 @@ static void a_front_end_comes_to_its_group(void **state)
     }
 }
 
-/* Everything that comes in one piece, in the order in which it was sent: frames that stand behind the one that moves the connection go along. */
+/* Everything that comes in one piece, in the order in which it was sent: frames that stand behind
+ * the one that moves the connection go along. */
 static void a_tool_goes_from_group_to_group(void **state)
 {
     for (uint64_t seed = 20; seed < 40; seed++) {
@@ -244,7 +251,8 @@ static void the_status_is_of_all_shards(void **state)
         batches += st.wal.batches;
     }
     assert_int_equal(number(json_object_get(o, "store"), "slabs_total"), slabs);
-    assert_int_equal(number(json_object_get(json_object_get(o, "store"), "wal"), "batches"), batches);
+    assert_int_equal(number(json_object_get(json_object_get(o, "store"), "wal"), "batches"),
+                     batches);
     json_decref(o);
 
     /* A thread that hangs is named, and nobody waits for it. */
@@ -295,8 +303,10 @@ static void the_status_fits_with_the_reports_of_many_front_ends(void **state)
                 char name[] = {'f', (char)('0' + i), 0};
                 report.role = i == 3 ? REPORT_SERVING : REPORT_WAITING;
                 report.waiting_ns = i == 5 ? 2 * REPORT_STALL_NS : 0;
-                reports_take(&g->reports, &(struct report_sender){.name = name, .identity = &(struct uuid){.b = {i}}}, &(struct msg){.u.report = &report},
-                             io_now(g->replica->reactor));
+                reports_take(
+                    &g->reports,
+                    &(struct report_sender){.name = name, .identity = &(struct uuid){.b = {i}}},
+                    &(struct msg){.u.report = &report}, io_now(g->replica->reactor));
             }
         }
     }
@@ -320,7 +330,8 @@ static void all_shards_learn_an_address(void **state)
     strcpy(m.u.address.name, "replica-9");
     strcpy(m.u.address.address, "r9:7000");
     rr_say(p, m);
-    assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error, EPERM); /* a front end's word does not count */
+    assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error,
+                     EPERM); /* a front end's word does not count */
     p = rr_greet(rr, ROLE_TOOL);
     rr_say(p, (struct msg){.type = MSG_QUERY}); /* from another shard, too */
     rr_take(p, MSG_QUERY_ACK);
@@ -356,7 +367,10 @@ static void a_scrub_is_over_when_all_shards_are_through(void **state)
         rr_applied(rr, 1);
         rr_run(rr, 10 * NS_PER_S); /* until it is written back */
         p = rr_greet(rr, ROLE_TOOL);
-        struct msg m = {.type = MSG_SCRUB, .group = group, .target = rr->config.replicas[0].identity, .u.scrub.flags = SCRUB_AT_FULL_RATE};
+        struct msg m = {.type = MSG_SCRUB,
+                        .group = group,
+                        .target = rr->config.replicas[0].identity,
+                        .u.scrub.flags = SCRUB_AT_FULL_RATE};
         wire_peer_send(&p->peer, &m); /* rr_say() knows no group 0 */
         struct rr_got *g = rr_take(p, MSG_DONE);
         assert_int_equal(g->m.u.done.error, 0);
@@ -441,11 +455,15 @@ static void take_nothing(struct rr *rr, struct rr_probe *p)
     rr_run(rr, NS_PER_S);
     wire_peer_pause(&p->peer, true);
     for (unsigned i = 0; i < 40; i++)
-        rr_say(p, (struct msg){.type = MSG_READ, .cookie = 100 + i, .ballot = rr_ballot(1), .u.read = {.nblocks = ENTRY_MAX_BLOCKS}});
+        rr_say(p, (struct msg){.type = MSG_READ,
+                               .cookie = 100 + i,
+                               .ballot = rr_ballot(1),
+                               .u.read = {.nblocks = ENTRY_MAX_BLOCKS}});
     rr_run(rr, NS_PER_S);
 }
 
-/* Each shard would give it new time, and on another thread all that was not sent yet would arrive as a copy. */
+/* Each shard would give it new time, and on another thread all that was not sent yet would arrive
+ * as a copy. */
 static void nobody_takes_his_debts_to_another_shard(void **state)
 {
     for (unsigned home = 1; home < SHARDS; home++) { /* on the other thread, and on the same */
@@ -482,7 +500,8 @@ static void who_takes_them_goes_then(void **state)
 
 /* ---- disks ---- */
 
-/* Two shards grow at the same time; each extent is counted by the one superblock, also when the power fails. */
+/* Two shards grow at the same time; each extent is counted by the one superblock, also when the
+ * power fails. */
 static void every_shard_grows_by_its_own_extents(void **state)
 {
     static uint8_t image[SUPERBLOCK_BYTES];
@@ -493,16 +512,23 @@ static void every_shard_grows_by_its_own_extents(void **state)
     for (unsigned i = 0; i < 2; i++) {
         assert_int_equal(create(tool, groups[i], RR_BLOCKS), 0);
         p[i] = rr_greet(rr, ROLE_FRONTEND);
-        rr_say(p[i], (struct msg){.type = MSG_PREPARE, .group = groups[i], .ballot = rr_ballot(1), .u.prepare = {.lease_ns = NS_PER_S}});
+        rr_say(p[i], (struct msg){.type = MSG_PREPARE,
+                                  .group = groups[i],
+                                  .ballot = rr_ballot(1),
+                                  .u.prepare = {.lease_ns = NS_PER_S}});
         rr_take(p[i], MSG_PROMISE);
         rr_say(p[i], (struct msg){.type = MSG_OPEN, .group = groups[i], .ballot = rr_ballot(1)});
         rr_take(p[i], MSG_OPENED);
     }
     for (uint64_t slot = 1; slot <= 12; slot++)
         for (unsigned i = 0; i < 2; i++) {
-            struct entry *e = rr_entry(rr, slot, 1, (slot - 1) * ENTRY_MAX_BLOCKS, ENTRY_MAX_BLOCKS, (uint8_t)(slot + i));
+            struct entry *e = rr_entry(rr, slot, 1, (slot - 1) * ENTRY_MAX_BLOCKS, ENTRY_MAX_BLOCKS,
+                                       (uint8_t)(slot + i));
             e->group = groups[i];
-            rr_say(p[i], (struct msg){.type = MSG_ACCEPT, .group = groups[i], .ballot = rr_ballot(1), .u.accept = {.commit = slot - 1, .entry = e}});
+            rr_say(p[i], (struct msg){.type = MSG_ACCEPT,
+                                      .group = groups[i],
+                                      .ballot = rr_ballot(1),
+                                      .u.accept = {.commit = slot - 1, .entry = e}});
             entry_unref(e);
             while (rr_take(p[i], MSG_ACCEPTED)->m.u.accepted.through < slot)
                 ;
@@ -516,7 +542,8 @@ static void every_shard_grows_by_its_own_extents(void **state)
         assert_true(sb.n_extents >= 2 && sb.more_extents[0] >= 2);
         assert_int_equal(sb.more_extents[1], 1);
         for (unsigned i = 0; i < SHARDS; i++)
-            assert_int_equal(rr->shards.replica[i]->store->sb.n_extents, *superblock_extents(&sb, i));
+            assert_int_equal(rr->shards.replica[i]->store->sb.n_extents,
+                             *superblock_extents(&sb, i));
         rr_crash(rr, SIM_POWER);
         rr_start_ok(rr);
     }
@@ -565,7 +592,8 @@ static void damage_in_one_shard_keeps_the_replica_from_serving(void **state)
 
 /* ---- other replicas ---- */
 
-/* To a replica whose groups live apart each group has a connection of its own, also when it said so only at the first one. */
+/* To a replica whose groups live apart each group has a connection of its own, also when it said so
+ * only at the first one. */
 static void replicas_with_shards_are_asked_for_each_group_apart(void **state)
 {
     for (unsigned n_shards = 1; n_shards <= SHARDS; n_shards += SHARDS - 1) {

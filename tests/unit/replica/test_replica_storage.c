@@ -1,4 +1,6 @@
-/* A replica whose storage is gone stops voting, says why, still serves its peers, and resumes when the storage is back. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica whose storage is gone stops voting, says why, still serves its peers, and resumes when
+ * the storage is back. */
 #include "tests/lib/replica/replica_harness.h"
 
 #define NOTICED_NS (3 * STORAGE_CHECK_NS)
@@ -31,7 +33,10 @@ static unsigned count_in_status(struct rr *rr, const char *text)
 static void expect_no_vote(struct rr *rr)
 {
     struct rr_probe *frontend = rr_connect(rr), *tool = rr_greet(rr, ROLE_TOOL);
-    rr_say(frontend, (struct msg){.type = MSG_HELLO, .u.hello = {.version = WIRE_VERSION, .role = ROLE_FRONTEND, .cluster = rr->config.id}});
+    rr_say(frontend, (struct msg){.type = MSG_HELLO,
+                                  .u.hello = {.version = WIRE_VERSION,
+                                              .role = ROLE_FRONTEND,
+                                              .cluster = rr->config.id}});
     rr_refused(frontend, "has lost its storage");
     rr_say(tool, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(9)});
     rr_refused(tool, "has lost its storage");
@@ -52,7 +57,8 @@ static void each_deleted_file_stops_the_votes_but_not_the_peers(void **state)
         expect_no_vote(rr);
         assert_int_equal(count_in_status(rr, "/proc/4711/fd"), 1);
         struct rr_probe *peer = rr_greet(rr, ROLE_REPLICA);
-        rr_say(peer, (struct msg){.type = MSG_CATCHUP, .cookie = 1, .u.catchup.max_bytes = 1u << 20});
+        rr_say(peer,
+               (struct msg){.type = MSG_CATCHUP, .cookie = 1, .u.catchup.max_bytes = 1u << 20});
         assert_int_equal(rr_take(peer, MSG_CATCHUP_ENTRY)->entry->slot, 1);
         rr_stop(rr);
         rr_free(rr);

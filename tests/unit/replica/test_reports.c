@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The age that a replica gives to a front end's health report. */
 #include "replica/group/reports.h"
 
@@ -9,12 +10,15 @@
 
 static uint64_t not_before_s;
 
-/* Delivers a report that was made at made_s by the sender's clock, at arrives_s by the replica's. Returns its age then. */
+/* Delivers a report that was made at made_s by the sender's clock, at arrives_s by the replica's.
+ * Returns its age then. */
 static json_int_t deliver(struct reports *all, uint8_t process, uint64_t made_s, uint64_t arrives_s)
 {
     struct uuid identity = {.b = {process}};
     struct report report = {.t_ns = made_s * NS_PER_S, .role = REPORT_SERVING};
-    reports_take(all, &(struct report_sender){.name = "fe", .identity = &identity, .not_before_ns = not_before_s * NS_PER_S},
+    reports_take(all,
+                 &(struct report_sender){
+                     .name = "fe", .identity = &identity, .not_before_ns = not_before_s * NS_PER_S},
                  &(struct msg){.u.report = &report}, arrives_s * NS_PER_S);
     json_t *list = reports_json(all, arrives_s * NS_PER_S);
     assert_int_equal(json_array_size(list), 1);
@@ -31,7 +35,8 @@ static void test_a_delayed_report_is_old_when_it_arrives(void **state)
     assert_int_equal(deliver(&all, 1, 1001, 51), 0);
     assert_in_range(deliver(&all, 1, 1002, 60), 7900, 8000);
     assert_int_equal(deliver(&all, 1, 1011, 61), 0);
-    assert_int_equal(deliver(&all, 1, 1005, 62), 1000); /* an older report does not replace a newer one */
+    assert_int_equal(deliver(&all, 1, 1005, 62),
+                     1000); /* an older report does not replace a newer one */
     reports_disconnected(&all, 0);
     assert_int_equal(deliver(&all, 2, 3, 63), 0); /* a restarted front end has another clock */
     reports_free(&all);
@@ -56,7 +61,8 @@ static void test_two_running_front_ends_of_one_name_are_both_kept(void **state)
     reports_init(&all);
     for (uint8_t i = 0; i < 6; i++) {
         struct uuid identity = {.b = {i % 2}};
-        reports_take(&all, &(struct report_sender){.name = "fe", .identity = &identity}, &(struct msg){.u.report = &report}, NS_PER_S);
+        reports_take(&all, &(struct report_sender){.name = "fe", .identity = &identity},
+                     &(struct msg){.u.report = &report}, NS_PER_S);
     }
     assert_int_equal(all.n, 2);
     reports_free(&all);

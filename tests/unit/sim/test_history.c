@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The linearizability checker against hand-written histories: what must pass, and what must not. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -20,13 +21,15 @@ static void serves(struct history *h, uint64_t now, uint32_t session, uint64_t r
     history_session(h, now, session, &(struct ballot){.round = round});
 }
 
-static void read_one(struct history *h, uint64_t began, uint64_t now, uint32_t session, uint32_t value)
+static void read_one(struct history *h, uint64_t began, uint64_t now, uint32_t session,
+                     uint32_t value)
 {
     history_read(h, began, now, session, 0, 1, &value);
 }
 
 /* answered 0: never */
-static uint32_t write_one(struct history *h, uint64_t began, uint64_t answered, uint32_t session, bool zero)
+static uint32_t write_one(struct history *h, uint64_t began, uint64_t answered, uint32_t session,
+                          bool zero)
 {
     uint32_t w = history_write(h, began, session, 0, 1, zero);
     if (answered)
@@ -224,7 +227,8 @@ static void test_answers_may_arrive_after_the_end(void **state)
 
 static void test_stale_read_of_a_front_end_that_is_over(void **state)
 {
-    /* The read began while session 1 was alive, so it may have any value of that time, but not one from before a write answered before. */
+    /* The read began while session 1 was alive, so it may have any value of that time, but not one
+     * from before a write answered before. */
     struct history *h = one_cell();
     uint32_t a = write_one(h, 1, 2, 1, false);
     serves(h, 9, 2, 2);
@@ -243,7 +247,8 @@ static void test_stale_read_of_a_front_end_that_is_over(void **state)
 
 static void test_sessions_are_ordered_by_ballot(void **state)
 {
-    /* Session 2, of a lower ballot, heard late that it had its quorum: it is over before it begins, and bounds nobody. */
+    /* Session 2, of a lower ballot, heard late that it had its quorum: it is over before it begins,
+     * and bounds nobody. */
     struct history *h = one_cell();
     serves(h, 9, 2, 5);
     uint32_t b = write_one(h, 10, 0, 2, false);
@@ -268,7 +273,8 @@ static void test_cells_are_checked_one_by_one(void **state)
     uint32_t a = history_write(h, 1, 1, 0, 4, false), b = history_write(h, 2, 1, 1, 2, false);
     history_written(h, 10, a);
     history_written(h, 11, b);
-    history_read(h, 12, 13, 1, 0, 4, (uint32_t[]){a, b, a, a}); /* concurrent writes, in either order for each cell */
+    history_read(h, 12, 13, 1, 0, 4,
+                 (uint32_t[]){a, b, a, a}); /* concurrent writes, in either order for each cell */
     history_read(h, 14, 15, 1, 2, 2, (uint32_t[]){a, a});
     passes(h);
 

@@ -1,4 +1,6 @@
-/* The simulator's devices, timers and connections: that they promise what base/io/io.h does, and fail as they say. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The simulator's devices, timers and connections: that they promise what base/io/io.h does, and
+ * fail as they say. */
 #include <errno.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -46,7 +48,8 @@ static bool is_done(void *user)
     return ((struct waiting_op *)user)->done;
 }
 
-static void start_write(struct fixture *f, struct waiting_op *o, struct buf *b, uint64_t off, uint8_t fill, unsigned flags)
+static void start_write(struct fixture *f, struct waiting_op *o, struct buf *b, uint64_t off,
+                        uint8_t fill, unsigned flags)
 {
     memset(b->data, fill, BLOCK_SIZE);
     *o = (struct waiting_op){.op.fn = waiting_done};
@@ -237,8 +240,10 @@ static void writer_go(struct io_op *op)
     struct writer *w = container_of(op, struct writer, op);
     w->n++;
     memset(w->b->data, (int)w->n, BLOCK_SIZE);
-    dev_write(w->dev, &(struct iovec){w->b->data, BLOCK_SIZE}, 1, (uint64_t)w->n * BLOCK_SIZE, IO_DURABLE, op);
-    w->b->data[BLOCK_SIZE - 1] = (uint8_t)w->n; /* the process's memory is still there when the hook has crashed it */
+    dev_write(w->dev, &(struct iovec){w->b->data, BLOCK_SIZE}, 1, (uint64_t)w->n * BLOCK_SIZE,
+              IO_DURABLE, op);
+    w->b->data[BLOCK_SIZE - 1] =
+        (uint8_t)w->n; /* the process's memory is still there when the hook has crashed it */
 }
 
 static void writer_freed(void *user)
@@ -263,7 +268,8 @@ static void test_crash_at_every_boundary(void **state)
             assert_true(wr.freed);
             assert_int_equal(wr.n, nth);
             for (uint64_t i = 1; i <= 5; i++)
-                assert_int_equal(byte_at(f.disk, i * BLOCK_SIZE), i < nth + (complete != 0) ? i : 0);
+                assert_int_equal(byte_at(f.disk, i * BLOCK_SIZE),
+                                 i < nth + (complete != 0) ? i : 0);
             sim_world_free(f.w);
         }
     }
@@ -474,7 +480,8 @@ static void see(void *user, struct sim_disk *d, const struct sim_io_info *io)
         sim_reactor_crash(s->kill_at_made, SIM_KILL);
 }
 
-/* A directory's hook hears of all its disks, also of those that are made later, and of their making. */
+/* A directory's hook hears of all its disks, also of those that are made later, and of their
+ * making. */
 static void test_hook_of_a_directory(void **state)
 {
     struct fixture f = fixture_new(12);
@@ -570,8 +577,8 @@ static void test_timers(void **state)
     c.name = 'c';
     d.name = 'd';
     uint64_t now = io_now(r);
-    /* All due in one turn: in the order of time, then of setting; b cancels c; a time in the past fires in the next
-     * turn. */
+    /* All due in one turn: in the order of time, then of setting; b cancels c; a time in the past
+     * fires in the next turn. */
     sim_pause(f.r);
     timer_set(r, &a.t, now + 2000);
     timer_set(r, &b.t, now + 1000);
@@ -652,7 +659,8 @@ static void test_cached_reads(void **state)
     write_and_wait(&f, 4096, 16, 0);
     assert_int_equal(cached_and_wait(&f, 0, &b), BLOCK_SIZE);
     assert_int_equal(b, 8);
-    /* What the medium does is not seen, also in the page that was read ahead; a direct read does see it. */
+    /* What the medium does is not seen, also in the page that was read ahead; a direct read does
+     * see it. */
     sim_disk_flip(f.disk, 0, 0);
     sim_disk_flip(f.disk, 4096, 0);
     sim_disk_spoil(f.disk, 4096, BLOCK_SIZE);
@@ -661,7 +669,8 @@ static void test_cached_reads(void **state)
     assert_int_equal(b, 8);
     assert_int_equal(cached_and_wait(&f, 4096, &b), BLOCK_SIZE);
     assert_int_equal(b, 16);
-    assert_int_equal(read_and_wait(&f, 0, &b), -EIO); /* the fault was the disk's, which had no part in those two */
+    assert_int_equal(read_and_wait(&f, 0, &b),
+                     -EIO); /* the fault was the disk's, which had no part in those two */
     assert_int_equal(read_and_wait(&f, 0, &b), BLOCK_SIZE);
     assert_int_equal(b, 9);
     assert_int_equal(read_and_wait(&f, 4096, &b), -ENODATA);

@@ -1,4 +1,6 @@
-/* The simulator's processes of several reactors: messages, and connections that go from one to another. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The simulator's processes of several reactors: messages, and connections that go from one to
+ * another. */
 #include <errno.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -55,13 +57,15 @@ static size_t end_data(struct conn *c, const uint8_t *data, size_t len)
             fail_msg("byte %llu is wrong", (unsigned long long)(e->received + i));
     e->received += take;
     if (sim_chance(x->w, e->move_one_in)) {
-        unsigned to = (c->reactor->index + 1 + (unsigned)(sim_rand(x->w) % (MEMBERS - 1))) % MEMBERS;
+        unsigned to =
+            (c->reactor->index + 1 + (unsigned)(sim_rand(x->w) % (MEMBERS - 1))) % MEMBERS;
         e->moves++;
         e->on_its_way = true;
         conn_move(c, sim_reactor_io(x->b[to]), end_moved);
     } else if (sim_chance(x->w, x->crash_one_in)) {
         x->crashed = true;
-        sim_reactor_crash(x->b[sim_rand(x->w) % MEMBERS], sim_chance(x->w, 2) ? SIM_POWER : SIM_KILL);
+        sim_reactor_crash(x->b[sim_rand(x->w) % MEMBERS],
+                          sim_chance(x->w, 2) ? SIM_POWER : SIM_KILL);
     }
     return take;
 }
@@ -74,7 +78,8 @@ static void end_closed(struct conn *c, int err)
     e->err = err;
 }
 
-static const struct conn_handler end_handler = {.on_open = end_open, .on_data = end_data, .on_closed = end_closed};
+static const struct conn_handler end_handler = {
+    .on_open = end_open, .on_data = end_data, .on_closed = end_closed};
 
 /* Half of it by reference, half copied. */
 static void send_stream(struct end *e, size_t len)
@@ -86,7 +91,8 @@ static void send_stream(struct end *e, size_t len)
         struct buf *b = buf_alloc_must(arena, part);
         for (uint32_t i = 0; i < part; i++)
             b->data[i] = stream_byte(e->sent + i);
-        struct segment seg[2] = {{b, b->data, part / 2}, {NULL, b->data + part / 2, part - part / 2}};
+        struct segment seg[2] = {{b, b->data, part / 2},
+                                 {NULL, b->data + part / 2, part - part / 2}};
         conn_send(e->conn, seg, 2);
         buf_unref(b);
         e->sent += part;
@@ -126,7 +132,8 @@ static struct world *world_new(uint64_t seed)
     x->client.world = x->server.world = x;
     x->server.move_one_in = 3;
     assert_int_equal(io_listen(sim_reactor_io(x->b[0]), ADDRESS, on_accept, x, &x->listener), 0);
-    assert_int_equal(io_connect(sim_reactor_io(x->a), ADDRESS, &end_handler, &x->client, &x->client.conn), 0);
+    assert_int_equal(
+        io_connect(sim_reactor_io(x->a), ADDRESS, &end_handler, &x->client, &x->client.conn), 0);
     send_stream(&x->client, 2 * MIB);
     return x;
 }
@@ -151,7 +158,8 @@ static void streams_survive_moves(void **state)
         }
         sim_run_for(x->w, NS_PER_S);
         assert_true(x->server.moves > 0 && !x->server.closed && !x->client.closed);
-        assert_true(x->client.sent - x->server.received < 30 && x->server.sent - x->client.received < 30);
+        assert_true(x->client.sent - x->server.received < 30 &&
+                    x->server.sent - x->client.received < 30);
         for (unsigned i = 0; i < MEMBERS; i++)
             assert_int_equal(arena_used_bytes(sim_reactor_io(x->b[i])->arena), 0);
         for (unsigned i = 0; i < MEMBERS; i++)
@@ -203,7 +211,9 @@ static void a_process_dies_as_a_whole(void **state)
         }
         if (x->crashed) {
             uint64_t received = x->server.received;
-            x->b[0] = sim_reactor_new(x->w, "b", MIB); /* after a power cut somebody must be there to say that nobody is */
+            x->b[0] = sim_reactor_new(
+                x->w, "b",
+                MIB); /* after a power cut somebody must be there to say that nobody is */
             if (!x->client.closed)
                 send_stream(&x->client, 1);
             sim_run_for(x->w, 60 * NS_PER_S);
@@ -266,8 +276,10 @@ static void messages_arrive_in_order_and_after_a_while(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(messages_arrive_in_order_and_after_a_while), cmocka_unit_test(streams_survive_moves),
-        cmocka_unit_test(a_connection_may_break_on_its_way),          cmocka_unit_test(a_process_dies_as_a_whole),
+        cmocka_unit_test(messages_arrive_in_order_and_after_a_while),
+        cmocka_unit_test(streams_survive_moves),
+        cmocka_unit_test(a_connection_may_break_on_its_way),
+        cmocka_unit_test(a_process_dies_as_a_whole),
         cmocka_unit_test(a_paused_process_is_paused_as_a_whole),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The simulator's connections: the rules of base/io/io.h, and the faults of links. */
 #include <errno.h>
 #include <setjmp.h>
@@ -21,7 +22,8 @@ struct end {
     uint64_t received; /* bytes consumed and right */
     uint64_t sent;
     size_t take_max; /* consume at most so many per presentation; 0: all */
-    uint8_t *into;   /* where recv_into goes, of into_len bytes, every time `received` reaches a multiple of into_every */
+    uint8_t *into;   /* where recv_into goes, of into_len bytes, every time `received` reaches a
+                        multiple of into_every */
     size_t into_len, into_every;
     bool in_callback;
     bool echo_close; /* close when something arrives */
@@ -93,7 +95,8 @@ static void end_closed(struct conn *c, int err)
     e->conn = NULL;
 }
 
-static const struct conn_handler end_handler = {end_open, end_data, end_filled, end_drained, end_closed};
+static const struct conn_handler end_handler = {end_open, end_data, end_filled, end_drained,
+                                                end_closed};
 
 struct net {
     struct sim_world *w;
@@ -145,7 +148,8 @@ static void net_connect(struct net *n)
     memset(&n->client, 0, sizeof n->client);
     memset(&n->server, 0, sizeof n->server);
     n->client.w = n->server.w = n->w;
-    assert_int_equal(io_connect(sim_reactor_io(n->a), ADDRESS, &end_handler, &n->client, &n->client.conn), 0);
+    assert_int_equal(
+        io_connect(sim_reactor_io(n->a), ADDRESS, &end_handler, &n->client, &n->client.conn), 0);
     assert_false(n->client.opened);
 }
 
@@ -178,7 +182,8 @@ static void send_stream(struct end *e, struct arena *arena, size_t len)
         assert_non_null(b);
         for (uint32_t i = 0; i < part; i++)
             b->data[i] = stream_byte(e->sent + i);
-        struct segment seg[2] = {{b, b->data, part / 2}, {NULL, b->data + part / 2, part - part / 2}};
+        struct segment seg[2] = {{b, b->data, part / 2},
+                                 {NULL, b->data + part / 2, part - part / 2}};
         conn_send(e->conn, seg, 2);
         memset(b->data + part / 2, 0, part - part / 2);
         buf_unref(b);
@@ -198,7 +203,8 @@ static void test_stream_arrives(void **state)
         n->server.take_max = seed % 3 ? 3000 : 0;
         send_stream(&n->client, sim_reactor_io(n->a)->arena, 3 * MIB);
         if (n->server.take_max && !n->server.into_every) {
-            /* What was not consumed is presented again only when more has come: the last bytes may stay. */
+            /* What was not consumed is presented again only when more has come: the last bytes may
+             * stay. */
             sim_run_for(n->w, NS_PER_S);
             assert_true(n->server.received > 0);
         } else {
@@ -206,7 +212,8 @@ static void test_stream_arrives(void **state)
             assert_true(sim_run_until(n->w, server_has_all_but_a_fill, n, 10 * NS_PER_S));
         }
         assert_int_equal(n->client.sent, 3 * MIB);
-        assert_int_equal(arena_used_bytes(sim_reactor_io(n->a)->arena) != 0, conn_unsent(n->client.conn) != 0);
+        assert_int_equal(arena_used_bytes(sim_reactor_io(n->a)->arena) != 0,
+                         conn_unsent(n->client.conn) != 0);
         net_free(n);
     }
 }
@@ -317,7 +324,8 @@ static void test_addresses(void **state)
     struct reactor *r = sim_reactor_io(n->b);
     struct listener *l;
     struct conn *c;
-    static const char *const bad[] = {"", "unix:", "host", "host:", ":1", "host:65536", "host:1x", "a:b:1", "[::1", "[::1]", "host]:1"};
+    static const char *const bad[] = {"",        "unix:", "host", "host:", ":1",     "host:65536",
+                                      "host:1x", "a:b:1", "[::1", "[::1]", "host]:1"};
     for (unsigned i = 0; i < ARRAY_LEN(bad); i++) {
         assert_int_equal(io_listen(r, bad[i], net_accept, n, &l), -EINVAL);
         assert_int_equal(io_connect(r, bad[i], &end_handler, &n->client, &c), -EINVAL);
@@ -440,8 +448,8 @@ static void test_old_bytes_after_new(void **state)
     free(server_old);
 }
 
-/* What was sent waits; its sender loses the connection and makes a new one, which is not held; then the old bytes arrive, all and in order, and that
- * end hears of its peer's loss last. */
+/* What was sent waits; its sender loses the connection and makes a new one, which is not held; then
+ * the old bytes arrive, all and in order, and that end hears of its peer's loss last. */
 static void test_held_bytes_arrive_behind_a_new_connection(void **state)
 {
     struct net *n = net_new(12);
@@ -583,7 +591,8 @@ static void chaos_tick(struct timer *t)
     struct conn *c;
     if (maybe_die(p))
         return;
-    int err = io_connect(r, p->chaos->party[sim_rand(p->chaos->w) % PARTIES].address, &chaos_handler, p, &c);
+    int err = io_connect(r, p->chaos->party[sim_rand(p->chaos->w) % PARTIES].address,
+                         &chaos_handler, p, &c);
     assert_int_equal(err, 0);
     timer_set(r, t, io_now(r) + sim_rand(p->chaos->w) % NS_PER_MS);
 }
@@ -665,8 +674,8 @@ static uint64_t hash_of_run(uint64_t seed)
     return h;
 }
 
-/* The hash is the same on every machine and build type: hence it is written down here. A change of the simulator
- * changes it. */
+/* The hash is the same on every machine and build type: hence it is written down here. A change of
+ * the simulator changes it. */
 #define HASH_OF_SEED_1 UINT64_C(0x11e6af8066a5cc49)
 
 static void test_one_seed_one_history(void **state)

@@ -1,5 +1,6 @@
-/* The journal and the stamps of qbd bench --verify: what a block may look like after which history, and that every kind
- * of wrong content is told. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The journal and the stamps of qbd bench --verify: what a block may look like after which history,
+ * and that every kind of wrong content is told. */
 #include "tools/bench/journal.h"
 
 #include <setjmp.h>
@@ -175,7 +176,8 @@ static void test_opening_again(void **state)
     assert_int_equal(again.h->acked, 1);
     journal_close(&again);
     struct journal_header h = *j.h;
-    assert_int_equal(journal_create(&again, path, &h, &why), -1); /* an earlier run's proof is never overwritten */
+    assert_int_equal(journal_create(&again, path, &h, &why),
+                     -1); /* an earlier run's proof is never overwritten */
     assert_non_null(strstr(why.text, "exists"));
 }
 
@@ -187,8 +189,14 @@ static void test_what_is_no_journal(void **state)
     struct {
         size_t at, len;
         uint64_t value;
-    } damage[] = {
-        {0, 1, 'x'}, {8, 4, 1}, {12, 1, 1}, {40, 8, 0}, {40, 8, 4095}, {40, 8, 101 * BLOCK_SIZE}, {40, 8, UINT64_MAX - 4095}, {32, 8, UINT64_MAX - 4095}};
+    } damage[] = {{0, 1, 'x'},
+                  {8, 4, 1},
+                  {12, 1, 1},
+                  {40, 8, 0},
+                  {40, 8, 4095},
+                  {40, 8, 101 * BLOCK_SIZE},
+                  {40, 8, UINT64_MAX - 4095},
+                  {32, 8, UINT64_MAX - 4095}};
     snprintf(other, sizeof other, "%s/other", dir);
     for (unsigned i = 0; i <= ARRAY_LEN(damage); i++) {
         FILE *f = fopen(other, "w");
@@ -213,12 +221,14 @@ static void test_segments_cover_the_range(void **state)
 {
     for (uint64_t i = 0; i < journal_segments(j.h, j.h->size); i++) {
         assert_true(journal_address(&j, i) < journal_address(&j, i + 1));
-        assert_int_equal(journal_address(&j, i) % BLOCK_SIZE == 0, i % JOURNAL_SEGMENTS_PER_BLOCK == 0);
+        assert_int_equal(journal_address(&j, i) % BLOCK_SIZE == 0,
+                         i % JOURNAL_SEGMENTS_PER_BLOCK == 0);
     }
     assert_int_equal(journal_address(&j, journal_segments(j.h, j.h->size)), OFFSET + j.h->size);
 }
 
-/* The last segment of a block is used, because it is never so short that two writes have the same data. */
+/* The last segment of a block is used, because it is never so short that two writes have the same
+ * data. */
 static void test_unaligned_history(void **state)
 {
     assert_true(allows_write(3, JOURNAL_ZEROES));
@@ -229,7 +239,8 @@ static void test_unaligned_history(void **state)
     assert_false(allows_write(3, second)); /* the read has resolved the pending writes */
     assert_false(allows_write(3, JOURNAL_ZEROES));
     journal_ack(&j, 7, 1, journal_issue(&j, 7, 1, true));
-    assert_false(allows_write(7, first)); /* a lost write must not replace a later, acknowledged write */
+    assert_false(
+        allows_write(7, first)); /* a lost write must not replace a later, acknowledged write */
     assert_true(allows_write(7, JOURNAL_ZEROES));
     assert_true(allows_write(11, JOURNAL_ZEROES));
     assert_false(allows_write(11, first)); /* nor appear after a read did not see it */

@@ -1,4 +1,6 @@
-/* qbd's NBD client (tools/admin/client.h) against a server that says what it is told to: what the server hears, to the end. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd's NBD client (tools/admin/client.h) against a server that says what it is told to: what the
+ * server hears, to the end. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -14,7 +16,8 @@
 #include "tools/admin/client.h"
 
 #define TIMEOUT_MS 20000u
-#define GO_BYTES 39u       /* the client's flags, and GO for "vol0@holder" that asks for the description */
+#define GO_BYTES \
+    39u /* the client's flags, and GO for "vol0@holder" that asks for the description */
 #define STARTTLS_BYTES 20u /* likewise */
 
 #define GREETING "NBDMAGICIHAVEOPT\0\1"
@@ -41,7 +44,9 @@ static void *serve(void *user)
     struct server *s = user;
     char go[GO_BYTES];
     int fd = accept(s->listener, NULL, NULL);
-    if (send(fd, GREETING, 18, 0) == 18 && recv(fd, go, s->asked, MSG_WAITALL) == (ssize_t)s->asked && send(fd, s->answer, s->answer_len, 0) > 0)
+    if (send(fd, GREETING, 18, 0) == 18 &&
+        recv(fd, go, s->asked, MSG_WAITALL) == (ssize_t)s->asked &&
+        send(fd, s->answer, s->answer_len, 0) > 0)
         s->n = recv(fd, s->heard, sizeof s->heard, MSG_WAITALL);
     close(fd);
     return NULL;
@@ -59,7 +64,10 @@ static void listen_at(struct server *s)
 
 static void server_start(struct server *s, size_t asked, const char *answer, size_t len)
 {
-    *s = (struct server){.listener = socket(AF_INET, SOCK_STREAM, 0), .asked = asked, .answer = answer, .answer_len = len};
+    *s = (struct server){.listener = socket(AF_INET, SOCK_STREAM, 0),
+                         .asked = asked,
+                         .answer = answer,
+                         .answer_len = len};
     listen_at(s);
     assert_int_equal(pthread_create(&s->thread, NULL, serve, s), 0);
 }
@@ -126,7 +134,9 @@ static void a_signal_ends_the_wait(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(the_end_is_said), cmocka_unit_test(with_credentials_nothing_is_said_in_plain_text),
-                                       cmocka_unit_test(a_signal_ends_the_wait)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_end_is_said),
+        cmocka_unit_test(with_credentials_nothing_is_said_in_plain_text),
+        cmocka_unit_test(a_signal_ends_the_wait)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* Who has a disk open, with a loop device: root may make one. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -22,7 +23,8 @@
 static int make_disk(char name[32])
 {
     char path[40];
-    int control = open("/dev/loop-control", O_RDWR | O_CLOEXEC), file = memfd_create("disk", MFD_CLOEXEC);
+    int control = open("/dev/loop-control", O_RDWR | O_CLOEXEC),
+        file = memfd_create("disk", MFD_CLOEXEC);
     int n = control < 0 ? -1 : ioctl(control, LOOP_CTL_GET_FREE);
     struct loop_config c = {.fd = (uint32_t)file, .info.lo_flags = LO_FLAGS_AUTOCLEAR};
     snprintf(name, 32, "loop%d", n);

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The verdict of `qbd status` for statuses that are hard to provoke in the simulator. */
 #include "tools/admin/health.h"
 
@@ -17,7 +18,8 @@
 
 static struct health health;
 
-/* Judges three up-to-date replicas that all pass on the same reports. The first n_more of them have the keys `more` as well. */
+/* Judges three up-to-date replicas that all pass on the same reports. The first n_more of them have
+ * the keys `more` as well. */
 static void judge(const char *reports, unsigned n_more, const char *more)
 {
     static struct cluster_config conf;
@@ -30,10 +32,12 @@ static void judge(const char *reports, unsigned n_more, const char *more)
         snprintf(conf.replicas[i].name, sizeof conf.replicas[i].name, "r%u", i + 1);
         conf.replicas[i].identity.b[15] = (uint8_t)(i + 1);
         snprintf(text, sizeof text,
-                 "{\"groups\":[{\"group\":7,\"state\":\"up to date\",\"promised_round\":5,\"commit\":9,\"durable\":9,\"in_stream\":true,"
+                 "{\"groups\":[{\"group\":7,\"state\":\"up to "
+                 "date\",\"promised_round\":5,\"commit\":9,\"durable\":9,\"in_stream\":true,"
                  "\"voters\":[" ID(1) "," ID(2) "," ID(3) "],\"frontends\":[%s]%s}]}",
                  reports, i < n_more ? more : "");
-        views[i] = (struct replica_view){.config = &conf.replicas[i], .status = json_loads(text, 0, NULL)};
+        views[i] =
+            (struct replica_view){.config = &conf.replicas[i], .status = json_loads(text, 0, NULL)};
         assert_non_null(views[i].status);
     }
     volume_view_take(&v, &conf.volumes[0], views);
@@ -47,7 +51,8 @@ static void expect(enum health_level level, int may_fail, const char *first_code
     assert_string_equal(health.n_problems ? health.problem[0].code : "", first_code);
     assert_int_equal(health.level, level);
     assert_int_equal(health.may_fail, may_fail);
-    assert_int_equal(strstr(health.summary, "any 1 may fail") != NULL, level != HEALTH_ERROR && may_fail == 1);
+    assert_int_equal(strstr(health.summary, "any 1 may fail") != NULL,
+                     level != HEALTH_ERROR && may_fail == 1);
 }
 
 static void test_all_is_well(void **state)
@@ -72,14 +77,20 @@ static void test_a_change_of_voters_needs_both_majorities(void **state)
 
 static void test_clients_of_a_standby_wait(void **state)
 {
-    judge(SERVING "," REPORT("fe-2", "standby", "\"connected\":true,\"age_ms\":10,\"waiting_ms\":7000,\"cause\":\"fe-1 is not reached\""), 0, "");
+    judge(SERVING "," REPORT("fe-2", "standby",
+                             "\"connected\":true,\"age_ms\":10,\"waiting_ms\":7000,\"cause\":\"fe-"
+                             "1 is not reached\""),
+          0, "");
     expect(HEALTH_ERROR, 1, "requests_wait");
-    assert_string_equal(health.problem[0].message, "fe-2: requests have waited for 7 s: fe-1 is not reached");
+    assert_string_equal(health.problem[0].message,
+                        "fe-2: requests have waited for 7 s: fe-1 is not reached");
 }
 
 static void test_a_command_keeps_a_front_end_from_serving(void **state)
 {
-    judge(REPORT(TOOL_FRONTEND_NAME, "serving", LIVE) "," REPORT("fe-1", "standby", "\"connected\":true,\"age_ms\":10"), 0, "");
+    judge(REPORT(TOOL_FRONTEND_NAME, "serving",
+                 LIVE) "," REPORT("fe-1", "standby", "\"connected\":true,\"age_ms\":10"),
+          0, "");
     expect(HEALTH_ERROR, 1, "frontend_waiting");
 }
 
@@ -96,7 +107,9 @@ static void test_a_stopped_front_end_matters_if_it_had_clients(void **state)
     judge(REPORT("fe-1", "stopped", "\"age_ms\":90000,\"round\":5,\"clients\":1"), 0, "");
     expect(HEALTH_ERROR, 1, "no_frontend");
     /* An orderly stop of an earlier holder does not hide the crash of a later one. */
-    judge(REPORT("fe-2", "stopped", "\"age_ms\":10,\"round\":4") "," REPORT("fe-1", "serving", "\"age_ms\":10,\"round\":5"), 0, "");
+    judge(REPORT("fe-2", "stopped", "\"age_ms\":10,\"round\":4") "," REPORT(
+              "fe-1", "serving", "\"age_ms\":10,\"round\":5"),
+          0, "");
     expect(HEALTH_ERROR, 1, "no_frontend");
 }
 
@@ -110,7 +123,8 @@ static void test_an_unnamed_front_end_is_forgotten(void **state)
 
 static void test_two_front_ends_of_one_name(void **state)
 {
-    judge(SERVING "," REPORT("fe-1", "standby", "\"connected\":true,\"age_ms\":10,\"process\":2"), 0, "");
+    judge(SERVING "," REPORT("fe-1", "standby", "\"connected\":true,\"age_ms\":10,\"process\":2"),
+          0, "");
     expect(HEALTH_OK, 1, "");
     judge(SERVING "," REPORT("fe-1", "serving", "\"age_ms\":9000,\"process\":2"), 0, "");
     expect(HEALTH_OK, 1, "");

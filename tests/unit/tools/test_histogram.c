@@ -1,5 +1,6 @@
-/* The histogram of durations: its buckets leave out nothing and overlap nowhere, a percentile is what sorting says to
- * within one bucket, and no value is too large. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The histogram of durations: its buckets leave out nothing and overlap nowhere, a percentile is
+ * what sorting says to within one bucket, and no value is too large. */
 #include "tools/bench/histogram.h"
 
 #include <setjmp.h>
@@ -36,7 +37,8 @@ static void test_buckets_tile_all_values(void **state)
     }
     assert_int_equal(histogram_bucket(UINT64_MAX), HISTOGRAM_BUCKETS - 1);
     assert_int_equal(histogram_bucket_last(HISTOGRAM_BUCKETS - 1), UINT64_MAX);
-    assert_int_equal(histogram_bucket((UINT64_C(1) << HISTOGRAM_BITS_MAX) - 1), HISTOGRAM_BUCKETS - 1);
+    assert_int_equal(histogram_bucket((UINT64_C(1) << HISTOGRAM_BITS_MAX) - 1),
+                     HISTOGRAM_BUCKETS - 1);
 }
 
 static void test_small_values_are_exact(void **state)
@@ -116,7 +118,8 @@ static void test_percentiles_are_those_of_sorting(void **state)
 
 static void test_merging_is_adding(void **state)
 {
-    struct histogram *one = calloc(1, sizeof *one), *both = calloc(1, sizeof *both), *part = calloc(1, sizeof *part);
+    struct histogram *one = calloc(1, sizeof *one), *both = calloc(1, sizeof *both),
+                     *part = calloc(1, sizeof *part);
     assert_true(one && both && part);
     for (unsigned i = 0; i < 5000; i++) {
         uint64_t v = rnd() >> (rnd() % 64);
@@ -148,8 +151,12 @@ static void test_ranges_add_up(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_buckets_tile_all_values),          cmocka_unit_test(test_small_values_are_exact), cmocka_unit_test(test_empty),
-        cmocka_unit_test(test_percentiles_are_those_of_sorting), cmocka_unit_test(test_merging_is_adding),      cmocka_unit_test(test_ranges_add_up),
+        cmocka_unit_test(test_buckets_tile_all_values),
+        cmocka_unit_test(test_small_values_are_exact),
+        cmocka_unit_test(test_empty),
+        cmocka_unit_test(test_percentiles_are_those_of_sorting),
+        cmocka_unit_test(test_merging_is_adding),
+        cmocka_unit_test(test_ranges_add_up),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

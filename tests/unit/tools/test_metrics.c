@@ -1,5 +1,6 @@
-/* The page of metrics: what it says of recorded statuses, and that it is valid text format whatever daemons and
- * configuration say. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The page of metrics: what it says of recorded statuses, and that it is valid text format whatever
+ * daemons and configuration say. */
 #include "tools/metrics/metrics.h"
 
 #include "base/util/log.h"
@@ -31,12 +32,14 @@ static const char full_replica[] =
     "it\"}}],\"store\":{\"wal\":{\"head_lsn\":9000,\"durable_lsn\":8000,\"redo_lsn\":"
     "7000,\"tail_lsn\":1000,\"batches\":11,\"bytes\":12288,"
     "\"write_us\":1250,\"torn_batches\":1,\"rotten_batches\":2,\"lost_slots\":3},"
-    "\"slabs_total\":1024,\"slabs_free\":512,\"slabs_reserved\":8,\"overlay_bytes\":77,\"overlay_peak_bytes\":78,"
+    "\"slabs_total\":1024,\"slabs_free\":512,\"slabs_reserved\":8,\"overlay_bytes\":77,\"overlay_"
+    "peak_bytes\":78,"
     "\"leaf_cache_bytes\":88,\"checkpoint\":4,\"checkpoints_done\":6,\"write_back_"
     "bytes\":99,\"bad_blocks\":5,\"repaired_blocks\":4,\"checkpointing\":true,"
     "\"growing\":false},\"counters\":{\"accepts\":1,\"reads\":2,\"catchup_entries\":3,"
     "\"served_entries\":4,\"repairs_open\":5,\"refused\":6,\"blocks_served\":7,"
-    "\"bytes_copied\":8,\"bytes_unchanged\":9,\"memory_bytes\":10,\"memory_held_bytes\":11,\"log_lines_dropped\":12},\"last_disk_error\":{\"text\":\"EIO\","
+    "\"bytes_copied\":8,\"bytes_unchanged\":9,\"memory_bytes\":10,\"memory_held_bytes\":11,\"log_"
+    "lines_dropped\":12},\"last_disk_error\":{\"text\":\"EIO\","
     "\"ago_ms\":60000},\"scrub\":{\"state\":\"running\",\"now\":{\"pass\":2,"
     "\"total_bytes\":1000,\"done_bytes\":250,\"rate_bytes_per_s\":8388608},\"last\":{"
     "\"pass\":1,\"verified_bytes\":5000,\"bad_blocks\":3,\"lost_blocks\":1,"
@@ -44,23 +47,29 @@ static const char full_replica[] =
     "\"repaired_blocks\":2,\"unrepaired_blocks\":1,\"finished_at\":1700000000},"
     "\"groups\":[{\"group\":7,\"passes\":9,\"last_done_at\":1700000001}]}}";
 
-static const char good_replica[] = "{\"version\":\"0.1.0\",\"state\":\"up\",\"uptime_ms\":1,\"groups\":[{\"group\":7,"
-                                   "\"size_bytes\":1073741824,\"state\":\"up to date\",\"promised_round\":5,"
-                                   "\"commit\":1000,\"applied\":990,\"last\":1000,\"durable\":1000,\"in_stream\":true,"
-                                   "\"complete\":true,\"holder\":{\"name\":\"fe-1\",\"remaining_ms\":1900},"
-                                   "\"voters\":[\"00000000-0000-0000-0000-000000000001\",\"00000000-0000-0000-0000-"
-                                   "000000000002\",\"00000000-0000-0000-0000-000000000003\"]}]}";
+static const char good_replica[] =
+    "{\"version\":\"0.1.0\",\"state\":\"up\",\"uptime_ms\":1,\"groups\":[{\"group\":7,"
+    "\"size_bytes\":1073741824,\"state\":\"up to date\",\"promised_round\":5,"
+    "\"commit\":1000,\"applied\":990,\"last\":1000,\"durable\":1000,\"in_stream\":true,"
+    "\"complete\":true,\"holder\":{\"name\":\"fe-1\",\"remaining_ms\":1900},"
+    "\"voters\":[\"00000000-0000-0000-0000-000000000001\",\"00000000-0000-0000-0000-"
+    "000000000002\",\"00000000-0000-0000-0000-000000000003\"]}]}";
 
 static const char full_frontend[] =
-    "{\"name\":\"fe-1\",\"version\":\"0.1.0\",\"uptime_ms\":4000,\"clients\":2,\"requests\":300,\"errors\":1,\"payload_"
-    "bytes\":4096,\"memory_bytes\":8192,\"memory_held_bytes\":16384,\"log_lines_dropped\":13,\"volumes\":["
+    "{\"name\":\"fe-1\",\"version\":\"0.1.0\",\"uptime_ms\":4000,\"clients\":2,\"requests\":300,"
+    "\"errors\":1,\"payload_"
+    "bytes\":4096,\"memory_bytes\":8192,\"memory_held_bytes\":16384,\"log_lines_dropped\":13,"
+    "\"volumes\":["
     "{\"name\":\"vol "
-    "\\\"0\\\"\",\"state\":\"attached\",\"requests\":3,\"requests_failed\":1,\"sessions\":2,\"entries\":50,\"reads\":"
+    "\\\"0\\\"\",\"state\":\"attached\",\"requests\":3,\"requests_failed\":1,\"sessions\":2,"
+    "\"entries\":50,\"reads\":"
     "60,\"read_hedges\":7,\"read_retries\":8,"
-    "\"trace\":{\"every\":64,\"writes\":9,\"prepare_us\":30,\"checksum_us\":4,\"quorum_us\":1800,\"reply_us\":5,\"samples\":[]},"
+    "\"trace\":{\"every\":64,\"writes\":9,\"prepare_us\":30,\"checksum_us\":4,\"quorum_us\":1800,"
+    "\"reply_us\":5,\"samples\":[]},"
     "\"no_space\":false,\"chosen\":1000,\"in_flight\":4,\"retained_bytes\":123,\"replicas\":["
     "{\"name\":\"replica-2\",\"link\":\"waiting\",\"stream\":\"down\",\"acked\":1,\"connects\":9},"
-    "{\"name\":\"replica-2\",\"link\":\"up\",\"stream\":\"open\",\"acked\":999,\"applied\":998,\"lag\":1,\"free_"
+    "{\"name\":\"replica-2\",\"link\":\"up\",\"stream\":\"open\",\"acked\":999,\"applied\":998,"
+    "\"lag\":1,\"free_"
     "slabs\":2,\"unsent_bytes\":3,\"connects\":4,\"reads\":5,"
     "\"reads_outstanding\":6,\"reads_bad\":7,\"reads_hedged\":8,\"read_us\":900,"
     "\"traced_acks\":9,\"traced_ack_us\":1700,\"traced_decided\":3}]},{\"name\":\"vol "
@@ -95,7 +104,8 @@ static void sheet_make(struct sheet *s, const char *const replica[4], const char
         struct replica_config *c = &s->conf.replicas[i];
         snprintf(c->name, sizeof c->name, "replica-%u", i + 1);
         c->identity.b[15] = (uint8_t)(i + 1);
-        s->replicas[i] = (struct replica_view){.config = c, .process.state = PROCESS_RUNNING, .status = parsed(replica[i])};
+        s->replicas[i] = (struct replica_view){
+            .config = c, .process.state = PROCESS_RUNNING, .status = parsed(replica[i])};
     }
     snprintf(s->conf.volumes[0].name, sizeof s->conf.volumes[0].name, "vol0");
     s->conf.volumes[0].group = 7;
@@ -103,8 +113,13 @@ static void sheet_make(struct sheet *s, const char *const replica[4], const char
     s->conf.volumes[0].n_replicas = 3;
     for (uint32_t i = 0; i < 3; i++)
         s->conf.volumes[0].replica[i] = i;
-    s->in = (struct metrics_input){.conf = &s->conf, .replicas = s->replicas, .n_frontends = 1, .config_ok = true, .scrape_seconds = 0.125};
-    snprintf(s->in.frontends[0].name, sizeof s->in.frontends[0].name, "unix:/run/a\\b\"c\nd\x01\xff");
+    s->in = (struct metrics_input){.conf = &s->conf,
+                                   .replicas = s->replicas,
+                                   .n_frontends = 1,
+                                   .config_ok = true,
+                                   .scrape_seconds = 0.125};
+    snprintf(s->in.frontends[0].name, sizeof s->in.frontends[0].name,
+             "unix:/run/a\\b\"c\nd\x01\xff");
     s->in.frontends[0].status = parsed(frontend);
 }
 
@@ -124,8 +139,8 @@ static void series_of(const char *line, char *buf, size_t cap)
     snprintf(buf, cap, "%.*s", (int)(end - line), line);
 }
 
-/* Every line is one of three kinds; a name's HELP and TYPE come once, together, before its samples, which follow each
- * other; no series comes twice. */
+/* Every line is one of three kinds; a name's HELP and TYPE come once, together, before its samples,
+ * which follow each other; no series comes twice. */
 static void check_format(const struct sheet *s)
 {
     char name[128] = "", head[160], series[1024], other[1024];
@@ -138,7 +153,8 @@ static void check_format(const struct sheet *s)
             assert_true(i + 2 < s->n && strncmp(s->line[i + 1], head, strlen(head)) == 0);
             const char *type = s->line[i + 1] + strlen(head);
             assert_true(strcmp(type, "gauge") == 0 || strcmp(type, "counter") == 0);
-            assert_int_equal(strcmp(type, "counter") == 0, strlen(name) > 6 && strcmp(name + strlen(name) - 6, "_total") == 0);
+            assert_int_equal(strcmp(type, "counter") == 0,
+                             strlen(name) > 6 && strcmp(name + strlen(name) - 6, "_total") == 0);
             snprintf(head, sizeof head, "# HELP %s ", name);
             for (unsigned k = 0; k < i; k++)
                 assert_true(strncmp(s->line[k], head, strlen(head)) != 0);
@@ -146,9 +162,10 @@ static void check_format(const struct sheet *s)
             assert_true(s->line[i + 1][0] != '#');
             continue;
         }
-        if (!matches("^qbd_[a-z_]+[{]cluster=\"[0-9a-f-]{36}\"(,[a-z]+=\"([^\"\\]|\\\\[\\\"n])*\")*[}] "
-                     "(-?[0-9]+([.][0-9]+)?(e[+-][0-9]+)?)$",
-                     l))
+        if (!matches(
+                "^qbd_[a-z_]+[{]cluster=\"[0-9a-f-]{36}\"(,[a-z]+=\"([^\"\\]|\\\\[\\\"n])*\")*[}] "
+                "(-?[0-9]+([.][0-9]+)?(e[+-][0-9]+)?)$",
+                l))
             fail_msg("no sample: %s", l);
         assert_true(strncmp(l, name, strlen(name)) == 0 && l[strlen(name)] == '{');
         series_of(l, series, sizeof series);
@@ -185,7 +202,8 @@ static void sheet_free(struct sheet *s)
     free(s->text);
 }
 
-/* The value of the one series of that name which has all these labels, as text; "": there is none. */
+/* The value of the one series of that name which has all these labels, as text; "": there is none.
+ */
 static const char *value(const struct sheet *s, const char *name, const char *labels)
 {
     const char *found = "";
@@ -252,7 +270,8 @@ static void says_what_the_statuses_say(void **state)
         {"qbd_replica_scrub_done_bytes", "", "250"},
         {"qbd_replica_scrub_last_divergent_blocks", "", "1"},
         {"qbd_replica_scrub_last_unrepaired_blocks", "", "1"},
-        {"qbd_replica_scrub_last_completed_timestamp_seconds", "volume=\"vol0\",replica=\"replica-2\"", "1700000001"},
+        {"qbd_replica_scrub_last_completed_timestamp_seconds",
+         "volume=\"vol0\",replica=\"replica-2\"", "1700000001"},
         {"qbd_replica_state", "replica=\"replica-2\",state=\"resyncing\"", "1"},
         {"qbd_replica_state", "replica=\"replica-1\",state=\"up_to_date\"", "1"},
         {"qbd_replica_behind_slots", "replica=\"replica-2\"", "110"},
@@ -269,7 +288,8 @@ static void says_what_the_statuses_say(void **state)
         {"qbd_frontend_volume_state", "state=\"attached\"", "1"},
         {"qbd_frontend_volume_state", "state=\"held\"", "0"},
         {"qbd_frontend_volume_no_space", "volume=\"vol \\\"0\\\"\"", "0"},
-        {"qbd_frontend_peer_up", "peer=\"replica-2\"", "1"}, /* of two of that name, the one that is connected */
+        {"qbd_frontend_peer_up", "peer=\"replica-2\"",
+         "1"}, /* of two of that name, the one that is connected */
         {"qbd_frontend_peer_connects_total", "", "4"},
         {"qbd_frontend_peer_free_bytes", "", "131072"},
         {"qbd_frontend_peer_read_latency_seconds", "", "0.0009"},
@@ -279,8 +299,10 @@ static void says_what_the_statuses_say(void **state)
     };
     for (size_t i = 0; i < ARRAY_LEN(facts); i++)
         if (strcmp(value(&s, facts[i].name, facts[i].labels), facts[i].want) != 0)
-            fail_msg("%s{%s} is %s, not %s", facts[i].name, facts[i].labels, value(&s, facts[i].name, facts[i].labels), facts[i].want);
-    /* Backslash, quote and newline as the format wants them; a control character and a byte that is no UTF-8 are gone.
+            fail_msg("%s{%s} is %s, not %s", facts[i].name, facts[i].labels,
+                     value(&s, facts[i].name, facts[i].labels), facts[i].want);
+    /* Backslash, quote and newline as the format wants them; a control character and a byte that is
+     * no UTF-8 are gone.
      */
     assert_int_equal(count(&s, "frontend=\"unix:/run/a\\\\b\\\"c\\nd??\""), count(&s, "frontend="));
     sheet_free(&s);
@@ -305,7 +327,9 @@ static void states_are_one_hot(void **state)
         char status[512], label[128];
         struct sheet s;
         snprintf(status, sizeof status,
-                 cases[i].group ? "{\"state\":\"%s\",\"groups\":[{\"group\":7,\"state\":\"%s\",\"commit\":5}]}" : "{\"state\":\"%s\",\"groups\":[]}",
+                 cases[i].group
+                     ? "{\"state\":\"%s\",\"groups\":[{\"group\":7,\"state\":\"%s\",\"commit\":5}]}"
+                     : "{\"state\":\"%s\",\"groups\":[]}",
                  cases[i].daemon, cases[i].group);
         sheet_make(&s, (const char *const[4]){good_replica, status, good_replica, NULL}, NULL);
         sheet_write(&s);
@@ -313,7 +337,8 @@ static void states_are_one_hot(void **state)
         assert_string_equal(value(&s, "qbd_replica_state", label), "1");
         unsigned hot = 0, all = 0;
         for (unsigned k = 0; k < s.n; k++)
-            if (strncmp(s.line[k], "qbd_replica_state{", 18) == 0 && strstr(s.line[k], "replica-2")) {
+            if (strncmp(s.line[k], "qbd_replica_state{", 18) == 0 &&
+                strstr(s.line[k], "replica-2")) {
                 hot += strcmp(strrchr(s.line[k], ' '), " 1") == 0;
                 all++;
             }
@@ -348,14 +373,16 @@ static void who_does_not_answer_has_up_0_and_nothing_else(void **state)
     sheet_free(&s);
 }
 
-/* A learner is not in the configuration before it votes, and its copy is what an operator wants to see. */
+/* A learner is not in the configuration before it votes, and its copy is what an operator wants to
+ * see. */
 static void who_copies_for_a_rebuild_is_there(void **state)
 {
     struct sheet s;
     (void)state;
     sheet_make(&s, (const char *const[4]){good_replica, NULL, good_replica, full_replica}, NULL);
     sheet_write(&s);
-    assert_string_equal(value(&s, "qbd_replica_resync_left_bytes", "replica=\"replica-4\""), "8192");
+    assert_string_equal(value(&s, "qbd_replica_resync_left_bytes", "replica=\"replica-4\""),
+                        "8192");
     assert_string_equal(value(&s, "qbd_replica_resync_left_bytes", ""), "8192");
     sheet_free(&s);
 }
@@ -379,19 +406,25 @@ static void nonsense_makes_a_valid_page(void **state)
     static const char *const nonsense[] = {
         "{}",
         "{\"groups\":7,\"store\":[],\"counters\":\"x\",\"scrub\":1}",
-        "{\"groups\":[7,null,{\"group\":\"7\"},{\"group\":7,\"voters\":[1,2],\"resync\":[],\"holder\":3,\"commit\":\"9\"}"
+        "{\"groups\":[7,null,{\"group\":\"7\"},{\"group\":7,\"voters\":[1,2],\"resync\":[],"
+        "\"holder\":3,\"commit\":\"9\"}"
         "]}",
-        "{\"groups\":[{\"group\":7},{\"group\":7}],\"store\":{\"wal\":null,\"slabs_total\":-1,\"bad_blocks\":1e300}}",
-        "{\"groups\":[{\"group\":7,\"state\":\"a\\nb\",\"commit\":-5,\"holder\":{\"name\":\"x\\\"y\\\\\\nz\\u0001\"}}],"
+        "{\"groups\":[{\"group\":7},{\"group\":7}],\"store\":{\"wal\":null,\"slabs_total\":-1,"
+        "\"bad_blocks\":1e300}}",
+        "{\"groups\":[{\"group\":7,\"state\":\"a\\nb\",\"commit\":-5,\"holder\":{\"name\":"
+        "\"x\\\"y\\\\\\nz\\u0001\"}}],"
         "\"scrub\":{\"now\":null,\"last\":[],\"groups\":{}}}",
         "{\"volumes\":7}",
-        "{\"volumes\":[1,{\"name\":7},{\"name\":\"\"},{\"name\":\"a\"},{\"name\":\"a\",\"replicas\":[]},{\"name\":"
-        "\"b\",\"replicas\":[3,{\"name\":\"r\"},{\"name\":\"r\",\"link\":\"up\"},{\"name\":\"r\",\"link\":\"up\"}]}]}",
+        "{\"volumes\":[1,{\"name\":7},{\"name\":\"\"},{\"name\":\"a\"},{\"name\":\"a\","
+        "\"replicas\":[]},{\"name\":"
+        "\"b\",\"replicas\":[3,{\"name\":\"r\"},{\"name\":\"r\",\"link\":\"up\"},{\"name\":\"r\","
+        "\"link\":\"up\"}]}]}",
     };
     (void)state;
     for (size_t i = 0; i < ARRAY_LEN(nonsense); i++) {
         struct sheet s;
-        sheet_make(&s, (const char *const[4]){nonsense[i], good_replica, full_replica, nonsense[i]}, nonsense[i]);
+        sheet_make(&s, (const char *const[4]){nonsense[i], good_replica, full_replica, nonsense[i]},
+                   nonsense[i]);
         sheet_write(&s);
         assert_string_equal(value(&s, "qbd_replica_up", "replica-1"), "1");
         sheet_free(&s);

@@ -1,5 +1,7 @@
-/* Asking daemons whose names the resolver sits on: it is the one call that has no limit of its own. Pages come all the
- * same, threads do not pile up, and all is as before when the resolver is back. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Asking daemons whose names the resolver sits on: it is the one call that has no limit of its own.
+ * Pages come all the same, threads do not pile up, and all is as before when the resolver is back.
+ */
 #include "tools/metrics/collect.h"
 
 #include <netdb.h>
@@ -21,7 +23,8 @@ static unsigned n_calls, n_inside;
 static bool stuck;
 
 /* In place of the C library's. */
-int getaddrinfo(const char *restrict name, const char *restrict service, const struct addrinfo *restrict hints, struct addrinfo **restrict ret)
+int getaddrinfo(const char *restrict name, const char *restrict service,
+                const struct addrinfo *restrict hints, struct addrinfo **restrict ret)
 {
     pthread_mutex_lock(&lock);
     n_calls++;
@@ -60,7 +63,10 @@ static void write_configuration(char *path)
     assert_non_null(f);
     fprintf(f, "[cluster]\nid = 6f1f6dc6-9c6f-4f5a-9d55-0c3c3a9b8a01\nlease_ms = 2000\n");
     for (unsigned i = 1; i <= REPLICAS; i++)
-        fprintf(f, "[replica r%u]\nidentity = 6f1f6dc6-9c6f-4f5a-9d55-0c3c3a9b%04x\naddress = host%u:1\n", i, i, i);
+        fprintf(
+            f,
+            "[replica r%u]\nidentity = 6f1f6dc6-9c6f-4f5a-9d55-0c3c3a9b%04x\naddress = host%u:1\n",
+            i, i, i);
     fprintf(f, "[volume v]\ngroup = 1\nsize = 1G\nreplicas = r1 r2 r3\n");
     assert_int_equal(fclose(f), 0);
 }
@@ -76,7 +82,8 @@ static void check_page(struct metrics_source *s)
     for (const char *p = text; (p = strstr(p, "_up{")); p++)
         n += strncmp(strchr(p, '}'), "} 0\n", 4) == 0;
     assert_int_equal(n, REPLICAS + FRONTENDS);
-    assert_non_null(strstr(text, "qbd_exporter_scrape_errors{cluster=\"6f1f6dc6-9c6f-4f5a-9d55-0c3c3a9b8a01\"} 64\n"));
+    assert_non_null(strstr(
+        text, "qbd_exporter_scrape_errors{cluster=\"6f1f6dc6-9c6f-4f5a-9d55-0c3c3a9b8a01\"} 64\n"));
     free(text);
 }
 

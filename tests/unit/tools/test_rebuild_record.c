@@ -1,4 +1,6 @@
-/* What qbd volume resize and qbd rebuild write into a local cluster's configuration when both are at work. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What qbd volume resize and qbd rebuild write into a local cluster's configuration when both are
+ * at work. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -64,7 +66,8 @@ static void load(struct cluster_dir *d, const char *dir)
     assert_int_equal(cluster_dir_load(d, &why), 0);
 }
 
-/* The resize looked, then another replica was added and took the place of the first one, and both were written down. */
+/* The resize looked, then another replica was added and took the place of the first one, and both
+ * were written down. */
 static void a_resize_writes_no_replaced_voter_back(void **state)
 {
     static struct cluster_dir d, other, after;
@@ -74,7 +77,11 @@ static void a_resize_writes_no_replaced_voter_back(void **state)
     struct replica_config *fourth;
     assert_non_null(mkdtemp(dir));
     found(&d, dir);
-    b = (struct rebuild){.session = -1, .conf = d.conf, .local = &d, .members = d.founding, .size_blocks = 128 * MIB / BLOCK_SIZE};
+    b = (struct rebuild){.session = -1,
+                         .conf = d.conf,
+                         .local = &d,
+                         .members = d.founding,
+                         .size_blocks = 128 * MIB / BLOCK_SIZE};
     b.volume = &b.conf.volumes[0];
     size_blocks = b.size_blocks;
 

@@ -1,5 +1,7 @@
-/* What qbd rebuild, qbd volume resize and qbd recover do with what the daemons say, step by step. The daemons are a table here: replicas that answer, or not, with what
- * they have of some volumes, and a front end that puts the voters in force it is told. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What qbd rebuild, qbd volume resize and qbd recover do with what the daemons say, step by step.
+ * The daemons are a table here: replicas that answer, or not, with what they have of some volumes,
+ * and a front end that puts the voters in force it is told. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -38,7 +40,8 @@ static struct {
     struct uuid linked[N]; /* whom the front end knows */
     unsigned n_linked, looks, changes;
     struct uuid recovered;
-    unsigned durable_at; /* from this look on every disk has the membership that its replica knows; 0: as the parts say */
+    unsigned durable_at; /* from this look on every disk has the membership that its replica knows;
+                            0: as the parts say */
     uint64_t now;
     const char *talks_to;
     void (*at_look)(void);
@@ -100,18 +103,20 @@ static json_t *replica_says(unsigned i)
         bool copies = is_resyncing(p);
         if (w.durable_at && w.looks >= w.durable_at)
             p->durable = 0;
-        json_t *g = json_pack("{s:i, s:s, s:b, s:i, s:i, s:I, s:o}", "group", (int)v + 1, "state",
-                              p->retired ? "not a member"
-                              : copies   ? "resyncing"
-                                         : "up to date",
-                              "complete", p->complete && !copies, "membership_slot", (int)p->knows.slot, "membership_durable_slot",
-                              p->durable ? p->durable : (int)p->knows.slot, "size_bytes", (json_int_t)(VOLUME_BLOCKS + w.grown_blocks) * BLOCK_SIZE, "voters",
-                              ids(&p->knows));
+        json_t *g = json_pack(
+            "{s:i, s:s, s:b, s:i, s:i, s:I, s:o}", "group", (int)v + 1, "state",
+            p->retired ? "not a member"
+            : copies   ? "resyncing"
+                       : "up to date",
+            "complete", p->complete && !copies, "membership_slot", (int)p->knows.slot,
+            "membership_durable_slot", p->durable ? p->durable : (int)p->knows.slot, "size_bytes",
+            (json_int_t)(VOLUME_BLOCKS + w.grown_blocks) * BLOCK_SIZE, "voters", ids(&p->knows));
         if (w.pending)
             json_object_set_new(g, "uncommitted_voters", ids(&p->knows));
         json_object_set_new(g, "commit", json_integer(p->log));
         json_object_set_new(g, "last", json_integer(p->log));
-        json_object_set_new(g, "whole", json_pack("{s:i, s:s, s:i}", "round", 1, "proposer", "", "slot", p->log));
+        json_object_set_new(
+            g, "whole", json_pack("{s:i, s:s, s:i}", "round", 1, "proposer", "", "slot", p->log));
         json_array_append_new(groups, g);
     }
     return json_pack("{s:s, s:o}", "state", "up", "groups", groups);
@@ -124,15 +129,19 @@ static json_t *frontend_says(void)
         json_t *links = json_array();
         for (unsigned i = 0; i < w.n_linked; i++) {
             char text[37];
-            json_array_append_new(links,
-                                  json_pack("{s:s, s:s}", "identity", uuid_format(&w.linked[i], text), "link", w.up[w.linked[i].b[0] - 1] ? "up" : "down"));
+            json_array_append_new(links, json_pack("{s:s, s:s}", "identity",
+                                                   uuid_format(&w.linked[i], text), "link",
+                                                   w.up[w.linked[i].b[0] - 1] ? "up" : "down"));
         }
-        json_array_append_new(volumes, json_pack("{s:s, s:s, s:o}", "name", w.b.conf.volumes[v].name, "state", "attached", "replicas", links));
+        json_array_append_new(volumes,
+                              json_pack("{s:s, s:s, s:o}", "name", w.b.conf.volumes[v].name,
+                                        "state", "attached", "replicas", links));
     }
     return json_pack("{s:o}", "volumes", volumes);
 }
 
-json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target, unsigned timeout_ms, struct why *why)
+json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
+                      unsigned timeout_ms, struct why *why)
 {
     int i = index_of(address);
     (void)cluster, (void)target, (void)timeout_ms;
@@ -149,7 +158,8 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
     return NULL;
 }
 
-int client_open(struct client *c, const char *address, const struct uuid *cluster, const struct uuid *target, unsigned timeout_ms, struct why *why)
+int client_open(struct client *c, const char *address, const struct uuid *cluster,
+                const struct uuid *target, unsigned timeout_ms, struct why *why)
 {
     (void)c, (void)cluster, (void)target, (void)timeout_ms;
     w.talks_to = address;
@@ -168,7 +178,8 @@ static void put_in_force(unsigned v, const struct membership *m)
         }
 }
 
-int client_call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret, struct why *why)
+int client_call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
+                struct why *why)
 {
     (void)c;
     *ret = (struct msg){.type = answer};
@@ -187,7 +198,8 @@ int client_call(struct client *c, const struct msg *m, enum msg_type answer, str
     } else if (m->type == MSG_CREATE) {
         struct part *p = &w.part[m->group - 1][index_of(w.talks_to)];
         if (!p->has)
-            *p = (struct part){.has = true, .complete = true, .knows = m->u.create.membership, .log = 100};
+            *p = (struct part){
+                .has = true, .complete = true, .knows = m->u.create.membership, .log = 100};
     } else if (m->type == MSG_MEMBERS && m->u.members.verb == MEMBERS_CHANGE) {
         for (unsigned i = 0; i < m->u.members.membership.n_voters; i++)
             if (is_resyncing(&w.part[m->group - 1][m->u.members.membership.voter[i].b[0] - 1]))
@@ -198,7 +210,8 @@ int client_call(struct client *c, const struct msg *m, enum msg_type answer, str
         put_in_force((unsigned)m->group - 1, &m->u.members.membership);
     } else if (m->type == MSG_RECOVER) {
         struct part *p = &w.part[m->group - 1][index_of(w.talks_to)];
-        p->knows = (struct membership){.slot = (uint64_t)++p->log, .n_voters = 1, .voter = {m->target}};
+        p->knows =
+            (struct membership){.slot = (uint64_t)++p->log, .n_voters = 1, .voter = {m->target}};
         p->durable = 1; /* the record that it is committed comes later */
         w.durable_at = w.looks + 3;
         w.recovered = m->target;
@@ -276,7 +289,8 @@ static struct membership voters(uint64_t slot, unsigned a, unsigned b, unsigned 
 static void found(unsigned v, struct membership m)
 {
     for (unsigned i = 0; i < m.n_voters; i++)
-        w.part[v][m.voter[i].b[0] - 1] = (struct part){.has = true, .complete = true, .knows = m, .log = 100};
+        w.part[v][m.voter[i].b[0] - 1] =
+            (struct part){.has = true, .complete = true, .knows = m, .log = 100};
 }
 
 /* vol0 and vol1 of replicas 1 to 3; the file names n_replicas of them. */
@@ -296,7 +310,8 @@ static void begin(unsigned n_volumes, unsigned n_replicas)
         snprintf(r->address, sizeof r->address, "r%u:7000", i + 1);
     }
     for (unsigned v = 0; v < n_volumes; v++) {
-        w.b.conf.volumes[v] = (struct volume_config){.group = v + 1, .size_bytes = 1 << 26, .n_replicas = 3, .replica = {0, 1, 2}};
+        w.b.conf.volumes[v] = (struct volume_config){
+            .group = v + 1, .size_bytes = 1 << 26, .n_replicas = 3, .replica = {0, 1, 2}};
         snprintf(w.b.conf.volumes[v].name, sizeof w.b.conf.volumes[v].name, "vol%u", v);
         if (v < 2) /* nobody has created the third one */
             found(v, voters(5, 1, 2, 3));
@@ -340,17 +355,20 @@ static void refused(struct rebuild_arguments a, const char *for_what)
     assert_int_equal(w.changes, 0);
 }
 
-/* It believes that it votes: after a recovery from replica 1 its blocks may be of another history, under good checksums. */
+/* It believes that it votes: after a recovery from replica 1 its blocks may be of another history,
+ * under good checksums. */
 static void who_was_given_up_is_formatted_anew(void **state)
 {
     (void)state;
     begin(1, 3);
     found(0, (struct membership){.slot = 151, .n_voters = 1, .voter = {id(1)}});
     refused((struct rebuild_arguments){.add = "replica-2"}, "Format it anew");
-    refused((struct rebuild_arguments){.lost = "replica-1", .onto = "replica-2", .live = true}, "Format it anew");
+    refused((struct rebuild_arguments){.lost = "replica-1", .onto = "replica-2", .live = true},
+            "Format it anew");
     begin(2, 3);
     found(0, (struct membership){.slot = 151, .n_voters = 1, .voter = {id(1)}});
-    refused((struct rebuild_arguments){.add = "replica-2", .volume = "vol0"}, "Let another replica join"); /* it is needed for vol1 */
+    refused((struct rebuild_arguments){.add = "replica-2", .volume = "vol0"},
+            "Let another replica join"); /* it is needed for vol1 */
 }
 
 /* It has the entry that voted it out, and so everything before it. */
@@ -361,7 +379,10 @@ static void who_knows_that_it_was_voted_out_may_vote_again(void **state)
     begin(1, 4);
     found(0, voters(25, 1, 2, 3));
     w.part[0][3] = w.part[0][0];
-    assert_int_equal(rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-4", .live = true}, &why), 0);
+    assert_int_equal(
+        rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-4", .live = true},
+                &why),
+        0);
     assert_true(vote(0, 1, 2, 4));
 }
 
@@ -372,7 +393,8 @@ static void a_learner_that_knew_more_is_formatted_anew(void **state)
     (void)state;
     begin(1, 4);
     found(0, (struct membership){.slot = 151, .n_voters = 1, .voter = {id(1)}});
-    w.part[0][3] = (struct part){.has = true, .complete = true, .knows = voters(5, 1, 2, 3), .log = 200};
+    w.part[0][3] =
+        (struct part){.has = true, .complete = true, .knows = voters(5, 1, 2, 3), .log = 200};
     refused((struct rebuild_arguments){.add = "replica-4"}, "Format it anew");
     w.part[0][3].log = 150; /* all of it was before that */
     assert_int_equal(rebuild((struct rebuild_arguments){.add = "replica-4"}, &why), 0);
@@ -383,7 +405,8 @@ static void a_learner_that_knew_more_is_formatted_anew(void **state)
 static int recover(const char *from)
 {
     char path[] = "/tmp/qbd-recover-XXXXXX";
-    const char *argv[] = {"recover", "--cluster", path, "--from", from, "--i-accept-data-loss", NULL};
+    const char *argv[] = {"recover", "--cluster", path, "--from", from, "--i-accept-data-loss",
+                          NULL};
     int fd = mkstemp(path);
     FILE *f = fdopen(fd, "w");
     assert_non_null(f);
@@ -425,7 +448,8 @@ static void a_lost_identity_is_replaced_where_it_votes(void **state)
     assert_int_equal(rebuild((struct rebuild_arguments){.lost = text_of(3)}, &why), 0);
     assert_true(vote(1, 1, 2, 4));
     assert_int_equal(w.changes, 1);
-    assert_int_equal(rebuild((struct rebuild_arguments){.lost = text_of(3)}, &why), 0); /* given again */
+    assert_int_equal(rebuild((struct rebuild_arguments){.lost = text_of(3)}, &why),
+                     0); /* given again */
     assert_int_equal(w.changes, 1);
 }
 
@@ -442,7 +466,9 @@ static void what_an_interrupted_command_began_is_finished(void **state)
     assert_int_equal(w.changes, 1); /* the front end was asked again, and says when they know */
     assert_non_null(strstr(w.said, "done already"));
     assert_true(vote(0, 1, 2, 4));
-    assert_int_equal(rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-5"}, &why), -1); /* another wish */
+    assert_int_equal(
+        rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-5"}, &why),
+        -1); /* another wish */
 }
 
 /* ---- an old file ---- */
@@ -484,7 +510,8 @@ static void a_former_voter_is_taken_only_by_its_name(void **state)
 static void replica_4_takes_the_place(void)
 {
     if (w.looks == 3)
-        put_in_force(0, &(struct membership){.slot = 5, .n_voters = 3, .voter = {id(1), id(2), id(4)}});
+        put_in_force(
+            0, &(struct membership){.slot = 5, .n_voters = 3, .voter = {id(1), id(2), id(4)}});
 }
 
 /* Two operators, two ideas: three voters were wanted, not four. */
@@ -496,12 +523,14 @@ static void the_second_successor_of_a_lost_disk_is_not_added(void **state)
     lose(3);
     w.part[0][3] = w.part[0][0];
     w.at_look = replica_4_takes_the_place;
-    assert_int_equal(rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-5"}, &why), -1);
+    assert_int_equal(
+        rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-5"}, &why), -1);
     assert_non_null(strstr(why.text, "--add replica-5"));
     assert_true(vote(0, 1, 2, 4));
 }
 
-/* It was taken out a week ago and has its old disk: nobody knows how much it lacks before the front end streams to it. */
+/* It was taken out a week ago and has its old disk: nobody knows how much it lacks before the front
+ * end streams to it. */
 static void a_joiner_that_turns_out_to_lack_much_is_waited_for(void **state)
 {
     struct why why;
@@ -523,14 +552,20 @@ static void a_volume_in_trouble_holds_up_no_other(void **state)
     begin(3, 4);
     w.part[0][1].complete = false;
     lose(3);
-    assert_int_equal(rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-4"}, &why), -1);
+    assert_int_equal(
+        rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-4"}, &why), -1);
     assert_non_null(strstr(w.said, "vol0 is not done"));
     assert_non_null(strstr(why.text, "vol2 is not done"));
     assert_true(vote(0, 1, 2, 3) && vote(1, 1, 2, 4));
     w.part[0][1].complete = true;
-    assert_int_equal(rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-4", .volume = "vol0"}, &why), 0);
+    assert_int_equal(
+        rebuild(
+            (struct rebuild_arguments){.lost = "replica-3", .onto = "replica-4", .volume = "vol0"},
+            &why),
+        0);
     assert_true(vote(0, 1, 2, 4));
-    assert_int_equal(rebuild((struct rebuild_arguments){.lost = "replica-3", .volume = "vol9"}, &why), -1);
+    assert_int_equal(
+        rebuild((struct rebuild_arguments){.lost = "replica-3", .volume = "vol9"}, &why), -1);
     assert_non_null(strstr(why.text, "no volume vol9"));
 }
 
@@ -564,7 +599,9 @@ static void a_resize_without_a_majority_sends_nothing(void **state)
     begin(1, 3);
     lose_majority();
     assert_int_equal(resize(&request, &why), -1);
-    assert_non_null(strstr(why.text, "no majority of its 3 voters answers (replica-2: r2:7000 does not answer, replica-3"));
+    assert_non_null(strstr(
+        why.text,
+        "no majority of its 3 voters answers (replica-2: r2:7000 does not answer, replica-3"));
     assert_false(w.b.change_sent);
     assert_int_equal(w.requests, 0);
     w.up[1] = true;
@@ -577,7 +614,8 @@ static void a_resize_without_an_answer_is_safe_to_repeat(void **state)
     static const struct {
         void (*fault)(void);
         const char *cause;
-    } cases[] = {{lose_majority, "no majority"}, {interrupt, "interrupted"}, {NULL, "no answer in time"}};
+    } cases[] = {
+        {lose_majority, "no majority"}, {interrupt, "interrupted"}, {NULL, "no answer in time"}};
     for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
         struct resize_request request = {.size_blocks = 100, .relative = true};
         struct why why;
@@ -599,7 +637,8 @@ static void a_relative_resize_is_refused_while_a_change_is_pending(void **state)
     struct why why;
     begin(1, 3);
     w.pending = true;
-    assert_int_equal(resize(&(struct resize_request){.size_blocks = 100, .relative = true}, &why), -1);
+    assert_int_equal(resize(&(struct resize_request){.size_blocks = 100, .relative = true}, &why),
+                     -1);
     assert_non_null(strstr(why.text, "still pending"));
     assert_int_equal(w.requests, 0);
 }
@@ -625,7 +664,8 @@ static void a_change_of_voters_without_an_answer_may_still_take_effect(void **st
     assert_int_equal(rebuild((struct rebuild_arguments){.add = "replica-4"}, &why), -1);
     assert_non_null(strstr(why.text, "may still take effect"));
     unsigned requests = w.requests;
-    assert_int_equal(rebuild((struct rebuild_arguments){.remove = "replica-3"}, &why), -1); /* interrupted from the start */
+    assert_int_equal(rebuild((struct rebuild_arguments){.remove = "replica-3"}, &why),
+                     -1); /* interrupted from the start */
     assert_non_null(strstr(why.text, "did not change the voters"));
     assert_int_equal(w.requests, requests);
 }

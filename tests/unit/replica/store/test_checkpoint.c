@@ -1,6 +1,7 @@
-/* Checkpoints, cut and torn: a power cut at every event of every disk, kill -9 at every other; pages torn at every
- * sector while extents, meta or root are on their way; long uncommitted tails over several laps of the WAL; lost slots;
- * rot in roots and in the newest batch. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Checkpoints, cut and torn: a power cut at every event of every disk, kill -9 at every other;
+ * pages torn at every sector while extents, meta or root are on their way; long uncommitted tails
+ * over several laps of the WAL; lost slots; rot in roots and in the newest batch. */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
@@ -39,8 +40,8 @@ static void go_on(struct store_test *t)
 
 /* ---- a crash at every event ---- */
 
-/* Three checkpoints that map, overwrite, trim, free, use again; with uncommitted entries, promises, a cut, a
- * membership. */
+/* Three checkpoints that map, overwrite, trim, free, use again; with uncommitted entries, promises,
+ * a cut, a membership. */
 static void history(struct store_test *t)
 {
     t_promise(t, 0, 3);
@@ -152,7 +153,8 @@ static bool landed(void *user, struct sim_disk *d, uint64_t nth, uint64_t off)
 
 static void to_stage(struct store_test *t, enum stage stage)
 {
-    static const enum checkpoint_state state[] = {CHECKPOINT_FLUSH, CHECKPOINT_META_FLUSH, CHECKPOINT_ROOT};
+    static const enum checkpoint_state state[] = {CHECKPOINT_FLUSH, CHECKPOINT_META_FLUSH,
+                                                  CHECKPOINT_ROOT};
     store_checkpoint(t->store);
     sim_wake(t->sim);
     while (t->store->checkpoint.state != state[stage] || t->store->checkpoint.in_flight == 0)
@@ -174,11 +176,13 @@ static void test_torn_at_every_sector(void **state)
             sim_disk_set_landing(t.meta, landed, &tear);
             uint64_t off;
             for (uint64_t x = 0; x < t.n_extents; x++)
-                sim_disk_set_landing(t_extent(&t, x * t.extent_bytes / SLAB_BYTES, &off), landed, &tear);
+                sim_disk_set_landing(t_extent(&t, x * t.extent_bytes / SLAB_BYTES, &off), landed,
+                                     &tear);
             t_crash(&t, SIM_POWER);
             sim_disk_set_landing(t.meta, NULL, NULL);
             for (uint64_t x = 0; x < t.n_extents; x++)
-                sim_disk_set_landing(t_extent(&t, x * t.extent_bytes / SLAB_BYTES, &off), NULL, NULL);
+                sim_disk_set_landing(t_extent(&t, x * t.extent_bytes / SLAB_BYTES, &off), NULL,
+                                     NULL);
             t_start_ok(&t);
             assert_int_equal(t.bad_reported, 0);
             go_on(&t);
@@ -269,8 +273,8 @@ static void test_a_long_tail_leaves_room(void **state)
     }
 }
 
-/* More waits for its commit than may: no checkpoint helps, and none is made in vain for ever. But there is room for what brings the commit, however often
- * that is tried, and then for everybody. */
+/* More waits for its commit than may: no checkpoint helps, and none is made in vain for ever. But
+ * there is room for what brings the commit, however often that is tried, and then for everybody. */
 static void test_tails_that_are_too_long(void **state)
 {
     struct store_test t;
@@ -288,7 +292,8 @@ static void test_tails_that_are_too_long(void **state)
     for (uint64_t round = 1; round < 20000; round++) {
         t_promise(&t, 1, round);
         t_settle(&t);
-        assert_true(wal_room(t.store->wal) > t.wal_bytes / 64); /* what session starts are let in with */
+        assert_true(wal_room(t.store->wal) >
+                    t.wal_bytes / 64); /* what session starts are let in with */
     }
     for (unsigned i = 0; i < 5; i++) {
         t_crash(&t, SIM_POWER);
@@ -327,7 +332,8 @@ static void test_lost_uncommitted_slot(void **state)
     assert_int_equal(t.group[0].lost[0], 3);
     t_commit(&t, 0, 1);
     t_commit(&t, 0, 2);
-    /* The name outlives the WAL that held the value: rot is never forgotten, nor silently shortened. */
+    /* The name outlives the WAL that held the value: rot is never forgotten, nor silently
+     * shortened. */
     laps(&t, 40);
     assert_true(place.desc_lsn < t.store->root->tail_lsn);
     t_crash(&t, SIM_POWER);
@@ -345,8 +351,8 @@ static void test_lost_uncommitted_slot(void **state)
     t_free(&t);
 }
 
-/* Committed by a durable record, written back in part, but in no checkpoint, and then its value rots: applied stops
- * before it; what the disk has of later entries is found by its checksum. */
+/* Committed by a durable record, written back in part, but in no checkpoint, and then its value
+ * rots: applied stops before it; what the disk has of later entries is found by its checksum. */
 static void test_lost_committed_slot(void **state)
 {
     struct store_test t;
@@ -387,7 +393,8 @@ static void test_lost_committed_slot(void **state)
     t_free(&t);
 }
 
-/* A value that was copied forward stands twice until the next root: the loss of one costs nothing. */
+/* A value that was copied forward stands twice until the next root: the loss of one costs nothing.
+ */
 static void test_lost_copy(void **state)
 {
     struct store_test t;
@@ -412,8 +419,8 @@ static void test_lost_copy(void **state)
     t_free(&t);
 }
 
-/* The root that came of the copy is durable, the redo position beyond the original, and then the copy rots: the original counts, and holds the log's tail
- * until there is a new copy. */
+/* The root that came of the copy is durable, the redo position beyond the original, and then the
+ * copy rots: the original counts, and holds the log's tail until there is a new copy. */
 static void test_lost_copy_behind_a_root(void **state)
 {
     struct store_test t;
@@ -447,7 +454,8 @@ static void test_lost_copy_behind_a_root(void **state)
         t_checkpoint(&t);
         assert_int_equal(t.fatal, 0);
         assert_int_equal(log_slot(store_group(t.store, 1), 1)->place.desc_lsn, original.desc_lsn);
-        assert_true(t.store->root->tail_lsn <= original.desc_lsn && t.store->root->redo_lsn >= redo);
+        assert_true(t.store->root->tail_lsn <= original.desc_lsn &&
+                    t.store->root->redo_lsn >= redo);
     }
     assert_true(t.store->checkpoints_done >= done + 10);
     t_crash(&t, SIM_POWER);
@@ -492,7 +500,8 @@ static void crash_and_rot_newest(struct store_test *t, unsigned batches)
     }
 }
 
-/* The newest batch of an idle store rots: nothing tells it from a torn one, but the checkpoint knows what it held. */
+/* The newest batch of an idle store rots: nothing tells it from a torn one, but the checkpoint
+ * knows what it held. */
 static void test_rot_of_newest_batch(void **state)
 {
     for (unsigned uncommitted = 0; uncommitted < 2; uncommitted++) {
@@ -523,8 +532,8 @@ static void test_rot_of_newest_batch(void **state)
     }
 }
 
-/* The rotten batches held a cut, and what was chosen in its place: entries that nobody chose do not come back, neither as
- * committed ones nor behind them. */
+/* The rotten batches held a cut, and what was chosen in its place: entries that nobody chose do not
+ * come back, neither as committed ones nor behind them. */
 static void test_rot_of_a_cut(void **state)
 {
     for (unsigned more = 0; more < 3; more++) {
@@ -579,8 +588,8 @@ static void test_rot_behind_a_cut(void **state)
     t_free(&t);
 }
 
-/* Something of everything, a checkpoint that has all of it, and some of the newest batches rot, again and again: nothing
- * that was durable is forgotten, and nothing that was cut comes back. */
+/* Something of everything, a checkpoint that has all of it, and some of the newest batches rot,
+ * again and again: nothing that was durable is forgotten, and nothing that was cut comes back. */
 static void test_rot_of_newest_batches_at_random(void **state)
 {
     for (uint64_t seed = 9500; seed < 9540; seed++) {
@@ -616,8 +625,8 @@ static void test_rot_of_newest_batches_at_random(void **state)
     }
 }
 
-/* The log ends before the checkpoint's position, and what is written there next lies across it: that is no place to begin
- * at any more. */
+/* The log ends before the checkpoint's position, and what is written there next lies across it:
+ * that is no place to begin at any more. */
 static void test_a_batch_across_the_old_position(void **state)
 {
     unsigned across = 0;
@@ -660,8 +669,8 @@ static void test_a_batch_across_the_old_position(void **state)
     assert_true(across > 0);
 }
 
-/* A value that was lost is given up by the operator, and what stood behind it with it: that so much had been chosen once
- * is no word about what comes in its place. */
+/* A value that was lost is given up by the operator, and what stood behind it with it: that so much
+ * had been chosen once is no word about what comes in its place. */
 static void test_a_commit_that_was_given_up(void **state)
 {
     struct store_test t;
@@ -691,7 +700,8 @@ static void test_a_commit_that_was_given_up(void **state)
     struct wal_batch b;
     t_crash(&t, SIM_KILL);
     sim_disk_peek(t.wal, newest.prev_lsn % t.wal_bytes, &b, sizeof b);
-    sim_disk_flip(t.wal, b.prev_lsn % t.wal_bytes + 30, 1); /* the one behind it says what it held */
+    sim_disk_flip(t.wal, b.prev_lsn % t.wal_bytes + 30,
+                  1); /* the one behind it says what it held */
     assert_int_equal(t_start(&t), 0);
     assert_int_equal(t.group[0].found_promised, 10);
     assert_int_equal(t.group[0].last, 79);
@@ -699,7 +709,8 @@ static void test_a_commit_that_was_given_up(void **state)
     t_free(&t);
 }
 
-/* The newest root rots: either the store starts from the one before and has everything, or it refuses. */
+/* The newest root rots: either the store starts from the one before and has everything, or it
+ * refuses. */
 static void test_rot_of_newest_root(void **state)
 {
     unsigned started = 0, refused = 0;
@@ -737,8 +748,8 @@ static bool nothing_landed(void *user, struct sim_disk *d, uint64_t nth, uint64_
     return false;
 }
 
-/* What is not durable is lost, all of it, after the WAL went round: a root that was believed too early would leave the
- * one before, whose WAL is overwritten. */
+/* What is not durable is lost, all of it, after the WAL went round: a root that was believed too
+ * early would leave the one before, whose WAL is overwritten. */
 static void test_only_what_is_durable_counts(void **state)
 {
     for (uint64_t seed = 9800; seed < 9816; seed++) {
@@ -748,7 +759,8 @@ static void test_only_what_is_durable_counts(void **state)
         sim_disk_set_landing(t.meta, nothing_landed, NULL);
         sim_disk_set_landing(t.wal, nothing_landed, NULL);
         for (uint64_t x = 0; x < t.n_extents; x++)
-            sim_disk_set_landing(t_extent(&t, x * t.extent_bytes / SLAB_BYTES, &off), nothing_landed, NULL);
+            sim_disk_set_landing(t_extent(&t, x * t.extent_bytes / SLAB_BYTES, &off),
+                                 nothing_landed, NULL);
         laps(&t, 40 + (unsigned)(sim_rand(t.world) % 20));
         t_crash(&t, SIM_POWER);
         t_start_ok(&t);
@@ -764,8 +776,8 @@ static bool full(struct store_test *t)
     return !store_has_room(t->store);
 }
 
-/* The tail moves far with one root; then the ring is filled to the brim while no other checkpoint comes about. The root
- * before would find its WAL overwritten. */
+/* The tail moves far with one root; then the ring is filled to the brim while no other checkpoint
+ * comes about. The root before would find its WAL overwritten. */
 static void test_root_is_durable_before_the_wal_is_overwritten(void **state)
 {
     struct store_test t;
@@ -788,8 +800,8 @@ static void test_root_is_durable_before_the_wal_is_overwritten(void **state)
     t_free(&t);
 }
 
-/* A slow read from before the freeze, of blocks that the checkpoint overwrites in place: it is over before they are
- * written (the simulated disk asserts it), and sees one image. */
+/* A slow read from before the freeze, of blocks that the checkpoint overwrites in place: it is over
+ * before they are written (the simulated disk asserts it), and sees one image. */
 static void test_slow_reads_hold_up_write_back(void **state)
 {
     struct store_test t;
@@ -808,7 +820,9 @@ static void test_slow_reads_hold_up_write_back(void **state)
     t_run(&t, 500 * NS_PER_MS);
     assert_int_equal(t.reads, 1);
     assert_int_equal(t.store->checkpoint.state, CHECKPOINT_COMMIT);
-    t_read(&t, 0, 0, 64); /* a newer one sees the frozen overlay, and the disk only where nothing is written */
+    t_read(
+        &t, 0, 0,
+        64); /* a newer one sees the frozen overlay, and the disk only where nothing is written */
     t_read_settle(&t);
     t_checkpoint(&t);
     t_check_image(&t, 0);
@@ -854,7 +868,8 @@ static void test_creation_during_a_checkpoint(void **state)
         while (t.store->checkpoint.state == CHECKPOINT_IDLE)
             assert_true(sim_step(t.world));
         t_create(&t, 100);
-        t_append(&t, 2, ENTRY_WRITE, 7, 7); /* takes a region while the region table is about to be written */
+        t_append(&t, 2, ENTRY_WRITE, 7,
+                 7); /* takes a region while the region table is about to be written */
         t_settle(&t);
         t_commit(&t, 2, 1);
         if (t.store->checkpoint.state != CHECKPOINT_IDLE && stage != STAGE_ROOT)
@@ -893,7 +908,8 @@ static void test_membership(void **state)
     t_free(&t);
 }
 
-/* Two in the log, and nothing on disk of a commit: the second was proposed when the first was committed (P9). */
+/* Two in the log, and nothing on disk of a commit: the second was proposed when the first was
+ * committed (P9). */
 static void test_a_membership_confirms_for_the_one_before(void **state)
 {
     struct store_test t;
@@ -912,8 +928,9 @@ static void test_a_membership_confirms_for_the_one_before(void **state)
     t_free(&t);
 }
 
-/* That a membership is committed outlives the process without a checkpoint, and without an entry behind it: the voters that
- * it replaces may be gone for good, and an uncommitted one would still ask for them. */
+/* That a membership is committed outlives the process without a checkpoint, and without an entry
+ * behind it: the voters that it replaces may be gone for good, and an uncommitted one would still
+ * ask for them. */
 static void test_a_committed_membership_is_written_down_at_once(void **state)
 {
     struct store_test t;

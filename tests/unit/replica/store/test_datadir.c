@@ -1,5 +1,7 @@
-/* A replica's data directory on a real file system: an interrupted format can be made anew, whatever holds data is never formatted over, and what is
- * refused is refused with a sentence that says what to do. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A replica's data directory on a real file system: an interrupted format can be made anew,
+ * whatever holds data is never formatted over, and what is refused is refused with a sentence that
+ * says what to do. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -125,7 +127,8 @@ static void format_makes_what_open_takes(void **state)
     struct stat st;
     static uint8_t wal[4 * MIB], zeroes[4 * MIB];
     fresh("plain");
-    struct datadir_geometry g = {.wal_bytes = 65 * MIB, .extent_bytes = 66 * MIB, .capacity_bytes = 200 * MIB};
+    struct datadir_geometry g = {
+        .wal_bytes = 65 * MIB, .extent_bytes = 66 * MIB, .capacity_bytes = 200 * MIB};
     assert_int_equal(format(&g), 0);
     assert_int_equal(stat(data, &st), 0);
     assert_int_equal(st.st_mode & 0777, 0700); /* volumes' contents are nobody else's business */
@@ -144,7 +147,8 @@ static void format_makes_what_open_takes(void **state)
     assert_int_equal(d.shard[0].wal->size_bytes, 65 * MIB);
     assert_int_equal(d.shard[0].n_extents, 1);
     assert_int_equal(d.shard[0].extents[0]->size_bytes, 66 * MIB);
-    assert_true(stat(file("extents/00000"), &st) == 0 && (uint64_t)st.st_blocks * 512 >= 66 * MIB); /* allocated, not a hole */
+    assert_true(stat(file("extents/00000"), &st) == 0 &&
+                (uint64_t)st.st_blocks * 512 >= 66 * MIB); /* allocated, not a hole */
 
     /* All of it is locked, so that no other daemon comes near. */
     static const char *const names[] = {"superblock", "wal", "meta", "extents/00000"};
@@ -181,7 +185,8 @@ static void impossible_geometries_are_refused(void **state)
         {{64 * MIB, 65537 * MIB, 0, 0}, "the extents' size must be"},
         {{64 * MIB, 64 * MIB + 512, 0, 0}, "the extents' size must be a multiple of 1 MiB"},
         {{64 * MIB, 64 * MIB, 63 * MIB, 0}, "the capacity must be at least one extent"},
-        {{64 * MIB, 64 * MIB, 127 * MIB, 2}, "the capacity must be at least one extent for each shard"},
+        {{64 * MIB, 64 * MIB, 127 * MIB, 2},
+         "the capacity must be at least one extent for each shard"},
         {{64 * MIB, 64 * MIB, 9 * 1024 * 1024 * MIB, 2}, "this capacity takes --shards 3"},
         {{64 * MIB, 64 * MIB, 65 * 1024 * 1024 * MIB, 16}, "the capacity must be at most 64 TiB"},
         {{64 * MIB, 64 * MIB, 0, SHARDS_MAX + 1}, "a replica has at most 16 shards"},
@@ -196,8 +201,16 @@ static void impossible_geometries_are_refused(void **state)
 
 /* ---- a format that ends early ---- */
 
-/* The n-th of: 4 devices made, so many writes of meta, a flush, the root, 4 copies of the superblock. */
-enum { CREATES = 4, META_WRITES = 128, FLUSH = CREATES + META_WRITES + 1, ROOT, FIRST_COPY, STEPS = FIRST_COPY + 3 };
+/* The n-th of: 4 devices made, so many writes of meta, a flush, the root, 4 copies of the
+ * superblock. */
+enum {
+    CREATES = 4,
+    META_WRITES = 128,
+    FLUSH = CREATES + META_WRITES + 1,
+    ROOT,
+    FIRST_COPY,
+    STEPS = FIRST_COPY + 3
+};
 
 static struct {
     struct io_vtable io;
@@ -223,7 +236,8 @@ static void cut_create(struct dir *d, const char *name, uint64_t bytes, struct d
         leave();
 }
 
-static void cut_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, unsigned flags, struct io_op *op)
+static void cut_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                      unsigned flags, struct io_op *op)
 {
     if (++cut.step == cut.last) {
         if (cut.begun)
@@ -270,14 +284,17 @@ static void a_format_cut_short_is_made_anew(void **state)
     static const struct {
         unsigned step;
         bool begun;
-    } cuts[] = {{1, true},      {2, false},   {4, false},          {4, true},          {CREATES + 1, true}, {CREATES + META_WRITES, false},
-                {FLUSH, false}, {ROOT, true}, {FIRST_COPY, false}, {FIRST_COPY, true}, {STEPS, false}};
+    } cuts[] = {{1, true},          {2, false},          {4, false},
+                {4, true},          {CREATES + 1, true}, {CREATES + META_WRITES, false},
+                {FLUSH, false},     {ROOT, true},        {FIRST_COPY, false},
+                {FIRST_COPY, true}, {STEPS, false}};
     for (unsigned i = 0; i < ARRAY_LEN(cuts); i++) {
         char name[32], command[300];
         snprintf(name, sizeof name, "cut-%u", i);
         fresh(name);
         format_cut(cuts[i].step, cuts[i].begun);
-        if (cuts[i].step + cuts[i].begun > FIRST_COPY) { /* one copy says "complete": all of it is in its first sector */
+        if (cuts[i].step + cuts[i].begun >
+            FIRST_COPY) { /* one copy says "complete": all of it is in its first sector */
             opens();
             assert_int_equal(format(&geometry), -EEXIST);
         } else {
@@ -309,7 +326,8 @@ static void each_shard_has_files_of_its_own(void **state)
 {
     fresh("shards");
     assert_int_equal(datadir_count_shards(data), 1); /* nothing is there: opening says so */
-    struct datadir_geometry g = {.wal_bytes = 64 * MIB, .extent_bytes = 65 * MIB, .capacity_bytes = 400 * MIB, .shards = 3};
+    struct datadir_geometry g = {
+        .wal_bytes = 64 * MIB, .extent_bytes = 65 * MIB, .capacity_bytes = 400 * MIB, .shards = 3};
     assert_int_equal(format(&g), 0);
     assert_int_equal(datadir_count_shards(data), 3);
     assert_int_equal(access(file("wal"), F_OK), -1);
@@ -317,7 +335,9 @@ static void each_shard_has_files_of_its_own(void **state)
     assert_int_equal(open_it(&d), 0);
     assert_int_equal(d.superblock.shard_count, 3);
     for (unsigned i = 0; i < 3; i++) {
-        static const char *const wal[] = {"wal.0", "wal.1", "wal.2"}, *const folder[] = {"extents.0", "extents.1", "extents.2"};
+        static const char *const wal[] = {"wal.0", "wal.1", "wal.2"}, *const folder[] = {
+                                                                          "extents.0", "extents.1",
+                                                                          "extents.2"};
         const struct store_devices *s = &d.shard[i];
         assert_int_equal(s->shard, i);
         assert_string_equal(s->wal->name, wal[i]);
@@ -389,7 +409,8 @@ static void two_formats_do_not_meet(void **state)
     opens();
 }
 
-static void fail_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, unsigned flags, struct io_op *op)
+static void fail_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                       unsigned flags, struct io_op *op)
 {
     cut.real->dev_write(d, iov, n, (uint64_t)INT64_MAX / BLOCK_SIZE * BLOCK_SIZE, flags, op);
 }
@@ -436,14 +457,16 @@ static void a_format_that_fails_says_where(void **state)
 
 /* ---- what holds data is not formatted over ---- */
 
-static void unreadable(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op)
+static void unreadable(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                       struct io_op *op)
 {
     cut.real->dev_read(d, iov, n, off + (UINT64_C(1) << 40), op);
 }
 
 static uint64_t bad_sector;
 
-static void unreadable_there(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, struct io_op *op)
+static void unreadable_there(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
+                             struct io_op *op)
 {
     if (off <= bad_sector && bad_sector < off + iov[0].iov_len)
         unreadable(d, iov, n, off, op);
@@ -472,7 +495,8 @@ static void data_without_a_superblock_are_kept(void **state)
     write_to_wal('x');
 
     /* Lost, all copies rotten, all zero, cut off: never formatted over, nor is anybody told to. */
-    static const char *const now[] = {"is missing", "all copies of the superblock are damaged", "not a qbd data directory", "it is too short"};
+    static const char *const now[] = {"is missing", "all copies of the superblock are damaged",
+                                      "not a qbd data directory", "it is too short"};
     for (unsigned i = 0; i < ARRAY_LEN(now); i++) {
         uint8_t image[SUPERBLOCK_BYTES];
         memcpy(image, saved, sizeof image);
@@ -519,7 +543,8 @@ static void one_good_copy_is_enough(void **state)
     for (unsigned good = 0; good < SUPERBLOCK_COPIES; good++) {
         uint8_t image[SUPERBLOCK_BYTES];
         memset(image, 0x5a, sizeof image);
-        memcpy(image + good * SUPERBLOCK_STRIDE, saved + good * SUPERBLOCK_STRIDE, SUPERBLOCK_STRIDE);
+        memcpy(image + good * SUPERBLOCK_STRIDE, saved + good * SUPERBLOCK_STRIDE,
+               SUPERBLOCK_STRIDE);
         put("superblock", 0, image, sizeof image);
         opens();
     }
@@ -550,7 +575,9 @@ static void another_versions_data_are_refused_and_kept(void **state)
     for (unsigned blank = 0; blank < 2; blank++) { /* even where nothing was written yet */
         write_to_wal(blank ? zero : 'x');
         for (unsigned i = 0; i < 3; i++) {
-            static const char *const text[] = {"format version 99 is not known", "unknown incompatible features 0x10", "unknown features 0x20 forbid writing"};
+            static const char *const text[] = {"format version 99 is not known",
+                                               "unknown incompatible features 0x10",
+                                               "unknown features 0x20 forbid writing"};
             memcpy(&s, saved, sizeof s);
             if (i == 0)
                 s.version = 99;

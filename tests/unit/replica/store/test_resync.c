@@ -1,6 +1,7 @@
-/* The jump and the copy (docs/internals/resync.md) against the model: a power cut and kill -9 at every event of a whole copy, two
- * jumps, images and verdicts of all ages, random lives; and each thing that section 8 of that page says is wrong, where
- * it concerns the store. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The jump and the copy (docs/internals/resync.md) against the model: a power cut and kill -9 at
+ * every event of a whole copy, two jumps, images and verdicts of all ages, random lives; and each
+ * thing that section 8 of that page says is wrong, where it concerns the store. */
 #include "tests/lib/store/resync_harness.h"
 
 #include <errno.h>
@@ -27,7 +28,8 @@ static void test_lag_and_resync(void **state)
     st = x_state(&x);
     assert_false(st.needs_resync || st.resyncing);
     x_check_complete(&x);
-    /* A donor itself from now on: what it copied was changed when the donor says, not when it was copied. */
+    /* A donor itself from now on: what it copied was changed when the donor says, not when it was
+     * copied. */
     for (uint32_t region = 0; region < 3; region++) {
         struct store_chunks d, t;
         x_chunks(&x, region, 6, &d);
@@ -123,7 +125,8 @@ static void test_retired_is_remembered(void **state)
         struct resync_test x;
         x_begin(&x, 30 + 2 * how, SIZE);
         struct group *g = store_group(x.t.store, 1);
-        assert_true(membership_has_voter(&g->committed, &x.t.sb.identity)); /* the first group's in these tests */
+        assert_true(membership_has_voter(&g->committed,
+                                         &x.t.sb.identity)); /* the first group's in these tests */
         x_both(&x, ENTRY_SESSION, 0, 0);
         assert_false(g->retired);
         x_source(&x, ENTRY_MEMBER, 0, 0); /* somebody else */
@@ -143,7 +146,8 @@ static void test_retired_is_remembered(void **state)
     }
 }
 
-/* Who votes is known for good when the disk has that it is committed, and not when the memory knows. */
+/* Who votes is known for good when the disk has that it is committed, and not when the memory
+ * knows. */
 static void test_voters_are_known_when_their_commit_is_durable(void **state)
 {
     struct resync_test x;
@@ -161,7 +165,8 @@ static void test_voters_are_known_when_their_commit_is_durable(void **state)
     x_free(&x);
 }
 
-/* Whom a jump brings as voters is known for good when the jump is: until then a power cut brings the old ones back. */
+/* Whom a jump brings as voters is known for good when the jump is: until then a power cut brings
+ * the old ones back. */
 static void test_voters_of_a_resync_start_are_known_when_it_is_durable(void **state)
 {
     struct resync_test x;
@@ -184,7 +189,8 @@ static void test_voters_of_a_resync_start_are_known_when_it_is_durable(void **st
 
 /* ---- a crash at every event ---- */
 
-/* `keep`: the own log holds the donor's position and goes on above it; otherwise it has a tail that nobody chose. */
+/* `keep`: the own log holds the donor's position and goes on above it; otherwise it has a tail that
+ * nobody chose. */
 static void story(struct resync_test *x, bool keep)
 {
     if (keep) {
@@ -275,7 +281,8 @@ static void test_power_cut_with_a_kept_log(void **state)
 
 /* ---- the jump ---- */
 
-/* A root that rots leads back to the one before: that one must have the jump, too, for the log from before is gone. */
+/* A root that rots leads back to the one before: that one must have the jump, too, for the log from
+ * before is gone. */
 static void test_newest_root_rots_after_the_resync_start(void **state)
 {
     for (unsigned more = 0; more < 3; more++) {
@@ -317,7 +324,8 @@ static void crash_and_rot_newest(struct resync_test *x, unsigned batches)
     }
 }
 
-/* The batch with the CUT is the newest one, and rots: the tail that nobody chose does not come back. */
+/* The batch with the CUT is the newest one, and rots: the tail that nobody chose does not come
+ * back. */
 static void test_cut_rots_after_the_resync_start(void **state)
 {
     for (unsigned variant = 0; variant < 3; variant++) {
@@ -325,7 +333,8 @@ static void test_cut_rots_after_the_resync_start(void **state)
         struct resync_test x;
         x_begin(&x, 46 + 2 * variant, SIZE);
         x_common_past(&x);
-        if (variant == 2) { /* another volume's write waits for its commit: redo begins before the tail */
+        if (variant ==
+            2) { /* another volume's write waits for its commit: redo begins before the tail */
             t_create(&x.t, 100);
             t_append(&x.t, 1, ENTRY_WRITE, 0, 1);
             t_settle(&x.t);
@@ -358,7 +367,8 @@ static void test_cut_rots_after_the_resync_start(void **state)
     }
 }
 
-/* The log ends before the place where the root has redo begin, and what is written there next is not from before it. */
+/* The log ends before the place where the root has redo begin, and what is written there next is
+ * not from before it. */
 static void test_new_entries_where_rot_ended_the_log(void **state)
 {
     struct resync_test x;
@@ -437,7 +447,8 @@ static void test_drain_writes_back(void **state)
     x_needs_resync(&x);
     x_drain(&x);
     assert_false(overlay_has_group(x.t.store, store_group(x.t.store, 1)));
-    assert_false(store_resync_begin(x.t.store, &(struct store_resync){.group = 1, .block = 0, .nblocks = 1}));
+    assert_false(store_resync_begin(x.t.store,
+                                    &(struct store_resync){.group = 1, .block = 0, .nblocks = 1}));
     store_resync_start_cancel(x.t.store, 1);
     store_needs_resync(x.t.store, 1, false, NULL, NULL); /* the logs reached after all */
     x_both(&x, ENTRY_WRITE, 80, 5);
@@ -448,7 +459,8 @@ static void test_drain_writes_back(void **state)
     x_free(&x);
 }
 
-/* Wanted, not wanted after all, wanted again, and the last word rots with all that is behind it: the checkpoint has it. */
+/* Wanted, not wanted after all, wanted again, and the last word rots with all that is behind it:
+ * the checkpoint has it. */
 static void test_last_word_on_a_resync_rots(void **state)
 {
     for (unsigned last = 0; last < 2; last++) {
@@ -506,8 +518,8 @@ static void test_region_table_too_small(void **state)
 
 /* ---- completion ---- */
 
-/* Told only when the root is durable: a power cut at that moment, and it is complete. The root of a checkpoint that was
- * under way already does not say so. */
+/* Told only when the root is durable: a power cut at that moment, and it is complete. The root of a
+ * checkpoint that was under way already does not say so. */
 static void on_complete_crash(void *user, int err)
 {
     struct resync_test *x = user;
@@ -597,7 +609,8 @@ static uint64_t some_block(struct resync_test *x)
 
 static void entry(struct resync_test *x, bool both)
 {
-    static const enum entry_kind kind[] = {ENTRY_WRITE, ENTRY_WRITE, ENTRY_WRITE, ENTRY_TRIM, ENTRY_ZERO, ENTRY_MEMBER};
+    static const enum entry_kind kind[] = {ENTRY_WRITE, ENTRY_WRITE, ENTRY_WRITE,
+                                           ENTRY_TRIM,  ENTRY_ZERO,  ENTRY_MEMBER};
     enum entry_kind k = kind[rnd(x, ARRAY_LEN(kind))];
     uint64_t block = some_block(x);
     uint32_t n = (uint32_t)(1 + rnd(x, rnd(x, 4) ? 20 : 100));

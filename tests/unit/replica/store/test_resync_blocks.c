@@ -1,5 +1,7 @@
-/* What the store does with single blocks while it copies (docs/internals/resync.md section 4): unknown leaves, verdicts, images, repairs,
- * bounds. See test_resync.c for the jump and whole copies. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the store does with single blocks while it copies (docs/internals/resync.md section 4):
+ * unknown leaves, verdicts, images, repairs, bounds. See test_resync.c for the jump and whole
+ * copies. */
 #include "tests/lib/store/resync_harness.h"
 
 #include <errno.h>
@@ -64,7 +66,8 @@ static void test_one_chunk_is_not_the_leaf(void **state)
     assert_int_equal(x_bad(&x, 1280, 256), 1);
     struct store_stale u;
     assert_int_equal(x_stale(&x, 1024, &u), 0);
-    assert_true(u.block == 1280 && !u.whole && u.want[3] == UINT64_C(1) << 63 && !u.want[0] && !u.want[1] && !u.want[2]);
+    assert_true(u.block == 1280 && !u.whole && u.want[3] == UINT64_C(1) << 63 && !u.want[0] &&
+                !u.want[1] && !u.want[2]);
     x_both(&x, ENTRY_WRITE, 1535, 1);
     t_checkpoint(&x.t);
     assert_false(leaf_stale(region_find(x.t.store, store_group(x.t.store, 1), 0), 2));
@@ -74,7 +77,8 @@ static void test_one_chunk_is_not_the_leaf(void **state)
 
 /* ---- verdicts ---- */
 
-/* The leaf is rebuilt after rot, written so; then a jump goes over it, and the donor did not change the chunk. */
+/* The leaf is rebuilt after rot, written so; then a jump goes over it, and the donor did not change
+ * the chunk. */
 static void test_deltas_clear_no_bad_bits(void **state)
 {
     for (unsigned how = 0; how < 3; how++) {
@@ -170,7 +174,7 @@ static void test_source_without_the_leaf(void **state)
     struct store_chunks c;
     x_chunks(&x, 0, 2, &c);
     assert_int_equal(c.unchanged, 3); /* leaf 0 is there */
-    x_chunks(&x, 0, 100, &c);         /* nothing since then: but what is not there is said by an image */
+    x_chunks(&x, 0, 100, &c); /* nothing since then: but what is not there is said by an image */
     assert_int_equal(c.unchanged, 3);
     assert_int_equal(c.changed_at[8], 3); /* of the region: the leaf is not there to say */
     x_finish(&x);
@@ -179,7 +183,8 @@ static void test_source_without_the_leaf(void **state)
     x_free(&x);
 }
 
-/* ... and then the leaf is made anew for a write to its other chunk, at the donor or at one that copied. */
+/* ... and then the leaf is made anew for a write to its other chunk, at the donor or at one that
+ * copied. */
 static void test_what_came_and_went_is_changed(void **state)
 {
     struct resync_test x;
@@ -213,8 +218,10 @@ static void test_changed_at(void **state)
     x_begin(&x, 140, SIZE);
     for (unsigned i = 0; i < 60; i++) {
         uint64_t block = sim_rand(x.d.world) % (SIZE - 300);
-        static const enum entry_kind kind[] = {ENTRY_WRITE, ENTRY_WRITE, ENTRY_TRIM, ENTRY_ZERO, ENTRY_SESSION};
-        x_source(&x, kind[sim_rand(x.d.world) % 5], block, 1 + (uint32_t)(sim_rand(x.d.world) % 64));
+        static const enum entry_kind kind[] = {ENTRY_WRITE, ENTRY_WRITE, ENTRY_TRIM, ENTRY_ZERO,
+                                               ENTRY_SESSION};
+        x_source(&x, kind[sim_rand(x.d.world) % 5], block,
+                 1 + (uint32_t)(sim_rand(x.d.world) % 64));
         if (i % 13 == 7)
             t_checkpoint(&x.d);
         if (i % 17 == 9) {
@@ -229,11 +236,14 @@ static void test_changed_at(void **state)
         uint64_t since = g->last / 2;
         x_chunks(&x, x.listing[i].region, since, &c);
         for (unsigned k = 0; k < 64; k++) {
-            uint64_t first = ((uint64_t)x.listing[i].region * 64 + k) * CHUNK_BLOCKS, last_write = 0;
+            uint64_t first = ((uint64_t)x.listing[i].region * 64 + k) * CHUNK_BLOCKS,
+                     last_write = 0;
             for (uint64_t slot = 1; slot <= g->last; slot++) {
                 const struct t_spec *s = &g->spec[g->log[slot]];
                 bool there = x.listing[i].present >> (k / 2) & 1;
-                if (s->nblocks && s->block < first + CHUNK_BLOCKS && s->block + s->nblocks > first && (s->kind == ENTRY_WRITE || (last_write && there)))
+                if (s->nblocks && s->block < first + CHUNK_BLOCKS &&
+                    s->block + s->nblocks > first &&
+                    (s->kind == ENTRY_WRITE || (last_write && there)))
                     last_write = slot;
             }
             assert_true(x.listing[i].changed_at >= last_write);
@@ -303,7 +313,8 @@ static void test_blocks_waits_and_yields(void **state)
     assert_int_equal(x_bad(&x, 0, 64), 0);
     assert_true(x.installed == 60 || x.installed == 56); /* before or after 15 */
     x_check(&x);
-    /* One that is older than what was applied leaves alone what entries wrote, in the overlay and on disk. */
+    /* One that is older than what was applied leaves alone what entries wrote, in the overlay and
+     * on disk. */
     assert_true(x_request(&x, 0, 1024, 256));
     x_blocks(&x, 0);
     x_both(&x, ENTRY_WRITE, 1030, 20);
@@ -331,7 +342,8 @@ static void on_repaired(void *user, int err)
     r->done = true;
 }
 
-/* From the drain to the jump nothing is installed and no verdict taken: it would be a state from before. */
+/* From the drain to the jump nothing is installed and no verdict taken: it would be a state from
+ * before. */
 static void test_held_between_drain_and_resync_start(void **state)
 {
     struct resync_test x;
@@ -366,7 +378,8 @@ static void test_held_between_drain_and_resync_start(void **state)
     x_free(&x);
 }
 
-/* A repair that waits for its slot when a jump comes shows a state that this replica never goes through. */
+/* A repair that waits for its slot when a jump comes shows a state that this replica never goes
+ * through. */
 static void test_waiting_repair_is_dropped(void **state)
 {
     struct resync_test x;
@@ -398,7 +411,8 @@ static void test_waiting_repair_is_dropped(void **state)
     x_free(&x);
 }
 
-/* A leaf that rots while it is half copied: all of it is to be fetched, and nothing older than that. */
+/* A leaf that rots while it is half copied: all of it is to be fetched, and nothing older than
+ * that. */
 static void test_leaf_rots_while_it_is_copied(void **state)
 {
     struct resync_test x;
@@ -531,8 +545,8 @@ static void test_blocks_that_nobody_has(void **state)
     x_free(&x);
 }
 
-/* All of a chunk is given up. Whoever copies from here later must not hear that nothing ever happened there: he would
- * take it for zeroes. */
+/* All of a chunk is given up. Whoever copies from here later must not hear that nothing ever
+ * happened there: he would take it for zeroes. */
 static void test_what_was_given_up_is_not_unchanged(void **state)
 {
     struct resync_test x;
@@ -658,8 +672,8 @@ static bool resync_piece(struct resync_test *x, uint64_t block)
     return true;
 }
 
-/* Clients come when a copy at full speed has just filled its room. From then on it gets the rate that it may have: write-back, which is slow for
- * their sake, makes room in time, and evenly. */
+/* Clients come when a copy at full speed has just filled its room. From then on it gets the rate
+ * that it may have: write-back, which is slow for their sake, makes room in time, and evenly. */
 static void test_clients_do_not_stop_it(void **state)
 {
     struct resync_test x;
@@ -678,7 +692,8 @@ static void test_clients_do_not_stop_it(void **state)
     uint64_t from = io_now(x.t.r), first = block, written = s->write_back_bytes;
     while (block < end) {
         store_note_client(s);
-        if ((block - first) * BLOCK_SIZE <= (io_now(x.t.r) - from) * rate / NS_PER_S && resync_piece(&x, block))
+        if ((block - first) * BLOCK_SIZE <= (io_now(x.t.r) - from) * rate / NS_PER_S &&
+            resync_piece(&x, block))
             block += 16;
         t_run(&x.t, NS_PER_MS);
         most = s->write_back_bytes - written > most ? s->write_back_bytes - written : most;

@@ -1,4 +1,6 @@
-/* The store against its model: entries of all kinds and sizes, reads at every applied slot, checkpoints, restarts. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The store against its model: entries of all kinds and sizes, reads at every applied slot,
+ * checkpoints, restarts. */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
@@ -23,7 +25,8 @@ static void test_write_read_restart(void **state)
     t_free(&t);
 }
 
-/* What is committed but in no checkpoint comes back from the WAL: the COMMIT is learned again, the entries are there.
+/* What is committed but in no checkpoint comes back from the WAL: the COMMIT is learned again, the
+ * entries are there.
  */
 static void test_power_cut_without_checkpoint(void **state)
 {
@@ -103,7 +106,8 @@ static void test_can_create(void **state)
     t_free(&t);
 }
 
-/* A checkpoint gives back memory as it goes, and what came in its place has to be replayed with all that it had: more than fits. */
+/* A checkpoint gives back memory as it goes, and what came in its place has to be replayed with all
+ * that it had: more than fits. */
 static void test_more_is_replayed_than_fits(void **state)
 {
     struct store_test t;
@@ -117,7 +121,8 @@ static void test_more_is_replayed_than_fits(void **state)
     unsigned g = t_create(&t, 16384);
     t_settle(&t);
     struct sim_disk_timing *meta = sim_disk_timing(t.meta), fast = *meta;
-    meta->durable_ns = (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S}; /* no root from now on */
+    meta->durable_ns =
+        (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S}; /* no root from now on */
     uint64_t bytes = 0;
     for (uint64_t block = 0; store_has_room(t.store); block += 16, bytes += 15 * BLOCK_SIZE) {
         t_append_anyway(&t, g, ENTRY_WRITE, block, 15);
@@ -142,9 +147,12 @@ int main(int argc, char **argv)
     if (argc > 1) /* one test, by name or pattern */
         cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_write_read_restart), cmocka_unit_test(test_power_cut_without_checkpoint),
-        cmocka_unit_test(test_random_lives),       cmocka_unit_test(test_many_groups),
-        cmocka_unit_test(test_can_create),         cmocka_unit_test(test_more_is_replayed_than_fits),
+        cmocka_unit_test(test_write_read_restart),
+        cmocka_unit_test(test_power_cut_without_checkpoint),
+        cmocka_unit_test(test_random_lives),
+        cmocka_unit_test(test_many_groups),
+        cmocka_unit_test(test_can_create),
+        cmocka_unit_test(test_more_is_replayed_than_fits),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,5 +1,6 @@
-/* What the store tells the block status, against its model: zero is what reads as zeroes, room is what the slabs say, and a
- * checkpoint changes nothing of it. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the store tells the block status, against its model: zero is what reads as zeroes, room is
+ * what the slabs say, and a checkpoint changes nothing of it. */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
@@ -20,15 +21,22 @@ static bool is_done(void *user)
     return ((struct listing *)user)->done;
 }
 
-static void ask(struct store_test *t, unsigned g, uint64_t block, uint64_t nblocks, uint32_t most, struct listing *ret)
+static void ask(struct store_test *t, unsigned g, uint64_t block, uint64_t nblocks, uint32_t most,
+                struct listing *ret)
 {
     ret->done = false;
-    ret->x = (struct store_block_status){.group = t->group[g].id, .block = block, .nblocks = (uint32_t)nblocks, .most = most, .extent = ret->extent, .fn = on_block_status};
+    ret->x = (struct store_block_status){.group = t->group[g].id,
+                                         .block = block,
+                                         .nblocks = (uint32_t)nblocks,
+                                         .most = most,
+                                         .extent = ret->extent,
+                                         .fn = on_block_status};
     store_block_status(t->store, &ret->x);
     assert_true(sim_run_until(t->world, is_done, ret, 10 * NS_PER_S));
 }
 
-/* The flags of each block, asked for in pieces as the store likes; in pieces of at most `most` spans. */
+/* The flags of each block, asked for in pieces as the store likes; in pieces of at most `most`
+ * spans. */
 static void flags_of(struct store_test *t, unsigned g, uint32_t most, uint8_t *to)
 {
     static struct listing l;
@@ -128,7 +136,8 @@ static void check_against_model(struct store_test *t, unsigned gi)
     flags_of(t, gi, 7, before);
     for (uint64_t i = 0; i < g->size_blocks; i++)
         if ((g->image[i] == 0) != !!(before[i] & STATUS_EXTENT_ZERO))
-            fail_msg("block %llu is told as %u and %s", (unsigned long long)i, before[i], g->image[i] ? "has data" : "is zero");
+            fail_msg("block %llu is told as %u and %s", (unsigned long long)i, before[i],
+                     g->image[i] ? "has data" : "is zero");
     t_checkpoint(t);
     flags_of(t, gi, STATUS_EXTENTS_PER_MESSAGE, after);
     assert_memory_equal(before, after, g->size_blocks);
@@ -161,8 +170,8 @@ static void test_random_lives(void **state)
     }
 }
 
-/* Asked while entries are applied and checkpoints made: whatever comes was true at some moment since. Blocks that always
- * hold data are never told to be zero, those that never do always. */
+/* Asked while entries are applied and checkpoints made: whatever comes was true at some moment
+ * since. Blocks that always hold data are never told to be zero, those that never do always. */
 static void test_while_it_changes(void **state)
 {
     static struct listing l;
@@ -248,8 +257,9 @@ static void test_refused(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_what_takes_room),       cmocka_unit_test(test_random_lives), cmocka_unit_test(test_while_it_changes),
-        cmocka_unit_test(test_one_answer_has_an_end), cmocka_unit_test(test_rotten_leaf),  cmocka_unit_test(test_refused),
+        cmocka_unit_test(test_what_takes_room),  cmocka_unit_test(test_random_lives),
+        cmocka_unit_test(test_while_it_changes), cmocka_unit_test(test_one_answer_has_an_end),
+        cmocka_unit_test(test_rotten_leaf),      cmocka_unit_test(test_refused),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

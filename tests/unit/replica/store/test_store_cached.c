@@ -1,4 +1,6 @@
-/* Clients' small reads go through the host's page cache; the disk's word counts, and whoever looks for damage asks only the disk. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Clients' small reads go through the host's page cache; the disk's word counts, and whoever looks
+ * for damage asks only the disk. */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
@@ -97,7 +99,8 @@ static void long_reads_and_those_of_a_direct_store_bypass_the_cache(void **state
     }
 }
 
-/* Overwritten, written back, and read again, block by block: never the old contents, whatever the cache kept. */
+/* Overwritten, written back, and read again, block by block: never the old contents, whatever the
+ * cache kept. */
 static void a_written_block_is_read_as_it_was_written(void **state)
 {
     struct store_test t;

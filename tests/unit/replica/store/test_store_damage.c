@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The store: damage to data, leaves and pages, and repair. */
 #include "tests/lib/store/store_harness.h"
 
@@ -60,8 +61,8 @@ static void test_rotten_data_is_found_and_repaired(void **state)
     t_free(&t);
 }
 
-/* An image from a peer that is ahead waits until this replica is there; an entry that overwrites the block first makes
- * it superfluous. */
+/* An image from a peer that is ahead waits until this replica is there; an entry that overwrites
+ * the block first makes it superfluous. */
 static void test_repair_waits_and_yields(void **state)
 {
     for (unsigned overwritten = 0; overwritten < 2; overwritten++) {
@@ -108,7 +109,8 @@ static void test_unreadable_block(void **state)
     t_free(&t);
 }
 
-/* Every second block: few operations, and nothing but zeroes is written over, nothing else is read for them. */
+/* Every second block: few operations, and nothing but zeroes is written over, nothing else is read
+ * for them. */
 static void test_every_second_block(void **state)
 {
     struct store_test t;
@@ -130,7 +132,8 @@ static void test_every_second_block(void **state)
     for (unsigned i = 0; i < 256; i++)
         assert_int_equal(r.zero[i / 64] >> (i % 64) & 1, i % 2);
     t_check_image(&t, 0);
-    /* A block that can't be read, in the middle: it alone is bad, and what lies between is still zero. */
+    /* A block that can't be read, in the middle: it alone is bad, and what lies between is still
+     * zero. */
     sim_disk_spoil(d, off + 100 * BLOCK_SIZE, BLOCK_SIZE);
     t.may_be_bad = true;
     t_read_now(&t, 0, 0, 256, &r);
@@ -141,7 +144,8 @@ static void test_every_second_block(void **state)
         assert_int_equal(r.zero[i / 64] >> (i % 64) & 1, i % 2);
     }
     t_append(&t, 0, ENTRY_WRITE, 100, 1);
-    /* What stands between is never written over when it is data: every third of them, and their neighbours again. */
+    /* What stands between is never written over when it is data: every third of them, and their
+     * neighbours again. */
     for (unsigned i = 0; i < 85; i++)
         t_append(&t, 0, ENTRY_WRITE, 6 * i + 1, 1);
     t_commit_all(&t);
@@ -158,8 +162,8 @@ static void test_every_second_block(void **state)
     t_free(&t);
 }
 
-/* A rotten leaf is never a hole. What is overwritten or repaired is good again, the rest stays bad through checkpoints
- * and restarts. */
+/* A rotten leaf is never a hole. What is overwritten or repaired is good again, the rest stays bad
+ * through checkpoints and restarts. */
 static void test_rotten_leaf(void **state)
 {
     for (unsigned how = 0; how < 3; how++) {
@@ -168,7 +172,8 @@ static void test_rotten_leaf(void **state)
         uint64_t off;
         struct sim_disk *d = t_find_leaf(&t, 0, 100, &off);
         if (how == 0)
-            sim_disk_flip(d, off + offsetof(struct leaf, zero) + 12, 4); /* a zero bit: block 100 would be a hole */
+            sim_disk_flip(d, off + offsetof(struct leaf, zero) + 12,
+                          4); /* a zero bit: block 100 would be a hole */
         else if (how == 1)
             sim_disk_spoil(d, off, BLOCK_SIZE);
         else
@@ -212,8 +217,8 @@ static void test_rotten_leaf(void **state)
     }
 }
 
-/* A leaf that could not be read, and was left alone, is what it was once it can be read again: what it maps is mapped,
- * for the scrub too, and no slab is lost. */
+/* A leaf that could not be read, and was left alone, is what it was once it can be read again: what
+ * it maps is mapped, for the scrub too, and no slab is lost. */
 static void test_unreadable_leaf_comes_back(void **state)
 {
     for (unsigned restart = 0; restart < 2; restart++) {
@@ -225,7 +230,8 @@ static void test_unreadable_leaf_comes_back(void **state)
         uint8_t page[BLOCK_SIZE];
         struct sim_disk *d = t_find_leaf(&t, 0, 100, &off);
         sim_disk_peek(d, off, page, sizeof page);
-        sim_disk_poke(d, off, (uint8_t[BLOCK_SIZE]){0}, BLOCK_SIZE); /* as good as unreadable, and can be undone */
+        sim_disk_poke(d, off, (uint8_t[BLOCK_SIZE]){0},
+                      BLOCK_SIZE); /* as good as unreadable, and can be undone */
         assert_int_equal(t_start(&t), 0);
         uint64_t mapped = store_mapped_bytes(t.store, 1);
         struct store_read r;
@@ -294,7 +300,8 @@ static void two_checkpoints(struct store_test *t)
     }
 }
 
-/* A write that never came to its place leaves a page there that is good in itself, and older than the one that is in force. */
+/* A write that never came to its place leaves a page there that is good in itself, and older than
+ * the one that is in force. */
 static void test_stale_leaf(void **state)
 {
     struct store_test t;
@@ -336,7 +343,8 @@ static void test_stale_meta_is_refused(void **state)
     const uint32_t pages[] = {0, a.root.bitmap_page0, a.root.regions_page0};
     uint8_t was[ARRAY_LEN(pages)][BLOCK_SIZE];
     for (unsigned i = 0; i < ARRAY_LEN(pages); i++)
-        sim_disk_peek(t.meta, meta_place(pages[i], bit_get(a.root.place, pages[i])), was[i], BLOCK_SIZE);
+        sim_disk_peek(t.meta, meta_place(pages[i], bit_get(a.root.place, pages[i])), was[i],
+                      BLOCK_SIZE);
     for (unsigned i = 0; i < 6; i++) {
         t_append(&t, 0, ENTRY_WRITE, (i + 1) * REGION_BLOCKS, 1); /* a slab more, a region more */
         t_commit_all(&t);
@@ -369,7 +377,8 @@ static void test_rotten_meta_is_refused(void **state)
     with_data(&t, 13);
     struct t_audit a;
     t_audit(&t, &a);
-    const uint32_t pages[] = {0, 5, a.root.bitmap_page0, a.root.regions_page0, a.root.regions_page0 + 1};
+    const uint32_t pages[] = {0, 5, a.root.bitmap_page0, a.root.regions_page0,
+                              a.root.regions_page0 + 1};
     for (unsigned i = 0; i < ARRAY_LEN(pages); i++) {
         uint64_t off = meta_place(pages[i], bit_get(a.root.place, pages[i])) + 2000;
         sim_disk_flip(t.meta, off, 1);
@@ -399,10 +408,12 @@ static void test_unreadable_meta(void **state)
         struct t_audit a;
         with_data(&t, 35);
         t_audit(&t, &a);
-        const uint32_t pages[] = {0, 5, a.root.bitmap_page0, a.root.regions_page0, a.root.regions_page0 + 1};
+        const uint32_t pages[] = {0, 5, a.root.bitmap_page0, a.root.regions_page0,
+                                  a.root.regions_page0 + 1};
         uint32_t page = pages[i / 2];
         bool in_force = i % 2;
-        sim_disk_spoil(t.meta, meta_place(page, bit_get(a.root.place, page) == in_force), BLOCK_SIZE);
+        sim_disk_spoil(t.meta, meta_place(page, bit_get(a.root.place, page) == in_force),
+                       BLOCK_SIZE);
         if (in_force) {
             assert_int_equal(t_start(&t), -EBADMSG);
             assert_non_null(strstr(t.why, "damaged"));
@@ -462,7 +473,8 @@ static void test_relocation(void **state)
     t_free(&t);
 }
 
-/* The other place of the block's leaf, where the next checkpoint would write it, can't be written any more. */
+/* The other place of the block's leaf, where the next checkpoint would write it, can't be written
+ * any more. */
 static void refuse_leaf(struct store_test *t, uint64_t block)
 {
     uint64_t off;
@@ -478,7 +490,8 @@ static void write_and_checkpoint(struct store_test *t, uint64_t block)
     t_checkpoint(t);
 }
 
-/* The same for a leaf. Others stand in its slab, and move with it: `lost` slabs are out of use afterwards. */
+/* The same for a leaf. Others stand in its slab, and move with it: `lost` slabs are out of use
+ * afterwards. */
 static void check_moved(struct store_test *t, uint64_t block, uint64_t lost)
 {
     struct t_audit a;
@@ -559,7 +572,8 @@ static void test_relocation_beside_a_rotten_leaf(void **state)
     refuse_leaf(&t, 1000);
     struct sim_disk *d = t_find_leaf(&t, 0, 100, &off);
     sim_disk_spoil(d, off, BLOCK_SIZE);
-    sim_disk_spoil(t.meta, (t.store->root->checkpoint & 1) * BLOCK_SIZE, BLOCK_SIZE); /* the first that is asked whether the disk is silent */
+    sim_disk_spoil(t.meta, (t.store->root->checkpoint & 1) * BLOCK_SIZE,
+                   BLOCK_SIZE); /* the first that is asked whether the disk is silent */
     write_and_checkpoint(&t, 1000);
     assert_int_equal(t.fatal, 0);
     assert_int_equal(t.bad_reported, 512);

@@ -1,5 +1,7 @@
-/* Large writes go to disk once (docs/internals/large-writes.md): what is written where, crashes at every event, slabs that can't
- * be written, entries that are cut, values for peers, space. What rots: test_store_large_rot.c. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Large writes go to disk once (docs/internals/large-writes.md): what is written where, crashes at
+ * every event, slabs that can't be written, entries that are cut, values for peers, space. What
+ * rots: test_store_large_rot.c. */
 #include "tests/lib/store/large_harness.h"
 
 #include <errno.h>
@@ -133,7 +135,8 @@ static void test_the_slabs_of_a_batch_are_one_write(void **state)
     large_end(&t);
 }
 
-/* All of them go to the WAL after all, but for one that was cut before its slab was even submitted. */
+/* All of them go to the WAL after all, but for one that was cut before its slab was even submitted.
+ */
 static void test_one_write_fails_for_several_entries(void **state)
 {
     struct store_test t;
@@ -189,7 +192,8 @@ static void test_slab_that_cannot_be_written(void **state)
     t_free(&t);
 }
 
-/* ... while the entry before it is still being written: it comes again in a batch that vouches for its first record. */
+/* ... while the entry before it is still being written: it comes again in a batch that vouches for
+ * its first record. */
 static void test_slab_that_cannot_be_written_behind_another(void **state)
 {
     for (unsigned crash = 0; crash < 2; crash++) {
@@ -261,8 +265,9 @@ static bool is_one_of(uint32_t slab, const struct slot_ref *ref)
     return false;
 }
 
-/* Cut while its slabs are being written: they are nobody else's until that is over, whoever needs some, and free with
- * the next root. A crash meanwhile lets the write land in slabs that are free, or nobody's yet. */
+/* Cut while its slabs are being written: they are nobody else's until that is over, whoever needs
+ * some, and free with the next root. A crash meanwhile lets the write land in slabs that are free,
+ * or nobody's yet. */
 static void test_cut_while_it_is_written(void **state)
 {
     for (unsigned variant = 0; variant < 4; variant++) {
@@ -289,7 +294,8 @@ static void test_cut_while_it_is_written(void **state)
                 assert_false(is_one_of(ref->slab[k], &old));
         }
         t_run(&t, NS_PER_S);
-        assert_false(list_empty(&t.store->large_writes)); /* still on its way, and so none of these is durable */
+        assert_false(list_empty(
+            &t.store->large_writes)); /* still on its way, and so none of these is durable */
         for (uint32_t k = 0; k < old.n; k++)
             assert_true(bit_get(t.store->used, old.slab[k]));
         if (variant > 1) {
@@ -304,13 +310,14 @@ static void test_cut_while_it_is_written(void **state)
         t_checkpoint(&t);
         t_checkpoint(&t);
         assert_int_equal(t.store->n_loose, 0);
-        assert_true(t.store->slabs_free >= free_slabs - 8); /* what is mapped for the first time since */
+        assert_true(t.store->slabs_free >=
+                    free_slabs - 8); /* what is mapped for the first time since */
         large_end(&t);
     }
 }
 
-/* Committed, written over in place by newer blocks whose checkpoint never came to its end: no rot, and nothing is
- * undone. */
+/* Committed, written over in place by newer blocks whose checkpoint never came to its end: no rot,
+ * and nothing is undone. */
 static void test_written_over_in_place_before_the_root(void **state)
 {
     struct store_test t;
@@ -332,8 +339,8 @@ static void test_written_over_in_place_before_the_root(void **state)
     large_end(&t);
 }
 
-/* A peer gets a value that was replaced as long as nobody needs its slabs; not one that newer blocks were written into,
- * which is the end of the log. */
+/* A peer gets a value that was replaced as long as nobody needs its slabs; not one that newer
+ * blocks were written into, which is the end of the log. */
 static void test_values_of_what_was_replaced(void **state)
 {
     struct store_test t;
@@ -387,8 +394,8 @@ static void test_nearly_full(void **state)
     large_end(&t);
 }
 
-/* What large writes hold until the next root is nobody's end: whoever needs slabs waits for it, and is told that there
- * are none only when there are none. */
+/* What large writes hold until the next root is nobody's end: whoever needs slabs waits for it, and
+ * is told that there are none only when there are none. */
 static void test_full_only_when_it_is(void **state)
 {
     struct store_test t;
@@ -429,14 +436,15 @@ static void test_full_only_when_it_is(void **state)
     assert_int_equal(t.group[0].credits.growing, 0);
     assert_int_equal(t.store->n_loose + t.store->n_pending, 0);
     assert_true(most > 32);
-    assert_in_range(t.store->slabs_free - t.store->slabs_reserved, 60, 64); /* nothing but the reserve */
+    assert_in_range(t.store->slabs_free - t.store->slabs_reserved, 60,
+                    64); /* nothing but the reserve */
     assert_true(n > 512 - 64 - 64 - 24);
     sim_disk_timing(t.meta)->write_ns = (struct sim_range){NS_PER_MS, NS_PER_MS};
     large_end(&t);
 }
 
-/* Entries of a volume that nobody attaches any more wait for their commit, and hold slabs. They are no reason to let
- * the writers of another one wait for space: there is none. */
+/* Entries of a volume that nobody attaches any more wait for their commit, and hold slabs. They are
+ * no reason to let the writers of another one wait for space: there is none. */
 static void test_full_beside_what_waits_for_ever(void **state)
 {
     struct store_test t;
@@ -472,8 +480,8 @@ static void test_full_beside_what_waits_for_ever(void **state)
     large_end(&t);
 }
 
-/* Over and over a volume in sequence, clients being there, with some requests under way all the time: what goes to the
- * log is next to nothing, and checkpoints keep up with what is taken. */
+/* Over and over a volume in sequence, clients being there, with some requests under way all the
+ * time: what goes to the log is next to nothing, and checkpoints keep up with what is taken. */
 static void test_in_sequence_for_long(void **state)
 {
     struct store_test t;
@@ -491,7 +499,8 @@ static void test_in_sequence_for_long(void **state)
     for (uint32_t i = 0; i < t.n_extents; i++) { /* leaves are slow, one by one, on a busy disk */
         char name[32];
         snprintf(name, sizeof name, "extents/%05u", i);
-        sim_disk_timing(sim_dir_find(t.dir, name))->write_ns = (struct sim_range){20 * NS_PER_MS, 20 * NS_PER_MS};
+        sim_disk_timing(sim_dir_find(t.dir, name))->write_ns =
+            (struct sim_range){20 * NS_PER_MS, 20 * NS_PER_MS};
     }
     uint64_t large = 0, wal = 0;
     for (unsigned i = 0; i < 4 * size / 256; i++) {
@@ -512,7 +521,8 @@ static void test_in_sequence_for_long(void **state)
     large_end(&t);
 }
 
-/* Large writes that begin and end within slabs, and small ones of which the next leaves one block: neither stays in memory as a whole. */
+/* Large writes that begin and end within slabs, and small ones of which the next leaves one block:
+ * neither stays in memory as a whole. */
 static void test_overlay_holds_what_it_counts(void **state)
 {
     struct store_test t;
@@ -537,7 +547,8 @@ static void test_overlay_holds_what_it_counts(void **state)
     struct store_stats full, empty;
     store_get_stats(t.store, &full);
     assert_true(full.overlay_bytes >= (8 * 30 + 71) * BLOCK_SIZE);
-    assert_in_range(arena_used_bytes(t.store->reactor->arena) - before, 0, full.overlay_bytes + (128u << 10));
+    assert_in_range(arena_used_bytes(t.store->reactor->arena) - before, 0,
+                    full.overlay_bytes + (128u << 10));
 
     store_checkpoint(t.store);
     t_run(&t, NS_PER_S);
@@ -547,8 +558,8 @@ static void test_overlay_holds_what_it_counts(void **state)
     large_end(&t);
 }
 
-/* Each volume's log keeps slabs that were replaced, for peers. Where several do, these are most of what is free, and the
- * store grows for large writes all the same. */
+/* Each volume's log keeps slabs that were replaced, for peers. Where several do, these are most of
+ * what is free, and the store grows for large writes all the same. */
 static void test_several_volumes_for_long(void **state)
 {
     struct store_test t;
@@ -577,7 +588,8 @@ static void test_several_volumes_for_long(void **state)
     large_end(&t);
 }
 
-/* Where others have nearly all of the memory, a small overlay takes the rest, and only a checkpoint gives it back. */
+/* Where others have nearly all of the memory, a small overlay takes the rest, and only a checkpoint
+ * gives it back. */
 static void test_small_overlay_takes_the_last_memory(void **state)
 {
     struct store_test t;

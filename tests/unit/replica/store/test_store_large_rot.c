@@ -1,12 +1,14 @@
-/* Large writes on media that rot or can't be read (docs/internals/large-writes.md sections 2 and 5): what may be taken for a torn
- * write, what is lost and named, and what is neither. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Large writes on media that rot or can't be read (docs/internals/large-writes.md sections 2 and
+ * 5): what may be taken for a torn write, what is lost and named, and what is neither. */
 #include "tests/lib/store/large_harness.h"
 
 #include <errno.h>
 
 #include "replica/store/wal/wal_internal.h"
 
-/* Accepted, vouched for by a later batch, not committed, and its slab rots: it is lost, and named. */
+/* Accepted, vouched for by a later batch, not committed, and its slab rots: it is lost, and named.
+ */
 static void test_rot_of_an_uncommitted_value(void **state)
 {
     struct store_test t;
@@ -68,8 +70,8 @@ static bool lands_not(void *user, struct sim_disk *d, uint64_t nth, uint64_t off
     return false;
 }
 
-/* The blocks that were written over in place look like a torn write to whoever finds nobody that vouches for the entry:
- * one page that rots must not do that. */
+/* The blocks that were written over in place look like a torn write to whoever finds nobody that
+ * vouches for the entry: one page that rots must not do that. */
 static void test_written_over_in_place_and_the_newest_batch_rots(void **state)
 {
     struct store_test t;
@@ -91,9 +93,10 @@ static void test_written_over_in_place_and_the_newest_batch_rots(void **state)
     large_end(&t);
 }
 
-/* Its slabs are another's, and the batches that were closed while the one that refers to them was on its way don't say
- * that that one was durable: somebody must, or a restart would take it for torn, and cut what was acknowledged behind
- * it; somebody else, too, for the case that a page rots. */
+/* Its slabs are another's, and the batches that were closed while the one that refers to them was
+ * on its way don't say that that one was durable: somebody must, or a restart would take it for
+ * torn, and cut what was acknowledged behind it; somebody else, too, for the case that a page rots.
+ */
 static void slabs_used_again(bool root_rots)
 {
     struct store_test t;
@@ -141,7 +144,8 @@ static void test_slabs_used_again_and_the_root_rots(void **state)
     slabs_used_again(true);
 }
 
-/* The root vouches for what a recovery cut, and what follows must not be taken for that: its slabs are looked at. */
+/* The root vouches for what a recovery cut, and what follows must not be taken for that: its slabs
+ * are looked at. */
 static void test_numbers_that_the_root_confirms_for_are_given_again(void **state)
 {
     struct store_test t;
@@ -192,7 +196,8 @@ static void test_transient_error_while_a_value_is_read_back(void **state)
     large_end(&t);
 }
 
-/* Nobody vouches for it, and a page that was being written when power failed may be unreadable: it was torn. */
+/* Nobody vouches for it, and a page that was being written when power failed may be unreadable: it
+ * was torn. */
 static void test_newest_slab_cannot_be_read(void **state)
 {
     struct store_test t;
@@ -212,7 +217,8 @@ static void test_newest_slab_cannot_be_read(void **state)
     t_free(&t);
 }
 
-/* A value that was not overwritten is a peer's, now or when it asks again; one that the medium does not give is gone. */
+/* A value that was not overwritten is a peer's, now or when it asks again; one that the medium does
+ * not give is gone. */
 static void test_value_for_a_peer_after_an_error(void **state)
 {
     struct store_test t;
@@ -262,7 +268,8 @@ static void test_committed_above_what_is_lost(void **state)
     assert_int_equal(t.group[0].lost[0], 1);
     uint64_t place = large_slot(&t, 2)->place.desc_lsn;
     t_create(&t, 1000);
-    for (unsigned i = 0; i < 200; i++) { /* it waits on while the log goes on: its record is copied, not what stands in its slabs */
+    for (unsigned i = 0; i < 200; i++) { /* it waits on while the log goes on: its record is copied,
+                                            not what stands in its slabs */
         t_append(&t, 1, ENTRY_WRITE, 4 * i, 4);
         t_settle(&t);
         t_commit(&t, 1, t.group[1].last);
@@ -282,8 +289,8 @@ static void test_committed_above_what_is_lost(void **state)
 
 /* ---- a slab that can't be written ---- */
 
-/* Its value went to the WAL, and rots there: what the first record says of slabs counts no more. They are nobody's, or
- * somebody else's by now. */
+/* Its value went to the WAL, and rots there: what the first record says of slabs counts no more.
+ * They are nobody's, or somebody else's by now. */
 static void test_refill_of_a_failed_slab_rots(void **state)
 {
     for (unsigned committed = 0; committed < 2; committed++) {
@@ -322,14 +329,15 @@ static bool lands(void *user, struct sim_disk *d, uint64_t nth, uint64_t off)
     return true;
 }
 
-/* Only the first page of the batch that brings the value again, whose header vouches for the first record. */
+/* Only the first page of the batch that brings the value again, whose header vouches for the first
+ * record. */
 static bool lands_in_part(void *user, struct sim_disk *d, uint64_t nth, uint64_t off)
 {
     return off / BLOCK_SIZE == *(const uint64_t *)user;
 }
 
-/* The disk called it a failure, and has all of it, in its cache. A restart finds the value, and must make it durable
- * before it stands by it. */
+/* The disk called it a failure, and has all of it, in its cache. A restart finds the value, and
+ * must make it durable before it stands by it. */
 static void test_failed_slab_is_whole(void **state)
 {
     struct store_test t;
@@ -376,8 +384,8 @@ static void test_page_that_confirms_for_a_failed_slab_rots(void **state)
     t_free(&t);
 }
 
-/* The same beside a checkpoint that began before: its root must not call the slab another's, as long as the value that
- * came again is not durable. */
+/* The same beside a checkpoint that began before: its root must not call the slab another's, as
+ * long as the value that came again is not durable. */
 static void test_failed_slab_is_whole_and_a_root_comes_first(void **state)
 {
     struct store_test t;
@@ -394,7 +402,8 @@ static void test_failed_slab_is_whole_and_a_root_comes_first(void **state)
     sim_disk_fail(extent, SIM_WRITE, 0, 1, EIO);
     t_append(&t, 0, ENTRY_WRITE, 0, 48);
     t_run(&t, 0);
-    sim_disk_timing(t.wal)->durable_ns = (struct sim_range){100 * NS_PER_S, 100 * NS_PER_S}; /* of what is written from now on */
+    sim_disk_timing(t.wal)->durable_ns =
+        (struct sim_range){100 * NS_PER_S, 100 * NS_PER_S}; /* of what is written from now on */
     t_run(&t, 20 * NS_PER_MS);
     assert_true(t.store->n_failed == 0 && t.store->hold_from > 0 && !large_slot(&t, 2)->ref);
     uint64_t page = t.store->wal->head.prev_lsn % t.wal_bytes / BLOCK_SIZE;
@@ -411,8 +420,9 @@ static void test_failed_slab_is_whole_and_a_root_comes_first(void **state)
     large_end(&t);
 }
 
-/* The slabs of an entry fail, and the entry is cut, before that or after. Beside it in the batch stands what others were
- * told is durable, and behind it the cut: a restart must not take that batch for torn. */
+/* The slabs of an entry fail, and the entry is cut, before that or after. Beside it in the batch
+ * stands what others were told is durable, and behind it the cut: a restart must not take that
+ * batch for torn. */
 static void test_failed_slab_of_an_entry_that_is_cut(void **state)
 {
     for (unsigned cut_first = 0; cut_first < 2; cut_first++) {
@@ -453,7 +463,8 @@ static bool is_closed(void *user)
     return t->closed;
 }
 
-/* The store closes when the value is in the WAL, and not when it would have made a checkpoint anyway. */
+/* The store closes when the value is in the WAL, and not when it would have made a checkpoint
+ * anyway. */
 static void test_closed_after_a_failed_slab(void **state)
 {
     struct store_test t;

@@ -1,4 +1,6 @@
-/* The store refuses to open when its files show that durable state is lost, and only then (store.md §2 "Lost state"). */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The store refuses to open when its files show that durable state is lost, and only then (store.md
+ * §2 "Lost state"). */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
@@ -8,7 +10,8 @@
 static void write_some(struct store_test *t, unsigned n)
 {
     for (unsigned i = 0; i < n; i++) {
-        t_append(t, 0, ENTRY_WRITE, i % 8 * 100 + 1, 14); /* no whole slab: all of it goes to the WAL */
+        t_append(t, 0, ENTRY_WRITE, i % 8 * 100 + 1,
+                 14); /* no whole slab: all of it goes to the WAL */
         t_commit_all(t);
     }
 }
@@ -74,7 +77,8 @@ static void test_older_wal(void **state)
     assert_lost(&t, "are missing");
 }
 
-/* Also the meta of a new store, which vouches for no batch, beside a WAL that is several laps ahead. */
+/* Also the meta of a new store, which vouches for no batch, beside a WAL that is several laps
+ * ahead. */
 static void test_older_meta(void **state)
 {
     for (unsigned writes = 1; writes <= 256; writes *= 16) {
@@ -156,7 +160,8 @@ static void test_foreign_wal(void **state)
 
 static void test_shards_have_different_salts(void **state)
 {
-    struct superblock all = {.shard_count = 2, .features_incompat = FEATURE_INCOMPAT_SHARD_SALT}, first, second;
+    struct superblock all = {.shard_count = 2, .features_incompat = FEATURE_INCOMPAT_SHARD_SALT},
+                      first, second;
     superblock_of_shard(&all, 0, &first);
     superblock_of_shard(&all, 1, &second);
     assert_memory_not_equal(first.salt, second.salt, sizeof first.salt);
@@ -165,7 +170,8 @@ static void test_shards_have_different_salts(void **state)
     assert_memory_equal(all.salt, second.salt, sizeof all.salt);
 }
 
-/* The root knows nothing of these batches, but a ring that has been written once has no long run of zeroes. */
+/* The root knows nothing of these batches, but a ring that has been written once has no long run of
+ * zeroes. */
 static void test_zeroes_after_the_checkpoint_in_a_used_ring(void **state)
 {
     struct store_test t;
@@ -188,7 +194,8 @@ static void test_zeroes_after_the_checkpoint_in_a_used_ring(void **state)
     assert_lost(&t, "run of zeroes");
 }
 
-/* The checkpoint contains the effects of that batch, so one bad sector in it does not cost the replica. */
+/* The checkpoint contains the effects of that batch, so one bad sector in it does not cost the
+ * replica. */
 static void test_bad_sector_in_the_last_batch_is_no_loss(void **state)
 {
     for (unsigned unreadable = 0; unreadable < 2; unreadable++) {

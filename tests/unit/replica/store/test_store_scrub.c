@@ -1,5 +1,7 @@
-/* The scrub of a store: whatever rots is found where it is and healed from memory when memory has it; digests say whether two replicas hold the same;
- * what the majority disowns, and what nobody has. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The scrub of a store: whatever rots is found where it is and healed from memory when memory has
+ * it; digests say whether two replicas hold the same; what the majority disowns, and what nobody
+ * has. */
 #include <errno.h>
 
 #include "tests/lib/store/store_harness.h"
@@ -69,7 +71,8 @@ static void pass(struct store_test *t, struct pass *p)
     } while (p->meta.err == 0);
     assert_int_equal(p->meta.err, -ENOENT);
     for (uint32_t r = 0; (r = store_next_region(t->store, 1, r)) != UINT32_MAX; r++) {
-        p->step = (struct store_scrub){.group = 1, .block = (uint64_t)r * REGION_BLOCKS, .fn = on_step, .user = p};
+        p->step = (struct store_scrub){
+            .group = 1, .block = (uint64_t)r * REGION_BLOCKS, .fn = on_step, .user = p};
         do {
             p->stepped = false;
             store_scrub_next(t->store, &p->step);
@@ -184,7 +187,8 @@ static void a_rotten_leaf_is_written_anew_when_memory_has_it(void **state)
             assert_int_equal(p.leaves_rewritten + p.n_found, 0);
             t_stop(&t);
             t_start_ok(&t);
-        } else { /* and is found again, until it is repaired: in the cache, after a checkpoint, after a restart */
+        } else { /* and is found again, until it is repaired: in the cache, after a checkpoint,
+                    after a restart */
             t_checkpoint(&t);
             pass(&t, &p);
             assert_int_equal(p.n_found, LEAF_BLOCKS);
@@ -234,7 +238,8 @@ static void rotten_meta_is_written_anew(void **state)
     }
 }
 
-/* A process that died while it wrote the superblock leaves older copies: they are written anew, and are no damage. */
+/* A process that died while it wrote the superblock leaves older copies: they are written anew, and
+ * are no damage. */
 static void an_older_superblock_is_no_damage(void **state)
 {
     struct store_test t;
@@ -266,7 +271,8 @@ static void a_busy_store_gives_no_false_alarm(void **state)
         t_start_ok(&t);
         for (unsigned i = 0; i < 300; i++) {
             for (unsigned k = 0; k < 3; k++)
-                t_append(&t, 0, k < 2 ? ENTRY_WRITE : ENTRY_TRIM, 15000 + sim_rand(t.world) % 3000, 1 + (uint32_t)(sim_rand(t.world) % 64));
+                t_append(&t, 0, k < 2 ? ENTRY_WRITE : ENTRY_TRIM, 15000 + sim_rand(t.world) % 3000,
+                         1 + (uint32_t)(sim_rand(t.world) % 64));
             t_commit_all(&t);
             if (i % 5 == 0)
                 store_checkpoint(t.store); /* goes on while the scrub reads */
@@ -282,8 +288,8 @@ static void a_busy_store_gives_no_false_alarm(void **state)
     }
 }
 
-/* io.h forbids reading what is being written, and the simulated disks hold callers to that: reads that take longer than two checkpoints must hold
- * back the third write of their place. */
+/* io.h forbids reading what is being written, and the simulated disks hold callers to that: reads
+ * that take longer than two checkpoints must hold back the third write of their place. */
 static void checkpoints_wait_for_slow_reads(void **state)
 {
     struct store_test t;
@@ -401,11 +407,13 @@ static void equal_contents_have_equal_digests(void **state)
     /* Block 1100 as a page of zeroes: what no entry does, an image may. */
     diverging = &t;
     memset(&other, 0, sizeof other);
-    other.c = (struct store_crcs){.group = 1, .block = 1024, .fn = mark_divergent_block_1100, .user = &other};
+    other.c = (struct store_crcs){
+        .group = 1, .block = 1024, .fn = mark_divergent_block_1100, .user = &other};
     store_crcs(t.store, &other.c);
     assert_true(sim_run_until(t.world, is_done, &other, NS_PER_S));
     digest(&t, 1, 0, &now);
-    assert_true(now.d.comparable == (UINT64_MAX & ~(UINT64_C(1) << 4))); /* bad: nothing to compare */
+    assert_true(now.d.comparable ==
+                (UINT64_MAX & ~(UINT64_C(1) << 4))); /* bad: nothing to compare */
     crcs(&t, 1, 1024, &other);
     assert_int_equal(other.c.err, -EBADMSG);
     assert_int_equal(repair(&t, 1100), 0);
@@ -415,7 +423,8 @@ static void equal_contents_have_equal_digests(void **state)
         t_checkpoint(&t);
     }
     t_check_image(&t, 0);
-    t_append(&t, 0, ENTRY_TRIM, 0, 16384); /* all of region 0 is zero now, like a region that is not there */
+    t_append(&t, 0, ENTRY_TRIM, 0,
+             16384); /* all of region 0 is zero now, like a region that is not there */
     t_append(&t, 0, ENTRY_TRIM, 16384, 16384);
     t_commit_all(&t);
     t_create(&t, BLOCKS);
@@ -427,14 +436,16 @@ static void equal_contents_have_equal_digests(void **state)
         assert_equal_digests(&now, &other);
         t_checkpoint(&t);
     }
-    digest(&t, 1, 2, &now); /* the volume ends in the last region; beyond it all is zero, for another replica may know of a larger one */
+    digest(&t, 1, 2, &now); /* the volume ends in the last region; beyond it all is zero, for
+                               another replica may know of a larger one */
     assert_true(now.d.comparable == UINT64_MAX);
     assert_true(now.d.chunk[REGION_CHUNKS - 1].digest == other.d.chunk[0].digest);
     t_stop(&t);
     t_free(&t);
 }
 
-/* The same entries, one block of which has another bit: the checksum matches, the digest does not. */
+/* The same entries, one block of which has another bit: the checksum matches, the digest does not.
+ */
 static void one_bit_under_a_good_checksum_is_seen(void **state)
 {
     struct store_test t;
@@ -477,8 +488,8 @@ static void one_bit_under_a_good_checksum_is_seen(void **state)
     t_free(&t);
 }
 
-/* Digests of one store at many slots, as those of replicas that are not equally far: whenever the intervals meet they are equal, and where contents
- * differ they never meet. */
+/* Digests of one store at many slots, as those of replicas that are not equally far: whenever the
+ * intervals meet they are equal, and where contents differ they never meet. */
 static void only_equal_slots_are_compared(void **state)
 {
     enum { TIMES = 60 };
@@ -489,7 +500,9 @@ static void only_equal_slots_are_compared(void **state)
     for (unsigned i = 0; i < TIMES; i++) {
         for (unsigned k = 0; k < 4; k++) {
             uint64_t block = sim_rand(t.world) % 4000;
-            enum entry_kind kind = sim_rand(t.world) % 3 ? ENTRY_WRITE : sim_rand(t.world) % 2 ? ENTRY_TRIM : ENTRY_ZERO;
+            enum entry_kind kind = sim_rand(t.world) % 3   ? ENTRY_WRITE
+                                   : sim_rand(t.world) % 2 ? ENTRY_TRIM
+                                                           : ENTRY_ZERO;
             t_append(&t, 0, kind, block, 1 + (uint32_t)(sim_rand(t.world) % 60));
         }
         t_commit_all(&t);
@@ -503,7 +516,9 @@ static void only_equal_slots_are_compared(void **state)
         for (unsigned k = 0; k < i; k++) {
             const struct store_digest *a = &at[k].d, *b = &at[i].d;
             for (unsigned c = 0; c < REGION_CHUNKS; c++) {
-                uint64_t from = a->chunk[c].changed_at > b->chunk[c].changed_at ? a->chunk[c].changed_at : b->chunk[c].changed_at;
+                uint64_t from = a->chunk[c].changed_at > b->chunk[c].changed_at
+                                    ? a->chunk[c].changed_at
+                                    : b->chunk[c].changed_at;
                 bool meet = from <= (a->applied < b->applied ? a->applied : b->applied);
                 bool equal = a->chunk[c].digest == b->chunk[c].digest;
                 assert_true(!meet || equal);
@@ -541,7 +556,10 @@ static bool mark_divergent(struct store_test *t, uint64_t block)
     t_of = t;
     the_block = block;
     right_crc = crc32c(data, sizeof data);
-    a.c = (struct store_crcs){.group = 1, .block = block / CHUNK_BLOCKS * CHUNK_BLOCKS, .fn = mark_divergent_it, .user = &a};
+    a.c = (struct store_crcs){.group = 1,
+                              .block = block / CHUNK_BLOCKS * CHUNK_BLOCKS,
+                              .fn = mark_divergent_it,
+                              .user = &a};
     store_crcs(t->store, &a.c);
     assert_true(sim_run_until(t->world, is_done, &a, NS_PER_S));
     return divergent;
@@ -557,7 +575,8 @@ static uint64_t bad_of(struct store_test *t, uint64_t block, uint32_t n, int *re
     return bad;
 }
 
-/* A peer may have the same wrong block; and whoever copies from here later is told of the repair. */
+/* A peer may have the same wrong block; and whoever copies from here later is told of the repair.
+ */
 static void a_divergent_block_is_repaired_with_what_the_majority_has(void **state)
 {
     struct store_test t;
@@ -693,7 +712,8 @@ static void what_nobody_has_is_lost_alone(void **state)
     t_free(&t);
 }
 
-/* The others had something where this one has nothing, and lost it: that is no block of zeroes, with a checkpoint or without. */
+/* The others had something where this one has nothing, and lost it: that is no block of zeroes,
+ * with a checkpoint or without. */
 static void what_nobody_has_is_lost_where_nothing_was_written(void **state)
 {
     int err;

@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The store: space, which is promised, runs out, grows, comes back. */
 #include "tests/lib/store/store_harness.h"
 
@@ -61,7 +62,8 @@ static void test_full_and_trimmed(void **state)
     t_free(&t);
 }
 
-/* Front ends of several groups know nothing of each other: what they are told of may all be spent, and is enough to come to the end of the space. */
+/* Front ends of several groups know nothing of each other: what they are told of may all be spent,
+ * and is enough to come to the end of the space. */
 static void test_credit_is_shared(void **state)
 {
     struct store_test t;
@@ -91,7 +93,8 @@ static void test_credit_is_shared(void **state)
     t_free(&t);
 }
 
-/* Writes are refused while there are no credits: what a TRIM gives back is there at once, not when the store is idle. */
+/* Writes are refused while there are no credits: what a TRIM gives back is there at once, not when
+ * the store is idle. */
 static void test_trim_when_full(void **state)
 {
     struct store_test t;
@@ -130,7 +133,8 @@ static void test_trim_when_full(void **state)
     t_free(&t);
 }
 
-/* Reservations follow what the log needs: a cut gives them back at the next checkpoint, a crash changes nothing. */
+/* Reservations follow what the log needs: a cut gives them back at the next checkpoint, a crash
+ * changes nothing. */
 static void test_reservations(void **state)
 {
     struct store_test t;
@@ -159,10 +163,12 @@ static void test_reservations(void **state)
     t_free(&t);
 }
 
-/* Writes of so many blocks from *at on, each in slabs of its own, until there are n more extents. Did the last get zeroes? */
+/* Writes of so many blocks from *at on, each in slabs of its own, until there are n more extents.
+ * Did the last get zeroes? */
 static bool grows_with_zeroes(struct store_test *t, uint64_t *at, uint32_t nblocks, unsigned n)
 {
-    for (uint64_t extents = t->store->sb.n_extents + n; t->store->sb.n_extents < extents; *at += nblocks < 16 ? 16 : nblocks) {
+    for (uint64_t extents = t->store->sb.n_extents + n; t->store->sb.n_extents < extents;
+         *at += nblocks < 16 ? 16 : nblocks) {
         t_append(t, 0, ENTRY_WRITE, *at, nblocks);
         t_commit_all(t);
         t_run(t, 50 * NS_PER_MS);
@@ -226,8 +232,8 @@ static void test_growth(void **state)
     t_free(&t);
 }
 
-/* A piece of catch-up may ask for more slabs than there are: its entries are committed and can't be refused. The checkpoint that would place them
- * waits for the extents that are being made. */
+/* A piece of catch-up may ask for more slabs than there are: its entries are committed and can't be
+ * refused. The checkpoint that would place them waits for the extents that are being made. */
 static void test_more_than_there_is(void **state)
 {
     struct store_test t;
@@ -250,8 +256,8 @@ static void test_more_than_there_is(void **state)
     t_free(&t);
 }
 
-/* The region table does not grow with the extents. Nobody waits in vain for room there, and what comes without a look at this replica's credit is
- * held back while it can still be applied. */
+/* The region table does not grow with the extents. Nobody waits in vain for room there, and what
+ * comes without a look at this replica's credit is held back while it can still be applied. */
 static void test_no_region_is_left(void **state)
 {
     struct store_test t;
@@ -280,10 +286,12 @@ static void test_no_region_is_left(void **state)
     /* Of a piece of catch-up as much is taken as fits. */
     struct entry *e[REGIONS_PER_PAGE];
     for (unsigned i = 0; i < REGIONS_PER_PAGE; i++) {
-        e[i] = entry_new(t.r->arena, ENTRY_WRITE, (20 + i) * REGION_BLOCKS, 1, buf_alloc_must(t.r->arena, BLOCK_SIZE), 0);
+        e[i] = entry_new(t.r->arena, ENTRY_WRITE, (20 + i) * REGION_BLOCKS, 1,
+                         buf_alloc_must(t.r->arena, BLOCK_SIZE), 0);
         e[i]->group = t.group[g].id;
     }
-    assert_int_equal(store_can_take(t.store, e, REGIONS_PER_PAGE), t.store->regions_cap - t.store->regions_used);
+    assert_int_equal(store_can_take(t.store, e, REGIONS_PER_PAGE),
+                     t.store->regions_cap - t.store->regions_used);
     for (unsigned i = 0; i < REGIONS_PER_PAGE; i++)
         entry_unref(e[i]);
     t_checkpoint(&t);
@@ -331,7 +339,8 @@ static void test_can_take(void **state)
     for (unsigned i = 0; i < 40; i++) {
         struct buf *payload = i % 4 ? NULL : buf_alloc_must(t.r->arena, 2 * BLOCK_SIZE);
         e[i] = i % 4 ? entry_new(t.r->arena, ENTRY_TRIM, 0, 4096, NULL, 0)
-                     : entry_new(t.r->arena, ENTRY_WRITE, i * SLAB_BLOCKS + 15, 2, payload, 0); /* two slabs each */
+                     : entry_new(t.r->arena, ENTRY_WRITE, i * SLAB_BLOCKS + 15, 2, payload,
+                                 0); /* two slabs each */
         e[i]->group = 1;
     }
     assert_int_equal(t.store->slabs_free, 30);
@@ -349,7 +358,8 @@ static void test_can_take(void **state)
     t_free(&t);
 }
 
-/* A crash at each moment of growing: the extent is there or not, the superblock counts it or not. The next process grows all the same. */
+/* A crash at each moment of growing: the extent is there or not, the superblock counts it or not.
+ * The next process grows all the same. */
 static void test_growth_cut_short(void **state)
 {
     bool left = false, counted = false;
@@ -405,7 +415,8 @@ static bool is_volatile(const struct sim_disk *d)
     return false;
 }
 
-/* A killed process's last writes can be read by the next one and are not durable: a root, or a superblock that counts one more extent. Then the power fails. */
+/* A killed process's last writes can be read by the next one and are not durable: a root, or a
+ * superblock that counts one more extent. Then the power fails. */
 static void test_what_was_read_is_made_durable(void **state)
 {
     unsigned roots = 0, superblocks = 0;
@@ -419,7 +430,8 @@ static void test_what_was_read_is_made_durable(void **state)
         struct sim_disk *disks[] = {t.superblock, t.meta};
         for (unsigned k = 0; k < ARRAY_LEN(disks); k++) {
             sim_disk_set_landing(disks[k], lands, &all);
-            sim_disk_timing(disks[k])->durable_ns = (struct sim_range){2 * NS_PER_MS, 2 * NS_PER_MS};
+            sim_disk_timing(disks[k])->durable_ns =
+                (struct sim_range){2 * NS_PER_MS, 2 * NS_PER_MS};
         }
         t_start_ok(&t);
         t_create(&t, 8192);
@@ -479,7 +491,8 @@ static void test_growth_without_room(void **state)
     t_free(&t);
 }
 
-/* mkfs trims everything first. Nothing was ever written: it costs nothing; and over what was written a few bits. */
+/* mkfs trims everything first. Nothing was ever written: it costs nothing; and over what was
+ * written a few bits. */
 static void test_trim_of_everything(void **state)
 {
     struct store_test t;

@@ -1,4 +1,6 @@
-/* The superblock: which copy counts, why none does, and that no torn write loses what was in force. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The superblock: which copy counts, why none does, and that no torn write loses what was in force.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -35,7 +37,8 @@ static struct superblock make(uint64_t generation)
     return s;
 }
 
-static uint8_t *image_of(const struct superblock *a, const struct superblock *b, const struct superblock *c, const struct superblock *d)
+static uint8_t *image_of(const struct superblock *a, const struct superblock *b,
+                         const struct superblock *c, const struct superblock *d)
 {
     const struct superblock *copy[SUPERBLOCK_COPIES] = {a, b, c, d};
     uint8_t *image = calloc(1, SUPERBLOCK_BYTES);
@@ -215,7 +218,8 @@ static void all_copies_are_written_durably(void **state)
         struct superblock s = make(5);
         sim_disk_fail(d, SIM_WRITE, nth, 1, EIO);
         assert_int_equal(write_it(w, dev, &s), -EIO);
-        assert_int_equal(sim_disk_count(d, SIM_WRITE) - before, nth + 1); /* no further copy is touched */
+        assert_int_equal(sim_disk_count(d, SIM_WRITE) - before,
+                         nth + 1); /* no further copy is touched */
     }
     sim_dev_close(dev);
     sim_reactor_free(r);
@@ -235,8 +239,8 @@ static void note_order(void *user, struct sim_disk *d, const struct sim_io_info 
     o->copy[o->n++] = (unsigned)(io->off / SUPERBLOCK_STRIDE);
 }
 
-/* Power cuts in two writes, one after the other, each torn at every sector of every copy: what was in force stays in force or
- * gives way to the next, and never comes back. */
+/* Power cuts in two writes, one after the other, each torn at every sector of every copy: what was
+ * in force stays in force or gives way to the next, and never comes back. */
 static void no_torn_write_loses_what_is_in_force(void **state)
 {
     struct sim_world *w = sim_world_new(2);
@@ -264,12 +268,15 @@ static void no_torn_write_loses_what_is_in_force(void **state)
             free(image);
             unsigned copies = cut1 / 2 / SECTORS, sectors = cut1 / 2 % SECTORS;
             for (unsigned i = 0; i <= copies; i++) {
-                unsigned bytes = i < copies ? BLOCK_SIZE : sectors * SECTOR, off = cut1 & 1 ? BLOCK_SIZE - bytes : 0;
-                memcpy(one + order[s1.generation & 1].copy[i] * SUPERBLOCK_STRIDE + off, (uint8_t *)&s1 + off, bytes);
+                unsigned bytes = i < copies ? BLOCK_SIZE : sectors * SECTOR,
+                         off = cut1 & 1 ? BLOCK_SIZE - bytes : 0;
+                memcpy(one + order[s1.generation & 1].copy[i] * SUPERBLOCK_STRIDE + off,
+                       (uint8_t *)&s1 + off, bytes);
             }
             assert_null(superblock_pick(one, &got));
             assert_int_equal(got.generation, copies > 0 ? g + 1 : g);
-            struct superblock s2 = make(got.generation + 1); /* maybe s1's number, but other contents */
+            struct superblock s2 =
+                make(got.generation + 1); /* maybe s1's number, but other contents */
             for (size_t i = 0; i < sizeof s2.pad; i++)
                 s2.pad[i] ^= 0x80;
             superblock_seal(&s2);
@@ -277,7 +284,8 @@ static void no_torn_write_loses_what_is_in_force(void **state)
             for (unsigned cut2 = 0; cut2 < 2 * SECTORS; cut2++) { /* the next write's first copy */
                 memcpy(two, one, SUPERBLOCK_BYTES);
                 unsigned bytes = cut2 / 2 * SECTOR, off = cut2 & 1 ? BLOCK_SIZE - bytes : 0;
-                memcpy(two + order[s2.generation & 1].copy[0] * SUPERBLOCK_STRIDE + off, (uint8_t *)&s2 + off, bytes);
+                memcpy(two + order[s2.generation & 1].copy[0] * SUPERBLOCK_STRIDE + off,
+                       (uint8_t *)&s2 + off, bytes);
                 assert_null(superblock_pick(two, &got));
                 assert_int_equal(got.generation, in_force);
             }
@@ -325,9 +333,12 @@ static void power_cuts_never_turn_it_back(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_newest_valid_copy_counts),         cmocka_unit_test(refusals_are_sentences),
-        cmocka_unit_test(an_unknown_version_is_named),          cmocka_unit_test(all_copies_are_written_durably),
-        cmocka_unit_test(no_torn_write_loses_what_is_in_force), cmocka_unit_test(power_cuts_never_turn_it_back),
+        cmocka_unit_test(the_newest_valid_copy_counts),
+        cmocka_unit_test(refusals_are_sentences),
+        cmocka_unit_test(an_unknown_version_is_named),
+        cmocka_unit_test(all_copies_are_written_durably),
+        cmocka_unit_test(no_torn_write_loses_what_is_in_force),
+        cmocka_unit_test(power_cuts_never_turn_it_back),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

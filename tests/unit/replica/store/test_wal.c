@@ -1,3 +1,4 @@
+/* SPDX-License-Identifier: Apache-2.0 */
 /* The WAL at work: batches and their order, the ring, reading again, errors. */
 #include "tests/lib/store/wal_harness.h"
 
@@ -107,7 +108,8 @@ static void small_batches_wait_for_each_other_and_large_ones_do_not(void **state
     t_free(&t);
 }
 
-/* on_durable comes in order although writes complete in any order (the harness asserts it); what it said is on media. */
+/* on_durable comes in order although writes complete in any order (the harness asserts it); what it
+ * said is on media. */
 static void durable_means_on_media_in_order(void **state)
 {
     for (uint64_t seed = 1; seed <= 40; seed++) {
@@ -138,7 +140,8 @@ static void a_full_batch_is_closed_at_once_and_queues(void **state)
 {
     struct wal_test t;
     t_init(&t, 4, 32768 * KIB);
-    *sim_disk_timing(t.disk) = (struct sim_disk_timing){.write_ns = {50 * NS_PER_MS, 50 * NS_PER_MS}};
+    *sim_disk_timing(t.disk) =
+        (struct sim_disk_timing){.write_ns = {50 * NS_PER_MS, 50 * NS_PER_MS}};
     t_start_ok(&t);
     uint64_t batches = stats(&t).batches;
     for (int i = 0; i < 11; i++)
@@ -167,7 +170,8 @@ static void neighbours_share_an_iovec(void **state)
     struct buf *big = buf_alloc_must(t.r->arena, 4 * BLOCK_SIZE);
     memset(big->data, 0x5a, 4 * BLOCK_SIZE);
     for (uint32_t i = 0; i < 4; i++) {
-        struct entry *e = entry_new(t.r->arena, ENTRY_WRITE, 10 + i, 1, buf_ref(big), (i ^ (i >> 1)) * BLOCK_SIZE);
+        struct entry *e = entry_new(t.r->arena, ENTRY_WRITE, 10 + i, 1, buf_ref(big),
+                                    (i ^ (i >> 1)) * BLOCK_SIZE);
         e->group = 1;
         e->slot = i + 1;
         e->e = (struct ballot){1, {{1}}};
@@ -268,12 +272,14 @@ static void room_counts_and_keeps_a_reserve(void **state)
     while (wal_room(t.wal) > 0) {
         uint64_t before = wal_room(t.wal);
         t_entry(&t, 1, 1 + (uint32_t)(sim_rand(t.world) % 10));
-        uint64_t cost = entry_payload_bytes(&(struct entry){.kind = ENTRY_WRITE, .nblocks = t.rec[t.n - 1].blocks});
+        uint64_t cost = entry_payload_bytes(
+            &(struct entry){.kind = ENTRY_WRITE, .nblocks = t.rec[t.n - 1].blocks});
         assert_true(before - wal_room(t.wal) <= cost + WAL_ENTRY_OVERHEAD);
         if (sim_rand(t.world) % 3 == 0)
             t_settle(&t);
     }
-    /* The reserve (1/4 of so small a ring) takes everything else, among it the START batches of many restarts. */
+    /* The reserve (1/4 of so small a ring) takes everything else, among it the START batches of
+     * many restarts. */
     for (int i = 0; i < 10; i++) {
         t_promise(&t, 1, 10 + (uint64_t)i, 1);
         t_slot(&t, WAL_COMMIT, 1, 1);
@@ -352,12 +358,14 @@ static void positions_are_kept_for_every_batch(void **state)
     assert_int_equal(b[n - 1].seq + 1, head.seq);
     for (int again = 0; again < 2; again++) {
         for (uint32_t i = 0; i < n; i++) {
-            struct wal_position p = wal_position_at(t.wal, b[i].lsn), after = wal_position_at(t.wal, b[i].lsn + 1);
+            struct wal_position p = wal_position_at(t.wal, b[i].lsn),
+                                after = wal_position_at(t.wal, b[i].lsn + 1);
             assert_int_equal(p.lsn, b[i].lsn);
             assert_int_equal(p.seq, b[i].seq);
             assert_int_equal(after.lsn, b[i].lsn + b[i].bytes);
             assert_int_equal(after.prev_lsn, b[i].lsn);
-            assert_int_equal(after.prev_crc, ((const struct wal_batch *)(const void *)(image + b[i].lsn))->crc);
+            assert_int_equal(after.prev_crc,
+                             ((const struct wal_batch *)(const void *)(image + b[i].lsn))->crc);
         }
         restart(&t, SIM_KILL); /* found again by the scan */
     }
@@ -421,12 +429,15 @@ static void reading_finds_what_is_wrong(void **state)
     struct wal_place p = t.rec[0].place;
     assert_int_equal(read_now(&t, p), 0);
     assert_int_equal(read_now(&t, (struct wal_place){p.desc_lsn + 8, p.payload_lsn}), -EBADMSG);
-    assert_int_equal(read_now(&t, (struct wal_place){p.desc_lsn, p.payload_lsn + BLOCK_SIZE}), -EBADMSG);
-    assert_int_equal(read_now(&t, (struct wal_place){p.desc_lsn, t.rec[1].place.payload_lsn}), -EBADMSG);
+    assert_int_equal(read_now(&t, (struct wal_place){p.desc_lsn, p.payload_lsn + BLOCK_SIZE}),
+                     -EBADMSG);
+    assert_int_equal(read_now(&t, (struct wal_place){p.desc_lsn, t.rec[1].place.payload_lsn}),
+                     -EBADMSG);
     sim_disk_flip(t.disk, p.payload_lsn + BLOCK_SIZE + 77, 3);
     assert_int_equal(read_now(&t, p), -EBADMSG);
     assert_int_equal(read_now(&t, t.rec[1].place), 0);
-    sim_disk_flip(t.disk, t.rec[1].place.desc_lsn + 2000, 3); /* not the record itself: but its descriptors' CRC says so */
+    sim_disk_flip(t.disk, t.rec[1].place.desc_lsn + 2000,
+                  3); /* not the record itself: but its descriptors' CRC says so */
     assert_int_equal(read_now(&t, t.rec[1].place), -EBADMSG);
     sim_disk_spoil(t.disk, t.rec[2].place.payload_lsn, BLOCK_SIZE);
     assert_true(io_is_medium_error(read_now(&t, t.rec[2].place)));
@@ -530,7 +541,8 @@ static void errors_in_recovery_are_told_with_a_sentence(void **state)
     static const struct {
         enum sim_io kind;
         const char *says;
-    } fault[] = {{SIM_READ, "reading the WAL"}, {SIM_FLUSH, "flushing the WAL"}, {SIM_WRITE, "START batch"}};
+    } fault[] = {
+        {SIM_READ, "reading the WAL"}, {SIM_FLUSH, "flushing the WAL"}, {SIM_WRITE, "START batch"}};
     for (unsigned i = 0; i < 3; i++) {
         struct wal_test t;
         t_init(&t, 16, 1024 * KIB);

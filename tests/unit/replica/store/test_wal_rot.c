@@ -1,16 +1,20 @@
-/* What the WAL's recovery makes of rot: it is told, costs no more than it must, and never shortens the log. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the WAL's recovery makes of rot: it is told, costs no more than it must, and never shortens
+ * the log. */
 #include "tests/lib/store/wal_recovery.h"
 
 #include <errno.h>
 
 /* ---- rot ---- */
 
-/* Entries that a batch appended or refilled, whose values it alone holds: the upper bound of what its rot may cost. */
+/* Entries that a batch appended or refilled, whose values it alone holds: the upper bound of what
+ * its rot may cost. */
 static uint32_t entries_in(const struct rotten *x, const struct t_batch *b)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < x->t.n; i++)
-        n += x->t.rec[i].type == WAL_ENTRY && x->t.rec[i].place.desc_lsn >= b->lsn && x->t.rec[i].place.desc_lsn < b->lsn + b->bytes;
+        n += x->t.rec[i].type == WAL_ENTRY && x->t.rec[i].place.desc_lsn >= b->lsn &&
+             x->t.rec[i].place.desc_lsn < b->lsn + b->bytes;
     return n;
 }
 
@@ -83,7 +87,8 @@ static void rot_in_payload_costs_that_entry_alone(void **state)
     t_free(&t);
 }
 
-/* What only echoes save: groups, memberships, the need of a copy; and what only summaries of refills save: a copy carried forward. */
+/* What only echoes save: groups, memberships, the need of a copy; and what only summaries of
+ * refills save: a copy carried forward. */
 static void rot_in_descriptors_is_named_by_the_next(void **state)
 {
     struct wal_test t, f;
@@ -142,7 +147,8 @@ static void rot_in_descriptors_is_named_by_the_next(void **state)
     t_free(&t);
 }
 
-/* A rotten copy carried forward, its original trimmed, must leave a LOST slot, not a shorter log. */
+/* A rotten copy carried forward, its original trimmed, must leave a LOST slot, not a shorter log.
+ */
 static void a_rotten_copy_does_not_shorten_the_log(void **state)
 {
     struct wal_test t, f;
@@ -235,8 +241,8 @@ static void a_rotten_stretch_is_refused(void **state)
     rotten_free(&x);
 }
 
-/* The newest batch is vouched for by none: its rot cannot be told from a torn write, and is cut. As soon as one later batch says
- * that it was durable, it is rot. */
+/* The newest batch is vouched for by none: its rot cannot be told from a torn write, and is cut. As
+ * soon as one later batch says that it was durable, it is rot. */
 static void the_newest_is_torn_until_confirmed_for(void **state)
 {
     for (unsigned confirmed = 0; confirmed < 2; confirmed++) {
@@ -330,8 +336,8 @@ static void rot_and_a_torn_tail_at_once(void **state)
     t_free(&t);
 }
 
-/* The witness of a rotten batch is cut itself, its payload being torn: what it said must stand in the START batch at its place,
- * which the recovery after this one needs. */
+/* The witness of a rotten batch is cut itself, its payload being torn: what it said must stand in
+ * the START batch at its place, which the recovery after this one needs. */
 static void a_torn_witness_is_heard_and_replaced(void **state)
 {
     struct wal_test t;
@@ -425,7 +431,8 @@ static void same_replay(const struct wal_test *a, const struct wal_test *b)
     }
 }
 
-/* Whatever the page held: a batch in the middle, the newest one, which nobody vouches for, what is left of older laps, or nothing. */
+/* Whatever the page held: a batch in the middle, the newest one, which nobody vouches for, what is
+ * left of older laps, or nothing. */
 static void an_unreadable_page_is_as_a_rotten_one(void **state)
 {
     unsigned lost = 0, cut = 0;
@@ -464,7 +471,8 @@ static void an_unreadable_page_is_as_a_rotten_one(void **state)
     assert_true(lost > 50 && cut > 3);
 }
 
-/* A disk that fails for a while, wherever that begins, hides nothing: all is found, or the start refused. */
+/* A disk that fails for a while, wherever that begins, hides nothing: all is found, or the start
+ * refused. */
 static void errors_that_pass_are_no_damage(void **state)
 {
     struct wal_test t, f;
@@ -503,7 +511,8 @@ static void errors_that_pass_are_no_damage(void **state)
     t_free(&t);
 }
 
-/* No sector or two, but a disk that dies: what stood there is not to be guessed from what is left. */
+/* No sector or two, but a disk that dies: what stood there is not to be guessed from what is left.
+ */
 static void a_stretch_that_cannot_be_read_is_refused(void **state)
 {
     struct wal_test t;

@@ -1,12 +1,14 @@
-/* What the WAL's recovery must not take for the log though it looks like it: stale batches of earlier laps, forged
- * ones in the data, garbage. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the WAL's recovery must not take for the log though it looks like it: stale batches of
+ * earlier laps, forged ones in the data, garbage. */
 #include "tests/lib/store/wal_recovery.h"
 
 #include <errno.h>
 
 /* ---- stale batches ---- */
 
-/* Cut after cut in the same stretch of the ring, with good batches of earlier incarnations left behind each. */
+/* Cut after cut in the same stretch of the ring, with good batches of earlier incarnations left
+ * behind each. */
 static void what_was_cut_stays_cut(void **state)
 {
     for (uint64_t seed = 1; seed <= 10 * THOROUGH; seed++) {
@@ -27,20 +29,23 @@ static void what_was_cut_stays_cut(void **state)
     }
 }
 
-/* A START that rotted, whose stale former successor says it follows the same place: it must not speak for it. */
+/* A START that rotted, whose stale former successor says it follows the same place: it must not
+ * speak for it. */
 static void a_stale_batch_is_no_witness(void **state)
 {
     struct flight x;
     fly(&x, 12);
     struct wal_test *t = &x.t, f;
-    /* Of four in flight only the second, third and fourth landed; the recovery cuts at the first. */
+    /* Of four in flight only the second, third and fourth landed; the recovery cuts at the first.
+     */
     uint8_t *mix = image_copy(x.after);
     resync_range(mix, x.before, x.b[0].lsn, x.b[0].bytes);
     t_fork(&f, t, mix);
     t_start_ok(&f);
     assert_int_equal(f.n, x.n_before);
     uint64_t start = x.b[0].lsn;
-    /* One more batch of one page: the START now has a successor, and, beyond, there is the stale one of the same seq. */
+    /* One more batch of one page: the START now has a successor, and, beyond, there is the stale
+     * one of the same seq. */
     t_promise(&f, 5, 50, 1);
     t_settle(&f);
     t_promise(&f, 5, 51, 1);
@@ -55,7 +60,8 @@ static void a_stale_batch_is_no_witness(void **state)
     for (uint32_t i = 0; i < g.n_got; i++)
         assert_int_not_equal(g.got[i].type, REC_LOST);
     t_free(&g);
-    /* With its true successor gone as well nothing tells what the START's place held; the stale one may not. */
+    /* With its true successor gone as well nothing tells what the START's place held; the stale one
+     * may not. */
     t_fork(&g, &f, image);
     sim_disk_flip(g.disk, start + 30, 1);
     sim_disk_flip(g.disk, start + BLOCK_SIZE + 30, 1);
@@ -108,9 +114,9 @@ static void fill_up_to(struct wal_test *t, uint64_t lsn, uint64_t rest)
     }
 }
 
-/* The root that was found is not the newest (that one has rotted): a lap from its tail on, the log goes over what the
- * newer one freed. Of the batch that was
- * written last only the payload lies there: its header is before. */
+/* The root that was found is not the newest (that one has rotted): a lap from its tail on, the log
+ * goes over what the newer one freed. Of the batch that was written last only the payload lies
+ * there: its header is before. */
 static void a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root(void **state)
 {
     for (unsigned blocks = 6; blocks <= 12; blocks++) {
@@ -140,8 +146,9 @@ static void a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root(void **sta
 
 /* ---- forged batches ---- */
 
-/* A client writes blocks that look like batches of exactly the places where they come to stand, vouching for everything, and
- * the batch that carries them is torn: its descriptors never landed. */
+/* A client writes blocks that look like batches of exactly the places where they come to stand,
+ * vouching for everything, and the batch that carries them is torn: its descriptors never landed.
+ */
 static void forge(uint8_t *to, const uint8_t *salt, uint64_t lsn, uint64_t prev_lsn, uint64_t seq)
 {
     memset(to, 0, BLOCK_SIZE);
@@ -163,7 +170,8 @@ static void forge(uint8_t *to, const uint8_t *salt, uint64_t lsn, uint64_t prev_
 
 static void forged_batches_are_only_data(void **state)
 {
-    for (unsigned way = 0; way < 3; way++) { /* no salt; the true salt (what the check must bite on); copies from elsewhere */
+    for (unsigned way = 0; way < 3;
+         way++) { /* no salt; the true salt (what the check must bite on); copies from elsewhere */
         struct wal_test t;
         t_init(&t, 14, RING);
         t_start_ok(&t);
@@ -179,7 +187,8 @@ static void forged_batches_are_only_data(void **state)
             if (way < 2)
                 forge(payload + i * BLOCK_SIZE, way ? t.salt : NULL, lsn, head, next_seq + 1 + i);
             else
-                memcpy(payload + i * BLOCK_SIZE, image + i * BLOCK_SIZE, BLOCK_SIZE); /* real batches of this WAL */
+                memcpy(payload + i * BLOCK_SIZE, image + i * BLOCK_SIZE,
+                       BLOCK_SIZE); /* real batches of this WAL */
         }
         t.payload = payload;
         uint32_t n = t.n;
@@ -252,7 +261,8 @@ static void garbage_is_survived(void **state)
                 noise[k] = (uint8_t)sim_rand(w);
             /* headers more than the rest */
             const struct t_batch *b = &x.b[sim_rand(w) % x.n];
-            sim_disk_poke(f.disk, b->lsn + sim_rand(w) % (sim_rand(w) & 1 ? 512 : b->bytes - 64), noise, 1 + sim_rand(w) % 64);
+            sim_disk_poke(f.disk, b->lsn + sim_rand(w) % (sim_rand(w) & 1 ? 512 : b->bytes - 64),
+                          noise, 1 + sim_rand(w) % 64);
         }
         int err = t_start(&f);
         if (err)
@@ -265,9 +275,12 @@ static void garbage_is_survived(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(what_was_cut_stays_cut),       cmocka_unit_test(a_stale_batch_is_no_witness),
-        cmocka_unit_test(the_last_lap_is_over),         cmocka_unit_test(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root),
-        cmocka_unit_test(forged_batches_are_only_data), cmocka_unit_test(a_batch_counts_in_its_place_only),
+        cmocka_unit_test(what_was_cut_stays_cut),
+        cmocka_unit_test(a_stale_batch_is_no_witness),
+        cmocka_unit_test(the_last_lap_is_over),
+        cmocka_unit_test(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root),
+        cmocka_unit_test(forged_batches_are_only_data),
+        cmocka_unit_test(a_batch_counts_in_its_place_only),
         cmocka_unit_test(garbage_is_survived),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,5 +1,6 @@
-/* What the WAL's recovery takes for the log after power failed: torn tails, subsets of the batches in flight, crashes
- * at random. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the WAL's recovery takes for the log after power failed: torn tails, subsets of the batches
+ * in flight, crashes at random. */
 #include "tests/lib/store/wal_recovery.h"
 
 #include <errno.h>
@@ -72,17 +73,20 @@ static void torn_at_every_sector(void **state)
         assert_true(n > 0);
         t.durable = n_before; /* as if nobody had heard */
         for (uint32_t cut = 0; cut <= n; cut++) {
-            for (unsigned way = 0; way < 3; way++) { /* all before it landed; all from it on; all but it */
+            for (unsigned way = 0; way < 3;
+                 way++) { /* all before it landed; all from it on; all but it */
                 if (THOROUGH == 1 && cut % 3 != way && cut < n)
                     continue;
                 uint8_t *mix = image_copy(way == 0 ? before : after);
                 for (uint32_t i = 0; i < n; i++)
                     if (way == 0 ? i < cut : way == 1 ? i < cut : i == cut)
-                        memcpy(mix + changed[i] * SECTOR, (way == 0 ? after : before) + changed[i] * SECTOR, SECTOR);
+                        memcpy(mix + changed[i] * SECTOR,
+                               (way == 0 ? after : before) + changed[i] * SECTOR, SECTOR);
                 bool whole = memcmp(mix, after, RING) == 0;
                 t_fork(&f, &t, mix);
                 t_start_ok(&f);
-                /* Of a PAD and its batch one may have landed: then too nothing of the records did. */
+                /* Of a PAD and its batch one may have landed: then too nothing of the records did.
+                 */
                 assert_int_equal(f.n, whole ? t.n : n_before);
                 struct wal_stats s;
                 wal_get_stats(f.wal, &s);
@@ -208,8 +212,8 @@ static void live(struct wal_test *t)
     }
 }
 
-/* Everything reported durable is replayed, nothing that was cut comes back, promises never go down (the list is exact). Crashes
- * happen in recoveries too. */
+/* Everything reported durable is replayed, nothing that was cut comes back, promises never go down
+ * (the list is exact). Crashes happen in recoveries too. */
 static void crashes_at_random(void **state)
 {
     for (uint64_t seed = 1; seed <= 100 * THOROUGH; seed++) {
@@ -232,7 +236,8 @@ static void crashes_at_random(void **state)
     }
 }
 
-/* The same with a bit of rot in each recovery, in a batch that a later one vouches for: values may be lost, nothing else. */
+/* The same with a bit of rot in each recovery, in a batch that a later one vouches for: values may
+ * be lost, nothing else. */
 static void crashes_and_rot_at_random(void **state)
 {
     uint32_t lost = 0, whole = 0;
@@ -248,11 +253,14 @@ static void crashes_and_rot_at_random(void **state)
             struct t_batch b[256];
             uint32_t n = t_batches(&t, image, t.root.tail_lsn, b, 256);
             if (n > 1 && n < 256) {
-                struct rotten x = {.t = t, .model = model_of(t.rec + t.first, t.n - t.first), .full = model_of(t.rec, t.n)};
+                struct rotten x = {.t = t,
+                                   .model = model_of(t.rec + t.first, t.n - t.first),
+                                   .full = model_of(t.rec, t.n)};
                 struct wal_test f;
                 t_fork(&f, &t, image);
                 uint32_t i = (uint32_t)(sim_rand(t.world) % (n - 1));
-                flip(&f, &b[i], sim_rand(t.world) % (b[i].flags & WAL_PAD ? BLOCK_SIZE : b[i].bytes));
+                flip(&f, &b[i],
+                     sim_rand(t.world) % (b[i].flags & WAL_PAD ? BLOCK_SIZE : b[i].bytes));
                 uint32_t now = rot_is_told(&x, &f, 1);
                 lost += now;
                 whole += now == 0;
@@ -270,8 +278,11 @@ static void crashes_and_rot_at_random(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(torn_at_every_sector), cmocka_unit_test(any_subset_of_those_in_flight), cmocka_unit_test(any_sectors_of_those_in_flight),
-        cmocka_unit_test(crashes_at_random),    cmocka_unit_test(crashes_and_rot_at_random),
+        cmocka_unit_test(torn_at_every_sector),
+        cmocka_unit_test(any_subset_of_those_in_flight),
+        cmocka_unit_test(any_sectors_of_those_in_flight),
+        cmocka_unit_test(crashes_at_random),
+        cmocka_unit_test(crashes_and_rot_at_random),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

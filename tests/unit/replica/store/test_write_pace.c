@@ -1,5 +1,6 @@
-/* How fast write-back goes (replica/store/write/throttle.c), in simulated time: at once when nobody is there, evenly while clients are, never too late,
- * and never for longer than it must. */
+/* SPDX-License-Identifier: Apache-2.0 */
+/* How fast write-back goes (replica/store/write/throttle.c), in simulated time: at once when nobody
+ * is there, evenly while clients are, never too late, and never for longer than it must. */
 #include "tests/lib/store/store_harness.h"
 
 #define SIZE 16384u /* blocks: 64 MiB */
@@ -37,8 +38,8 @@ static void fill(struct store_test *t, unsigned mib)
     t_commit_all(t);
 }
 
-/* Runs in steps of 10 ms, with a client's request in each; until checkpoints_done reaches `until` or that time is over. Returns how long it took;
- * *ret_most: what a step wrote back at most. */
+/* Runs in steps of 10 ms, with a client's request in each; until checkpoints_done reaches `until`
+ * or that time is over. Returns how long it took; *ret_most: what a step wrote back at most. */
 static uint64_t serve(struct store_test *t, uint64_t until, uint64_t ns, uint64_t *ret_most)
 {
     uint64_t begin_ns = io_now(t->r), before = t->store->write_back_bytes;
@@ -81,7 +82,8 @@ static void test_evenly_while_clients_are_there(void **state)
     begin(&t, 2);
     uint64_t until = begin_checkpoint(&t, 8), ns = serve(&t, until, 20 * NS_PER_S, &most);
     assert_int_equal(t.store->checkpoints_done, until);
-    assert_in_range(ns, NS_PER_S * 8 / 10, NS_PER_S * 15 / 10); /* 8 MiB a second, as little as it is */
+    assert_in_range(ns, NS_PER_S * 8 / 10,
+                    NS_PER_S * 15 / 10); /* 8 MiB a second, as little as it is */
     assert_in_range(most, 1, 256 << 10);
     end(&t);
 }
@@ -102,13 +104,15 @@ static void test_the_rest_at_once_when_clients_go(void **state)
     end(&t);
 }
 
-/* What fills the log drives the write-back of what stands in its way: there is always room, at any rate of writes, though clients are there all the time. */
+/* What fills the log drives the write-back of what stands in its way: there is always room, at any
+ * rate of writes, though clients are there all the time. */
 static void check_never_too_late(uint64_t seed, uint64_t pause_ns)
 {
     struct store_test t;
     uint32_t state = (uint32_t)seed;
     begin(&t, seed);
-    uint64_t laps = 4 * t.wal_bytes, from = wal_head_lsn(t.store->wal), checkpoints = t.store->checkpoints_done;
+    uint64_t laps = 4 * t.wal_bytes, from = wal_head_lsn(t.store->wal),
+             checkpoints = t.store->checkpoints_done;
     while (wal_head_lsn(t.store->wal) - from < laps) {
         store_note_client(t.store);
         for (unsigned i = 0; i < 4; i++) {
@@ -131,7 +135,8 @@ static void test_never_too_late(void **state)
     check_never_too_late(6, 40 * NS_PER_MS);
 }
 
-/* Under a steady load each 2 MiB that come are met by about as much that is written back: not by nothing for a while, and then by twice as much. */
+/* Under a steady load each 2 MiB that come are met by about as much that is written back: not by
+ * nothing for a while, and then by twice as much. */
 static void test_as_evenly_as_writes_come(void **state)
 {
     struct store_test t;
@@ -150,7 +155,8 @@ static void test_as_evenly_as_writes_come(void **state)
     end(&t);
 }
 
-/* For so long with clients who write nothing. Returns the most operations that the cycle had under way. */
+/* For so long with clients who write nothing. Returns the most operations that the cycle had under
+ * way. */
 static unsigned deepest(struct store_test *t, uint64_t ns)
 {
     unsigned most = 0;
@@ -162,14 +168,16 @@ static unsigned deepest(struct store_test *t, uint64_t ns)
     return most;
 }
 
-/* The log shares its disk with the extents: a queue there is what every append waits behind. Falling behind the clock is no reason for one. */
+/* The log shares its disk with the extents: a queue there is what every append waits behind.
+ * Falling behind the clock is no reason for one. */
 static void test_a_slow_disk_gets_a_queue_only_for_room(void **state)
 {
     struct store_test t;
     uint64_t off;
     begin(&t, 10);
     for (unsigned i = 0; i < t.n_extents; i++)
-        sim_disk_timing(t_extent(&t, i * (t.extent_bytes / SLAB_BYTES), &off))->write_ns = (struct sim_range){50 * NS_PER_MS, 50 * NS_PER_MS};
+        sim_disk_timing(t_extent(&t, i * (t.extent_bytes / SLAB_BYTES), &off))->write_ns =
+            (struct sim_range){50 * NS_PER_MS, 50 * NS_PER_MS};
     begin_checkpoint(&t, 12);
     assert_int_equal(deepest(&t, 2 * NS_PER_S), 1);
     fill(&t, 12);
