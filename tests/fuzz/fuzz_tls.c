@@ -85,7 +85,6 @@ static void set_up(void)
     log_open("fuzz_tls", LOG_ERROR);
     MUST(uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 256u << 20}, &reactor,
                            &why) == 0);
-    reactor->stopping = true; /* each run is one turn */
     nbd_server_init(&server, reactor);
     server.exports = (struct export_list){.export = exports, .n = 1, .default_export = "memory"};
     server.tls_required = true;
@@ -97,10 +96,30 @@ static void set_up(void)
     MUST(SSL_CTX_set_cipher_list(context, "ECDHE-PSK-CHACHA20-POLY1305"));
 }
 
+static unsigned polls_left;
+
+static void on_poll_timer(struct timer *t)
+{
+    if (--polls_left == 0)
+        reactor->stopping = true;
+    else
+        timer_set(reactor, t, io_now(reactor) + 1);
+}
+
+/* Enters the kernel and handles its completions. A timer that is due keeps it from waiting. */
+static void poll_reactor(void)
+{
+    static struct timer timer = {.fn = on_poll_timer};
+    polls_left = 2;
+    reactor->stopping = false;
+    timer_set(reactor, &timer, io_now(reactor));
+    MUST(uring_reactor_run(reactor) == 0);
+}
+
 static void settle(struct session *s)
 {
     for (uint64_t quiet = 0, before = 0; quiet < QUIET_ITERATIONS;) {
-        MUST(uring_reactor_run(reactor) == 0);
+        poll_reactor();
         uint64_t now = BIO_number_written(SSL_get_rbio(s->ssl)) + server.requests;
         quiet = now == before ? quiet + 1 : 0;
         before = now;
@@ -115,7 +134,7 @@ static void say(struct session *s, const uint8_t *bytes, size_t len)
             s->conn,
             &(struct segment){NULL, bytes + at, (uint32_t)(len - at < piece ? len - at : piece)},
             1);
-        MUST(uring_reactor_run(reactor) == 0);
+        poll_reactor();
     }
     settle(s);
 }
@@ -201,6 +220,12 @@ static void open_all_that_came(struct session *s)
     MUST(e == 0 || ERR_GET_REASON(e) >= SSL_AD_REASON_OFFSET); /* an alert */
 }
 
+static bool is_released(const struct session *s)
+{
+    return !s->conn && server.n_connections == 0 && server.requests_out == 0 &&
+           arena_used_bytes(reactor->arena) == 0;
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static const struct conn_handler handler = {.on_data = on_data, .on_closed = on_closed};
@@ -213,6 +238,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     SSL_set_bio(s.ssl, BIO_new(BIO_s_mem()), BIO_new(BIO_s_mem()));
     memory_export_init(&disk, reactor, "memory", 200000);
     MUST(io_connect(reactor, listener->address, &handler, &s, &s.conn) == 0);
+    while (s.conn && BIO_number_written(SSL_get_rbio(s.ssl)) == 0)
+        poll_reactor(); /* until the greeting has arrived */
     if (first % CLIENTS == STRANGER) {
         say(&s, in.p, in.left);
         MUST(disk.submitted == 0);
@@ -224,9 +251,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     if (s.conn)
         conn_close(s.conn);
-    settle(&s);
-    MUST(!s.conn && server.n_connections == 0 && server.requests_out == 0 &&
-         arena_used_bytes(reactor->arena) == 0);
+    for (uint64_t until_ns = io_now(reactor) + 30 * NS_PER_S; !is_released(&s);) {
+        MUST(io_now(reactor) < until_ns);
+        poll_reactor();
+    }
     memory_export_free(&disk);
     SSL_free(s.ssl);
     return 0;
