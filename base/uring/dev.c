@@ -132,7 +132,7 @@ void uring_dev_flush(struct dev *d, struct io_op *op)
 }
 
 /* A file keeps its blocks: what was zero-filled once takes writes at half the cost of a hole
- * (store.md §0). */
+ * (store.md §2). */
 void uring_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
 {
     struct io_uring_sqe *sqe = uring_sqe_op(uring_of(d->reactor), op);
@@ -295,7 +295,7 @@ struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uin
 }
 
 /* The lock that a killed daemon held goes only when its last I/O has landed: waiting for it is what
- * keeps us from reading too early (store.md §0). */
+ * keeps us from reading too early (store.md §2). */
 static int lock(int fd, unsigned wait_ms)
 {
     for (unsigned waited_ms = 0;;) {

@@ -15,7 +15,7 @@ def group(c, name):
 
 def reports(c, name, state):
     g = group(c, name)
-    return g["state"] == state and any(p["code"] == "log_diverged" for p in g["problems"])
+    return g["state"] == state and any(p["code"] == "log_diverged" for p in g.get("problems", []))
 
 
 def diverge(t, c):
@@ -49,7 +49,7 @@ def keep_the_majority(t):
     require("behind" not in c.replica("replica-1") and c.status()["commit"] <= group(c, "replica-2")["last"], f"the two logs are compared: {c.status()}")
     c.follow(c.tool("rebuild", "--lost", "replica-1", "--dry-run", check=False).stderr)
     c.wait_up_to_date(3)
-    require(not any(group(c, f"replica-{i}")["problems"] for i in (1, 2, 3)), "a problem is still reported after the rebuild")
+    require(not any(group(c, f"replica-{i}").get("problems") for i in (1, 2, 3)), "a problem is still reported after the rebuild")
     t.compare(uri, "kept")
     c.qbd("stop")
     say("the majority was kept")
@@ -65,7 +65,7 @@ def keep_the_outvoted_replica(t):
     t.compare(uri, "lost")
     c.follow(c.qbd("restart", "replica-2", check=False).stderr)
     c.wait_up_to_date(4)
-    require(not group(c, "replica-1")["problems"], "a problem is still reported after the recovery")
+    require(not group(c, "replica-1").get("problems"), "a problem is still reported after the recovery")
     say("the outvoted replica was kept, with the writes that the others had lost")
 
 

@@ -15,3 +15,6 @@ kernel_test(ext4 test_kernel.py)
 kernel_test(ext4_tls test_kernel.py --tls)
 kernel_test(attach test_attach.py)
 kernel_test(attach_tls test_attach.py --tls)
+
+# These tests bound the duration of a failover inside an emulated guest, which other tests slow down.
+set_tests_properties(kernel/attach kernel/attach_tls PROPERTIES RUN_SERIAL ON)
