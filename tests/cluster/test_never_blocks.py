@@ -9,7 +9,7 @@ import socket
 
 from qbdtest import BIN, main, require, run, wait_until
 
-FLOOD = 300  # connections, each of which costs the replica a line in the log
+FLOOD = 300  # connections, each of which costs the replica a debug line in the log
 
 
 class StalledDaemon:
@@ -19,7 +19,7 @@ class StalledDaemon:
         self.reader, writer = os.pipe()
         os.write(writer, b"\n" * fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ))
         self.argv = c.take(name)
-        self.process = t.popen(self.argv, stdout=writer, stderr=writer, cwd=c.dir, env={**os.environ, **env})
+        self.process = t.popen([*self.argv, "--log-level", "debug"], stdout=writer, stderr=writer, cwd=c.dir, env={**os.environ, **env})
         os.close(writer)
         os.set_blocking(self.reader, False)
         self.log = ""

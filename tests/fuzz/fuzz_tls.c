@@ -151,7 +151,8 @@ static void say_what_openssl_wrote(struct session *s)
 static void shake_hands(struct session *s, enum client who)
 {
     static const char starttls[] = "\0\0\0\3IHAVEOPT\0\0\0\5\0\0\0\0";
-    uint8_t plain[sizeof(struct nbd_greeting) + sizeof(struct nbd_option_reply)];
+    uint8_t greeting[sizeof(struct nbd_greeting)], plain[sizeof(struct nbd_option_reply)];
+    MUST(BIO_read(SSL_get_rbio(s->ssl), greeting, sizeof greeting) == sizeof greeting);
     MUST(SSL_set_ciphersuites(s->ssl, who == KEY_AES ? "TLS_AES_128_GCM_SHA256"
                                                      : "TLS_CHACHA20_POLY1305_SHA256"));
     SSL_set_max_proto_version(s->ssl, who == KEY_TLS_1_2 ? TLS1_2_VERSION : TLS1_3_VERSION);
