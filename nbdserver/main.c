@@ -63,38 +63,45 @@ enum {
 };
 
 static const struct argp_option options[] = {
-    {"config", 'c', "FILE", 0, "The cluster's configuration", 0},
+    {"config", 'c', "FILE", 0, "Read the cluster's configuration from FILE (required)", 0},
     {"volume", 'v', "NAME", 0,
-     "A volume to serve; again for more (default: all of the configuration)", 0},
+     "Serve this volume (repeatable; default: all volumes in the configuration)", 0},
     {"name", 'n', "NAME", 0,
-     "This front end's name, told to others as the holder (default: the host's name)", 0},
-    {"listen", 'l', "ADDR", 0, "unix:PATH or HOST:PORT for NBD clients; again for more", 0},
+     "Set the name under which this front end appears as a volume's holder (default: the host "
+     "name)",
+     0},
+    {"listen", 'l', "ADDR", 0, "Accept NBD clients on unix:PATH or HOST:PORT (repeatable)", 0},
     {"status", OPT_STATUS, "ADDR", 0,
-     "unix:PATH or HOST:PORT on which qbd asks for the status and gives orders", 0},
-    {"log-level", OPT_LOG, "LEVEL", 0, "error, warning, info or debug", 0},
+     "Accept status requests and commands from qbd on unix:PATH or HOST:PORT", 0},
+    {"log-level", OPT_LOG, "LEVEL", 0,
+     "Set the log level: error, warning, info or debug (default: info)", 0},
     {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"spin-us", OPT_SPIN, "N", 0, DAEMON_SPIN_HELP, 0},
     {"threads", OPT_THREADS, "N", 0,
-     "Spread the volumes over that many threads, at most one for each volume (default 1)", 0},
+     "Spread the volumes over N threads, at most one thread per volume (default: 1)", 0},
     {"payload-limit", OPT_PAYLOAD, "SIZE", 0,
-     "Bound of the clients' data held in memory (default 128M)", 0},
+     "Keep up to SIZE bytes of client data in memory, but at least 34M per thread (default: 128M)",
+     0},
     {"fail-after", OPT_FAIL, "MS", 0,
-     "Without a majority of replicas, or an intact copy of what they read, requests fail with EIO "
-     "after that many milliseconds (default: they wait)",
+     "Fail requests with EIO after MS milliseconds without a quorum, or without an intact copy of "
+     "the data to read (default: wait indefinitely)",
      0},
     {"tls-as", OPT_TLS_AS, "NAME", 0,
-     "Whose credentials in the cluster's `tls` it uses (default: those of its own name)", 0},
+     "Use the credentials of NAME in the configuration's `tls` directory (default: this front "
+     "end's name)",
+     0},
     {"tls", OPT_TLS, "MODE", 0,
-     "TLS for NBD clients: off, on (they may) or required (default on when the configuration has "
-     "`tls`, else off)",
+     "Set the TLS mode for NBD clients: off, on (TLS is optional) or required (default: on if the "
+     "configuration sets `tls`, otherwise off)",
      0},
     {"tls-certificates", OPT_CERTIFICATES, "DIR", 0,
-     "ca-cert.pem, server-cert.pem and server-key.pem for that (default: this front end's in the "
-     "cluster's `tls`)",
+     "Use ca-cert.pem, server-cert.pem and server-key.pem in DIR for NBD clients (default: this "
+     "front end's credentials in the configuration's `tls` directory)",
      0},
-    {"tls-psk", OPT_PSK, "FILE", 0, "Clients' pre-shared keys: lines NAME:HEX", 0},
+    {"tls-psk", OPT_PSK, "FILE", 0,
+     "Read the clients' pre-shared keys from FILE, one NAME:HEX per line", 0},
     {"tls-any-client", OPT_ANY_CLIENT, NULL, 0,
-     "Also take clients that show neither a certificate nor a key", 0},
+     "Also accept TLS clients that present neither a certificate nor a pre-shared key", 0},
     {0},
 };
 
@@ -198,8 +205,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .doc = "The front end of qbd volumes: serves them to NBD clients and orders their writes on "
-           "the replicas.",
+    .doc = "Run a qbd front end, which serves volumes to NBD clients, orders their writes and "
+           "sends them to the replicas.",
 };
 
 static void frontend_arguments(int argc, char **argv, struct frontend_arguments *ret)

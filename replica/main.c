@@ -56,44 +56,54 @@ enum {
 };
 
 static const struct argp_option options[] = {
-    {"dir", 'd', "DIR", 0, "The data directory", 0},
-    {"name", 'n', "NAME", 0, "The replica's name in the cluster's configuration", 0},
-    {"config", 'c', "FILE", 0, "The cluster's configuration (daemon)", 0},
+    {"dir", 'd', "DIR", 0, "Use DIR as the data directory (required)", 0},
+    {"name", 'n', "NAME", 0, "Set the replica's name, as in the cluster's configuration (required)",
+     0},
+    {"config", 'c', "FILE", 0,
+     "Read the cluster's configuration from FILE (required, except for format)", 0},
     {"listen", 'l', "ADDR", 0,
-     "unix:PATH or HOST:PORT (daemon; default: the configuration's address)", 0},
-    {"log-level", OPT_LOG, "LEVEL", 0, "error, warning, info or debug", 0},
+     "Listen on unix:PATH or HOST:PORT (default: the replica's address in the configuration)", 0},
+    {"log-level", OPT_LOG, "LEVEL", 0,
+     "Set the log level: error, warning, info or debug (default: info)", 0},
     {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"overlay", OPT_OVERLAY, "SIZE", 0,
-     "Applied blocks kept in memory before they are written back (default 256M)", 0},
-    {"leaf-cache", OPT_LEAVES, "SIZE", 0, "Cache of the map's leaves (default 512M)", 0},
+     "Keep up to SIZE bytes of applied writes in memory until a checkpoint (default: 256M)", 0},
+    {"leaf-cache", OPT_LEAVES, "SIZE", 0,
+     "Cache up to SIZE bytes of the map's leaves (default: 512M)", 0},
     {"scrub-rate", OPT_SCRUB, "SIZE", 0,
-     "Bytes a second that are read back in the background (default 8M, more where a week would not "
-     "do; 0: none)",
+     "Scrub SIZE bytes per second in the background, or faster if a pass would take more than a "
+     "week. 0 disables background scrubs (default: 8M)",
      0},
     {"direct-reads", OPT_DIRECT, NULL, 0,
-     "Clients' small reads bypass the host's page cache (default: they use it)", 0},
+     "Bypass the host's page cache for small client reads (default: use the page cache)", 0},
     {"inject", OPT_INJECT, "FAULT", 0,
-     "For tests: wal-delay=TIME (50ms, 200us): each write of the log is answered no earlier than "
-     "that; wal-slow=N: it takes N times as long. SIGUSR1 switches it off and on",
+     "Slow down the write-ahead log, for tests. With wal-delay=TIME (such as 50ms or 200us), each "
+     "write takes at least TIME. With wal-slow=N, it takes N times as long. SIGUSR1 switches the "
+     "fault off and on",
      0},
     {"memory", OPT_MEMORY, "SIZE", 0,
-     "Bound of all buffers (default 2G, at least 256M for each thread)", 0},
+     "Limit all buffers to SIZE bytes in total, but give each thread at least 256M (default: 2G)",
+     0},
     {"spin-us", OPT_SPIN, "N", 0, DAEMON_SPIN_HELP, 0},
     {"threads", OPT_THREADS, "N", 0,
-     "Spread the shards over that many threads, at most one for each shard (default 1)", 0},
-    {"cluster", OPT_CLUSTER, "UUID", 0, "The cluster's id (format)", 1},
+     "Spread the shards over N threads, at most one thread per shard (default: 1)", 0},
+    {"cluster", OPT_CLUSTER, "UUID", 0,
+     "Set the ID of the cluster that the disk belongs to (for format; required)", 1},
     {"identity", OPT_IDENTITY, "UUID", 0,
-     "The new disk's identity (format; default: random). Never that of another disk, nor of one "
-     "that is lost: what it had promised and acknowledged is not on this one",
+     "Set the new disk's identity (for format; default: random). Never reuse the identity of "
+     "another disk, even a lost disk: doing so can lose acknowledged writes",
      1},
     {"shards", OPT_SHARDS, "N", 0,
-     "Shards, each with a log and extents of its own: what threads are for (format; default 1)", 1},
+     "Create N shards, so that the replica can use N threads. Each shard has its own write-ahead "
+     "log and extents (for format; default: 1)",
+     1},
     {"wal-size", OPT_WAL, "SIZE", 0,
-     "Size of the write-ahead log, of each shard (format; default 1G)", 1},
-    {"extent-size", OPT_EXTENT, "SIZE", 0, "Size of an extent file (format; default 1G)", 1},
+     "Set the size of each shard's write-ahead log in bytes (for format; default: 1G)", 1},
+    {"extent-size", OPT_EXTENT, "SIZE", 0,
+     "Set the size of each extent file in bytes (for format; default: 1G)", 1},
     {"capacity", OPT_CAPACITY, "SIZE", 0,
-     "How far the store may grow (format; 0: until the file system is full, at most 4T for each "
-     "shard)",
+     "Limit the extent files to SIZE bytes in total. With 0, they grow until the file system is "
+     "full, up to 4T per shard (for format; default: 0)",
      1},
     {0},
 };
@@ -233,8 +243,8 @@ static const struct argp argp = {
     .options = options,
     .parser = parse,
     .args_doc = "[format]",
-    .doc = "The daemon of one qbd replica: one disk, and what is on it. With `format`: makes the "
-           "data directory, and prints its identity.",
+    .doc = "Run a qbd replica, which stores volumes on one disk. With `format`, create the data "
+           "directory and print its identity.",
 };
 
 /* ---- failures that must not loop ---- */

@@ -16,8 +16,8 @@ void daemon_arguments(const struct argp *argp, int argc, char **argv, void *inpu
 void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret);
 void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us);
 #define DAEMON_SPIN_HELP                                                                        \
-    "While requests follow each other closely, poll for up to N microseconds before sleeping: " \
-    "less latency for more CPU (default 0)"
+    "Poll for up to N microseconds before sleeping while requests arrive in quick succession. " \
+    "This lowers latency and uses more CPU (default: 0)"
 void daemon_take_name(struct argp_state *state, const char *option, const char *arg,
                       const char **ret);
 
@@ -48,7 +48,8 @@ void daemon_prepare(void);
 /* Behind that, and before anything is opened: gives up root for good, and is that user (NULL: stays
  * who it is). -errno, with a line in the log. */
 MUST_USE int daemon_become(const char *user);
-#define DAEMON_USER_HELP "When root starts it: the user that it becomes before it opens anything"
+#define DAEMON_USER_HELP \
+    "Switch from root to this user before opening any file (default: keep the current user)"
 /* To the same end as daemon_prepare(), once all is set up: its memory stays. whole: also what has
  * not been used yet, for a program that may lie on the device itself. Returns 0, or -errno if the
  * memory is not locked. */

@@ -6,8 +6,8 @@
 #include "tools/admin/client.h"
 
 static const struct argp_option options[] = {
-    {"dir", 'd', "DIR", 0, "The local cluster in DIR", 0},
-    {"cluster", 'c', "FILE", 0, "A cluster's configuration file", 0},
+    {"dir", 'd', "DIR", 0, "Use the local cluster in DIR", 0},
+    {"cluster", 'c', "FILE", 0, "Use the cluster that the configuration FILE describes", 0},
     {0},
 };
 

@@ -272,48 +272,59 @@ enum { OPTION_DIR = 1 << 16 };
 #define OPTION_KEY(bit) (OPTION_DIR | (bit))
 
 static const struct argp_option options[] = {
-    {"dir", OPTION_DIR, "DIR", 0, "The cluster's directory: configuration, logs, pids and data", 0},
-    {"replicas", OPTION_KEY(GIVEN_REPLICAS), "N", 0, "start: how many replicas (3)", 0},
-    {"nbdservers", OPTION_KEY(GIVEN_NBDSERVERS), "N", 0, "start: how many front ends (1)", 0},
-    {"volume", OPTION_KEY(GIVEN_VOLUME), "NAME", 0, "start, uri: the volume (vol0)", 0},
+    {"dir", OPTION_DIR, "DIR", 0,
+     "Keep the cluster's configuration, logs, process IDs and data in DIR (required)", 0},
+    {"replicas", OPTION_KEY(GIVEN_REPLICAS), "N", 0, "Run N replicas (for start; default: 3)", 0},
+    {"nbdservers", OPTION_KEY(GIVEN_NBDSERVERS), "N", 0, "Run N front ends (for start; default: 1)",
+     0},
+    {"volume", OPTION_KEY(GIVEN_VOLUME), "NAME", 0,
+     "Name the volume (for start, default: vol0; for uri, default: the first volume)", 0},
     {"size", OPTION_KEY(GIVEN_SIZE), "SIZE", 0,
-     "start: the volume's size, a multiple of 4096 bytes (1G)", 0},
+     "Set the volume's size in bytes, a multiple of 4K (for start; default: 1G)", 0},
     {"listen", OPTION_KEY(GIVEN_LISTEN), "ADDRESS", 0,
-     "start: where the first front end listens: unix:PATH (absolute), HOST:PORT or [V6]:PORT; port "
-     "0 takes a free one "
-     "(a socket under DIR; with --tls 127.0.0.1:0)",
+     "Make the first front end listen on unix:PATH (absolute), HOST:PORT or [V6]:PORT. Port 0 "
+     "selects a free port (for start; default: a socket in DIR, or 127.0.0.1:0 with --tls)",
      0},
     {"wal-size", OPTION_KEY(GIVEN_WAL_SIZE), "SIZE", 0,
-     "start: each replica's log, 64M to 64G, a multiple of 1M (512M)", 0},
+     "Set the size of each write-ahead log, a multiple of 1M from 64M to 64G (for start; default: "
+     "512M)",
+     0},
     {"extent-size", OPTION_KEY(GIVEN_EXTENT_SIZE), "SIZE", 0,
-     "start: each extent file, 64M to 64G, a multiple of 1M (256M)", 0},
+     "Set the size of each extent file, a multiple of 1M from 64M to 64G (for start; default: "
+     "256M)",
+     0},
     {"threads", OPTION_KEY(GIVEN_THREADS), "N", 0,
-     "start: threads of each daemon, and shards of each replica, which have a log and extents each "
-     "(1)",
+     "Give each daemon up to N threads, and each replica N shards. Each shard has its own "
+     "write-ahead log and extents (for start; default: 1)",
      0},
     {"lease-ms", OPTION_KEY(GIVEN_LEASE), "MS", 0,
-     "start: how long a front end's lease lasts, 100 to 600000 (2000)", 0},
+     "Set the duration of a front end's lease, from 100 to 600000 milliseconds (for start; "
+     "default: 2000)",
+     0},
     {"tls", OPTION_KEY(GIVEN_TLS), NULL, 0,
-     "start: everything over TLS, with an authority of the cluster's own", 0},
+     "Use TLS on all connections, with the cluster's own certificate authority (for start)", 0},
     {"timeout", OPTION_KEY(GIVEN_TIMEOUT), "SECONDS", 0,
-     "start, restart, add: how long to wait (60)", 0},
+     "Wait up to SECONDS for the daemons to become ready (for start, restart and add; default: 60)",
+     0},
     {"log-level", OPTION_KEY(GIVEN_LOG_LEVEL), "LEVEL", 0,
-     "start, restart, add: error, warning, info or debug", 0},
+     "Set the log level of the started daemons: error, warning, info or debug (for start, restart "
+     "and add; default: info)",
+     0},
     {"spin-us", OPTION_KEY(GIVEN_SPIN), "N", 0,
-     "start, restart, add: what this command starts polls for up to N microseconds before it "
-     "sleeps (0)",
+     "Let the started daemons poll for up to N microseconds before sleeping (for start, restart "
+     "and add; default: 0)",
      0},
-    {"json", OPTION_KEY(GIVEN_JSON), NULL, 0, "status: for programs", 0},
-    {"bin-dir", OPTION_KEY(GIVEN_BIN_DIR), "DIR", OPTION_HIDDEN, "Where the daemons' programs are",
-     0},
+    {"json", OPTION_KEY(GIVEN_JSON), NULL, 0, "Print JSON (for status)", 0},
+    {"bin-dir", OPTION_KEY(GIVEN_BIN_DIR), "DIR", OPTION_HIDDEN,
+     "Run the daemons' programs from DIR", 0},
     {0},
 };
 
 static const char args_doc[] =
     "start\nstop\nstatus\npid NAME\nuri\nkill NAME|all\npause NAME\nresume NAME\nrestart "
     "NAME\nwipe NAME\nadd replica|nbdserver";
-static const char doc[] = "A whole cluster on this machine: real daemons, real files, real "
-                          "sockets, all under one directory.";
+static const char doc[] = "Run a complete cluster on this machine. It uses the real daemons and "
+                          "keeps its files in one directory.";
 
 static uint32_t parse_number(struct argp_state *state, const char *what, const char *arg,
                              uint32_t max)

@@ -41,20 +41,20 @@ enum {
 
 static const struct argp_option attach_options[] = {
     {"server", OPTION_SERVER, "ADDR", 0,
-     "Where a front end listens for NBD clients (unix:PATH or HOST:PORT), beside those that the "
-     "configuration names; "
-     "again for more",
+     "Use the front end that accepts NBD clients on unix:PATH or HOST:PORT, in addition to those "
+     "in the configuration (repeatable)",
      1},
-    {"connections", OPTION_LINKS, "N", 0, "How many the device has (4)", 1},
+    {"connections", OPTION_LINKS, "N", 0, "Open N connections for the device (default: 4)", 1},
     {"timeout", OPTION_TIMEOUT, "SECONDS", 0,
-     "How long a request may take before it is sent again over another connection (the cluster's "
-     "lease). It grows by "
-     "itself while requests are slow",
+     "Resend a request on another connection after SECONDS. The timeout grows automatically while "
+     "requests are slow (default: the cluster's lease duration)",
      1},
     {"give-up", OPTION_GIVE_UP, "SECONDS", 0,
-     "Without any front end, requests fail after that long (they wait for ever)", 1},
+     "Fail requests after SECONDS without any front end (default: wait indefinitely)", 1},
     {"block-size", OPTION_BLOCK_SIZE, "BYTES", 0,
-     "The device's sector size: 512, 1024, 2048 or 4096 (4096, which is fastest)", 1},
+     "Set the device's sector size: 512, 1024, 2048 or 4096 bytes (default: 4096, which is "
+     "fastest)",
+     1},
     {0},
 };
 
@@ -119,16 +119,12 @@ static const struct argp attach_argp = {
     .options = attach_options,
     .parser = parse_attach,
     .args_doc = "VOLUME /dev/nbdN",
-    .doc = "Makes a volume a block device of this machine, and keeps it connected to whichever "
-           "front end serves it: "
-           "when one dies, requests wait "
-           "for the next. Stays in the foreground until the device is detached (qbd detach). Ended "
-           "before that it "
-           "leaves the device as it is, and "
-           "goes on with it when it is started again.\n\n"
-           "Never mount a volume on two hosts at the same time: nothing prevents it, and the file "
-           "system would be "
-           "destroyed.",
+    .doc =
+        "Attach a volume as a block device of this machine, and keep it connected to a front end. "
+        "If the front end fails, requests wait for the next front end. The command stays in the "
+        "foreground until qbd detach detaches the device. If you stop it earlier, the device stays "
+        "attached, and the same command takes it over again.\n\nNever mount a volume on two hosts "
+        "at the same time. Nothing prevents this, and it destroys the file system.",
     .children = which_cluster_children,
 };
 
@@ -206,8 +202,8 @@ struct detach_arguments {
 
 static const struct argp_option detach_options[] = {
     {"force", OPTION_FORCE, NULL, 0,
-     "Also when it is in use, or its last writes can't be written: these are lost, and whoever "
-     "uses it gets errors",
+     "Detach the device even if it is in use or cannot be flushed. Unflushed writes are lost, and "
+     "programs that use the device get errors",
      0},
     {0},
 };
@@ -240,9 +236,8 @@ static const struct argp detach_argp = {
     .options = detach_options,
     .parser = parse_detach,
     .args_doc = "/dev/nbdN",
-    .doc = "Detaches a block device that qbd attach has made, and so ends that command. What was "
-           "written to it is "
-           "written out first.",
+    .doc = "Flush and detach a block device that qbd attach has attached. This also ends that qbd "
+           "attach command.",
 };
 
 /* Who only looks at what is on it, as udev does whenever somebody wrote to it, is waited for. */

@@ -64,52 +64,65 @@ enum {
 };
 
 static const struct argp_option options[] = {
-    {"dir", OPT_DIR, "DIR", 0, "The local cluster in DIR, in place of a URI", 1},
-    {"volume", OPT_VOLUME, "NAME", 0, "Its volume (default: the first)", 1},
+    {"dir", OPT_DIR, "DIR", 0, "Use the local cluster in DIR instead of a URI", 1},
+    {"volume", OPT_VOLUME, "NAME", 0,
+     "Use this volume of the local cluster (default: the first volume)", 1},
     {"workload", OPT_WORKLOAD, "NAME", 0,
-     "read, write, mixed (random; default: read), seq-read, seq-write (sequential) or unaligned "
-     "(for fault tests; needs --verify)",
+     "Select the workload: read, write or mixed for random I/O, seq-read or seq-write for "
+     "sequential I/O, or unaligned for fault tests with --verify (default: read)",
      2},
     {"read-percent", OPT_PERCENT, "N", 0,
-     "mixed and unaligned: how many of a hundred requests read (70)", 2},
-    {"block-size", OPT_BLOCK, "SIZE", 0, "Bytes of a request (4K; seq-: 1M; unaligned: up to 256K)",
+     "Make N percent of the requests reads (for mixed and unaligned; default: 70)", 2},
+    {"block-size", OPT_BLOCK, "SIZE", 0,
+     "Transfer SIZE bytes per request (default: 4K; 1M for seq-read and seq-write; up to 256K for "
+     "unaligned)",
      2},
     {"depth", OPT_DEPTH, "N", 0,
-     "Requests under way on each connection (32; seq- and unaligned: 8)", 2},
-    {"connections", OPT_CONNECTIONS, "N", 0, "How many connections (1)", 2},
-    {"runtime", OPT_RUNTIME, "SECONDS", 0, "How long (10, or until --ops are done)", 2},
-    {"ops", OPT_OPS, "N", 0, "How many requests", 2},
+     "Keep N requests in flight on each connection (default: 32; 8 for seq-read, seq-write and "
+     "unaligned)",
+     2},
+    {"connections", OPT_CONNECTIONS, "N", 0, "Open N connections (default: 1)", 2},
+    {"runtime", OPT_RUNTIME, "SECONDS", 0,
+     "Stop after SECONDS (default: 10, or no time limit with --ops)", 2},
+    {"ops", OPT_OPS, "N", 0, "Stop after N requests (default: no limit)", 2},
     {"rate", OPT_RATE, "N", 0,
-     "Requests a second altogether, by a timetable: what is late counts as latency", 2},
-    {"offset", OPT_OFFSET, "SIZE", 0, "Where the part of the volume begins that is used (0)", 2},
-    {"size", OPT_SIZE, "SIZE", 0, "How long it is (up to the volume's end)", 2},
-    {"flush", OPT_FLUSH, NULL, 0, "A FLUSH follows each write, and counts as part of it", 3},
-    {"fua", OPT_FUA, NULL, 0, "Writes ask to be durable when they are answered (FUA)", 3},
+     "Schedule N requests per second over all connections, and measure latency from the scheduled "
+     "time (default: no limit)",
+     2},
+    {"offset", OPT_OFFSET, "SIZE", 0, "Start the tested range at this byte offset (default: 0)", 2},
+    {"size", OPT_SIZE, "SIZE", 0,
+     "Limit the tested range to SIZE bytes (default: up to the end of the volume)", 2},
+    {"flush", OPT_FLUSH, NULL, 0, "Send a FLUSH after each write, and count both as one write", 3},
+    {"fua", OPT_FUA, NULL, 0,
+     "Set the FUA flag on each write, so that it is durable when it is acknowledged", 3},
     {"overwrite", OPT_OVERWRITE, NULL, 0,
-     "What is in the part of the volume that is used may be destroyed", 3},
+     "Allow the workload to destroy the data in the tested range", 3},
     {"verify", OPT_VERIFY, NULL, 0,
-     "Stamp each block, and note in the journal which writes were acknowledged", 4},
+     "Stamp each written block, and record the acknowledged writes in the journal", 4},
     {"check", OPT_CHECK, NULL, 0,
-     "No load: prove that everything is there that the journal says was acknowledged", 4},
-    {"journal", OPT_JOURNAL, "FILE", 0, "The journal of --verify and --check", 4},
+     "Check that the volume holds every write that the journal records as acknowledged, instead of "
+     "running a workload",
+     4},
+    {"journal", OPT_JOURNAL, "FILE", 0, "Use FILE as the journal for --verify and --check", 4},
     {"journal-sync", OPT_JOURNAL_SYNC, NULL, 0,
-     "A write counts as acknowledged only when the journal on disk says so: for tests that also "
-     "cut this machine's "
-     "power",
+     "Count a write as acknowledged only when its journal record is durable. Use this in tests "
+     "that also cut this machine's power",
      4},
     {"reconnect", OPT_RECONNECT, "SECONDS", 0,
-     "Go on when a connection is lost, as long as it comes back in that time (0)", 4},
-    {"resume", OPT_RESUME, NULL, 0,
-     "Continue the existing journal of an earlier run on the same range", 4},
+     "Continue if a lost connection can be reopened within SECONDS (default: do not reconnect)", 4},
+    {"resume", OPT_RESUME, NULL, 0, "Continue the journal of an earlier run on the same range", 4},
     {"zeroed", OPT_ZEROED, NULL, 0,
      "Require zeroes in bytes that were never written, as in a new volume", 4},
     {"hangup", OPT_HANGUP, "SECONDS", 0,
-     "Close a connection with requests in flight about this often (needs --reconnect)", 4},
+     "Close a connection with requests in flight about every SECONDS (needs --reconnect; default: "
+     "never)",
+     4},
     {"timeline", OPT_TIMELINE, NULL, 0, "Add the longest latency of every 10 ms to the JSON report",
      5},
-    {"seed", OPT_SEED, "N", 0, "Of what is random (default: another one each time)", 5},
-    {"json", OPT_JSON, NULL, 0, "The report for programs", 5},
-    {"quiet", OPT_QUIET, NULL, 0, "No line a second", 5},
+    {"seed", OPT_SEED, "N", 0, "Seed the random choices with N (default: a new seed for each run)",
+     5},
+    {"json", OPT_JSON, NULL, 0, "Print the report as JSON", 5},
+    {"quiet", OPT_QUIET, NULL, 0, "Do not print a progress line every second", 5},
     {0},
 };
 
@@ -337,10 +350,10 @@ static const struct argp argp = {
     .options = options,
     .parser = parse,
     .args_doc = "[URI]",
-    .doc = "Loads an NBD export, and says what it bore. A workload that writes needs --overwrite.\v"
-           "With --verify, every write that was acknowledged can be proved to be there afterwards, "
-           "whatever was killed "
-           "meanwhile: qbd bench --check --journal FILE. docs/guide/bench.md has examples.",
+    .doc = "Measure the throughput and latency of an NBD export. A workload that writes needs "
+           "--overwrite.\vAfter a run with --verify, qbd bench --check --journal FILE checks that "
+           "every acknowledged write is stored, even if processes were killed during the run. See "
+           "docs/guide/bench.md for examples.",
 };
 
 /* ---- what is loaded ---- */

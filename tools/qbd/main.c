@@ -18,32 +18,22 @@ struct subcommand {
 };
 
 static const struct subcommand subcommands[] = {
-    {"local", command_local,
-     "a whole cluster on this machine: start, stop, status, pid, uri, kill, pause, resume, "
-     "restart, wipe, add"},
+    {"local", command_local, "Run a complete cluster on this machine"},
     {"status", command_status,
-     "how a cluster is: redundancy, who holds each volume, where each replica stands"},
-    {"scrub", command_scrub,
-     "have all replicas read back and compare what they hold, and repair it"},
-    {"volume", command_volume,
-     "create a volume that the configuration describes, or change its size"},
+     "Show each volume's redundancy and holder, and each replica's state"},
+    {"scrub", command_scrub, "Verify and compare the replicas' data, and repair damage"},
+    {"volume", command_volume, "Create or resize a volume"},
     {"attach", command_attach,
-     "make a volume a block device of this machine (/dev/nbdN), and keep it connected to a front "
-     "end that serves"},
-    {"detach", command_detach, "detach such a block device"},
-    {"trace", command_trace,
-     "where writes spend their time now: front end, each replica, its log; which member makes them "
-     "slow"},
-    {"metrics", command_metrics, "the cluster's metrics for Prometheus, over HTTP or printed once"},
-    {"bench", command_bench,
-     "a load on a volume: what it bears, how long requests take, and whether every acknowledged "
-     "write is there"},
+     "Attach a volume as a block device (/dev/nbdN) and keep it connected"},
+    {"detach", command_detach, "Detach a block device"},
+    {"trace", command_trace, "Show where writes spend their time, and which replica is slow"},
+    {"metrics", command_metrics, "Serve or print the cluster's metrics for Prometheus"},
+    {"bench", command_bench, "Measure throughput and latency, and verify written data"},
     {"recover", command_recover,
-     "the last resort when a majority of a volume's disks is lost: what one survivor holds"},
-    {"pki", command_pki,
-     "certificates for TLS: the cluster's authority, and what each party needs"},
+     "Recover a volume that lost a majority of its disks (last resort)"},
+    {"pki", command_pki, "Create a certificate authority and issue TLS certificates"},
     {"rebuild", command_rebuild,
-     "replace a lost replica, add one, take one out, while the volumes serve"},
+     "Replace, add or remove a replica while the volumes stay in service"},
 };
 
 static void usage(FILE *f)
@@ -51,7 +41,7 @@ static void usage(FILE *f)
     fprintf(f, "Usage: qbd COMMAND [OPTION...]\n\n");
     for (size_t i = 0; i < ARRAY_LEN(subcommands); i++)
         fprintf(f, "  %-8s %s\n", subcommands[i].name, subcommands[i].summary);
-    fprintf(f, "\nqbd COMMAND --help tells more about each.\n");
+    fprintf(f, "\nRun qbd COMMAND --help for the options of a command.\n");
 }
 
 /* If the caller closed stdout or stderr, the next socket or file would get its number and receive

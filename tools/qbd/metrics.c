@@ -19,13 +19,13 @@ enum { OPTION_LISTEN = 256, OPTION_ONCE, OPTION_FRONTEND };
 
 static const struct argp_option options[] = {
     {"listen", OPTION_LISTEN, "ADDR:PORT", 0,
-     "Where to serve /metrics (default: " LISTEN_DEFAULT
-     "); there is no access control, so think before you say anything but a loopback address",
+     "Serve /metrics on this address (default: " LISTEN_DEFAULT
+     "). There is no access control, so use a loopback address unless you trust the network",
      1},
-    {"once", OPTION_ONCE, NULL, 0, "Print the metrics once, and serve nothing", 1},
+    {"once", OPTION_ONCE, NULL, 0, "Print the metrics once and exit", 1},
     {"frontend", OPTION_FRONTEND, "[NAME=]ADDR", 0,
-     "The status address of a front end (a local cluster knows its own), and what to call it; "
-     "again for more",
+     "Query the front end at this --status address, and label it NAME (repeatable; not needed for "
+     "a local cluster)",
      1},
     {0},
 };
@@ -57,9 +57,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .doc = "Serves a cluster's metrics for Prometheus, at /metrics. Every daemon is asked anew for "
-           "each page; one that "
-           "does not answer within two seconds is down.",
+    .doc = "Serve a cluster's metrics for Prometheus at /metrics. Each scrape queries every "
+           "daemon. A daemon that does not answer within 2 seconds is reported as down.",
     .children = which_cluster_children,
 };
 

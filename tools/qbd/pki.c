@@ -19,19 +19,21 @@ struct arguments {
 enum { OPT_HOST = 256, OPT_DAYS };
 
 static const struct argp_option options[] = {
-    {"pki", 'p', "DIR", 0, "The authority's directory", 0},
+    {"pki", 'p', "DIR", 0, "Use DIR as the certificate authority's directory (required)", 0},
     {"host", OPT_HOST, "HOST", 0,
-     "issue: a name or an address under which clients reach it; again for more", 0},
+     "Add a host name or IP address that clients connect to (for issue; repeatable)", 0},
     {"days", OPT_DAYS, "N", 0,
-     "How long it is good (init: ten years, issue: five, but no longer than the authority)", 0},
+     "Make the certificate valid for N days (default: 10 years for init, 5 years for issue). An "
+     "issued certificate cannot outlast the authority",
+     0},
     {0},
 };
 
 static const char args_doc[] = "init\nissue replica|frontend|operator|client NAME";
-static const char doc[] =
-    "Certificates for TLS between a cluster's parts and its clients. `init` makes the authority, "
-    "`issue` what one party needs: DIR/NAME, "
-    "to be copied to its machine. The authority's key, DIR/ca-key.pem, stays where it is.";
+static const char doc[] = "Create TLS certificates for a cluster's daemons, operators and clients. "
+                          "`init` creates the certificate authority. `issue` writes the "
+                          "credentials of NAME to DIR/NAME; copy that directory to the machine "
+                          "that needs it. Do not distribute the authority's key, DIR/ca-key.pem.";
 
 static void take_word(struct arguments *a, const char *arg, struct argp_state *state)
 {

@@ -17,27 +17,26 @@ enum {
 
 static const struct argp_option options[] = {
     {"lost", OPT_LOST, "REPLICA", 0,
-     "Replace this one, whose disk is lost; its name, or its identity", 1},
+     "Replace this replica, whose disk is lost. Give its name or its identity", 1},
     {"onto", OPT_ONTO, "REPLICA", 0,
-     "... by this one (default: the fresh disk under the lost one's name, or the only replica that "
-     "has none of the volume)",
+     "Use this replica as the replacement (for --lost; default: the new disk under the lost "
+     "replica's name, or the only replica that does not store the volume)",
      1},
-    {"add", OPT_ADD, "REPLICA", 0, "Let this one hold the data as well", 1},
+    {"add", OPT_ADD, "REPLICA", 0, "Add this replica as a voter", 1},
     {"remove", OPT_REMOVE, "REPLICA", 0,
-     "Let this one hold it no longer; its name, or its identity", 1},
-    {"volume", OPT_VOLUME, "NAME", 0, "Only this volume (default: all that the change is about)",
-     2},
+     "Remove this replica from the voters. Give its name or its identity", 1},
+    {"volume", OPT_VOLUME, "NAME", 0, "Change only this volume (default: all affected volumes)", 2},
     {"frontend", OPT_FRONTEND, "ADDR", 0,
-     "The status address of the front end that holds the volume (a local cluster knows its own); "
-     "again for more",
+     "Contact the volume's holder at this --status address (repeatable; not needed for a local "
+     "cluster)",
      2},
     {"live", OPT_LIVE, NULL, 0,
-     "Replace a replica that is alive and complete, or take one out that is alive and not in the "
-     "configuration",
+     "Allow replacing a replica that is running and complete, or removing a running replica that "
+     "is not in the configuration",
      2},
     {"dry-run", OPT_DRY_RUN, NULL, 0,
-     "Say what would be done and what redundancy remains, and do nothing", 2},
-    {"quiet", 'q', NULL, 0, "No progress", 2},
+     "Show the planned steps and the remaining redundancy, and change nothing", 2},
+    {"quiet", 'q', NULL, 0, "Do not show progress", 2},
     {0},
 };
 
@@ -93,9 +92,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .doc = "Changes which replicas hold the volumes' data, while the volumes serve: replaces one "
-           "whose disk is lost, adds one, "
-           "or takes one out. It can be interrupted and given again at any time.",
+    .doc = "Replace, add or remove a replica while the volumes stay in service. You can interrupt "
+           "the command at any time and run it again.",
     .children = which_cluster_children,
 };
 

@@ -29,13 +29,16 @@ struct recover_arguments {
 enum { OPT_FROM = 256, OPT_VOLUME, OPT_RETIRED, OPT_ACCEPT };
 
 static const struct argp_option options[] = {
-    {"from", OPT_FROM, "REPLICA", 0, "The survivor whose data becomes the volume", 1},
-    {"volume", OPT_VOLUME, "NAME", 0, "The volume (may be left out when there is one)", 1},
+    {"from", OPT_FROM, "REPLICA", 0,
+     "Recover the volume from the data of this surviving replica (required)", 1},
+    {"volume", OPT_VOLUME, "NAME", 0, "Recover this volume (required if there are several volumes)",
+     1},
     {"retired", OPT_RETIRED, "UUID", 0,
-     "The identity of a lost disk that the configuration does not name (any more); again for more",
+     "Declare that the disk with this identity is lost. This is required for each voter that the "
+     "configuration does not name (repeatable)",
      1},
     {"i-accept-data-loss", OPT_ACCEPT, NULL, 0,
-     "Do it; without this it only says what would be done", 2},
+     "Perform the recovery (default: only show what it would do)", 2},
     {0},
 };
 
@@ -70,9 +73,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .doc = "The last resort: a majority of a volume's disks is lost for ever. What one survivor "
-           "holds becomes the volume. Writes that were acknowledged "
-           "may be missing from it. The lost disks must never be started again.",
+    .doc = "Recover a volume from one surviving replica after a majority of its disks is "
+           "permanently lost. This is the last resort, because acknowledged writes may be lost. "
+           "Never start the lost disks again.",
     .children = which_cluster_children,
 };
 

@@ -289,9 +289,9 @@ static bool print_summary(const struct cluster_config *conf, const struct target
 enum { OPTION_VOLUME = 256, OPTION_NOW };
 
 static const struct argp_option scrub_options[] = {
-    {"volume", OPTION_VOLUME, "NAME", 0, "Only this volume", 0},
+    {"volume", OPTION_VOLUME, "NAME", 0, "Scrub only this volume (default: all volumes)", 0},
     {"now", OPTION_NOW, NULL, 0,
-     "As fast as the foreground bears, not at the rate of the background", 0},
+     "Scrub as fast as the client load allows (default: at the background rate)", 0},
     {0},
 };
 
@@ -350,10 +350,9 @@ int command_scrub(int argc, char **argv)
     static const struct argp argp = {
         .options = scrub_options,
         .parser = parse_scrub,
-        .doc = "Has every replica read back all that it holds, repair what is damaged from the "
-               "others, and compare what it holds with them. Exit status 1 when something could "
-               "not be "
-               "repaired, or a replica could not be asked.",
+        .doc =
+            "Make every replica verify all its data, compare it with its peers and repair damage. "
+            "The exit status is 1 if a block could not be repaired or a replica did not answer.",
         .children = which_cluster_children,
     };
     static struct cluster_dir d;

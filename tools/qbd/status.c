@@ -215,7 +215,7 @@ static int check_volumes(struct status_report *s)
 enum { OPTION_JSON = 256, OPTION_CHECK };
 
 static const struct argp_option status_options[] = {
-    {"json", OPTION_JSON, NULL, 0, "For programs", 0},
+    {"json", OPTION_JSON, NULL, 0, "Print the status as JSON", 0},
     {"check", OPTION_CHECK, NULL, 0,
      "Print one line for each volume. Exit with 1 if requests wait or fail, and with 2 if there is "
      "any other problem",
@@ -243,8 +243,8 @@ int command_status(int argc, char **argv)
     static const struct argp argp = {
         .options = status_options,
         .parser = parse_status,
-        .doc = "Tells how a cluster is: each volume's redundancy and holder, each replica's state "
-               "and position.",
+        .doc =
+            "Show each volume's redundancy and holder, and each replica's state and log position.",
         .children = which_cluster_children,
     };
     static struct status_report s;

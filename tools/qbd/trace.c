@@ -435,12 +435,14 @@ static uint32_t parse_count(const struct argp_state *state, const char *what, co
 enum { OPTION_JSON = 256, OPTION_INTERVAL, OPTION_COUNT, OPTION_FRONTEND };
 
 static const struct argp_option options[] = {
-    {"interval", OPTION_INTERVAL, "MS", 0, "Time between two looks (default: 1000)", 1},
-    {"count", OPTION_COUNT, "N", 0, "End after so many (default: go on; with --json: 1)", 1},
-    {"json", OPTION_JSON, NULL, 0, "For programs: an object per look", 1},
+    {"interval", OPTION_INTERVAL, "MS", 0, "Print a report every MS milliseconds (default: 1000)",
+     1},
+    {"count", OPTION_COUNT, "N", 0, "Stop after N reports (default: no limit, or 1 with --json)",
+     1},
+    {"json", OPTION_JSON, NULL, 0, "Print each report as a JSON object", 1},
     {"frontend", OPTION_FRONTEND, "ADDR", 0,
-     "A front end's --status address, not its NBD one (a local cluster knows its own); again for "
-     "more",
+     "Query the front end at this --status address, which is not its NBD address (repeatable; not "
+     "needed for a local cluster)",
      1},
     {0},
 };
@@ -497,16 +499,16 @@ int command_trace(int argc, char **argv)
         .options = options,
         .parser = parse,
         .args_doc = "[VOLUME]",
-        .doc = "Shows, again and again, where writes spent their time since the look before: in "
-               "the front end (receive: until a write has its slot, without its checksum; quorum: "
-               "until a majority of the replicas has it; reply), and "
-               "at each replica: its acknowledgement came after so long, of which it was "
-               "receiving, waiting for its log, writing its log (disk) and answering; the rest are "
-               "the transit there and back, which a local cluster tells apart. "
-               "DECIDED: how often it was this replica's acknowledgement that made the majority. "
-               "The bar is ACK AFTER. "
-               "Only some writes are sampled; what is said of \"the newest\" samples may reach "
-               "back before the last look.",
+        .doc = "Show where writes spent their time during each interval, in microseconds. One "
+               "write in 64 is sampled. The \"newest\" samples may be older than the "
+               "interval.\n\nIn the front end, `receive` lasts until a write has its slot and "
+               "excludes `checksum`. `quorum` lasts until a majority of the replicas has the "
+               "write. `reply` is the time to answer the client.\n\nFor each replica, ACK AFTER "
+               "and the bar show the time until its acknowledgement arrived. This is the sum of "
+               "receiving the write (RECEIVE), waiting for the write-ahead log (WAIT), writing to "
+               "it (DISK), sending the acknowledgement (ANSWER) and the transit in both directions "
+               "(TRANSIT). A local cluster also shows each direction separately. DECIDED shows how "
+               "often this replica's acknowledgement completed the majority.",
         .children = which_cluster_children,
     };
     static struct tracing t;

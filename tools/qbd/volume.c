@@ -21,11 +21,11 @@
 enum { OPT_SHRINK = 256, OPT_FRONTEND };
 
 static const struct argp_option options[] = {
-    {"shrink", OPT_SHRINK, NULL, 0, "resize: make it smaller; what lies beyond the new end is lost",
-     1},
+    {"shrink", OPT_SHRINK, NULL, 0,
+     "Allow a smaller size, which discards the data beyond the new end (for resize)", 1},
     {"frontend", OPT_FRONTEND, "ADDR", 0,
-     "resize: the status address of the front end that holds the volume (a local cluster knows its "
-     "own); again for more",
+     "Contact the volume's holder at this --status address (for resize; repeatable; not needed for "
+     "a local cluster)",
      1},
     {0},
 };
@@ -83,11 +83,10 @@ static const struct argp argp = {
     .options = options,
     .parser = parse,
     .args_doc = "create NAME\nresize NAME SIZE",
-    .doc = "create: a volume that the cluster's configuration describes: its group, on each of its "
-           "replicas. All of them "
-           "must be up.\n"
-           "resize: a volume gets the size SIZE (2T), or so much more (+10G), while it serves. New "
-           "connections see it.",
+    .doc = "Create or resize a volume.\n\n`create` creates a volume that the cluster's "
+           "configuration describes. All its replicas must be running.\n\n`resize` sets the size "
+           "to SIZE bytes (such as 2T) or adds to it (such as +10G) while the volume stays in "
+           "service. New connections see the new size.",
     .children = which_cluster_children,
 };
 
