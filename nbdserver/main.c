@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd-nbdserver: the command line, credentials, threads and signals of a front end. The work is
- * done by service.c, once for each thread, and nbdserver/threads.c.
+/* qbd-nbdserver is the daemon of a front end. This file handles its command line, credentials,
+ * threads and signals. The front end's logic is in service.c, with one instance per thread, and in
+ * nbdserver/threads.c.
  *
- * SIGTERM ends it in order: no new requests, those under way complete, leases are released, exit 0.
- * A second signal cuts that short. SIGHUP makes it read its TLS credentials again. */
+ * SIGTERM starts an orderly shutdown: the daemon accepts no new requests, completes those in
+ * flight, releases its leases and exits with status 0. A second signal stops it immediately. SIGHUP
+ * reloads the TLS credentials. */
 #include <argp.h>
 #include <errno.h>
 #include <signal.h>
@@ -38,7 +40,7 @@ struct frontend_arguments {
 struct frontend {
     struct frontend_arguments *arguments;
     struct uring_pool *threads;
-    unsigned n; /* of services, each on a thread of its own */
+    unsigned n; /* the number of services, each of which has its own thread */
     struct cluster_config config;
     struct daemon_tls cluster_tls, client_tls;
     bool client_tls_is_cluster;
@@ -224,9 +226,10 @@ static void frontend_arguments(int argc, char **argv, struct frontend_arguments 
         ret->tls_as = ret->name;
 }
 
-/* ---- before it has threads ---- */
+/* ---- setup before the thread pool starts ---- */
 
-/* Which volumes: those that were named, each once, or all. */
+/* Selects the volumes to serve: those given with --volume, without duplicates, or else all
+ * volumes. */
 static int choose_volumes(struct frontend *f)
 {
     struct frontend_arguments *a = f->arguments;
@@ -238,8 +241,8 @@ static int choose_volumes(struct frontend *f)
             a->volume[a->n_volumes++] = f->config.volumes[i].name;
     }
     for (unsigned i = 0; i < a->n_volumes; i++) {
-        if (!config_find_volume(&f->config,
-                                a->volume[i])) { /* now, while none of the others is held */
+        /* Check the name now, before this front end becomes the holder of any other volume. */
+        if (!config_find_volume(&f->config, a->volume[i])) {
             log_error("volume %s: the configuration does not have it", a->volume[i]);
             return -1;
         }
@@ -253,8 +256,8 @@ static int choose_volumes(struct frontend *f)
     return n > 0 ? 0 : -1;
 }
 
-/* Clients show who they are by TLS alone: without it a volume that names its clients would be
- * nobody's. */
+/* Refuses to serve a volume with a client list without TLS. Only TLS identifies clients, so no
+ * client could use that volume. */
 static int check_clients(const struct frontend *f)
 {
     const struct frontend_arguments *a = f->arguments;
@@ -291,7 +294,7 @@ static int open_client_tls(struct frontend *f)
     return -1;
 }
 
-/* Of the payload that the front end may hold, each thread has its share. */
+/* Returns each thread's share of --payload-limit in bytes, which is at least PAYLOAD_LIMIT_MIN. */
 static uint64_t payload_share(const struct frontend *f)
 {
     uint64_t share = f->arguments->payload_limit / f->n;
@@ -312,7 +315,8 @@ static int frontend_load(struct frontend *f, struct frontend_arguments *a)
         log_error("%s", why);
         return err;
     }
-    if (!a->tls_said && a->n_listen > 0) /* other front ends want it */
+    /* In a cluster with TLS, standbys use TLS to forward requests, so enable it by default. */
+    if (!a->tls_said && a->n_listen > 0)
         a->tls = f->config.tls[0];
     if (choose_volumes(f) < 0 || daemon_tls_open(&f->cluster_tls, &f->config, a->tls_as) < 0 ||
         open_client_tls(f) < 0)
@@ -329,10 +333,10 @@ static int frontend_load(struct frontend *f, struct frontend_arguments *a)
 static void stop_now(void *user)
 {
     struct frontend *f = user;
-    uring_pool_reactor(f->threads, 0)->stopping = true; /* the others follow */
+    uring_pool_reactor(f->threads, 0)->stopping = true; /* the other reactors stop with it */
 }
 
-/* In the thread's own context. */
+/* Opens the service and the volumes of one thread. Runs in that thread's context. */
 static int open_service(void *user, unsigned thread)
 {
     struct frontend *f = user;
@@ -402,7 +406,7 @@ static void on_signal(int signo, void *user)
 static int run(struct frontend_arguments *a)
 {
     static const int signals[] = {SIGTERM, SIGINT, SIGHUP};
-    static struct frontend frontend; /* large: the configuration is in it */
+    static struct frontend frontend; /* too large for the stack: it contains the configuration */
     const char *why;
     daemon_prepare();
     if (daemon_become(a->user) < 0 || log_start_writer() < 0 || frontend_load(&frontend, a) < 0)
@@ -422,8 +426,9 @@ static int run(struct frontend_arguments *a)
     if (frontend_start(&frontend) < 0)
         return 1;
     daemon_finish_setup(uring_pool_reactor(frontend.threads, 0), frontend.n, &frontend.cluster_tls);
-    signal(SIGPIPE, SIG_IGN); /* whoever reads the log may go before us */
-    daemon_tell_ready(); /* listening: clients that come now wait until their volume is attached */
+    signal(SIGPIPE, SIG_IGN); /* the log's reader may exit before this daemon */
+    /* The listeners are open. Clients that connect now wait until their volume is attached. */
+    daemon_tell_ready();
     rc = uring_pool_run(frontend.threads);
     if (rc < 0) {
         log_error("the event loop failed: %s", strerror(-rc));

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd-replica: the daemon of one replica (one disk), and `qbd-replica format`, which makes its data
- * directory. Only what is a matter of this process is here; what it does is replica.c, once for
- * each shard, and shards.c. */
+/* qbd-replica is the daemon of one replica (one disk), and `qbd-replica format` creates its data
+ * directory. This file handles only the process: its command line, threads, signals and exit. The
+ * replica's logic is in replica.c, with one instance per shard, and in shards.c. */
 #include <argp.h>
 #include <errno.h>
 #include <signal.h>
@@ -247,7 +247,7 @@ static const struct argp argp = {
            "directory and print its identity.",
 };
 
-/* ---- failures that must not loop ---- */
+/* ---- preventing a restart loop after repeated failures ---- */
 
 static void failures_path(const struct arguments *a, char path[512])
 {
@@ -287,7 +287,8 @@ static void record_failure(const struct arguments *a, const char *what, int err)
         usleep(1000);
 }
 
-/* The last failure's text when there were FAILURES_MAX within the window; NULL otherwise. */
+/* Returns the text of the last failure if at least FAILURES_MAX failures occurred in the last
+ * FAILURES_WINDOW_S seconds, and NULL otherwise. The caller owns the string. */
 static char *failed_too_often(const struct arguments *a)
 {
     char path[512], line[256], *last = NULL;
@@ -319,18 +320,18 @@ struct daemon {
     struct arguments *arguments;
     struct uring_pool *pool;
     struct reactor *reactor[REACTORS_MAX];
-    unsigned n; /* of threads */
+    unsigned n; /* the number of threads */
     struct cluster_config config;
     struct datadir data;
     struct shards shards;
     struct daemon_tls tls;
     bool open, stopping;
-    char lost[512]; /* the reason in the status of a replica that has lost durable state; empty
-                       otherwise */
+    /* The reason that the status reports if the replica has lost durable state. Empty otherwise. */
+    char lost[512];
     int exit_status;
 };
 
-/* The others follow. */
+/* Stops the first reactor, which makes the thread pool stop the other reactors. */
 static void stop_now(void *user)
 {
     struct daemon *d = user;
@@ -348,7 +349,7 @@ static int stay_up_failed(struct daemon *d, const char *reason)
                   error_text_listen(err));
         return err;
     }
-    daemon_tell_ready(); /* as far as it will be */
+    daemon_tell_ready(); /* startup is over, although the replica cannot serve */
     return 0;
 }
 
@@ -382,7 +383,7 @@ static void on_ready(void *user, int err, const char *why)
     daemon_tell_ready();
 }
 
-/* In any thread: all or nobody. */
+/* May run in any thread. A fatal error in one shard ends the whole process. */
 static void on_fatal(void *user, int err, const char *what)
 {
     struct daemon *d = user;
@@ -399,8 +400,9 @@ static void on_signal(int signo, void *user)
         daemon_tls_reload(&d->tls, d->reactor[0]);
         return;
     }
-    if (!d->open) { /* nothing has been written or answered, and what opens the data runs the loop
-                       for itself */
+    /* Exit directly if the shards are not open. Nothing has been written or answered, and the code
+     * that opens the data directory runs its own event loop. */
+    if (!d->open) {
         log_info("stopped (%s)", strsignal(signo));
         log_flush();
         _exit(0);
@@ -421,7 +423,7 @@ static void on_switch(int signo, void *user)
     log_warning("--inject: the log's writes are %s", s->on ? "slow from now on" : "no longer slow");
 }
 
-/* Fault injection (docs/internals/testing.md). */
+/* Applies --inject to each shard's WAL (docs/internals/testing.md#cluster-tests). */
 static int make_slow(struct daemon *d)
 {
     static const int signals[] = {SIGUSR1};
@@ -434,7 +436,7 @@ static int make_slow(struct daemon *d)
     return uring_on_signals(d->reactor[0], signals, ARRAY_LEN(signals), on_switch, s);
 }
 
-/* The thread's shards, in its own context. */
+/* Opens the shards of one thread. Runs in that thread's context. */
 static int open_shards(void *user, unsigned thread)
 {
     struct daemon *d = user;
@@ -468,8 +470,8 @@ static int open_data(struct daemon *d)
     const struct arguments *a = d->arguments;
     const struct replica_config *self = config_find_replica(&d->config, a->name);
     char why[256];
-    /* The configured identity may be that of a lost disk whose successor starts under the same
-     * name: it comes up, is no member of anything, and says so. */
+    /* Do not require the configured identity. It may belong to a lost disk whose replacement starts
+     * under the same name. The new disk then starts without any group and logs a warning. */
     int err = datadir_open(d->reactor, d->n, a->dir, &d->config.id, a->name, &d->data, why);
     if ((err == -ENOENT || err == -EBADMSG) && datadir_peek(a->dir, &d->data.superblock)) {
         note_lost_state(d, why);
@@ -517,7 +519,8 @@ static int serve(struct daemon *d)
     return err;
 }
 
-/* Each thread has its share of the memory. */
+/* Creates the thread pool and installs the signal handler. Each thread gets an equal share of
+ * --memory, but at least MEMORY_MIN. */
 static int make_threads(struct daemon *d)
 {
     static const int signals[] = {SIGTERM, SIGINT, SIGHUP};
@@ -544,7 +547,7 @@ static int make_threads(struct daemon *d)
 
 static int run_daemon(struct arguments *a)
 {
-    static struct daemon d; /* large: the configuration is in it */
+    static struct daemon d; /* too large for the stack: it contains the configuration */
     char why[256];
     d.arguments = a;
     if (config_load(a->config, &d.config, why) < 0) {

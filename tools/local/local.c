@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd local: the command line and the commands that only find, signal or remove. */
+/* The command line of qbd local, and its subcommands that only look up, signal or wipe a daemon. */
 #include "tools/local/local.h"
 
 #include "base/io/spin.h"
@@ -20,17 +20,18 @@
 #define FILE_SIZE_MIN (UINT64_C(64) << 20)
 #define FILE_SIZE_MAX (UINT64_C(64) << 30)
 #define FILE_SIZE_UNIT (UINT64_C(1) << 20)
-#define SOCKET_PATH_MAX 107 /* sun_path and its NUL */
+#define SOCKET_PATH_MAX 107 /* the size of sun_path without its terminating NUL */
 
 struct command {
     const char *name;
-    unsigned options; /* those that it takes */
+    unsigned options; /* the GIVEN_* bits of the options that the command accepts */
     bool takes_name;
     bool changes; /* runs under the directory's lock */
     int (*run)(struct cluster_dir *d, const struct local_args *a, struct why *why);
 };
 
-/* Every component's name, front ends first: that is the order in which to stop. */
+/* Fills `names` with the names of all daemons and returns their number. Front ends come first,
+ * because they must stop first. */
 static uint32_t component_names(const struct cluster_dir *d,
                                 const char *names[CONFIG_REPLICAS_MAX + FRONTENDS_MAX])
 {
@@ -49,8 +50,8 @@ static int require_component(struct cluster_dir *d, const char *name, struct why
     return because(why, "there is no %s in %s", name, d->dir);
 }
 
-/* Asks some components to end and waits for all of them; what does not end is killed, and that is
- * an error. */
+/* Sends SIGTERM to the named daemons and waits for all of them. A daemon that does not exit in time
+ * is killed, which counts as an error. */
 static int stop_some(const struct cluster_dir *d, const char *const names[], uint32_t n,
                      struct why *why)
 {
@@ -123,7 +124,8 @@ static int print_uri(struct cluster_dir *d, const struct local_args *a, struct w
     return 0;
 }
 
-/* All at once means: every signal is sent before the first death is waited for. */
+/* Kills one daemon or all daemons. Every signal is sent before the first wait, so that the daemons
+ * die at the same time. */
 static int local_kill(struct cluster_dir *d, const struct local_args *a, struct why *why)
 {
     const char *names[CONFIG_REPLICAS_MAX + FRONTENDS_MAX];
@@ -169,7 +171,7 @@ static int signal_one(struct cluster_dir *d, const char *name, int signal, enum 
         return e == -ESRCH
                    ? because(why, "%s does not run", name)
                    : because(why, "cannot signal %s (pid %d): %s", name, (int)p.pid, strerror(-e));
-    /* The signal is delivered to each thread in its own time. */
+    /* Each thread receives the signal at a different time, so wait for the new state. */
     for (uint64_t until = now_ms() + KILL_TIMEOUT_MS; cluster_process(d, name).state != want;
          sleep_ms(1))
         if (now_ms() > until)
@@ -190,8 +192,8 @@ static int local_resume(struct cluster_dir *d, const struct local_args *a, struc
     return signal_one(d, a->name, SIGCONT, PROCESS_RUNNING, why);
 }
 
-/* Says so when too few of the volume's founding members keep their data; it is the user's to
- * destroy. */
+/* Warns if fewer than a majority of the volume's founding voters keep their data. This is not an
+ * error, because the user may destroy the data deliberately. */
 static void warn_of_majority(const struct cluster_dir *d, const char *wiped)
 {
     uint32_t kept = 0, n = d->founding.n_voters;
@@ -217,8 +219,8 @@ static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct 
     if (p.state != PROCESS_GONE)
         return because(why, "%s runs (pid %d); stop it first", a->name, (int)p.pid);
     warn_of_majority(d, a->name);
-    /* Out of its place first: half a data directory must never be started. An empty one stays there
-     * as the word that nothing is missing by accident. */
+    /* Rename the directory first, so that a replica never starts on a partly removed directory. An
+     * empty ".wiped" directory remains to record that the data was removed on purpose. */
     struct cluster_path data = cluster_path(d, "data", a->name, ""),
                         wiped = cluster_path(d, "data", a->name, ".wiped");
     static const char unfinished[] = "the replica's data may be gone, in whole or in part. Give "
@@ -267,7 +269,8 @@ struct local_parse {
     const struct command *command;
 };
 
-/* An option's key is its bit (argp leaves keys above the letters to us); DIR has none. */
+/* An option's key is its GIVEN_* bit combined with OPTION_DIR, which keeps the key above the
+ * characters that argp treats as short options. --dir has no GIVEN_* bit. */
 enum { OPTION_DIR = 1 << 16 };
 #define OPTION_KEY(bit) (OPTION_DIR | (bit))
 
@@ -345,7 +348,7 @@ static uint64_t parse_size(struct argp_state *state, const char *what, const cha
     return v;
 }
 
-/* What qbd-replica format takes. */
+/* Parses the size of a WAL or an extent, with the limits of qbd-replica format. */
 static uint64_t parse_file_size(struct argp_state *state, const char *what, const char *arg)
 {
     uint64_t v = parse_size(state, what, arg);
@@ -465,7 +468,7 @@ static void check_arguments(struct local_parse *p, struct argp_state *state)
     for (const struct argp_option *o = options; o->name; o++)
         if (wrong & (unsigned)o->key)
             usage_error(state, "%s takes no --%s", p->command->name, o->name);
-    /* The name goes into a configuration file and a URI. */
+    /* Restrict the volume's name, because it appears in a configuration file and in a URI. */
     if (!*p->a.volume || strlen(p->a.volume) >= NAME_MAX_BYTES ||
         p->a.volume[strspn(p->a.volume,
                            "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")])

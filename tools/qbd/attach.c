@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The commands qbd attach and qbd detach: what they are told, and which front ends there are. */
+/* The commands qbd attach and qbd detach. This file parses their arguments, collects the front ends
+ * for the agent (the running qbd attach process, see tools/attach/) and detaches devices. */
 #include "tools/attach/attach.h"
 #include "tools/attach/disk_user.h"
 #include "tools/common/outcome.h"
@@ -136,7 +137,7 @@ static void add_frontend(struct agent *a, const char *name, const char *address)
     snprintf(f->address, sizeof f->address, "%s", address);
 }
 
-/* Those named by hand come first: they may be nearer. */
+/* Collects the front ends. Those given with --server come first, because they may be closer. */
 static int take_frontends(struct agent *a, const struct attach_arguments *from,
                           const struct cluster_dir *d, struct why *why)
 {
@@ -169,8 +170,8 @@ static int prepare(struct agent *a, const struct attach_arguments *from, struct 
     a->volume = from->volume;
     a->n_links = from->links;
     a->setup.block_bytes = from->block_bytes;
-    /* An expired lease is what another front end waits for: until then a request has no better
-     * place to go. */
+    /* The timeout defaults to the lease duration. Another front end can take over only after the
+     * lease expires, so resending a request earlier would not help. */
     a->setup.timeout_s = from->timeout_s ? from->timeout_s : (d.conf.lease_ms + 999) / 1000;
     a->setup.patience_s = from->give_up_s ? from->give_up_s : WAIT_FOR_EVER_S;
     snprintf(a->setup.backend, sizeof a->setup.backend, "qbd %s %s", uuid_format(&d.conf.id, id),
@@ -240,7 +241,8 @@ static const struct argp detach_argp = {
            "attach command.",
 };
 
-/* Who only looks at what is on it, as udev does whenever somebody wrote to it, is waited for. */
+/* Fails if a process keeps the device open for more than LOOKERS_MS. The wait allows for programs
+ * that open it briefly, as udev does after the device was written to. */
 static int check_unused(uint32_t index, const char *device, struct why *why)
 {
     char disk[16];
@@ -253,8 +255,9 @@ static int check_unused(uint32_t index, const char *device, struct why *why)
     return 0;
 }
 
-/* The kernel waits for the device for as long as no front end serves it, and lets nobody end
- * whoever asked it to. So it is a child that says why. */
+/* Forks a child that explains the delay after SILENCE_S seconds. While no front end serves the
+ * device, the flush blocks in the kernel and no signal can interrupt it, so this process cannot
+ * print the message itself. */
 static pid_t start_reminder(uint32_t index, const char *device)
 {
     pid_t child = fork();
@@ -279,7 +282,8 @@ static void end_reminder(pid_t child)
     waitpid(child, NULL, 0);
 }
 
-/* Nobody mounts it while the descriptor is open, and what was written is with the front end. */
+/* Opens the device exclusively and flushes its writes to the front end. Returns the descriptor, or
+ * -1. The device cannot be mounted until the caller closes the descriptor. */
 static int quiesce(uint32_t index, const char *device, struct why *why)
 {
     int fd = open(device, O_RDWR | O_EXCL | O_CLOEXEC);
@@ -306,7 +310,7 @@ static bool agent_has_ended(uint32_t index, unsigned timeout_ms)
     return true;
 }
 
-/* It would give the device new connections. */
+/* Stops the device's agent, which would otherwise reconnect the device. */
 static int end_agent(uint32_t index, const char *device, struct why *why)
 {
     for (unsigned i = 0; i < 2; i++) {
@@ -351,8 +355,8 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
         return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
     if (rc < 0)
         return because(why, "the kernel does not detach %s: %s", device, strerror(-rc));
-    /* Somebody who still has it open keeps its name in use, and is to get errors, whatever becomes
-     * of the network. */
+    /* A process that still has the device open keeps the device's name in use. Make sure that this
+     * process gets errors, regardless of the state of the network. */
     if (force && nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 &&
         rc != -EINVAL)
         return because(why,
@@ -373,11 +377,13 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
                 "qbd detach: whoever uses %s gets errors from now on; it can be attached again "
                 "when that has ended (lsblk %s shows where)\n",
                 device, device);
-    (void)!agent_has_ended(index, AGENT_MS); /* so that another one can be started at once */
+    /* Wait for the agent to exit, so that a new qbd attach can start immediately. */
+    (void)!agent_has_ended(index, AGENT_MS);
     return 0;
 }
 
-/* The unit is the agent, which has ended; that it is enabled stays. */
+/* Warns if the device's systemd unit is enabled. Detaching stops the unit but does not disable
+ * it. */
 static void warn_of_next_boot(uint32_t index)
 {
     char unit[40], link[120];

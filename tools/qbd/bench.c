@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd bench: the command line, and the consent without which nothing is overwritten
- * (docs/guide/bench.md). */
+/* The command qbd bench (docs/guide/bench.md). This file parses the command line and refuses to
+ * overwrite data without --overwrite. The workloads are in tools/bench/. */
 #include "tools/bench/bench.h"
 #include "tools/local/local.h"
 
@@ -14,7 +14,7 @@ struct bench_arguments {
     struct bench_options o;
     const char *dir, *volume;
     bool have_block, have_depth, have_seconds, have_percent;
-    bool have_load; /* an option that --check does not take */
+    bool have_load; /* an option was given that --check does not accept */
     char uri[LOCAL_URI_MAX];
 };
 
@@ -356,7 +356,7 @@ static const struct argp argp = {
            "docs/guide/bench.md for examples.",
 };
 
-/* ---- what is loaded ---- */
+/* ---- the volume under test ---- */
 
 static int find_uri(struct bench_arguments *a, struct why *why)
 {
@@ -418,7 +418,7 @@ static int fit_to_export(struct bench_options *o, struct why *why)
     return 0;
 }
 
-/* Nothing is overwritten that its owner did not give up, having been told what it is. */
+/* Refuses a writing workload without --overwrite, and describes the data that it would destroy. */
 static int ask_consent(const struct bench_options *o, struct why *why)
 {
     char what[256];

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd: the operator's command. Each sub-command parses its own arguments; this file only finds it.
- */
+/* qbd, the operator's command. This file only selects the subcommand. Each subcommand parses its
+ * own arguments. */
 #include "tools/common/outcome.h"
 
 #include "base/util/version.h"
@@ -71,7 +71,7 @@ int main(int argc, char **argv)
             continue;
         char name[64];
         snprintf(name, sizeof name, "qbd %s", subcommands[i].name);
-        argv[1] = name; /* how it calls itself in its messages */
+        argv[1] = name; /* the subcommand uses this name in its messages */
         return subcommands[i].run(argc - 1, argv + 1);
     }
     if (argc >= 2)

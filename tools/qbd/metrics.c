@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd metrics: a cluster's metrics for Prometheus, over HTTP or once
+/* The command qbd metrics serves a cluster's Prometheus metrics over HTTP, or prints them once
  * (docs/guide/metrics.md). */
 #include "tools/metrics/http.h"
 
@@ -72,8 +72,10 @@ static int print_once(struct metrics_source *s, struct why *why)
     good &= fflush(stdout) == 0;
     int err = good ? 0 : errno;
     free(text);
-    clearerr(stdout);        /* the outcome is judged here */
-    if (err && err != EPIPE) /* a reader that has seen enough, as head has, is no failure */
+    /* Write errors are handled here, so the check of stdout at exit must not report them again. */
+    clearerr(stdout);
+    /* A reader such as head may close the pipe early, which is not a failure. */
+    if (err && err != EPIPE)
         return because(why, "cannot write the metrics: %s", strerror(err));
     return 0;
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd pki: the command line of the cluster's certificate authority. */
+/* The command line of qbd pki. The cluster's certificate authority is in tools/admin/pki.c. */
 #include "tools/admin/pki.h"
 
 #include "base/daemon/config.h"

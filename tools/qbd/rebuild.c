@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd rebuild: its arguments, and what it says at the end. The work is rebuild.c's. */
+/* The command line of qbd rebuild, and its final message. The membership change itself is in
+ * tools/admin/rebuild.c. */
 #include "tools/admin/rebuild.h"
 
 #include <stdio.h>

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd recover: when a majority of a volume's disks is lost for ever, what one survivor holds
- * becomes the volume (docs/internals/resync.md "Recovery"). Never automatic.
+/* The command qbd recover restores a volume from one surviving replica after a majority of its
+ * disks is permanently lost (docs/internals/resync.md#10-recovery).
  *
- * What was acknowledged with votes of the lost disks alone is gone; what the survivor has and was
- * never acknowledged stays. The survivor is then the only voter; qbd rebuild --add gives it company
- * again. The old voters' disks must never serve again: they could form a majority of the old kind.
- */
+ * - Recovery is never automatic.
+ * - Writes that only the lost disks acknowledged are lost. Writes that the survivor has are kept,
+ *   even if they were never acknowledged.
+ * - The survivor becomes the only voter. qbd rebuild --add adds replicas again.
+ * - The old voters' disks must never serve again, because they could form a majority of the old
+ *   membership. */
 #include "tools/common/outcome.h"
 #include "tools/admin/rebuild.h"
 
@@ -79,8 +81,9 @@ static const struct argp argp = {
     .children = which_cluster_children,
 };
 
-/* Whose log is the better one, as a session would choose (protocol.md "Order of logs"): a long one
- * may be what nobody agreed on. */
+/* Compares two logs as a proposer does ("Order of logs" in docs/internals/protocol.md#state). The
+ * result is positive if the log of `a` is better. The ballot counts before the length, because a
+ * long log may consist of entries that were never chosen. */
 static int compare_logs(const struct replica_view *a, const struct replica_view *b)
 {
     json_t *x = json_object_get(a->group, "whole"), *y = json_object_get(b->group, "whole");
@@ -91,9 +94,9 @@ static int compare_logs(const struct replica_view *a, const struct replica_view 
     return c ? c : (slots > 0) - (slots < 0);
 }
 
-/* It holds everything, as a voter or as a learner that was to become one. A learner that knows
- * older voters may have lived through another recovery elsewhere: what it knows more is what was
- * given up then. */
+/* Returns whether the replica has all data and is a voter, or a learner that was about to become a
+ * voter. A learner with an older membership does not count. It may have missed an earlier recovery,
+ * which discarded its additional entries. */
 static bool survives(const struct rebuild *b, const struct replica_view *r)
 {
     bool votes = membership_has_voter(&b->members, &r->config->identity),
@@ -116,7 +119,7 @@ static int advise_stopping_majority(const struct rebuild *b, const char *from, s
     return -1;
 }
 
-/* The survivor, fit for it; the voters that are given up are named. */
+/* Checks that the volume needs a recovery, and that `from` is the best survivor to recover from. */
 static int check(struct rebuild *b, const char *from, struct why *why)
 {
     unsigned n = b->members.n_voters, complete = rebuild_complete_voters(b, NULL);
@@ -153,8 +156,9 @@ static int check(struct rebuild *b, const char *from, struct why *why)
     return 0;
 }
 
-/* Of a voter that the configuration does not name it cannot be asked how it is: all may be well,
- * and the file old. The next such one after `i` that nobody has given up, or n_voters. */
+/* Returns the index of the first voter at or after `i` that neither the configuration nor --retired
+ * names, or n_voters if there is none. Such a voter cannot be contacted. It may be healthy, and the
+ * configuration file may be outdated. */
 static unsigned next_unknown(struct rebuild *b, const struct recover_arguments *a, unsigned i)
 {
     for (; i < b->members.n_voters; i++) {
@@ -268,7 +272,7 @@ static void advise_more_copies(const struct rebuild *b, const char *survivor)
            b->volume->name, survivor, advice.text);
 }
 
-/* Keeps qbd local from starting the other voters' disks. This comes before the request, whose
+/* Prevents qbd local from starting the other voters' disks. This must precede the request, whose
  * outcome may stay unknown. `ret_marked` gets a bit for each voter that was not marked before. */
 static int mark_retired(const struct rebuild *b, const struct replica_config *survivor,
                         unsigned *ret_marked, struct why *why)

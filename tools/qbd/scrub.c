@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd scrub: has all replicas read back what they hold and compare it, follows them, and says what
- * came of it.
+/* The command qbd scrub asks the replicas to verify and compare their data, shows their progress
+ * and reports the result.
  *
- * The replicas do the work, each on its own; this command may be ended at any time and begun again.
- */
+ * Each replica scrubs independently, so the command can be interrupted and run again at any
+ * time. */
 #include "tools/qbd/scrub.h"
 #include "tools/common/outcome.h"
 #include "tools/common/table.h"
@@ -20,7 +20,7 @@
 
 #define ASK_TIMEOUT_MS 5000u
 #define POLL_MS 300u
-#define GONE_MS 30000u /* a replica that does not answer for so long is given up */
+#define GONE_MS 30000u /* time out a replica that does not answer for this long */
 #define SCRUB_COLUMNS 6
 
 struct scrub_args {
@@ -32,13 +32,13 @@ struct scrub_args {
 struct target {
     const struct replica_config *config;
     int64_t pass;
-    int64_t uptime_ms; /* when it was asked last */
+    int64_t uptime_ms; /* the replica's uptime in its latest status */
     uint64_t answered_ms;
-    json_t *now, *last; /* of the status; borrowed from it, or NULL */
+    json_t *now, *last; /* the current and the last pass; borrowed from `status`, or NULL */
     json_t *status;
     bool over, failed;
-    bool may_continue; /* failed: the replica may have the request, but does not answer */
-    struct why why;    /* failed: why */
+    bool may_continue; /* if failed: the replica does not answer, but may still scrub */
+    struct why why;    /* if failed: the reason */
 };
 
 static void human(uint64_t bytes, char *buf, size_t cap)
@@ -122,7 +122,7 @@ void scrub_print_last(const struct volume_config *v, const struct replica_view *
         printf("\n");
 }
 
-/* ---- asking ---- */
+/* ---- requests to the replicas ---- */
 
 static void begin(const struct cluster_config *conf, struct target *t, uint64_t group, bool now)
 {
@@ -173,7 +173,7 @@ static void look(const struct cluster_config *conf, struct target *t)
     t->now = json_object_get(scrub, "now");
     t->last = json_object_get(scrub, "last");
     if (json_number_or(t->now, "pass", 0) < t->pass)
-        t->now = NULL; /* another pass comes first */
+        t->now = NULL; /* an earlier pass is still running */
     if (uptime < t->uptime_ms) {
         because(&t->why, "it was restarted meanwhile: run this again");
         give_up(t);
@@ -209,7 +209,7 @@ static void print_progress(const struct target *t, uint32_t n, uint64_t started_
     outcome_flush_stdout();
 }
 
-/* ---- the end ---- */
+/* ---- the summary ---- */
 
 static void print_ranges(const struct cluster_config *conf, const struct target *t,
                          const char *list, const char *what, const char *lost)
@@ -310,7 +310,8 @@ static error_t parse_scrub(int key, char *arg, struct argp_state *state)
     }
 }
 
-/* The replicas of the volume, or all. */
+/* Fills `t` with the replicas of volume `v`, or all replicas if `v` is NULL. Returns their
+ * number. */
 static uint32_t choose(const struct cluster_config *conf, const struct volume_config *v,
                        struct target *t)
 {

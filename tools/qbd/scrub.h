@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the replicas' scrubs found, for people (docs/internals/resync.md section 9). */
+/* Prints the replicas' scrub results for qbd status (docs/internals/resync.md#findings). */
 #ifndef QBD_TOOLS_QBD_SCRUB_H
 #define QBD_TOOLS_QBD_SCRUB_H
 
 #include "tools/admin/view.h"
 
-/* For qbd status: one line that says when the volume's replicas were last read back whole, and what
- * is left of what was found. */
+/* Prints one line to stdout that says when each replica of `v` last finished scrubbing the volume,
+ * and how many blocks remain damaged or differ between replicas. Prints nothing if no replica
+ * reports on the volume. `replicas` has one view for each replica of the configuration, in the same
+ * order. */
 void scrub_print_last(const struct volume_config *v, const struct replica_view *replicas);
 
 #endif

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd status: what the daemons say (view.c), as tables for people or as JSON. */
+/* The command qbd status prints the status that tools/admin/view.c collects from the daemons, as
+ * tables or as JSON. */
 #include "tools/admin/health.h"
 #include "tools/qbd/scrub.h"
 #include "tools/common/table.h"
@@ -25,10 +26,10 @@ struct status_args {
 };
 
 struct status_report {
-    struct cluster_dir dir; /* its conf is the configuration either way */
-    const char *cluster;    /* the file's name, or NULL: it is local */
+    struct cluster_dir dir; /* dir.conf is valid with both --dir and --cluster */
+    const char *cluster;    /* the configuration file, or NULL for a local cluster */
     struct replica_view replicas[CONFIG_REPLICAS_MAX];
-    struct health health; /* of the volume that was judged last */
+    struct health health; /* the result of the latest call to judge() */
 };
 
 static const struct health *judge(struct status_report *s, const struct volume_config *config,
@@ -74,8 +75,8 @@ static void print_holder(const struct volume_view *v)
     else if (*v->holder)
         printf("held by %s (lease %.1f s)%s%s\n", v->holder, (double)v->lease_ms / 1000,
                idle ? "; " : "", idle ? idle : "");
-    else if (v->unnamed_lease_ms >
-             0) /* a replica that was away when the lease was promised has not heard the name */
+    else if (v->unnamed_lease_ms > 0)
+        /* A replica that was away when the lease was promised lacks the holder's name. */
         printf("held by a front end (lease %.1f s)\n", (double)v->unnamed_lease_ms / 1000);
     else
         printf("%s\n", idle ? idle : "held by nobody");

@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd trace: where writes spend their time now, and which member makes them slow.
+/* The command qbd trace shows where writes spend their time, and which replica slows them down.
  *
- * Front ends and replicas note the times of one write in 64, the same ones, by slot; their status
- * has sums over them and the newest few. Asked twice, the difference is the interval between. Of a
- * replica that is remote nothing is compared but durations: clocks of two machines are not. So the
- * transit there and back are told apart in a local cluster alone.
+ * Front ends and replicas time one write in 64. They select it by its slot, so they all time the
+ * same writes. A daemon's status contains the sums of these times and the newest few samples. The
+ * difference between two statuses describes the interval between them.
  *
- * What always holds: what a daemon did not tell is shown as "-", never guessed. */
+ * Invariants:
+ * - Timestamps from different machines are never compared, only durations. The two directions of
+ *   the transit are therefore shown separately only for a local cluster.
+ * - A value that a daemon did not report is shown as "-" and is never guessed. */
 #include "tools/common/outcome.h"
 #include "tools/common/table.h"
 #include "tools/admin/view.h"
@@ -24,8 +26,8 @@
 #define COLUMNS 10u
 #define PARTS 4u
 
-/* Where things stand in a sample of a front end (nbdserver/volume/status.c) and of a replica
- * (replica/status.c). */
+/* The array indices of the fields in a front end's sample (nbdserver/volume/status.c) and in a
+ * replica's sample (replica/status.c). */
 enum {
     SAMPLE_SLOT = 0,
     FRONT_QUORUM = 3,
@@ -51,7 +53,7 @@ struct trace_args {
     uint32_t n_frontends;
 };
 
-/* What all daemons said at one time. */
+/* The statuses of all daemons at one point in time. */
 struct round {
     json_t *frontends[FRONTENDS_MAX];
     struct why why[FRONTENDS_MAX];
@@ -65,7 +67,7 @@ struct tracing {
     bool tty;
 };
 
-/* ---- asking ---- */
+/* ---- collecting statuses ---- */
 
 static void round_take(struct tracing *t, struct round *r)
 {
@@ -100,7 +102,8 @@ static json_t *named(json_t *array, const char *name)
 
 /* ---- differences ---- */
 
-/* now − before of a key; −1: not told, or the daemon began anew meanwhile. */
+/* Returns the increase of the counter `key` from `before` to `now`. Returns -1 if the counter is
+ * missing, or if it decreased because the daemon restarted. */
 static int64_t more(json_t *before, json_t *now, const char *key)
 {
     int64_t a = json_number_or(before, key, -1), b = json_number_or(now, key, -1);
@@ -117,17 +120,17 @@ struct part_report {
     const char *name;
     int64_t acks, decided;
     double ack_us, part_us[PARTS], transit_us;
-    double fan_out_us, way_back_us; /* of the newest samples alone */
+    double fan_out_us, way_back_us; /* computed from the newest samples only */
 };
 
 struct volume_report {
     const char *volume, *frontend;
-    bool left_out; /* of a status that is short of room */
+    bool left_out; /* the front end's status had no room for the trace */
     int64_t writes, waiting;
     double receive_us, checksum_us, quorum_us, reply_us;
     uint32_t n_parts;
     struct part_report part[MEMBERS_MAX * 2];
-    json_t *samples; /* borrowed: the front end's */
+    json_t *samples; /* borrowed from the front end's status */
 };
 
 static json_t *group_trace(struct tracing *t, struct round *r, const char *replica, uint64_t group)
@@ -142,7 +145,7 @@ static json_t *group_trace(struct tracing *t, struct round *r, const char *repli
     return NULL;
 }
 
-/* −1: not told. */
+/* Returns field `i` of a sample, or -1 if it is missing. */
 static int64_t field(json_t *sample, size_t i)
 {
     json_t *v = json_array_get(sample, i);
@@ -159,7 +162,8 @@ static json_t *sample_of(json_t *samples, int64_t slot)
     return NULL;
 }
 
-/* Of the samples that both ends tell whole. They have one clock. */
+/* Computes the mean transit time in each direction from the samples that both the front end and the
+ * replica report completely. Both daemons must use the same clock. */
 static void report_transit(struct part_report *p, json_t *front_samples, json_t *replica_samples)
 {
     int64_t n = 0, there = 0, back = 0;
@@ -174,8 +178,8 @@ static void report_transit(struct part_report *p, json_t *front_samples, json_t 
         if (placed < 0 || ack < 0 || answered < 0)
             continue;
         n++;
-        there += received > placed ? received - placed
-                                   : 0; /* a turn of the replica may have begun before */
+        /* The replica's iteration may have begun before the write was placed. */
+        there += received > placed ? received - placed : 0;
         back += placed + ack > answered ? placed + ack - answered : 0;
     }
     if (n == 0)
@@ -233,7 +237,7 @@ static void report_volume(struct tracing *t, struct volume_report *v, const char
     }
 }
 
-/* ---- for people ---- */
+/* ---- text output ---- */
 
 static char *cell(double us)
 {
@@ -292,7 +296,7 @@ static void print_transit(const struct volume_report *v)
         printf("\n");
 }
 
-/* Of the newest samples the one that took longest: who was late? */
+/* Prints the slowest of the newest samples, with each replica's acknowledgement time. */
 static void print_slowest(const struct volume_report *v)
 {
     size_t i;
@@ -342,7 +346,7 @@ static void print_volume(const struct volume_report *v)
     print_slowest(v);
 }
 
-/* ---- for programs ---- */
+/* ---- JSON output ---- */
 
 static void set_real(json_t *o, const char *key, double us)
 {

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd volume: creating a volume's group on its replicas, as the cluster's configuration describes
- * it; and changing its size (docs/guide/resize.md).
+/* The command qbd volume creates a volume's group on the replicas that the configuration names, or
+ * resizes a volume (docs/guide/resize.md).
  *
- * CREATE is idempotent for the same content, so an interrupted creation is repeated, not repaired:
- * but only as long as nobody has written. Whoever lacks the group then has lost it, and would vote
- * as if it had never promised or acknowledged anything. */
+ * CREATE is idempotent for the same content, so an interrupted creation is simply repeated. This is
+ * safe only until the first write. After that, a replica without the group has lost it. If the
+ * group were created again there, the replica would vote as if it had never promised or
+ * acknowledged anything. */
 #include <argp.h>
 #include <errno.h>
 #include <stdio.h>
@@ -34,7 +35,7 @@ struct arguments {
     struct which_cluster which;
     struct rebuild_frontends frontends;
     const char *verb, *name, *size;
-    uint64_t size_bytes; /* resize; of "+10G" what is added */
+    uint64_t size_bytes; /* for resize: the new size, or the increase if `size` starts with '+' */
     bool shrink;
 };
 
@@ -105,13 +106,15 @@ static bool same_members(json_t *voters, const struct cluster_config *conf,
     return n == v->n_replicas && n == json_array_size(voters);
 }
 
-/* What the replicas have of the group before any is told to create it. */
+/* The state of the group on the replicas before any CREATE is sent. */
 struct found {
-    const char *written, *missing; /* one whose log has entries, one that has nothing; or NULL */
+    /* The name of a replica whose log has entries, and of a replica without the group. Each is NULL
+     * if there is no such replica. */
+    const char *written, *missing;
 };
 
-/* A fresh disk under an old name would take the group as a new, empty one, beside the real one: so
- * all replicas are asked before any is told. */
+/* Checks the group's state on one replica. All replicas are checked before any CREATE is sent,
+ * because a new disk under an old name would create an empty group beside the real group. */
 static int check_on(const struct cluster_config *conf, const struct replica_config *r,
                     const struct volume_config *v, struct found *f, struct why *why)
 {
