@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Spans: which blocks take room and which read as zeroes, told from the overlay and the leaves
- * (store.h).
+/* Block status: which blocks occupy space and which read as zeroes, according to the overlay and
+ * the leaves (see store.h).
  *
- * What always holds:
- *  - a block that is told to be zero reads as zeroes at that moment: whatever a read would not
- * answer with zeroes is told as data, and so is what is damaged or unknown.
- *  - what the overlay holds is told as write-back will leave it, so the answer does not depend on
- * when a checkpoint is made, and replicas of equal slots agree but for damage.
- *  - one call does a bounded amount of work. The first leaf is awaited alone, then twice as many
- * each time: who wants one span waits for few leaves, who wants all of them does not wait for each.
- */
+ * Invariants:
+ *  - A block that is reported as zero reads as zeroes at that moment. All other blocks are reported
+ *    as data, including damaged and stale blocks.
+ *  - Blocks in the overlay are reported as write-back will leave them. The answer therefore does
+ *    not depend on the timing of checkpoints, and undamaged replicas at the same slot agree.
+ *  - One call does a bounded amount of work. It waits for the first leaf alone, and then for twice
+ *    as many leaves each time. A query for one extent thus waits for few leaves, and a query for
+ *    all extents does not wait for each leaf separately. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -17,8 +17,8 @@
 
 #include "base/util/mark.h"
 
-/* What one call does at most: 128 leaves (256 MiB) where there is something, 4096 regions (256 GiB)
- * where nothing ever was. */
+/* One call covers at most 128 leaves (256 MiB) of mapped space, or 4096 regions (256 GiB) that were
+ * never written. */
 #define WORK_MAX 4096u
 #define WORK_OF_LEAF 32u
 
@@ -37,8 +37,8 @@ struct listing {
     struct store_block_status *x;
     uint64_t at, end;
     uint32_t work;
-    bool full;             /* the next block would need an span for which there is no room */
-    struct region *region; /* whose leaves these are: */
+    bool full;             /* The next block needs a new extent, and the array is full. */
+    struct region *region; /* The region of the leaves in `leaf`. */
     unsigned ahead, pending;
     struct listed_leaf leaf[REGION_LEAVES];
 };
@@ -63,8 +63,8 @@ static void tell(struct listing *k, uint64_t nblocks, uint32_t flags)
 /* ---- one slab ---- */
 
 struct slab_state {
-    uint16_t zero; /* bit per block */
-    uint16_t open; /* damaged, lost, unknown */
+    uint16_t zero; /* One bit for each block. */
+    uint16_t open; /* The blocks that are damaged, lost or stale. */
     bool mapped;
 };
 
@@ -85,7 +85,7 @@ static struct slab_state on_disk(const struct region *r, unsigned l, unsigned i,
     return st;
 }
 
-/* As prepare_slab (write_back.c) will change it. */
+/* Changes the state as prepare_slab() in write_back.c will. */
 static void write_back_over(struct slab_state *st, const struct oleaf *o, unsigned i)
 {
     const struct oref *ref = o->ref ? o->ref[i] : NULL;
@@ -136,7 +136,7 @@ static void on_leaf(struct leaf_wait *w)
         go_on(k);
 }
 
-/* False: some are under way. */
+/* Returns false if some leaves are still being read. */
 static bool get_leaves(struct listing *k, unsigned first)
 {
     for (unsigned l = first; l < REGION_LEAVES && l < first + k->ahead; l++) {
@@ -168,11 +168,11 @@ static void enter_region(struct listing *k, struct region *r)
     k->region = r;
 }
 
-/* False: it has to be waited for. */
+/* Returns false if the leaf must be read first. */
 static bool tell_leaf(struct listing *k)
 {
     unsigned l = k->at % REGION_BLOCKS / LEAF_BLOCKS;
-    /* Asked anew after each wait: a checkpoint may have made it meanwhile. */
+    /* Check again after each wait, because a checkpoint may have created the leaf. */
     if (!k->leaf[l].wait.leaf && is_there(k->region, l) && !get_leaves(k, l))
         return false;
     const struct leaf *p = k->leaf[l].wait.leaf ? k->leaf[l].wait.leaf->page : NULL;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The data directory of a replica on the host: making it, opening it, refusing one that is somebody
- * else's. */
+/* Creates and opens a replica's data directory on the host, and refuses a directory that belongs to
+ * another replica or cluster. */
 #include "replica/store/datadir.h"
 
 #include <errno.h>
@@ -20,19 +20,18 @@
 #include "replica/store/disk/salvage.h"
 #include "replica/store/disk/superblock.h"
 
-#define LOCK_WAIT_MS \
-    10000u /* a killed daemon's I/O may still be landing; the lock is free when it has */
-#define META_PAGES \
-    8192u /* 64 MiB of meta: 4 TiB of slabs, in 4.8 TiB of regions that were ever written to */
-#define SHARD_BYTES_MAX \
-    (UINT64_C(4)        \
-     << 40) /* what META_PAGES are for: with a larger bitmap fewer regions could be written to */
+/* The I/O of a killed daemon may still be in flight. The lock is released when it has ended. */
+#define LOCK_WAIT_MS 10000u
+/* 64 MiB of meta, enough for 4 TiB of slabs in 4.8 TiB of regions that were ever written to. */
+#define META_PAGES 8192u
+/* The size that META_PAGES is meant for. A larger bitmap would leave room for fewer regions. */
+#define SHARD_BYTES_MAX (UINT64_C(4) << 40)
 #define EXTENTS_MAX 65536u
 #define WAL_BLANK_BYTES (4u << 20)
 
 /* ---- names ---- */
 
-/* "wal", or "wal.K" where there are several shards. */
+/* Returns a name such as "wal", or "wal.K" if there are several shards. */
 static const char *shard_name(const char *what, unsigned shard, unsigned n_shards, char to[24])
 {
     if (n_shards == 1)
@@ -60,8 +59,8 @@ static void on_read(struct salvage *s)
     container_of(s, struct reading, salvage)->reactor->stopping = true;
 }
 
-/* Runs the reactor for this one read: nothing else lives in it yet. Returns 0, or -errno if no page
- * could be read. */
+/* Runs the reactor for this one read, which is its only work so far. Returns 0, or -errno if no
+ * page could be read. */
 static int read_at(struct dev *dev, uint64_t off, struct buf *to, uint32_t len)
 {
     struct reading rd = {.reactor = dev->reactor};
@@ -74,8 +73,8 @@ static int read_at(struct dev *dev, uint64_t off, struct buf *to, uint32_t len)
     return !err && rd.salvage.n_damaged == len / BLOCK_SIZE ? -EIO : err;
 }
 
-/* What another version made, in any copy: however little of the rest makes sense, it is not ours to
- * overwrite. */
+/* Returns true if any copy was written by another version of qbd. Such a directory must not be
+ * overwritten, even if the rest of it looks invalid. */
 static bool is_foreign(const void *image)
 {
     struct superblock s;
@@ -89,7 +88,7 @@ static bool is_foreign(const void *image)
     return false;
 }
 
-/* NULL, or why there is none that can be used. */
+/* Returns NULL, or the reason why there is no usable superblock. */
 static const char *read_superblock(struct dev *dev, struct superblock *ret, bool *ret_foreign)
 {
     static _Thread_local char unreadable[100];
@@ -131,9 +130,10 @@ static int wal_is_blank(struct dir *dir, const char *name)
     return blank;
 }
 
-/* Whether nothing was ever written to any WAL: format leaves them zero, a replica's first act is to
- * write their beginning (and each lap writes that again; a batch is shorter than what is looked
- * at). Without it there is no data, whatever else is there. -errno: it can't be told. */
+/* Returns 1 if no WAL was ever written to, 0 if one was, or -errno if that cannot be determined.
+ * Format fills the WALs with zeroes, and a replica first writes to their start. Each lap writes
+ * there again, and a batch is shorter than the range that is checked. If the WALs are blank, the
+ * directory has no data, whatever other files it has. */
 static int is_blank(struct dir *dir)
 {
     char name[24];
@@ -175,7 +175,7 @@ static void on_formatted(void *user, int err)
     f->reactor->stopping = true;
 }
 
-/* Each shard's files, and then the superblock. */
+/* Advances through the files of each shard, and then to the superblock. */
 static void next_file(struct format *f)
 {
     if (f->step != FORMAT_EXTENT) {
@@ -218,7 +218,7 @@ static void create(struct format *f, const char *name, uint64_t bytes)
     dev_create(f->dir, name, bytes, &f->create);
 }
 
-/* The superblock is made last: until it says `complete`, the directory counts as half formatted. */
+/* The superblock is created last. Until it has `complete` set, the format counts as interrupted. */
 static void format_step(struct format *f)
 {
     char name[24], extent[32];
@@ -285,8 +285,8 @@ static int held(const char *path, int err, char why[256])
     return err;
 }
 
-/* 0 when there is nothing, or only what an interrupted format left: no superblock that can be used,
- * and a WAL that nothing was ever written to. */
+/* Returns 0 if the directory is empty or has only the remains of an interrupted format: no usable
+ * superblock, and WALs that were never written to. */
 static int check_vacant(struct dir *dir, const char *path, char why[256])
 {
     struct dev *dev;
@@ -343,7 +343,8 @@ static int remove_shard(const char *path, unsigned shard, unsigned n_shards, cha
     return err ? err : remove_file(path, shard_name("wal", shard, n_shards, name), why);
 }
 
-/* What an interrupted format left, as check_vacant() has found; of any geometry. */
+/* Removes the files of an interrupted format of any geometry, after check_vacant() has
+ * succeeded. */
 static int remove_leftovers(const char *path, char why[256])
 {
     int err = remove_file(path, "superblock", why);
@@ -415,7 +416,7 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
         snprintf(why, 256, "can't open %s: %s", path, error_text(err));
         return err;
     }
-    /* Two at once would remove each other's files. */
+    /* Two concurrent formats would remove each other's files. */
     int lock = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (lock < 0 || flock(lock, LOCK_EX | LOCK_NB) < 0) {
         err = -errno;
@@ -517,7 +518,8 @@ static int open_shard(struct datadir *data, unsigned shard, const char *path, ch
     return open_extents(d, &sb, path, why);
 }
 
-/* After all devices: those cannot be done without. */
+/* Opens the descriptors for cached reads. They are optional, so they come after all required
+ * devices. */
 static void open_cached(struct datadir *d, const char *path)
 {
     for (unsigned k = 0; k < d->superblock.shard_count; k++)
@@ -542,8 +544,8 @@ static int open_superblock(struct datadir *d, const char *path, char why[256])
         return 0;
     if (text)
         snprintf(why, 256, "%s: superblock: %s", path, text);
-    /* An interrupted format leaves no superblock; but neither does one that was lost, over whose
-     * data nobody should be told to format. */
+    /* An interrupted format leaves no superblock, but the superblock may also be lost. Do not
+     * advise formatting a directory that has data. */
     int blank = foreign ? -1 : is_blank(first->dir);
     if (blank == 1)
         snprintf(why, 256,
@@ -640,8 +642,9 @@ bool datadir_peek(const char *path, struct superblock *ret)
     snprintf(file, sizeof file, "%s/superblock", path);
     uint8_t *image = calloc(1, SUPERBLOCK_BYTES);
     int fd = open(file, O_RDONLY | O_CLOEXEC);
+    /* An unreadable copy stays blank. */
     for (off_t at = 0; image && fd >= 0 && at < SUPERBLOCK_BYTES; at += SUPERBLOCK_STRIDE)
-        (void)!pread(fd, image + at, sizeof *ret, at); /* one that can't be read stays blank */
+        (void)!pread(fd, image + at, sizeof *ret, at);
     bool found = image && !superblock_pick(image, ret);
     if (fd >= 0)
         close(fd);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica's data directory on the host's file system: made by `qbd-replica format`, opened and
- * locked by the daemon. */
+/* A replica's data directory on the host's file system. `qbd-replica format` creates it, and the
+ * daemon opens and locks it. */
 #ifndef QBD_REPLICA_STORE_DATADIR_H
 #define QBD_REPLICA_STORE_DATADIR_H
 
@@ -9,20 +9,22 @@
 
 struct datadir {
     struct superblock superblock;
-    struct store_devices shard[SHARDS_MAX]; /* but for the keeper */
+    struct store_devices shard[SHARDS_MAX]; /* All fields but superblock_writer are set. */
 };
 
 struct datadir_geometry {
-    uint64_t wal_bytes;      /* of each shard; 64 MiB .. 64 GiB, a multiple of 1 MiB */
-    uint64_t extent_bytes;   /* 64 MiB .. 64 GiB, a multiple of 1 MiB */
-    uint64_t capacity_bytes; /* of all shards; 0: until the file system is full */
-    unsigned shards;         /* 0: one */
+    uint64_t wal_bytes;      /* For each shard: 64 MiB to 64 GiB, a multiple of 1 MiB. */
+    uint64_t extent_bytes;   /* 64 MiB to 64 GiB, a multiple of 1 MiB. */
+    uint64_t capacity_bytes; /* For all shards together. 0 means until the file system is full. */
+    unsigned shards;         /* 0 means 1. */
 };
 
-/* Runs the reactor until the directory is formatted, durably; nothing of it stays open. One that
- * holds data (-EEXIST: a complete format, a newer version's, or a log that something was written
- * to, though its superblock is lost) is refused and left as it is; what an interrupted format left
- * is made anew. why: a sentence on failure. */
+/* Formats the directory and runs the reactor until the result is durable. No file stays open. The
+ * remains of an interrupted format are replaced.
+ *
+ * Returns 0, or -errno with a sentence in `why`. A directory that holds data is left unchanged and
+ * gives -EEXIST. That is the case if it has a complete format, a newer version's format, or a WAL
+ * that has been written to, even if the superblock is lost. */
 MUST_USE int datadir_format(struct reactor *r, const char *path, const struct uuid *cluster,
                             const struct uuid *identity, const char *name,
                             const struct datadir_geometry *g, char why[256]);
@@ -31,15 +33,18 @@ MUST_USE int datadir_format(struct reactor *r, const char *path, const struct uu
  * across a reboot. */
 const char *datadir_volatile_warning(const char *path);
 
-/* Reads the superblock without a lock or a reactor. False: there is no usable one. */
+/* Reads the superblock without a lock or a reactor. Returns false if there is no usable
+ * superblock. */
 bool datadir_peek(const char *path, struct superblock *ret);
-/* How many shards it has, for who must know that before there is a reactor; 1 when it can't be
- * told: datadir_open() says why. */
+/* Returns the number of shards, for callers that need it before a reactor exists. Returns 1 if the
+ * number cannot be determined; datadir_open() then reports the reason. */
 unsigned datadir_count_shards(const char *path);
-/* Locks and opens everything; none of the n reactors runs. Shard k is for reactors[k % n]. cluster,
- * name: what the caller expects. -errno and why: another cluster's, another replica's, an unknown
- * format, held by a running daemon, not there. -ENOENT or -EBADMSG although the superblock is
- * usable: another file is missing or truncated. */
+/* Locks the directory and opens all its files. None of the n reactors may be running. Shard k is
+ * opened for reactors[k % n]. `cluster` and `name` are the values that the caller expects.
+ *
+ * Returns 0, or -errno with a sentence in `why`: the directory belongs to another cluster or
+ * replica, has an unknown format, is locked by a running daemon, or does not exist. -ENOENT or
+ * -EBADMSG with a usable superblock means that another file is missing or truncated. */
 MUST_USE int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
                           const struct uuid *cluster, const char *name, struct datadir *ret,
                           char why[256]);

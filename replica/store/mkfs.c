@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A new data directory's meta: every logical page once (so that later each page that is read was
- * written, and a page of zeroes is rot), then the root, then the superblock says "complete". */
+/* Formats the meta device of a new data directory. It first writes every logical page once, so that
+ * a page of zeroes later indicates damage. It then writes the root, and finally marks the
+ * superblock as complete. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -105,7 +106,7 @@ static void write_pages(struct formatting *f)
     dev_write(f->devices.meta, &f->iov, 1, off, 0, &f->op);
 }
 
-/* The bitmap must cover all slabs that there may ever be, the region table all regions that are
+/* The bitmap must cover all slabs that can ever exist, and the region table all regions that are
  * ever written to. */
 static bool layout(const struct superblock *sb, struct root *r)
 {

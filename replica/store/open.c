@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* From disk to memory: roots, group pages, bitmap, regions (store.md §2 "Recovery" step 1). Then
- * replica/store/replay.c takes the WAL.
+/* Loads the roots, the group pages, the bitmap and the regions from disk
+ * (docs/internals/store.md#recovery). replay.c then replays the WAL.
  *
- * Everything read here was written by somebody's disk: it is checked before it is used, and what is
- * damaged is refused with its name. A replica that does not know what it promised, or which slabs
- * are whose, must not guess: it is made anew from its peers. (Damaged leaves and data are another
- * matter: those are repaired block by block.) */
+ * All data that is read here is checked before use. If it is damaged, the store refuses to open and
+ * names the damaged part. A replica that does not know its promises or the owners of its slabs must
+ * not guess, and has to be rebuilt from its peers. In contrast, damaged leaves and data are
+ * repaired block by block. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -15,15 +15,16 @@
 
 #include "replica/store/disk/salvage.h"
 
-#define CHUNK_PAGES 128u /* logical pages read at a time: both places of each */
+/* The number of logical pages in one read. Both places of each page are read. */
+#define CHUNK_PAGES 128u
 
 struct opening {
     struct store *store;
-    struct superblock_writer_request flush; /* of the superblock */
+    struct superblock_writer_request flush; /* Flushes the superblock. */
     struct io_op op;
     struct salvage salvage;
     uint8_t *buffer; /* 4 KiB-aligned, 2 * CHUNK_PAGES pages */
-    uint32_t page;   /* the first of the chunk */
+    uint32_t page;   /* The first page of the current read. */
     uint32_t n_groups;
     char why[256];
 };
@@ -89,7 +90,7 @@ static const char *root_problem(const struct store *s, const struct root *r)
     return NULL;
 }
 
-/* The end of opening, good or bad. */
+/* Ends the opening, with success or with an error. */
 void opening_done(struct store *s, int err, const char *fmt, ...)
 {
     struct opening *o = s->opening;
@@ -104,8 +105,8 @@ void opening_done(struct store *s, int err, const char *fmt, ...)
     s->cb.on_ready(s->cb.user, err, err ? o->why : NULL);
 }
 
-/* Of what can't be read, the place that is not in force is not missed, and the other one is
- * damaged. */
+/* An unreadable page does no harm in the place that is not current. In the current place it counts
+ * as damaged. */
 static void read_at(struct opening *o, uint64_t off, uint64_t len, void (*fn)(struct salvage *v))
 {
     salvage_read(&o->salvage, o->store->meta, off, o->buffer, len, fn);
@@ -122,7 +123,8 @@ static const char *take_group(struct store *s, uint32_t page, const struct group
 {
     if (p->group == 0)
         return NULL;
-    bool no_slot = p->applied.slot > UINT64_MAX / 2; /* the next ones must be numbers, too */
+    /* The following slot numbers must not overflow. */
+    bool no_slot = p->applied.slot > UINT64_MAX / 2;
     if (store_group(s, p->group) || !membership_ok(&p->committed) ||
         p->floor.slot > p->applied.slot || p->n_tail > GROUP_TAIL_RUNS ||
         p->resync_start > p->applied.slot || no_slot || !log_history_is_valid(&p->history) ||
@@ -156,8 +158,9 @@ static const char *take_regions(struct store *s, uint32_t index, const struct re
             continue;
         struct group *g = store_group(s, from->group);
         uint32_t at = index * REGIONS_PER_PAGE + i;
-        if (!g && from->present == 0) { /* of a group created since the checkpoint's position: the
-                                           WAL creates it again, and the region with it */
+        /* The group was created after the checkpoint's position. Replay creates the group and the
+         * region again. */
+        if (!g && from->present == 0) {
             bit_set(s->meta_dirty, s->root->regions_page0 + index);
             continue;
         }
@@ -268,9 +271,9 @@ static void read_pages(struct opening *o)
 
 /* ---- roots ---- */
 
-/* In force: the valid one with the higher number. When the newer one rotted, the older one is as
- * good as long as everything since is in the WAL; otherwise the WAL's recovery refuses, or pages of
- * a later checkpoint than the root's are found and refused. */
+/* The current root is the valid root with the higher checkpoint number. If the newer root has
+ * rotted, the older root works as long as the WAL has all later records. Otherwise the WAL's
+ * recovery refuses to start, or the store finds and rejects pages of a later checkpoint. */
 static void on_roots(struct salvage *v)
 {
     struct opening *o = container_of(v, struct opening, salvage);
@@ -298,10 +301,10 @@ static void on_roots(struct salvage *v)
     read_pages(o);
 }
 
-/* What is read of the superblock and of a root may be a write of a killed predecessor that is not
- * durable yet. Built upon like that it would be gone with the next power cut, and what was built
- * would refer to an extent that is not counted, or to a checkpoint that never was (store.md §2
- * "Recovery", step 4). */
+/* The superblock and meta are flushed first, because a killed daemon may have left writes in them
+ * that are not durable yet. A power cut would undo those writes, and later state would then refer
+ * to an uncounted extent or to a checkpoint that never existed
+ * (docs/internals/store.md#recovery). */
 static void on_meta_flushed(struct io_op *op)
 {
     struct opening *o = container_of(op, struct opening, op);

@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Reads: the image at the group's applied slot (store.md §3).
+/* Reads blocks as of the group's applied slot (docs/internals/store.md#3-the-data-path).
  *
- * A read first gets the leaves that it needs into the cache, then takes everything at one instant:
- * blocks of the overlay are copied, for the others place and checksum are taken and the disk is
- * read. What stands on disk for them can't change before the read is over: a block that write-back
- * overwrites is in the frozen overlay, and write-back begins only when all reads from before the
- * freeze are over (read_epoch); a slab that is freed is not used anew before the checkpoint after
- * that.
+ * A read first loads the leaves that it needs into the cache. Then, at one instant, it copies the
+ * blocks that are in the overlay and notes the place and checksum of the other blocks, which it
+ * reads from disk. Those blocks cannot change on disk before the read ends:
+ *  - A block that write-back overwrites is in the frozen overlay, and write-back begins only when
+ *    all reads from before the freeze have ended (read_epoch).
+ *  - A freed slab is not reused before the following checkpoint.
  *
- * Small reads of clients go through the host's page cache (docs/internals/store.md §3). What does
- * not fit its checksum there is read once more from the disk, whose word counts.
+ * Small client reads go through the host's page cache (docs/internals/store.md#the-page-cache).
+ * Data that fails its checksum there is read again from the disk, and that result decides.
  *
- * Zero blocks between others in one slab are read along and not looked at: one operation instead of
- * many. */
+ * Zero blocks between other blocks of a slab are read too and ignored, so that one operation
+ * replaces many. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -28,17 +28,19 @@ struct fragment {
     struct io_op op;
     struct reading *reading;
     struct iovec iov;
-    uint32_t first, n; /* blocks of the read, contiguous on disk */
-    uint64_t place;    /* slab * SLAB_BLOCKS + index of the first */
-    bool cached;       /* read through the page cache: what is wrong there is no damage yet */
-    bool single;       /* the whole failed: block by block, to find which */
+    uint32_t first, n; /* A range of the read's blocks that is contiguous on disk. */
+    uint64_t place;    /* slab * SLAB_BLOCKS + the first block's index in the slab. */
+    /* Read through the page cache, where an error does not yet count as damage. */
+    bool cached;
+    /* The fragment failed as a whole and is read block by block to find the bad blocks. */
+    bool single;
     uint32_t at;
 };
 
-struct part { /* what falls into one leaf */
+struct part { /* The part of a read within one leaf. */
     struct region *region;
     unsigned leaf;
-    uint32_t first, n; /* blocks of the read */
+    uint32_t first, n; /* A range of the read's blocks. */
     struct cached_leaf *have;
 };
 
@@ -56,10 +58,12 @@ struct reading {
     uint32_t n_fragments;
     struct fragment *fragment;
     struct fragment one;
-    uint64_t stale[ENTRY_MAX_BLOCKS /
-                   64]; /* bad because of a jump: the copy fetches them, nobody else need be told */
-    uint64_t place[ENTRY_MAX_BLOCKS]; /* on disk, also of a zero block that has room there;
-                                         UINT64_MAX: not read from there. Not zeroed, and last */
+    /* The blocks that are bad because they are stale. The resync fetches them, so they are not
+     * reported to on_bad. */
+    uint64_t stale[ENTRY_MAX_BLOCKS / 64];
+    /* Each block's place on disk, or UINT64_MAX if it is not read from there. A zero block has a
+     * place if it has space on disk. This field is not zeroed and must be last. */
+    uint64_t place[ENTRY_MAX_BLOCKS];
 };
 static_assert(ENTRY_MAX_BLOCKS <= LEAF_BLOCKS, "a read touches at most two leaves");
 
@@ -81,7 +85,7 @@ void reads_over(struct store *s, uint64_t epoch)
         checkpoint_advance(s);
 }
 
-/* A large write has replaced the slab that the block was read from. */
+/* Returns true if a large write has replaced the slab that the block was read from. */
 static bool is_superseded(const struct reading *rd, const struct part *pt, uint32_t i)
 {
     const struct opage *page;
@@ -156,7 +160,7 @@ static bool is_intact(const struct fragment *f)
     return true;
 }
 
-/* True when that was all. */
+/* Returns true if the fragment is finished. */
 static bool on_cached(struct fragment *f)
 {
     f->cached = false;
@@ -167,7 +171,7 @@ static bool on_cached(struct fragment *f)
     return false;
 }
 
-/* True when the fragment is over. */
+/* Returns true if the fragment is finished. */
 static bool on_direct(struct fragment *f)
 {
     struct reading *rd = f->reading;
@@ -211,8 +215,8 @@ static bool extends(const struct reading *rd, uint32_t first, uint32_t i)
            b / SLAB_BLOCKS / s->slabs_per_extent == a / SLAB_BLOCKS / s->slabs_per_extent;
 }
 
-/* How long the run is that begins with block i: contiguous in the read and on disk, ending with a
- * block that is wanted. */
+/* Returns the length of the run that begins with block i. A run is contiguous in the read and on
+ * disk, and ends with a block that is not zero. */
 static uint32_t run_length(const struct reading *rd, uint32_t i)
 {
     uint32_t n = rd->r->nblocks, k = 1;
@@ -224,7 +228,7 @@ static uint32_t run_length(const struct reading *rd, uint32_t i)
     return k;
 }
 
-/* The runs of the read; set: its fragments. Returns how many. */
+/* Returns the number of runs in the read. With `set`, it also fills in a fragment for each run. */
 static uint32_t each_run(struct reading *rd, bool set)
 {
     uint32_t n = rd->r->nblocks, count = 0;
@@ -304,8 +308,8 @@ static void take_from_leaf(struct reading *rd, const struct part *pt, const stru
     }
 }
 
-/* The instant at which the image is taken: nothing else runs between the first and the last block.
- */
+/* Takes the state of the blocks at one instant: nothing else runs between the first and the last
+ * block. */
 static void take(struct reading *rd)
 {
     struct store_read *r = rd->r;
@@ -372,8 +376,8 @@ static void get_leaves(struct reading *rd)
 {
     for (unsigned p = 0; p < rd->n_parts; p++) {
         struct part *pt = &rd->part[p];
-        /* Asked anew after each wait: what the overlay held may be on disk now, a region may have
-         * come to be. */
+        /* Check again after each wait. Blocks may have moved from the overlay to the disk, and a
+         * region may have been created. */
         if (!pt->region)
             pt->region =
                 region_find(rd->store, rd->group, (rd->r->block + pt->first) / REGION_BLOCKS);

@@ -1,15 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Replay of the WAL at start (store.md §2 "Recovery"; ST1, ST2): from the state of the checkpoint,
- * in log order, to what is known here and how far it is applied.
+/* Replays the WAL at startup (docs/internals/store.md#recovery; ST1, ST2). Starting from the
+ * checkpoint, it goes through the records in log order to restore each group's log and applied
+ * slot.
  *
- * The WAL is told from its tail on, which is older than the checkpoint: entries at or below the
- * checkpoint's applied slot only say where values for peers are. What the checkpoint named as
- * accepted above its applied slot stands as LOST until the WAL gives the value, so that rot can
- * never shorten the log silently. What is older than the checkpoint, and not named there, was cut,
- * whether the WAL still says so or not.
- *
- * Gaps may show up on the way (a batch before the tail held what a later cut removed); at the end
- * there must be none above the applied slot. */
+ * Replay begins at the WAL's tail, which is older than the checkpoint.
+ *  - Entries at or below the checkpoint's applied slot only provide the places of values for peers.
+ *  - A slot that the checkpoint names as accepted above its applied slot is LOST until the WAL
+ *    supplies its value. Rot can therefore never shorten the log silently.
+ *  - An entry above the applied slot that is older than the checkpoint, and that the checkpoint
+ *    does not name, was cut. This holds even if the WAL no longer has the CUT record.
+ *  - Gaps may appear during replay, when a batch before the tail held entries that a later cut
+ *    removed. At the end there must be no gap above the applied slot. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -17,7 +18,7 @@
 
 #include "base/util/mark.h"
 
-#define REPLAY_SLOTS_MAX (1u << 24) /* beyond any log that was ever let in */
+#define REPLAY_SLOTS_MAX (1u << 24) /* This is longer than any log that the store accepts. */
 
 static uint32_t ballot_index(struct group *g, const struct ballot *e)
 {
@@ -32,7 +33,7 @@ static uint32_t ballot_index(struct group *g, const struct ballot *e)
     return g->n_ballots++;
 }
 
-/* NULL: the slot is below the floor, or can't be. */
+/* Returns NULL if the slot is at or below the floor, or impossibly high. */
 static struct slot_info *slot_for(struct group *g, uint64_t slot)
 {
     if (slot <= g->log.base.slot || slot - g->log.base.slot > REPLAY_SLOTS_MAX)
@@ -46,10 +47,11 @@ static void set_lost(struct group *g, uint64_t slot, const struct ballot *e)
 {
     struct slot_info *i = slot_for(g, slot);
     uint32_t b = ballot_index(g, e);
+    /* (slot, e) identifies one value, and another record has supplied it. */
     if (!i || (i->state == SLOT_VALUE && i->ballot == b && !i->ref))
-        return; /* (slot, e) names one value, and it was seen elsewhere */
-    /* A reference whose value came again, for all that is known as its slabs could not be written:
-     * it counts no more. */
+        return;
+    /* If the slot has a reference, its value was written again, presumably because the slab write
+     * failed. The reference is therefore no longer valid. */
     MARK_IF(i->state == SLOT_VALUE && i->ballot == b, "replay: what replaced a reference is lost");
     MARK_IF(i->state == SLOT_VALUE, "replay: LOST replaces a value");
     large_forget(g, slot, i);
@@ -60,7 +62,8 @@ static void set_lost(struct group *g, uint64_t slot, const struct ballot *e)
     *i = (struct slot_info){.state = SLOT_LOST, .ballot = b};
 }
 
-/* What the checkpoint named above its applied slot: LOST until the WAL gives the value. */
+/* Marks the slots that the checkpoint names above its applied slot as LOST, until the WAL supplies
+ * their values. */
 static void seed_tail(struct group *g, uint64_t from)
 {
     for (uint32_t i = 0; i < g->n_page_tail; i++) {
@@ -71,8 +74,8 @@ static void seed_tail(struct group *g, uint64_t from)
     }
 }
 
-/* What the checkpoint named stands all the same after a cut that is older: it came in the place of
- * what was cut. Its batch may have rotted at the log's end. */
+/* The slots that the checkpoint names survive an older cut, because they replaced the entries that
+ * were cut. Their own batch may have rotted at the end of the log. */
 static void replay_cut(struct store *s, struct group *g, uint64_t slot)
 {
     log_cut(g, slot);
@@ -94,7 +97,7 @@ void replay_seed(struct store *s, struct group *g, const struct group_page *p)
     seed_tail(g, 0);
 }
 
-/* ---- what the WAL tells ---- */
+/* ---- the WAL's callbacks ---- */
 
 static void apply_what_can_be(struct store *s, struct group *g)
 {
@@ -143,9 +146,9 @@ static void on_cut(void *user, uint64_t group, uint64_t slot)
         replay_cut(user, g, slot);
 }
 
-/* An entry from before the checkpoint, above its applied slot, that it does not name: it was cut.
- * Its CUT may stand in a batch that rotted at the log's end, and where a jump emptied the log
- * nothing else comes in its place. */
+/* Returns true if the entry was cut: it is older than the checkpoint and above its applied slot,
+ * and the checkpoint does not name it. Its CUT may be in a batch that rotted at the end of the log.
+ * If a resync emptied the log, no other entry replaces it. */
 static bool is_dead(const struct store *s, const struct group *g, uint64_t slot,
                     const struct ballot *e)
 {
@@ -156,13 +159,15 @@ static bool is_dead(const struct store *s, const struct group *g, uint64_t slot,
         if (slot >= t->first && slot <= t->last && ballot_equal(e, &t->e))
             return false;
     }
+    /* The group page had no room to name the slot. */
     if (g->n_page_tail == GROUP_TAIL_RUNS && slot > g->page_tail[GROUP_TAIL_RUNS - 1].last)
-        return false; /* there was no room to name it */
+        return false;
     MARK("replay: an entry that was cut before the checkpoint");
     return true;
 }
 
-/* The slabs of a WRITE_REF. What is not applied brings its ends alone. */
+/* Records the slabs of a WRITE_REF. The payload of an unapplied entry has only the blocks outside
+ * the slabs. */
 static void note_ref(struct store *s, struct group *g, const struct entry *e, const uint32_t *slab)
 {
     struct slot_info *i = log_slot(g, e->slot);
@@ -220,8 +225,8 @@ static void on_lost(void *user, uint64_t group, uint64_t cut, uint64_t first, ui
             set_lost(g, slot, e);
 }
 
-/* What is committed at this place of the log is final: applying it now lets overwritten pages go at
- * once. */
+/* Entries that are committed at this point of the log are final. Applying them now frees
+ * overwritten pages at once. */
 static void on_commit(void *user, uint64_t group, uint64_t slot)
 {
     struct group *g = store_group(user, group);
@@ -232,8 +237,8 @@ static void on_commit(void *user, uint64_t group, uint64_t slot)
     apply_what_can_be(user, g);
 }
 
-/* One from before the checkpoint is in it: the copy that it asked for may be complete by now, and a
- * later word may have rotted. */
+/* Ignore a record from before the checkpoint, because the checkpoint contains its effect. The
+ * resync that it asked for may be complete by now, and a later record may have rotted. */
 static void on_needs_resync(void *user, const struct wal_needs_resync *n)
 {
     struct store *s = user;
@@ -244,10 +249,10 @@ static void on_needs_resync(void *user, const struct wal_needs_resync *n)
         g->needs_resync = n->on;
 }
 
-/* ---- the end ---- */
+/* ---- after the last record ---- */
 
-/* Does the log lead to what the checkpoint applied last? Where batches rotted at its end it may
- * lead to what they had cut, which was never chosen. */
+/* Returns true if the log leads to the last entry that the checkpoint applied. If batches rotted at
+ * the end of the log, it may instead lead to entries that they had cut, which were never chosen. */
 static bool leads_to_applied(struct group *g)
 {
     const struct log_pos *applied = &g->page_applied;
@@ -257,8 +262,8 @@ static bool leads_to_applied(struct group *g)
     return i && i->state != SLOT_NONE && ballot_equal(&g->ballots[i->ballot], &applied->e);
 }
 
-/* Below the checkpoint's applied slot the extents have everything: a value that is gone only means
- * that peers can't get it here. The floor rises above it. */
+/* Raises the floor above missing values. The extents have all data up to the checkpoint's applied
+ * slot, so a missing value there only means that peers cannot fetch it from this replica. */
 static void settle_floor(struct group *g)
 {
     uint64_t floor = g->log.base.slot, applied = g->page_applied.slot;
@@ -268,7 +273,7 @@ static void settle_floor(struct group *g)
         if (i->state == SLOT_VALUE && known)
             continue;
         floor = slot;
-        known = i->state != SLOT_NONE; /* its ballot is needed for the base */
+        known = i->state != SLOT_NONE; /* The base needs this slot's ballot. */
     }
     if (!known || !leads_to_applied(g))
         floor = applied;
@@ -292,7 +297,7 @@ static void settle_floor(struct group *g)
         g->last = floor;
 }
 
-/* 0, or why the log makes no sense. */
+/* Returns NULL, or the reason why the log is invalid. */
 static const char *settle_log(struct group *g)
 {
     g->log.n = 0;
@@ -310,7 +315,7 @@ static const char *settle_log(struct group *g)
         g->uncommitted = i->entry->u[0].membership;
         g->uncommitted.slot = slot;
     }
-    /* A membership whose value was lost: the checkpoint may know it. */
+    /* The checkpoint may have a membership whose entry has lost its value. */
     const struct membership *m = &g->page_uncommitted;
     if (m->n_voters && !g->uncommitted.n_voters && m->slot > g->applied && m->slot <= g->last &&
         log_slot(g, m->slot)->state == SLOT_LOST)
@@ -320,8 +325,8 @@ static const char *settle_log(struct group *g)
     return g->last < g->applied ? "ends before what was applied" : NULL;
 }
 
-/* P9: a membership is proposed when the one before it is committed. That it was need not be on
- * disk: the one behind it says so. */
+/* P9: a membership is proposed only after the previous membership is committed. A later membership
+ * therefore proves that commit, even if the commit is not on disk. */
 static void tell_memberships(const struct store *s, struct group *g, struct store_group_state *st)
 {
     const struct uuid *self = &s->sb.identity;
@@ -364,8 +369,8 @@ static void tell_group(struct store *s, struct group *g)
     free(lost);
 }
 
-/* Slabs that large writes took, and that the map in force knows nothing of: from here on they are
- * in use, unless nobody names them any more. */
+/* Marks as used the slabs of large writes that the current map does not have yet, unless neither
+ * the overlay nor an entry refers to them any more. */
 static bool claim_refs(struct store *s)
 {
     list_for_each(n, &s->overlay_regions[s->gen]) {
@@ -426,8 +431,7 @@ static void settle(struct store *s)
     opening_done(s, 0, NULL);
 }
 
-/* ---- what waits for its commit and went to disk once: its value comes into memory, or it is lost
- * ---- */
+/* ---- uncommitted large writes: each value is loaded from its slabs, or is lost ---- */
 
 static void fill_refs(struct store *s);
 
@@ -455,8 +459,8 @@ static void fill_refs(struct store *s)
         struct group *g = s->groups[s->fill_page];
         if (!g)
             continue;
-        /* What is committed, and waits for something lost before it, is as good as what is applied:
-         * newer blocks may stand in its slabs. */
+        /* Skip committed entries that wait for an earlier lost entry. As with applied entries,
+         * their slabs may contain newer blocks. */
         if (s->fill_slot <= store_committed(g))
             s->fill_slot = store_committed(g) + 1;
         for (; s->fill_slot <= g->last; s->fill_slot++) {
@@ -478,7 +482,7 @@ static void on_done(void *user, int err, const char *why)
         opening_done(s, err, "wal: %s", why);
         return;
     }
-    if (s->dead) /* while applying */
+    if (s->dead) /* Applying an entry failed. */
         return;
     if (s->replay_unknown) {
         MARK("replay: refused, creation of a group lost");
@@ -486,9 +490,9 @@ static void on_done(void *user, int err, const char *why)
                      (unsigned long long)s->replay_unknown);
         return;
     }
-    /* Rot of the newest batches can end the WAL before redo: what they held below the checkpoint's
-     * position is in the checkpoint, entries above `applied` by name. And what was written there
-     * since may lie across redo. */
+    /* Rot in the newest batches can end the WAL before the redo position. The checkpoint contains
+     * the effects of those batches, and names their entries above `applied`. A batch that was
+     * written there since may also extend across the redo position. */
     if (s->root->redo_lsn > wal_head_lsn(s->wal))
         s->root->redo_lsn = wal_head_lsn(s->wal);
     s->root->redo_lsn = wal_position_at(s->wal, s->root->redo_lsn).lsn;
@@ -496,7 +500,8 @@ static void on_done(void *user, int err, const char *why)
         struct group *g = s->groups[p];
         if (!g)
             continue;
-        if (g->replay_commit > g->last) /* it says nothing of what comes there */
+        /* The commit does not cover entries that are appended to these slots later. */
+        if (g->replay_commit > g->last)
             g->replay_commit = g->last;
         apply_what_can_be(s, g);
     }

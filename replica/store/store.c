@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The store's face: groups, persistence in the order of the acceptor's effects, durability, apply,
- * values, room and credits. See store.h for what it promises, store_internal.h for who does what.
- */
+/* The store's main entry points: groups, persistence in the order of the acceptor's effects,
+ * durability, apply, values, room and credits. store.h gives the guarantees, and store_internal.h
+ * describes the division into files. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -13,8 +13,9 @@
 void *store_calloc(size_t n, size_t size)
 {
     void *p = calloc(n ? n : 1, size);
+    /* A restart is better than an incomplete index. */
     if (!p)
-        error_out_of_memory(); /* half an index is worse than a restart */
+        error_out_of_memory();
     return p;
 }
 
@@ -116,7 +117,8 @@ void store_wal_durable(void *user, uint64_t token)
     struct store *s = user;
     struct group *changed[GROUPS_MAX];
     unsigned n = 0;
-    /* What a slab could not take is durable only when its record in the WAL is (large.c). */
+    /* If a slab write failed, its entry is durable only when the replacement record in the WAL is
+     * (large.c). */
     token = large_on_durable(s, token);
     if (token <= s->durable_token)
         return;
@@ -139,8 +141,9 @@ void store_wal_durable(void *user, uint64_t token)
             needs_resync_durable(s->groups[i], token);
     if (s->checkpoint.state == CHECKPOINT_COMMIT || s->checkpoint.state == CHECKPOINT_CONFIRM)
         checkpoint_advance(s);
+    /* Entries that could not be copied forward before may be copied now. */
     if (s->told_full)
-        store_schedule_kick(s); /* what could not be copied forward before may be now */
+        store_schedule_kick(s);
 }
 
 void store_wal_placed(void *user, const struct entry *e, struct wal_place place)
@@ -148,8 +151,9 @@ void store_wal_placed(void *user, const struct entry *e, struct wal_place place)
     struct store *s = user;
     struct group *g = store_group(s, e->group);
     large_submit(s);
+    /* The entry was cut in the meantime. */
     if (!g || e->slot <= g->log.base.slot || e->slot > g->last)
-        return; /* cut meanwhile */
+        return;
     struct slot_info *i = log_slot(g, e->slot);
     if (i->entry == e)
         i->place = place;
@@ -157,7 +161,8 @@ void store_wal_placed(void *user, const struct entry *e, struct wal_place place)
 
 void store_wal_error(void *user, int err)
 {
-    large_submit(user); /* its batch is never closed, and closing the store waits for it */
+    /* The batch of these writes will never be closed, and closing the store waits for them. */
+    large_submit(user);
     store_fatal(user, err, "the WAL can't be written");
 }
 
@@ -230,9 +235,9 @@ static void log_membership(struct store *s, struct group *g)
     g->membership_token = s->token;
 }
 
-/* How far the group is known to be committed goes to the log with the entries now and then, not
- * only at checkpoints: after a restart of everybody, a front end has to hold all that lies above
- * the highest commit that somebody still knows. */
+/* Writes a COMMIT record every so many slots, and not only at checkpoints. After a restart of the
+ * whole cluster, a front end must keep in memory all entries above the highest commit that any
+ * replica still knows. */
 static void log_commit(struct store *s, struct group *g)
 {
     if (g->applied >= g->commit_logged + COMMIT_EVERY_SLOTS)
@@ -245,8 +250,9 @@ void store_append(struct store *s, struct entry *e, uint64_t seq)
     if (s->dead)
         return;
     assert(g && e->slot == g->last + 1);
-    assert(g->resync_starting == RESYNC_START_NONE); /* docs/internals/resync.md section 3: held
-                                                        back until the jump is durable */
+    /* Appends wait until the beginning of a resync is durable
+     * (docs/internals/resync.md#3-beginning-a-resync). */
+    assert(g->resync_starting == RESYNC_START_NONE);
     log_commit(s, g);
     log_extend(g, e->slot);
     *log_slot(g, e->slot) = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
@@ -288,8 +294,9 @@ void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(voi
     if (s->dead)
         return;
     assert(g);
+    /* No log can restore the blocks that the resync has marked stale. */
     if (!on && g->since != GROUP_SINCE_NONE)
-        on = true; /* what a jump made unknown no log brings back */
+        on = true;
     g->needs_resync = on;
     g->needs_resync_token = store_next_token(s);
     g->needs_resync_fn = fn;
@@ -302,7 +309,8 @@ void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(voi
 
 /* ---- apply ---- */
 
-/* As the acceptor finds it from the same memberships: here so that it outlives them. */
+/* Derives `retired` from the memberships, as the acceptor does. The store keeps the flag so that it
+ * outlives those memberships. */
 void store_set_committed(struct store *s, struct group *g, const struct membership *m)
 {
     bool was = membership_has_voter(&g->committed, &s->sb.identity);
@@ -322,8 +330,8 @@ static void apply_membership(struct store *s, struct group *g, const struct entr
         memset(&g->uncommitted, 0, sizeof g->uncommitted);
 }
 
-/* A6: in slot order, only what is committed and locally durable (the caller's word), all of it in
- * memory. */
+/* A6: applies entries in slot order. The caller guarantees that they are committed and locally
+ * durable. All of them are in memory. */
 void store_apply(struct store *s, struct group *g, uint64_t through)
 {
     while (g->applied < through && !s->dead) {
@@ -356,12 +364,14 @@ void store_commit(struct store *s, uint64_t group, uint64_t slot)
     assert(slot <= g->last && g->resync_starting == RESYNC_START_NONE);
     uint64_t membership = g->committed.slot;
     store_apply(s, g, slot);
+    /* Log the commit at once. The voter that is being replaced may be gone, and only a commit
+     * replaces it (docs/internals/resync.md#6-membership). */
     if (g->committed.slot != membership && !s->dead)
-        log_membership(s, g); /* at once: a voter that is replaced may be gone, and only a commit
-                                 replaces it (docs/internals/resync.md section 6) */
+        log_membership(s, g);
     store_touch(s);
+    /* The next checkpoint frees the WAL space of these entries. */
     if (s->told_full)
-        store_schedule_kick(s); /* the next cycle gives back what it took of the log */
+        store_schedule_kick(s);
     if (s->cb.on_applied && !s->dead)
         s->cb.on_applied(s->cb.user, group, g->applied);
 }
@@ -448,9 +458,10 @@ void store_value(struct store *s, uint64_t group, uint64_t slot,
     wal_read_entry(s->wal, i->place, on_value, v);
 }
 
-/* ---- room, credits, the end of a turn ---- */
+/* ---- room, credits and the end of an iteration ---- */
 
-/* Of the log, kept for what must go on without data: promises, commits, session starts. */
+/* The WAL space that is kept for records without data that must not stall: promises, commits and
+ * session starts. */
 static uint64_t wal_margin(const struct store *s)
 {
     uint64_t margin = s->wal_dev->size_bytes / 32;
@@ -472,13 +483,14 @@ bool store_log_is_full(const struct store *s)
 
 bool store_has_reserve(const struct store *s, const struct entry *e)
 {
-    uint64_t bytes = e->nblocks > 0 ? entry_payload_bytes(e) + WAL_ENTRY_OVERHEAD
-                                    : 0; /* leaves a place for one without data */
+    /* An entry with data must leave room for an entry without data. */
+    uint64_t bytes = e->nblocks > 0 ? entry_payload_bytes(e) + WAL_ENTRY_OVERHEAD : 0;
     return s->ready && !s->dead && wal_room(s->wal) >= wal_margin(s) / 2 + bytes && has_slots(s) &&
            (e->nblocks == 0 || !slabs_are_out(s));
 }
 
-/* So much is enough for a checkpoint to copy forward what is in its way: a batch at a time. */
+/* This much space lets a checkpoint copy forward the entries that block the tail, one batch at a
+ * time. */
 bool store_can_promise(const struct store *s)
 {
     return s->ready && !s->dead && wal_left(s->wal) >= wal_reserve(s->wal) / 4 * 3;
@@ -507,8 +519,9 @@ bool store_has_room(const struct store *s)
     bool room = has_room(s);
     if (!room && !s->told_full) {
         struct store *own = (struct store *)(uintptr_t)s;
-        own->told_full = own->kick_set =
-            true; /* notes for checkpoint_wanted and store_publish, no change of state */
+        /* These are only notes for checkpoint_wanted() and store_publish(). They do not change the
+         * stored state. */
+        own->told_full = own->kick_set = true;
     }
     return room;
 }
@@ -522,8 +535,8 @@ void store_publish(struct store *s)
 {
     if (!s->ready || s->dead)
         return;
-    /* While more can be made, or are given back with the next root, nobody is told that it is full:
-     * unless they would not help. */
+    /* Do not report a full store while it can grow or the next root will free slabs, unless more
+     * slabs would not help. */
     uint8_t growing = slabs_would_help(s) && (s->growing || slabs_can_grow(s) ||
                                               (slabs_are_low(s) && slabs_returning(s) > 0));
     bool all = !s->credits_published || growing != s->growing_told;
@@ -539,8 +552,8 @@ void store_publish(struct store *s)
         if (!g)
             continue;
         uint64_t limit = g->log.base.slot + STORE_SLOTS_MAX - STORE_SLOTS_MARGIN;
-        uint64_t slabs = slabs_share(s, g, parts), old = g->slabs_told,
-                 step = old / 64; /* what is plentiful needn't be exact */
+        /* A large credit need not be exact. */
+        uint64_t slabs = slabs_share(s, g, parts), old = g->slabs_told, step = old / 64;
         if (!all && limit == g->slot_limit && (slabs == 0) == (old == 0) && slabs <= old + step &&
             slabs + step >= old)
             continue;
@@ -557,8 +570,8 @@ static void idle(struct timer *t)
     s->idle_set = false;
     if (s->dead || !store_dirty(s))
         return;
-    /* Not idle, but others wait for slabs that a checkpoint would give back, or say that it does
-     * not. */
+    /* Start a checkpoint even in a busy store if writers wait for slabs. The checkpoint either
+     * frees the slabs or shows that it cannot. */
     bool awaited = slabs_are_low(s) && slabs_returning(s) > 0;
     MARK_IF(awaited && s->idle_mutations != s->mutations,
             "store: checkpoint for the slabs that others wait for");
@@ -624,7 +637,7 @@ static void turn(struct iteration_hook *h)
             (s->checkpoint.again || checkpoint_wanted(s, true)) && !slabs_must_grow(s))
             checkpoint_start(s);
         store_publish(s);
-        wal_kick(s->wal); /* its own hook ran before this one */
+        wal_kick(s->wal); /* The WAL's own hook ran before this hook. */
     }
     try_close(s);
 }
@@ -647,7 +660,7 @@ bool store_has_clients(const struct store *s)
     return io_iteration_now(s->reactor) < s->clients_until_ns;
 }
 
-/* ---- life ---- */
+/* ---- opening and closing ---- */
 
 struct dev **store_list_devs(const struct store *s, uint32_t *ret_n)
 {
@@ -706,7 +719,8 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
     s->oslab_pool.size = sizeof(struct oslab);
     s->reading_pool.size = reading_bytes();
     s->oleaf_array_pool.size = REGION_LEAVES * sizeof(struct oleaf *);
-    s->slab_array_pool.size = LEAF_SLABS * sizeof(void *); /* of struct oslab * or struct oref * */
+    /* The elements point to struct oslab or struct oref. */
+    s->slab_array_pool.size = LEAF_SLABS * sizeof(void *);
     s->oref_pool.size = sizeof(struct oref);
     list_init(&s->large_writes);
     list_init(&s->large_runs);

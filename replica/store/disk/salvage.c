@@ -1,17 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A read that fails is repeated page by page.
  *
- * What always holds: a page counts as damaged only when it could not be read several times, and the
- * disk gave another page right before the last of them. So a disk that answers nothing for a while,
- * or has died, is an error, and never an empty log. */
+ * Invariant: a page counts as damaged only if several reads of it failed, and the disk delivered
+ * another page right before the last attempt. A disk that has died or delivers nothing for a while
+ * therefore gives an error, and never looks like an empty log. */
 #include "replica/store/disk/salvage.h"
 
 #include "base/util/mark.h"
 
 #define TRIES 3u
-#define DAMAGED_MAX                                                                                \
-    64u /* pages of one read. More are no sectors that were being written when power failed, but a \
-           disk that dies */
+/* The most unreadable pages in one read. A higher number indicates a failing disk rather than
+ * sectors that were being written during a power failure. */
+#define DAMAGED_MAX 64u
 #define DAMAGED_BYTE 0xBD
 
 static void read_page(struct salvage *s);
@@ -50,8 +50,8 @@ static void on_other(struct io_op *op)
     read_page(s);
 }
 
-/* Does the disk give anything at all? Another page each time, as that one may be bad, too; it goes
- * where this one will. */
+/* Tests whether the disk delivers any page at all. Each attempt uses another page, because the test
+ * page may be bad too. The data goes into the buffer of the failed page. */
 static void read_other(struct salvage *s)
 {
     uint64_t pages = s->dev->size_bytes / BLOCK_SIZE;

@@ -1,19 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Reads of what a replica needs to start: log, roots, checkpoint, superblock. A bad sector costs
- * what stands in it, not what stands beside it. */
+/* Reads that tolerate bad sectors, for the data that a replica needs to start: the WAL, the roots,
+ * the checkpoint and the superblock. A bad sector loses only its own page, and not the rest of the
+ * read. */
 #ifndef QBD_REPLICA_STORE_DISK_SALVAGE_H
 #define QBD_REPLICA_STORE_DISK_SALVAGE_H
 
 #include "base/io/io.h"
 
-/* Embedded in its owner's struct: the read's until fn. */
+/* The caller embeds this struct and must leave it alone until fn is called. */
 struct salvage {
-    /* results */
-    int err;            /* 0, or -errno: nothing of it counts */
-    uint32_t n_damaged; /* pages that the medium does not give: in their place stand bytes that are
-                           no header, no root and no copy of anything */
+    /* The results. */
+    int err; /* 0, or -errno if none of the data is usable. */
+    /* The number of unreadable pages. Each is replaced with filler bytes that are not a valid
+     * header, root or superblock copy. */
+    uint32_t n_damaged;
     uint64_t len;
-    /* its own */
+    /* Private to salvage.c. */
     void (*fn)(struct salvage *s);
     struct dev *dev;
     uint8_t *to;
@@ -23,11 +25,12 @@ struct salvage {
     struct iovec iov;
 };
 
-/* Reads len bytes at off, as dev_read does; fn follows. Nothing else may write to the device
- * meanwhile. */
+/* Reads len bytes at offset `off` into `to`, like dev_read(), and then calls fn. Nothing may write
+ * to the device in the meantime. */
 void salvage_read(struct salvage *s, struct dev *dev, uint64_t off, void *to, uint64_t len,
                   void (*fn)(struct salvage *s));
-/* Is this the filler that salvage_read() puts in the place of an unreadable 4 KiB page? */
+/* Returns true if the 4 KiB page is the filler that salvage_read() substitutes for an unreadable
+ * page. */
 bool salvage_is_filler(const uint8_t *page);
 
 #endif

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The superblock: four copies, of which the newest valid one counts.
+/* The superblock has four copies, and the newest valid copy is used.
  *
- * What always holds: at every moment of a superblock_write, torn at any sector or not, there is a
- * whole copy of the newest superblock that any earlier write completed a copy of. Copies are
- * written one after the other, and odd generations begin at the other end than even ones: so the
- * copy that a generation overwrites first is never the only one of the generation before. */
+ * Invariant: at every moment of superblock_write(), even if a sector is torn, there is an intact
+ * copy of the newest superblock of which any earlier write completed a copy. The copies are written
+ * one after the other, and odd and even generations begin at opposite ends. So the copy that a
+ * generation overwrites first is never the only copy of the previous generation. */
 #include "replica/store/disk/superblock.h"
 
 #include <errno.h>
@@ -64,8 +64,8 @@ static bool values_are_sane(const struct superblock *s)
            s->meta_pages <= META_PAGES_MAX;
 }
 
-/* Why a valid copy may not be used, or NULL. The order: what a newer version may have changed comes
- * first. */
+/* Returns the reason why a valid copy must not be used, or NULL. The fields that a newer version
+ * may have changed are checked first. */
 static const char *refusal(const struct superblock *s)
 {
     static _Thread_local char why[128];
@@ -121,7 +121,7 @@ bool superblock_copy_is_older(const void *copy, const struct superblock *s)
            c.generation < s->generation;
 }
 
-/* Lives in `state`, a buffer of its own. */
+/* This struct is stored in its own buffer, `state`. */
 struct superblock_writing {
     struct buf *state;
     struct io_op op;
@@ -162,7 +162,7 @@ static void write_copy(struct superblock_writing *w)
 void superblock_write(struct dev *dev, const struct superblock *s,
                       void (*done)(void *user, int err), void *user)
 {
-    assert(s->crc == superblock_crc(s)); /* sealed */
+    assert(s->crc == superblock_crc(s)); /* The caller must have sealed it. */
     struct buf *state = buf_alloc_must(dev->reactor->arena, sizeof(struct superblock_writing));
     struct superblock_writing *w = (void *)state->data;
     *w = (struct superblock_writing){.state = state, .dev = dev};

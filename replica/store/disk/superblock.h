@@ -1,30 +1,31 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Superblock and format of a data directory. */
+/* Validating, selecting and writing the superblock of a data directory. */
 #ifndef QBD_REPLICA_STORE_DISK_SUPERBLOCK_H
 #define QBD_REPLICA_STORE_DISK_SUPERBLOCK_H
 
 #include "base/io/io.h"
 #include "replica/store/disk/format.h"
 
-void superblock_seal(struct superblock *s); /* magic, version, crc */
-/* How many extents of the shard count. */
+void superblock_seal(struct superblock *s); /* Sets the magic, the version and the CRC. */
+/* Returns a pointer to the shard's extent count. */
 static inline uint32_t *superblock_extents(struct superblock *s, unsigned shard)
 {
     assert(shard < SHARDS_MAX);
     return shard == 0 ? &s->n_extents : &s->more_extents[shard - 1];
 }
-/* As the shard's own store sees it: the extents are its own, and the capacity its share. With one
- * shard: the same. */
+/* Stores in *ret the superblock as one shard's store sees it: with the shard's extent count, its
+ * share of the capacity and its salt. With a single shard this is a plain copy. */
 void superblock_of_shard(const struct superblock *s, unsigned shard, struct superblock *ret);
-/* The newest valid of the copies in the 64 KiB at image. NULL, or why there is none: no qbd data,
- * damaged, unknown version, unknown incompat feature, half formatted. */
+/* Stores in *ret the newest valid copy within the 64 KiB at `image`. Returns NULL on success.
+ * Otherwise it returns the reason: no qbd data, damage, an unknown version, an unknown incompatible
+ * feature, or an interrupted format. The caller does not free the string. */
 const char *superblock_pick(const void *image, struct superblock *ret);
-/* Is this copy whole, and of an older generation than s? A writer that died leaves such copies
- * behind. */
+/* Returns true if the copy is intact and has an older generation than s. An interrupted write
+ * leaves such copies behind. */
 bool superblock_copy_is_older(const void *copy, const struct superblock *s);
-/* Writes all copies of a sealed superblock, one after the other, durably. dev is the superblock
- * device. done(err). Each content that differs needs the generation after the one in force: its
- * parity decides which copy goes first. */
+/* Durably writes all copies of a sealed superblock to the superblock device, one after the other,
+ * and then calls done. Changed content must have the generation after the current generation,
+ * because the parity decides which copy is written first. */
 void superblock_write(struct dev *dev, const struct superblock *s,
                       void (*done)(void *user, int err), void *user);
 

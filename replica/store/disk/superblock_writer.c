@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The superblock's requests, one after the other: see replica/store/disk/superblock_writer.h. */
+/* Runs the superblock requests one after the other. See superblock_writer.h. */
 #include "replica/store/disk/superblock_writer.h"
 
 #include <errno.h>
@@ -19,7 +19,8 @@ static void on_answer(struct reactor_msg *m)
     q->fn(q);
 }
 
-/* The next one begins first: fn may ask again. */
+/* Completes the first request. The next request starts before fn runs, because fn may submit
+ * again. */
 static void over(struct superblock_writer *k, int err)
 {
     struct superblock_writer_request *q = first(k);

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Who writes the superblock of a running replica: one for all of its shards, in the loop of the
- * first (docs/internals/threads.md section 3).
+/* The superblock writer serializes the superblock updates of a running replica. All shards share
+ * one writer, which runs in the reactor of the first shard (docs/internals/threads.md).
  *
- * What always holds: one request at a time is at the device, in the order in which they came; what
- * is counted is durable before anybody hears of it. */
+ * Invariants:
+ *  - The device works on one request at a time, in the order of arrival.
+ *  - A new extent count is durable before the callback runs. */
 #ifndef QBD_REPLICA_STORE_DISK_SUPERBLOCK_WRITER_H
 #define QBD_REPLICA_STORE_DISK_SUPERBLOCK_WRITER_H
 
@@ -11,32 +12,32 @@
 
 struct superblock_writer {
     struct dev *dev;
-    struct superblock now, next; /* in force; being written */
-    struct buf *copies;          /* a check's */
+    struct superblock now, next; /* The current superblock, and the one being written. */
+    struct buf *copies;          /* The buffer of a CHECK. */
     struct io_op op;
     struct iovec iov;
-    struct list waiting; /* struct superblock_writer_request; the first is under way */
+    struct list waiting; /* Of struct superblock_writer_request. The first is in progress. */
 };
 
 enum superblock_op {
-    SUPERBLOCK_WRITER_FLUSH, /* what was read of the superblock is durable */
-    SUPERBLOCK_WRITER_GROW,  /* the shard has one more extent */
-    SUPERBLOCK_WRITER_CHECK, /* reads all copies back, and writes them anew when one is not as it
-                                should be */
+    SUPERBLOCK_WRITER_FLUSH, /* Makes the superblock that was read durable. */
+    SUPERBLOCK_WRITER_GROW,  /* Adds one extent to the shard's count. */
+    /* Reads all copies, and rewrites them if any differs from the current superblock. */
+    SUPERBLOCK_WRITER_CHECK,
 };
 
-/* Embedded in its owner's struct: the keeper's until fn. */
+/* The caller embeds this struct and must leave it alone until fn is called. */
 struct superblock_writer_request {
-    /* set by the caller */
+    /* Set by the caller. */
     enum superblock_op op;
     unsigned shard;
-    void (*fn)(struct superblock_writer_request
-                   *q); /* in the caller's loop; never from inside superblock_writer_submit() */
-    /* results */
+    /* Runs in the caller's reactor, and never from within superblock_writer_submit(). */
+    void (*fn)(struct superblock_writer_request *q);
+    /* The results. */
     int err;
-    unsigned n_damaged;    /* copies */
-    struct superblock now; /* in force since */
-    /* the keeper's */
+    unsigned n_damaged;    /* For CHECK: the number of damaged copies. */
+    struct superblock now; /* The current superblock after this request. */
+    /* Private to the writer. */
     struct superblock_writer *superblock_writer;
     struct reactor *from;
     struct reactor_msg msg;
@@ -45,7 +46,7 @@ struct superblock_writer_request {
 
 void superblock_writer_init(struct superblock_writer *k, struct dev *dev,
                             const struct superblock *now);
-/* From any reactor of the process. */
+/* Queues a request. Any reactor of the process may call this, and passes itself as `from`. */
 void superblock_writer_submit(struct superblock_writer *k, struct reactor *from,
                               struct superblock_writer_request *q);
 

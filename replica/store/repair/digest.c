@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What replicas compare: digests of chunks and checksums of blocks, at one instant and without
- * reading data; and what follows from the comparison (docs/internals/resync.md section 9).
+/* The data that replicas compare in a scrub, and the actions that follow from the comparison
+ * (docs/internals/resync.md#comparison-with-peers). Chunk digests and block checksums are taken at
+ * one instant, without reading data.
  *
- * What always holds:
- *  - equal contents give equal digests, however they are kept: a hole, a zero bit and a page of
- * zeroes all count as a block of zeroes.
- *  - a chunk's content was the same at every slot from changed_at to the applied one: changed_at
- * may be too high, never too low.
- *  - a chunk with a block that is bad, lost, unknown or disowned is not comparable, nor is anything
- * of a group that needs a resync. */
+ * Invariants:
+ *  - Equal contents give equal digests, however they are stored. A hole, a zero bit and a page of
+ *    zeroes all count as a block of zeroes.
+ *  - A chunk had the same content at every slot from changed_at to the applied slot. changed_at may
+ *    be too high, but never too low.
+ *  - A chunk with a bad, lost, stale or divergent block is not comparable. Neither is any chunk of
+ *    a group that needs a resync. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -16,8 +17,8 @@
 
 #include "base/util/mark.h"
 
-/* Each step is one to one in h for a given crc and in crc for a given h: two chunks that differ in
- * one block always have different digests. */
+/* Each step is a bijection in h for a given crc, and in crc for a given h. Two chunks that differ
+ * in one block's checksum therefore always have different digests. */
 static uint64_t digest_of(const uint32_t crc[CHUNK_BLOCKS])
 {
     uint64_t h = CHUNK_BLOCKS;
@@ -28,7 +29,7 @@ static uint64_t digest_of(const uint32_t crc[CHUNK_BLOCKS])
     return h;
 }
 
-/* False: not comparable. */
+/* Returns false if the block is not comparable. */
 static bool block_crc(const struct store *s, const struct region *r, unsigned l, unsigned i,
                       const struct leaf *p, uint32_t *ret)
 {
@@ -55,7 +56,7 @@ static bool block_crc(const struct store *s, const struct region *r, unsigned l,
     return true;
 }
 
-/* r NULL: nothing was ever written there, or a jump found it trimmed. */
+/* `r` is NULL if the region was never written, or if a resync found it trimmed. */
 static bool chunk_crcs(const struct store *s, const struct region *r, unsigned l, unsigned c,
                        const struct leaf *p, uint32_t crc[CHUNK_BLOCKS])
 {
@@ -74,7 +75,7 @@ static int refusal(const struct store *s, const struct group *g)
 
 /* ---- a region's digests ---- */
 
-/* All of the region's leaves are taken in hand first, so that the answer is of one instant. */
+/* All leaves of the region are pinned first, so that the answer describes one instant. */
 struct digesting {
     struct store *store;
     struct group *group;
@@ -92,21 +93,22 @@ static void take_digest(struct digesting *a)
 {
     struct store *s = a->store;
     struct store_digest *d = a->d;
-    const struct region *r =
-        region_find(s, a->group, d->region); /* it may have come to be meanwhile */
+    /* The region may have been created while the leaves were loading. */
+    const struct region *r = region_find(s, a->group, d->region);
     uint32_t crc[CHUNK_BLOCKS];
     d->err = refusal(s, a->group);
     d->applied = a->group->applied;
     for (unsigned k = 0; k < REGION_CHUNKS; k++) {
         unsigned l = k / LEAF_CHUNKS, c = k % LEAF_CHUNKS;
         const struct leaf *p = a->leaf[l].wanted ? a->leaf[l].wait.leaf->page : NULL;
-        bool unseen =
-            r && !p && (leaf_present(r, l) || r->cached[l]); /* came to be while others were read */
+        /* The leaf was created while the other leaves were loading. */
+        bool unseen = r && !p && (leaf_present(r, l) || r->cached[l]);
         if (d->err || unseen || !chunk_crcs(s, r, l, c, p, crc))
             continue;
         uint64_t at = r ? chunk_changed_at(r, l, c, p) : a->group->resync_start;
+        /* A peer's blocks reported a slot that is not applied here yet. */
         if (at > d->applied)
-            continue; /* an image told more than was applied here yet */
+            continue;
         d->comparable |= UINT64_C(1) << k;
         d->chunk[k] = (struct chunk_digest){.changed_at = at, .digest = digest_of(crc)};
     }
@@ -208,7 +210,7 @@ void store_crcs(struct store *s, struct store_crcs *c)
         on_crcs_leaf(&t->wait);
 }
 
-/* ---- what follows ---- */
+/* ---- actions after a comparison ---- */
 
 bool store_mark_divergent(struct store *s, uint64_t group, uint64_t block, uint32_t crc)
 {

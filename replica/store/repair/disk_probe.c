@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Something can't be read: is it damaged, or does the disk say nothing at all?
+/* After a read error, a disk probe tests whether the data is damaged or the whole disk has failed.
  *
- * What always holds: nothing is called damaged for an error while other pages of the disk can't be
- * read either. Those that are asked are in force, hence written by nobody until this read's epoch
- * is over (replica/store/read.c); three of them, so that one bad sector more is no silence. */
+ * Invariants:
+ *  - A read error never marks data as damaged while other pages of the disk are unreadable too.
+ *  - The probe reads pages of the current checkpoint, which are not written until the read's epoch
+ *    ends (replica/store/read.c).
+ *  - The probe tries three pages, so that one more bad sector does not look like a failed disk. */
 #include "replica/store/store_internal.h"
 
 #include <stdlib.h>
@@ -31,7 +33,7 @@ static void drop(struct disk_probe *w)
     free(w);
 }
 
-/* The root, then pages of the checkpoint that it names. */
+/* Returns the offset of the n-th page to try: the root, and then pages of its checkpoint. */
 static uint64_t place_of(const struct store *s, unsigned n)
 {
     uint32_t page = n == 1 ? 0 : s->n_meta_pages - 1;

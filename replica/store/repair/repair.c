@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Damaged blocks and their repair (store.md §2 "Errors", store.h store_repair).
+/* Damaged blocks and their repair (docs/internals/store.md#errors, and store_repair() in store.h).
  *
- * What always holds: a block is known as bad from the moment its damage is seen until an entry
- * overwrites it or an image is installed. An image of slot D is installed when the own applied slot
- * reached D, if D is not older than the damage's discovery: an entry between D and `applied` that
- * touches the block would have cleared it, so the image is exact. It goes the way of any block:
- * through the overlay and the next checkpoint; after a crash before that, the next read finds the
- * damage again. */
+ * Invariants:
+ *  - A block is marked bad from the discovery of its damage until an entry overwrites it or a
+ *    peer's block is installed.
+ *  - A peer's block as of slot D is installed once the local applied slot has reached D, and only
+ *    if D is not older than the discovery of the damage. The block is then exact, because an entry
+ *    between D and `applied` that touched it would have cleared the mark.
+ *  - A repaired block goes through the overlay and the next checkpoint like any other block. After
+ *    a crash before that checkpoint, the next read finds the damage again. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -45,8 +47,8 @@ void bad_found(struct store *s, struct region *r, unsigned l, const uint64_t bit
     const struct opage *page;
     bool any = false;
     for (unsigned i = 0; i < LEAF_BLOCKS; i++) {
-        /* What the overlay holds was overwritten meanwhile, which healed it; but what it refers to
-         * is on disk. */
+        /* A block in the overlay has been overwritten in the meantime, which healed it. That does
+         * not apply to a reference, whose data is on disk. */
         if (!bit_get(bits, i))
             continue;
         enum overlay_state st = overlay_find(s, r, block + i, &page);
@@ -91,7 +93,7 @@ void bad_cleared(struct store *s, struct region *r, unsigned l, unsigned first, 
     }
 }
 
-/* Nobody can give the block to a copy: from here on it is bad like any other. */
+/* No peer can supply the block to the resync. From now on it is an ordinary bad block. */
 void bad_unrecoverable(struct store *s, struct region *r, unsigned l, unsigned i)
 {
     struct bad_leaf *b = bad_leaf_make(r, l);
@@ -105,7 +107,8 @@ void bad_unrecoverable(struct store *s, struct region *r, unsigned l, unsigned i
     s->bad_blocks++;
 }
 
-/* 0: installed. -EAGAIN: `applied` is not there yet, or a jump is about to be made. */
+/* Returns 0 if the block was installed. Returns -EAGAIN if `applied` has not reached the block's
+ * slot, or if a resync is about to begin. */
 static int try_install(struct store *s, struct repair_wait *w)
 {
     struct group *g = w->group;
@@ -116,8 +119,9 @@ static int try_install(struct store *s, struct repair_wait *w)
     const struct bad_leaf *b = r ? bad_leaf(r, l) : NULL;
     if (!b || !bit_get(b->bits, i))
         return -ESTALE;
+    /* ST3: an older version of the block must not come back. */
     if (w->blocks_slot < b->since)
-        return -ERANGE; /* ST3: an older block may not come back */
+        return -ERANGE;
     bool divergent = bit_get(b->divergent, i);
     if (divergent && b->right_resync_start == g->resync_start &&
         b->right_crc[i] != (w->buf ? w->crc : CRC32C_ZERO_BLOCK)) {
@@ -126,8 +130,8 @@ static int try_install(struct store *s, struct repair_wait *w)
     }
     if (g->applied < w->blocks_slot)
         return -EAGAIN;
-    uint64_t changed_at =
-        divergent ? w->blocks_slot : 0; /* the own one says when something else was written here */
+    /* For a divergent block, the local changed_at refers to the write of the wrong content. */
+    uint64_t changed_at = divergent ? w->blocks_slot : 0;
     bad_cleared(s, r, l, i, 1);
     if (w->buf) {
         slabs_reserve_block(s, r, w->block);
@@ -186,7 +190,7 @@ void repairs_on_applied(struct store *s, struct group *g)
     if (g->n_repairs == 0 || g->held)
         return;
     struct list ready;
-    list_init(&ready); /* done() may come with the next repair */
+    list_init(&ready); /* Use a separate list, because done() may submit the next repair. */
     list_for_each_safe(n, &s->repairs) {
         struct repair_wait *w = container_of(n, struct repair_wait, link);
         if (w->group != g || g->applied < w->blocks_slot)
@@ -202,7 +206,8 @@ void repairs_on_applied(struct store *s, struct group *g)
     }
 }
 
-/* What an image from before a jump shows is no state that this replica goes through. */
+/* Cancels the group's waiting repairs when a resync begins. Their blocks show a state that this
+ * replica will never pass through. */
 void repairs_drop(struct store *s, struct group *g)
 {
     struct list gone;

@@ -1,21 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The jump (docs/internals/resync.md section 3): this replica's log does not reach what peers' logs
- * still hold, so its position becomes a peer's, and every block that may have changed in between
- * becomes unknown.
+/* Beginning a resync (docs/internals/resync.md#3-beginning-a-resync). This replica's log does not
+ * reach the entries that the peers' logs still hold. It therefore takes over a peer's position C,
+ * and every block that may have changed in between becomes stale.
  *
- * First a drain: the group's overlay is written back, and nothing is installed any more. Then, in
- * one turn and while no cycle is under way: marks, position, log; and the cycle that makes them
- * durable begins.
+ * A drain comes first: the group's overlay is written back, and no more blocks are installed. Then,
+ * within one iteration and while no checkpoint is running, the store sets the stale marks, the
+ * position and the log, and starts the checkpoint that makes them durable.
  *
- * What always holds:
- *  - no COMMIT record of the group is written before both roots have the jump: with a root from
- * before it, that record would apply what was never chosen here.
- *  - until then no entry above the jump is handed over (asserted in store.c), for a log with a gap
- * is none.
- *  - a second checkpoint follows the first, so that a newest root that rots leads back to one that
- * has the jump, too.
- *  - a crash before the first root: the old position and log (cut above the jump, when it was
- * emptied), needs resync. */
+ * Invariants:
+ *  - No COMMIT record of the group is written before both roots have the new position. With an
+ *    older root, that record would apply local entries that were never chosen.
+ *  - Until then the store receives no entry above C (asserted in store.c), because a log must not
+ *    have a gap.
+ *  - A second checkpoint follows the first. If the newest root rots, the other root then has the
+ *    new position too.
+ *  - After a crash before the first root, the group has its old position and log, and needs a
+ *    resync. If the log was emptied, the old log is cut above C. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -57,15 +57,16 @@ void resync_start_poll(struct store *s)
             s->checkpoint.again = true;
             continue;
         }
+        /* A checkpoint cannot begin now. Growing will schedule another kick. */
         if (slabs_must_grow(s))
-            continue; /* a cycle could not begin now: growing kicks again */
+            continue;
         void (*fn)(void *) = g->drain_fn;
         g->drain_fn = NULL;
         fn(g->drain_user);
     }
 }
 
-/* ---- the jump ---- */
+/* ---- moving the position ---- */
 
 static uint32_t marks_of(const struct group *g, const struct store_resync_start *j,
                          const struct store_region *listed, const struct region *r)
@@ -83,8 +84,8 @@ static int check_listing(const struct store *s, const struct group *g,
         const struct store_region *l = &j->listing[i];
         if (i > 0 && l->region <= j->listing[i - 1].region)
             return -EINVAL;
-        const struct region *r = region_find((struct store *)(uintptr_t)s, g,
-                                             l->region); /* it only remembers what it found last */
+        /* The cast is safe, because region_find() changes only its cache of the last result. */
+        const struct region *r = region_find((struct store *)(uintptr_t)s, g, l->region);
         more += !r && marks_of(g, j, l, NULL) != 0;
     }
     bool fits = more == 0 || regions_fit(s, more);
@@ -121,7 +122,8 @@ static bool is_listed(const struct store_resync_start *j, uint32_t region)
     return low < j->n && j->listing[low].region == region;
 }
 
-/* What the donor changed since the own applied slot, and what it has not. */
+/* Marks as stale the regions that the source changed since the local applied slot, and the regions
+ * that the source does not have. */
 static void mark(struct store *s, struct group *g, const struct store_resync_start *j)
 {
     for (uint32_t i = 0; i < j->n; i++) {
@@ -142,9 +144,10 @@ static void mark(struct store *s, struct group *g, const struct store_resync_sta
         r->unchanged = 0;
         for (unsigned l = 0; l < REGION_LEAVES; l++)
             if (bad_leaf(r, l)) {
-                r->bad[l]->since = j->to.slot; /* an image from before shows another state */
-                memset(r->bad[l]->unrecoverable, 0,
-                       sizeof r->bad[l]->unrecoverable); /* somebody may have it now */
+                /* Older blocks from a peer show a different state. */
+                r->bad[l]->since = j->to.slot;
+                /* A peer may have the block now. */
+                memset(r->bad[l]->unrecoverable, 0, sizeof r->bad[l]->unrecoverable);
             }
         if (is_listed(j, r->entry->region))
             continue;
@@ -185,8 +188,9 @@ void store_resync_start(struct store *s, uint64_t group, const struct store_resy
     int err = store_resync_start_check(s, group, j);
     assert(err == 0);
     mark(s, g, j);
+    /* No source will report a chunk as unchanged. */
     if (j->anew)
-        g->since = 0; /* no donor calls anything unchanged then */
+        g->since = 0;
     else if (g->applied < g->since)
         g->since = g->applied;
     g->resync_start = g->blocks_floor = j->to.slot;
@@ -214,7 +218,7 @@ void resync_start_on_root(struct store *s, struct group *g)
     MARK("resync start: durable in both roots");
     g->resync_starting = RESYNC_START_NONE;
     g->held = false;
-    repairs_on_applied(s, g); /* of damage found meanwhile */
+    repairs_on_applied(s, g); /* For damage that was found in the meantime. */
     if (g->resync_start_fn)
         g->resync_start_fn(g->resync_start_user);
 }

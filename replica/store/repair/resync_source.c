@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What a complete replica tells one that copies from it (docs/internals/resync.md sections 3 and
- * 4): its regions, and which chunks changed since a slot. Images are ordinary reads (store_read).
+/* The answers of a complete replica to the target of a resync: its regions, and which chunks have
+ * changed since a slot (docs/internals/resync.md#3-beginning-a-resync and
+ * docs/internals/resync.md#deltas). The blocks themselves come from ordinary reads (store_read()).
  *
- * What always holds: an answer is of one instant, and names the slot applied then. What it says of
- * changes is an upper bound: a chunk that did change is never called unchanged. */
+ * Invariants:
+ *  - An answer describes one instant and names the applied slot of that instant.
+ *  - The reported changes are an upper bound. A chunk that changed is never reported as
+ *    unchanged. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -50,7 +53,7 @@ uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from
     return n;
 }
 
-/* ---- verdicts ---- */
+/* ---- deltas ---- */
 
 uint64_t chunk_changed_at(const struct region *r, unsigned l, unsigned c, const struct leaf *p)
 {
@@ -60,13 +63,12 @@ uint64_t chunk_changed_at(const struct region *r, unsigned l, unsigned c, const 
         if (o && o->changed_at[c] > at)
             at = o->changed_at[c];
     }
-    bool unseen =
-        at == 0 ||
-        (!p && leaf_present(r, l)); /* 0: it was never told when, not that nothing ever happened */
+    /* 0 means that the slot of the last change is not known, not that the chunk never changed. */
+    bool unseen = at == 0 || (!p && leaf_present(r, l));
     return unseen ? r->entry->changed_at : at;
 }
 
-/* All of the region's leaves are taken in hand first, so that the answer is of one instant. */
+/* All leaves of the region are pinned first, so that the answer describes one instant. */
 struct asking {
     struct store *store;
     struct store_chunks *c;
@@ -127,7 +129,7 @@ void store_chunks_changed(struct store *s, struct store_chunks *c)
     }
     struct asking *a = store_calloc(1, sizeof *a);
     *a = (struct asking){.store = s, .c = c, .region = r};
-    /* A region that nobody touched since needs no leaf to be read for that to be known. */
+    /* If no entry has touched the region after `since`, the answer needs no leaves. */
     bool quiet = r->entry->changed_at <= c->since;
     MARK_IF(quiet, "source: deltas without a leaf");
     for (unsigned l = 0; l < REGION_LEAVES && !quiet; l++) {

@@ -1,17 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The copy at the target (docs/internals/resync.md section 4): what is still unknown, verdicts,
- * images, completion.
+/* The target's side of a resync: finding stale blocks, accepting deltas, installing blocks and
+ * completing (docs/internals/resync.md#4-fetching-stale-blocks).
  *
- * What always holds:
- *  - an image of slot D is installed only at applied >= D, only into blocks that are unknown or bad
- * at that moment, and only when D is no older than the jump and than the discovery of the block's
- * damage: no entry between D and applied touched the block, or it would be known. So it is exact
- * (Invariant U).
- *  - it goes into the overlay and is written back like anything else; before that checkpoint's root
- * the block is still unknown on disk, and is fetched again after a crash.
- *  - requested + waiting + installed and not yet written back: at most a quarter of the overlay
- * (one request always may).
- *  - between a drain and the end of the jump nothing is installed and no verdict taken. */
+ * Invariants:
+ *  - A fetched block as of slot D is installed only if applied >= D and the local block is stale or
+ *    bad at that moment. D must not be older than `resync_start` or than the discovery of the
+ *    block's damage. No entry between D and applied has touched the block, or it would be neither
+ *    stale nor bad. The block is therefore exact (Invariant U).
+ *  - The block goes into the overlay and is written back like any other. Until that checkpoint's
+ *    root is durable, it is still stale on disk and is fetched again after a crash.
+ *  - The blocks that are requested, waiting, or installed but not yet written back take at most a
+ *    quarter of the overlay. A single request is always allowed.
+ *  - From a drain until the new position is durable, no block is installed and no delta is
+ *    accepted. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -61,7 +62,7 @@ void store_resync_state(const struct store *s, uint64_t group, struct store_resy
     };
 }
 
-/* ---- what is unknown ---- */
+/* ---- finding stale blocks ---- */
 
 struct scan {
     struct store *store;
@@ -69,10 +70,11 @@ struct scan {
     struct store_stale *u;
     struct leaf_wait wait;
     struct region *region;
-    uint64_t resync_start, block; /* block: where it looks next */
+    uint64_t resync_start, block; /* `block` is where the scan continues. */
 };
 
-/* What was installed holds the copy up: no use in waiting until the store is idle. */
+/* The resync waits for the write-back of the installed blocks, so do not wait until the store is
+ * idle. */
 static void write_back_soon(struct store *s)
 {
     if (s->checkpoint.state == CHECKPOINT_IDLE && !overlay_is_empty(s, s->gen))
@@ -83,13 +85,15 @@ static void scan_over(struct scan *sc, int err)
 {
     struct store_stale *u = sc->u;
     u->err = err;
+    /* All missing blocks are in the overlay. */
     if (err == -ENOENT && u->from == 0 && sc->group->n_stale > 0 && !sc->group->held)
-        write_back_soon(sc->store); /* all that is missing is in the overlay */
+        write_back_soon(sc->store);
     free(sc);
     u->fn(u);
 }
 
-/* What the overlay does not know and nobody gave up. */
+/* Fills in the chunk's stale blocks that are neither in the overlay nor unrecoverable. Returns true
+ * if there are any. */
 static bool wanted(struct scan *sc, unsigned l, unsigned c, const struct leaf *p)
 {
     struct store_stale *u = sc->u;
@@ -112,7 +116,7 @@ static bool wanted(struct scan *sc, unsigned l, unsigned c, const struct leaf *p
     return any;
 }
 
-/* One leaf. True: found. */
+/* Scans one leaf. Returns true if it has a chunk with wanted blocks. */
 static bool scan_leaf(struct scan *sc, const struct leaf *p)
 {
     unsigned l = leaf_of(sc->block);
@@ -187,7 +191,7 @@ void store_stale_next(struct store *s, struct store_stale *u)
     scan(sc);
 }
 
-/* ---- verdicts ---- */
+/* ---- deltas ---- */
 
 struct delta {
     struct store *store;
@@ -200,8 +204,8 @@ struct delta {
     void *user;
 };
 
-/* Only what is unknown as a whole: the bad bits of a chunk that was written back since say nothing
- * of why they are set. And never over damage of its own. */
+/* Accept only a chunk that is entirely stale. If a chunk was written back since the resync began,
+ * its bad bits do not show why they are set. Never accept a chunk with local damage. */
 static bool may_take(const struct delta *v, unsigned c, const struct leaf *p)
 {
     const struct region *r = v->region;
@@ -284,20 +288,20 @@ void store_chunks_unchanged(struct store *s, uint64_t group, uint32_t region, ui
     judge(v);
 }
 
-/* ---- images ---- */
+/* ---- blocks ---- */
 
-/* What of a request is the store's: it may outlive the request (the leaf is being read when that is
- * abandoned). */
+/* The store's part of a request. It outlives a request that is abandoned while its leaf is being
+ * read. */
 struct pending {
-    struct list link; /* in store.copies */
+    struct list link; /* In store.resyncs. */
     struct store *store;
     struct group *group;
-    struct store_resync *c; /* NULL: abandoned */
+    struct store_resync *c; /* NULL if the request was abandoned. */
     struct leaf_wait wait;
-    struct buf *buf; /* the image's data, aligned: a reference; NULL: none */
+    struct buf *buf; /* A reference to the aligned data of the blocks, or NULL. */
     uint32_t buf_off;
-    bool have;    /* the image is here */
-    bool loading; /* the leaf is being read */
+    bool have;    /* The blocks have arrived. */
+    bool loading; /* The leaf is being read. */
 };
 
 static uint64_t resync_bytes(const struct store_resync *c)
@@ -346,7 +350,7 @@ bool store_resync_begin(struct store *s, struct store_resync *c)
     }
     if (!has_space(s, g, c)) {
         MARK("resync: waits for space");
-        store_schedule_kick(s); /* to grow */
+        store_schedule_kick(s); /* The kick lets the store grow. */
         return false;
     }
     struct pending *p = store_calloc(1, sizeof *p);
@@ -363,8 +367,8 @@ void store_set_resync_rate(struct store *s, uint64_t bytes_per_s)
     s->resync_bytes_per_s = bytes_per_s;
 }
 
-/* Out of the store's hands. What was reserved and not used is counted anew at the next cycle's end.
- */
+/* Detaches the request from the store. Slabs that it reserved and did not use are counted again at
+ * the end of the next checkpoint. */
 static void let_go(struct store *s, struct store_resync *c)
 {
     struct pending *p = c->pending;
@@ -387,7 +391,8 @@ static void over(struct store *s, struct store_resync *c, int err)
     c->fn(c);
 }
 
-/* May an image of this slot, which is no older than the jump, be shown for the block? */
+/* Returns true if data as of blocks_slot may be installed for this block. The caller has checked
+ * that the slot is not older than `resync_start`. */
 static bool is_new_enough(const struct group *g, const struct region *r, unsigned l, unsigned i,
                           const struct leaf *p, uint64_t blocks_slot)
 {
@@ -402,9 +407,8 @@ static void put(struct store *s, struct region *r, struct store_resync *c, uint3
     uint64_t block = c->block + k;
     unsigned l = leaf_of(block), i = block % LEAF_BLOCKS;
     bool nothing = bit_get(c->zero, k) || bit_get(c->lost, k);
-    uint64_t changed_at = c->changed_at
-                              ? c->changed_at
-                              : r->group->resync_start; /* 0: the donor does not know when */
+    /* 0 means that the source does not know when the chunk changed. */
+    uint64_t changed_at = c->changed_at ? c->changed_at : r->group->resync_start;
     bad_cleared(s, r, l, i, 1);
     if (bit_get(c->lost, k)) {
         overlay_put_lost(s, r, block, changed_at);
@@ -422,7 +426,7 @@ static void put(struct store *s, struct region *r, struct store_resync *c, uint3
     c->installed++;
 }
 
-/* One instant: nothing else runs between the first and the last block. */
+/* Installs the blocks at one instant: nothing else runs between the first and the last block. */
 static void install(struct store *s, struct region *r, struct store_resync *c, const struct leaf *p)
 {
     struct group *g = r->group;
@@ -438,13 +442,14 @@ static void install(struct store *s, struct region *r, struct store_resync *c, c
         off += data ? BLOCK_SIZE : 0;
         const struct bad_leaf *b = bad_leaf(r, l);
         bool open = block_stale(r, l, i, p) || (b && bit_get(b->bits, i));
+        /* An entry or another request came first. */
         if (!open || overlay_find(s, r, c->block + k, &page) != OVERLAY_NONE)
-            continue; /* an entry or another image came first */
+            continue;
         if (unrecoverable) {
             bad_unrecoverable(s, r, l, i);
-            overlay_touch(s, r, l, i / CHUNK_BLOCKS,
-                          r->entry->changed_at); /* no later than the donor said: others may still
-                                                    have what it was */
+            /* Use no later slot than the source reported, because other replicas may still have the
+             * block's content. */
+            overlay_touch(s, r, l, i / CHUNK_BLOCKS, r->entry->changed_at);
             store_touch(s);
             continue;
         }
@@ -455,14 +460,15 @@ static void install(struct store *s, struct region *r, struct store_resync *c, c
             put(s, r, c, k, at);
     }
     MARK_IF(c->installed > 0, "resync: block range installed");
+    /* Only after progress, or useless requests would keep the store from ever being idle. */
     if (c->installed > 0)
-        store_touch(s); /* otherwise asking in vain would keep the store from ever being idle */
+        store_touch(s);
     over(s, c, 0);
 }
 
 static void on_resync_leaf(struct leaf_wait *w);
 
-/* Installs it, or says what it waits for by doing nothing. */
+/* Installs the blocks if possible. Otherwise the request keeps waiting. */
 static void try_resync(struct store *s, struct store_resync *c)
 {
     struct pending *p = c->pending;
@@ -496,7 +502,7 @@ static void on_resync_leaf(struct leaf_wait *w)
     struct cached_leaf *leaf = w->leaf;
     p->loading = false;
     if (p->c) {
-        try_resync(s, p->c); /* it is pinned: at hand now */
+        try_resync(s, p->c); /* The leaf is pinned, so it is available now. */
     } else {
         list_remove(&p->link);
         free(p);
@@ -504,7 +510,7 @@ static void on_resync_leaf(struct leaf_wait *w)
     leaf_unpin(s, leaf);
 }
 
-/* Write-back hands the pages to the disk as they are. */
+/* The buffer must be aligned, because write-back passes its pages to the disk without a copy. */
 static void take_buf(struct store *s, struct pending *p, const struct store_resync *c)
 {
     uint32_t n = 0;
@@ -541,7 +547,8 @@ void store_resync_abandon(struct store *s, struct store_resync *c)
     let_go(s, c);
 }
 
-/* Each of them once: a callback may begin, install or abandon others. */
+/* Returns a request that can be installed. Each call searches from the start, because a callback
+ * may begin, install or abandon other requests. */
 static struct store_resync *ready_resync(struct store *s, const struct group *g)
 {
     list_for_each(n, &s->resyncs) {
@@ -555,8 +562,9 @@ static struct store_resync *ready_resync(struct store *s, const struct group *g)
 void resync_on_applied(struct store *s, struct group *g)
 {
     struct store_resync *c;
+    /* Afterwards it has ended or its leaf is being read. */
     while (g->n_copies > 0 && !g->held && !s->dead && (c = ready_resync(s, g)))
-        try_resync(s, c); /* over, or its leaf is being read */
+        try_resync(s, c);
 }
 
 static struct store_resync *copy_of(struct store *s, const struct group *g)
@@ -569,7 +577,8 @@ static struct store_resync *copy_of(struct store *s, const struct group *g)
     return NULL;
 }
 
-/* A jump: while it is made nothing new is begun (the group is held), so this ends. */
+/* Cancels the group's requests when a resync begins. The loop ends because no new request can begin
+ * while g->held is set. */
 void resync_drop_all(struct store *s, struct group *g)
 {
     struct store_resync *c;
@@ -587,7 +596,7 @@ void resync_free_all(struct store *s)
     }
 }
 
-/* ---- the end ---- */
+/* ---- completion ---- */
 
 void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err),
                            void *user)
@@ -611,14 +620,15 @@ void resync_cancel_completion(struct group *g)
         g->complete_fn(g->complete_user, -ECANCELED);
 }
 
-/* A root is durable: there is room again; and was it the one that says that the resync is complete?
- */
+/* Called when a root is durable. Reports that there is room again, and completes the resync if this
+ * root records its completion. */
 void resync_on_root(struct store *s, struct group *g)
 {
     if (g->needs_resync && s->cb.on_resync_room)
         s->cb.on_resync_room(s->cb.user, g->id);
+    /* The completion was requested while that checkpoint was running. */
     if (g->completing == COMPLETE_WANTED)
-        s->checkpoint.again = true; /* asked for while that cycle was under way */
+        s->checkpoint.again = true;
     if (g->completing != COMPLETE_IN_BLOCKS)
         return;
     MARK("resync: complete");

@@ -1,17 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The scrub's part of the store (docs/internals/resync.md section 9): reads back leaves, data, meta
- * pages and superblock copies, one at a time, and says what it found; heals from memory what memory
- * still has. The digests for the comparison are in replica/store/repair/digest.c.
+/* The store's part of the scrub (docs/internals/resync.md#9-scrub). It reads leaves, data, meta
+ * pages and superblock copies, one at a time, and reports the damage. It rewrites damaged pages
+ * that are still in memory. The digests for the comparison with peers are in digest.c.
  *
- * What always holds:
- *  - one read of the disk per step; the caller sets the pace.
- *  - a place that is being read is not written: leaves and meta pages are read in an epoch, which
- * the next checkpoint waits for (replica/store/read.c); the superblock's requests go one after the
- * other (replica/store/disk/superblock_writer.c).
- *  - a leaf is judged by the page that was in force when the read began, and only if it still is
- * when the read ends and nobody is about to write it.
- *  - meta pages and the root are judged only between checkpoints.
- *  - damage of data goes the way of all damage (bad_found): this file changes no content. */
+ * Invariants:
+ *  - Each step makes one disk read. The caller sets the pace.
+ *  - A place is not written while it is being read. Leaves and meta pages are read in an epoch,
+ *    which the next checkpoint waits for (replica/store/read.c). Superblock requests run one after
+ *    the other (replica/store/disk/superblock_writer.c).
+ *  - A leaf is judged by the page that was current when the read began, and only if that page is
+ *    still current when the read ends and is not about to be written.
+ *  - Meta pages and the root are judged only between checkpoints.
+ *  - Damaged data goes to bad_found(), like all other damage. This file changes no content. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -19,8 +19,9 @@
 
 #include "base/util/mark.h"
 
-#define PIECE_SLABS 2u   /* 128 KiB */
-#define NEAR_REGIONS 64u /* are looked for by number before all are */
+#define PIECE_SLABS 2u /* 128 KiB */
+/* store_next_region() looks up this many numbers before it scans all regions. */
+#define NEAR_REGIONS 64u
 static_assert(PIECE_SLABS * SLAB_BLOCKS <= ENTRY_MAX_BLOCKS, "a piece is one read");
 
 static void step_over(struct store_scrub *c, int err)
@@ -29,7 +30,7 @@ static void step_over(struct store_scrub *c, int err)
     c->fn(c);
 }
 
-/* ---- the place ---- */
+/* ---- progress ---- */
 
 uint64_t store_mapped_bytes(const struct store *s, uint64_t group)
 {
@@ -45,9 +46,9 @@ uint32_t store_next_region(const struct store *s, uint64_t group, uint32_t from)
 {
     uint32_t next = UINT32_MAX;
     const struct group *g = store_group(s, group);
+    /* The cast is safe, because region_find() changes only its cache of the last result. */
     for (uint32_t r = from; g && r < from + NEAR_REGIONS && r >= from; r++)
-        if (region_find((struct store *)(uintptr_t)s, g,
-                        r)) /* it only remembers what it found last */
+        if (region_find((struct store *)(uintptr_t)s, g, r))
             return r;
     for (uint64_t i = 0; i < s->region_hash_size; i++)
         for (const struct region *r = s->region_hash[i]; r; r = r->hash_next)
@@ -89,7 +90,8 @@ struct leaf_check {
     bool place, again;
 };
 
-/* What the leaf itself says is bad or lost, but for what the overlay has. */
+/* Collects the leaf's blocks that are marked bad, divergent or lost, unless the overlay has newer
+ * contents for them. */
 static void collect(struct store *s, struct store_scrub *c, struct region *r, unsigned l,
                     const struct leaf *p)
 {
@@ -106,9 +108,9 @@ static void collect(struct store *s, struct store_scrub *c, struct region *r, un
             bit_set(c->lost, i);
     }
     memcpy(c->seen, c->found, sizeof c->seen);
+    /* This includes lost blocks, because a replica that has come back may have them. */
     if (any)
-        bad_found(s, r, l,
-                  c->found); /* of what is lost, too: a replica that came back may have it */
+        bad_found(s, r, l, c->found);
 }
 
 static void leaf_over(struct leaf_check *k)
@@ -166,7 +168,7 @@ static void on_leaf_read(struct io_op *op)
         op->result >= 0 && h->crc == k->crc &&
         page_ok(h, META_LEAF, k->region->entry->group, leaf_number(k->region, k->leaf), newest);
     if (!ok && !k->again && is_in_force(k)) {
-        k->again = true; /* a transient error is no damage */
+        k->again = true; /* Retry once, because a transient error is not damage. */
         read_leaf(k);
         return;
     }
@@ -222,11 +224,11 @@ static void on_data(struct store_read *rd)
     }
     int err = rd->buf ? 0 : rd->err;
     buf_unref(rd->buf);
-    step_over(c,
-              err == -ENOMEM ? 0 : err); /* short of memory: that piece waits for the next pass */
+    /* If memory is short, the piece is left for the next pass. */
+    step_over(c, err == -ENOMEM ? 0 : err);
 }
 
-/* Mapped slabs next to each other, from slab i of the leaf on. */
+/* Reads adjacent mapped slabs, from slab i of the leaf on. */
 static void read_piece(struct store *s, struct store_scrub *c, const struct region *r, unsigned l,
                        unsigned i)
 {
@@ -269,8 +271,9 @@ void store_scrub_next(struct store *s, struct store_scrub *c)
                 return;
             }
         }
+        /* Leave the cache as it was. */
         if (c->leaf_seen && !c->was_cached)
-            leaf_chill(s, r, l); /* the cache stays as it was */
+            leaf_chill(s, r, l);
         c->leaf_seen = false;
         c->slab = 0;
         c->block += LEAF_BLOCKS;
@@ -319,8 +322,9 @@ static void judge_page(struct store *s, struct meta_check *k)
 {
     const struct meta_header *h = (const void *)k->buf->data;
     uint32_t page = k->m->page - 2;
+    /* The page was just rewritten, or is about to be. */
     if (s->checkpoint.state != CHECKPOINT_IDLE || s->root->checkpoint != k->checkpoint || s->dead)
-        return; /* just written anew, or about to be */
+        return;
     bool root = k->m->page == 1;
     enum meta_kind kind = page < GROUPS_MAX               ? META_GROUP
                           : page < s->root->regions_page0 ? META_BITMAP
@@ -368,10 +372,9 @@ void store_scrub_meta_next(struct store *s, struct store_scrub_meta *m)
         meta_over(m, -ENOENT);
         return;
     }
-    bool not_now =
-        m->page == 0 ? s->growing || s->superblock_writer !=
-                                         &s->own_superblock_writer /* the first shard's business */
-                     : s->checkpoint.state != CHECKPOINT_IDLE;
+    /* Only the first shard checks the superblock. */
+    bool not_now = m->page == 0 ? s->growing || s->superblock_writer != &s->own_superblock_writer
+                                : s->checkpoint.state != CHECKPOINT_IDLE;
     if (not_now) {
         m->page++;
         meta_over(m, 0);

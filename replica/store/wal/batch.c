@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Batches as bytes: building fronts, checking what was read, walking records, the index of batches.
+/* The bytes of a batch: building fronts, validating batches that were read, iterating over records,
+ * and the index of batches.
  *
- * What always holds: the same code (wal_front_note, wal_states_note) sees a record when it is
- * appended and when it is replayed, so that the front of a START batch, written after recovery,
- * says what the batch before it would have been followed by had the daemon gone on. */
+ * Invariant: the same functions, wal_front_note() and wal_states_note(), see a record when it is
+ * appended and when it is replayed. The START batch after a recovery therefore has the same front
+ * as the next batch would have had if the daemon had kept running. */
 #include <stdlib.h>
 
 #include "replica/store/wal/wal_internal.h"
@@ -43,7 +44,7 @@ uint32_t wal_page_block(const struct wal_record *r, uint32_t i)
                : i;
 }
 
-/* The form of a record whose header and body lie within the descriptors. */
+/* Checks the form of a record. Its header and body must lie within the descriptors. */
 static bool record_is_sane(const struct wal_record *r)
 {
     uint32_t n = r->body_bytes;
@@ -148,7 +149,7 @@ static bool front_note_entry(struct wal_front *f, const struct wal_record *r, ui
 {
     const struct entry_format *e = record_entry(r);
     uint64_t flags = r->flags & WAL_REFILL ? WAL_SUMMARY_REFILL : 0;
-    /* For refills only the latest run may grow; further ones get a summary each. */
+    /* For refills, only the latest run may grow. Each further run gets its own summary. */
     struct wal_summary *s = front_find(f, e->group, flags);
     bool grows = s && s->first != 0 && extends(s, e);
     if (s && s->first != 0 && !grows && !flags)
@@ -183,11 +184,11 @@ bool wal_front_note(struct wal_front *f, const struct wal_record *r)
         front_echo(f, r);
         return true;
     }
-    /* PROMISE, COMMIT, CUT: all begin with the group */
+    /* PROMISE, COMMIT and CUT records all begin with the group. */
     const struct wal_slot *at = (const void *)wal_record_body(r);
     struct wal_summary *s = front_find(f, at->group, 0);
-    /* A cut comes before all that its batch appends or refills, because recovery tells it first
-     * when the batch is rotten. */
+    /* A cut must precede all appends and refills of its batch, because recovery reports the cut
+     * first if the batch is damaged. */
     if (r->type == WAL_CUT &&
         ((s && s->first != 0) || front_find(f, at->group, WAL_SUMMARY_REFILL)))
         return false;
@@ -275,8 +276,9 @@ void wal_states_note(struct wal_states *s, const struct wal_record *r)
         struct wal_group_state *g = wal_states_get(s, c->group);
         if (c->slot > g->commit)
             g->commit = c->slot;
-    } else if (r->type == WAL_CUT) { /* below the commit only where something lost is given up, with
-                                        all that stood on it */
+    } else if (r->type == WAL_CUT) {
+        /* A cut goes below the commit only when a lost entry is discarded, with all entries after
+         * it. */
         const struct wal_slot *c = (const void *)wal_record_body(r);
         struct wal_group_state *g = wal_states_find(s, c->group);
         if (g && c->slot > 0 && g->commit >= c->slot)
@@ -297,7 +299,7 @@ uint32_t wal_header_crc(const uint8_t salt[16], const struct wal_batch *b)
     return crc32c_extend(crc, p + after, (size_t)b->desc_pages * BLOCK_SIZE - after);
 }
 
-/* Sizes and places, before anything is reckoned with them. */
+/* Checks the sizes and positions before any calculation uses them. */
 static bool header_is_sane(uint64_t wal_bytes, uint64_t lsn, const struct wal_batch *b)
 {
     if (b->magic != WAL_MAGIC || b->version != DISK_VERSION || b->lsn != lsn)

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Reading an entry again from where it stands in the ring: first its batch's descriptor pages,
- * whose CRC vouches for the record, then its payload, for which the record's CRCs vouch.
+/* Reads an entry again from the ring. The batch's descriptor pages come first, and their CRC
+ * verifies the record. The payload follows, and the record's CRCs verify it.
  *
- * What always holds: no batch is written where a read is under way (wal_read_conflicts), and
- * nothing is handed out that was below the tail when its last byte had been read. */
+ * Invariants:
+ *  - No batch is written where a read is in flight (wal_read_conflicts()).
+ *  - No entry is returned that was below the tail when its read ended. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -14,11 +15,11 @@ struct wal_read {
     struct wal *w;
     struct io_op op;
     struct iovec iov[2];
-    uint32_t bytes; /* that are being read */
+    uint32_t bytes; /* The length of the read in flight. */
     struct wal_place place;
     uint64_t batch_lsn;
-    uint64_t lsn; /* of what is being read */
-    bool refers;  /* a WRITE_REF */
+    uint64_t lsn; /* The start of the read in flight. */
+    bool refers;  /* The record is a WRITE_REF. */
     struct buf *buf;
     struct entry *e;
     void (*fn)(void *user, struct entry *e, int err);
@@ -64,7 +65,8 @@ static void read_end(struct wal_read *rd, int err)
     fn(user, e, err);
 }
 
-/* `skip` bytes of the buffer's `bytes` from skip_at on are not read. */
+/* Reads into a new buffer of `bytes` bytes, but leaves out the `skip` bytes at offset skip_at of
+ * the buffer. */
 static void read_begin(struct wal_read *rd, uint64_t lsn, uint32_t bytes, uint32_t skip_at,
                        uint32_t skip, void (*fn)(struct io_op *op))
 {
@@ -85,7 +87,7 @@ static void read_begin(struct wal_read *rd, uint64_t lsn, uint32_t bytes, uint32
     dev_read(rd->w->dev, rd->iov, n, lsn % rd->w->wal_bytes, &rd->op);
 }
 
-/* 0, or what is wrong with what was read. */
+/* Returns 0, or the error that makes the data of the finished read unusable. */
 static int read_result(const struct wal_read *rd)
 {
     if (rd->batch_lsn < rd->w->tail.lsn)
@@ -108,8 +110,8 @@ static void payload_read(struct io_op *op)
     read_end(rd, err);
 }
 
-/* The entry record whose body begins at the place; NULL when there is none, or its payload is said
- * to be elsewhere. */
+/* Returns the entry record whose body begins at rd->place. Returns NULL if there is none, or if its
+ * payload is not where rd->place says. */
 static const struct wal_record *find_record(const struct wal_read *rd, const struct wal_batch *b)
 {
     struct wal_cursor c;

@@ -1,33 +1,35 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Recovery: what of the ring is the log, what is a torn tail, and what was lost by rot (store.md §2
- * "Recovery").
+/* Recovery decides which part of the ring is the log, which part is a torn tail, and which batches
+ * were lost to rot (docs/internals/store.md#recovery). Rot is damage to data that was durable.
  *
- * The walk takes batches from the root's tail on while they are good and chained. At the first that
- * is not, the survey looks at every page of the rest of the lap for headers of this WAL. What it
- * sees proves how far batches were durable: the highest durable_seq. A bad batch above that was in
- * flight: a torn tail, the log ends before it. One at or below was durable once: rot. "Calling a
- * batch rot because a later one is valid while several were in flight" and "calling rot a torn
- * tail" are both wrong (protocol.md).
+ * The "walk" takes batches from the root's tail on, as long as they are valid and chained. At the
+ * first batch that is not, the "survey" searches every page of the rest of the lap for headers of
+ * this WAL. The highest durable_seq in those headers proves how far batches were durable. A bad
+ * batch above that number was in flight. It is a torn tail, and the log ends before it. A bad batch
+ * at or below that number was durable and has rotted. It is wrong to treat a batch as rot only
+ * because a later batch is valid, since several were in flight. It is also wrong to treat rot as a
+ * torn tail (docs/internals/protocol.md).
  *
- * The root in force vouches for batches, too. No crash can remove them. If the log ends before the
- * last of them, and no trace of that batch is left, the file was zeroed or replaced, and later
- * batches may be gone as well: the state is lost (store.md §2 "Lost state"). If that batch is only
- * damaged, the log ends there as if it were torn, because the checkpoint contains its effects.
- * Entries that the damaged batches had cut then reappear, so the caller checks batches from before
- * the checkpoint against it (wal_replay_is_covered).
+ * The current root also confirms batches as durable, and no crash can remove those. If the log ends
+ * before the last of them and no trace of that batch is left, the file was zeroed or replaced.
+ * Later batches may then be gone as well, so the state is lost
+ * (docs/internals/store.md#lost-state). If that batch is only damaged, the log ends there as if it
+ * were torn, because the checkpoint contains its effects. Entries that the damaged batches had cut
+ * then reappear, so the caller checks batches from before the checkpoint against the checkpoint
+ * (wal_replay_is_covered()).
  *
- * A batch that refers to slabs (WRITE_REF) is as good as they are, as long as nobody vouches for
- * it: they are read and held against its checksums. What somebody vouches for is not looked at:
- * later entries may have been written over it in place, and what is rotten in it is found by who
- * reads it.
+ * An unconfirmed batch that refers to slabs (WRITE_REF) is valid only if those slabs are. Recovery
+ * reads them and compares them with the batch's checksums. It does not read the slabs of a
+ * confirmed batch, because later entries may have overwritten them in place. A later read finds any
+ * rot in them.
  *
- * What always holds:
- *  - nothing is told twice, and nothing of a batch that is cut.
- *  - a rotten batch never shortens the log: its payload's loss is told entry by entry; when its
- * descriptors are gone, its successor's front tells what it held; when that is gone too, the daemon
- * must not start.
- *  - a batch of a lower incarnation at or beyond the START of a higher one was cut once and is
- * nothing. */
+ * Invariants:
+ *  - No record is reported twice, and no record of a batch that is cut off is reported.
+ *  - A rotten batch never shortens the log. A lost payload is reported entry by entry. If the
+ *    descriptors are lost, the next batch's front describes the batch. If that front is lost too,
+ *    the daemon must not start.
+ *  - A batch of a lower incarnation at or beyond the START of a higher incarnation was cut off by
+ *    an earlier recovery and is ignored. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>
@@ -43,7 +45,7 @@
  * only under the WAL_IN_FLIGHT_MAX batches that it tears. */
 #define BLANK_RUN_BATCHES (2 * WAL_IN_FLIGHT_MAX)
 
-/* A header of this WAL in this lap, beyond the place where the walk stopped first. */
+/* A header of this WAL in this lap, found beyond the position where the walk first stopped. */
 struct sighting {
     uint64_t lsn, seq, prev_lsn, durable_seq, incarnation, start_lsn;
     uint32_t prev_crc;
@@ -51,7 +53,7 @@ struct sighting {
 };
 
 struct lost_run {
-    uint64_t group, first, last; /* first 0: none */
+    uint64_t group, first, last; /* `first` is 0 if there is no run. */
     struct ballot e;
 };
 
@@ -61,46 +63,50 @@ struct wal_recovery {
     uint64_t limit_lsn; /* one lap from the tail */
     uint64_t root_redo_lsn;
 
-    /* the walk */
-    struct wal_position next;        /* where the next batch should be, with its seq and chain */
-    uint64_t incarnation, start_lsn; /* of the batch before, when `linked` */
+    /* The walk. */
+    /* The expected position, sequence number and chain values of the next batch. */
+    struct wal_position next;
+    uint64_t incarnation, start_lsn; /* Those of the previous batch, if `linked`. */
     bool linked;
-    bool gap; /* the batch before is rotten and unreadable: what `next` says of it counts */
+    /* The previous batch is unreadable, so the front of the batch at `next` must describe it. */
+    bool gap;
     struct lost_run lost;
 
-    /* the slabs of the batch at `next`, when nobody vouches for it */
+    /* The check of the slabs of the batch at `next`, if that batch is unconfirmed. */
     struct {
         const struct wal_batch *batch; /* in the window */
         struct wal_cursor cursor;
         const struct wal_record *record;
-        uint32_t slab, n; /* of the record: those that are being read */
+        uint32_t slab, n; /* The range of the record's slabs that is being read. */
         bool done, good, again;
         struct buf *buf;
     } refs;
     struct {
         uint64_t seq, incarnation, start_lsn;
         uint32_t crc; /* of batch seq */
-    } confirmed;      /* by the root */
-    bool covered;     /* what is being told: the root vouches for its batch */
+    } confirmed;      /* The last batch that the root confirms as durable. */
+    bool covered;     /* The root confirms the batch that is being reported. */
     uint32_t flush_next;
-    bool refers; /* some batch does: the slabs must be flushed, as what is read of them may not be
-                    durable */
+    /* Some batch refers to slabs. They must be flushed, because the data that was read from them
+     * may not be durable yet. */
+    bool refers;
 
-    /* the survey */
+    /* The survey. */
     bool surveyed;
     uint64_t survey_lsn;
     struct sighting *sighting;
     uint32_t n_sightings, cap_sightings;
     uint64_t proven_seq;
     uint64_t max_incarnation;
-    bool saw_confirmed; /* the header of the last batch that the root vouches for is there, perhaps
-                           damaged */
-    bool saw_header;    /* a page beyond the first of the ring looks like a header for its place,
-                           whatever its salt */
+    /* The header of the last batch that the root confirms is present, though perhaps damaged. */
+    bool saw_confirmed;
+    /* A page after the ring's first page looks like a header for its position, regardless of its
+     * salt. */
+    bool saw_header;
     uint64_t blank_bytes; /* length of the run of zeroes that ends at survey_lsn */
     uint64_t blank_lsn;   /* start of the first run of BLANK_RUN_BATCHES; UINT64_MAX: none */
 
-    /* the window: what was read last */
+    /* The window, which holds the bytes that were read last. */
     struct buf *window;
     uint64_t window_lsn;
     uint32_t window_bytes;
@@ -122,7 +128,7 @@ void wal_recovery_free(struct wal_recovery *r)
     free(r);
 }
 
-/* The end, good or bad. */
+/* Ends recovery, with success or with an error. */
 static void finish(struct wal_recovery *r, int err)
 {
     struct wal *w = r->w;
@@ -145,9 +151,9 @@ static void refuse(struct wal_recovery *r, int err, const char *fmt, ...)
     finish(r, err);
 }
 
-/* A batch proves that a later checkpoint was in force than the one whose root was found: what that
- * one freed has been used again. Starting from the older one would drop entries or read reused
- * slabs. */
+/* Refuses to start, because a batch proves that a later checkpoint existed than the root that was
+ * found. The space that the later checkpoint freed has been reused, so starting from the older root
+ * would drop entries or read reused slabs. */
 static void refuse_stale_root(struct wal_recovery *r, uint64_t lsn)
 {
     MARK("recovery: refused, stale root");
@@ -159,7 +165,7 @@ static void refuse_stale_root(struct wal_recovery *r, uint64_t lsn)
 
 /* ---- the window ---- */
 
-/* A page that can't be read is one that fits no checksum. */
+/* An unreadable page holds filler, so it is handled like a page with a wrong checksum. */
 static void window_read(struct salvage *s)
 {
     struct wal_recovery *r = container_of(s, struct wal_recovery, salvage);
@@ -172,9 +178,9 @@ static void window_read(struct salvage *s)
     r->resume(r);
 }
 
-/* Reads on from lsn; resume(r) follows. Near the limit that goes over it, to the tail's pages, so
- * that a batch which should not reach there is read whole: see reaches_beyond. Only what begins
- * before the limit is looked at. */
+/* Loads the window from lsn on and then calls resume(r). Near the limit, the window extends into
+ * the tail's pages, so that a batch that wrongly reaches them is read in full (see
+ * reaches_beyond()). Only batches that begin before the limit are examined. */
 static void window_load(struct wal_recovery *r, uint64_t lsn,
                         void (*resume)(struct wal_recovery *r))
 {
@@ -190,7 +196,8 @@ static void window_load(struct wal_recovery *r, uint64_t lsn,
                  rest < most ? rest : most, window_read);
 }
 
-/* The bytes at lsn and how many there are; none when lsn is not in the window. */
+/* Returns the window's bytes at lsn, with their count in *ret_len, or NULL if lsn is outside the
+ * window. */
 static const uint8_t *window_at(const struct wal_recovery *r, uint64_t lsn, size_t *ret_len)
 {
     if (lsn < r->window_lsn || lsn >= r->window_lsn + r->window_bytes) {
@@ -201,7 +208,8 @@ static const uint8_t *window_at(const struct wal_recovery *r, uint64_t lsn, size
     return r->window->data + (lsn - r->window_lsn);
 }
 
-/* As wal_check_batch, of what the window has at lsn. MORE: load it. */
+/* Runs wal_check_batch() on the window at lsn. WAL_CHECK_MORE means that the window must be loaded
+ * from lsn. */
 static enum wal_check window_check(const struct wal_recovery *r, uint64_t lsn,
                                    const struct wal_batch **ret, size_t *ret_len)
 {
@@ -210,15 +218,16 @@ static enum wal_check window_check(const struct wal_recovery *r, uint64_t lsn,
         return WAL_CHECK_MORE;
     enum wal_check c = wal_check_batch(r->w->salt, r->w->wal_bytes, lsn, p, *ret_len);
     *ret = (const void *)p;
+    /* It is longer than any valid batch. */
     if (c == WAL_CHECK_MORE && r->window_lsn == lsn)
-        return WAL_CHECK_BAD; /* longer than the longest */
+        return WAL_CHECK_BAD;
     return c;
 }
 
-/* ---- telling ---- */
+/* ---- reporting records ---- */
 
-/* Does the root say that the batch was durable? Numbers may have been given out again since, by a
- * later incarnation. */
+/* Returns true if the root confirms the batch as durable. The incarnation matters, because a later
+ * incarnation may have reused the sequence number. */
 static bool root_confirms(const struct wal_recovery *r, uint64_t seq, uint64_t incarnation)
 {
     return seq <= r->confirmed.seq && incarnation <= r->confirmed.incarnation;
@@ -239,7 +248,7 @@ static void tell_lost(struct wal_recovery *r)
     l->first = 0;
 }
 
-/* One entry's value is rotten, its descriptor is not. */
+/* Notes an entry whose value is rotten but whose descriptor is intact. */
 static void note_lost(struct wal_recovery *r, const struct entry_format *e)
 {
     struct lost_run *l = &r->lost;
@@ -254,7 +263,7 @@ static void note_lost(struct wal_recovery *r, const struct entry_format *e)
     *l = (struct lost_run){.group = e->group, .first = e->slot, .last = e->slot, .e = b};
 }
 
-/* payload: the entry's pages, or NULL. False: refused. */
+/* Reports an entry. `payload` is its pages, or NULL. Returns false if recovery has failed. */
 static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, struct wal_place place,
                        const uint8_t *payload)
 {
@@ -262,7 +271,8 @@ static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, str
     struct arena *a = r->w->reactor->arena;
     struct entry *e;
     size_t used;
-    /* All of it has to be in memory before a checkpoint can take any of it out again. */
+    /* The allocation must succeed, because all entries must be in memory before a checkpoint can
+     * free any of them. */
     int err = entry_decode_must(a, wal_record_body(rec), rec->body_bytes, &e, &used);
     if (err) {
         refuse(r, -EBADMSG,
@@ -271,7 +281,8 @@ static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, str
         return false;
     }
     if (payload) {
-        /* A copy: the window is read over again, and a small entry must not pin a large buffer. */
+        /* Copy the payload, because the window is reused and a small entry must not pin a large
+         * buffer. */
         e->payload = buf_alloc_must(a, (size_t)pages * BLOCK_SIZE);
         memcpy(e->payload->data, payload, (size_t)pages * BLOCK_SIZE);
     }
@@ -281,7 +292,7 @@ static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, str
     return true;
 }
 
-/* All records but ENTRY. */
+/* Reports a record that is not an entry. */
 static void tell_record(struct wal_recovery *r, const struct wal_record *rec)
 {
     const struct wal_replay *to = &r->replay;
@@ -335,7 +346,7 @@ static bool batch_payload_is_good(const struct wal_batch *b)
 
 /* ---- the slabs that a batch refers to ---- */
 
-/* A reference that was copied forward is one to slabs that were durable before. */
+/* A reference that was copied forward needs no check, because its slabs were durable before. */
 static bool is_to_be_read(const struct wal_record *rec)
 {
     return rec->type == WAL_WRITE_REF && !(rec->flags & WAL_REFILL);
@@ -371,13 +382,13 @@ static void refs_read(struct salvage *v)
     const struct entry_format *e = (const void *)wal_record_body(rec);
     const uint32_t *crc = (const void *)(e + 1);
     if (v->err && !r->refs.again) {
-        r->refs.again = true; /* a transient error would cost a restart */
+        r->refs.again = true; /* Retry once, because a transient error would cost a restart. */
         refs_next(r);
         return;
     }
-    /* A page that was being written when power failed may be unreadable, and is as torn as one that
-     * is wrong. Where the disk gives nothing, the entry counts as accepted, and its value as lost.
-     */
+    /* A page that was being written during a power failure may be unreadable. It counts as torn,
+     * like a page with a wrong checksum. If the whole read fails, the entry counts as accepted and
+     * its value as lost. */
     bool unreadable = v->err != 0;
     MARK_IF(unreadable, "recovery: a slab can't be read");
     uint32_t first = ref_head(e->block) + r->refs.slab * SLAB_BLOCKS;
@@ -391,7 +402,7 @@ static void refs_read(struct salvage *v)
     refs_next(r);
 }
 
-/* The next neighbours. */
+/* Reads the next run of adjacent slabs. */
 static void refs_next(struct wal_recovery *r)
 {
     uint32_t n = 0;
@@ -433,7 +444,7 @@ static void refs_begin(struct wal_recovery *r, const struct wal_batch *b)
     refs_next(r);
 }
 
-/* ---- a batch whose descriptors are rotten, told by its successor's front ---- */
+/* ---- a batch with rotten descriptors, reported from its successor's front ---- */
 
 static void tell_summary(struct wal_recovery *r, const struct wal_summary *s)
 {
@@ -467,7 +478,8 @@ static void tell_summary(struct wal_recovery *r, const struct wal_summary *s)
     }
 }
 
-/* The echoes at the beginning of b: creations of groups, or all others. */
+/* Reports the echoes at the start of b: the group creations if `groups` is set, and all other
+ * echoes if not. */
 static bool tell_echoes(struct wal_recovery *r, const struct wal_batch *b, bool groups)
 {
     struct wal_cursor c;
@@ -487,16 +499,16 @@ static bool tell_echoes(struct wal_recovery *r, const struct wal_batch *b, bool 
     return true;
 }
 
-/* b's front becomes that of the START batch should the log end here: it then stands at b's LSN with
- * the same bytes, so that the places of echoed entries hold for it too. */
+/* Reports the unreadable batch before b. If the log ends here, the START batch takes over b's
+ * front. It then has the same bytes at the same LSN, so the places of echoed entries stay valid. */
 static bool tell_gap(struct wal_recovery *r, const struct wal_batch *b)
 {
     struct wal *w = r->w;
     r->gap = false;
-    /* Its incarnation is that of the batch before it: another one would have begun with it, and a
-     * START has no records. */
+    /* The unreadable batch has the incarnation of its predecessor. Otherwise it would be a START,
+     * which has no records. */
     r->covered = root_confirms(r, r->next.seq - 1, r->incarnation);
-    if (b->flags & WAL_AFTER_PAD) { /* what rotted was a PAD: nothing lost, nothing to be named */
+    if (b->flags & WAL_AFTER_PAD) { /* The rotten batch was a PAD, so nothing is lost. */
         MARK("recovery: a PAD was rotten");
         wal_front_clear(w->front);
         return true;
@@ -554,7 +566,7 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
     return true;
 }
 
-/* b stands at r->next, chained, with its payload in the window. */
+/* Replays b, which is at r->next, is chained and has its payload in the window. */
 static bool replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool rotten)
 {
     struct wal *w = r->w;
@@ -597,8 +609,8 @@ static bool chained(const struct wal_recovery *r, const struct wal_batch *b)
 
 static void flushed(struct io_op *op);
 
-/* The log ends at r->next. (4) What was read may not be durable yet: flush; (5) then write the
- * START batch. */
+/* The log ends at r->next. The batches that were read may not be durable yet, so flush them and
+ * then write the START batch. */
 static void walk_end(struct wal_recovery *r)
 {
     struct wal *w = r->w;
@@ -606,8 +618,9 @@ static void walk_end(struct wal_recovery *r)
         if (!r->sighting[i].stale && r->sighting[i].lsn > r->next.lsn)
             w->stats.torn_batches++;
     w->head = r->next;
-    if (w->redo_lsn > w->head.lsn) /* rot of the newest batches, which none vouches for, reached
-                                      below the checkpoint's position */
+    /* Rot in the newest batches, which no header confirms, has reached below the checkpoint's
+     * position. */
+    if (w->redo_lsn > w->head.lsn)
         w->redo_lsn = w->head.lsn;
     MARK_IF(w->head.lsn / w->wal_bytes != w->tail.lsn / w->wal_bytes, "recovery: the log wraps");
     w->incarnation = r->max_incarnation + 1;
@@ -639,7 +652,7 @@ static void flushed(struct io_op *op)
         wal_start(r->w);
 }
 
-/* (6) only now answer anybody. */
+/* The last step of recovery. Only now may the replica answer requests. */
 void wal_started(struct wal *w)
 {
     struct wal_recovery *r = w->recovery;
@@ -650,8 +663,8 @@ void wal_started(struct wal *w)
         finish(r, 0);
 }
 
-/* r->next was durable once and its descriptors are unreadable: goes on at its successor, whose
- * front names what it held. False: refused. */
+/* The batch at r->next was durable, and its descriptors are unreadable. Continues at its successor,
+ * whose front describes it. Returns false if recovery has failed. */
 static bool skip_rotten(struct wal_recovery *r)
 {
     const struct sighting *next = NULL;
@@ -662,7 +675,7 @@ static bool skip_rotten(struct wal_recovery *r)
     }
     if (!next) {
         MARK("recovery: refused, damage beyond what neighbours tell");
-        /* Rather no service from this replica than one that forgot what it promised. */
+        /* It is better for this replica not to serve than to forget its promises. */
         refuse(r, -EBADMSG,
                "WAL batch %" PRIu64 " at byte %" PRIu64
                " was durable and is damaged beyond what its neighbours tell",
@@ -685,13 +698,14 @@ static void survey_begin(struct wal_recovery *r)
     survey(r);
 }
 
-/* The writer never went over the tail of the root in force. */
+/* The writer never overwrites the tail of the current root, so a batch that does reveals a later
+ * root. */
 static bool reaches_beyond(const struct wal_recovery *r, const struct wal_batch *b)
 {
     return b->lsn + wal_batch_bytes(b) > r->limit_lsn;
 }
 
-/* Is anything beyond r->next that counts? */
+/* Returns true if the survey found a batch beyond r->next that no earlier recovery has cut off. */
 static bool is_followed(const struct wal_recovery *r)
 {
     for (uint32_t i = 0; i < r->n_sightings; i++)
@@ -700,8 +714,8 @@ static bool is_followed(const struct wal_recovery *r)
     return false;
 }
 
-/* One bad sector in the last batch that the root vouches for. The page at r->next must be in the
- * window. */
+/* Returns true if the last batch that the root confirms begins with a single bad sector. The page
+ * at r->next must be in the window. */
 static bool last_confirmed_is_unreadable(const struct wal_recovery *r)
 {
     size_t len;
@@ -723,8 +737,8 @@ static bool refuse_lost_end(struct wal_recovery *r, bool confirmed)
                r->next.seq, r->confirmed.seq);
         return true;
     }
-    if (r->next.lsn == 0 &&
-        r->saw_header) { /* nothing else is written before the first START is durable */
+    /* No other batch is written before the first START is durable. */
+    if (r->next.lsn == 0 && r->saw_header) {
         MARK("recovery: refused, batches without a first one");
         refuse(r, -EBADMSG,
                "it holds batches, but the first one is not valid: the file is damaged, or belongs "
@@ -783,8 +797,9 @@ static void walk(struct wal_recovery *r)
             MARK_IF(r->gap, "recovery: torn tail behind an unreadable batch");
             MARK_IF(ok, "recovery: torn batch with whole descriptors");
             r->w->stats.torn_batches += ok;
+            /* This refuses, because the front that describes the previous batch is lost. */
             if (r->gap && !ok)
-                skip_rotten(r); /* refuses: what was to name the batch before is gone */
+                skip_rotten(r);
             else if (!r->gap || tell_gap(r, b))
                 walk_end(r);
             return;
@@ -823,8 +838,9 @@ static int by_incarnation(const void *a, const void *b)
     return x->lsn < y->lsn ? -1 : x->lsn > y->lsn;
 }
 
-/* What an earlier recovery cut is nothing: a later incarnation began at or before it. Incarnations
- * begin one behind the other, so the next higher one that was seen decides. */
+/* Marks the batches that an earlier recovery cut off: a later incarnation began at or before them.
+ * Each incarnation begins after the previous incarnation, so the next higher incarnation that was
+ * seen decides. */
 static void survey_end(struct wal_recovery *r)
 {
     struct sighting *s = r->sighting;
@@ -869,7 +885,7 @@ static void survey_page(struct wal_recovery *r, const uint8_t *page)
         r->blank_lsn = r->survey_lsn + BLOCK_SIZE - r->blank_bytes;
 }
 
-/* Is the page at survey_lsn a batch of a later lap than the root's tail allows? */
+/* Returns true if the page at survey_lsn is a batch of a later lap than the root's tail allows. */
 static bool is_laps_ahead(const struct wal_recovery *r, const uint8_t *page, size_t len)
 {
     const struct wal *w = r->w;
@@ -900,8 +916,8 @@ static void survey(struct wal_recovery *r)
             return;
         }
         survey_page(r, page);
-        /* Page by page also behind a good header: a PAD's pages, or a torn batch's, may hold
-         * something older. */
+        /* Advance by one page even after a valid header, because the pages of a PAD or a torn batch
+         * may hold older headers. */
         r->survey_lsn += BLOCK_SIZE;
     }
     survey_end(r);

@@ -1,17 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Appending, closing and writing batches.
+/* Appending records, and closing and writing batches.
  *
- * A record goes into the open batch. A batch is closed (it gets its place, its chain and its CRC)
- * in the turn hook when a write slot is free, or at once when the next record may not stand in it;
- * then it is written, or waits in the queue for a slot. At queue depth one nothing ever waits: a
- * record is written in the turn in which it was appended.
+ * A record goes into the open batch. Closing a batch assigns its position, its chain values and its
+ * CRC. That happens in the iteration hook if another write may start, or at once if the next record
+ * cannot go into the batch. The closed batch is written, or waits in the queue until a write may
+ * start. At queue depth one nothing waits: a record is written in the iteration in which it was
+ * appended.
  *
- * What always holds:
- *  - places are given in sequence order: [tail, head) is one chain of batches, head.prev_* describe
- * the last of them.
- *  - durable_seq counts batches durable without a gap, and callers hear of them in that order; a
- * batch that is held is not durable.
- *  - no write overlaps a batch at or above the tail, a write in flight, or a read in flight. */
+ * Invariants:
+ *  - Positions are assigned in sequence order. [tail, head) is one chain of batches, and the prev
+ *    fields of head describe its last batch.
+ *  - All batches up to durable_seq are durable, and callers are told in that order. A batch with a
+ *    barrier is not durable.
+ *  - No write overlaps a batch at or above the tail, a write in flight or a read in flight. */
 #include "replica/store/wal/wal.h"
 
 #include <errno.h>
@@ -70,11 +71,11 @@ static struct wal_write *write_get(struct wal *w)
     b->has_token = b->done = false;
     b->holds = 0;
     b->n_entries = 0;
-    b->n_iov = 1; /* [0] is the descriptors' */
+    b->n_iov = 1; /* iov[0] is for the descriptors. */
     return b;
 }
 
-/* Gives back what the batch holds of others. */
+/* Releases the batch's references to entries and buffers. */
 static void write_drop(struct wal_write *b)
 {
     for (uint32_t i = 0; i < b->n_entries; i++)
@@ -90,11 +91,12 @@ static void write_put(struct wal_write *b)
     list_push_front(&b->w->spare, &b->link);
 }
 
-/* Room for `bytes` bytes of descriptors. */
+/* Makes room for `bytes` bytes of descriptors. */
 static void desc_reserve(struct wal_write *b, uint32_t bytes)
 {
+    /* Smaller buffers are not aligned. */
     if (bytes < BLOCK_SIZE)
-        bytes = BLOCK_SIZE; /* smaller ones are not aligned */
+        bytes = BLOCK_SIZE;
     if (b->desc && bytes <= b->desc->cap)
         return;
     struct buf *more = buf_alloc_must(b->w->reactor->arena, bytes);
@@ -141,13 +143,14 @@ void wal_free(struct wal *w)
 
 /* ---- closing ---- */
 
-/* Ring pages from lsn to the ring's end. */
+/* Returns the number of pages from lsn to the end of the ring. */
 static uint64_t pages_to_end(const struct wal *w, uint64_t lsn)
 {
     return (w->wal_bytes - lsn % w->wal_bytes) / BLOCK_SIZE;
 }
 
-/* Above this no byte may be overwritten: kept batches, and those whose writes are under way. */
+/* Returns the LSN from which no byte may be overwritten. This protects the kept batches and the
+ * batches that are being written. */
 static uint64_t ring_floor(const struct wal *w)
 {
     return w->tail.lsn < w->durable_lsn ? w->tail.lsn : w->durable_lsn;
@@ -160,7 +163,8 @@ static void write_place(struct wal *w, struct wal_write *b, uint32_t desc_pages,
     b->lsn = w->head.lsn;
     b->seq = w->head.seq;
     b->bytes = ((uint64_t)desc_pages + b->payload_pages) * BLOCK_SIZE;
-    assert(b->lsn + b->bytes <= ring_floor(w) + w->wal_bytes); /* wal_room() was asked */
+    /* The caller has checked wal_room(). */
+    assert(b->lsn + b->bytes <= ring_floor(w) + w->wal_bytes);
 
     desc_reserve(b, desc_pages * BLOCK_SIZE);
     memset(b->desc->data + b->desc_bytes, 0, desc_pages * BLOCK_SIZE - b->desc_bytes);
@@ -195,7 +199,7 @@ static void write_place(struct wal *w, struct wal_write *b, uint32_t desc_pages,
     list_push_back(&w->queue, &b->link);
 }
 
-/* The front of the batch before, at the beginning of the descriptors. */
+/* Puts the front, which describes the previous batch, at the start of the descriptors. */
 static void write_front(struct wal_write *b, const struct wal_front *f)
 {
     b->desc_bytes = (uint32_t)sizeof(struct wal_batch) + wal_front_bytes(f);
@@ -237,7 +241,7 @@ static void close_open(struct wal *w)
         b->flags |= WAL_AFTER_PAD;
     } else if (desc_pages + b->payload_pages == rest - 1) {
         MARK("wal: page added, a PAD needs two");
-        desc_pages++; /* a PAD needs two pages: leave none or enough */
+        desc_pages++; /* A PAD needs two pages, so do not leave a single page. */
     }
     assert(((uint64_t)desc_pages + b->payload_pages) * BLOCK_SIZE <= w->batch_max_bytes);
     write_place(w, b, desc_pages, wal_front_bytes(w->front), w->front->n_summaries);
@@ -268,8 +272,9 @@ static void submit(struct wal *w)
 {
     while (w->in_flight < WAL_IN_FLIGHT_MAX && !list_empty(&w->queue)) {
         struct wal_write *b = container_of(w->queue.next, struct wal_write, link);
+        /* The hook retries after the read has ended. */
         if (wal_read_conflicts(w, b->lsn, b->bytes))
-            return; /* the read's end calls the hook's turn */
+            return;
         list_remove(&b->link);
         list_push_back(&w->writing, &b->link);
         w->in_flight++;
@@ -279,8 +284,9 @@ static void submit(struct wal *w)
     }
 }
 
-/* Each durable write is a flush of the disk, flushes wait for each other, and what comes meanwhile
- * makes the next batch larger. A large one is mostly transfer. */
+/* Returns the limit on writes in flight for closing this batch. Each durable write flushes the
+ * disk, and flushes wait for each other, so it is better to collect records for a larger batch in
+ * the meantime. The time of a large batch is mostly transfer. */
 static unsigned in_flight_for(const struct wal *w, const struct wal_write *b)
 {
     return (uint64_t)b->payload_pages * BLOCK_SIZE < WAL_BULK_BYTES ? w->small_in_flight
@@ -313,7 +319,7 @@ static void wal_die(struct wal *w, int err)
 {
     MARK("wal: write failed");
     w->state = WAL_DEAD;
-    if (w->recovery) /* only the START batch is written then */
+    if (w->recovery) /* Recovery writes only the START batch. */
         wal_started(w);
     else
         w->cb.on_error(w->cb.user, err);
@@ -325,8 +331,7 @@ static void note_latency(struct wal *w, const struct wal_write *b)
     w->stats.write_ns_ewma = w->stats.write_ns_ewma ? (w->stats.write_ns_ewma * 7 + ns) / 8 : ns;
 }
 
-/* Batches complete in any order; callers hear of them in sequence order (A5 "batches complete in
- * order"). */
+/* Batches complete in any order, but callers are told in sequence order (A5). */
 static void write_done(struct io_op *op)
 {
     struct wal_write *b = container_of(op, struct wal_write, op);
@@ -363,7 +368,8 @@ void wal_release(struct wal *w, struct wal_write *b)
         count_durable(w);
 }
 
-/* What is durable from the beginning on, and tells of it. */
+/* Advances the durable position over the completed batches, up to the first gap or barrier, and
+ * reports it. */
 static void count_durable(struct wal *w)
 {
     uint64_t token = 0;
@@ -411,8 +417,8 @@ void wal_start(struct wal *w)
 
 /* ---- appending ---- */
 
-/* May a record with so many payload pages still stand in the open batch? One page is left for the
- * one that closing may add. */
+/* Returns true if the open batch has room for this record and its payload pages. One page is kept
+ * free because closing may add a page. */
 static bool open_has_room(const struct wal *w, uint32_t record_bytes, uint32_t payload_pages)
 {
     const struct wal_write *b = w->open;
@@ -428,7 +434,8 @@ static void open_add_pages(struct wal_write *b, const struct entry *e, uint32_t 
     if (pages == 0)
         return;
     b->payload_pages += pages;
-    /* Neighbours in one buffer (a large request cut into entries) are one piece. */
+    /* Adjacent payloads in one buffer, as from a large request that was split into entries, share
+     * an iovec. */
     struct iovec *last = &b->iov[b->n_iov - 1];
     uint8_t *from = e->payload->data + e->payload_off + (size_t)first * BLOCK_SIZE;
     if (b->n_iov > 1 && (uint8_t *)last->iov_base + last->iov_len == from)
@@ -437,7 +444,7 @@ static void open_add_pages(struct wal_write *b, const struct entry *e, uint32_t 
         b->iov[b->n_iov++] = (struct iovec){from, (size_t)pages * BLOCK_SIZE};
 }
 
-/* compact: the payload is the record's pages alone, without the blocks of its slabs. */
+/* With `compact`, the payload has only the record's pages, without the blocks of its slabs. */
 static void open_add_entry(struct wal_write *b, struct entry *e, const struct wal_record *r,
                            uint32_t body_at, bool compact)
 {
@@ -473,8 +480,8 @@ void wal_confirm(struct wal *w, uint64_t token)
     open_take_token(w, token);
 }
 
-/* r: the record with its body, zeroed to a multiple of 8. e: the entry of an ENTRY record, else
- * NULL. */
+/* `r` is the record with its body, padded with zeroes to a multiple of 8 bytes. `e` is the entry of
+ * an entry record, and NULL for other records. */
 static void append(struct wal *w, uint64_t token, const struct wal_record *r, struct entry *e,
                    bool compact)
 {
@@ -506,7 +513,7 @@ static void append(struct wal *w, uint64_t token, const struct wal_record *r, st
     w->stats.records++;
 }
 
-/* n_slabs 0: an ENTRY. */
+/* Appends an ENTRY if n_slabs is 0, and a WRITE_REF otherwise. */
 static void append_entry(struct wal *w, uint64_t token, struct entry *e, const uint32_t *slab,
                          uint32_t n_slabs, bool refill, bool compact)
 {
@@ -590,9 +597,9 @@ uint64_t wal_left(const struct wal *w)
     if (w->state != WAL_RUNNING)
         return 0;
     uint64_t used = w->head.lsn - ring_floor(w);
-    if (w->open) /* with the page that closing may add */
+    if (w->open) /* Include the page that closing may add. */
         used += ((uint64_t)pages_of(w->open->desc_bytes) + 1 + w->open->payload_pages) * BLOCK_SIZE;
-    used += w->batch_max_bytes; /* a PAD may waste as much as a batch, once a lap */
+    used += w->batch_max_bytes; /* Once in each lap, a PAD may waste as much as a batch. */
     return used < w->wal_bytes ? w->wal_bytes - used : 0;
 }
 

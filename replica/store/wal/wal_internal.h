@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the WAL's files share: wal.c (appending, closing, writing), replica/store/wal/recover.c (the
- * scan at start), replica/store/wal/read.c (entries read again), replica/store/wal/batch.c (batches
- * built and validated). Nobody else includes this. */
+/* Declarations that only the WAL's own files may include:
+ *  - wal.c appends records, and closes and writes batches.
+ *  - recover.c scans the ring at startup.
+ *  - read.c reads entries again.
+ *  - batch.c builds and validates batches. */
 #ifndef QBD_REPLICA_STORE_WAL_WAL_INTERNAL_H
 #define QBD_REPLICA_STORE_WAL_WAL_INTERNAL_H
 
@@ -9,14 +11,14 @@
 #include "base/util/crc32c.h"
 #include "replica/store/wal/wal.h"
 
-#define WAL_DESC_MAX_BYTES \
-    (124u << 10) /* with the page that closing may add it stays in a buffer of 128 KiB */
+/* With the page that closing may add, the descriptors still fit into a 128 KiB buffer. */
+#define WAL_DESC_MAX_BYTES (124u << 10)
 #define WAL_DESC_PAGES_MAX 32u
-#define WAL_BULK_BYTES (256u << 10) /* of payload: a batch from here on is no small one */
+/* A batch with at least this much payload does not count as small. */
+#define WAL_BULK_BYTES (256u << 10)
 #define WAL_BATCH_ENTRIES_MAX 1000u
-#define WAL_BATCH_IOV_MAX                                                                        \
-    (1u + WAL_BATCH_ENTRIES_MAX) /* the descriptors, and a piece for each entry; a WRITE_REF may \
-                                    have two */
+/* One iovec for the descriptors and one for each entry. A WRITE_REF may need two. */
+#define WAL_BATCH_IOV_MAX (1u + WAL_BATCH_ENTRIES_MAX)
 #define WAL_FRONT_SUMMARIES_MAX (WAL_FRONT_MAX_BYTES / (uint32_t)sizeof(struct wal_summary))
 #define WAL_RECORD_MAX_BYTES                                                                     \
     ((uint32_t)(sizeof(struct wal_record) + sizeof(struct entry_format) + ENTRY_MAX_BLOCKS * 4 + \
@@ -31,16 +33,17 @@ static_assert(sizeof(struct wal_batch) + WAL_FRONT_MAX_BYTES + WAL_RECORD_MAX_BY
                   WAL_ENTRY_OVERHEAD,
               "an entry alone in its batch costs no more than callers reckon with");
 
-/* ---- replica/store/wal/batch.c: what stands in a batch ---- */
+/* ---- batch.c: the contents of a batch ---- */
 
-/* What one batch did, collected while it is built (or replayed), for the front of the next one. */
+/* The effects of one batch, collected while it is built or replayed. They become the front of the
+ * next batch. */
 struct wal_front {
     uint32_t n_summaries, n_echoes, echo_bytes;
     struct wal_summary summary[WAL_FRONT_SUMMARIES_MAX];
     uint8_t echo[WAL_FRONT_MAX_BYTES];
 };
 
-/* What the summaries tell about a group, kept up to date over all records since the tail. */
+/* A group's state for the summaries. It reflects all records since the tail. */
 struct wal_group_state {
     uint64_t group;
     struct ballot promised;
@@ -68,12 +71,13 @@ static inline const uint8_t *wal_record_body(const struct wal_record *r)
     return (const uint8_t *)(r + 1);
 }
 
-/* Payload pages of a record: 0 for all but WRITE entries; those of a WRITE_REF are the blocks
- * outside of its slabs. */
+/* Returns the number of payload pages of a record, which is 0 for all but WRITE entries. For a
+ * WRITE_REF these are the blocks outside its slabs. */
 uint32_t wal_record_pages(const struct wal_record *r);
-/* The slabs of a WRITE_REF and how many; NULL for all others. */
+/* Returns the slab numbers of a WRITE_REF, with their count in *ret_n, or NULL for other
+ * records. */
 const uint32_t *wal_record_slabs(const struct wal_record *r, uint32_t *ret_n);
-/* Which of the entry's blocks stands in payload page i. */
+/* Returns the index of the entry's block that is in payload page i. */
 uint32_t wal_page_block(const struct wal_record *r, uint32_t i);
 
 static inline bool wal_record_is_entry(const struct wal_record *r)
@@ -91,17 +95,17 @@ static inline void wal_front_clear(struct wal_front *f)
     f->n_summaries = f->n_echoes = f->echo_bytes = 0;
 }
 
-/* Notes a record in the front. False, and nothing noted: it may not stand in this batch (the rule
- * at struct wal_summary, or the front is full): the batch must be closed first. An empty front
- * takes any record. */
+/* Adds a record's effect to the front. Returns false, and changes nothing, if the batch must be
+ * closed first: the record breaks the rule at struct wal_summary, or the front is full. An empty
+ * front accepts any record. */
 MUST_USE bool wal_front_note(struct wal_front *f, const struct wal_record *r);
-/* Sets promises and commits "as of the end of the batch". */
+/* Sets the summaries' promises and commits to their values at the end of the batch. */
 void wal_front_finish(struct wal_front *f, const struct wal_states *s);
 void wal_front_write(const struct wal_front *f, uint8_t *to);
-/* The front that a valid batch carries. */
+/* Reads the front of a valid batch into f. */
 void wal_front_read(struct wal_front *f, const struct wal_batch *b);
 
-/* NULL when the group is unknown. */
+/* Returns NULL for an unknown group. */
 struct wal_group_state *wal_states_find(const struct wal_states *s, uint64_t group);
 struct wal_group_state *wal_states_get(struct wal_states *s, uint64_t group);
 void wal_states_note(struct wal_states *s, const struct wal_record *r);
@@ -111,11 +115,11 @@ uint32_t wal_header_crc(const uint8_t salt[16], const struct wal_batch *b);
 enum wal_check {
     WAL_CHECK_OK,
     WAL_CHECK_BAD,
-    WAL_CHECK_MORE, /* its descriptor pages are longer than what is at hand */
+    WAL_CHECK_MORE, /* The descriptor pages extend beyond the given bytes. */
 };
-/* Is there a batch of this WAL at p, read from lsn? Bytes from a disk: all that later code relies
- * on is checked here (header, descriptor pages, form of every record), except the payload and the
- * chain. */
+/* Checks whether the len bytes at p, which were read from lsn, are a batch of this WAL. The bytes
+ * come from a disk, so this checks everything that later code relies on: the header, the descriptor
+ * pages and the form of each record. It does not check the payload or the chain. */
 MUST_USE enum wal_check wal_check_batch(const uint8_t salt[16], uint64_t wal_bytes, uint64_t lsn,
                                         const uint8_t *p, size_t len);
 
@@ -124,22 +128,23 @@ static inline uint64_t wal_batch_bytes(const struct wal_batch *b)
     return ((uint64_t)b->desc_pages + b->payload_pages) * BLOCK_SIZE;
 }
 
-/* The records of a batch that wal_check_batch found good. */
+/* Iterates over the records of a batch that has passed wal_check_batch(). */
 struct wal_cursor {
     const struct wal_batch *batch;
     uint32_t at, left;
-    uint32_t payload_page; /* of the record returned last, counted from the batch's beginning */
+    /* The first payload page of the last returned record, counted from the start of the batch. */
+    uint32_t payload_page;
     uint32_t next_page;
 };
 void wal_cursor_init(struct wal_cursor *c, const struct wal_batch *b);
 const struct wal_record *wal_cursor_next(struct wal_cursor *c);
 
-/* ---- the index: where every batch from tail on begins ---- */
+/* ---- The index: the position of each batch from the tail on ---- */
 
 struct wal_index_entry {
     uint64_t lsn, seq, prev_lsn;
     uint32_t prev_crc;
-    uint32_t desc_pages; /* 0: its descriptors are unreadable */
+    uint32_t desc_pages; /* 0 if the batch's descriptors are unreadable. */
 };
 
 struct wal_index {
@@ -153,21 +158,21 @@ static inline struct wal_index_entry *wal_index_at(const struct wal_index *x, ui
 }
 
 void wal_index_push(struct wal_index *x, const struct wal_position *p, uint32_t desc_pages);
-/* How many batches begin below lsn. */
+/* Returns the number of batches that begin below lsn. */
 uint32_t wal_index_below(const struct wal_index *x, uint64_t lsn);
 
 /* ---- wal.c ---- */
 
 struct wal_placed {
     struct entry *e;       /* a reference, until the batch is durable */
-    uint32_t body_at;      /* from the batch's beginning */
-    uint32_t payload_page; /* among the payload pages */
+    uint32_t body_at;      /* In bytes from the start of the batch. */
+    uint32_t payload_page; /* The index among the payload pages. */
     uint32_t pages;
 };
 
 /* A batch from its first record until it is durable. */
 struct wal_write {
-    struct list link; /* of wal.queue, then wal.writing; or wal.spare */
+    struct list link; /* In wal.queue, then in wal.writing; or in wal.spare. */
     struct io_op op;
     struct wal *w;
     struct buf *desc;
@@ -188,8 +193,8 @@ enum wal_state { WAL_NEW, WAL_RECOVERING, WAL_RUNNING, WAL_DEAD };
 struct wal_recovery;
 
 struct wal {
-    unsigned small_in_flight; /* a small batch is closed only when fewer than so many are being
-                                 written */
+    /* A small batch is closed only while fewer batches than this are being written. */
+    unsigned small_in_flight;
     struct reactor *reactor;
     struct dev *dev;
     struct wal_callbacks cb;
@@ -199,16 +204,17 @@ struct wal {
     uint64_t wal_bytes;
     uint32_t batch_max_bytes;
 
-    struct wal_position head; /* where the next batch to be closed goes; its seq and chain */
+    /* The position, sequence number and chain values of the next batch to be closed. */
+    struct wal_position head;
     struct wal_position tail;
     uint64_t redo_lsn;
     uint64_t durable_lsn, durable_seq;
     uint64_t incarnation, start_lsn;
     uint64_t last_token;
 
-    struct wal_write *open;       /* or NULL: no record waits */
-    struct wal_front *open_front; /* what the open batch did so far */
-    struct wal_front *front;      /* what the last closed one did: goes into the next */
+    struct wal_write *open;       /* NULL if no record is waiting. */
+    struct wal_front *open_front; /* The effects of the open batch so far. */
+    struct wal_front *front;      /* The effects of the last closed batch, for the next batch. */
     bool after_pad;
     struct wal_states states;
     struct list queue;   /* closed, not yet submitted, in order */
@@ -222,13 +228,13 @@ struct wal {
     struct wal_stats stats; /* counters only */
 };
 
-/* Begins to run from w->head: closes and writes the START batch, whose durability calls
- * wal_started(). */
+/* Starts the WAL at w->head by writing the START batch. wal_started() is called when that batch is
+ * durable. */
 void wal_start(struct wal *w);
-/* replica/store/wal/recover.c: the START batch is durable. */
+/* In recover.c. Called when the START batch is durable or its write has failed. */
 void wal_started(struct wal *w);
 void wal_recovery_free(struct wal_recovery *r);
-/* replica/store/wal/read.c: is a read under way where this batch goes? */
+/* In read.c. Returns true if a read in flight overlaps this range of the ring. */
 bool wal_read_conflicts(const struct wal *w, uint64_t lsn, uint64_t bytes);
 void wal_reads_free(struct wal *w);
 

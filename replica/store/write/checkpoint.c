@@ -1,25 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The cycle: write-back, then a checkpoint (store.md §2 "Apply", "Checkpoint"; ST1).
+/* A checkpoint writes the overlay back and makes a new root durable (docs/internals/store.md#apply
+ * and docs/internals/store.md#checkpoint; ST1). It goes through these states:
+ *  - COMMIT: append COMMIT records for all groups, cut the WAL at position C, copy forward the
+ *    entries that have long been uncommitted, and freeze the overlay. Then wait until those records
+ *    are durable and the earlier reads have ended. Only data that a durable commit covers is
+ *    written back.
+ *  - CONFIRM: if the log refers to slabs, write one more batch that confirms it as durable.
+ *  - LOAD, WRITE, RELOCATE, LEAVES (write_back.c): batch by batch, write data in place or into new
+ *    slabs, and leaves to their other places. Nothing that the current root refers to is
+ *    overwritten, except data blocks whose newer contents are in the WAL from its redo position on.
+ *  - FLUSH: flush every extent that was written since its last flush. Leaves are flushed together
+ *    with the data, because nothing refers to either before the root does.
+ *  - META, META_FLUSH: write the group pages, the bitmap and the regions to their other places.
+ *  - ROOT: write the root with IO_DURABLE. Only then do freed slabs become free, may the WAL before
+ *    the new tail be overwritten, and do the logs' floors rise.
  *
- * COMMIT: commit records for all groups are appended, the WAL is cut at C, entries that wait for
- * their commit since long are copied forward, the overlay is frozen. Wait until those records are
- * durable (only what a durable commit covers is written back) and reads from before are over. Where
- * the log refers to slabs: VOUCH, one more batch.
- *
- * LOAD, WRITE, RELOCATE, LEAVES: write_back.c, batch by batch: data in place or into fresh slabs,
- * leaves to their other places. Nothing that the root in force refers to is overwritten but data
- * blocks whose newer contents are in the WAL from its redo position on.
- *
- * FLUSH: every extent written since. META, META_FLUSH: groups, bitmap and regions to their other
- * places.
- *
- * ROOT: the root, IO_DURABLE. Only then: freed slabs are free, the WAL before its tail may be
- * overwritten, the logs' floors rise.
- *
- * Leaves are flushed together with the data: neither is referred to before the root.
- *
- * What always holds: one cycle at a time; group pages say what was so at C; redo <= C and <= every
- * entry above the group's applied slot at C; tail <= redo. */
+ * Invariants:
+ *  - Only one checkpoint runs at a time.
+ *  - The group pages describe the state at C.
+ *  - redo <= C, and redo <= the position of every entry above its group's applied slot at C.
+ *  - tail <= redo. */
 #include "replica/store/store_internal.h"
 
 #include <errno.h>
@@ -42,8 +42,8 @@ static uint64_t live_max(const struct store *s)
     return s->wal_dev->size_bytes / (ring_is_small(s) ? 8 : 4);
 }
 
-/* So much of the log is one cycle's. It is written back while as much again comes, and both must
- * fit beside what is kept with room to spare. */
+/* The amount of WAL that one checkpoint handles. The same amount arrives again during its
+ * write-back, and both must fit easily next to the part of the WAL that is kept for peers. */
 static uint64_t checkpoint_bytes(const struct store *s)
 {
     return s->wal_dev->size_bytes / 8;
@@ -54,9 +54,10 @@ bool store_dirty(const struct store *s)
     return s->mutations != s->checkpoint.mutations || !overlay_is_empty(s, s->gen);
 }
 
-/* ---- what waits for its commit ---- */
+/* ---- uncommitted entries ---- */
 
-/* What a copy of the entry takes in the WAL; its batch's header is shared by many. */
+/* Returns the WAL space for a copy of the entry. The batch header is not counted, because many
+ * entries share it. */
 static uint64_t copy_bytes(const struct slot_info *i)
 {
     uint64_t slabs = i->ref ? i->ref->n : 0;
@@ -64,7 +65,7 @@ static uint64_t copy_bytes(const struct slot_info *i)
            entry_payload_bytes(i->entry) - slabs * (SLAB_BYTES - sizeof i->ref->slab[0]);
 }
 
-/* ... and those of all that stands before `limit`. */
+/* Returns the WAL space for copies of all unapplied entries before LSN `limit`. */
 static uint64_t bytes_before(const struct store *s, uint64_t limit)
 {
     uint64_t bytes = 0;
@@ -79,9 +80,9 @@ static uint64_t bytes_before(const struct store *s, uint64_t limit)
     return bytes;
 }
 
-/* Where the first one stands that may not be copied: a slab that can't be written after all must
- * not be referred to by two records, of which the refill counts for one; and recovery takes a
- * copy's word for its slabs. */
+/* Returns the LSN of the first entry that must not be copied because its slabs are not written yet.
+ * If a slab write fails, two records must not refer to that slab, because the refill replaces only
+ * one of them. Also, recovery trusts the slabs of a copied record without reading them. */
 static uint64_t first_unwritten(const struct store *s)
 {
     uint64_t first = UINT64_MAX;
@@ -102,16 +103,16 @@ void tails_count(struct store *s)
     s->tails_bytes = bytes_before(s, UINT64_MAX);
 }
 
-/* Half of the log is for what waits; the other half for what lies between until that is copied
- * forward, and for what brings the commits. */
+/* Uncommitted entries may take half of the WAL. The other half is for the records between them,
+ * until the entries are copied forward, and for the records that bring their commits. */
 bool tails_are_long(const struct store *s)
 {
     return s->tails_bytes + (wal_head_lsn(s->wal) - s->tails_lsn) >
            (s->wal_dev->size_bytes - wal_reserve(s->wal)) / 2;
 }
 
-/* Is there little room in the log although much of it is needed by nobody? Each cycle copies
- * forward some of what stands between. */
+/* Returns true if the WAL has little room although much of its contents is no longer needed. Each
+ * checkpoint then copies forward some of the entries between the gaps. */
 static bool is_full_of_gaps(const struct store *s)
 {
     uint64_t ring = s->wal_dev->size_bytes, used = wal_head_lsn(s->wal) - s->root->redo_lsn;
@@ -121,8 +122,8 @@ static bool is_full_of_gaps(const struct store *s)
     return used - ring / 4 > bytes_before(s, UINT64_MAX) && first_unwritten(s) == UINT64_MAX;
 }
 
-/* Is it time? Each reason asks for something new since the last cycle, too: what one cycle could
- * not help, the next won't. */
+/* Returns true if a checkpoint should start. Each reason also requires a change since the last
+ * checkpoint, because a repeated checkpoint would not help. */
 bool checkpoint_wanted(const struct store *s, bool groups)
 {
     const struct checkpoint *c = &s->checkpoint;
@@ -148,14 +149,14 @@ bool checkpoint_wanted(const struct store *s, bool groups)
         MARK("checkpoint: wanted by large writes");
         return true;
     }
-    /* Trimmed slabs are free when the root without them is durable. Writes are refused until then
-     * (P10), so nothing would make the store busy, nor should anybody wait until it counts as idle.
-     */
+    /* Trimmed slabs become free when a root without them is durable. Writes are refused until then
+     * (P10), so no other reason would arise, and clients should not wait for the idle timer. */
     if (s->trimmed && slabs_are_short(s)) {
         MARK("checkpoint: wanted by trimmed slabs");
         return true;
     }
-    /* Others may have most of the memory. Whoever was told that there is no room waits for this. */
+    /* Other users of the arena may have most of the memory. A sender that was told that there is no
+     * room waits for this checkpoint. */
     const struct arena *a = s->reactor->arena;
     bool worth_it = s->overlay_bytes[s->gen] > s->options.overlay_bytes / 16 ||
                     (s->told_full && s->overlay_bytes[s->gen] > 0);
@@ -196,14 +197,15 @@ static void copy_group_forward(struct store *s, struct group *g, uint64_t limit)
             wal_append_entry(s->wal, store_next_token(s), i->entry, true);
         MARK_IF(i->ref, "checkpoint: reference copied forward");
         MARK("checkpoint: entry copied forward");
-        i->pinned = true; /* its new place can't be read before it is durable */
+        i->pinned = true; /* The new place cannot be read before it is durable. */
         if (!g->copied_first)
             g->copied_first = slot;
         g->copied_last = slot;
     }
 }
 
-/* The highest position up to `limit` before which copies take no more than `bytes`. */
+/* Returns the highest LSN up to `limit` such that the copies of the entries before it take at most
+ * `bytes`. */
 static uint64_t limit_for(const struct store *s, uint64_t limit, uint64_t bytes)
 {
     if (bytes_before(s, limit) <= bytes)
@@ -220,9 +222,9 @@ static uint64_t limit_for(const struct store *s, uint64_t limit, uint64_t bytes)
     return fits;
 }
 
-/* A part of what is left of the ring, reserve included: however often a crash makes the copies
- * useless, they do not fill it. But a batch, if possible: the redo position goes on by whole ones.
- */
+/* Returns the limit for the copies of one checkpoint. It is a fraction of the free ring, including
+ * the reserve, so that the copies never fill the ring, however often a crash makes them useless. If
+ * possible it is at least one batch, because the redo position advances by whole batches. */
 static uint64_t copies_max(const struct store *s)
 {
     uint64_t left = wal_left(s->wal), batch = s->wal_dev->size_bytes / 8, bytes = left / 4;
@@ -235,23 +237,24 @@ static uint64_t copies_max(const struct store *s)
     return bytes < left / 2 ? bytes : left / 2;
 }
 
-/* What stays long without a commit would keep the WAL from ever being freed: what is older than the
- * live part should be is appended again, the oldest first, so that the redo position goes on. */
+/* An entry that stays uncommitted for long would keep the WAL from being freed. Entries that are
+ * more than live_max() behind are therefore appended again, the oldest first, so that the redo
+ * position can advance. */
 static void copy_forward(struct store *s)
 {
     uint64_t cut = s->checkpoint.cut.lsn;
     if (cut < live_max(s))
         return;
-    uint64_t limit = cut - live_max(s),
-             unwritten =
-                 first_unwritten(s); /* nothing is gained by copying what stands behind that */
+    /* Copying the entries after an unwritten entry would gain nothing. */
+    uint64_t limit = cut - live_max(s), unwritten = first_unwritten(s);
     limit = limit_for(s, limit < unwritten ? limit : unwritten, copies_max(s));
     for (unsigned p = 0; p < GROUPS_MAX; p++)
         if (s->groups[p])
             copy_group_forward(s, s->groups[p], limit);
 }
 
-/* The batch in which lsn lies: it begins at most a batch's length before. */
+/* Returns the position of the batch that contains lsn. It begins at most WAL_BATCH_MAX_BYTES
+ * earlier. */
 static struct wal_position batch_of(struct store *s, uint64_t lsn)
 {
     uint64_t from = lsn > WAL_BATCH_MAX_BYTES ? lsn - WAL_BATCH_MAX_BYTES : 0;
@@ -267,10 +270,12 @@ static struct wal_position batch_of(struct store *s, uint64_t lsn)
     return p;
 }
 
-/* ST2, ST1: from here on recovery needs the WAL. An entry that waits for its commit may stand
- * before the position in force: it was copied forward, its copy has rotted since, and recovery,
- * which begins at the tail, has found it in its old place. That place must stay until it is copied
- * again or applied (barrier_lsn); the redo position does not go back for it. */
+/* Returns the position from which recovery needs the WAL (ST1, ST2).
+ *
+ * An uncommitted entry may lie before the current redo position. This happens if it was copied
+ * forward, the copy rotted, and recovery, which begins at the tail, found it in its old place.
+ * barrier_lsn keeps that place until the entry is copied again or applied. The redo position does
+ * not move back for it. */
 static struct wal_position redo_position(struct store *s)
 {
     uint64_t low = s->checkpoint.cut.lsn;
@@ -357,8 +362,8 @@ void checkpoint_start(struct store *s)
     c->cut = wal_cut_position(s->wal);
     tails_count(s);
     copy_forward(s);
-    c->started_head =
-        wal_cut_position(s->wal).lsn; /* the own copies are no reason for another cycle */
+    /* The checkpoint's own copies must not trigger another checkpoint. */
+    c->started_head = wal_cut_position(s->wal).lsn;
     c->redo = redo_position(s);
     c->futile = c->redo.lsn <= s->root->redo_lsn && c->started_head == c->cut.lsn;
     c->token = s->token;
@@ -428,7 +433,7 @@ void checkpoint_op_over(struct write_op *w)
     w->store->checkpoint.in_flight--;
 }
 
-/* Each of these: true when the state is over. */
+/* This function and write_meta() return true when their state is finished. */
 static bool flush_extents(struct store *s)
 {
     struct checkpoint *c = &s->checkpoint;
@@ -445,8 +450,8 @@ static bool flush_extents(struct store *s)
     return c->in_flight == 0;
 }
 
-/* The log's new floor, given which batches of the WAL are kept: all slots above it have their
- * values there. */
+/* Returns the log's new floor, given the WAL batches that are kept. All slots above the floor have
+ * their values in those batches. */
 static uint64_t floor_after(struct store *s, struct group *g)
 {
     uint64_t applied = g->image->applied.slot, floor = g->log.base.slot;
@@ -456,7 +461,7 @@ static uint64_t floor_after(struct store *s, struct group *g)
             (i->ref && i->ref->gone))
             floor = slot;
     }
-    /* Values in slabs are kept as long as values in the WAL are: so many bytes of them. */
+    /* Limit the bytes of the values that are kept in slabs, like those that are kept in the WAL. */
     uint64_t bytes = 0;
     for (uint64_t slot = applied; slot > floor; slot--) {
         const struct slot_info *i = log_slot(g, slot);
@@ -480,8 +485,8 @@ static uint64_t floor_after(struct store *s, struct group *g)
 static void fix_positions(struct store *s)
 {
     struct checkpoint *c = &s->checkpoint;
-    /* The log for peers gives way when what is needed itself takes more than a quarter of the ring:
-     * appends come first. */
+    /* Keep less log for peers if the part that recovery needs takes more than a quarter of the
+     * ring. Appends have priority. */
     uint64_t ring = s->wal_dev->size_bytes, live = wal_head_lsn(s->wal) - c->redo.lsn,
              keep = store_wal_keep(s);
     uint64_t spare = live < ring / 4 * 3 ? ring / 4 * 3 - live : 0;
@@ -504,8 +509,9 @@ static void fix_positions(struct store *s)
     r->redo_seq = c->redo.seq;
     struct wal_stats wal;
     wal_get_stats(s->wal, &wal);
-    r->durable_seq = c->cut.seq - 1; /* slabs that this root frees may be written over: nobody looks
-                                        at them for the sake of these */
+    /* The slabs that this root frees may be overwritten, so recovery must not check them for these
+     * batches. */
+    r->durable_seq = c->cut.seq - 1;
     r->durable_crc = c->cut.prev_crc;
     r->identity = s->sb.identity;
     r->shard = s->shard;
@@ -514,8 +520,9 @@ static void fix_positions(struct store *s)
     r->n_groups = 0;
     for (unsigned p = 0; p < GROUPS_MAX; p++) {
         struct group *g = s->groups[p];
+        /* The group was created after C, so its record comes after the redo position. */
         if (!g || !g->image->group)
-            continue; /* created since C: its record is behind redo */
+            continue;
         r->n_groups++;
         g->next_floor = floor_after(s, g);
         g->image->floor.slot = g->next_floor;
@@ -617,9 +624,10 @@ static void finish(struct store *s)
     c->state = CHECKPOINT_IDLE;
     write_pace_end(s);
     s->checkpoints_done++;
+    /* Publish the credits again, so that the accept backlog is retried. The reserve may now be
+     * enough for some entries. */
     if (s->told_full)
-        s->credits_published =
-            false; /* whoever holds entries looks again: the reserve may do for some */
+        s->credits_published = false;
     c->loose_left = s->n_loose;
     large_note_waiting(s);
     slabs_reserve_again(s);
@@ -643,7 +651,8 @@ static void finish(struct store *s)
         resync_start_on_root(s, g);
         resync_on_root(s, g);
     }
-    store_schedule_kick(s); /* credits, room, the next one */
+    /* The kick publishes credits and room, and may start the next checkpoint. */
+    store_schedule_kick(s);
 }
 
 static bool step(struct store *s)
@@ -659,8 +668,9 @@ static bool step(struct store *s)
         if (c->confirm)
             wal_confirm(s->wal, c->token = store_next_token(s));
         return true;
-    case CHECKPOINT_CONFIRM: /* what is written over next must not look torn when one page rots
-                                (docs/internals/large-writes.md section 2) */
+    /* The slabs that are overwritten next must not make their batch look torn if one page rots
+     * (docs/internals/large-writes.md#2-order-of-durability). */
+    case CHECKPOINT_CONFIRM:
         if (s->durable_token < c->token)
             return false;
         c->state = CHECKPOINT_LOAD;
