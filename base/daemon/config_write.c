@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The configuration file, written. tests/fuzz/fuzz_config.c holds it to what config_load reads. */
+/* Writes the configuration file. tests/fuzz/fuzz_config.c checks that config_load() reads the same
+ * configuration back. */
 #include "base/daemon/config_write.h"
 
 #include "base/util/log.h"
@@ -8,9 +9,10 @@
 #include <inttypes.h>
 #include <string.h>
 
-#define LINE_LEN_MAX 198u /* config_load takes no longer ones */
+#define LINE_LEN_MAX 198u /* config_load() rejects longer lines */
 
-/* A value that begins with ';' would be a comment behind a blank. */
+/* Omits the spaces around '=' if the line would be too long, or if the value starts with ';', which
+ * would begin a comment after a space. */
 static void print_key(FILE *f, const char *key, const char *value)
 {
     bool blanks = *value != ';' && strlen(key) + strlen(" = ") + strlen(value) <= LINE_LEN_MAX;

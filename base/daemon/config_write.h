@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Writes a configuration down so that config_load understands it as it was: every key that is not
- * its default. */
+/* Writes a configuration so that config_load() reads it back unchanged. The output has every key
+ * that differs from its default. */
 #ifndef QBD_BASE_DAEMON_CONFIG_WRITE_H
 #define QBD_BASE_DAEMON_CONFIG_WRITE_H
 
@@ -8,8 +8,8 @@
 
 #include <stdio.h>
 
-/* dir: of the file, without a slash at its end; credentials inside are named from there, so that
- * both can be moved. Errors are the stream's. */
+/* Writes c to f. dir is the file's directory, without a trailing slash. Credentials inside dir get
+ * a relative path, so that the directory can be moved. The caller must check f for errors. */
 void config_print(FILE *f, const struct cluster_config *c, const char *dir);
 
 #endif

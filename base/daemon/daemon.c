@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What both daemons' main() do alike. */
+/* Startup code that both daemons share. See daemon.h. */
 #include "base/daemon/daemon.h"
 
 #include <errno.h>
@@ -74,7 +74,7 @@ static void on_day(struct timer *t)
 {
     static const struct {
         const char *name, *help;
-        int warn_days; /* lists are made anew every few days or weeks */
+        int warn_days; /* short for revocation lists, which are reissued every few days or weeks */
     } parts[TLS_PARTS] = {
         [TLS_CERTIFICATE] = {"certificate", "issue another one (qbd pki issue)", 30},
         [TLS_AUTHORITY] = {"CA (ca-cert.pem)",
@@ -191,14 +191,12 @@ int daemon_become(const char *user)
     }
     uid_t uid = who->pw_uid;
     gid_t gid = who->pw_gid;
-    (void)setrlimit(
-        RLIMIT_MEMLOCK,
-        &(struct rlimit){RLIM_INFINITY,
-                         RLIM_INFINITY}); /* for daemon_lock_memory(), which may not any more */
+    /* Raise the limit now, because daemon_lock_memory() will lack the privilege. */
+    (void)setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){RLIM_INFINITY, RLIM_INFINITY});
     if (initgroups(user, gid) == 0 && setresgid(gid, gid, gid) == 0 &&
         setresuid(uid, uid, uid) == 0 && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0) {
-        (void)prctl(PR_SET_DUMPABLE, 1, 0, 0,
-                    0); /* as if that user had started it: an assertion leaves a core */
+        /* Allow core dumps after a failed assertion, as if this user had started the process. */
+        (void)prctl(PR_SET_DUMPABLE, 1, 0, 0, 0);
         return 0;
     }
     int err = -errno;
@@ -210,8 +208,8 @@ int daemon_become(const char *user)
 int daemon_lock_memory(bool whole)
 {
     struct rlimit lock = {RLIM_INFINITY, RLIM_INFINITY};
-    /* Under a limit, MCL_FUTURE would make later allocations fail: without the right to lift it
-     * nothing is locked. */
+    /* Under a limit, MCL_FUTURE would make later allocations fail. So lock nothing unless the limit
+     * can be lifted. */
     if (setrlimit(RLIMIT_MEMLOCK, &lock) < 0 ||
         mlockall(MCL_CURRENT | MCL_FUTURE | (whole ? 0 : MCL_ONFAULT)) < 0)
         return -errno;
@@ -228,7 +226,7 @@ static void warn_of_memory_limit(int resource, const char *name, uint64_t buffer
                     (unsigned long long)(buffer_bytes >> 20));
 }
 
-/* Says that a protection against memory pressure is on, or why it is not. */
+/* Returns a text that says that a protection against memory pressure is on, or why it is off. */
 static const char *protection_text(int err, const char *needs, char text[80])
 {
     if (!err)
@@ -252,8 +250,8 @@ void daemon_finish_setup(struct reactor *r, unsigned n_threads,
     warn_of_memory_limit(RLIMIT_DATA, "ulimit -d, LimitDATA= in the unit", buffer_bytes);
 }
 
-/* sd_notify(3): one datagram to the socket that $NOTIFY_SOCKET names, where '@' stands for an
- * abstract one. */
+/* Implements sd_notify(3): sends one datagram to the socket that $NOTIFY_SOCKET names. A leading
+ * '@' denotes an abstract socket. */
 static void *send_ready(void *arg)
 {
     static const char ready[] = "READY=1";
@@ -274,8 +272,8 @@ static void *send_ready(void *arg)
     return NULL;
 }
 
-/* The send sleeps while the manager's queue is full, and a datagram that is dropped instead would
- * make the start time out. */
+/* Uses a thread because the send blocks while the service manager's queue is full. Dropping the
+ * datagram instead would make the start time out. */
 void daemon_tell_ready(void)
 {
     if (getenv("NOTIFY_SOCKET") && thread_start(send_ready, NULL) < 0)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What both daemons' main() do alike. */
+/* Startup code that the main() functions of both daemons share. */
 #ifndef QBD_BASE_DAEMON_DAEMON_H
 #define QBD_BASE_DAEMON_DAEMON_H
 
@@ -10,8 +10,8 @@
 #include "base/util/log.h"
 #include "base/tls/tls.h"
 
-/* --version and arguments that both have. What is wrong ends the program, with a line that says so
- * and status 1. */
+/* These functions parse the command line, including --version and the options that both daemons
+ * have. On an invalid argument, they print a message and exit with status 1. */
 void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input);
 void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret);
 void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us);
@@ -21,46 +21,48 @@ void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_u
 void daemon_take_name(struct argp_state *state, const char *option, const char *arg,
                       const char **ret);
 
-/* The credentials of a daemon. Says in the log when they will end soon, at once and every day. */
+/* A daemon's TLS credentials. daemon_tls_watch() checks them at once and then daily, and logs a
+ * warning if they expire soon. */
 struct daemon_tls {
-    struct tls *tls;  /* NULL: it has none, and nothing is done */
-    const char *what; /* "the cluster's" */
+    struct tls *tls;  /* NULL without credentials; watching and reloading then do nothing */
+    const char *what; /* names the credentials in messages, for example "the cluster's" */
     struct reactor *reactor;
     struct timer timer;
     bool reloading, reload_again; /* a thread reads the files; another SIGHUP came meanwhile */
     int reload_err;               /* the thread's result, with its reason */
     char reload_why[TLS_WHY_MAX];
 };
-/* Those of a part of the cluster, when the configuration says `tls`. 0 or -errno, with a line in
- * the log. */
+/* Loads the credentials of the daemon called `name`, if the configuration sets `tls`. Returns 0, or
+ * -errno after logging it. */
 MUST_USE int daemon_tls_open(struct daemon_tls *d, const struct cluster_config *config,
                              const char *name);
 void daemon_tls_watch(struct daemon_tls *d, struct reactor *r);
-/* For SIGHUP, in the loop of r. Reads the files again in another thread, and logs the outcome. */
+/* Handles SIGHUP: reloads the files in another thread and logs the outcome. Call it in r's loop. */
 void daemon_tls_reload(struct daemon_tls *d, struct reactor *r);
 
-/* Before there are other threads, which inherit it: a daemon may sit under its own /dev/nbd0 and
- * must never wait for page cache that waits for it (store.md §1), so the kernel is asked to let its
- * allocations go without writing back through itself. And as many files may be open as the system
- * lets it. A file that outgrows RLIMIT_FSIZE gives an error from now on, instead of a fatal signal.
- */
+/* Prepares the process. Call it before other threads exist, so that they inherit the settings.
+ * - It asks the kernel not to make the daemon's allocations wait for page cache writeback. The
+ *   daemon may serve a local /dev/nbd0, whose writeback waits for the daemon
+ *   (docs/internals/store.md#1-the-io-boundary).
+ * - It raises the limit of open files as far as the system allows.
+ * - It makes a write beyond RLIMIT_FSIZE return an error instead of raising a fatal signal. */
 void daemon_prepare(void);
-/* Behind that, and before anything is opened: gives up root for good, and is that user (NULL: stays
- * who it is). -errno, with a line in the log. */
+/* Drops root privileges permanently and switches to `user`. Does nothing if user is NULL. Call it
+ * after daemon_prepare() and before opening anything. Returns 0, or -errno after logging it. */
 MUST_USE int daemon_become(const char *user);
 #define DAEMON_USER_HELP \
     "Switch from root to this user before opening any file (default: keep the current user)"
-/* To the same end as daemon_prepare(), once all is set up: its memory stays. whole: also what has
- * not been used yet, for a program that may lie on the device itself. Returns 0, or -errno if the
- * memory is not locked. */
+/* Locks the process's memory, to avoid the same deadlock as daemon_prepare(). Call it when the
+ * setup is complete. `whole` also locks pages that have not been used yet, for a program that may
+ * be stored on the device itself. Returns 0, or -errno if the memory is not locked. */
 int daemon_lock_memory(bool whole);
-/* Locks the memory, and logs the settings that the daemon really runs with. r is the first of its
- * n_threads reactors. */
+/* Locks the memory and logs the daemon's effective settings. r is the first of its n_threads
+ * reactors. */
 void daemon_finish_setup(struct reactor *r, unsigned n_threads,
                          const struct daemon_tls *cluster_tls);
 
-/* Tells the service manager (systemd's Type=notify) that it is up; without one does nothing. It
- * does not wait for the manager. */
+/* Tells the service manager (systemd's Type=notify) that the daemon is ready, without waiting for
+ * it. Does nothing if there is no service manager. */
 void daemon_tell_ready(void);
 
 #endif

@@ -1,14 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The I/O boundary: everything that logic asks of the world.
+/* The I/O boundary: the only interface between the logic and the outside world. See
+ * docs/internals/store.md#1-the-io-boundary.
  *
- * Source: store.md §1. Two implementations: io_uring (base/uring/uring.c) and the deterministic
- * simulator (tests/sim/). All protocol and storage code is event-driven, runs on the one thread of
- * its reactor and calls nothing else for time, chance, timers, devices or connections. Every
- * callback is called from the reactor's loop, never from inside one of the calls below.
+ * It has two implementations: io_uring (base/uring/uring.c) and the deterministic simulator
+ * (tests/sim/). All protocol and storage code is event-driven and runs on its reactor's thread. It
+ * uses only this interface for time, randomness, timers, devices and connections. Callbacks always
+ * run from the reactor's loop, never from inside one of the functions below.
  *
- * A loop turn: completions and arrivals are handled; timers fire; the turn hooks run in the order
- * of their addition (modules close batches here); queued sends are kicked; then one kernel entry
- * waits for more. */
+ * Each iteration of the loop does these steps:
+ * 1. Handle completions and received data.
+ * 2. Fire timers.
+ * 3. Run the iteration hooks in the order in which they were added. Modules close batches here.
+ * 4. Start the queued sends.
+ * 5. Enter the kernel once to wait for more events. */
 #ifndef QBD_BASE_IO_IO_H
 #define QBD_BASE_IO_IO_H
 
@@ -26,21 +30,22 @@ struct dir;
 struct conn;
 struct listener;
 struct tls;          /* credentials: base/tls/tls.h */
-struct tls_identity; /* likewise */
+struct tls_identity; /* a peer's authenticated identity: base/tls/tls.h */
 
-/* An operation under way, embedded in its owner's struct. fn is called once, when it is complete.
- */
+/* An asynchronous operation, embedded in its owner's struct. fn is called once, on completion. */
 struct io_op {
     void (*fn)(struct io_op *op);
-    int64_t result;      /* >= 0 bytes (all that were asked for), or -errno */
-    struct io_op *link;  /* the implementation's while in flight, the owner's otherwise */
-    uint64_t scratch[2]; /* the implementation's while in flight */
+    int64_t result; /* the full number of bytes requested (>= 0), or -errno */
+    /* The implementation uses this while the operation is in flight. Otherwise the owner may use
+     * it. */
+    struct io_op *link;
+    uint64_t scratch[2]; /* used by the implementation while the operation is in flight */
 };
 
 struct timer {
     void (*fn)(struct timer *t);
     uint64_t at_ns;
-    uint32_t heap_index; /* 0: not set */
+    uint32_t heap_index; /* 0 if the timer is not set */
 };
 
 struct iteration_hook {
@@ -48,34 +53,35 @@ struct iteration_hook {
     struct iteration_hook *next;
 };
 
-/* ---- devices: a flat byte space, opened and locked before the logic starts ---- */
+/* ---- devices: flat byte ranges, opened and locked before the logic starts ---- */
 
-#define IO_DURABLE 1u /* on stable media when complete; covers this write only (a drive's FUA) */
+/* The write is on stable media when it completes. Like a drive's FUA, it covers only this write. */
+#define IO_DURABLE 1u
 #define IO_IOV_MAX 1024u
 
 struct dev {
     struct reactor *reactor;
     uint64_t size_bytes;
-    char name[NAME_MAX_BYTES]; /* "wal", "meta", "extents/00000": for messages */
+    char name[NAME_MAX_BYTES]; /* for messages: "wal", "meta" or "extents/00000" */
 };
 
 /* ---- connections: ordered byte streams ---- */
 
 struct conn_handler {
-    /* An outgoing connection is established. */
+    /* Called when an outgoing connection is established. */
     void (*on_open)(struct conn *c);
-    /* len > 0 bytes have arrived. Returns how many it consumed; the rest is presented again, with
-     * more, when more arrives (or after the connection was unpaused, or when on_filled returned).
-     * It may call conn_recv_into(): then the bytes after those consumed go there. The window is
-     * CONN_WINDOW bytes: what must be seen whole may not be longer. */
+    /* Called when len > 0 bytes have arrived. Returns the number of bytes consumed. The rest is
+     * presented again when more data arrives, after the connection is unpaused, or after on_filled
+     * returns. If the callback calls conn_recv_into(), the bytes after the consumed ones go to that
+     * destination. Data that must be seen in one piece may not exceed CONN_WINDOW bytes. */
     size_t (*on_data)(struct conn *c, const uint8_t *data, size_t len);
-    /* All bytes asked for by conn_recv_into() are there. */
+    /* Called when all bytes requested with conn_recv_into() have arrived. */
     void (*on_filled)(struct conn *c);
-    /* The queue of unsent bytes fell below the mark given to conn_set_low_water(). May be NULL. */
+    /* Called when the unsent bytes fall below the mark of conn_set_low_water(). May be NULL. */
     void (*on_drained)(struct conn *c);
-    /* The last callback: the connection is gone (err: 0 for the peer's orderly end, else -errno;
-     * -ECANCELED after conn_close()). References on unsent buffers were dropped. The conn is freed
-     * after return. */
+    /* The last callback, called when the connection has closed. err is 0 if the peer closed it in
+     * an orderly way, -ECANCELED after conn_close(), and otherwise -errno. The references to unsent
+     * buffers have been dropped. c is freed when the callback returns. */
     void (*on_closed)(struct conn *c, int err);
 };
 
@@ -85,43 +91,45 @@ struct conn {
     struct reactor *reactor;
     const struct conn_handler *handler;
     void *user;
-    uint64_t queued_bytes; /* by conn_send(), ever: without conn_unsent(), what the other side took,
-                              or its kernel */
-    bool abrupt; /* its owner's: conn_close() drops what the kernel has taken and not delivered, too
-                  */
-    char peer[112];                      /* the address, for messages */
-    const struct tls_identity *identity; /* who that is, as TLS has proved it; NULL without TLS, and
-                                            until its handshake is over */
-    /* in on_closed: what is wrong with the peer, as a sentence, when it is TLS that ended the
-     * connection (-EPROTO). Also set while the lookup of its host's name is unanswered. Else NULL
-     */
+    /* The total number of bytes ever passed to conn_send(). Subtract conn_unsent() to get the bytes
+     * that the peer or its kernel has taken. */
+    uint64_t queued_bytes;
+    /* If the owner sets this, conn_close() also drops the bytes that the kernel has accepted but
+     * not yet delivered. */
+    bool abrupt;
+    char peer[112]; /* the peer's address, for messages */
+    /* The peer's identity as authenticated by TLS. NULL without TLS and until the handshake
+     * ends. */
+    const struct tls_identity *identity;
+    /* In on_closed, a sentence that describes the peer's fault if TLS ended the connection
+     * (-EPROTO). It is also set while the lookup of the host name is unanswered. Otherwise NULL. */
     const char *why;
 };
 
 struct listener {
     struct reactor *reactor;
-    void (*on_accept)(
-        struct listener *l,
-        struct conn *c); /* must set c->handler and c->user, or conn_close(c) after setting them */
+    /* Must set c->handler and c->user, even if it then calls conn_close(c). */
+    void (*on_accept)(struct listener *l, struct conn *c);
     void *user;
-    char address[112]; /* as bound: a TCP port 0 is replaced by the real one */
-    /* 0, or the -errno that keeps connections from being accepted. When descriptors run out, a
-     * reserved one still admits one connection at a time, so that its owner can say why. on_accept
-     * then sees the error here. */
+    char address[112]; /* the bound address, with the actual port in place of TCP port 0 */
+    /* 0, or the -errno that prevents accepting connections. When file descriptors run out, a
+     * reserved descriptor still admits one connection at a time, so that the owner can tell the
+     * peer why. on_accept then finds the error here. */
     int error;
 };
 
-/* An operation that makes a new device; result 0 or -errno, dev on success. */
+/* The operation of dev_create(). Its result is 0 or -errno. On success, dev is the new device. */
 struct dev_create_op {
     struct io_op op;
     struct dev *dev;
-    const char
-        *why; /* on failure: a static sentence where the errno alone would mislead, else NULL */
-    bool allocate_only; /* no zeroes are written first: the caller is about to write most of it */
-    /* the caller's, also while it is under way: beside the reactor's own use of its disks, a break
-     * this many times as long as each piece of work */
+    /* On failure, a static sentence if the errno alone would mislead. Otherwise NULL. */
+    const char *why;
+    /* Skips writing zeroes, because the caller is about to write most of the device. */
+    bool allocate_only;
+    /* While the reactor also uses its disks, creation pauses after each piece of work for this
+     * multiple of the time that the piece took. The caller may change the value at any time. */
     atomic_uint patience;
-    atomic_ulong done_bytes; /* how far it is; 0 until it is known */
+    atomic_ulong done_bytes; /* progress in bytes; 0 until it is known */
 };
 
 /* Why a new process would not find a directory or its devices as this process has them open. A
@@ -132,23 +140,24 @@ enum dir_fault {
     DIR_REPLACED,  /* the name leads to another file */
     DIR_READ_ONLY, /* the file system accepts no writes */
     DIR_FAILED,    /* the file system returns errors */
-    DIR_DELETED,   /* the file has no name at all: its data ends with this process */
+    DIR_DELETED,   /* the file has no name left, so its data is lost when this process exits */
     DIR_TRUNCATED, /* the file is shorter than the device */
 };
 
 struct dir_finding {
     enum dir_fault fault;
-    char
-        name[NAME_MAX_BYTES]; /* of the first device with this fault; "" for the directory itself */
-    int err;                  /* DIR_FAILED: the positive errno; otherwise 0 */
+    /* The name of the first device with this fault, or "" for the directory itself. */
+    char name[NAME_MAX_BYTES];
+    int err; /* DIR_FAILED: the positive errno; otherwise 0 */
 };
 
 /* The operation of dir_check(). Its result is 0, or -errno if a part of the check could not be
  * made. The finding is valid in both cases. */
 struct dir_check_op {
     struct io_op op;
-    struct dev **
-        devs; /* the caller's; the array and the devices stay valid until the operation completes */
+    /* The caller owns the array and the devices. Both must stay valid until the operation
+     * completes. */
+    struct dev **devs;
     uint32_t n_devs;
     struct dir_finding finding;
 };
@@ -157,11 +166,11 @@ struct dir_check_op {
 
 #define REACTORS_MAX 16u
 
-/* What one reactor tells another, embedded in its owner's struct: the sender's until
- * reactor_post(), nobody's on its way, the receiver's from fn on. */
+/* A message between reactors, embedded in its owner's struct. The sender owns it until
+ * reactor_post(), and the receiver owns it once fn is called. Neither may touch it in between. */
 struct reactor_msg {
     void (*fn)(struct reactor_msg *m); /* called once, in the receiver's loop */
-    struct list link;                  /* the implementation's while it is under way */
+    struct list link; /* used by the implementation while the message is in transit */
 };
 
 struct io_vtable {
@@ -200,9 +209,11 @@ struct reactor {
     const struct io_vtable *io;
     struct arena *arena;
     struct iteration_hook *hooks; /* singly linked, in the order of addition */
-    uint64_t iteration_ns; /* the implementation's: when this turn began; 0 before the first */
+    /* The time at which this iteration began, or 0 before the first. The implementation sets it. */
+    uint64_t iteration_ns;
     bool stopping;
-    unsigned index; /* among the process's reactors: 0 is the first, and the only one of most */
+    /* The reactor's index in the process, starting at 0. Most processes have only one reactor. */
+    unsigned index;
 };
 
 struct dir {
@@ -210,21 +221,21 @@ struct dir {
     char path[256]; /* for messages */
 };
 
-/* Nanoseconds of CLOCK_BOOTTIME (it goes on while the machine sleeps: leases need that). Read anew
- * at each call. */
+/* Returns CLOCK_BOOTTIME in nanoseconds, reading the clock at each call. This clock keeps running
+ * while the machine is suspended, which leases require. */
 static inline uint64_t io_now(struct reactor *r)
 {
     return r->io->now(r);
 }
 
-/* When this turn began: a clock that costs nothing, for what a turn's length does not matter to.
- * Never for leases. */
+/* Returns the time at which this iteration began, without reading the clock. Use it where an error
+ * of one iteration does not matter. Never use it for leases. */
 static inline uint64_t io_iteration_now(struct reactor *r)
 {
     return r->iteration_ns ? r->iteration_ns : io_now(r);
 }
 
-/* Nanoseconds since 1970, for people (log lines, status). Logic never decides by it. */
+/* Returns nanoseconds since 1970, for log lines and the status. No decision may depend on it. */
 static inline uint64_t io_wall_clock(struct reactor *r)
 {
     return r->io->wall_clock(r);
@@ -235,7 +246,7 @@ static inline void io_random(struct reactor *r, void *p, size_t n)
     r->io->random(r, p, n);
 }
 
-/* (Re)sets the timer; a time in the past fires in the next turn. */
+/* Sets or resets the timer. If at_ns is in the past, the timer fires in the next iteration. */
 static inline void timer_set(struct reactor *r, struct timer *t, uint64_t at_ns)
 {
     r->io->timer_set(r, t, at_ns);
@@ -246,27 +257,29 @@ static inline void timer_cancel(struct reactor *r, struct timer *t)
     r->io->timer_cancel(r, t);
 }
 
-/* Offsets, lengths and memory are multiples of 4 KiB. iov and the memory stay valid until op
- * completes; n <= IO_IOV_MAX. Overlapping writes in flight, or a read overlapping a write in
- * flight, are the caller's mistake (an assertion in the simulator). */
+/* Reads from byte offset off into n <= IO_IOV_MAX vectors. These rules also apply to dev_write():
+ * - Offsets, lengths and memory addresses must be multiples of 4 KiB.
+ * - iov and the memory must stay valid until op completes.
+ * - A write in flight must not overlap another write or a read. The simulator asserts this. */
 static inline void dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                             struct io_op *op)
 {
     d->reactor->io->dev_read(d, iov, n, off, op);
 }
 
-/* The same, but what was read this way before may come from the host's memory. A completed write is
- * seen by every read that begins afterwards, but for the host's mistakes; what the medium does to
- * the data meanwhile is not. For who has a checksum, and reads again with dev_read() before calling
- * it damage. */
+/* Like dev_read(), but data that this function has read before may come from the host's cache.
+ * Unless the host is faulty, a read sees every write that completed before the read began. It may
+ * not see later damage on the medium. The caller must verify a checksum, and must read again with
+ * dev_read() before it treats a mismatch as damage. */
 static inline void dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                                    struct io_op *op)
 {
     d->reactor->io->dev_read_cached(d, iov, n, off, op);
 }
 
-/* Of a read's result: the medium does not give what stands there. Linux has three words for it, by
- * what the drive says; every other error is one of the moment, or of the way to the disk. */
+/* Returns true if a read's result means that the medium cannot deliver the data. Linux uses one of
+ * three codes, depending on the drive's answer. Any other error is transient or concerns the path
+ * to the disk. */
 static inline bool io_is_medium_error(int64_t result)
 {
     return result == -EIO || result == -ENODATA || result == -EILSEQ;
@@ -278,22 +291,25 @@ static inline void dev_write(struct dev *d, const struct iovec *iov, unsigned n,
     d->reactor->io->dev_write(d, iov, n, off, flags, op);
 }
 
-/* Makes durable what completed before it was submitted. */
+/* Makes durable all writes that completed before this call. */
 static inline void dev_flush(struct dev *d, struct io_op *op)
 {
     d->reactor->io->dev_flush(d, op);
 }
 
-/* A hint: the bytes' contents become undefined until written. */
+/* Hints that the range is unused. Its contents are undefined until they are written again. */
 static inline void dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
 {
     d->reactor->io->dev_discard(d, off, len, op);
 }
 
-/* Makes a device named name in the directory: allocated, zero-filled, durable, locked and open. It
- * takes long and disturbs nothing. -ENOSPC when it does not fit. One of that name and size that
- * nobody holds and that is all zeroes (a crash came before it was counted) is taken as it is; any
- * other: -EEXIST. */
+/* Creates a device in the directory. The device is allocated, zero-filled, durable, locked and
+ * open. Creation is slow but does not disturb other work. It fails with -ENOSPC if the device does
+ * not fit.
+ *
+ * An existing file with this name and size is adopted if it is not locked and contains only zeroes.
+ * A crash before a new device was counted leaves such a file. Any other existing file gives
+ * -EEXIST. */
 static inline void dev_create(struct dir *d, const char *name, uint64_t size_bytes,
                               struct dev_create_op *op)
 {
@@ -308,9 +324,12 @@ MUST_USE static inline int dir_check(struct dir *d, struct dir_check_op *op)
     return d->reactor->io->dir_check(d, op);
 }
 
-/* Addresses: "unix:/path", "HOST:PORT", "[v6]:PORT". -errno when it can't be bound (or parsed:
- * -EINVAL; -ENXIO: the host's name is not known; -EREMOTEIO: no name server answers). Connections
- * fail with the same codes. base/io/error.h has the texts. */
+/* Listens on an address of the form "unix:/path", "HOST:PORT" or "[v6]:PORT". Returns 0, or -errno
+ * if the address cannot be bound, or one of these codes:
+ * - -EINVAL: the address cannot be parsed.
+ * - -ENXIO: the host name is not known.
+ * - -EREMOTEIO: no name server answers.
+ * Outgoing connections fail with the same codes. base/io/error.h has the texts. */
 MUST_USE static inline int io_listen(struct reactor *r, const char *address,
                                      void (*on_accept)(struct listener *, struct conn *),
                                      void *user, struct listener **ret)
@@ -323,17 +342,17 @@ static inline void listener_close(struct listener *l)
     l->reactor->io->listener_close(l);
 }
 
-/* Begins to connect; on_open or on_closed follows. Of a host with several addresses the next is
- * tried when one refuses or is silent for half a second. -errno only when the address can't be
- * parsed, or resources are gone. */
+/* Starts to connect. on_open or on_closed follows. If the host has several addresses, the next
+ * address is tried after a refusal or half a second of silence. Returns -errno only if the address
+ * cannot be parsed or resources are exhausted. */
 MUST_USE static inline int io_connect(struct reactor *r, const char *address,
                                       const struct conn_handler *h, void *user, struct conn **ret)
 {
     return r->io->connect(r, address, h, user, ret);
 }
 
-/* Queues bytes, in order. Takes its own references, which may last until the other side has the
- * bytes: beyond on_closed, too. Never fails: errors come as on_closed. */
+/* Queues bytes for sending, in order. It takes its own buffer references and may keep them until
+ * the peer has the bytes, even after on_closed. The call never fails: on_closed reports errors. */
 static inline void conn_send(struct conn *c, const struct segment *segs, unsigned n)
 {
     for (unsigned i = 0; i < n; i++)
@@ -341,15 +360,15 @@ static inline void conn_send(struct conn *c, const struct segment *segs, unsigne
     c->reactor->io->conn_send(c, segs, n);
 }
 
-/* The next len > 0 bytes of the stream go to ptr, which stays valid until on_filled or on_closed.
- * Call it from on_data or on_filled. */
+/* Receives the next len > 0 bytes of the stream into ptr, which must stay valid until on_filled or
+ * on_closed. Call it from on_data or on_filled. */
 static inline void conn_recv_into(struct conn *c, void *ptr, size_t len)
 {
     c->reactor->io->conn_recv_into(c, ptr, len);
 }
 
-/* While paused no on_data and no on_filled is called. Unpausing presents what is left in the
- * window, in a later callback. */
+/* Pauses or resumes receiving. While paused, neither on_data nor on_filled is called. After
+ * resuming, a later callback presents the bytes that remain in the window. */
 static inline void conn_recv_pause(struct conn *c, bool on)
 {
     c->reactor->io->conn_recv_pause(c, on);
@@ -360,8 +379,8 @@ static inline size_t conn_unsent(const struct conn *c)
     return c->reactor->io->conn_unsent(c);
 }
 
-/* Whether the other side has hung up, as far as this host knows: also when bytes from before that
- * are still to come. */
+/* Returns true if this host knows that the peer has hung up, even if bytes that the peer sent
+ * earlier are still to be delivered. */
 static inline bool conn_has_ended(const struct conn *c)
 {
     return c->reactor->io->conn_has_ended(c);
@@ -372,43 +391,47 @@ static inline void conn_set_low_water(struct conn *c, size_t bytes)
     c->reactor->io->conn_set_low_water(c, bytes);
 }
 
-/* Drops the connection with what is unsent; on_closed(-ECANCELED) follows in a later turn, nothing
- * else does. */
+/* Closes the connection and drops its unsent bytes. The only further callback is
+ * on_closed(-ECANCELED), in a later iteration. */
 static inline void conn_close(struct conn *c)
 {
     c->reactor->io->conn_close(c);
 }
 
-/* Sends what is queued, then closes (on_closed(-ECANCELED), or the error); receives nothing more.
- */
+/* Stops receiving, sends the queued bytes and then closes the connection. on_closed follows with
+ * -ECANCELED, or with the error if one occurs. */
 static inline void conn_finish(struct conn *c)
 {
     c->reactor->io->conn_finish(c);
 }
 
-/* From here on the stream is TLS, both ways (docs/guide/tls.md); what was queued before goes out as
- * it is. Of a new connection: called in on_accept, or behind io_connect() (on_open comes before the
- * handshake; what is queued waits for it). Of one that talks already: called in on_data; the bytes
- * after those consumed are the handshake's. The simulator has none of this. */
+/* Switches both directions to TLS (docs/guide/tls.md). Bytes that were queued before this call are
+ * sent in plain text. The simulator does not implement TLS.
+ *
+ * For a new connection, call it in on_accept or right after io_connect(). on_open comes before the
+ * handshake, and newly queued bytes wait for the handshake. For a connection that is already in
+ * use, call it in on_data. The bytes after the consumed ones then belong to the handshake. */
 static inline void conn_start_tls(struct conn *c, struct tls *t)
 {
     c->reactor->io->conn_start_tls(c, t);
 }
 
-/* Gives the connection to another reactor of the process (docs/internals/threads.md section 2);
- * called in on_data or at a time when all that conn_recv_into() asked for is there. From this call
- * on the connection is nobody's: no callback comes, and none of the calls above may be made. In
- * to's loop fn(c) is called then, once, also when the connection broke on its way (on_closed
- * follows then); it sets c->handler and c->user, as on_accept does. Bytes that were not consumed
- * are presented there, those not sent yet are sent from there. A reactor that ends meanwhile drops
- * it, and fn is not called. */
+/* Moves the connection to another reactor of this process. Call it in on_data, or when no
+ * conn_recv_into() is outstanding. See
+ * docs/internals/threads.md#2-messages-and-connection-migration.
+ *
+ * During the move, no callback runs and none of the functions above may be called on c. Then fn(c)
+ * is called once in the loop of `to`. It must set c->handler and c->user, as on_accept does. If the
+ * connection broke during the move, fn is still called and on_closed follows. The new reactor
+ * presents the unconsumed bytes and sends the unsent bytes. A reactor that ends during the move
+ * drops the connection without calling fn. */
 static inline void conn_move(struct conn *c, struct reactor *to, void (*fn)(struct conn *c))
 {
     c->reactor->io->conn_move(c, to, fn);
 }
 
-/* Called in from's loop: m->fn(m) is called in to's, another reactor of the same process. Messages
- * between two arrive in the order in which they were posted. */
+/* Makes `to`, another reactor of this process, call m->fn(m) in its loop. Call it in the loop of
+ * `from`. Messages between two reactors arrive in the order in which they were posted. */
 static inline void reactor_post(struct reactor *from, struct reactor *to, struct reactor_msg *m)
 {
     from->io->post(from, to, m);

@@ -2,9 +2,11 @@
 #include "base/io/spin.h"
 
 #define WINDOW_MIN_NS 1000u
-#define SLICE_NS NS_PER_MS   /* who keeps a processor so long is not just answering a request */
-#define REST_FACTOR 16u      /* times what was lost ... */
-#define REST_MAX_NS NS_PER_S /* ... which may have been a SIGSTOP */
+/* A thread that keeps the processor this long is doing more than answering a request. */
+#define SLICE_NS NS_PER_MS
+#define REST_FACTOR 16u /* Polling pauses for this multiple of the lost time. */
+/* The longest pause. A limit is needed because a SIGSTOP may have caused the lost time. */
+#define REST_MAX_NS NS_PER_S
 
 uint64_t spin_window_ns(const struct spin *s, uint64_t now)
 {

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A binary heap of timers by (time, order of setting).
+/* A binary heap of timers, ordered by time and then by the order in which they were set.
  *
- * What always holds: slots[t->heap_index].timer == t for every timer that is set, and no slot fires
- * before its parent. */
+ * Invariants:
+ * - slots[t->heap_index].timer == t for every timer that is set.
+ * - No slot fires before its parent. */
 #include "base/io/timer.h"
 
 #include <stdio.h>
@@ -32,7 +33,7 @@ static void put(struct timer_heap *h, uint32_t i, struct timer_slot s)
     s.timer->heap_index = i;
 }
 
-/* Finds the place of s, beginning with the free place i. */
+/* Moves s to its position in the heap, starting from the vacant index i. */
 static void sift(struct timer_heap *h, uint32_t i, struct timer_slot s)
 {
     for (; i > 1 && before(&s, &h->slots[i / 2]); i /= 2)

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Messages to bytes and back: frames, and the table of all messages. Encode and decode of each
- * stand side by side, in files by groups of messages (base/proto/codec.h).
+/* Encodes and decodes frames, using the table of all messages. Each message's encoder and decoder
+ * stand side by side in the file for its group of messages (base/proto/codec.h).
  *
- * What always holds: a body that wire_decode lets through has been checked in every field, so that
- * nothing behind it checks lengths, counts, ranges or reserved bytes again. Encoding is canonical:
- * reserved bytes and what follows a name's end are zero. What a caller hands to wire_encode is
- * trusted, and a bad length there is an assertion. */
+ * Invariants:
+ * - wire_decode() checks every field of a body. Later code does not check lengths, counts, ranges
+ *   or reserved bytes again.
+ * - The encoding is canonical: reserved bytes and the bytes after a name's end are zero.
+ * - wire_encode() trusts its input. A bad length fails an assertion. */
 #include "base/util/crc32c.h"
 #include "base/proto/wire.h"
 #include "base/proto/codec.h"
@@ -29,7 +30,7 @@ static const char *decode_empty(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* ---- session ---- */
+/* ---- connection setup ---- */
 
 static size_t wire_encode_hello(const struct msg *m, uint8_t *to)
 {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the codec's files share. base/proto/codec.c has the table of all messages and their frames,
- * base/proto/codec_common.c what several messages have; the messages themselves are in the others,
- * by groups. */
+/* Internal header of the codecs. codec.c has the frames and the table of all messages, and
+ * codec_common.c has the parts that several messages share. Each other codec_ file implements one
+ * group of messages. */
 #ifndef QBD_BASE_PROTO_CODEC_H
 #define QBD_BASE_PROTO_CODEC_H
 
@@ -16,9 +16,9 @@ struct body {
     uint64_t group;
 };
 
-/* ---- base/proto/codec_common.c: checks and decoders return NULL or what is wrong ---- */
+/* ---- codec_common.c: checks and decoders return NULL or a description of the error ---- */
 
-/* Of `size` bytes, zero from the name's end on. */
+/* Writes a name into a field of `size` bytes and pads it with zeroes. */
 void wire_encode_name(char *to, const char *name, size_t size);
 MUST_USE const char *wire_decode_text(char *to, const char *from, size_t size);
 MUST_USE const char *wire_decode_name(char *to, const char *from, size_t size);
@@ -26,24 +26,28 @@ struct credits wire_encode_credits(const struct credits *c);
 MUST_USE const char *wire_check_credits(const struct credits *c);
 void wire_encode_membership(uint8_t *to, const struct membership *m);
 bool wire_range_valid(uint64_t block, uint64_t nblocks);
-/* Runs cover (base, end] without a gap; LOST slots lie in that range, ascending. Their bytes are
- * the two lists. */
+/* Checks that the runs cover (base, end] without gaps, and that the LOST slots are ascending and
+ * inside that range. wire_encode_runs() writes the two lists one after the other. */
 MUST_USE const char *wire_check_runs(uint64_t base, const struct run *runs, uint32_t n_runs,
                                      const uint64_t *lost, uint32_t n_lost);
 size_t wire_encode_runs(uint8_t *to, uint64_t base, const struct run *runs, uint32_t n_runs,
                         const uint64_t *lost, uint32_t n_lost);
-/* The entry that the body ends with, from off on: of the frame's group, and its payload is the
- * frame's payload. When all is well the caller gets a reference. */
+/* Decodes the entry that fills the body from byte offset off to its end. The entry must belong to
+ * the frame's group, and its payload length must equal the frame's. On success, the caller owns one
+ * reference to *ret. */
 MUST_USE const char *wire_decode_entry(const struct body *b, size_t off, struct entry **ret);
 size_t wire_encode_entry(uint8_t *to, const struct msg *m, const struct entry *e);
 
-/* ---- messages: encoders return the body's length, decoders NULL or what is wrong ---- */
+/* ---- messages ----
+ *
+ * Encoders return the body's length in bytes. Decoders return NULL or a description of the
+ * error. */
 
 #define WIRE_CODEC(what)                                         \
     size_t wire_encode_##what(const struct msg *m, uint8_t *to); \
     MUST_USE const char *wire_decode_##what(const struct body *b, struct msg *m)
 
-/* base/proto/codec_consensus.c; holder: of QUERY_ACK and NACK */
+/* base/proto/codec_consensus.c. `holder` is the body of QUERY_ACK and NACK. */
 WIRE_CODEC(holder);
 WIRE_CODEC(prepare);
 WIRE_CODEC(promise);
@@ -66,7 +70,7 @@ WIRE_CODEC(catchup);
 WIRE_CODEC(catchup_entry);
 WIRE_CODEC(catchup_end);
 
-/* base/proto/codec_report.c; probe: of PROBE and PROBE_ACK */
+/* base/proto/codec_report.c. `probe` is the body of PROBE and PROBE_ACK. */
 WIRE_CODEC(report);
 WIRE_CODEC(probe);
 

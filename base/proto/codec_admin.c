@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Messages of operators' tools: groups are made, the status is asked for, where a replica lives,
- * who is streamed to, who votes (docs/internals/resync.md section 6), how large a group is
- * (docs/guide/resize.md).
+/* Codecs for the operator's messages. They create groups, query the status, announce a replica's
+ * address, change the learners and voters (docs/internals/resync.md#6-membership), and resize a
+ * group (docs/guide/resize.md).
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in
- * every field. */
+ * Invariant: as in base/proto/codec.c, a decoder checks every field. */
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
 
@@ -62,7 +61,7 @@ const char *wire_decode_status_reply(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* ---- who lives where, who votes ---- */
+/* ---- addresses and membership ---- */
 
 size_t wire_encode_address(const struct msg *m, uint8_t *to)
 {

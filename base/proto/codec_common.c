@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Parts that several messages have: names, credits, memberships, the runs of a log, entries.
+/* Codecs for the parts that several messages share: names, credits, memberships, runs and entries.
  *
- * What always holds: as in base/proto/codec.c, what a decoder or check lets through needs no other.
- */
+ * Invariant: as in base/proto/codec.c, data that passes a decoder or a check needs no further
+ * check. */
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
 
@@ -14,8 +14,8 @@ void wire_encode_name(char *to, const char *name, size_t size)
     memset(to + n, 0, size - n);
 }
 
-/* What goes into log lines and status texts: it ends within its field, with nothing behind the end,
- * and begins no new line. */
+/* Texts go into log lines and the status. So a text must end within its field, be padded with
+ * zeroes and contain no control characters. */
 const char *wire_decode_text(char *to, const char *from, size_t size)
 {
     size_t n = strnlen(from, size);
@@ -28,7 +28,7 @@ const char *wire_decode_text(char *to, const char *from, size_t size)
     return NULL;
 }
 
-/* ... and is ASCII, as all names are. */
+/* A name follows the rules for a text and must also be ASCII. */
 const char *wire_decode_name(char *to, const char *from, size_t size)
 {
     for (size_t i = 0; i < size; i++)
@@ -93,8 +93,9 @@ const char *wire_decode_entry(const struct body *b, size_t off, struct entry **r
 {
     struct entry *e;
     size_t used;
-    /* Its bytes are here already, and dropping the connection for want of memory would only bring
-     * them again. Whoever reads the connection holds it back (conn_recv_pause) long before. */
+    /* Ignore the arena's limit. The bytes have already arrived, and closing the connection for lack
+     * of memory would only make the peer send them again. The connection's owner applies
+     * backpressure with conn_recv_pause() much earlier. */
     if (entry_decode_must(b->arena, b->p + off, b->len - off, &e, &used) < 0)
         return "a malformed entry";
     const char *why = NULL;

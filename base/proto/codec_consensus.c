@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Messages between a proposer and its acceptors (docs/internals/protocol.md), but for reads.
+/* Codecs for the messages between a proposer and its acceptors, except reads
+ * (docs/internals/protocol.md#messages).
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in
- * every field. Runs and LOST slots that it hands out are in order, and these within those. */
+ * Invariants:
+ * - As in base/proto/codec.c, a decoder checks every field.
+ * - Decoded runs and LOST slots are in ascending order, and the LOST slots lie within the runs. */
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
 
@@ -167,7 +169,7 @@ const char *wire_decode_value(const struct body *b, struct msg *m)
     if (why || entry_is_at(m->u.value.entry, &w->at))
         return why;
     entry_unref(m->u.value.entry);
-    return "a VALUE of another place than it says"; /* values are named by (slot, e) */
+    return "a VALUE of another place than it says"; /* (slot, e) identifies a value */
 }
 
 size_t wire_encode_open(const struct msg *m, uint8_t *to)

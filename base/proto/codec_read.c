@@ -1,9 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Messages that fetch what is known to be committed: reads of blocks, what is allocated, and
- * catch-up between replicas.
+/* Codecs for the messages that fetch committed data: reads, block status and catch-up.
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in
- * every field. */
+ * Invariant: as in base/proto/codec.c, a decoder checks every field. */
 #include "base/util/crc32c.h"
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
@@ -43,8 +41,9 @@ const char *wire_decode_read(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* Bytes of payload: the blocks that the zero map does not name. UINT32_MAX when the map names
- * blocks outside the range or one with a CRC that zeroes don't have. */
+/* Returns the payload's size in bytes, which covers the blocks that are not in the zero map.
+ * Returns UINT32_MAX if the map marks a block outside the range, or a block whose CRC is not that
+ * of zeroes. */
 static uint32_t data_payload_bytes(const uint64_t zero[WIRE_ZERO_WORDS], const uint32_t *crc,
                                    uint32_t nblocks)
 {
@@ -107,9 +106,9 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* ---- spans ---- */
+/* ---- block status ---- */
 
-/* None is empty, neighbours differ, and a hole reads as zeroes. */
+/* Checks that no extent is empty, adjacent extents differ, and every hole reads as zeroes. */
 static bool extents_are_valid(uint64_t block, const struct status_extent *extent, uint32_t n)
 {
     uint64_t nblocks = 0;

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Messages by which replicas copy from and repair each other (docs/internals/resync.md): listings
- * of regions, verdicts on chunks, images of blocks.
+/* Codecs for the messages of resync and repair (docs/internals/resync.md): region listings, chunk
+ * deltas, blocks and log histories.
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in
- * every field; an answer that is not SOURCE_OK carries its status and its subject, and nothing
- * else. */
+ * Invariants:
+ * - As in base/proto/codec.c, a decoder checks every field.
+ * - A reply other than SOURCE_OK carries only its status and the fields that identify the
+ *   request. */
 #include "base/util/crc32c.h"
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
@@ -81,7 +82,7 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* ---- verdicts ---- */
+/* ---- deltas ---- */
 
 size_t wire_encode_chunks(const struct msg *m, uint8_t *to)
 {
@@ -136,7 +137,7 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* ---- images ---- */
+/* ---- blocks ---- */
 
 size_t wire_encode_blocks(const struct msg *m, uint8_t *to)
 {
@@ -160,8 +161,9 @@ const char *wire_decode_blocks(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* Bytes of payload: the blocks that no map names. UINT32_MAX when a map names blocks outside of the
- * range, two maps the same, or a CRC is not that of its map. */
+/* Returns the payload's size in bytes, which covers the blocks that are in no bitmap. Returns
+ * UINT32_MAX if a bitmap marks a block outside the range, two bitmaps mark the same block, or a
+ * marked block has the wrong CRC for its bitmap. */
 static uint32_t blocks_payload_bytes(const uint64_t *zero, const uint64_t *bad,
                                      const uint64_t *lost, const uint32_t *crc, uint32_t nblocks)
 {

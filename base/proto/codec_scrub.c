@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Messages of the scrub (docs/internals/resync.md section 9): digests of chunks, checksums of one
- * chunk's blocks, an operator's wish for a pass.
+/* Codecs for the scrub messages (docs/internals/resync.md#9-scrub): chunk digests, the checksums of
+ * one chunk's blocks, and the operator's request for a pass.
  *
- * What always holds: as in base/proto/codec.c, what a decoder lets through has been checked in
- * every field; an answer that is not SOURCE_OK carries its status and its subject, and nothing
- * else; a chunk that is not comparable has no digest. */
+ * Invariants:
+ * - As in base/proto/codec.c, a decoder checks every field.
+ * - A reply other than SOURCE_OK carries only its status and the fields that identify the request.
+ * - A chunk that is not comparable has no digest. */
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
 

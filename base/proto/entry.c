@@ -1,16 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Entries: making them, checking them, and their encoded form, which the wire and the WAL share.
+/* Creates, verifies, encodes and decodes entries. The wire and the WAL use the same encoding.
  *
- * What always holds: an entry's struct stands at the start of its meta buffer, with exactly the
- * CRCs of its blocks or its membership behind it; encode and decode are inverse to each other, and
- * decode takes nothing that encode would not write. */
+ * Invariants:
+ * - An entry's struct is at the start of its meta buffer, followed by exactly the CRCs of its
+ *   blocks or by its membership.
+ * - Encoding and decoding are inverses. The decoder accepts nothing that the encoder would not
+ *   write. */
 #include "base/proto/entry.h"
 
 #include <errno.h>
 
 #include "base/util/crc32c.h"
 
-/* What follows the fixed part, in memory and encoded. */
+/* Returns the number of bytes after the fixed part, both in memory and in the encoding. */
 static size_t tail_bytes(enum entry_kind kind, uint32_t nblocks)
 {
     switch (kind) {
@@ -26,7 +28,7 @@ static size_t tail_bytes(enum entry_kind kind, uint32_t nblocks)
     return 0;
 }
 
-/* The block range that an entry of this kind may have. */
+/* Returns true if an entry of this kind may have this block range. */
 static bool range_is_valid(unsigned kind, uint64_t block, uint32_t nblocks)
 {
     uint32_t max;
@@ -74,7 +76,7 @@ static size_t meta_bytes(enum entry_kind kind, uint32_t nblocks)
     return offsetof(struct entry, u) + tail_bytes(kind, nblocks);
 }
 
-/* Takes over meta's reference and payload's. */
+/* Takes over the references to meta and payload. */
 static struct entry *make(struct buf *meta, enum entry_kind kind, uint64_t block, uint32_t nblocks,
                           struct buf *payload, uint32_t payload_off)
 {
@@ -149,7 +151,7 @@ static bool format_is_valid(const struct entry_format *f)
 {
     struct uuid proposer;
     memcpy(proposer.b, f->e_proposer, sizeof proposer.b);
-    /* Slots start at 1, round 0 is no proposer's, and the zero id is nobody's. */
+    /* Slots and rounds start at 1, and no proposer has the zero ID. */
     return f->flags == 0 && f->reserved == 0 && f->slot >= 1 && f->e_round >= 1 &&
            f->e_round <= BALLOT_ROUND_MAX && !uuid_is_zero(&proposer) &&
            range_is_valid(f->kind, f->block, f->nblocks);

@@ -1,44 +1,45 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A log entry in memory: what a slot holds. Immutable once its slot is assigned, shared by
- * reference.
+/* A log entry in memory. An entry is shared by reference and is immutable once it has a slot.
  *
- * The struct lives at the start of its meta buffer, followed by the CRCs (WRITE) or the membership
- * (MEMBER); a WRITE's payload is a slice of another buffer. Entries are whole 4 KiB blocks with the
- * front end's CRCs (store.md §2): nobody behind it ever computes a block's checksum anew. */
+ * The struct is at the start of its meta buffer, followed by the CRCs (WRITE) or the membership
+ * (MEMBER). A WRITE's payload is a slice of another buffer and consists of whole 4 KiB blocks. The
+ * front end computes their CRCs, and no later stage replaces them
+ * (docs/internals/store.md#whole-blocks-and-checksums). */
 #ifndef QBD_BASE_PROTO_ENTRY_H
 #define QBD_BASE_PROTO_ENTRY_H
 
 #include "base/util/buf.h"
 
 enum entry_kind {
-    ENTRY_WRITE = 1,   /* nblocks blocks from block on, payload and CRCs */
-    ENTRY_TRIM = 2,    /* the range reads as zeroes; its space may be given back */
-    ENTRY_ZERO = 3,    /* the range reads as zeroes; its space stays allocated where it was */
-    ENTRY_SESSION = 4, /* a proposer's session start (P4): e.proposer is whose */
-    ENTRY_MEMBER = 5,  /* a membership (P9) */
+    ENTRY_WRITE = 1,   /* writes nblocks blocks starting at `block`; has a payload and CRCs */
+    ENTRY_TRIM = 2,    /* the range reads as zeroes; its space may be freed */
+    ENTRY_ZERO = 3,    /* the range reads as zeroes; allocated space stays allocated */
+    ENTRY_SESSION = 4, /* starts the session of the proposer e.proposer (P4) */
+    ENTRY_MEMBER = 5,  /* sets the membership (P9) */
 };
 
 struct entry {
-    struct buf *meta;    /* holds this struct; its reference count is the entry's */
-    struct buf *payload; /* WRITE: nblocks * BLOCK_SIZE bytes at payload_off (a multiple of 4 KiB in
-                            a 4 KiB-aligned buffer), else NULL */
+    struct buf *meta; /* contains this struct; its reference count is also the entry's */
+    /* For a WRITE, a 4 KiB-aligned buffer with nblocks * BLOCK_SIZE bytes at payload_off, which is
+     * a multiple of 4 KiB. NULL for other kinds. */
+    struct buf *payload;
     uint32_t payload_off;
-    uint32_t
-        nblocks;    /* WRITE: 1..ENTRY_MAX_BLOCKS; TRIM, ZERO: 1..ENTRY_MAX_RANGE_BLOCKS; else 0 */
+    /* 1..ENTRY_MAX_BLOCKS for WRITE, 1..ENTRY_MAX_RANGE_BLOCKS for TRIM and ZERO, otherwise 0. */
+    uint32_t nblocks;
     uint64_t block; /* first block's number in the group's address space */
     uint64_t group;
     uint64_t slot;
-    struct ballot e; /* of first proposal */
+    struct ballot e; /* the ballot under which the entry was first proposed */
     uint8_t kind;
     union {
-        uint32_t crc[ENTRY_MAX_BLOCKS]; /* WRITE: CRC32Cs; only nblocks of them are there */
+        uint32_t crc[ENTRY_MAX_BLOCKS]; /* WRITE: CRC32Cs; only nblocks of them are allocated */
         struct membership membership;   /* MEMBER */
     } u[];
 };
 
-/* One reference, NULL when the arena is at its limit. Sets kind, block, nblocks and zeroes the
- * rest. payload is adopted: its reference is the entry's from now on (on failure it stays the
- * caller's). */
+/* Returns a new entry with one reference, or NULL if the arena is at its limit. Fields without an
+ * argument are zero. On success, the entry takes over the caller's reference to payload. On
+ * failure, the caller keeps that reference. */
 MUST_USE struct entry *entry_new(struct arena *a, enum entry_kind kind, uint64_t block,
                                  uint32_t nblocks, struct buf *payload, uint32_t payload_off);
 
@@ -48,7 +49,8 @@ static inline struct entry *entry_ref(struct entry *e)
     return e;
 }
 
-void entry_unref(struct entry *e); /* NULL is fine; drops the payload with the last reference */
+/* Drops a reference. The last reference also releases the payload. e may be NULL. */
+void entry_unref(struct entry *e);
 
 static inline uint32_t *entry_crcs(struct entry *e)
 {
@@ -65,14 +67,15 @@ static inline uint32_t entry_payload_bytes(const struct entry *e)
     return e->kind == ENTRY_WRITE ? e->nblocks * BLOCK_SIZE : 0;
 }
 
-/* The payload against the CRCs. Returns the first bad block's index, or -1. */
+/* Verifies the payload against the CRCs. Returns the index of the first bad block, or -1. */
 MUST_USE int entry_verify(const struct entry *e);
 
-/* Counts in range, identities non-zero and distinct, and everything unused zero. */
+/* Returns true if the counts are in range, the identities are non-zero and distinct, and all unused
+ * elements are zero. */
 MUST_USE bool membership_is_valid(const struct membership *m);
 
-/* The fixed form of an entry on the wire and in the WAL (docs/internals/formats.md). CRCs or the
- * membership follow it. */
+/* The fixed part of an encoded entry, on the wire and in the WAL
+ * (docs/internals/formats.md#common-parts). The CRCs or the membership follow it. */
 struct entry_format {
     uint64_t group;
     uint64_t slot;
@@ -86,15 +89,17 @@ struct entry_format {
 };
 static_assert(sizeof(struct entry_format) == 56, "entry_format has no padding");
 
-/* Bytes of the encoded form: entry_format and what follows it (always a multiple of 4). */
+/* Returns the encoded size in bytes: struct entry_format plus the CRCs or the membership. The size
+ * is always a multiple of 4. */
 size_t entry_encoded_bytes(const struct entry *e);
 void entry_encode(const struct entry *e, uint8_t *to);
-/* Validates everything (kind, ranges, lengths; a slot and a ballot that an entry can have). On
- * success *ret is a new entry without payload (set ret->payload, adopting the reference), and
- * *ret_used the bytes taken. -EBADMSG: malformed; -ENOMEM: arena at its limit. */
+/* Decodes an entry and validates its kind, range, lengths, slot and ballot. On success, it returns
+ * 0, *ret is a new entry and *ret_used is the number of bytes consumed. The entry has no payload
+ * yet: the caller sets its payload field and thereby gives it a reference. Returns -EBADMSG for
+ * malformed input, and -ENOMEM if the arena is at its limit. */
 MUST_USE int entry_decode(struct arena *a, const uint8_t *from, size_t len, struct entry **ret,
                           size_t *ret_used);
-/* The same beyond the arena's limit (buf_alloc_must). */
+/* Like entry_decode(), but ignores the arena's limit, as buf_alloc_must() does. */
 MUST_USE int entry_decode_must(struct arena *a, const uint8_t *from, size_t len, struct entry **ret,
                                size_t *ret_used);
 

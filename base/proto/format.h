@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The bodies of frames, byte by byte (docs/internals/formats.md "Wire"): base/proto/codec.c alone
- * includes this.
+/* The byte layout of frame bodies (docs/internals/formats.md#wire). Only the wire code and its
+ * tests include this header.
  *
- * A body is one of these structs; where noted, arrays or an encoded entry follow it directly.
- * Reserved bytes are zero. Bodies begin at a multiple of 8 bytes in the receiver's memory, and
- * every array's offset is a multiple of its element's alignment, so that a decoded message can
- * point into the body. QUERY, RELEASE and STATUS have no body; STATUS_REPLY's is JSON text. */
+ * A body is one of these structs. Where noted, arrays or an encoded entry follow it directly.
+ * Reserved bytes are zero. In the receiver's memory, a body is aligned to 8 bytes and every array
+ * is aligned for its elements, so a decoded message can point into the body. QUERY, RELEASE, STATUS
+ * and RECOVER have no body. The body of STATUS_REPLY is JSON text. */
 #ifndef QBD_BASE_PROTO_FORMAT_H
 #define QBD_BASE_PROTO_FORMAT_H
 
@@ -35,7 +35,7 @@ struct wire_refused {
 };
 static_assert(sizeof(struct wire_refused) == 256, "wire_refused has no padding");
 
-/* QUERY_ACK and NACK */
+/* The body of QUERY_ACK and NACK. */
 struct wire_holder {
     struct ballot promised;
     struct uuid holder;
@@ -56,7 +56,7 @@ struct wire_prepare {
 };
 static_assert(sizeof(struct wire_prepare) == 80, "wire_prepare has no padding");
 
-/* followed by n_runs struct run, n_lost uint64_t, n_memberships struct membership */
+/* Followed by n_runs struct run, n_lost uint64_t and n_memberships struct membership. */
 struct wire_promise {
     uint64_t t_ns;
     uint64_t lease_ns;
@@ -86,7 +86,7 @@ struct wire_fetch {
 };
 static_assert(sizeof(struct wire_fetch) == 32, "wire_fetch has no padding");
 
-/* followed by the entry when found */
+/* Followed by the entry if `found` is set. */
 struct wire_value {
     struct log_pos at;
     uint32_t found;
@@ -108,7 +108,7 @@ struct wire_opened {
 };
 static_assert(sizeof(struct wire_opened) == 40, "wire_opened has no padding");
 
-/* followed by n_runs struct run, n_lost uint64_t */
+/* Followed by n_runs struct run and n_lost uint64_t. */
 struct wire_mismatch {
     struct log_pos base;
     struct log_pos commit;
@@ -117,7 +117,7 @@ struct wire_mismatch {
 };
 static_assert(sizeof(struct wire_mismatch) == 72, "wire_mismatch has no padding");
 
-/* followed by the entry */
+/* Followed by the entry. */
 struct wire_accept {
     uint64_t commit;
 };
@@ -155,7 +155,7 @@ struct wire_force {
 };
 static_assert(sizeof(struct wire_force) == 8, "wire_force has no padding");
 
-/* READ, CACHE and BLOCK_STATUS */
+/* The body of READ, CACHE and BLOCK_STATUS. */
 struct wire_read {
     uint64_t block;
     uint32_t nblocks;
@@ -164,7 +164,7 @@ struct wire_read {
 };
 static_assert(sizeof(struct wire_read) == 24, "wire_read has no padding");
 
-/* followed by nblocks uint32_t CRCs when the status is DATA_OK */
+/* Followed by nblocks uint32_t CRCs if the status is DATA_OK. */
 struct wire_data {
     uint32_t status;
     uint32_t nblocks;
@@ -174,7 +174,7 @@ struct wire_data {
 };
 static_assert(sizeof(struct wire_data) == 56, "wire_data has no padding");
 
-/* followed by n struct span */
+/* Followed by n struct status_extent. */
 struct wire_block_status_reply {
     uint32_t status;
     uint32_t n;
@@ -194,7 +194,7 @@ struct wire_catchup {
 };
 static_assert(sizeof(struct wire_catchup) == 40, "wire_catchup has no padding");
 
-/* CATCHUP_ENTRY: an entry and nothing before it */
+/* CATCHUP_ENTRY has no struct, because its body is just an encoded entry. */
 
 struct wire_catchup_end {
     uint32_t status;
@@ -209,7 +209,7 @@ struct wire_regions {
 };
 static_assert(sizeof(struct wire_regions) == 32, "wire_regions has no padding");
 
-/* followed by n struct listed_region */
+/* Followed by n struct listed_region. */
 struct wire_regions_reply {
     uint32_t status;
     uint32_t n;
@@ -232,7 +232,7 @@ struct wire_chunks {
 };
 static_assert(sizeof(struct wire_chunks) == 48, "wire_chunks has no padding");
 
-/* followed by REGION_CHUNKS uint64_t when the status is SOURCE_OK */
+/* Followed by REGION_CHUNKS uint64_t if the status is SOURCE_OK. */
 struct wire_chunks_reply {
     uint32_t status;
     uint32_t region;
@@ -249,7 +249,7 @@ struct wire_blocks {
 };
 static_assert(sizeof(struct wire_blocks) == 48, "wire_blocks has no padding");
 
-/* followed by nblocks uint32_t CRCs when the status is SOURCE_OK */
+/* Followed by nblocks uint32_t CRCs if the status is SOURCE_OK. */
 struct wire_blocks_reply {
     uint32_t status;
     uint32_t nblocks;
@@ -270,7 +270,7 @@ struct wire_digests {
 };
 static_assert(sizeof(struct wire_digests) == 8, "wire_digests has no padding");
 
-/* followed by REGION_CHUNKS struct chunk_digest when the status is SOURCE_OK */
+/* Followed by REGION_CHUNKS struct chunk_digest if the status is SOURCE_OK. */
 struct wire_digests_reply {
     uint32_t status;
     uint32_t region;
@@ -286,7 +286,7 @@ struct wire_crcs {
 };
 static_assert(sizeof(struct wire_crcs) == 8, "wire_crcs has no padding");
 
-/* followed by nblocks uint32_t CRCs */
+/* Followed by nblocks uint32_t CRCs. */
 struct wire_crcs_reply {
     uint32_t status;
     uint32_t nblocks;

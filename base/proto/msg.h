@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Messages between front ends, replicas and tools, in memory (protocol.md "Messages"; encoding:
- * base/proto/wire.h).
+/* The in-memory form of the messages between front ends, replicas and tools. See
+ * docs/internals/protocol.md#messages for their meaning and base/proto/wire.h for the encoding.
  *
- * Every message names its group, its sender's ballot and the identity that it is meant for.
- * Pointers in a received message point into the receiver's buffers and are valid during the call
- * that hands it over; pointers in one to be sent, until it was encoded. */
+ * Every message names its group, its sender's ballot and the identity of its intended receiver.
+ * Pointers in a received message point into the receiver's buffers and are valid only during the
+ * callback that delivers it. Pointers in an outgoing message must stay valid until it is
+ * encoded. */
 #ifndef QBD_BASE_PROTO_MSG_H
 #define QBD_BASE_PROTO_MSG_H
 
@@ -12,9 +13,9 @@
 #include "base/proto/report.h"
 
 enum msg_type {
-    /* session */
-    MSG_HELLO = 1, /* both sides' first */
-    MSG_REFUSED,   /* why the connection ends */
+    /* connection setup */
+    MSG_HELLO = 1, /* the first message of each side */
+    MSG_REFUSED,   /* gives the reason why the sender closes the connection */
     /* consensus: proposer -> acceptor, and the answers */
     MSG_QUERY = 16,
     MSG_QUERY_ACK,
@@ -35,8 +36,9 @@ enum msg_type {
     /* reads */
     MSG_READ = 48,
     MSG_DATA,
-    MSG_CACHE, /* as READ, but only to have the blocks in the replica's memory: answered by DATA
-                  without data */
+    /* Like READ, but only loads the blocks into the replica's memory. The reply is a DATA without a
+     * payload. */
+    MSG_CACHE,
     MSG_BLOCK_STATUS,
     MSG_BLOCK_STATUS_REPLY,
     /* health (docs/guide/health.md) */
@@ -57,26 +59,27 @@ enum msg_type {
     MSG_DIGESTS_REPLY,
     MSG_CRCS,
     MSG_CRCS_REPLY,
-    MSG_HISTORY, /* both the request and its answer: each carries the sender's committed history */
+    MSG_HISTORY, /* both the request and the reply; each carries the sender's committed history */
     /* operator */
     MSG_CREATE = 80,
     MSG_CREATED,
     MSG_STATUS,
     MSG_STATUS_REPLY,
-    MSG_ADDRESS, /* where an identity lives: for daemons whose configuration does not say */
-    MSG_MEMBERS, /* to the front end that holds the group */
+    MSG_ADDRESS, /* gives a replica's address to a daemon whose configuration lacks it */
+    MSG_MEMBERS, /* sent to the group's holder */
     MSG_DONE,    /* answers ADDRESS, MEMBERS and SCRUB */
-    MSG_SCRUB,   /* begin a pass of this group, or of all (group 0) */
-    MSG_RECOVER, /* the last resort: this replica's log becomes the group's, and it the only voter;
-                    ballot.proposer: any fresh id. Answered by DONE */
+    MSG_SCRUB,   /* starts a scrub pass of this group, or of all groups if the group is 0 */
+    /* The last resort: makes this replica the only voter and its log the group's log.
+     * ballot.proposer is any fresh ID. The reply is DONE. */
+    MSG_RECOVER,
 };
 
 enum members_verb {
-    MEMBERS_LEARN = 1,  /* stream to voter[0], which is no voter yet: a learner */
-    MEMBERS_FORGET = 2, /* no longer */
-    MEMBERS_CHANGE = 3, /* propose these voters; DONE when that is committed */
-    MEMBERS_GROW = 4,   /* likewise size_blocks alone, which is no less than now */
-    MEMBERS_SHRINK = 5, /* ... no more than now; what lies beyond is given up */
+    MEMBERS_LEARN = 1,  /* adds voter[0] as a learner: it receives the log but does not vote yet */
+    MEMBERS_FORGET = 2, /* removes the learner voter[0] */
+    MEMBERS_CHANGE = 3, /* proposes these voters; DONE follows when the change is committed */
+    MEMBERS_GROW = 4,   /* like CHANGE, but sets only size_blocks, to at least the current size */
+    MEMBERS_SHRINK = 5, /* like GROW, but to at most the current size; the rest is discarded */
 };
 
 #define DONE_TEXT_BYTES 240u
@@ -95,7 +98,7 @@ static_assert(sizeof(struct run) == 40, "run has no padding");
 
 /* The newest runs of a committed log, oldest first. They are kept after the log itself is trimmed,
  * so that replicas can compare their logs. Slots and ballots rise strictly. There is a gap where a
- * copy skipped slots. The layout is fixed: it is used on the wire and on disk. */
+ * resync skipped slots. The layout is fixed: it is used on the wire and on disk. */
 struct log_history {
     uint64_t n;
     struct run run[HISTORY_RUNS]; /* zero from n on */
@@ -116,24 +119,28 @@ static inline bool log_history_is_valid(const struct log_history *h)
     return true;
 }
 
-/* Front ends and replicas note when a write came and went if its slot is a multiple of this: the
- * same ones at both ends. */
+/* Front ends and replicas record the timing of each write whose slot is a multiple of this number,
+ * so both ends sample the same writes. */
 #define TRACE_EVERY 64u
-#define TRACE_KEPT 64u /* such samples that a daemon keeps */
-#define TRACE_TOLD 8u  /* ... and tells of in its status, the newest ones */
+#define TRACE_KEPT 64u /* the number of samples that a daemon keeps */
+#define TRACE_TOLD 8u  /* the number of newest samples that its status reports */
 
-/* A replica keeps READs of so many blocks in its page cache. Longer ones are a stream's, which the
- * disk gives as fast as memory is copied, and which would drive out what is asked for again. */
+/* A replica keeps READs of up to this many blocks in its page cache. Longer READs belong to
+ * sequential streams. The disk delivers those as fast as memcpy, and caching them would evict data
+ * that is read repeatedly. */
 #define READ_CACHED_MAX_BLOCKS 16u
 
 #define RUNS_MAX 1024u
-#define LOST_MAX 4096u /* LOST slots that an acceptor may hold; with more it does not vote */
+#define LOST_MAX 4096u /* an acceptor with more LOST slots than this does not vote */
 
 struct credits {
-    uint64_t slabs; /* the group's part of free − reserved − pending-free − reserve: what new writes
-                       may use */
-    uint64_t slot_limit; /* the highest slot that there is log room for */
-    uint8_t growing; /* 1: more slabs are being made, or can be: wait instead of answering ENOSPC */
+    /* The number of slabs that new writes may use. It is the group's share of the free slabs, after
+     * subtracting reserved slabs, slabs pending free and the reserve. */
+    uint64_t slabs;
+    uint64_t slot_limit; /* the highest slot for which the log has room */
+    /* 1 if more slabs are being created or can be. Writes then wait instead of failing with
+     * ENOSPC. */
+    uint8_t growing;
     uint8_t reserved[7];
 };
 static_assert(sizeof(struct credits) == 24, "credits has no padding");
@@ -141,17 +148,18 @@ static_assert(sizeof(struct credits) == 24, "credits has no padding");
 enum data_status {
     DATA_OK = 0,
     DATA_BEHIND = 1, /* the replica has not matched the watermark under this ballot */
-    DATA_BAD = 2,    /* a block is damaged here; ask another replica (a repair has begun) */
-    DATA_CACHED = 4, /* answers CACHE: they are at hand */
+    DATA_BAD = 2,    /* a block is damaged and its repair has begun; ask another replica */
+    DATA_CACHED = 4, /* the reply to CACHE: the blocks are in memory */
 };
 
-/* What a replica knows of consecutive blocks without reading them. ZERO is true as a READ's zeroes
- * are. No flag: data, or it does not know. */
+/* The block status of consecutive blocks, as a replica knows it without reading them. ZERO is as
+ * reliable as zeroes returned by a READ. Without flags, the blocks hold data or their status is
+ * undetermined. */
 enum status_extent_flag {
-    STATUS_EXTENT_HOLE = 1, /* no room is taken for them; only together with ZERO */
-    STATUS_EXTENT_ZERO = 2, /* they read as zeroes */
+    STATUS_EXTENT_HOLE = 1, /* the blocks are not allocated; valid only together with ZERO */
+    STATUS_EXTENT_ZERO = 2, /* the blocks read as zeroes */
 };
-#define STATUS_EXTENTS_PER_MESSAGE 4096u /* of one answer */
+#define STATUS_EXTENTS_PER_MESSAGE 4096u /* the maximum in one reply */
 
 struct status_extent {
     uint32_t nblocks;
@@ -161,48 +169,51 @@ static_assert(sizeof(struct status_extent) == 8, "span has no padding");
 
 enum catchup_status {
     CATCHUP_OK = 0,
-    CATCHUP_TOO_OLD = 1,   /* the donor's log no longer reaches back to `from`: needs resync, unless
-                              `through` is held */
-    CATCHUP_UNMATCHED = 2, /* `from` is above the donor's commit, or not its entry */
+    /* The source's log no longer reaches back to `from`. The requester needs a resync, unless its
+     * own log contains the entry at `through`. */
+    CATCHUP_TOO_OLD = 1,
+    /* `from` is above the source's commit, or the source has a different entry in that slot. */
+    CATCHUP_UNMATCHED = 2,
 };
 
-/* Answers of a replica that is asked for what stands in its store (docs/internals/resync.md). */
+/* The status of a replica's reply to a request for its stored data (docs/internals/resync.md). */
 enum source_status {
     SOURCE_OK = 0,
-    SOURCE_BEHIND = 1,     /* it has not applied what the request names; it catches up */
-    SOURCE_INCOMPLETE = 2, /* it needs a resync itself */
-    SOURCE_BUSY = 3,       /* not now: ask again, or somebody else */
+    SOURCE_BEHIND = 1, /* the source has not applied the requested position and is catching up */
+    SOURCE_INCOMPLETE = 2, /* the source needs a resync itself */
+    SOURCE_BUSY = 3,       /* try again later, or ask another replica */
 };
 
-/* A region (64 MiB of a group's addresses) as a donor lists it. */
+/* A region (64 MiB of a group's addresses) in a source's listing. */
 struct listed_region {
     uint32_t region;
-    uint32_t present;    /* bit per leaf (2 MiB): there is something */
-    uint64_t changed_at; /* no slot above this, up to the donor's position, touched the region */
+    uint32_t present;    /* one bit for each leaf (2 MiB) that exists */
+    uint64_t changed_at; /* no later slot, up to the source's position, touched the region */
 };
 static_assert(sizeof(struct listed_region) == 16, "listed_region has no padding");
 
-/* What a replica tells of a chunk (1 MiB) for comparison: it was the same at every slot from
- * changed_at to the slot applied then. */
+/* The summary of a chunk (1 MiB) that replicas compare. The chunk had the same contents at every
+ * slot from changed_at to the reply's applied slot. */
 struct chunk_digest {
     uint64_t changed_at;
-    uint64_t digest; /* of the checksums of its blocks */
+    uint64_t digest; /* a hash of the checksums of the chunk's blocks */
 };
 static_assert(sizeof(struct chunk_digest) == 16, "chunk_digest has no padding");
 
 #define REGIONS_PER_MESSAGE 4096u
 #define REGION_CHUNKS 64u /* 1 MiB each */
 
-/* of a replica: its groups live apart. A connection is for one of them at a time, and answers to
- * what was asked before for another are lost */
+/* A HELLO feature: the sender is a replica with several shards. A connection to it serves one group
+ * at a time. Switching to another group loses the outstanding replies for the previous group. */
 #define HELLO_SHARDS UINT64_C(1)
 
 struct msg {
     uint16_t type;
-    uint64_t cookie; /* answers echo the request's */
+    uint64_t cookie; /* a reply echoes the request's cookie */
     uint64_t group;
-    struct uuid
-        target; /* the identity this message is for; a receiver of another identity refuses it */
+    /* The identity of the intended receiver. A receiver with another identity refuses the
+     * message. */
+    struct uuid target;
     struct ballot ballot;
     union {
         struct {
@@ -216,37 +227,41 @@ struct msg {
         struct {
             char reason[256];
         } refused;
-        /* QUERY_ACK and NACK. In a NACK, unknown != 0 says that the group is not here; full != 0,
-         * of an OPEN: no slab is left for a stream. retired: as in promise. */
+        /* QUERY_ACK and NACK. In a NACK, unknown != 0 means that the replica has no such group. In
+         * a NACK to an OPEN, full != 0 means that no slab is left for a stream. `retired` is as in
+         * promise. */
         struct {
             struct ballot promised;
-            struct uuid holder; /* zero: free */
+            struct uuid holder; /* zero if there is no holder */
             uint64_t remaining_ns;
             uint32_t unknown;
             uint32_t full;
             uint32_t retired;
             uint32_t reserved;
             char holder_name[NAME_MAX_BYTES];
-            struct membership membership; /* the committed one; n_voters 0: none is told */
+            /* The committed membership. n_voters is 0 if it is not reported. */
+            struct membership membership;
         } holder;
         struct {
-            uint64_t lease_ns; /* 0: no lease wanted */
+            uint64_t lease_ns; /* 0 requests no lease */
             uint64_t t_ns;     /* the sender's clock, echoed */
             char name[NAME_MAX_BYTES];
         } prepare;
         struct {
             uint64_t t_ns;
-            uint64_t lease_ns; /* granted from receipt on; 0: none */
+            uint64_t lease_ns; /* the lease granted, counted from receipt; 0 for none */
             struct log_pos base;
             struct log_pos commit;
             struct log_pos last;
             uint64_t size_blocks;
             struct credits credits;
-            uint32_t n_runs, n_lost,
-                n_memberships;     /* memberships: the committed one, then any uncommitted */
-            uint32_t needs_resync; /* 1: not complete; it promises but its log must not be selected
-                                      or counted as voter */
-            uint32_t retired; /* 1: it was a voter, and the committed membership has it no more */
+            /* `memberships` lists the committed membership first, then any uncommitted one. */
+            uint32_t n_runs, n_lost, n_memberships;
+            /* 1 if the replica's data is incomplete. It still promises, but the proposer must not
+             * select its log or count it as a voter. */
+            uint32_t needs_resync;
+            /* 1 if the replica was a voter and the committed membership no longer contains it. */
+            uint32_t retired;
             uint32_t reserved;
             const struct run *runs; /* slots > base.slot, ascending, without gaps */
             const uint64_t *lost;
@@ -259,17 +274,18 @@ struct msg {
             struct log_pos at;
             uint32_t found;
             uint32_t reserved;
-            struct entry *entry; /* when found */
+            struct entry *entry; /* set if `found` is 1 */
         } value;
         struct {
-            struct log_pos at; /* m and its ballot */
+            struct log_pos at; /* the slot m and its ballot */
             char name[NAME_MAX_BYTES];
         } open;
         struct {
             uint64_t m;
             struct credits credits;
-            uint32_t needs_resync; /* here and below: 1: not complete, so that nothing of it counts
-                                      (docs/internals/resync.md "Counting") */
+            /* 1 if the replica's data is incomplete, so that its replies do not count
+             * (docs/internals/resync.md#5-counting). The same applies in the messages below. */
+            uint32_t needs_resync;
             uint32_t reserved;
         } opened;
         struct {
@@ -287,18 +303,19 @@ struct msg {
         struct {
             uint64_t through;
             struct credits credits;
-            uint32_t needs_resync; /* 0 also says that what it acknowledges counts from now on */
+            uint32_t needs_resync; /* 0 also means that its acknowledgements count from now on */
             uint32_t reserved;
         } accepted;
         struct {
             uint64_t t_ns;
             uint64_t lease_ns;
-            struct log_pos commit; /* highest chosen, with its ballot: where a replica that is
-                                      behind has to get to */
+            /* The highest chosen slot and its ballot. A replica that is behind must catch up to
+             * this position. */
+            struct log_pos commit;
         } beat;
         struct {
             uint64_t t_ns;
-            uint64_t lease_ns; /* granted; 0: none */
+            uint64_t lease_ns; /* the lease granted; 0 for none */
             uint64_t commit;
             uint64_t applied;
             uint64_t last;
@@ -307,38 +324,41 @@ struct msg {
             uint32_t retired; /* as in promise */
         } beat_ack;
         struct {
-            uint64_t expiry_ns; /* how long from receipt Prepares of other proposers are refused
-                                   while `ballot.proposer` may break the lease */
+            /* For this long after receipt, the acceptor refuses PREPAREs of other proposers, and
+             * `ballot.proposer` may break the lease. */
+            uint64_t expiry_ns;
         } force;
         /* READ, CACHE and BLOCK_STATUS */
         struct {
             uint64_t block;
-            uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS; of BLOCK_STATUS, any */
-            uint32_t most;    /* BLOCK_STATUS: no more than so many are
-                                 wanted, 1..STATUS_EXTENTS_PER_MESSAGE; else 0 */
+            uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS; for BLOCK_STATUS, any value except 0 */
+            /* For BLOCK_STATUS, the maximum number of extents in the reply,
+             * 1..STATUS_EXTENTS_PER_MESSAGE. Otherwise 0. */
+            uint32_t most;
             uint64_t watermark;
         } read;
         struct {
             uint32_t status; /* enum data_status */
             uint32_t nblocks;
             uint64_t block;
-            uint64_t applied;     /* slot at which the image was taken */
-            const uint32_t *crc;  /* nblocks; CRC32C_ZERO_BLOCK for blocks in the zero map */
-            const uint64_t *zero; /* bitmap of ENTRY_MAX_BLOCKS bits: blocks that are zero and not
-                                     in the payload */
-            uint32_t payload_len; /* bytes of the blocks that are not zero, in order */
+            uint64_t applied;    /* the blocks are as of this slot */
+            const uint32_t *crc; /* nblocks CRCs; CRC32C_ZERO_BLOCK for blocks in the zero map */
+            /* A bitmap of ENTRY_MAX_BLOCKS bits. It marks the zero blocks, which the payload
+             * omits. */
+            const uint64_t *zero;
+            uint32_t payload_len; /* in bytes; the payload has the other blocks, in order */
         } data;
-        /* From the first block asked for on, without gaps; they may end before the range does, and
-         * not after it. */
+        /* The extents start at the first requested block and have no gaps. They may end before the
+         * end of the requested range, but never after it. */
         struct {
             uint32_t status; /* DATA_OK or DATA_BEHIND */
-            uint32_t n;      /* 0: not DATA_OK */
+            uint32_t n;      /* 0 unless the status is DATA_OK */
             uint64_t block;
-            uint64_t applied; /* each block is told as of this slot or a later one */
+            uint64_t applied; /* each block's status is as of this slot or a later slot */
             const struct status_extent *extent;
         } block_status;
         struct {
-            struct log_pos from; /* the requester's commit: it wants what follows */
+            struct log_pos from; /* the requester's commit; it asks for the entries after it */
             uint64_t max_bytes;
         } catchup;
         struct {
@@ -347,24 +367,27 @@ struct msg {
         struct {
             uint32_t status; /* enum catchup_status */
             uint32_t reserved;
-            struct log_pos through; /* last entry sent: committed; TOO_OLD: the donor's log begins
-                                       right above it */
-            struct log_pos commit;  /* the donor's */
+            /* The last entry sent, which is committed. For CATCHUP_TOO_OLD, the source's log begins
+             * right after this position. */
+            struct log_pos through;
+            struct log_pos commit; /* the source's commit */
         } catchup_end;
-        /* REGIONS, CHUNKS and BLOCKS ask a donor at `at` or later. Where its log holds that
-         * position its own commit rises to it: the requester vouches. */
+        /* REGIONS, CHUNKS and BLOCKS ask for the source's state at position `at` or later. The
+         * requester guarantees that `at` is committed, so a source whose log contains that position
+         * raises its own commit to it. */
         struct {
             struct log_pos at;
         } regions;
-        /* All of the donor's regions, in one turn: as many answers as it takes, of one position. */
+        /* Lists all of the source's regions in one iteration. The listing may take several replies,
+         * which all describe the same position. */
         struct {
-            uint32_t status; /* enum source_status; with anything but SOURCE_OK the rest is zero */
+            uint32_t status; /* enum source_status; unless SOURCE_OK, the other fields are zero */
             uint32_t n;
-            uint32_t more; /* 1: another answer follows, with regions above these */
+            uint32_t more; /* 1 if another reply follows, with higher regions */
             uint32_t reserved;
-            struct log_pos at; /* the donor's applied position: what this tells is as of then */
-            struct membership membership;       /* the committed one, then */
-            const struct listed_region *region; /* n, ascending */
+            struct log_pos at; /* the source's applied position, which the listing describes */
+            struct membership membership;       /* the committed membership at that position */
+            const struct listed_region *region; /* n regions in ascending order */
         } regions_reply;
         struct {
             struct log_pos at;
@@ -376,9 +399,10 @@ struct msg {
             uint32_t status; /* enum source_status */
             uint32_t region;
             struct log_pos at;
-            uint64_t changed; /* a bit per chunk: some slot above `since` may have touched it, or
-                                 its leaf is not there */
-            const uint64_t *changed_at; /* REGION_CHUNKS; NULL when not SOURCE_OK */
+            /* One bit for each chunk. It is set if a slot above `since` may have touched the chunk,
+             * or if the chunk's leaf does not exist. */
+            uint64_t changed;
+            const uint64_t *changed_at; /* REGION_CHUNKS slots; NULL unless SOURCE_OK */
         } chunks_reply;
         struct {
             struct log_pos at;
@@ -390,18 +414,19 @@ struct msg {
             uint32_t status; /* enum source_status */
             uint32_t nblocks;
             uint64_t block;
-            struct log_pos at;   /* the image's: every entry up to it and none above */
-            uint64_t changed_at; /* no slot above this, up to there, touched the chunks that the
-                                    image is of */
-            uint64_t wal_ns, wal_quiet_ns; /* how long a batch takes the donor's WAL now (0: it has
-                                              no clients), and when it has little to do */
-            const uint32_t
-                *crc; /* nblocks; NULL when not SOURCE_OK, as are the maps. CRC32C_ZERO_BLOCK for
-                         blocks in the zero map, 0 for bad and lost ones */
-            const uint64_t *zero; /* ENTRY_MAX_BLOCKS bits: not in the payload, as are bad and lost
-                                     ones. No block is in two maps */
-            const uint64_t *bad;  /* damaged there: ask another one */
-            const uint64_t *lost; /* no replica has it */
+            struct log_pos at;   /* the blocks reflect all entries up to here and no later entry */
+            uint64_t changed_at; /* no later slot, up to `at`, touched the chunks of these blocks */
+            /* The latency of a WAL batch at the source: now (0 if it has no clients), and when it
+             * is nearly idle. */
+            uint64_t wal_ns, wal_quiet_ns;
+            /* nblocks CRCs: CRC32C_ZERO_BLOCK for blocks in the zero map, and 0 for bad and lost
+             * blocks. This pointer and the bitmaps are NULL unless SOURCE_OK. */
+            const uint32_t *crc;
+            /* Three bitmaps of ENTRY_MAX_BLOCKS bits. The payload omits the blocks that they mark.
+             * No block is in more than one bitmap. */
+            const uint64_t *zero;
+            const uint64_t *bad;  /* damaged at the source; ask another replica */
+            const uint64_t *lost; /* unrecoverable: no replica has the block */
             uint32_t payload_len;
         } blocks_reply;
         struct {
@@ -409,33 +434,35 @@ struct msg {
             uint32_t reserved;
         } digests;
         struct {
-            uint32_t status; /* enum source_status; with anything but SOURCE_OK the rest is zero */
+            uint32_t status; /* enum source_status; unless SOURCE_OK, only `region` is also set */
             uint32_t region;
             uint64_t applied;
-            uint64_t comparable; /* a bit per chunk: nothing of it is bad, lost or unknown */
-            uint32_t next; /* the next region above this one that is there; UINT32_MAX: none */
+            uint64_t comparable; /* one bit for each chunk that has no bad, lost or stale block */
+            uint32_t next;       /* the next existing region above this one, or UINT32_MAX */
             uint32_t reserved;
-            const struct chunk_digest *chunk; /* REGION_CHUNKS; zeroes where not comparable */
+            const struct chunk_digest *chunk; /* REGION_CHUNKS digests; zero if not comparable */
         } digests_reply;
         struct {
-            uint64_t block; /* the first of a chunk */
+            uint64_t block; /* the first block of a chunk */
         } crcs;
         struct {
-            uint32_t status;  /* enum source_status; SOURCE_BUSY also: not comparable */
-            uint32_t nblocks; /* of the chunk */
+            /* enum source_status; also SOURCE_BUSY if the chunk is not comparable */
+            uint32_t status;
+            uint32_t nblocks; /* the number of blocks in the chunk */
             uint64_t block;
-            uint64_t applied, changed_at; /* as of a chunk_digest */
-            const uint32_t *crc;          /* nblocks; CRC32C_ZERO_BLOCK for what reads as zero */
+            uint64_t applied, changed_at; /* see struct chunk_digest */
+            /* nblocks CRCs; CRC32C_ZERO_BLOCK for blocks that read as zeroes */
+            const uint32_t *crc;
         } crcs_reply;
         struct {
-            uint32_t outvoted; /* 1: the sender has stopped voting, because too many voters
-                                  contradict its log */
+            /* 1 if the sender has stopped voting because too many voters contradict its log. */
+            uint32_t outvoted;
             uint32_t reserved;
             const struct log_history *log;
         } history;
         struct {
             uint64_t size_blocks;
-            struct membership membership; /* slot 0 */
+            struct membership membership; /* its slot is 0 */
         } create;
         struct {
             int32_t error; /* 0 or an errno */
@@ -449,13 +476,13 @@ struct msg {
         struct {
             uint32_t verb; /* enum members_verb */
             uint32_t reserved;
-            struct membership
-                membership; /* slot: that of the committed one which this goes out from */
+            /* Its slot is that of the committed membership from which the change starts. */
+            struct membership membership;
         } members;
         struct {
             int32_t error; /* 0 or an errno */
             uint32_t reserved;
-            char text[DONE_TEXT_BYTES]; /* for people: what is wrong, and what to do */
+            char text[DONE_TEXT_BYTES]; /* for the operator: the problem and its remedy */
         } done;
         struct {
             uint32_t flags; /* SCRUB_AT_FULL_RATE */

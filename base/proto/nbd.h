@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The NBD protocol on the wire: constants and fixed messages, as doc/proto.md of
- * NetworkBlockDevice/nbd names them.
+/* The constants and fixed messages of the NBD protocol. The names and the quoted section titles
+ * come from doc/proto.md of NetworkBlockDevice/nbd.
  *
- * NBD is big-endian: every field here is as it stands on the wire; be16..be64 convert. Messages
- * arrive at any address and are copied into these structs before they are looked at. */
+ * All fields are big-endian, as on the wire. Convert them with htobe32(), be32toh() and the like.
+ * Messages can arrive at any alignment, so copy them into these structs before reading them. */
 #ifndef QBD_BASE_PROTO_NBD_H
 #define QBD_BASE_PROTO_NBD_H
 
@@ -19,7 +19,7 @@
 #define NBD_OPTION_MAGIC UINT64_C(0x49484156454f5054) /* "IHAVEOPT" */
 #define NBD_REPLY_MAGIC UINT64_C(0x0003e889045565a9)
 
-#define NBD_STRING_MAX 4096u /* "Conventions": a string MUST be no longer */
+#define NBD_STRING_MAX 4096u /* the maximum length of a string ("Conventions") */
 
 enum nbd_handshake_flag { NBD_FLAG_FIXED_NEWSTYLE = 1u << 0, NBD_FLAG_NO_ZEROES = 1u << 1 };
 enum nbd_client_flag { NBD_FLAG_C_FIXED_NEWSTYLE = 1u << 0, NBD_FLAG_C_NO_ZEROES = 1u << 1 };
@@ -123,8 +123,8 @@ struct nbd_info_block_size {
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_info_block_size) == 14, "NBD_INFO_BLOCK_SIZE: length MUST be 14");
 
-/* What this server advertises: the specification's defaults, so nobody is refused for not asking.
- */
+/* The size constraints that this server advertises. They are the specification's defaults, so the
+ * server need not refuse clients that do not ask for them. */
 #define NBD_BLOCK_MINIMUM 1u
 #define NBD_BLOCK_PREFERRED BLOCK_SIZE
 #define NBD_PAYLOAD_MAX (32u << 20)
@@ -173,13 +173,14 @@ enum nbd_command_flag {
 #define NBD_REPLY_TYPE_ERROR ((1u << 15) + 1)
 #define NBD_REPLY_TYPE_ERROR_OFFSET ((1u << 15) + 2)
 
-/* "Metadata querying": the only context here, and its status flags. */
+/* The only metadata context of this server, and its status flags ("Metadata querying"). */
 #define NBD_BASE_NAMESPACE "base:"
 #define NBD_BASE_ALLOCATION "base:allocation"
 #define NBD_BASE_ALLOCATION_ID 1u
 enum nbd_state_flag { NBD_STATE_HOLE = 1u << 0, NBD_STATE_ZERO = 1u << 1 };
 
-/* "Error values": the only eight. They are Linux's errno values, and stay these on any system. */
+/* The eight errors that NBD allows ("Error values"). They equal Linux's errno values and are the
+ * same on every system. */
 enum nbd_error {
     NBD_SUCCESS = 0,
     NBD_EPERM = 1,
@@ -192,9 +193,10 @@ enum nbd_error {
     NBD_ESHUTDOWN = 108,
 };
 
-/* Between front ends alone (docs/guide/failover.md, R4): an answer to a request that was not done,
- * and will be asked again; with this cookie, which no request has, it asks whether the client
- * lives. A FLUSH with this cookie says so. */
+/* An extension that only front ends use among themselves (docs/guide/failover.md, R4). NBD_EAGAIN
+ * answers a request that was not executed and that the standby will send again. With
+ * NBD_LIFE_COOKIE, which no ordinary request uses, it asks the standby whether its client is still
+ * alive. The standby confirms this with a FLUSH that has the same cookie. */
 #define NBD_EAGAIN 11u
 #define NBD_LIFE_COOKIE 0u
 
@@ -202,13 +204,14 @@ struct nbd_request_header {
     uint32_t magic;
     uint16_t flags;
     uint16_t type;
-    uint64_t cookie; /* opaque: never converted, never a key */
+    uint64_t cookie; /* opaque: never byte-swapped and never used as a key */
     uint64_t offset;
     uint32_t length;
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_request_header) == 28, "as on the wire");
 
-/* length: of the payload with PAYLOAD_LEN, else how much of the export the request is about */
+/* With NBD_CMD_FLAG_PAYLOAD_LEN, `length` is the payload's length. Otherwise it is the length of
+ * the affected range of the export. */
 struct nbd_extended_request {
     uint32_t magic;
     uint16_t flags;
@@ -219,7 +222,7 @@ struct nbd_extended_request {
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_extended_request) == 32, "as on the wire");
 
-/* BLOCK_STATUS's payload, with the one context that there is. */
+/* The payload of BLOCK_STATUS, with the only context that this server has. */
 struct nbd_status_payload {
     uint64_t length;
     uint32_t context;
@@ -247,12 +250,12 @@ struct nbd_extended_chunk {
     uint16_t flags;
     uint16_t type;
     uint64_t cookie;
-    uint64_t offset; /* the request's */
+    uint64_t offset; /* the offset of the request */
     uint64_t length;
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_extended_chunk) == 32, "as on the wire");
 
-/* What a chunk begins with, by its type. */
+/* The following structs begin a chunk's payload, depending on the chunk's type. */
 struct nbd_offset_data {
     uint64_t offset;
 } NBD_PACKED;
@@ -275,7 +278,7 @@ struct nbd_block_status {
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_block_status) == 4, "as on the wire");
 
-/* ... followed by these */
+/* An array of these follows struct nbd_block_status. */
 struct nbd_extent {
     uint32_t length;
     uint32_t status;

@@ -59,7 +59,7 @@ void pending_conn_left(struct pending_conns *s, struct pending_conn *x)
         timer_cancel(s->reactor, &s->timer);
 }
 
-/* ---- one too many ---- */
+/* ---- refusing a connection ---- */
 
 static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
 {

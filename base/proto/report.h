@@ -13,7 +13,7 @@
 #define REPORT_INTERVAL_NS NS_PER_S
 /* A request, a replica or a disk that makes no progress for this long is reported. */
 #define REPORT_STALL_NS (5 * NS_PER_S)
-/* A front end whose newest report is older than this is silent. */
+/* A front end counts as silent if its newest report is older than this. */
 #define REPORT_FRESH_NS (4 * NS_PER_S)
 /* A failed request is reported for this long. */
 #define REPORT_FAILURE_NS (10 * NS_PER_S)
@@ -25,10 +25,10 @@ static_assert(REPORT_STALL_NS + REPORT_FRESH_NS < 10 * NS_PER_S,
 #define PROBE_BYTES (10u << 10)
 
 enum report_role {
-    REPORT_SERVING = 1, /* it holds the volume, and a majority of the replicas renews its lease */
+    REPORT_SERVING = 1, /* the front end is the holder, and a majority renews its lease */
     REPORT_STANDBY,     /* another front end holds the volume */
-    REPORT_WAITING,     /* it wants to serve and cannot; `cause` says why */
-    REPORT_STOPPED,     /* it was told to stop, and this is its last report */
+    REPORT_WAITING,     /* the front end wants to serve but cannot; `cause` says why */
+    REPORT_STOPPED,     /* the front end was told to stop, and this is its last report */
 };
 
 /* A voter that does not keep up with the front end. */
@@ -38,25 +38,27 @@ struct report_stall {
     char reason[120];
 };
 
-/* Texts end with a NUL, are filled up with NULs and hold no control characters. */
+/* Each text is NUL-terminated, padded with NULs and free of control characters. */
 struct report {
-    uint64_t t_ns;       /* the sender's clock, by which the receiver measures the delay */
-    uint64_t waiting_ns; /* the age of the oldest request or handshake that is not answered; 0:
-                            there is none */
-    uint32_t role;       /* enum report_role */
-    uint32_t n_clients;  /* connected now; REPORT_STOPPED: connected when it was told to stop */
-    uint32_t error; /* the errno of the newest request that failed within REPORT_FAILURE_NS; 0: none
-                       did */
+    uint64_t t_ns; /* the sender's clock, by which the receiver measures the delay */
+    /* The age of the oldest unanswered request or handshake, or 0 if there is none. */
+    uint64_t waiting_ns;
+    uint32_t role;      /* enum report_role */
+    uint32_t n_clients; /* connected now; REPORT_STOPPED: connected when it was told to stop */
+    /* The errno of the newest request that failed within REPORT_FAILURE_NS, or 0. */
+    uint32_t error;
     uint32_t n_stalls;
-    char cause[196];       /* why requests wait or fail; empty when they do neither */
-    uint32_t accept_error; /* the errno that keeps new clients out, or 0; EUSERS: the front end's
-                              limit of connections is reached */
+    char cause[196]; /* why requests wait or fail; empty when they do neither */
+    /* The errno that keeps new clients out, or 0. EUSERS means that the front end has reached its
+     * connection limit. */
+    uint32_t accept_error;
     struct report_stall stall[MEMBERS_MAX];
 };
 static_assert(sizeof(struct report) == 232 + MEMBERS_MAX * 144, "report has no padding");
 
-/* Only so many bytes are sent, and only so many of a received report may be read. A short report
- * gets through a path that drops large packets, and can tell of it. */
+/* Returns the report's length in bytes. Only these bytes are sent, and only these bytes of a
+ * received report may be read. A short report can cross a path that drops large packets, and so can
+ * report that fault. */
 static inline size_t report_bytes(const struct report *r)
 {
     return offsetof(struct report, stall) + r->n_stalls * sizeof r->stall[0];

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Frames on connections: cutting the stream into messages, and queueing messages as frames.
+/* Splits a connection's byte stream into messages, and queues messages as frames.
  *
- * What always holds: a handler sees a message only when its header, its body and, where it is to be
- * verified, its payload passed every check; after the first violation, after wire_peer_close() and
- * after wire_peer_refuse() it sees none. Large payloads are received where they stay
- * (conn_recv_into): an entry's payload is never copied in user space once it was received, and
- * never when it is sent. */
+ * Invariants:
+ * - The handler sees a message only after its header and body have passed every check. With
+ *   verify_payload, an entry's payload must pass too.
+ * - The handler sees no message after a violation, wire_peer_close() or wire_peer_refuse().
+ * - A large payload is received directly into its final buffer (conn_recv_into). This code does not
+ *   copy an entry's payload after it has been received, or when it is sent. */
 #include "base/proto/wire.h"
 
 #include <errno.h>
@@ -15,13 +16,13 @@
 #include "base/tls/tls.h"
 #include "base/proto/format.h"
 
-/* Bodies up to here are moved to the stack when the stream has them unaligned; all but the largest
- * promises and status texts. */
+/* An unaligned body of up to this many bytes is copied to the stack. Only a few bodies are larger,
+ * such as long promises and status texts. */
 #define BODY_SCRATCH 2048
 
 /* ---- sending ---- */
 
-/* The bytes that must be at hand for m's header and body. */
+/* Returns an upper bound in bytes for m's header and body. */
 static size_t frame_bound(const struct msg *m)
 {
     switch (m->type) {
@@ -47,7 +48,7 @@ static_assert(sizeof(struct wire_blocks_reply) + ENTRY_MAX_BLOCKS * sizeof(uint3
                   BODY_SCRATCH,
               "a BLOCKS_REPLY's body is a small one");
 
-/* Blocks that belong to no entry follow such a message. */
+/* Returns true if the payload of this message type is blocks that belong to no entry. */
 static bool carries_blocks(uint16_t type)
 {
     return type == MSG_DATA || type == MSG_BLOCKS_REPLY;
@@ -108,7 +109,7 @@ static void violated(struct wire_peer *p, const char *what)
     conn_close(p->conn);
 }
 
-/* The message is complete: verifies its payload and hands it over. */
+/* Verifies the payload of a complete message and passes the message to the handler. */
 static void deliver(struct wire_peer *p)
 {
     struct entry *e = wire_msg_entry(&p->msg);
@@ -125,8 +126,8 @@ static void deliver(struct wire_peer *p)
     drop_message(p);
 }
 
-/* Decodes the body that begins at data. A DATA's or a BLOCKS_REPLY's body is kept until its payload
- * has come, since the message points into it. */
+/* Decodes the body at `data`. The body of a DATA or BLOCKS_REPLY is kept until its payload has
+ * arrived, because the message points into it. */
 static const char *take_body(struct wire_peer *p, const uint8_t *data,
                              uint8_t scratch[BODY_SCRATCH])
 {
@@ -141,8 +142,9 @@ static const char *take_body(struct wire_peer *p, const uint8_t *data,
         body = memcpy(scratch, data, h->body_len);
     }
     const char *why = wire_decode(a, h, body, &p->msg);
+    /* the message has no entry to release */
     if (why)
-        p->msg.type = 0; /* nothing in it to be dropped */
+        p->msg.type = 0;
     return why;
 }
 
@@ -156,8 +158,9 @@ static void take_payload_buf(struct wire_peer *p)
     assert(p->payload->cap >= len);
 }
 
-/* One step: a header, or a body with what of its payload is there. Returns the bytes taken; 0: more
- * must come first. *ret_filling: the payload's rest goes straight to its buffer. */
+/* Consumes either a header or a body. It takes the payload with the body if the whole payload has
+ * arrived. Otherwise it sets *ret_filling, and the payload is received directly into its buffer.
+ * Returns the number of bytes consumed, which is 0 if more data must arrive first. */
 static size_t take_some(struct wire_peer *p, const uint8_t *data, size_t len, bool *ret_filling)
 {
     struct wire_header *h = &p->header;
@@ -204,7 +207,7 @@ static size_t peer_on_data(struct conn *c, const uint8_t *data, size_t len)
     size_t used = 0;
     bool filling = false;
     while (!p->closing && !p->paused && !filling) {
-        /* A body may be empty: then having taken a header is what goes on. */
+        /* An empty body consumes no bytes, so a change of have_header also counts as progress. */
         bool had_header = p->have_header;
         size_t n = take_some(p, data + used, len - used, &filling);
         used += n;

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Frames: how messages travel (docs/internals/formats.md "Wire").
+/* Frames carry messages over connections (docs/internals/formats.md#wire).
  *
- * A frame is a fixed header, a body of header.body_len bytes, and a payload of header.payload_len
- * bytes. Header and body carry a CRC32C each; payload consists of whole blocks whose CRCs are in
- * the body (checksums are computed once, by the front end). Untrusted until wire_* has validated
- * it. */
+ * A frame consists of a fixed header, a body of header.body_len bytes and a payload of
+ * header.payload_len bytes. The header and the body each have a CRC32C. The payload consists of
+ * whole blocks whose CRCs are in the body; the front end computes those once. A received frame is
+ * untrusted until the functions here have validated it. */
 #ifndef QBD_BASE_PROTO_WIRE_H
 #define QBD_BASE_PROTO_WIRE_H
 
@@ -18,7 +18,7 @@
 
 struct wire_header {
     uint32_t magic;
-    uint32_t header_crc; /* of this header with header_crc = 0 */
+    uint32_t header_crc; /* computed over this header with header_crc = 0 */
     uint16_t type;
     uint16_t flags; /* 0 */
     uint32_t body_len;
@@ -32,30 +32,35 @@ struct wire_header {
 };
 static_assert(sizeof(struct wire_header) == 80, "wire_header has no padding");
 
-/* Queues a message on c; payload (an entry's, or data_payload for DATA and BLOCKS_REPLY) is shared
- * by reference, not copied. */
+/* Queues a message on c. The payload is that of the message's entry, or data_payload for DATA and
+ * BLOCKS_REPLY. It is shared by reference, not copied. */
 void wire_send(struct conn *c, const struct msg *m, const struct segment *data_payload,
                unsigned n_data_payload);
 
-/* A connection that speaks frames: owns the conn's handler. Embedded in the owner's struct. */
+/* A connection that carries frames. It installs its own conn_handler, and is embedded in its
+ * owner's struct. */
 struct wire_peer;
 
 struct wire_handler {
-    void (*on_open)(struct wire_peer *p); /* outgoing: send your HELLO now */
-    /* A frame begins; the rest of it may not be there yet. False: wire_peer_move() was called, and
-     * the whole frame is read there; or wire_peer_pause(), and it begins again after that; or
-     * wire_peer_close(). May be NULL. */
+    /* Called when an outgoing connection is established. It should send HELLO. */
+    void (*on_open)(struct wire_peer *p);
+    /* Called when a frame's header has arrived; the rest of the frame may still be missing. May be
+     * NULL. Returns true to continue, or false after calling one of these functions:
+     * - wire_peer_move(): the new reactor reads the whole frame.
+     * - wire_peer_pause(): the frame starts again after the pause.
+     * - wire_peer_close(). */
     bool (*on_header)(struct wire_peer *p, const struct wire_header *h);
-    /* One validated message. Entries in it (ACCEPT, VALUE, CATCHUP_ENTRY) are the receiver's to
-     * entry_ref if it keeps them; their payload has been verified against its CRCs when
-     * verify_payload is set. */
-    void (*on_msg)(struct wire_peer *p, const struct msg *m,
-                   struct buf *payload); /* payload: DATA's or BLOCKS_REPLY's blocks (ref to keep),
-                                            else NULL */
-    /* Where a DATA's or a BLOCKS_REPLY's payload of len bytes goes: returns a buf (one reference,
-     * adopted; cap >= len), or NULL for a fresh one. May be NULL. */
+    /* Called for each validated message. To keep the entry of an ACCEPT, VALUE or CATCHUP_ENTRY,
+     * call entry_ref(). If verify_payload is set, the entry's payload has been verified against its
+     * CRCs. `payload` has the blocks of a DATA or BLOCKS_REPLY, and is NULL otherwise. To keep it,
+     * call buf_ref(). */
+    void (*on_msg)(struct wire_peer *p, const struct msg *m, struct buf *payload);
+    /* Supplies the buffer for the len payload bytes of a DATA or BLOCKS_REPLY. Returns a buffer
+     * with cap >= len and hands over one reference, or returns NULL to have a buffer allocated. May
+     * be NULL. */
     struct buf *(*payload_buf)(struct wire_peer *p, const struct msg *m, uint32_t len);
-    /* reason: a sentence when the peer violated the protocol, else NULL and err as in conn_handler.
+    /* Called when the connection has closed. If the peer violated the protocol, `reason` describes
+     * the violation. Otherwise `reason` is conn.why, usually NULL, and err is as in conn_handler.
      * p->conn is NULL from now on. */
     void (*on_closed)(struct wire_peer *p, int err, const char *reason);
 };
@@ -64,9 +69,10 @@ struct wire_peer {
     struct conn *conn;
     const struct wire_handler *handler;
     void *user;
-    bool verify_payload; /* the owner's: set it at any time */
-    bool pending_conn;   /* likewise: a frame that needs memory of its own is a violation */
-    /* wire.c's own */
+    bool verify_payload; /* the owner may set this at any time */
+    /* While the owner has this set, a frame that needs a memory allocation is a violation. */
+    bool pending_conn;
+    /* The remaining fields are private to wire.c. */
     bool paused, closing, refusing;
     struct wire_header header;
     bool have_header;
@@ -81,44 +87,49 @@ void wire_peer_accept(struct wire_peer *p, struct conn *c, const struct wire_han
                       void *user);
 MUST_USE int wire_peer_connect(struct wire_peer *p, struct reactor *r, const char *address,
                                const struct wire_handler *h, void *user);
-void wire_peer_send(struct wire_peer *p, const struct msg *m); /* no-op when closed */
-/* From within on_header: the connection goes to another reactor (conn_move), and p with it: from
- * now on it is nobody's. In to's loop fn(p) is called, once. */
+/* Queues a message. Does nothing if the connection is closed. */
+void wire_peer_send(struct wire_peer *p, const struct msg *m);
+/* Moves the connection and p to another reactor, as conn_move() does. Call it from on_header. p
+ * must not be used until fn(p) is called, once, in the loop of `to`. */
 void wire_peer_move(struct wire_peer *p, struct reactor *to, void (*fn)(struct wire_peer *p));
-/* Drops the connection; the handler's on_closed follows in a later turn, nothing else does. No-op
- * when closed. */
+/* Closes the connection. The only further callback is on_closed, in a later iteration. Does nothing
+ * if the connection is already closed. */
 void wire_peer_close(struct wire_peer *p);
-/* As conn_recv_pause, effective at once: called in on_msg, no further message is handed over. */
+/* Like conn_recv_pause(), but takes effect at once: after a call from on_msg, no further message is
+ * delivered. */
 void wire_peer_pause(struct wire_peer *p, bool on);
-/* The next message has its payload's buffer, and only the other side keeps it from being complete.
- */
+/* Returns true if the next message has its payload buffer and waits only for the peer's bytes. */
 static inline bool wire_peer_awaits_payload(const struct wire_peer *p)
 {
     return p->payload && !p->paused;
 }
-/* Sends REFUSED with the reason, then closes; wire_peer_close() cuts that short for a peer that
- * does not read. */
+/* Sends REFUSED with the formatted reason, then closes the connection. If the peer does not read,
+ * wire_peer_close() ends the wait. */
 void wire_peer_refuse(struct wire_peer *p, const char *fmt, ...) PRINTF_LIKE(2, 3);
 
-/* Whether a peer is what its HELLO says, as far as its certificate tells: a replica or a front end
- * by role and name, a tool as an operator's, who may also be a front end. NULL: it is, or there is
- * no TLS (who is NULL); else a sentence about it. */
+/* Checks a peer's HELLO against its certificate. A replica or a front end must match in role and
+ * name. A tool needs an operator's certificate, which may also act as a front end. Returns NULL if
+ * they match or if there is no TLS (who is NULL), and otherwise a sentence about the mismatch. */
 const char *wire_check_identity(const struct tls_identity *who, const struct msg *hello);
 
-/* Encoding apart from connections, for tests and fuzzers. wire_encode writes header and body (not
- * the payload) and returns their length; to has room for sizeof(struct wire_header) +
- * WIRE_BODY_MAX. */
+/* The following functions work without a connection, for tests and fuzzers.
+ *
+ * wire_encode() writes the header and the body, but not the payload, and returns their length in
+ * bytes. `to` must have room for sizeof(struct wire_header) + WIRE_BODY_MAX bytes. */
 size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to);
-/* Checks magic, CRC and bounds. NULL, or what is wrong. */
+/* Checks the magic number, the CRC and the bounds. Returns NULL or a description of the error. */
 const char *wire_check_header(const struct wire_header *h);
-/* Decodes a body of a header that was checked (the body's CRC is checked here); body is aligned to
- * 8 bytes and ret points into it. An entry in the message (wire_msg_entry) is made in arena, beyond
- * its limit too, without payload: its one reference is the caller's. NULL, or what is wrong. */
+/* Checks the body's CRC and decodes the body. h must have passed wire_check_header(). `body` must
+ * be aligned to 8 bytes, and *ret points into it afterwards. Returns NULL or a description of the
+ * error.
+ *
+ * If the message has an entry (wire_msg_entry), the entry is allocated in the arena regardless of
+ * its limit. It has no payload yet, and the caller owns its only reference. */
 const char *wire_decode(struct arena *a, const struct wire_header *h, const uint8_t *body,
                         struct msg *ret);
-/* The entry that a VALUE, an ACCEPT or a CATCHUP_ENTRY carries, or NULL. */
+/* Returns the entry that a VALUE, an ACCEPT or a CATCHUP_ENTRY carries, or NULL. */
 struct entry *wire_msg_entry(const struct msg *m);
-/* "ACCEPT" and so on, for messages to people; NULL for a type that does not exist. */
+/* Returns the name of a message type, such as "ACCEPT", or NULL if the type does not exist. */
 const char *wire_type_name(uint16_t type);
 
 #endif

@@ -1,24 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The arena: buffers in size classes, carved from slabs, which are parts of chunks of memory.
+/* The arena allocator. It divides chunks of system memory into slabs, and slabs into buffers of one
+ * size class.
  *
- * What always holds: a slab belongs to one class; its free buffers are in its own list, and it is
- * in its class's list of usable slabs exactly while it has a free buffer and its chunk is not
- * draining. A buffer with refs == 0 is in its slab's free list, any other is not. A slab without a
- * buffer in use goes to another class when that needs memory, so that a change of buffer sizes does
- * not hold the limit's worth of memory once per class; a chunk without a slab goes back to the
- * system above the limit, or when as much was not needed for a while.
+ * Invariants:
+ * - A slab belongs to one class and has its own free list.
+ * - A slab is in its class's usable list exactly while it has a free buffer and its chunk is not
+ *   draining.
+ * - A buffer is in its slab's free list exactly while refs == 0.
+ * - The memory of an idle slab goes to another class when that class needs it. Otherwise, changing
+ *   buffer sizes could make every class keep as much memory as the limit.
+ * - A chunk without slabs returns to the system when the arena exceeds its limit, or when that much
+ *   memory has not been needed for a while.
  *
- * For chunks to become free at all, those that are nearly so are used last: a new slab goes where
- * the least is free. That is not enough after a burst, when each chunk has a few small buffers
- * whose places are taken again as soon as they are free. So while more is held than needed, the
- * emptiest chunks *drain*: nothing is taken from them, unless the alternative is to ask the system.
+ * To let chunks become empty, a new slab goes into the chunk with the least free space. That is not
+ * enough after a burst, when each chunk has a few small buffers that are reused as soon as they are
+ * freed. So while the arena has more memory than it needs, the emptiest chunks drain: they supply
+ * no buffers unless the alternative is to ask the system for memory.
  *
- * A first touch of a page is a fault in the middle of a copy, dearer than the copy: hence chunks of
- * the size of the processor's large pages where the owner wants them, and reuse before anything
- * new.
+ * The first access to a page causes a fault that costs more than the memcpy that triggers it. The
+ * arena therefore reuses memory before it allocates more, and can use huge pages for its chunks.
  *
- * With the address sanitizer the bytes of free buffers are poisoned: a use after the last unref is
- * reported as such. */
+ * Under AddressSanitizer, free buffers are poisoned to detect a use after the last buf_unref(). */
 #include "base/util/buf.h"
 
 #include <errno.h>
@@ -37,16 +39,17 @@
 #define UNPOISON(p, n) ((void)(p), (void)(n))
 #endif
 
-/* 256 B, 1 KiB, then 4 KiB << i up to 2 MiB. */
+/* The size classes are 256 B, 1 KiB, and the powers of two from 4 KiB to 2 MiB. */
 #define N_CLASSES 12u
-#define SMALL_SLAB_BYTES (64u << 10) /* from malloc, outside of chunks */
-#define UNIT_BYTES (512u << 10)      /* chunks and larger slabs are so many of these */
+#define SMALL_SLAB_BYTES (64u << 10) /* Small slabs come from malloc, not from chunks. */
+#define UNIT_BYTES (512u << 10)      /* Chunks and the larger slabs consist of whole units. */
 #define CHUNK_UNITS_MAX 4u
-#define SETTLE_CALLS                                                                             \
-    30u                  /* what was in use so many calls ago, or twice as many, is needed still \
-                          */
-#define SETTLE_SLABS 64u /* most that one call takes apart ... */
-#define SETTLE_CHUNKS 8u /* ... and gives back, and begins to drain */
+/* arena_settle() keeps enough memory for the peak use during the last SETTLE_CALLS to 2 *
+ * SETTLE_CALLS calls. */
+#define SETTLE_CALLS 30u
+#define SETTLE_SLABS 64u /* One call frees at most this many slabs. */
+/* One call frees at most this many chunks, and starts to drain at most as many. */
+#define SETTLE_CHUNKS 8u
 #define DRAINING (CHUNK_UNITS_MAX + 1)
 
 static_assert(UNIT_BYTES * CHUNK_UNITS_MAX == BUF_MAX_BYTES,
@@ -56,19 +59,19 @@ struct buf_chunk {
     struct list link; /* in arena.chunks */
     uint8_t *mem;
     uint32_t units;
-    uint32_t free; /* a bit per unit */
+    uint32_t free; /* one bit for each free unit */
     bool draining;
-    struct buf_slab *slab[CHUNK_UNITS_MAX]; /* by its first unit */
+    struct buf_slab *slab[CHUNK_UNITS_MAX]; /* indexed by the slab's first unit */
 };
 
 struct buf_slab {
     struct list all; /* in arena.slabs */
-    struct list
-        usable; /* in arena.usable[class] while buffers may be taken from it, else by itself */
-    struct list idle; /* in arena.idle while n_used == 0, else by itself */
+    /* Linked into arena.usable[class] while the slab may supply buffers. */
+    struct list usable;
+    struct list idle; /* linked into arena.idle while n_used == 0 */
     struct buf *free;
     uint8_t *mem;
-    struct buf_chunk *chunk; /* NULL: from malloc */
+    struct buf_chunk *chunk; /* NULL if the memory comes from malloc */
     uint32_t n, n_used;
     uint32_t bytes;
     uint32_t class_index;
@@ -77,12 +80,15 @@ struct buf_slab {
 
 struct arena {
     uint64_t limit_bytes;
-    uint64_t used_bytes;    /* capacities of buffers in use */
-    uint64_t held_bytes;    /* of all chunks and small slabs */
-    uint64_t most_bytes[2]; /* of used_bytes: since the last SETTLE_CALLS ended, and in those */
-    uint32_t n_settled;     /* calls since then */
+    uint64_t used_bytes; /* capacities of buffers in use */
+    uint64_t held_bytes; /* total size of all chunks and small slabs */
+    /* The peak of used_bytes in the current [0] and the previous [1] period of SETTLE_CALLS
+     * calls. */
+    uint64_t most_bytes[2];
+    uint32_t n_settled; /* arena_settle() calls in the current period */
     bool huge_pages;
-    struct list chunks[DRAINING + 1]; /* by the number of free units; those that drain apart */
+    /* Indexed by the number of free units. Draining chunks are in chunks[DRAINING]. */
+    struct list chunks[DRAINING + 1];
     struct list slabs;
     struct list idle; /* slabs without a buffer in use */
     struct list usable[N_CLASSES];
@@ -138,7 +144,7 @@ static void chunk_set_free(struct arena *a, struct buf_chunk *k, uint32_t free_u
                     &k->link);
 }
 
-/* The system's memory for a chunk: aligned to its own size when large pages are to back it. */
+/* Allocates system memory for a chunk. For huge pages, the memory is aligned to its own size. */
 static uint8_t *chunk_memory(const struct arena *a, uint32_t bytes)
 {
     void *mem;
@@ -152,7 +158,7 @@ static uint8_t *chunk_memory(const struct arena *a, uint32_t bytes)
     if (before)
         munmap(at, before);
     munmap(at + before + bytes, bytes - before);
-    (void)madvise(at + before, bytes, MADV_HUGEPAGE); /* without them it works as well */
+    (void)madvise(at + before, bytes, MADV_HUGEPAGE); /* ordinary pages work too */
     return at + before;
 }
 
@@ -192,7 +198,7 @@ static struct buf_chunk *chunk_new(struct arena *a, uint32_t units)
     return k;
 }
 
-/* Takes n units that lie together, if the chunk has them. */
+/* Takes n contiguous units from the chunk. Returns NULL if it has no such range. */
 static uint8_t *chunk_take(struct arena *a, struct buf_chunk *k, uint32_t n)
 {
     uint32_t mask = (1u << n) - 1;
@@ -205,7 +211,7 @@ static uint8_t *chunk_take(struct arena *a, struct buf_chunk *k, uint32_t n)
     return NULL;
 }
 
-/* n units that lie together, in the chunk that has the least to spare. */
+/* Takes n contiguous units from the fullest chunk that has them, and stores that chunk in *ret. */
 static uint8_t *units_find(struct arena *a, uint32_t n, struct buf_chunk **ret)
 {
     for (uint32_t i = n; i <= CHUNK_UNITS_MAX; i++) {
@@ -243,14 +249,14 @@ static void slab_free(struct arena *a, struct buf_slab *s)
     free(s);
 }
 
-/* Takes every slab apart that has no buffer in use. */
+/* Frees every slab that has no buffer in use. */
 static void slabs_trim(struct arena *a)
 {
     list_for_each_safe(l, &a->idle)
         slab_free(a, container_of(l, struct buf_slab, idle));
 }
 
-/* Gives back chunks of which nothing is used, n at most, while more than `keep` is held. */
+/* Frees at most n empty chunks, as long as the arena has more than `keep` bytes. */
 static void chunks_trim(struct arena *a, uint64_t keep, uint32_t n)
 {
     for (uint32_t i = DRAINING; i >= 1; i--) {
@@ -266,7 +272,7 @@ static void chunks_trim(struct arena *a, uint64_t keep, uint32_t n)
     }
 }
 
-/* ---- giving back ---- */
+/* ---- returning memory to the system ---- */
 
 static void chunk_set_draining(struct arena *a, struct buf_chunk *k, bool on)
 {
@@ -290,7 +296,7 @@ static uint32_t chunk_used_bytes(const struct buf_chunk *k)
     return bytes;
 }
 
-/* Of those that don't drain yet. NULL: there is none. */
+/* Returns the least used chunk that is not draining, or NULL if there is none. */
 static struct buf_chunk *emptiest_chunk(struct arena *a)
 {
     struct buf_chunk *emptiest = NULL;
@@ -308,7 +314,7 @@ static struct buf_chunk *emptiest_chunk(struct arena *a)
     return emptiest;
 }
 
-/* Some more chunks begin to drain, as long as `keep` stays without them. */
+/* Starts to drain more chunks, as long as at least `keep` bytes remain without them. */
 static void chunks_drain(struct arena *a, uint64_t keep)
 {
     uint64_t staying = a->held_bytes;
@@ -331,7 +337,7 @@ void arena_settle(struct arena *a)
         a->most_bytes[1] = a->most_bytes[0];
         a->most_bytes[0] = a->used_bytes;
     }
-    keep += keep / 16; /* or every peak would begin with asking the system */
+    keep += keep / 16; /* Without this margin, every peak would need new system memory. */
     if (a->held_bytes <= keep)
         return;
     uint32_t n = 0;
@@ -376,10 +382,10 @@ uint64_t arena_limit_bytes(const struct arena *a)
     return a->limit_bytes;
 }
 
-/* ---- taking ---- */
+/* ---- allocation ---- */
 
-/* Memory for a slab: what chunks have free, what other classes do not use, and something new at
- * last. NULL: the system has none, or was not asked, as chunks are draining. */
+/* Finds memory for a slab: first in free units, then in idle slabs, and last in a new chunk.
+ * Returns NULL if the system is out of memory, or if a draining chunk should be tried first. */
 static uint8_t *slab_memory(struct arena *a, uint32_t bytes, struct buf_chunk **ret)
 {
     uint32_t units = bytes / UNIT_BYTES;
@@ -437,7 +443,7 @@ static struct buf_slab *slab_new(struct arena *a, uint32_t c)
     return s;
 }
 
-/* One with a free buffer. NULL: the system is out of memory. */
+/* Returns a slab with a free buffer, or NULL if the system is out of memory. */
 static struct buf_slab *slab_usable(struct arena *a, uint32_t c)
 {
     while (list_empty(&a->usable[c]) && !slab_new(a, c)) {

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Reference-counted buffers from an arena.
  *
- * An arena belongs to one reactor and is used by its thread alone. Buffers come in size classes
- * (256 B, 1 KiB, 4 KiB, then powers of two to 2 MiB); those of 4 KiB and more are aligned to 4 KiB,
- * so that devices can use them directly. Freed buffers are kept for reuse. The arena's limit counts
- * capacities of buffers in use, not the slices that somebody uses of them. */
+ * An arena belongs to one reactor, and only that reactor's thread may use it. Buffers come in size
+ * classes: 256 B, 1 KiB, and the powers of two from 4 KiB to 2 MiB. Buffers of 4 KiB or more are
+ * aligned to 4 KiB for direct I/O. Freed buffers are kept for reuse. The arena's limit counts the
+ * full capacity of each buffer in use, even if only a part of the buffer holds data. */
 #ifndef QBD_BASE_UTIL_BUF_H
 #define QBD_BASE_UTIL_BUF_H
 
@@ -17,45 +17,45 @@ struct buf_slab;
 
 struct buf {
     uint8_t *data;
-    uint32_t cap;  /* bytes at data: the class's size */
-    uint32_t refs; /* 0: free, in the arena's list */
+    uint32_t cap;  /* bytes at data, equal to the size of the class */
+    uint32_t refs; /* 0 while the buffer is free */
     struct arena *arena;
-    struct buf *next;      /* the arena's, while free */
-    struct buf_slab *slab; /* the memory that it was carved from; NULL: its owner has made it, for
-                              bytes that never change */
+    struct buf *next; /* links the arena's free list */
+    /* The slab that contains the data. NULL if the owner built this struct itself, for constant
+     * data. */
+    struct buf_slab *slab;
 };
 
-/* Bytes to be sent. With a buf, the reference is shared: whoever takes the segment takes a
- * reference of its own for as long as it needs the bytes. Without (buf == NULL), the bytes at ptr
- * are copied during the call. */
+/* A range of bytes to send. If buf is set, the callee takes its own reference for as long as it
+ * needs the bytes. If buf is NULL, the callee copies the bytes during the call. */
 struct segment {
     struct buf *buf;
     const void *ptr; /* inside buf->data when there is a buf */
     uint32_t len;
 };
 
-/* limit_bytes: the sum of capacities in use above which buf_alloc fails. NULL when out of memory.
- */
+/* Creates an arena. buf_alloc() fails if the total capacity of the buffers in use would exceed
+ * limit_bytes. Returns NULL if the system is out of memory. */
 struct arena *arena_new(uint64_t limit_bytes);
-/* Memory comes in pieces of 2 MiB that the system is asked to back with large pages. Before the
- * first buffer. */
+/* Makes the arena allocate 2 MiB chunks and request huge pages for them. Call it before the first
+ * allocation. */
 void arena_use_huge_pages(struct arena *a);
-void arena_free(struct arena *a); /* asserts that no buffer is in use */
-/* Frees the arena and every buffer of it, in use or not: what a crash does to a process. For
- * simulated processes. */
+void arena_free(struct arena *a); /* Frees the arena. Asserts that no buffer is in use. */
+/* Frees the arena and all its buffers, even those in use. This simulates the crash of a process. */
 void arena_drop(struct arena *a);
-/* Once a second: gives back to the system, little by little, what was not needed for half a minute
- * to a minute. */
+/* Gradually returns memory to the system that has not been needed for 30 to 60 seconds. Call it
+ * once per second. */
 void arena_settle(struct arena *a);
 uint64_t arena_used_bytes(const struct arena *a);
-uint64_t arena_held_bytes(const struct arena *a); /* of the system: with what waits for reuse */
+/* Returns the bytes allocated from the system, including the memory that is kept for reuse. */
+uint64_t arena_held_bytes(const struct arena *a);
 uint64_t arena_limit_bytes(const struct arena *a);
 
-/* One reference, cap >= len. NULL when the limit is reached or the system is out of memory. len <=
- * BUF_MAX_BYTES. Contents are undefined. */
+/* Returns a buffer with one reference, cap >= len and undefined contents. len must not exceed
+ * BUF_MAX_BYTES. Returns NULL if the limit is reached or the system is out of memory. */
 MUST_USE struct buf *buf_alloc(struct arena *a, size_t len);
-/* As buf_alloc, beyond the limit too: for work that must finish to free memory (write-back,
- * replies). Aborts the process with a message when the system is out of memory. */
+/* Like buf_alloc(), but ignores the limit. Use it for work that must finish to free memory, such as
+ * write-back and replies. Aborts with a message if the system is out of memory. */
 MUST_USE struct buf *buf_alloc_must(struct arena *a, size_t len);
 
 static inline struct buf *buf_ref(struct buf *b)
@@ -65,6 +65,6 @@ static inline struct buf *buf_ref(struct buf *b)
     return b;
 }
 
-void buf_unref(struct buf *b); /* NULL is fine */
+void buf_unref(struct buf *b); /* Drops a reference. b may be NULL. */
 
 #endif

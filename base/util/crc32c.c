@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* CRC32C by ISA-L, which picks the fastest version for the processor at its first call.
+/* CRC32C using ISA-L, which selects the fastest version for the processor at the first call.
  *
- * crc32_iscsi() is the bare register: it inverts neither its initial value nor its result. Both
- * inversions are done here, so that a checksum handed to crc32c_extend() is the finished one of the
- * bytes so far. */
+ * crc32_iscsi() inverts neither its initial value nor its result. This file does both inversions,
+ * so that crc32c_extend() takes and returns finished checksums. */
 #include "base/util/crc32c.h"
 
 #include <isa-l/crc.h>
@@ -14,10 +13,10 @@
 
 #define CHUNK_MAX (1u << 30) /* crc32_iscsi() takes an int */
 
-/* ISA-L's AVX-512 version returns without VZEROUPPER. With the upper halves of vector registers in
- * use every SSE instruction has to merge with them, so that code which has nothing to do with
- * checksums is slower from then on, all of it. A function of its own: only there may the compiler
- * use AVX, and its callers know of no vector register that outlives a call. */
+/* ISA-L's AVX-512 version returns without VZEROUPPER. While the upper halves of the vector
+ * registers are in use, every SSE instruction must merge with them, which slows down unrelated
+ * code. This is a separate function so that the compiler uses AVX only here, and so that callers
+ * keep no value in a vector register across it. */
 #if defined(__x86_64__)
 __attribute__((target("avx"), noinline)) static void clear_upper_halves(void)
 {
@@ -35,7 +34,7 @@ static void forget_upper_halves(void)
 
 uint32_t crc32c_extend(uint32_t crc, const void *p, size_t n)
 {
-    /* ISA-L's prototype lacks the const; it only reads. */
+    /* ISA-L's prototype lacks const, but the function only reads the data. */
     unsigned char *at = (unsigned char *)(uintptr_t)p;
     crc = ~crc;
     while (n > 0) {

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* An intrusive doubly linked circular list. The head is a node of its own. */
+/* An intrusive, circular, doubly linked list. The head is a separate node. */
 #ifndef QBD_BASE_UTIL_LIST_H
 #define QBD_BASE_UTIL_LIST_H
 
@@ -41,7 +41,7 @@ static inline void list_push_front(struct list *head, struct list *n)
     list_insert(head, head->next, n);
 }
 
-/* Takes n out and makes it an empty list of its own, so that removing twice is harmless. */
+/* Unlinks n and makes it an empty list, so that removing it twice is harmless. */
 static inline void list_remove(struct list *n)
 {
     n->prev->next = n->next;

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The process's log for people. One line is one write(2), so that lines of several daemons on one
- * terminal or file don't mix. The log is the one part of base/ with state of the whole process:
- * there is one stderr. */
+/* The process's log. Each line is one write(2), so that the lines of several daemons do not mix on
+ * one terminal or file. The log has process-wide state because a process has only one stderr. */
 #include "base/util/log.h"
 
 #include <errno.h>
@@ -49,8 +48,8 @@ static const char *level_name(enum log_level level)
     return "?";
 }
 
-/* The journal has its own clock and names; a terminal or a file gets them from us. Returns the
- * length. */
+/* Formats a line's prefix and returns its length. The journal records the time itself, so only a
+ * terminal or a file gets a timestamp. */
 static size_t format_prefix(char *to, size_t cap, enum log_level level)
 {
     if (the_log.journal)
@@ -64,7 +63,7 @@ static size_t format_prefix(char *to, size_t cap, enum log_level level)
                                 the_log.name, level_name(level));
 }
 
-/* A line is one line: text from outside (names, addresses) must not be able to forge another. */
+/* Replaces control characters, so that external text such as a name cannot forge a log line. */
 static void flatten(char *s)
 {
     for (; *s; s++)
@@ -115,8 +114,8 @@ static ssize_t write_stdio(void *cookie, const char *bytes, size_t len)
 static void on_crash(int signo)
 {
     log_flush();
-    /* Only now: with the default action, a second thread that crashes would end the process before
-     * the reason is written. */
+    /* Restore the default action only after the flush. Otherwise a second crashing thread would end
+     * the process before the reason is written. */
     signal(signo, SIG_DFL);
     raise(signo);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Log lines for people: "2026-01-31T12:00:00.123Z name level: text" on stderr (systemd's journal
- * takes it from there, with <N> prefixes when JOURNAL_STREAM is set). Only daemons and tools log;
- * library code returns what they can log. */
+/* Logging to stderr, in the format "2026-01-31T12:00:00.123Z name level: text". If JOURNAL_STREAM
+ * is set, lines have the <N> level prefix of systemd's journal instead. Only daemons and tools log.
+ * Library code returns the information for them to log. */
 #ifndef QBD_BASE_UTIL_LOG_H
 #define QBD_BASE_UTIL_LOG_H
 
@@ -11,7 +11,7 @@ enum log_level { LOG_ERROR = 3, LOG_WARNING = 4, LOG_INFO = 6, LOG_DEBUG = 7 };
 
 void log_open(const char *name, enum log_level max);
 void log_write(enum log_level level, const char *fmt, ...) PRINTF_LIKE(2, 3);
-/* Where lines go instead of stderr (tests, the simulator); NULL: back to stderr. */
+/* Sends lines to `sink` instead of stderr, for tests and the simulator. NULL restores stderr. */
 void log_set_sink(void (*sink)(void *user, enum log_level level, const char *text), void *user);
 
 /* For daemons: from now on no thread waits for stderr. Log lines, and all output to stdio's
@@ -33,9 +33,9 @@ uint64_t log_dropped_lines(void);
 #define log_info(...) log_write(LOG_INFO, __VA_ARGS__)
 #define log_debug(...) log_write(LOG_DEBUG, __VA_ARGS__)
 
-/* A uuid as 8-4-4-4-12 lower-case hex; buf of 37 bytes, returned. */
+/* Formats a UUID as 8-4-4-4-12 lower-case hex digits with a final NUL. Returns buf. */
 char *uuid_format(const struct uuid *u, char buf[37]);
-/* 0, or -EINVAL. */
+/* Parses the format of uuid_format(), in upper or lower case. Returns 0 or -EINVAL. */
 MUST_USE int uuid_parse(const char *s, struct uuid *ret);
 
 #endif

@@ -24,8 +24,9 @@ static struct {
     pthread_cond_t not_empty;
     uint64_t head, tail;        /* bytes ever appended and removed */
     char ring[LOG_QUEUE_BYTES]; /* each line is a uint16_t length followed by its bytes */
-    atomic_uint pending; /* lines in the ring or in the writer's hands; log_flush() reads it without
-                            the lock */
+    /* The number of lines that are in the ring or being written. log_flush() reads it without the
+     * lock. */
+    atomic_uint pending;
     atomic_ullong dropped;
 } queue = {.lock = PTHREAD_MUTEX_INITIALIZER, .not_empty = PTHREAD_COND_INITIALIZER};
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* All marks stand one behind the other in a section of their own; the linker names its ends. */
+/* All marks form an array in their own section. The linker defines symbols for its two ends. */
 #include "base/util/mark.h"
 
 #include <assert.h>

@@ -1,11 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Coverage marks: how often a rare branch was taken. The simulator runs the object code that ships,
- * so the marks ship too: an increment each, and nobody but the simulator reads them.
+/* Coverage marks count how often a rare branch is taken. The simulator runs the shipped object
+ * code, so the shipped programs contain the marks too. Each costs one increment, and only the
+ * simulator reads the counts.
  *
  *     MARK("wal: wrapped");
  *
- * What always holds: marks of one name count as one; a mark reads nothing and decides nothing. They
- * need no symbol from elsewhere, so that the consensus core may have them. */
+ * Invariants:
+ * - Marks with the same name count as one mark.
+ * - A mark reads no program state and affects no decision.
+ * - A mark needs no external symbol, so the consensus core may use marks. */
 #ifndef QBD_BASE_UTIL_MARK_H
 #define QBD_BASE_UTIL_MARK_H
 
@@ -17,7 +20,7 @@ struct mark {
     uint64_t count;
 } __attribute__((aligned(16)));
 
-/* Several threads may pass it: a count may then be lost, no more. */
+/* Several threads may pass a mark at once. At worst, an increment is lost. */
 #define MARK(text)                                                                            \
     do {                                                                                      \
         static struct mark mark_here __attribute__((section("qbd_marks"), used)) = {text, 0}; \
@@ -32,7 +35,7 @@ struct mark {
             MARK(text);          \
     } while (0)
 
-/* mark.c: all of the program's, in no useful order. */
+/* Return the array of all marks in the program, in no particular order, and its length. */
 struct mark *mark_first(void);
 size_t mark_count(void);
 

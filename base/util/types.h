@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Types shared by every layer: identities, ballots, members, time.
+/* Types shared by every layer: identities, ballots, memberships and time.
  *
- * All integers on the wire and on disk are little-endian; this code runs on little-endian hosts
- * only, so that fixed-layout structs can be read and written in place. */
+ * All integers on the wire and on disk are little-endian. The code runs only on little-endian
+ * hosts, so it can read and write fixed-layout structs in place. */
 #ifndef QBD_BASE_UTIL_TYPES_H
 #define QBD_BASE_UTIL_TYPES_H
 
@@ -24,10 +24,12 @@ static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "qbd's formats are litt
 #define ENTRY_MAX_BLOCKS 256u /* a WRITE entry carries at most 1 MiB */
 #define ENTRY_MAX_BYTES (ENTRY_MAX_BLOCKS * BLOCK_SIZE)
 #define ENTRY_MAX_RANGE_BLOCKS 16384u /* a TRIM or ZERO entry covers at most 64 MiB */
-#define NAME_MAX_BYTES 64     /* names of replicas, front ends, volumes: NUL-terminated UTF-8 */
+/* The size of the name of a replica, a front end or a volume, in UTF-8 with its final NUL. */
+#define NAME_MAX_BYTES 64
 #define ADDRESS_MAX_BYTES 112 /* "unix:PATH" or "HOST:PORT" */
 
-/* 128 random bits: a cluster, a replica's disk, a proposer's process. All zero means "none". */
+/* 128 random bits that identify a cluster, a replica's disk or a proposer's process. All zeroes
+ * mean "none". */
 struct uuid {
     uint8_t b[16];
 };
@@ -43,14 +45,14 @@ static inline bool uuid_is_zero(const struct uuid *a)
     return uuid_equal(a, &zero);
 }
 
-/* A ballot orders proposers: by round, then by proposer id (protocol.md "State"). Round 0 is no
- * proposer's. */
+/* Ballots order proposers, first by round and then by proposer ID. No proposer uses round 0. See
+ * docs/internals/protocol.md#state. */
 struct ballot {
     uint64_t round;
     struct uuid proposer;
 };
 
-/* Rounds beyond this are refused as damage: nothing could ever outbid them. */
+/* Higher rounds are rejected as corrupt, because no proposer could ever outbid them. */
 #define BALLOT_ROUND_MAX (UINT64_C(1) << 62)
 
 static inline int ballot_compare(const struct ballot *a, const struct ballot *b)
@@ -65,24 +67,24 @@ static inline bool ballot_equal(const struct ballot *a, const struct ballot *b)
     return ballot_compare(a, b) == 0;
 }
 
-/* A place in a group's log: the slot and the ballot under which its entry was FIRST proposed. Slots
- * start at 1; slot 0 with the zero ballot is the beginning of every log. */
+/* A position in a group's log: a slot and the ballot under which its entry was FIRST proposed.
+ * Slots start at 1. Slot 0 with the zero ballot is the beginning of every log. */
 struct log_pos {
     uint64_t slot;
     struct ballot e;
 };
 
 #define MEMBERS_MAX 7
-#define GROUP_BLOCKS_MAX \
-    (UINT64_C(1) << 46) /* that a group can have: what region numbers on disk can name */
+/* The largest size of a group, in blocks. It is limited by the region numbers on disk. */
+#define GROUP_BLOCKS_MAX (UINT64_C(1) << 46)
 
-/* Who votes and who learns from a slot on, and how large the group is. Fixed layout: it is an
- * entry's content, on the wire and on disk. */
+/* A group's voters, learners and size from a given slot on. The layout is fixed, because a MEMBER
+ * entry contains this struct on the wire and on disk. */
 struct membership {
-    uint64_t slot; /* where the entry stands in the log; 0 for the one a group was created with */
+    uint64_t slot; /* the entry's slot; 0 for the group's initial membership */
     uint8_t n_voters;
     uint8_t n_learners;
-    uint64_t size_blocks : 48; /* 0: as the group was created (docs/guide/resize.md) */
+    uint64_t size_blocks : 48; /* 0 means the size at creation (docs/guide/resize.md) */
     struct uuid voter[MEMBERS_MAX];
     struct uuid learner[MEMBERS_MAX];
 };
@@ -101,7 +103,7 @@ static inline bool membership_has_voter(const struct membership *m, const struct
     return false;
 }
 
-/* In any order. */
+/* Returns true if both memberships have the same voters, in any order. */
 static inline bool membership_same_voters(const struct membership *a, const struct membership *b)
 {
     bool same = a->n_voters == b->n_voters;

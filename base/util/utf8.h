@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Text of others, which may be anything, where only UTF-8 may go. */
+/* Validation of untrusted text for outputs that allow only UTF-8. */
 #ifndef QBD_BASE_UTIL_UTF8_H
 #define QBD_BASE_UTIL_UTF8_H
 
 #include <stddef.h>
 #include <stdint.h>
 
-/* One UTF-8 sequence at p (RFC 3629: shortest form, no surrogates, up to U+10FFFF); its length, 0
- * when it is none. */
+/* Returns the length of the UTF-8 sequence at p, or 0 if it is invalid. len must be at least 1. RFC
+ * 3629 requires the shortest form, no surrogates and no code point above U+10FFFF. */
 static inline size_t utf8_sequence(const uint8_t *p, size_t len)
 {
     if (p[0] < 0x80)
