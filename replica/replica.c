@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The replica's life and its groups: the acceptor's effects become records and answers, the store's
- * reports become events.
+/*
+ * The lifecycle of a replica and its groups. The acceptor's effects become records and replies, and
+ * the store's callbacks become acceptor events.
  *
- * The order of things is the acceptor's: persist effects are handed to the store as they come,
- * answers wait in `deferred` until the record they depend on is durable. */
+ * The acceptor determines the order. Effects that persist state go to the store as they occur. A
+ * reply waits in `deferred` until the record that it depends on is durable.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -15,7 +17,7 @@
 
 #define LARGEST_WRITE_SLABS (ENTRY_MAX_BLOCKS / SLAB_BLOCKS)
 #define PAUSED_SAY_NS (10 * NS_PER_S)
-#define LOG_MIB_PER_GROUP 40u /* docs/internals/store.md §2 "What waits for its commit" */
+#define LOG_MIB_PER_GROUP 40u /* See docs/internals/store.md#uncommitted-entries. */
 
 struct replica_group *replica_find_group(struct replica *r, uint64_t group)
 {
@@ -39,8 +41,11 @@ struct connection *replica_find_connection(struct replica *r, uint32_t id)
 
 /* ---- answers ---- */
 
-/* Front ends call a change of voters done when enough of them know that it is committed, and
- * another disk may be lost then: so that is not said before it would survive a power cut. */
+/*
+ * A front end considers a change of voters finished once enough voters report it as committed, and
+ * another disk may be lost after that. So do not report the commit until it would survive a power
+ * cut.
+ */
 static void tell_durable_membership(const struct replica_group *g, struct msg *m)
 {
     uint64_t slot = g->acceptor.committed.slot;
@@ -60,8 +65,10 @@ static void send_or_defer(struct replica_group *g, const struct acceptor_effect 
             wire_peer_send(&s->peer, &e->msg);
         return;
     }
-    /* The answer is built now, as the log stands at the record's place (A1), and leaves when that
-     * is durable. */
+    /*
+     * Encode the reply now, so that it describes the log as of the record (A1). It is sent once the
+     * record is durable.
+     */
     size_t n = wire_encode(&e->msg, 0, r->scratch);
     struct deferred *d = calloc(1, sizeof *d);
     if (!d) {
@@ -137,8 +144,10 @@ static void run_effect(struct replica_group *g, struct acceptor_effect *e)
     }
 }
 
-/* Nothing that an effect calls reports back before it returns (the store reports from its turn hook
- * or completions), so the acceptor is never stepped in here. */
+/*
+ * The acceptor is never stepped from here, because no effect calls back before it returns. The
+ * store reports only from its iteration hook or from completions.
+ */
 void replica_run_effects(struct replica_group *g)
 {
     struct acceptor_effects *fx = &g->replica->effects;
@@ -149,9 +158,11 @@ void replica_run_effects(struct replica_group *g)
 
 void replica_step(struct replica_group *g, struct acceptor_event *ev)
 {
-    assert(g->replica->effects.n == 0); /* never from inside an effect */
-    /* Leases are granted by the clock. Entries and their durability, most of what comes, need no
-     * time but that in a refusal. */
+    assert(g->replica->effects.n == 0); /* An effect must never step the acceptor. */
+    /*
+     * Leases need the exact time. Most events are entries and their durability, which use the time
+     * only in a refusal.
+     */
     bool exact =
         ev->type == ACCEPTOR_MSG ? ev->msg->type != MSG_ACCEPT : ev->type != ACCEPTOR_DURABLE;
     ev->now_ns = exact ? io_now(g->replica->reactor) : io_iteration_now(g->replica->reactor);
@@ -159,7 +170,10 @@ void replica_step(struct replica_group *g, struct acceptor_event *ev)
     replica_run_effects(g);
 }
 
-/* A WAL that is just too small would say it many times a second. */
+/*
+ * Logs why streams are paused. The rate is limited, because a WAL that is slightly too small fills
+ * many times a second.
+ */
 static void say_held(struct replica *r)
 {
     MARK("replica: streams held back, no room");
@@ -220,7 +234,7 @@ void replica_update_pause(struct replica *r)
     }
 }
 
-/* ---- what the store reports ---- */
+/* ---- store callbacks ---- */
 
 static void on_store_group(void *user, const struct store_group_state *st)
 {
@@ -267,7 +281,7 @@ const char *replica_bound_address(const struct replica *r)
 static void on_store_ready(void *user, int err, const char *why)
 {
     struct replica *r = user;
-    char text[256]; /* on_ready's for as long as it runs */
+    char text[256]; /* Must stay valid while on_ready runs. */
     if (r->shards) {
         shards_recovered(r, err, why);
         return;
@@ -289,8 +303,10 @@ static unsigned count_groups(const struct replica *r)
     return n;
 }
 
-/* No reason to refuse anything: it takes front ends that all end with as much under way as they
- * may. */
+/*
+ * This is only a warning. The log fills only if all front ends fail with the maximum amount of data
+ * in flight.
+ */
 static void warn_of_small_log(const struct replica *r)
 {
     unsigned n = count_groups(r);
@@ -432,8 +448,8 @@ static bool has_learner(const struct membership *m, const struct uuid *identity)
 static int refuse_create(struct replica *r, const struct replica_group *g, const struct msg *m)
 {
     const struct membership *want = &m->u.create.membership;
-    if (g && has_learner(want, &r->superblock.identity)) /* a former voter that is to vote again, or
-                                                            a CREATE that is repeated */
+    /* This is a former voter that will vote again, or a repeated CREATE. */
+    if (g && has_learner(want, &r->superblock.identity))
         return 0;
     if (g) {
         bool same = acceptor_size_blocks(&g->acceptor) == m->u.create.size_blocks &&
@@ -445,9 +461,11 @@ static int refuse_create(struct replica *r, const struct replica_group *g, const
     if (m->group == 0 || m->u.create.size_blocks == 0 ||
         m->u.create.size_blocks > GROUP_BLOCKS_MAX || want->n_voters == 0)
         return EINVAL;
-    /* A founding member votes from the beginning. A group that has a history is joined as a
-     * learner: its data is elsewhere, and whatever this identity may have promised is not known
-     * here. */
+    /*
+     * A founding member votes from the start. A replica joins a group that has a history as a
+     * learner, because the data is elsewhere and any earlier promises of this identity are unknown
+     * here.
+     */
     if (membership_has_voter(want, &r->superblock.identity)
             ? want->slot != 0
             : !has_learner(want, &r->superblock.identity))
@@ -455,8 +473,10 @@ static int refuse_create(struct replica *r, const struct replica_group *g, const
     return count_groups(r) >= GROUPS_MAX ? ENOSPC : 0;
 }
 
-/* CREATE is answered when the group's record is durable: until then nothing else is answered for it
- * either, as all of it depends on later records. */
+/*
+ * CREATE is answered once the group's record is durable. No other request for the group is answered
+ * before that, because those replies depend on later records.
+ */
 void replica_create_group(struct connection *s, const struct msg *m)
 {
     struct replica *r = s->replica;
@@ -473,9 +493,11 @@ void replica_create_group(struct connection *s, const struct msg *m)
                                 .size_blocks = m->u.create.size_blocks,
                                 .membership = m->u.create.membership};
         if (has_learner(&rec.membership, &r->superblock.identity))
-            rec.membership.size_blocks =
-                rec.size_blocks; /* that of now: who hears of none takes the one that others were
-                                    created with */
+            /*
+             * Record the current size. A replica whose membership has no size uses the size that
+             * its group was created with, and the others may have been created with another size.
+             */
+            rec.membership.size_blocks = rec.size_blocks;
         static const struct paxos_log empty;
         struct acceptor_state st = {
             .group = m->group,
@@ -486,10 +508,10 @@ void replica_create_group(struct connection *s, const struct msg *m)
             .needs_resync = has_learner(&rec.membership, &r->superblock.identity),
         };
         g = replica_add_group(r, &st);
-        g->acceptor.seq++; /* its record is the group's first */
+        g->acceptor.seq++; /* This record is the group's first. */
         store_create_group(r->store, &rec, g->acceptor.seq);
-        store_checkpoint(
-            r->store); /* without a checkpoint, a zeroed WAL looks like that of a new disk */
+        /* Without a checkpoint, a zeroed WAL looks like the WAL of a new disk. */
+        store_checkpoint(r->store);
         divergence_start(g);
         log_info("group %llu: created%s: %llu bytes, %u voters", (unsigned long long)g->id,
                  st.needs_resync ? " as a learner" : "",
@@ -499,19 +521,23 @@ void replica_create_group(struct connection *s, const struct msg *m)
     if (has_learner(&m->u.create.membership, &r->superblock.identity)) {
         MARK_IF(g->acceptor.needs_resync, "replica: a new learner starts its own catch-up");
         g->resync.invited = true;
-        /* It asks by itself, as after a restart: a stream that begins at slot 1 would bring it all,
-         * and nobody would say that this is enough. */
+        /*
+         * The learner starts its own catch-up, as after a restart. Otherwise a stream that begins
+         * at slot 1 could deliver every entry, and no step would declare the learner complete.
+         */
         if (g->acceptor.needs_resync)
             catchup_wanted(g, &(struct log_pos){0});
     }
-    /* The record is the group's first (seq 1) when it was created in this life; one that was
-     * recovered is durable. */
+    /*
+     * If this process created the group, its record has seq 1. The record of a recovered group is
+     * already durable.
+     */
     struct acceptor_effect e = {
         .type = ACCEPTOR_SEND, .after = g->recovered ? 0 : 1, .link = s->id, .msg = answer};
     send_or_defer(g, &e);
 }
 
-/* ---- the last resort ---- */
+/* ---- recovery by an operator ---- */
 
 static void answer_recover(struct replica_group *g, struct connection *s, const struct msg *m,
                            int err, const char *why)
@@ -561,7 +587,7 @@ void replica_recover_group(struct connection *s, struct replica_group *g, const 
     answer_recover(g, s, m, 0, "");
 }
 
-/* ---- life ---- */
+/* ---- lifecycle ---- */
 
 int replica_open(struct reactor *reactor, const struct replica_options *o,
                  const struct replica_callbacks *cb, struct replica **ret)
@@ -616,7 +642,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
         .on_fatal = on_store_fatal,
         .user = r,
     };
-    *ret = r; /* callbacks may come before store_open returns */
+    *ret = r; /* Callbacks may run before store_open() returns. */
     int err = store_open(reactor, &o->devices, o->superblock, &o->store, &scb, &r->store);
     if (err) {
         *ret = NULL;

@@ -1,15 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica: the acceptor of every group placed on it, behind one listener, on one store. Or one
- * shard of it (shards.h).
+/*
+ * A replica, or one shard of a replica (shards.h). It runs the acceptor of every group that is
+ * placed on it, with one listener and one store. It links the network connections, the pure
+ * acceptor (consensus/) and the store.
  *
- * This is the glue between connections, the pure acceptor (consensus/) and the store. What always
- * holds:
- *  - nobody is answered before recovery is over (store.md §2 "Recovery", step 6): the listener
- * opens then;
- *  - an answer that depends on a record leaves when that record is durable, in the order of the
- * acceptor's effects;
- *  - a message for another identity, another cluster or an unknown group is refused, never answered
- * as an empty log. */
+ * Invariants:
+ * - No request is answered before recovery ends, because the listener opens only then
+ *   (docs/internals/store.md#recovery, step 6).
+ * - A reply that depends on a record is sent once that record is durable, in the order of the
+ *   acceptor's effects.
+ * - A message for another identity, another cluster or an unknown group is refused. It is never
+ *   answered as if the log were empty.
+ */
 #ifndef QBD_REPLICA_REPLICA_H
 #define QBD_REPLICA_REPLICA_H
 
@@ -21,38 +23,52 @@ struct replica;
 struct shards;
 
 struct replica_options {
-    const struct cluster_config *config; /* addresses of peers; kept by reference */
-    const struct superblock *superblock; /* who this is; copied */
+    /* Supplies the addresses of the peers. It is not copied and must outlive the replica. */
+    const struct cluster_config *config;
+    const struct superblock *superblock; /* Identifies this replica. It is copied. */
     const char *listen_address;
-    struct tls *tls; /* towards everybody; NULL: plain text */
-    int pid;         /* told in status */
+    struct tls *tls; /* Used for all connections. NULL means plain text. */
+    int pid;         /* The process ID that the status reports. */
     struct store_devices devices;
-    struct shards *shards; /* shards_open_one() sets it */
+    struct shards *shards; /* Set by shards_open_one(). */
     struct store_options store;
-    uint64_t scrub_bytes_per_s; /* in the background; 0: only when an operator asks */
-    uint64_t scrub_interval_ns; /* from the end of a pass to the next one */
+    /* The rate of the background scrub. With 0, a scrub runs only when an operator requests it. */
+    uint64_t scrub_bytes_per_s;
+    /* The time from the end of one scrub pass to the start of the next. */
+    uint64_t scrub_interval_ns;
 };
 
 struct replica_callbacks {
-    /* Recovery is over and the listener is open (err 0), or the daemon can't serve: why is a
-     * sentence. -EBADMSG: it has lost durable state and must never vote with this disk again. */
+    /*
+     * Called with err 0 when recovery has ended and the listener is open. Otherwise the daemon
+     * cannot serve: err is -errno, and `why` is a sentence that is valid during the call. -EBADMSG
+     * means that the replica has lost durable state and must never vote with this disk again.
+     */
     void (*on_ready)(void *user, int err, const char *why);
-    /* A WAL or flush error: exit; redo repairs on restart (store.md §2 "Errors"). */
+    /*
+     * Reports a WAL or flush error. The process must exit. Replaying the WAL repairs the store at
+     * the next start (docs/internals/store.md#errors).
+     */
     void (*on_fatal)(void *user, int err, const char *what);
     void *user;
 };
 
 MUST_USE int replica_open(struct reactor *r, const struct replica_options *o,
                           const struct replica_callbacks *cb, struct replica **ret);
-/* The address that the listener is bound to. Valid for the first shard, from a successful on_ready
- * until replica_close(). */
+/*
+ * Returns the address that the listener is bound to. The string is valid only for the first shard,
+ * from a successful on_ready until replica_close().
+ */
 const char *replica_bound_address(const struct replica *r);
-/* Clean stop: no new work, a checkpoint, then done. */
+/* Stops the replica cleanly: it accepts no new work, writes a checkpoint and calls `done`. */
 void replica_close(struct replica *r, void (*done)(void *user), void *user);
 void replica_free(struct replica *r);
 
-/* For a replica that has lost durable state, or failed too often in a short time: it answers STATUS
- * with the reason and refuses everything else. `why` is kept by reference. */
+/*
+ * Starts a listener for a replica that has lost durable state or has failed too often in a short
+ * time. It answers STATUS with the reason `why` and refuses all other requests. `why` is not copied
+ * and must live as long as the reactor. Returns 0, or -errno if it cannot listen.
+ */
 MUST_USE int replica_open_failed(struct reactor *r, const struct superblock *sb,
                                  const char *listen_address, struct tls *tls, int pid,
                                  const char *why);

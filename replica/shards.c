@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Several shards as one replica: see shards.h. What operators ask of all of them is in
- * replica/shards_admin.c. */
+/*
+ * Presents several shards as one replica: see shards.h. Operator requests that concern all shards
+ * are in shards_admin.c.
+ */
 #include "replica/shards.h"
 
 #include <errno.h>
@@ -52,7 +54,7 @@ void shard_return(struct shard_call *c)
         reactor_post(c->to->reactor, first_reactor(c->shards), &c->msg);
 }
 
-/* ---- where groups are ---- */
+/* ---- placement of groups ---- */
 
 static const struct shard_place *find_place(struct shards *sh, uint64_t group)
 {
@@ -98,8 +100,10 @@ struct replica *shards_home(struct replica *r, const struct wire_header *h)
     if (p)
         return sh->replica[p->shard];
     bool is_new = h->type == MSG_CREATE && r == sh->replica[0] && h->group != 0;
-    /* What has no place is looked for in the first shard, so when there are no more places it is
-     * that one's. A place whose CREATE is refused or never read stays: the next CREATE goes there.
+    /*
+     * A group without a place is looked up in the first shard, so that shard gets new groups once
+     * the table is full. A place remains even if its CREATE is refused or never read, and the next
+     * CREATE uses it.
      */
     if (!is_new ||
         atomic_load_explicit(&sh->n_places, memory_order_relaxed) == ARRAY_LEN(sh->place))
@@ -110,7 +114,7 @@ struct replica *shards_home(struct replica *r, const struct wire_header *h)
     return sh->replica[shard];
 }
 
-/* ---- the beginning ---- */
+/* ---- startup ---- */
 
 static void on_begin(struct shard_call *c)
 {
@@ -122,7 +126,10 @@ static void on_begun(struct shard_call *c)
 {
 }
 
-/* 0, or how the shards do not fit together. */
+/*
+ * Records the shard of each recovered group. Returns 0, or -EBADMSG if two shards have the same
+ * group.
+ */
 static int take_places(struct shards *sh, char why[256])
 {
     for (unsigned i = 0; i < sh->n; i++)
@@ -185,7 +192,7 @@ void shards_init(struct shards *sh, unsigned n, const struct replica_callbacks *
     sh->cb = *cb;
 }
 
-/* What the daemon may use of memory and of the disk's time is for all of its shards. */
+/* The shards divide the daemon's budgets for memory and scrub rate among themselves. */
 int shards_open_one(struct shards *sh, struct reactor *r, const struct replica_options *o)
 {
     unsigned shard = o->devices.shard;
@@ -203,7 +210,7 @@ int shards_open_one(struct shards *sh, struct reactor *r, const struct replica_o
     return replica_open(r, &own, &sh->cb, &sh->replica[shard]);
 }
 
-/* ---- the end ---- */
+/* ---- shutdown ---- */
 
 static void on_closed(void *user)
 {

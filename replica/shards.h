@@ -1,10 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The shards of one replica, as one to the outside (docs/internals/threads.md section 3): who has
- * which group, the beginning, what operators ask of all, and the end.
+/*
+ * Presents the shards of a replica as a single replica
+ * (docs/internals/threads.md#3-the-replicas-shards). This module places groups in shards, starts
+ * and stops the shards, and handles operator requests that concern all of them.
  *
- * What always holds: a shard is touched in its own reactor's loop alone; what another is to do goes
- * there as a message and comes back as one. The first shard listens, keeps the superblock, answers
- * what concerns all, and alone decides where a new group goes. Several shards may share a reactor.
+ * Invariants:
+ * - A shard is accessed only in the loop of its own reactor. A call to another shard travels as a
+ *   message and returns as a message. Several shards may share a reactor.
+ * - Only the first shard listens, writes the superblock, answers requests that concern all shards,
+ *   and places new groups.
  */
 #ifndef QBD_REPLICA_SHARDS_H
 #define QBD_REPLICA_SHARDS_H
@@ -12,16 +16,18 @@
 #include "base/proto/wire.h"
 #include "replica/replica.h"
 
-#define SHARDS_STATUS_WAIT_NS \
-    NS_PER_S /* a thread that does not say its part by then is named as missing */
+/* The status lists a thread as missing if it has not replied within this time. */
+#define SHARDS_STATUS_WAIT_NS NS_PER_S
 
-/* There and back. */
+/* A call from the first shard to the shard `to`, and its return. */
 struct shard_call {
     struct reactor_msg msg;
     struct shards *shards;
     struct replica *to;
-    void (*there)(struct shard_call *c); /* in to's loop: shard_return(c) follows, now or later */
-    void (*back)(struct shard_call *c);  /* in the first's */
+    /* Runs in the loop of `to`. It must call shard_return(c), at once or later. */
+    void (*there)(struct shard_call *c);
+    /* Runs in the first shard's loop. */
+    void (*back)(struct shard_call *c);
 };
 
 struct shard_place {
@@ -29,7 +35,7 @@ struct shard_place {
     unsigned shard;
 };
 
-/* What a shard found on its disk. */
+/* The result of a shard's recovery: an error, or the groups that it found on disk. */
 struct shard_start {
     struct shard_call call;
     int err;
@@ -42,16 +48,18 @@ struct shards {
     unsigned n;
     struct replica *replica[SHARDS_MAX];
     struct replica_callbacks cb;
-    /* Where groups are. The first's loop adds to them, everybody reads; one that is there stays as
-     * it is. */
+    /*
+     * The shard of each group. Only the first shard's loop appends, and all shards read. An
+     * existing element never changes.
+     */
     struct shard_place place[SHARDS_MAX * GROUPS_MAX];
     atomic_uint n_places;
-    unsigned
-        n_groups[SHARDS_MAX]; /* the first's, as all that follows but where it says otherwise */
-    atomic_uint moving;       /* connections on their way; everybody's */
-    atomic_ullong last_pass;  /* of the scrubs; everybody's */
-    _Atomic enum dir_fault
-        storage_fault[SHARDS_MAX]; /* each shard writes its own, and all shards read them */
+    /* This field and those below belong to the first shard, unless their comments say otherwise. */
+    unsigned n_groups[SHARDS_MAX];
+    atomic_uint moving;      /* The number of connections in migration. All shards update it. */
+    atomic_ullong last_pass; /* The last scrub pass number. All shards update it. */
+    /* Each shard writes its own element, and all shards read them. */
+    _Atomic enum dir_fault storage_fault[SHARDS_MAX];
     struct shard_start start[SHARDS_MAX];
     unsigned n_started;
     bool refused;
@@ -59,31 +67,39 @@ struct shards {
     unsigned n_stopped;
     void (*stopped)(void *user);
     void *stopped_user;
-    uint32_t n_calls; /* that have not come back */
+    uint32_t n_calls; /* The number of calls that have not returned. */
 };
 
-/* Before any shard is opened. With n == 1 the replica is by itself, and nothing is as it would not
- * be without this. cb.on_ready is called once for all, in the first's loop; cb.on_fatal in the loop
- * of the shard that failed. */
+/*
+ * Initializes `sh` for n shards. Call it before any shard is opened. With n == 1, the replica
+ * behaves exactly as it does without this module. cb->on_ready is called once for all shards, in
+ * the first shard's loop. cb->on_fatal is called in the loop of the shard that failed.
+ */
 void shards_init(struct shards *sh, unsigned n, const struct replica_callbacks *cb);
-/* replica_open(), in the thread of the reactor r, while none of the loops runs; shard 0 first,
- * whose reactor is the process's first. o->devices.shard says which one it is. */
+/*
+ * Opens the shard o->devices.shard with replica_open(). Call it in the thread of reactor r while no
+ * loop runs. Open shard 0 first, on the first reactor of the process. Returns 0 or -errno.
+ */
 MUST_USE int shards_open_one(struct shards *sh, struct reactor *r, const struct replica_options *o);
-/* In the first's loop: as replica_close() of all. */
+/* Calls replica_close() on all shards, and then `done`. Call it in the first shard's loop. */
 void shards_close(struct shards *sh, void (*done)(void *user), void *user);
-/* After that, and the reactors' last turns: replica_free() of all. False, and nothing is freed,
- * when something is left. */
+/*
+ * Calls replica_free() on all shards, after shards_close() and the reactors' last iterations.
+ * Returns false and frees nothing if a call or a connection is still in transit between shards.
+ */
 bool shards_free(struct shards *sh);
 
-/* ---- for the shards' own code, in a shard's loop ---- */
+/* ---- For the replica's own code, to be called in a shard's loop ---- */
 struct connection;
 
-/* Recovery is over, or failed. */
+/* Reports that the shard's recovery has ended (err 0) or failed (-errno). `why` is copied. */
 void shards_recovered(struct replica *r, int err, const char *why);
-/* The shard that a frame is for. What concerns all is for the first, and so is a group that nobody
- * has; but a new one gets its place. */
+/*
+ * Returns the shard that must handle a frame. The first shard handles requests that concern all
+ * shards, and groups that no shard has. A CREATE of a new group assigns the group to a shard.
+ */
 struct replica *shards_home(struct replica *r, const struct wire_header *h);
-/* What the first answers for all. */
+/* The first shard handles STATUS, ADDRESS and SCRUB for all shards with these functions. */
 void shards_status(struct connection *s, const struct msg *m);
 void shards_address(struct connection *s, const struct msg *m);
 void shards_scrub(struct connection *s, const struct msg *m);

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What operators ask of a replica of several shards, answered by the first for all
- * (docs/internals/threads.md section 4). Whoever asked may have gone when the answer is there. */
+/*
+ * Operator requests to a replica with several shards. The first shard answers for all of them
+ * (docs/internals/threads.md#4-operator-requests). The requesting connection may have closed by the
+ * time the reply is ready.
+ */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,15 +20,17 @@ static void *must(void *p)
     return p;
 }
 
-/* Each request costs memory, and places in the queues of other threads. Who makes one is not read
- * from until it is answered. */
+/*
+ * Each request uses memory and space in the queues of other threads. So stop reading from the
+ * connection until the request is answered.
+ */
 static void begin_asking(struct connection *s)
 {
     s->asking++;
     connection_pause(s);
 }
 
-/* NULL: it has gone. */
+/* Returns NULL if the connection has closed. */
 static struct connection *end_asking(struct shards *sh, uint32_t connection)
 {
     struct connection *s = replica_find_connection(sh->replica[0], connection);
@@ -42,7 +47,7 @@ static struct connection *end_asking(struct shards *sh, uint32_t connection)
 struct part {
     struct shard_call call;
     struct gathering *gathering;
-    json_t *status; /* its thread's until it is here */
+    json_t *status; /* Belongs to the shard's thread until `here` is set. */
     bool here;
 };
 
@@ -51,12 +56,12 @@ struct gathering {
     uint32_t connection;
     uint64_t cookie;
     struct timer timeout;
-    unsigned left; /* parts that have not come */
+    unsigned left; /* The number of parts that have not arrived. */
     bool answered;
     struct part part[SHARDS_MAX];
 };
 
-/* How many threads there are, and which of them have not said their part. */
+/* Adds the number of threads, and the list of threads that have not replied. */
 static void add_threads(const struct gathering *g, json_t *to)
 {
     bool missing[REACTORS_MAX] = {false};
@@ -70,7 +75,8 @@ static void add_threads(const struct gathering *g, json_t *to)
     for (unsigned i = 0; i < n; i++)
         if (missing[i])
             json_array_append_new(list, json_integer(i));
-    if (json_array_size(list) > 0) /* that it has not this or that group, nobody may conclude */
+    /* The reader must not conclude that an unlisted group is absent. */
+    if (json_array_size(list) > 0)
         json_object_set_new(to, "state", json_string("a thread hangs"));
     json_object_set_new(to, "threads", json_integer(n));
     json_object_set_new(to, "missing_threads", list);
@@ -131,11 +137,12 @@ void shards_status(struct connection *s, const struct msg *m)
     for (unsigned i = 0; i < n; i++)
         g->part[i].gathering = g;
     begin_asking(s);
-    for (unsigned i = n; i-- > 0;) /* the first shard's comes at once: g may be gone then */
+    /* Call the first shard last: it replies at once, which may free g. */
+    for (unsigned i = n; i-- > 0;)
         shard_call(r->shards, &g->part[i].call, i, on_say, on_part);
 }
 
-/* ---- where a replica lives ---- */
+/* ---- replica addresses ---- */
 
 struct address_order;
 
@@ -217,8 +224,10 @@ static void on_scrub_back(struct shard_call *c)
     free(o);
 }
 
-/* Each shard makes a pass of the same number, also one without the group: so all of them know how
- * far the operator's wish is. */
+/*
+ * Every shard runs a pass with the same number, even a shard that does not have the group. All
+ * shards can thus report the progress of the operator's request.
+ */
 void shards_scrub(struct connection *s, const struct msg *m)
 {
     struct shards *sh = s->replica->shards;

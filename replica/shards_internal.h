@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What shards.c and replica/shards_admin.c share. */
+/* The declarations that shards.c, shards_admin.c and status_merge.c share. */
 #ifndef QBD_REPLICA_SHARDS_INTERNAL_H
 #define QBD_REPLICA_SHARDS_INTERNAL_H
 
@@ -7,17 +7,21 @@
 
 #include "replica/shards.h"
 
-/* In the first's loop. Where the shard is on the first's reactor, there() is called at once, and so
- * is back(). */
+/*
+ * Runs there() in the loop of `shard`, and later back() in the first shard's loop. Call it in the
+ * first shard's loop. If both shards share a reactor, the callbacks are called directly.
+ */
 void shard_call(struct shards *sh, struct shard_call *c, unsigned shard,
                 void (*there)(struct shard_call *), void (*back)(struct shard_call *));
-/* In c->to's loop. */
+/* Completes a call. Call it in the loop of c->to. */
 void shard_return(struct shard_call *c);
 
 bool shards_have(struct shards *sh, uint64_t group);
 
-/* replica/status_merge.c: the status of the replica from those of its shards; NULL: that one did
- * not come. The first's is there. The caller's reference. */
+/*
+ * Merges the statuses of n shards into the replica's status. part[i] is NULL if shard i did not
+ * reply; part[0] must not be NULL. The caller owns the returned reference.
+ */
 json_t *status_join(json_t *const *part, unsigned n);
 
 #endif

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The replica's STATUS: the truth for an operator, as JSON. What `qbd status --json` makes of it is
- * in docs/guide/monitoring.md. */
+/*
+ * Builds the JSON reply to STATUS. docs/guide/monitoring.md describes how `qbd status --json`
+ * presents it.
+ */
 #include "replica/replica_internal.h"
 
 #include "replica/group/problem.h"
@@ -51,7 +53,7 @@ static const char *state_text(enum group_state state)
     return text[state];
 }
 
-/* How far a copy is; NULL: none is under way. */
+/* Returns the progress of the resync, or NULL if there is none. */
 static json_t *resync_json(struct replica_group *g, uint64_t now)
 {
     const struct resync *c = &g->resync;
@@ -92,14 +94,17 @@ static json_t *lease_json(const struct replica_group *g, uint64_t now)
                      "remaining_ms", (json_int_t)((a->lease_until_ns - now) / NS_PER_MS));
 }
 
-/* to_ns 0: not yet. */
+/* Returns the interval in microseconds, or JSON null if to_ns is 0 (not reached yet). */
 static json_t *us_json(uint64_t from_ns, uint64_t to_ns)
 {
     return to_ns ? json_integer((json_int_t)((to_ns - from_ns) / 1000)) : json_null();
 }
 
-/* Sums over all sampled entries, and the newest ones: [slot, receive, wait, disk, answer, when it
- * was received, and answered], us, the last two by this machine's clock; null: not durable yet. */
+/*
+ * Returns the sums over all sampled entries, and the newest samples. A sample is [slot, receive,
+ * wait, disk, answer, time received, time answered], in microseconds. The last two use this
+ * machine's clock. A null means that the entry is not durable yet.
+ */
 static json_t *trace_json(const struct replica_group *g)
 {
     const struct accept_trace *t = &g->trace;
@@ -122,8 +127,10 @@ static json_t *trace_json(const struct replica_group *g)
                      (json_int_t)(t->answer_ns / 1000), "samples", samples);
 }
 
-/* Logs are compared by the ballot of their last entry, then by length (protocol.md "Order of
- * logs"), and what has no value ends them. */
+/*
+ * Logs are compared by the ballot of their last entry, then by length (protocol.md "Order of
+ * logs"). For this comparison, a log ends before its first lost value.
+ */
 static json_t *whole_json(const struct acceptor *a)
 {
     char id[37];
@@ -256,8 +263,9 @@ static json_t *store_json(struct replica *r)
                      st.checkpointing, "growing", st.growing);
 }
 
-/* A disk that came empty to the name of another one is nobody's replica until a rebuild makes it
- * one. */
+/*
+ * An empty disk that has taken the name of another replica is not a member until a rebuild adds it.
+ */
 static const char *daemon_state(const struct replica *r)
 {
     if (r->storage.lost)
@@ -292,7 +300,8 @@ json_t *replica_status(struct replica *r)
                         json_integer((json_int_t)arena_used_bytes(r->reactor->arena)));
     json_object_set_new(counters, "memory_held_bytes",
                         json_integer((json_int_t)arena_held_bytes(r->reactor->arena)));
-    if (r->shard == 0) /* the process has one log, and the counters of the shards are added up */
+    /* The process has one log, and the shards' counters are summed, so report it once. */
+    if (r->shard == 0)
         json_object_set_new(counters, "log_lines_dropped",
                             json_integer((json_int_t)log_dropped_lines()));
     json_t *o = json_pack(

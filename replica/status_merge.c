@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The status of a replica of several shards, from theirs: lists one behind the other, counters
- * added up. */
+/* Merges the statuses of a replica's shards. Lists are concatenated and counters are summed. */
 #include <string.h>
 
 #include "replica/shards_internal.h"
 
-/* What is no sum: of how long a write takes, the worst; of when a scrub ended, the last; of its
- * pass, that which every shard has reached. */
+/*
+ * Most numbers are summed. The write time and a scrub's end time take the maximum. The scrub's pass
+ * (the pass that every shard has reached) and group take the minimum.
+ */
 static json_int_t join_number(const char *name, json_int_t a, json_int_t b)
 {
     if (strcmp(name, "write_us") == 0 || strcmp(name, "finished_at") == 0)
@@ -16,7 +17,7 @@ static json_int_t join_number(const char *name, json_int_t a, json_int_t b)
     return a + b;
 }
 
-/* b goes into a. Strings stay as they are. */
+/* Merges b into a. The strings of a do not change. */
 static void join(json_t *a, json_t *b)
 {
     const char *name;
@@ -53,8 +54,10 @@ static void add_report(json_t *to, const char *name, json_t *report)
     json_decref(copy);
 }
 
-/* Of a pass under way also what those have done that are through with it; of the last one only when
- * all are. */
+/*
+ * The report of a running pass includes the shards that have already finished it. The last pass is
+ * reported only if every shard has finished a pass.
+ */
 static json_t *join_scrubs(json_t *const *part, unsigned n)
 {
     json_t *all = json_object(), *groups = json_array();
@@ -86,7 +89,7 @@ static json_t *join_scrubs(json_t *const *part, unsigned n)
     return all;
 }
 
-/* The newest one's. */
+/* Keeps the most recent error. */
 static void join_disk_error(json_t *all, json_t *part)
 {
     json_t *old = json_object_get(all, "last_disk_error"),

@@ -11,7 +11,9 @@
 
 #include "base/io/io.h"
 
-#define STORAGE_CHECK_NS NS_PER_S /* from the end of one check to the start of the next */
+#define STORAGE_CHECK_NS                                                     \
+    NS_PER_S /* The time from the end of one check to the start of the next. \
+              */
 
 struct replica;
 struct json_t;
@@ -21,10 +23,10 @@ struct storage_watch {
     struct timer timer;
     struct dir_check_op check;
     bool checking;
-    uint64_t started_ns;        /* of the last check */
-    int check_err;              /* -errno if the last check was incomplete */
-    struct dir_finding finding; /* about the files of this shard */
-    bool lost;                  /* the storage of this shard or of another one */
+    uint64_t started_ns;        /* When the last check started. */
+    int check_err;              /* -errno if the last check was incomplete. */
+    struct dir_finding finding; /* The finding about the files of this shard. */
+    bool lost;                  /* The storage of this shard or of another shard is lost. */
 };
 
 void storage_watch_start(struct replica *r);

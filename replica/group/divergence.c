@@ -1,15 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Detects committed logs that contradict each other (protocol.md D1 to D3). Paxos rules this out
- * unless a replica forgets what it has acknowledged, as it does when its directory is restored from
- * a copy. Each side may then hold acknowledged writes that the other lacks, so only an operator may
- * choose.
+/*
+ * Detects committed logs that contradict each other (protocol.md D1 to D3). Paxos rules this out
+ * unless a replica forgets entries that it has acknowledged, as it does when its directory is
+ * restored from a backup. Each side may then have acknowledged writes that the other lacks, so only
+ * an operator may choose.
  *
- * What always holds:
- *  - only committed positions are compared, so a contradiction is never reported without proof;
- *  - no entry, listing, block or checksum passes between two voters that are known to contradict
- * each other;
- *  - a replica that can no longer be part of a majority stops voting, and stays so until `qbd
- * recover` makes it the only voter. */
+ * Invariants:
+ * - Only committed positions are compared, so a contradiction is never reported without proof.
+ * - No entry, listing, block or checksum passes between two voters that are known to contradict
+ *   each other.
+ * - A replica that can no longer be part of a majority stops voting until `qbd recover` makes it
+ *   the only voter.
+ */
 #include "replica/replica_internal.h"
 
 #include <stdio.h>
@@ -147,7 +149,7 @@ void divergence_report(const struct replica_group *g, json_t *problems)
 
 /* ---- comparing ---- */
 
-/* The store knows what is applied. The acceptor may know a little more to be committed. */
+/* The store has the history up to the applied slot. The acceptor may know of later commits. */
 static void committed_history(const struct replica_group *g, struct log_history *ret)
 {
     const struct acceptor *a = &g->acceptor;
@@ -224,7 +226,7 @@ static void on_timer(struct timer *t)
                       : COMPARE_INTERVAL_NS);
 }
 
-/* Nothing that is already under way may change the log from here on. */
+/* No operation that is in progress may change the log from now on. */
 static void stop_voting(struct replica_group *g)
 {
     MARK("divergence: outvoted");
@@ -236,8 +238,10 @@ static void stop_voting(struct replica_group *g)
     catchup_stop(g);
 }
 
-/* Only voters are recorded. A learner or a former voter may hold a log that `qbd recover` gave up,
- * which is no fault (docs/internals/resync.md section 3). */
+/*
+ * Only voters are recorded. A learner or a former voter may have a log that `qbd recover`
+ * discarded, which is not a fault (docs/internals/resync.md#3-beginning-a-resync).
+ */
 static void note_conflict(struct replica_group *g, const struct uuid *identity, uint64_t slot,
                           bool peer_outvoted)
 {
@@ -259,8 +263,8 @@ static void note_conflict(struct replica_group *g, const struct uuid *identity, 
     log_record(g, &d);
     if (d.outvoted && !was_outvoted)
         stop_voting(g);
-    compare_in(g, 0); /* The other voters decide which side has a majority, and they need to know
-                         the result. */
+    /* The other voters decide which side has a majority, and they need to know the result. */
+    compare_in(g, 0);
 }
 
 static void compare_with(struct replica_group *g, const struct uuid *identity, const struct msg *m)
@@ -309,8 +313,10 @@ static const struct log_pos *committed_position(const struct msg *m)
     }
 }
 
-/* A front end may have taken its position from either side, so its word never stops a replica. It
- * only makes the replicas compare their logs. */
+/*
+ * A front end may have taken its position from either side, so its BEAT never stops a replica. It
+ * only makes the replicas compare their logs.
+ */
 static void check_beat(struct replica_group *g, const struct msg *m)
 {
     uint64_t slot = acceptor_is_voter(&g->acceptor) ? conflict_at(g, &m->u.beat.commit) : 0;
@@ -358,7 +364,7 @@ bool divergence_admits_answer(struct peer *p, struct replica_group *g, const str
     return !divergence_excludes(g, &p->config.identity);
 }
 
-/* ---- life ---- */
+/* ---- lifecycle ---- */
 
 void divergence_start(struct replica_group *g)
 {

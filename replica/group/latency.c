@@ -1,11 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* How long a batch takes the own WAL, now and when it has little to do: what copies and scrubs go
- * easy on, here and at their donors.
+/*
+ * Tracks the write time of a batch in the local WAL, both now and when the WAL is nearly idle (the
+ * quiet value). Resyncs and scrubs slow down when it rises, here or at their sources.
  *
- * The quiet value is the lowest that was seen, and forgets: it rises by a sixty-fourth a second, so
- * that a disk that became slower for good is not taken for a busy one. While no client asks for
- * anything there is nobody to be disturbed: the few batches that a copy's own checkpoints make are
- * slow beside its data, and that is no reason to hold it back. */
+ * The quiet value is the lowest value seen. It rises by 1/64 each second, so that a disk that has
+ * become permanently slower is not mistaken for a busy disk.
+ *
+ * Without client requests, there is no client to disturb. The few batches that a resync's own
+ * checkpoints write are slow because they compete with its data, and that is no reason to throttle
+ * the resync.
+ */
 #include "replica/replica_internal.h"
 
 uint64_t latency_now(struct replica *r)

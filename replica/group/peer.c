@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Outgoing connections to other replicas, made when there is something to ask (catch-up, repair).
- * Replicas elect nobody: these carry requests for committed entries and blocks only.
+/*
+ * Outgoing connections to other replicas, opened on demand for catch-up and repair. Replicas hold
+ * no elections, so these connections carry only requests for committed entries and blocks.
  *
- * There is one for all groups. A replica whose groups live in several shards says so in its HELLO
- * (HELLO_SHARDS): to such a one each group has a connection of its own. */
+ * All groups normally share one connection to a peer. A peer with several shards sets HELLO_SHARDS
+ * in its HELLO, and each group then opens its own connection to that peer.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -41,7 +43,7 @@ static struct peer *own_peer(struct replica_group *g, struct peer *p)
     return *own;
 }
 
-/* Whoever waits for the common connection gets his own. */
+/* Gives each group its own connection in place of the shared connection that it waits for. */
 static void split(struct peer *p)
 {
     MARK("peer: a connection for each group");
@@ -147,7 +149,7 @@ static void note_closed(struct peer *p, int err, const char *reason)
 static void on_closed(struct wire_peer *w, int err, const char *reason)
 {
     struct peer *p = w->user;
-    if (err != -ECANCELED && !p->refused) /* else the reason is recorded already */
+    if (err != -ECANCELED && !p->refused) /* In the other cases, the reason is already recorded. */
         note_closed(p, err, reason);
     p->state = PEER_DOWN;
     p->retry_at_ns = io_now(p->replica->reactor) + CATCHUP_RETRY_NS;
@@ -173,7 +175,7 @@ void peer_want(struct peer *p)
     uint64_t now = io_now(p->replica->reactor);
     if (p->state != PEER_DOWN || now < p->retry_at_ns || p->replica->closing)
         return;
-    p->config = p->replica->peers[p->index].config; /* where it lives may have changed */
+    p->config = p->replica->peers[p->index].config; /* The address may have changed. */
     p->wire.verify_payload = true;
     p->established = p->refused = false;
     int err = wire_peer_connect(&p->wire, p->replica->reactor, p->config.address, &handler, p);
@@ -219,7 +221,8 @@ int peers_learn(struct replica *r, const struct uuid *identity, const char *name
                            .timeout.fn = on_timeout};
     }
     if (strcmp(p->config.address, address) != 0)
-        log_info("%s lives at %s", name, address); /* a connection that stands is left to its end */
+        /* An existing connection stays open until it ends by itself. */
+        log_info("%s lives at %s", name, address);
     snprintf(p->config.name, sizeof p->config.name, "%s", name);
     snprintf(p->config.address, sizeof p->config.address, "%s", address);
     return 0;

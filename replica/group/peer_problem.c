@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Why other replicas do not help this one: the lines in the log, and the problems in the status.
+/*
+ * Explains in the log and in the status why other replicas do not help this replica.
  *
- * A fault of the connection is kept in struct peer. An answer that is of no use concerns one volume
- * and is kept in struct replica_group. Nothing here influences which peer is asked. */
+ * A connection fault is kept in struct peer. An unhelpful reply concerns one volume and is kept in
+ * struct replica_group. This file has no influence on which peer is asked.
+ */
 #include "replica/replica_internal.h"
 
 #include <stdarg.h>

@@ -17,7 +17,7 @@ struct frontend_report {
     uint32_t connection;
     bool connected;
     uint64_t round;
-    uint64_t made_ns; /* when the front end made the report, by this replica's clock */
+    uint64_t made_ns; /* When the front end made the report, on this replica's clock. */
     struct report report;
 };
 
@@ -76,11 +76,11 @@ void reports_take(struct reports *all, const struct report_sender *from, const s
     if (!f)
         f = add(all, from->name);
     if (!f)
-        return; /* the next report follows in a second */
+        return; /* The next report follows in a second. */
     uint64_t made_ns = now_ns;
     if (f->made_ns != 0 && uuid_equal(&f->identity, from->identity)) {
         if (m->u.report->t_ns < f->report.t_ns)
-            return; /* it was delayed on an older connection */
+            return; /* The report was delayed on an older connection. */
         /* A report that waited behind other messages is old when it arrives. The sender's clock
          * says how much later it was made than the previous one, and that clock runs at most 1/64
          * slower than this one. */
@@ -137,8 +137,11 @@ static json_t *report_json(const struct frontend_report *f, uint64_t now_ns)
                   "round", (json_int_t)f->round, "clients", (json_int_t)r->n_clients, "waiting_ms",
                   ms_json(r->waiting_ns), "error", (json_int_t)r->error, "cause",
                   json_lossy_string(r->cause), "stalled", stalled);
-    uint32_t process; /* tells front ends of one name apart; the whole identity would take too much
-                         room in the status */
+    /*
+     * Distinguishes front ends with the same name. The whole identity would take too much space in
+     * the status.
+     */
+    uint32_t process;
     memcpy(&process, f->identity.b, sizeof process);
     json_object_set_new(o, "process", json_integer(process));
     if (r->accept_error)
@@ -156,8 +159,10 @@ static bool has_role(json_t *report, const char *role)
     return strcmp(json_string_value(json_object_get(report, "role")), role) == 0;
 }
 
-/* A front end that does not serve has no effect on the verdict unless its own clients are in
- * trouble. */
+/*
+ * A front end that does not serve affects the volume's health only if its own clients are in
+ * trouble.
+ */
 static bool affects_clients(json_t *report)
 {
     return has_role(report, "serving") ||

@@ -10,7 +10,7 @@
 struct json_t;
 
 struct reports {
-    struct list frontends; /* the one that reported last comes first */
+    struct list frontends; /* Ordered by the time of the last report, newest first. */
     unsigned n;
 };
 
@@ -18,16 +18,18 @@ struct reports {
 struct report_sender {
     const char *name;
     const struct uuid
-        *identity; /* changes when the front end restarts, and its clock may change with it */
+        *identity; /* Changes when the front end restarts. Its clock may change at the same time. */
     uint32_t connection;
-    uint64_t not_before_ns; /* the report was certainly made after this time of the replica's clock;
-                               0: not known */
+    /* The report was certainly made after this time on the replica's clock. 0 means unknown. */
+    uint64_t not_before_ns;
 };
 
 void reports_init(struct reports *all);
 void reports_free(struct reports *all);
-/* Copies the REPORT `m`. If many front ends have reported, the one that has been silent longest is
- * forgotten. */
+/*
+ * Stores a copy of the REPORT `m`. If too many front ends have reported, the front end that has
+ * been silent longest is forgotten.
+ */
 void reports_take(struct reports *all, const struct report_sender *from, const struct msg *m,
                   uint64_t now_ns);
 void reports_disconnected(struct reports *all, uint32_t connection);

@@ -1,13 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Catch-up from a peer's log (protocol.md A7), piece by piece: ask for what follows the own commit,
- * hand each piece to the acceptor, ask on until nothing more comes.
+/*
+ * Catch-up from a peer's log (protocol.md A7). The replica requests the entries after its own
+ * commit, passes each piece to the acceptor, and repeats until no more entries come. A piece ends
+ * at an entry that is committed at the source, so A7 applies to each piece separately.
  *
- * A piece ends at an entry that is committed at the donor, so each is an A7 of its own. States:
- * IDLE; CONNECTING (a peer's connection is being made); RECEIVING (a request is under way); BLOCKED
- * (the store has no room; catchup_continue goes on); PAUSING (nobody could help; tried again after
- * a while); HELD (a jump is being made). When every other voter said that its log no longer reaches
- * back, or those that can be asked did and the others had their time, this replica needs a resync
- * (replica/resync/resync.c). */
+ * States:
+ * - IDLE: no catch-up is running.
+ * - CONNECTING: the connection to a peer is being opened.
+ * - RECEIVING: a request is outstanding.
+ * - BLOCKED: the store has no space. catchup_continue() resumes.
+ * - PAUSING: no peer could help. The timer tries again.
+ * - HELD: a resync is beginning.
+ *
+ * The replica needs a resync (resync.c) if every other voter reports that its log no longer reaches
+ * back, or if the reachable voters do and the wait for the others has timed out.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -53,8 +60,10 @@ static void forget_round(struct catchup *c)
     c->best_commit = 0;
 }
 
-/* A piece must fit what wal_room() leaves out: the room is not looked at again while it is being
- * taken. */
+/*
+ * A piece must fit into the margin that wal_room() leaves, because space is not checked again while
+ * the piece is appended.
+ */
 static uint64_t piece_bytes(const struct replica *r)
 {
     uint64_t most = r->superblock.wal_bytes / 4;
@@ -77,8 +86,10 @@ static void ask(struct replica_group *g)
     wait_for_answer(g);
 }
 
-/* Every other voter has no log that reaches back; or those who could be asked have not, they and
- * this one are a majority, and the others had their time. */
+/*
+ * Returns true if no other voter's log reaches back. It also returns true if that holds for the
+ * reachable voters, they form a majority with this replica, and the wait for the others is over.
+ */
 static bool must_resync(struct replica_group *g)
 {
     const struct catchup *c = &g->catchup;
@@ -93,15 +104,19 @@ static bool must_resync(struct replica_group *g)
     }
     if (too_old == voters && too_old + 1 >= g->acceptor.committed.n_voters)
         return true;
-    /* Who copies anyway need not wait: else one that is started again and again would never come to
-     * its next jump. */
+    /*
+     * A replica that already needs a resync does not wait. Otherwise a replica that restarts
+     * repeatedly would never begin its next resync.
+     */
     bool decided = g->resync.phase == RESYNC_WAITING || g->resync.phase == RESYNC_FILLING ||
                    io_now(g->replica->reactor) - c->too_old_ns >= CATCHUP_DECIDE_NS;
     return decided && asked + 1 >= membership_majority(&g->acceptor.committed);
 }
 
-/* Most of the voters that it knows of have been replaced: whoever votes now, it has to find, or
- * they miss its vote. */
+/*
+ * Returns true if most of the voters that this replica knows have been replaced. It must then find
+ * the current voters, or they lack its vote.
+ */
 static bool is_cut_off(const struct replica_group *g)
 {
     const struct membership *m = &g->acceptor.committed;
@@ -119,20 +134,24 @@ static bool looks_around(const struct replica_group *g)
 static void pause_or_give_up(struct replica_group *g)
 {
     struct catchup *c = &g->catchup;
-    /* Whoever is no further than this replica has a log that reaches back to it, though it can't
-     * say so of a slot that it does not know to be committed. */
+    /*
+     * A peer that is not ahead of this replica has a log that reaches back far enough. It just
+     * cannot confirm that for a slot that it does not know to be committed.
+     */
     bool ahead =
         g->resync.phase == RESYNC_WAITING && c->behind != 0 && c->too_old == 0 && !is_cut_off(g);
     MARK_IF(ahead, "catchup: needs a resync, and is ahead of who answers");
     bool met = (c->target.slot > 0 || ahead) && c->target.slot <= g->acceptor.commit;
     if (met || ahead) {
-        resync_log_suffices(g); /* what others may have besides comes by the stream, or they are
-                                   there again and tell */
+        /*
+         * Any further entries arrive through the stream, or the other peers report them when they
+         * return.
+         */
+        resync_log_suffices(g);
         c->too_old_ns = 0;
     }
-    if (met ||
-        (c->target.slot == 0 && g->resync.phase != RESYNC_WAITING &&
-         !looks_around(g))) { /* the stream has brought it meanwhile, or nothing was missing */
+    /* The stream has delivered the entries in the meantime, or none were missing. */
+    if (met || (c->target.slot == 0 && g->resync.phase != RESYNC_WAITING && !looks_around(g))) {
         MARK("catchup: the stream brought it meanwhile");
         c->anybody = false;
         become_idle(g);
@@ -159,8 +178,10 @@ static void pause_or_give_up(struct replica_group *g)
 
 static void try_next_peer(struct replica_group *g);
 
-/* It may be gone for good: nobody goes by what it said of its log any more, or those who are left
- * would wait for it. */
+/*
+ * The peer may be gone permanently. Forget its reports about its log, or the remaining replicas
+ * would wait for it.
+ */
 static void forget_peer(struct catchup *c, const struct peer *p)
 {
     MARK_IF(c->too_old & UINT32_C(1) << p->index, "catchup: whose log does not reach back is gone");
@@ -212,8 +233,10 @@ static void peer_is_silent(struct replica_group *g)
     peer_failed(g);
 }
 
-/* A donor has one line for all groups, and gives no log while much else stands in it. A volume may
- * not serve without this replica until it has caught up: copies have time. */
+/*
+ * A source uses one connection for all groups, and sends no log while much other data is queued on
+ * it. A volume may be unable to serve until this replica has caught up, so resyncs must yield.
+ */
 static void make_resyncs_yield(struct replica_group *g, uint64_t waited_ns)
 {
     MARK("catchup: resyncs make way for a log");
@@ -228,7 +251,7 @@ static void on_timer(struct timer *t)
     uint64_t waited_ns = io_now(g->replica->reactor) - c->heard_ns;
     if (c->state == CATCHUP_PAUSING && c->target.slot <= g->acceptor.commit &&
         g->resync.phase == RESYNC_NONE && !looks_around(g))
-        become_idle(g); /* it came back into the stream by itself */
+        become_idle(g); /* The replica has rejoined the stream by itself. */
     else if (c->state == CATCHUP_PAUSING)
         try_next_peer(g);
     else if (c->state == CATCHUP_RECEIVING && waited_ns < CATCHUP_TIMEOUT_NS)
@@ -247,8 +270,8 @@ static void on_timer(struct timer *t)
 void catchup_init(struct replica_group *g)
 {
     g->catchup.timer.fn = on_timer;
-    g->catchup.next_peer =
-        g->replica->superblock.identity.b[0]; /* not everybody asks the same peer first */
+    /* Keep the replicas from all asking the same peer first. */
+    g->catchup.next_peer = g->replica->superblock.identity.b[0];
 }
 
 void catchup_wanted(struct replica_group *g, const struct log_pos *target)
@@ -310,15 +333,20 @@ static bool has_tail(const struct replica_group *g)
     return paxos_log_last(&g->acceptor.log).slot > g->acceptor.commit;
 }
 
-/* How much of the piece can be taken now. The log may be full of what only this piece tells to be
- * chosen: what is held already needs no room, and of a tail that was not chosen one entry cuts off
- * the rest. */
+/*
+ * Returns how many entries of the piece fit now. The log may be full of entries that only this
+ * piece proves to be chosen. Entries that the log already has need no space. If the log has a tail
+ * that was not chosen, a single entry truncates that tail.
+ */
 static uint32_t fitting(const struct replica_group *g)
 {
     const struct catchup *c = &g->catchup;
     const struct store *store = g->replica->store;
-    if (store_has_room(store)) /* nobody looked at this replica's credit for space: what write-back
-                                  would find no slabs for is asked for again */
+    /*
+     * No sender has checked this replica's space credit. Entries for which write-back would find no
+     * slabs are requested again later.
+     */
+    if (store_has_room(store))
         return store_can_take(store, c->entries, c->n_entries);
     uint32_t n = 0;
     while (n < c->n_entries && acceptor_holds(&g->acceptor, c->entries[n]))
@@ -338,14 +366,17 @@ static void take_piece(struct replica_group *g, const struct msg *m)
         return;
     }
     uint32_t n = fitting(g);
-    if (n == 0 && !store_has_room(r->store) &&
-        !has_tail(g)) { /* there was when it was asked for; another group may have used it */
+    /* There was space at the time of the request, but another group may have used it. */
+    if (n == 0 && !store_has_room(r->store) && !has_tail(g)) {
         MARK("catchup: no room for the piece");
         block(g);
         return;
     }
-    if (n == 0) { /* nobody says when there is reserve again; and the own tail may be what fills the
-                     log, which only this cuts off */
+    /*
+     * Retry by timer, because no callback reports that the reserve is available again. Also, the
+     * local tail may be filling the log, and only catch-up truncates it.
+     */
+    if (n == 0) {
         MARK("catchup: no space for a single entry");
         drop_piece(c);
         c->state = CATCHUP_PAUSING;
@@ -364,7 +395,8 @@ static void take_piece(struct replica_group *g, const struct msg *m)
     replica_step(g, &ev);
     if (g->acceptor.commit == before) {
         MARK("catchup: piece not usable");
-        peer_failed(g); /* stale by now, or not usable: don't ask for the same again and again */
+        /* The piece is outdated or unusable. Do not keep requesting it from the same peer. */
+        peer_failed(g);
         return;
     }
     r->n_catchup_entries += n;
@@ -421,7 +453,8 @@ static void on_end(struct replica_group *g, const struct msg *m)
         membership_has_voter(&g->acceptor.committed, &c->peer->config.identity))
         c->behind |= UINT32_C(1) << c->peer->index;
     if (m->u.catchup_end.status == CATCHUP_OK && m->u.catchup_end.commit.slot > c->target.slot)
-        c->target = m->u.catchup_end.commit; /* it has more, and could not give it now */
+        /* The peer has more entries but could not send them now. */
+        c->target = m->u.catchup_end.commit;
     if (m->u.catchup_end.status == CATCHUP_OK && g->acceptor.commit >= c->target.slot &&
         !is_cut_off(g)) {
         MARK_IF(c->total_entries, "catchup: caught up from peers");
@@ -435,7 +468,7 @@ static void on_end(struct replica_group *g, const struct msg *m)
         resync_log_suffices(g);
         return;
     }
-    peer_failed(g); /* it has no more than we have, or can't help */
+    peer_failed(g); /* The peer has no more entries than this replica, or cannot help. */
 }
 
 void catchup_on_msg(struct replica_group *g, struct peer *p, const struct msg *m)
@@ -444,13 +477,13 @@ void catchup_on_msg(struct replica_group *g, struct peer *p, const struct msg *m
     if (m->type == MSG_CATCHUP_ENTRY)
         p->gave_log_ns = io_now(g->replica->reactor);
     if (c->state != CATCHUP_RECEIVING || c->peer != p || m->cookie != c->cookie)
-        return; /* of a request that was given up */
+        return; /* The reply belongs to an abandoned request. */
     if (m->type == MSG_CATCHUP_ENTRY)
         take_entry(g, m);
     else if (m->type == MSG_CATCHUP_END)
         on_end(g, m);
     else if (m->type == MSG_NACK)
-        peer_failed(g); /* the group is unknown there */
+        peer_failed(g); /* The peer does not have the group. */
 }
 
 void catchup_continue(struct replica_group *g)

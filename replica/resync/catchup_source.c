@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Giving a peer what its log lacks (protocol.md A7): the other end of catchup.c.
+/*
+ * Sends a peer the entries that its log lacks (protocol.md A7). This is the other end of catchup.c.
  *
- * What always holds: a connection takes one piece at a time, of one group. Requests for other
- * groups wait for their turn, and none is left without an answer: whoever asks takes silence for a
- * replica that can't help. */
+ * Invariants:
+ * - A connection carries one piece of one group at a time. Requests for other groups wait.
+ * - Every request is answered, because the requester takes silence to mean that this replica cannot
+ *   help.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -11,34 +14,38 @@
 
 #include "base/util/mark.h"
 
-#define TRANSFER_LOOK_NS NS_PER_MS /* whether those that wait may begin */
+#define TRANSFER_LOOK_NS NS_PER_MS /* How often to check whether waiting transfers can start. */
 
-/* So many values are asked of the store ahead of the one that is due: the disk answers many reads
- * in the time of one. */
+/*
+ * The number of values to read ahead from the store. The disk completes many parallel reads in the
+ * time of one.
+ */
 #define TRANSFER_AHEAD 32u
 
 struct served_value {
     struct transfer *transfer;
-    struct entry *entry; /* NULL once here: it can't be given, because of err */
+    struct entry *entry; /* If NULL while `here` is set, the read failed with `err`. */
     int err;
     bool here;
 };
 
 struct transfer {
-    struct list link; /* of replica.donations, while it waits */
+    struct list link; /* In replica.transfers while the transfer waits. */
     struct replica *replica;
     uint64_t group;
     uint32_t connection;
     uint64_t cookie;
-    struct log_pos sent; /* through here; at first: where the other one's log ends */
-    uint64_t asked;      /* of the store, through here */
-    uint64_t through;    /* the commit when it began */
+    struct log_pos sent; /* The last position sent. Initially, the end of the requester's log. */
+    uint64_t asked;      /* The last slot requested from the store. */
+    uint64_t through;    /* The commit when the transfer began. */
     uint64_t bytes, max_bytes;
     uint32_t n;
-    unsigned reading; /* values that the store has not answered yet: it is freed after them */
-    bool running;     /* the store may answer before it returns: loop instead of recursing */
+    /* The number of outstanding store reads. The transfer is freed after they complete. */
+    unsigned reading;
+    bool running; /* Prevents recursion, because the store may call back before it returns. */
     bool ended;
-    struct served_value value[TRANSFER_AHEAD]; /* at slot % TRANSFER_AHEAD, sent < slot <= asked */
+    /* Indexed by slot % TRANSFER_AHEAD, for sent < slot <= asked. */
+    struct served_value value[TRANSFER_AHEAD];
 };
 
 static void transfer_end(struct transfer *d, struct replica_group *g, struct connection *s,
@@ -73,13 +80,17 @@ static void send_value(struct transfer *d, struct connection *s, struct served_v
     entry_unref(e);
 }
 
-/* The value that is due is lost here, or was overwritten meanwhile: what was sent so far is a piece
- * of its own. */
+/*
+ * Ends the transfer because the next value is lost or has been overwritten. The entries sent so far
+ * form a piece of their own.
+ */
 static void cut_short(struct transfer *d, struct replica_group *g, struct connection *s, int err)
 {
     struct log_pos due = {.slot = d->sent.slot + 1};
-    /* What was applied and rots in the log is in place all the same: as good as overwritten. Other
-     * errors pass, or are of what is not applied yet. */
+    /*
+     * An applied entry that is corrupt in the log is still in the store, so treat it as
+     * overwritten. Other errors are transient, or concern entries that are not applied yet.
+     */
     bool rotten = err == -EIO && due.slot <= store_applied(d->replica->store, d->group);
     MARK("catchup: source can't give a value");
     MARK_IF(rotten, "catchup: source's next value rotted");
@@ -89,7 +100,8 @@ static void cut_short(struct transfer *d, struct replica_group *g, struct connec
         return;
     }
     MARK_IF(!rotten, "catchup: source's next value is overwritten");
-    d->sent = due; /* who holds that entry needs none before it: the logs do meet */
+    /* If the requester has this entry, it needs no earlier entry, and the logs connect. */
+    d->sent = due;
     transfer_end(d, g, s, CATCHUP_TOO_OLD);
 }
 
@@ -98,8 +110,10 @@ static bool piece_is_whole(const struct transfer *d)
     return d->sent.slot >= d->through || d->bytes >= d->max_bytes || d->n >= CATCHUP_PIECE_ENTRIES;
 }
 
-/* The values ahead are taken to be as large as those before them: little is read for nothing, and
- * they take no more memory than a piece. */
+/*
+ * Assumes that the next values are as large as the previous ones. Few values are then read in vain,
+ * and they use no more memory than a piece.
+ */
 static bool may_ask(const struct transfer *d)
 {
     uint64_t ahead = d->asked - d->sent.slot,
@@ -158,7 +172,10 @@ static void transfer_run(struct transfer *d)
     free(d);
 }
 
-/* Whether the log here goes on from `from`. TOO_OLD: only from *ret_base, later. */
+/*
+ * Checks whether the local log continues from `from`. With CATCHUP_TOO_OLD, it starts only at the
+ * later position *ret_base.
+ */
 static enum catchup_status can_follow(const struct replica_group *g, const struct log_pos *from,
                                       struct log_pos *ret_base)
 {
@@ -169,7 +186,7 @@ static enum catchup_status can_follow(const struct replica_group *g, const struc
     }
     if (from->slot < log->base.slot) {
         MARK("catchup: source's log does not reach back");
-        *ret_base = log->base; /* if the other one holds this, the logs do meet */
+        *ret_base = log->base; /* If the requester has this position, the logs connect. */
         return CATCHUP_TOO_OLD;
     }
     struct ballot e = log->base.e;
@@ -224,10 +241,10 @@ static struct transfer *waiting(struct replica *r, uint32_t connection, uint64_t
 void serve_log(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = g->replica;
-    struct transfer *d =
-        waiting(r, s->id, g->id); /* who asks again has given up what it asked before */
+    /* A new request replaces the requester's earlier request. */
+    struct transfer *d = waiting(r, s->id, g->id);
     if (!d && !(d = calloc(1, sizeof *d)))
-        return; /* the requester's timer asks again */
+        return; /* The requester's timer asks again. */
     if (!d->replica)
         list_push_back(&r->transfers, &d->link);
     d->replica = r;

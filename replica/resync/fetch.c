@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* One request for an image of unknown blocks: who is asked, what becomes of the answer
- * (docs/internals/resync.md section 4).
+/*
+ * One request for stale blocks: the choice of the source and the handling of its reply
+ * (docs/internals/resync.md#4-fetching-stale-blocks).
  *
- * What always holds:
- *  - a request is in the store's hands (begun) or waits for room there; what was asked and is not
- * here yet is counted for its donor;
- *  - a block is given up only when everybody who can be asked said that it is damaged there, at or
- * after the jump; it is called lost only when every other voter of every known membership did. */
+ * Invariants:
+ * - A request either has space reserved in the store (`begun`) or waits for that space.
+ * - Bytes that are requested and not yet received are counted against their source.
+ * - A block is declared unrecoverable only if every reachable peer has reported it as damaged at or
+ *   after the resync's start slot.
+ * - A block is marked as lost only if every other voter of every known membership has done so.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -14,7 +17,8 @@
 
 #include "base/util/mark.h"
 
-#define EXHAUSTED_NS (5 * NS_PER_S) /* so long somebody may come back who has the block */
+/* How long to wait for the return of a peer that may have the block. */
+#define EXHAUSTED_NS (5 * NS_PER_S)
 static_assert(RESYNC_HOPELESS_NS >= EXHAUSTED_NS + RESYNC_ANSWER_NS,
               "else there is hope again before anything is given up");
 
@@ -40,7 +44,7 @@ static void set(uint64_t *map, uint32_t i)
 
 static void on_installed(struct store_resync *c);
 
-/* From the first wanted block to the last. */
+/* Narrows the range so that it runs from the first wanted block to the last. */
 static void cut_to_wanted(struct resync_request *rq)
 {
     uint32_t first = 0, end = CHUNK_BLOCKS;
@@ -81,7 +85,7 @@ static void request_free(struct resync_request *rq)
     free(rq);
 }
 
-/* The room of one that has nobody to ask: another group's copy may need it. */
+/* Releases the space of a request that has no source. Another group's resync may need it. */
 static void give_back(struct resync_request *rq)
 {
     if (rq->begun)
@@ -115,7 +119,7 @@ bool resync_blocks_want(struct replica_group *g, uint64_t chunk, const uint64_t 
     return true;
 }
 
-/* ---- whom to ask ---- */
+/* ---- choosing a source ---- */
 
 static bool said_all_bad(const struct resync_request *rq, unsigned peer)
 {
@@ -125,7 +129,7 @@ static bool said_all_bad(const struct resync_request *rq, unsigned peer)
     return true;
 }
 
-/* The peer to be asked now, or NULL; *ret_exhausted: nobody who can be asked has it. */
+/* Returns the peer to ask now, or NULL. Sets *ret_exhausted if no reachable peer has the blocks. */
 static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
 {
     struct replica_group *g = rq->group;
@@ -134,8 +138,8 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
     bool hope = false, asked = false;
     unsigned n = peers_of_group(g);
     for (unsigned i = 0; i < n; i++) {
-        struct peer *p = peer_of_group(g, (unsigned)((i + g->replica->next_cookie) %
-                                                     n)); /* of equals, another one each time */
+        /* Rotate among equally good peers. */
+        struct peer *p = peer_of_group(g, (unsigned)((i + g->replica->next_cookie) % n));
         unsigned k = p->index;
         peer_want(p);
         if (said_all_bad(rq, k)) {
@@ -153,8 +157,10 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
     return best;
 }
 
-/* Every other voter of the committed and of any other known membership said so; one that the
- * configuration does not name cannot have. */
+/*
+ * Returns true if every other voter of every known membership has reported the block as damaged. A
+ * voter that is missing from the configuration cannot have reported it.
+ */
 static bool all_voters_said(const struct resync_request *rq, uint32_t block)
 {
     const struct acceptor *a = &rq->group->acceptor;
@@ -173,8 +179,7 @@ static bool all_voters_said(const struct resync_request *rq, uint32_t block)
     return true;
 }
 
-/* Nobody has what is wanted: it becomes damage that is known, block by block, and holds up nothing.
- */
+/* No source has the wanted blocks. Record each as damaged, so that the resync can finish. */
 static void settle(struct resync_request *rq)
 {
     struct replica_group *g = rq->group;
@@ -255,7 +260,7 @@ void resync_blocks_ask(struct resync_request *rq)
     wire_peer_send(&p->wire, &m);
 }
 
-/* ---- what came ---- */
+/* ---- replies ---- */
 
 static void ask_again(struct resync_request *rq)
 {
@@ -270,14 +275,13 @@ void resync_blocks_failed(struct resync_request *rq, uint64_t avoid_ns)
     ask_again(rq);
 }
 
-/* The store gives the request back. */
+/* The store has finished with the request. */
 static void on_installed(struct store_resync *c)
 {
     struct resync_request *rq = c->user;
     struct replica_group *g = rq->group;
-    bool wrong =
-        c->err ==
-        -ERANGE; /* too old, or not what its checksums say: not asked of the same at once */
+    /* The blocks are too old or fail their checksums. Do not ask the same source again at once. */
+    bool wrong = c->err == -ERANGE;
     rq->begun = false;
     if (c->err == 0) {
         memset(rq->want, 0, sizeof rq->want);
@@ -305,8 +309,8 @@ static void on_installed(struct store_resync *c)
     }
     MARK_IF(c->err == 0, "resync: blocks of a block range could not be used");
     MARK_IF(c->err == -ERANGE, "resync: a block range from before the resync start");
-    if (wrong && (!rq->newer || !rq->peer)) { /* what was said of older images says nothing of
-                                                 damage that was found since */
+    /* Reports as of older slots prove nothing about damage that was found later. */
+    if (wrong && (!rq->newer || !rq->peer)) {
         MARK_IF(rq->said_at > 0, "resync: damaged at sources, as of before the damage here");
         memset(rq->said_bad, 0, sizeof rq->said_bad);
         rq->said_at = 0;
@@ -327,9 +331,11 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
     pace_observe(&g->replica->pace, m->u.blocks_reply.wal_ns, m->u.blocks_reply.wal_quiet_ns,
                  io_now(g->replica->reactor));
     if (m->u.blocks_reply.wal_ns > 0)
-        store_note_client(
-            g->replica
-                ->store); /* they read there, and here is what they share a disk or a line with */
+        /*
+         * Clients are reading at the source, and this replica may share a disk or a network link
+         * with them.
+         */
+        store_note_client(g->replica->store);
     g->resync.source_ns = m->u.blocks_reply.wal_ns;
     c->blocks_slot = at->slot;
     c->changed_at = m->u.blocks_reply.changed_at;
@@ -339,8 +345,8 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
     memcpy(c->zero, m->u.blocks_reply.zero, sizeof c->zero);
     memset(c->lost, 0, sizeof c->lost);
     memset(c->give_up, 0, sizeof c->give_up);
-    for (unsigned i = 0; i < CHUNK_BLOCKS / 64;
-         i++) /* lost there: others say so as well, or have it */
+    /* A block that is lost at the source counts as bad. Other peers confirm that or have it. */
+    for (unsigned i = 0; i < CHUNK_BLOCKS / 64; i++)
         c->bad[i] = m->u.blocks_reply.bad[i] | m->u.blocks_reply.lost[i];
     for (uint32_t i = 0; i < c->nblocks; i++)
         g->replica->n_bytes_copied += get(c->bad, i) || get(c->zero, i) ? 0 : BLOCK_SIZE;
@@ -359,7 +365,7 @@ void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct
                                         [SOURCE_INCOMPLETE] = RESYNC_INCOMPLETE_NS,
                                         [SOURCE_BUSY] = RESYNC_BEHIND_NS};
     struct replica_group *g = rq->group;
-    if (m->type != MSG_BLOCKS_REPLY) { /* it does not have the volume */
+    if (m->type != MSG_BLOCKS_REPLY) { /* The peer does not have the volume. */
         g->resync.hopeless_until_ns[rq->peer->index] =
             io_now(g->replica->reactor) + RESYNC_HOPELESS_NS;
         resync_blocks_failed(rq, RESYNC_INCOMPLETE_NS);

@@ -1,11 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The copier: verdicts on the marked regions first, then images of what is unknown, in order of
- * address, from all complete peers at once (docs/internals/resync.md section 4).
+/*
+ * Fetches the data of a resync: first the deltas of the marked regions, then the stale blocks, in
+ * address order and from all complete peers in parallel
+ * (docs/internals/resync.md#4-fetching-stale-blocks).
  *
- * Two walks over the unknown chunks. The first asks one question per region and takes over what did
- * not change. The second asks for images as room and pace allow, and begins anew until nothing is
- * unknown. All that is durable of it is in the store: after a restart both begin again, with less
- * to do. */
+ * There are two walks over the stale chunks. The first requests one delta for each region and keeps
+ * the chunks that did not change. The second requests blocks as space and the throttle allow, and
+ * repeats until no block is stale. All durable progress is in the store. After a restart, both
+ * walks begin again with less to do.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -20,8 +23,10 @@ void resync_avoid(struct replica_group *g, const struct peer *p, uint64_t ns)
     g->resync.avoid_until_ns[p->index] = io_now(g->replica->reactor) + ns;
 }
 
-/* The newest position that this replica knows to be committed and that is no later than it must be:
- * donors at it or above can help. They may have forgotten that it is. */
+/*
+ * Returns in *ret the position that a source must have reached to help. It is known to be committed
+ * and is no later than necessary. A source may have forgotten that it is committed.
+ */
 void resync_confirm(const struct replica_group *g, struct log_pos *ret)
 {
     struct store_resync_state st;
@@ -30,10 +35,13 @@ void resync_confirm(const struct replica_group *g, struct log_pos *ret)
     if (paxos_log_at(&g->acceptor.log, at.slot, &at.e))
         *ret = at;
     else
-        *ret = g->acceptor.log.base; /* it has risen above the jump since */
+        *ret = g->acceptor.log.base; /* The log's base has moved past the start slot. */
 }
 
-/* An answer is of a position that is not here yet. The stream brings it, or the peers do. */
+/*
+ * A reply is as of a position that this replica has not reached. The stream or a catch-up must
+ * deliver the missing entries.
+ */
 void resync_is_ahead(struct replica_group *g, const struct log_pos *at)
 {
     struct resync *c = &g->resync;
@@ -62,7 +70,7 @@ static void look_ahead(struct replica_group *g, uint64_t now)
     }
 }
 
-/* ---- verdicts ---- */
+/* ---- deltas ---- */
 
 static struct peer *delta_source(struct replica_group *g)
 {
@@ -83,7 +91,7 @@ static void ask_delta(struct replica_group *g)
     struct store_resync_state st;
     struct peer *p = delta_source(g);
     if (!p)
-        return; /* the timer tries again */
+        return; /* The timer tries again. */
     store_resync_state(g->replica->store, g->id, &st);
     c->delta.state = DELTA_ASKED;
     c->delta.peer = p;
@@ -156,8 +164,11 @@ static bool may_ask(struct replica_group *g)
 {
     struct resync *c = &g->resync;
     struct replica *r = g->replica;
-    /* Not while it is being brought forward. That nobody can is no reason to wait: what is known to
-     * be chosen may be in logs that do not know it, until this replica counts again. */
+    /*
+     * Do not request blocks while a catch-up is making progress. But do not wait for a catch-up
+     * that no peer can serve: the chosen entries may be in logs that cannot learn that they are
+     * chosen until this replica counts again.
+     */
     bool waits = g->catchup.state == CATCHUP_IDLE || g->catchup.state == CATCHUP_PAUSING;
     MARK_IF(g->catchup.state == CATCHUP_PAUSING && g->catchup.target.slot > g->acceptor.commit,
             "resync: continues while catch-up is paused");
@@ -167,8 +178,11 @@ static bool may_ask(struct replica_group *g)
     return c->n_requests < most && !behind && pace_allows(&r->pace, io_now(r->reactor));
 }
 
-/* What of the chunk that was found is asked for next, from the cursor on: all that is unknown, or a
- * little when clients are there. Sets the cursor behind it; returns how many blocks it spans. */
+/*
+ * Selects the next blocks to request from the current chunk, starting at the cursor: all stale
+ * blocks, or only a few while clients are active. Sets next_cursor after them, and returns the
+ * length of the range in blocks.
+ */
 static uint32_t choose_blocks(struct replica_group *g)
 {
     struct resync *c = &g->resync;
@@ -187,7 +201,9 @@ static uint32_t choose_blocks(struct replica_group *g)
     return end - first;
 }
 
-/* The store takes no more: what it has must be written back, and nobody may do that soon but this.
+/*
+ * The store accepts no more blocks until it has written back. Start a checkpoint, because there may
+ * be no other trigger soon.
  */
 static void write_back(struct replica_group *g)
 {
@@ -197,7 +213,7 @@ static void write_back(struct replica_group *g)
         store_checkpoint(g->replica->store);
 }
 
-/* What the walk found. False: that is all for now. */
+/* Processes the result of a walk step. Returns false if the walk must pause. */
 static bool took(struct replica_group *g)
 {
     struct resync *c = &g->resync;
@@ -227,7 +243,7 @@ static bool took(struct replica_group *g)
         return false;
     }
     if (!may_ask(g))
-        return false; /* looked for again */
+        return false; /* The walk finds the chunk again. */
     uint32_t n = choose_blocks(g);
     if (n > 0 && !resync_blocks_want(g, u->block, u->want)) {
         write_back(g);
@@ -238,8 +254,10 @@ static bool took(struct replica_group *g)
     return true;
 }
 
-/* A round is over: what it asked for comes in, is written back, and then there is nothing unknown,
- * or another round. */
+/*
+ * Runs after a round. It waits until the requested blocks have arrived and are written back. Then
+ * it completes the resync if no block is stale, or starts another round.
+ */
 static void rest(struct replica_group *g)
 {
     struct resync *c = &g->resync;
@@ -327,9 +345,11 @@ void resync_fill_tick(struct replica_group *g)
             c->hopeless_until_ns[rq->peer->index] = now + RESYNC_HOPELESS_NS;
             resync_blocks_failed(rq, RESYNC_INCOMPLETE_NS);
         }
-        /* Who gave it may be gone, and nobody else may know that the log is committed that far
-         * before this replica counts again: then what the others have must do. The walk finds the
-         * blocks again. */
+        /*
+         * The source may be gone, and no other replica may learn that the log is committed that far
+         * until this replica counts again. The blocks of the other peers must then suffice. The
+         * walk finds the range again.
+         */
         if (rq->state == RESYNC_INSTALLING && rq->c.blocks_slot > store_applied(r->store, g->id) &&
             now - rq->asked_ns >= RESYNC_AHEAD_NS) {
             MARK("resync: a block range from too far ahead is given up");
@@ -339,12 +359,12 @@ void resync_fill_tick(struct replica_group *g)
         if (rq->state == RESYNC_TO_ASK && !rq->begun && gentle &&
             rq->c.nblocks > RESYNC_GENTLE_BLOCKS) {
             MARK("resync: a large request makes way for clients");
-            resync_blocks_abandon(
-                rq); /* the walk finds it again, and asks for it in small pieces */
+            /* The walk finds the range again and requests it in small pieces. */
+            resync_blocks_abandon(rq);
             continue;
         }
         if (rq->state == RESYNC_TO_ASK)
-            resync_blocks_ask(rq); /* may be the end of it */
+            resync_blocks_ask(rq); /* This may free rq. */
     }
     if (c->delta.state == DELTA_ASKED && now - c->delta.asked_ns >= RESYNC_ANSWER_NS) {
         peer_timed_out(c->delta.peer);
@@ -357,7 +377,7 @@ void resync_fill_tick(struct replica_group *g)
     walk(g);
     if (c->phase != RESYNC_FILLING)
         return;
-    /* Soon again when only the pace holds it up. */
+    /* Run again sooner if only the throttle delays the resync. */
     uint64_t next = now + RESYNC_TICK_NS, paced = pace_next(&r->pace, now);
     if (c->pass == RESYNC_BLOCKS && !c->round_over && paced > now && paced < next)
         next = paced;
@@ -392,7 +412,7 @@ void resync_fill_on_msg(struct replica_group *g, struct peer *p, const struct ms
         struct resync_request *rq = container_of(l, struct resync_request, link);
         if (rq->state != RESYNC_ASKED || rq->peer != p || rq->cookie != m->cookie)
             continue;
-        resync_blocks_on_msg(rq, m, payload); /* rq may be gone */
+        resync_blocks_on_msg(rq, m, payload); /* This may free rq. */
         resync_fill_soon(g);
         return;
     }
@@ -424,7 +444,7 @@ void resync_fill_stop(struct replica_group *g)
         resync_blocks_abandon(container_of(l, struct resync_request, link));
     }
     c->walked = false;
-    c->walk_abandoned = c->walking; /* what the store still looks for is of no use any more */
+    c->walk_abandoned = c->walking; /* The result of a running search is no longer useful. */
     c->delta.state = DELTA_NONE;
     c->delta.cookie = 0;
     timer_cancel(g->replica->reactor, &c->timer);

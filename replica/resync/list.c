@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The listing of a donor's regions, as of one position: what a jump goes by
- * (docs/internals/resync.md section 3).
+/*
+ * Fetches the list of a source's regions as of one log position. The resync begins from this list
+ * (docs/internals/resync.md#3-beginning-a-resync).
  *
- * A donor answers in one turn, in as many messages as it takes; one that can't, or whose answer is
- * not usable, is followed by the next voter. When all were asked in vain, catch-up is asked again
- * whether a jump is needed at all. */
+ * A source replies within one iteration, in as many messages as necessary. If it cannot reply or
+ * its reply is unusable, the next voter is asked. If all voters fail, catch-up decides again
+ * whether a resync is needed.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -50,7 +52,7 @@ static void try_next(struct replica_group *g)
     unsigned n = peers_of_group(g);
     c->cookie = 0;
     while (c->sources_tried < n) {
-        /* The one that is known to have most comes first. */
+        /* Start with the peer that has the highest known commit. */
         c->source = peer_of_group(g, (g->catchup.best_peer + c->sources_tried++) % n);
         if (c->source->state == PEER_UP) {
             ask(g);
@@ -131,8 +133,10 @@ static void listed(struct replica_group *g, const struct msg *m)
         try_next(g);
         return;
     }
-    /* A learner is named by no membership: it takes what it is given until it votes. So does a
-     * former voter that is to vote again, whether it has heard of its retirement or not. */
+    /*
+     * A learner is in no membership, so it accepts any listing until it votes. The same holds for a
+     * former voter that will vote again, whether or not it knows of its retirement.
+     */
     MARK_IF(c->invited && acceptor_is_voter(&g->acceptor) &&
                 !membership_has_voter(&c->membership, &g->acceptor.identity),
             "resync: a former voter is a learner");

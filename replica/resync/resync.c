@@ -1,14 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* From "needs resync" to "complete": the course of a copy (docs/internals/resync.md sections 3 and
- * 4).
+/*
+ * The phases of a resync, from "needs resync" to "complete"
+ * (docs/internals/resync.md#3-beginning-a-resync and the section after it).
  *
- * What always holds:
- *  - the acceptor says "needs resync" from when that is durable until the checkpoint that says
- * otherwise is;
- *  - from the listing's last page to the jump nothing is applied, from the jump until it is durable
- * nothing is persisted for the group but promises: Opens are held back, catch-up is not under way;
- *  - catch-up decides that a jump is needed (resync_wanted) and that logs suffice
- * (resync_log_suffices); a copy under way never waits for a stream. */
+ * Invariants:
+ * - The acceptor reports "needs resync" from the time that this mark is durable until the
+ *   checkpoint that clears it is durable.
+ * - No entry is applied between the listing's last page and the move of the log position.
+ * - From that move until it is durable, only promises are persisted for the group. OPENs are
+ *   queued, and catch-up does not run.
+ * - Catch-up decides whether a resync must begin (resync_wanted) or the logs suffice
+ *   (resync_log_suffices).
+ * - A running resync never waits for a stream.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -18,7 +22,7 @@
 
 #define DRAIN_LOOK_NS (100 * NS_PER_MS)
 
-/* An Open that came while a jump was being made durable. */
+/* An OPEN that arrived while the start of a resync was being made durable. */
 struct held_open {
     struct list link;
     uint32_t connection;
@@ -37,7 +41,7 @@ void resync_set_timer(struct replica_group *g, uint64_t in_ns)
     timer_set(g->replica->reactor, &g->resync.timer, io_now(g->replica->reactor) + in_ns);
 }
 
-/* ---- what is held back ---- */
+/* ---- queued OPENs ---- */
 
 bool resync_holds(struct connection *s, struct replica_group *g, const struct msg *m)
 {
@@ -83,13 +87,13 @@ static void let_in_held(struct replica_group *g)
     }
 }
 
-/* ---- finding out, and that logs suffice after all ---- */
+/* ---- deciding whether a resync is needed ---- */
 
 static void on_marked(void *user, int err)
 {
     struct replica_group *g = user;
     if (err || g->replica->closing)
-        return; /* the store is dead: so is the daemon, soon */
+        return; /* The store has failed, and the daemon exits soon. */
     acceptor_set_needs_resync(&g->acceptor, true);
     status_note_state(g);
     begin_drain(g, RESYNC_DRAINING);
@@ -104,7 +108,7 @@ void resync_wanted(struct replica_group *g)
         return;
     }
     if (c->phase != RESYNC_NONE && c->phase != RESYNC_WAITING && c->phase != RESYNC_FILLING)
-        return; /* on its way */
+        return; /* A resync is already beginning. */
     catchup_hold(g);
     if (c->phase == RESYNC_NONE) {
         MARK("resync: needs resync");
@@ -149,15 +153,15 @@ void resync_log_suffices(struct replica_group *g)
         return;
     store_resync_state(g->replica->store, g->id, &st);
     if (st.resyncing)
-        return; /* cannot be: a copy under way fills */
+        return; /* This cannot happen: a running resync is in RESYNC_FILLING. */
     MARK("resync: the logs suffice after all");
     c->phase = RESYNC_UNMARKING;
     store_needs_resync(g->replica->store, g->id, false, on_unmarked, g);
 }
 
-/* ---- the jump ---- */
+/* ---- beginning the resync ---- */
 
-/* No jump this time: catch-up looks again whether one is needed, and calls. */
+/* Cancels this attempt to begin. After in_ns, catch-up checks again whether a resync is needed. */
 void resync_give_way(struct replica_group *g, uint64_t in_ns)
 {
     struct resync *c = &g->resync;
@@ -186,10 +190,12 @@ static void on_resync_started(void *user)
     catchup_release(g, 0);
 }
 
-/* Whoever lived through an operator's recovery (docs/internals/resync.md section 10) elsewhere may
- * have applied entries that were given up with others' disks, under slots that were used again. A
- * voter of then is not invited before it is formatted; but a learner is on no list. That the voters
- * are not those that it knows is all that it can see of it. */
+/*
+ * A replica that missed an operator's recovery (docs/internals/resync.md#10-recovery) may have
+ * applied entries that were discarded with the lost disks, in slots that were then reused. A voter
+ * from that time is not invited until it is formatted, but no list names the learners. A learner's
+ * only sign of a recovery is that the voters differ from those that it knows.
+ */
 static bool is_history_doubtful(const struct replica_group *g)
 {
     const struct membership *own = &g->acceptor.committed, *now = &g->resync.membership;
@@ -200,13 +206,13 @@ static void resync_start(struct replica_group *g)
 {
     struct resync *c = &g->resync;
     struct replica *r = g->replica;
-    if (c->at.slot <= g->acceptor.commit) { /* a stream was faster */
+    if (c->at.slot <= g->acceptor.commit) { /* A stream has reached the position first. */
         MARK("resync: no resync start, the position was reached meanwhile");
         resync_give_way(g, 0);
         return;
     }
-    if (divergence_is_unresolved(g)) { /* D2: the donor may be on the other side even if it has no
-                                          proof of that itself. */
+    /* D2: the source may be on the other side, even if it has no proof of that itself. */
+    if (divergence_is_unresolved(g)) {
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;
     }
@@ -265,7 +271,7 @@ void resync_listed(struct replica_group *g)
     begin_drain(g, RESYNC_REDRAINING);
 }
 
-/* ---- the end ---- */
+/* ---- completion ---- */
 
 static void on_complete(void *user, int err)
 {
@@ -289,8 +295,10 @@ void resync_filled(struct replica_group *g)
     store_resync_complete(g->replica->store, g->id, on_complete, g);
 }
 
-/* A stream may be open meanwhile, and while it brings anything nothing is drained. But it may bring
- * all that the jump is for. */
+/*
+ * A stream may be open, and the drain does not finish while it delivers entries. But the stream may
+ * deliver all missing entries, which makes the resync unnecessary.
+ */
 static void look_at_drain(struct replica_group *g)
 {
     uint64_t to = g->resync.phase == RESYNC_DRAINING ? g->catchup.target.slot : g->resync.at.slot;
@@ -302,7 +310,7 @@ static void look_at_drain(struct replica_group *g)
     resync_set_timer(g, DRAIN_LOOK_NS);
 }
 
-/* ---- life ---- */
+/* ---- lifecycle ---- */
 
 static void on_timer(struct timer *t)
 {

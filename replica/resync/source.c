@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What a replica tells others of its store, for copies and repairs (docs/internals/resync.md):
- * which regions there are, what changed in them, images of blocks; each as of its applied slot.
+/*
+ * Serves the local store to peers for resync and repair (docs/internals/resync.md): the list of
+ * regions, their deltas, and blocks. Each reply is as of the applied slot.
  *
- * What always holds: nothing is told while this replica needs a resync itself, and nothing as of an
- * earlier position than the request names. */
+ * Invariants:
+ * - No data is served while this replica needs a resync itself.
+ * - No reply is as of an earlier position than the request names.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -11,9 +14,11 @@
 
 #include "base/util/mark.h"
 
-/* Position `at` is committed: the requester applied it or heard so from a donor. Where the own log
- * holds it the own commit rises to it, as after a power cut nobody else may be there to announce
- * it; else the peers have to bring it. */
+/*
+ * Position `at` is committed, because the requester has applied it or has learned it from a source.
+ * If the local log has that position, advance the commit to it: after a power cut, there may be no
+ * other announcement. Otherwise catch up from the peers.
+ */
 static enum source_status source_reach(struct replica_group *g, const struct log_pos *at)
 {
     struct replica *r = g->replica;
@@ -45,7 +50,7 @@ static void refuse_listing(struct connection *s, const struct replica_group *g, 
                                            .u.regions_reply.status = status});
 }
 
-/* All of it in this turn: it is of one position. */
+/* Sends all pages in this iteration, so that they describe a single position. */
 static void send_listing(struct connection *s, struct replica_group *g, const struct msg *m,
                          const struct log_pos *at)
 {
@@ -73,17 +78,20 @@ void serve_regions(struct connection *s, struct replica_group *g, const struct m
 {
     struct log_pos at;
     enum source_status status = source_reach(g, &m->u.regions.at);
+    /*
+     * The membership at the applied slot is no longer known. The current membership will be applied
+     * soon.
+     */
     if (status == SOURCE_OK &&
         (!replica_applied_pos(g, &at) || g->acceptor.committed.slot > at.slot))
-        status = SOURCE_BUSY; /* the membership at the applied slot is not known any more; soon it
-                                 is this one */
+        status = SOURCE_BUSY;
     if (status != SOURCE_OK)
         refuse_listing(s, g, m, status);
     else
         send_listing(s, g, m, &at);
 }
 
-/* ---- verdicts ---- */
+/* ---- deltas ---- */
 
 struct served_chunks {
     struct replica *replica;
@@ -135,7 +143,7 @@ void serve_chunks(struct connection *s, struct replica_group *g, const struct ms
     store_chunks_changed(g->replica->store, &d->chunks);
 }
 
-/* ---- images ---- */
+/* ---- blocks ---- */
 
 struct served_blocks {
     struct replica *replica;
@@ -171,8 +179,8 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
             r->crc[i] = 0;
     unsigned n = serve_payload(s, r, skip, segs, &bytes);
     struct log_pos at = {.slot = r->applied};
-    if (!paxos_log_at(&g->acceptor.log, at.slot,
-                      &at.e)) { /* its log was emptied meanwhile: this is another one's image */
+    /* The log was emptied during the read, so the blocks do not belong to the current log. */
+    if (!paxos_log_at(&g->acceptor.log, at.slot, &at.e)) {
         refuse_blocks(s, d->group, d->cookie, r->block, r->nblocks, SOURCE_BUSY);
         return;
     }

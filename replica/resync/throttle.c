@@ -1,15 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* How fast copies may be: at the operator's ceiling while no client is there to notice, else a rate
- * between floor and ceiling that gives way to them.
+/*
+ * Limits the rate of resyncs. Without active clients, the rate is the operator's ceiling. With
+ * clients, it moves between the floor and the ceiling and yields to them.
  *
- * What always holds: floor <= rate <= ceiling; over any time the bytes taken are at most rate x
- * time, and what one request more was. */
+ * Invariants:
+ * - floor <= rate <= ceiling.
+ * - In any interval, the bytes taken are at most rate * time plus one request.
+ */
 #include "replica/resync/resync.h"
 
 #define PACE_ADJUST_NS (250 * NS_PER_MS)
-#define PACE_BURST_NS (100 * NS_PER_MS) /* what was not used for longer is gone */
-#define PACE_GENTLE_BURST_NS \
-    (4 * NS_PER_MS) /* ... while clients are there: evenly, not in bursts */
+#define PACE_BURST_NS (100 * NS_PER_MS) /* Unused allowance expires after this time. */
+/* The same limit while clients are active. It spreads the requests evenly. */
+#define PACE_GENTLE_BURST_NS (4 * NS_PER_MS)
 #define PACE_FLOOR_DEFAULT (UINT64_C(16) << 20)
 #define PACE_CEILING_DEFAULT (UINT64_C(1) << 30)
 

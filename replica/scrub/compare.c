@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The scrub's comparison of a region with the peers: digests of chunks, then checksums of the
- * blocks of those that differ (docs/internals/resync.md section 9).
+/*
+ * Compares a region with the peers: first the digests of its chunks, then the block checksums of
+ * the chunks that differ (docs/internals/resync.md#comparison-with-peers).
  *
- * What always holds:
- *  - two replicas' chunks are compared only when there is a slot at which both were what they told:
- * the intervals from changed_at to applied meet.
- *  - the own side is taken last, in the turn that compares: what follows from it is true now.
- *  - a block's content is right when more than half of the committed membership's voters have it;
- * who does not answer has another. */
+ * Invariants:
+ * - The chunks of two replicas are compared only if both reports are valid at a common slot, that
+ *   is, if their intervals from changed_at to applied overlap.
+ * - The local side is read last, in the iteration that compares, so the conclusions are current.
+ * - A block's content is correct if more than half of the committed membership's voters have it. A
+ *   voter that does not answer counts as having different content.
+ */
 #include "replica/scrub/scrub_internal.h"
 
 #include <errno.h>
@@ -47,7 +49,7 @@ static void ask(struct scrub *sc, struct scrub_answer *a)
     wire_peer_send(&a->peer->wire, &m);
 }
 
-/* A peer that is gone is tried now and then. */
+/* Connects to the peer. Within a pass, an absent peer is tried only every SCRUB_CONNECT_NS. */
 static void want(struct scrub *sc, struct peer *p)
 {
     uint64_t now = now_ns(sc);
@@ -261,7 +263,7 @@ static void take_own_side(struct scrub *sc)
 {
     sc->waiting = false;
     for (unsigned i = 0; i < sc->n_answers; i++)
-        sc->answer[i].cookie = 0; /* what comes later is dropped */
+        sc->answer[i].cookie = 0; /* Later replies are dropped. */
     sc->busy = true;
     if (sc->state == SCRUB_DIGESTS) {
         sc->digest = (struct store_digest){
@@ -290,7 +292,7 @@ void scrub_compare_run(struct scrub *sc)
         take_own_side(sc);
 }
 
-/* ---- what peers say ---- */
+/* ---- replies from peers ---- */
 
 static struct scrub_answer *answer_of(struct scrub *sc, const struct peer *p)
 {
@@ -349,7 +351,7 @@ void scrub_on_answer(struct peer *p, const struct msg *m)
     scrub_schedule(sc, now_ns(sc));
 }
 
-/* ---- what peers ask ---- */
+/* ---- requests from peers ---- */
 
 struct digest_request {
     struct replica *replica;
@@ -368,7 +370,7 @@ static struct digest_request *request_new(const struct connection *s, const stru
 {
     struct digest_request *q = calloc(1, sizeof *q);
     if (!q)
-        return NULL; /* the asker goes on without it */
+        return NULL; /* The requester continues without this reply. */
     q->replica = s->replica;
     q->connection = s->id;
     q->cookie = m->cookie;

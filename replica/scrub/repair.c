@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Repair of damaged blocks from peers (store.md §2 "Errors"): read an image of the block elsewhere,
- * hand it to the store, which installs it exactly (store_repair).
+/*
+ * Repairs damaged blocks from peers (docs/internals/store.md#errors). A repair reads the block from
+ * a peer and passes it to store_repair(), which installs it exactly.
  *
- * Repairs are few; they are kept in a list and retried until a peer has an intact image or the
- * block was overwritten. What nobody can help one volume with is not in the way of others: there is
- * room for theirs. */
+ * Repairs are rare. They are kept in a list and retried until a peer has an intact block or the
+ * block is overwritten. A volume whose repairs cannot succeed does not block other volumes, because
+ * space remains for their repairs.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -57,7 +59,7 @@ void repair_wanted(struct replica_group *g, uint64_t block, uint32_t nblocks)
         if (r->n_repairs + g->n_repairs < REPAIRS_MAX && !is_known(r, g, block, n)) {
             struct repair *rp = calloc(1, sizeof *rp);
             if (!rp)
-                return; /* the next read finds it again */
+                return; /* The next read finds the damage again. */
             rp->group = g;
             rp->since_ns = io_now(r->reactor);
             rp->block = block;
@@ -75,8 +77,8 @@ void repair_wanted(struct replica_group *g, uint64_t block, uint32_t nblocks)
         nblocks -= n;
     }
     if (any)
-        timer_set(r->reactor, &r->repair_timer,
-                  io_now(r->reactor)); /* soon, not inside the store's call */
+        /* Run soon, but not inside the store's callback. */
+        timer_set(r->reactor, &r->repair_timer, io_now(r->reactor));
 }
 
 static void ask(struct repair *rp, struct peer *p)
@@ -91,14 +93,16 @@ static void ask(struct repair *rp, struct peer *p)
                     .target = p->config.identity,
                     .u.blocks = {.block = rp->block, .nblocks = rp->nblocks}};
     if (!replica_applied_pos(rp->group, &m.u.blocks.at)) {
-        rp->cookie = 0; /* the log says no more what stands there; the timer asks again */
+        rp->cookie = 0; /* The log no longer has the applied position. The timer asks again. */
         return;
     }
     wire_peer_send(&p->wire, &m);
 }
 
-/* The store keeps an image of a later slot until that is applied here. The stream brings it, or the
- * peers do. */
+/*
+ * The store keeps a block from a later slot until that slot is applied here. The stream or a
+ * catch-up must deliver the missing entries.
+ */
 static void look_ahead(struct repair *rp)
 {
     struct replica_group *g = rp->group;
@@ -117,7 +121,7 @@ void repair_run(struct replica *r)
         unsigned n = peers_of_group(rp->group);
         if (rp->cookie && io_now(r->reactor) - rp->asked_ns >= REPAIR_TIMEOUT_NS) {
             peer_timed_out(rp->peer);
-            rp->cookie = 0; /* it hangs; what it says later is dropped */
+            rp->cookie = 0; /* The peer hangs. A late reply is dropped. */
         }
         if (rp->open)
             look_ahead(rp);
@@ -157,10 +161,10 @@ static void install_over(struct repair *rp)
     if (--rp->open > 0)
         return;
     if (!rp->unfinished || rp->tries >= REPAIR_TRIES_MAX) {
-        repair_free(rp); /* what is still bad is found again by the next read of it */
+        repair_free(rp); /* The next read finds any block that is still bad. */
         return;
     }
-    rp->unfinished = false; /* the timer asks another peer */
+    rp->unfinished = false; /* The timer asks another peer. */
 }
 
 static void on_installed(void *user, int err)
@@ -175,8 +179,10 @@ static void on_installed(void *user, int err)
                  (unsigned long long)in->block, rp->peer ? rp->peer->config.name : "a peer");
     }
     free(in);
-    /* -ESTALE: an entry has overwritten it, which healed it. Other errors (the image was too old,
-     * or damaged): the range is asked for again. */
+    /*
+     * -ESTALE means that an entry has overwritten the block, which repaired it. After other errors
+     * (the data was too old or damaged), the range is requested again.
+     */
     MARK_IF(err == -ESTALE, "repair: overwritten meanwhile");
     MARK_IF(err != 0 && err != -ESTALE, "repair: block range not usable");
     rp->unfinished |= err != 0 && err != -ESTALE;
@@ -188,7 +194,7 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
     struct replica *r = rp->group->replica;
     const uint8_t *next = payload ? payload->data : NULL;
     rp->cookie = 0;
-    rp->open = 1; /* held until all are handed over */
+    rp->open = 1; /* Keeps rp alive until all blocks are passed to the store. */
     rp->at = m->u.blocks_reply.at;
     repair_denied(rp, rp->peer, m);
     for (uint32_t i = 0; i < rp->nblocks; i++) {
@@ -203,7 +209,7 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
             next += BLOCK_SIZE;
         if (data && crc32c(data, BLOCK_SIZE) != m->u.blocks_reply.crc[i]) {
             MARK("repair: block range damaged");
-            rp->unfinished = true; /* damaged on the way or there */
+            rp->unfinished = true; /* The block was damaged at the peer or in the network. */
             continue;
         }
         struct install *in = malloc(sizeof *in);
@@ -228,7 +234,7 @@ void repair_on_answer(struct peer *p, const struct msg *m, struct buf *payload)
         if (answers && m->u.blocks_reply.status == SOURCE_OK)
             install(rp, m, payload);
         else
-            rp->cookie = 0; /* asked elsewhere by the timer */
+            rp->cookie = 0; /* The timer asks another peer. */
         MARK_IF(!answers || m->u.blocks_reply.status != SOURCE_OK, "repair: the peer can't help");
         return;
     }

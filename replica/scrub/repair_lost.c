@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* When a damaged block is lost (docs/internals/resync.md sections 4 and 9): every other voter of
- * every known membership said several times that it has not got it intact, of images no older than
- * the damage's discovery here. Nothing less will do: one that is away may have it. */
+/*
+ * Decides when a damaged block is lost (docs/internals/resync.md#lost-blocks). Every other voter of
+ * every known membership must report several times that it lacks the intact block, as of a slot no
+ * older than the discovery of the damage here. Weaker evidence is not enough, because an absent
+ * voter may have the block.
+ */
 #include "replica/replica_internal.h"
 
 #include "base/util/mark.h"
 
-/* What the peer said last of the blocks of this repair. */
+/* Records which blocks of this repair the peer's reply reports as bad or lost. */
 void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m)
 {
     struct repair_denial *d = NULL;
@@ -17,7 +20,7 @@ void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m)
     if (!d && rp->n_denials == ARRAY_LEN(rp->denial))
         return;
     if (d && now - d->said_ns < REPAIR_RETRY_NS / 2)
-        return; /* the same once more */
+        return; /* A reply that follows so soon does not count as a new report. */
     if (!d)
         d = &rp->denial[rp->n_denials++];
     d->said_ns = now;

@@ -1,10 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The scrub of a replica: passes over all that it holds, in the background and when an operator
- * asks (docs/internals/resync.md section 9).
+/*
+ * Runs scrub passes over all data of a replica, in the background and at an operator's request
+ * (docs/internals/resync.md#9-scrub). The scrub only finds damage, waits and counts. The ordinary
+ * repair code repairs the damage.
  *
- * What always holds: one step of the store is in flight; the next one is begun by the timer, when
- * the rate allows; a pass asked for begins at the beginning and takes the place of one in the
- * background. What is found is repaired by the ordinary ways: this only finds, waits and counts. */
+ * Invariants:
+ * - At most one store step is in flight. The timer starts the next step when the rate allows.
+ * - A requested pass starts from the beginning and replaces a background pass.
+ */
 #include "replica/scrub/scrub_internal.h"
 
 #include <errno.h>
@@ -62,12 +65,14 @@ static uint64_t full_rate(const struct scrub *sc)
     uint64_t weekly = (st.slabs_total - st.slabs_free) * SLAB_BYTES / SCRUB_WEEK_S,
              rate = sc->background_rate;
     if (rate == 0)
-        rate = SCRUB_RATE_NOW / 128; /* asked for, where none is made in the background */
+        rate = SCRUB_RATE_NOW / 128; /* The pass was requested, and background scrubs are off. */
     return rate > weekly ? rate : weekly;
 }
 
-/* The next step is due when this one's bytes are paid for, at a rate that the foreground's latency
- * bears. */
+/*
+ * Charges a step's bytes and schedules the next step. The rate adapts to the latency of foreground
+ * writes.
+ */
 static void pay(struct scrub *sc, uint64_t bytes)
 {
     struct replica *r = sc->replica;
@@ -92,7 +97,7 @@ static void pay(struct scrub *sc, uint64_t bytes)
     scrub_schedule(sc, sc->next_step_ns);
 }
 
-/* ---- the place ---- */
+/* ---- the position ---- */
 
 static void save_place(struct scrub *sc, uint32_t next, bool over)
 {
@@ -116,7 +121,7 @@ static void begin_region(struct scrub *sc, uint32_t region)
     sc->state = SCRUB_VERIFY;
 }
 
-/* The group after the present one (0: the first) that is to be scrubbed. */
+/* Moves to the next group to scrub, or to the first if sc->group is 0. Returns false at the end. */
 static bool next_group(struct scrub *sc)
 {
     bool past = sc->group == 0;
@@ -129,7 +134,7 @@ static bool next_group(struct scrub *sc)
         if (sc->now.only && g->id != sc->now.only)
             continue;
         if (g->acceptor.needs_resync)
-            continue; /* the copy verifies what it brings */
+            continue; /* The resync verifies the blocks that it fetches. */
         struct store_scrub_place p;
         store_scrub_place(sc->replica->store, g->id, &p);
         sc->group = g->id;
@@ -172,7 +177,7 @@ void scrub_region_over(struct scrub *sc)
 
 /* ---- passes ---- */
 
-/* Passes are numbered through all shards: one that an operator asks for has one number in each. */
+/* Pass numbers are shared by all shards, so a requested pass has the same number in each shard. */
 static uint64_t next_id(struct scrub *sc)
 {
     struct shards *sh = sc->replica->shards;
@@ -294,7 +299,7 @@ static void on_step(struct store_scrub *c)
     pay(sc, c->read_bytes);
 }
 
-/* ---- what became of the findings ---- */
+/* ---- rechecking the findings ---- */
 
 static void on_reread(struct store_read *rd)
 {
@@ -338,7 +343,8 @@ static void settle(struct scrub *sc)
         return;
     }
     memset(&sc->still, 0, sizeof sc->still);
-    sc->still.blocks = sc->now.found.blocks; /* what is not looked at again counts as unrepaired */
+    /* Blocks that are not rechecked count as unrepaired. */
+    sc->still.blocks = sc->now.found.blocks;
     for (uint32_t i = 0; i < sc->now.found.n; i++)
         sc->still.blocks -= sc->now.found.range[i].nblocks;
     sc->recheck.nblocks = 0;
@@ -347,8 +353,11 @@ static void settle(struct scrub *sc)
     recheck(sc);
 }
 
-/* Repairs are few at a time: what is found beyond them would have to wait for the next pass. A peer
- * that does not come does not hold up this one for ever. */
+/*
+ * Pauses the scrub while many repairs are open, because findings beyond the limit on repairs would
+ * have to wait for the next pass. The pause is bounded, so that an absent peer cannot block this
+ * pass forever.
+ */
 static bool stalls(struct scrub *sc)
 {
     if (sc->replica->n_repairs < REPAIRS_MAX / 4) {
@@ -372,7 +381,7 @@ static void run(struct scrub *sc)
     if (sc->busy || sc->replica->closing)
         return;
     if (sc->asked.id != 0 && !sc->now.asked)
-        sc->state = SCRUB_IDLE; /* one in the background gives way */
+        sc->state = SCRUB_IDLE; /* A background pass yields to the requested pass. */
     switch (sc->state) {
     case SCRUB_IDLE:
         wait_for_pass(sc);
@@ -445,7 +454,7 @@ void scrub_order(struct replica *r, uint64_t id, uint64_t group, bool full_rate)
     if (sc->asked.id == 0) {
         sc->asked.group = group;
         sc->asked.full_rate = full_rate;
-    } else { /* one more is waiting already: it will be for both */
+    } else { /* Another request is already waiting. One pass serves both. */
         sc->asked.group = sc->asked.group == group ? group : 0;
         sc->asked.full_rate |= full_rate;
     }

@@ -1,26 +1,31 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the scrub's files share (docs/internals/resync.md section 9): scrub.c goes over everything,
- * replica/scrub/compare.c asks the peers, replica/scrub/status.c tells. */
+/*
+ * The declarations that the scrub's files share (docs/internals/resync.md#9-scrub). scrub.c runs
+ * the passes, compare.c compares with the peers, and status.c reports the results.
+ */
 #ifndef QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 #define QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 
 #include "replica/replica_internal.h"
 
-#define SCRUB_RATE_NOW (UINT64_C(1) << 30)   /* bytes/s, when an operator asked for it */
-#define SCRUB_RATE_LEAST (UINT64_C(1) << 20) /* however slow the log is: a pass ends */
+/* Bytes per second, when an operator requests the full rate. */
+#define SCRUB_RATE_NOW (UINT64_C(1) << 30)
+/* The minimum rate, so that a pass ends however slow the WAL is. */
+#define SCRUB_RATE_LEAST (UINT64_C(1) << 20)
 #define SCRUB_WEEK_S UINT64_C(604800)
-#define SCRUB_START_NS (60 * NS_PER_S) /* after the start of the daemon */
+#define SCRUB_START_NS (60 * NS_PER_S) /* The delay of the first pass after the daemon starts. */
 #define SCRUB_SAVE_BYTES (UINT64_C(1) << 30)
 #define SCRUB_PACE_NS (100 * NS_PER_MS)
 #define SCRUB_ANSWER_NS (2 * NS_PER_S)
 #define SCRUB_AGAIN_NS (200 * NS_PER_MS)
-#define SCRUB_CONNECT_NS (30 * NS_PER_S) /* a peer that is gone is tried this often */
-#define SCRUB_SETTLE_NS \
-    (20 * NS_PER_S)   /* how long repairs may take before what is still bad counts as unrepaired */
-#define SCRUB_ASKS 3u /* of chunks whose slots did not meet */
-#define SCRUB_FINDINGS_MAX \
-    1024u                   /* ranges that are kept; the rest is counted, and not looked at again */
-#define SCRUB_NAMED_MAX 64u /* in status */
+/* The interval between attempts to reach an absent peer. */
+#define SCRUB_CONNECT_NS (30 * NS_PER_S)
+/* How long repairs may take before the remaining bad blocks count as unrepaired. */
+#define SCRUB_SETTLE_NS (20 * NS_PER_S)
+#define SCRUB_ASKS 3u /* The number of attempts to compare a chunk at a common slot. */
+/* The number of ranges that are kept. Further findings are counted but not rechecked. */
+#define SCRUB_FINDINGS_MAX 1024u
+#define SCRUB_NAMED_MAX 64u /* The number of ranges that the status lists. */
 
 struct scrub_range {
     uint64_t group, block;
@@ -31,30 +36,31 @@ struct scrub_range {
 struct scrub_list {
     struct scrub_range range[SCRUB_FINDINGS_MAX];
     uint32_t n;
-    uint64_t blocks; /* of those that are not named, too */
+    uint64_t blocks; /* Includes the blocks that did not fit into `range`. */
 };
 
 struct scrub_report {
     uint64_t id;
     bool asked, full_rate;
-    uint64_t only; /* the group; 0: all */
+    uint64_t only; /* The group to scrub, or 0 for all groups. */
     uint64_t total_bytes, done_bytes, verified_bytes;
     uint64_t bad_blocks, lost_blocks, rewritten_pages;
     uint64_t divergent_blocks, odd_peer_blocks;
     uint64_t compared_chunks, skipped_chunks;
-    uint64_t finished_at;        /* seconds since 1970 */
-    struct scrub_list found;     /* bad, lost or disowned; when the pass is over: still so */
-    struct scrub_list undecided; /* replicas differ, and none has a majority */
+    uint64_t finished_at; /* In seconds since 1970. */
+    /* The bad, lost or divergent blocks. After the pass, only those that remain unrepaired. */
+    struct scrub_list found;
+    struct scrub_list undecided; /* The blocks that differ between replicas without a majority. */
 };
 
 struct scrub_answer {
     struct peer *peer;
-    uint64_t cookie; /* 0: not asked, or it can't say */
+    uint64_t cookie; /* 0 if the peer was not asked or cannot answer. */
     bool here;
     uint64_t applied, comparable;
     uint32_t next;
     struct chunk_digest chunk[REGION_CHUNKS];
-    uint64_t changed_at; /* of one chunk, as the following */
+    uint64_t changed_at; /* This field and those below describe a single chunk. */
     uint32_t nblocks;
     uint32_t crc[CHUNK_BLOCKS];
 };
@@ -71,20 +77,20 @@ struct scrub {
         SCRUB_SETTLE,
         SCRUB_RECHECK
     } state;
-    bool busy; /* the store works on a step */
+    bool busy; /* The store is working on a step. */
     uint64_t last_id;
-    struct scrub_report now, last; /* last.id 0: none since the start */
+    struct scrub_report now, last; /* last.id is 0 until the first pass ends. */
     struct {
         uint64_t id, group;
         bool full_rate;
-    } asked; /* id 0: nothing is */
+    } asked; /* The requested pass. Its id is 0 if there is none. */
     uint64_t background_rate, interval_ns, next_pass_ns;
-    /* pace */
+    /* Throttling. */
     uint64_t rate, paced_ns, next_step_ns;
     uint64_t unsaved_bytes;
     bool stalled;
     uint64_t stalled_ns;
-    /* the place */
+    /* The current position. */
     uint64_t group;
     uint32_t region, next_region;
     struct store_scrub step;
@@ -92,21 +98,24 @@ struct scrub {
     struct store_digest digest;
     struct store_crcs crcs;
     struct store_read read;
-    struct scrub_range recheck; /* what is left of the range that is read again */
+    struct scrub_range recheck; /* The rest of the range that is being read again. */
     uint32_t next_recheck;
     struct scrub_list still;
-    /* comparison */
+    /* The comparison with the peers. */
     struct scrub_answer answer[MEMBERS_MAX];
     unsigned n_answers, asks;
     bool waiting;
     uint64_t deadline_ns;
-    uint64_t todo, differ; /* chunks */
+    uint64_t todo, differ; /* Bitmaps of the region's chunks. */
     unsigned chunk;
 };
 
 /* scrub.c */
 void scrub_schedule(struct scrub *sc, uint64_t at_ns);
-/* At the top of each of the store's callbacks: the step is over. False: so is the replica. */
+/*
+ * Ends the current step. Call it first in each store callback. Returns false if the replica is
+ * closing.
+ */
 MUST_USE bool scrub_step_ended(struct scrub *sc);
 void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t block, uint32_t nblocks,
                     bool lost);

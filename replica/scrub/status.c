@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the scrub does and found, for STATUS (docs/guide/monitoring.md). */
+/* Reports the scrub's progress and findings in STATUS (docs/guide/monitoring.md). */
 #include "replica/scrub/status.h"
 
 #include "replica/scrub/scrub_internal.h"
@@ -15,7 +15,7 @@ static json_t *ranges_json(const struct scrub_list *l)
     return a;
 }
 
-/* Of a pass under way and of one that is over. */
+/* Returns the fields that running and finished passes have in common. */
 static json_t *report_json(const struct scrub_report *rep)
 {
     return json_pack(

@@ -7,7 +7,7 @@
 
 #include "replica/replica_internal.h"
 
-/* The caller's reference. */
+/* Returns the scrub's state and results as a JSON object. The caller owns the reference. */
 json_t *scrub_json(const struct replica *r);
 
 #endif

@@ -1,28 +1,30 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ACCEPTs that come while there is no room for their entries: kept in memory, in order, so that
- * beats, reads and promises on the same connection go on.
+/*
+ * The accept backlog keeps ACCEPTs in memory, in order, while there is no space for their entries.
+ * Beats, reads and promises on the same connection can thus continue.
  *
- * What always holds:
- *  - what a session brought is stepped in the order in which it came: once one of its ACCEPTs is
- * held, so are all that follow;
- *  - a new OPEN of a group drops what the session held of it: the proposer sends everything above
- * the match again;
- *  - what a held ACCEPT says is committed counts at once: the log may be full of just that;
- *  - a session that holds too much is not read from at all, as the last resort. One that holds
- * nothing always is. */
+ * Invariants:
+ * - A connection's ACCEPTs are processed in order of arrival. Once an ACCEPT is in the backlog, all
+ *   later ACCEPTs join it.
+ * - A new OPEN drops the connection's backlog for that group, because the proposer resends every
+ *   entry above the match.
+ * - The commit in a queued ACCEPT takes effect at once, because the log may be full of the very
+ *   entries that it commits.
+ * - As a last resort, reading stops on a connection whose backlog is too large. An empty backlog
+ *   never stops reading.
+ */
 #include "replica/replica_internal.h"
 
 #include <stdlib.h>
 
 #include "base/util/mark.h"
 
-#define CONNECTION_BACKLOG_MAX                                                                   \
-    (UINT64_C(24) << 20) /* what the front end of one volume may have in flight, and a half more \
-                          */
+/* One and a half times the data that a front end may have in flight for one volume. */
+#define CONNECTION_BACKLOG_MAX (UINT64_C(24) << 20)
 
 struct backlog_entry {
     struct list link;
-    struct msg msg; /* with a reference to its entry */
+    struct msg msg; /* Holds a reference to its entry. */
 };
 
 static uint64_t bytes_of(const struct msg *m)
@@ -40,8 +42,10 @@ static void forget(struct connection *s, struct backlog_entry *h)
     free(h);
 }
 
-/* Of an eighth of the memory a session may hold as much as it leaves free: those that bring little
- * go on beside those that bring much. */
+/*
+ * All backlogs share an eighth of the memory, and a connection may use as much as it leaves free.
+ * Connections with little traffic can thus continue beside those with much.
+ */
 bool backlog_is_full(const struct connection *s)
 {
     uint64_t most = arena_limit_bytes(s->replica->reactor->arena) / 8;
@@ -49,10 +53,13 @@ bool backlog_is_full(const struct connection *s)
                                  s->held_bytes + s->replica->held_bytes >= most);
 }
 
-/* What need not wait until a checkpoint has made room for data. A take-over may be what the
- * checkpoints wait for: what it brings until it is complete, its session start (or new voters) and
- * before that what an earlier session proposed, uses the log's reserve, as far as that goes. And
- * trims take no slabs: where no more can be made, they give some back. */
+/*
+ * Returns true if the entry need not wait for a checkpoint to free space for data.
+ *
+ * Checkpoints may be waiting for a takeover. So the entries of a takeover use the log's reserve
+ * while it lasts: the session start (or new voters), and before it the entries that an earlier
+ * session proposed. Trims need no slabs, and they free slabs when the store cannot grow.
+ */
 static bool goes_on(const struct connection *s, const struct replica_group *g, const struct msg *m)
 {
     const struct entry *e = m->u.accept.entry;
@@ -93,7 +100,7 @@ void backlog_drop(struct connection *s, const struct replica_group *g)
     }
 }
 
-/* One entry. False: there is none, or no room for it. */
+/* Processes one entry. Returns false if the backlog is empty or there is no space for the entry. */
 static bool release_one(struct connection *s)
 {
     struct replica *r = s->replica;
@@ -110,14 +117,16 @@ static bool release_one(struct connection *s)
     return true;
 }
 
-/* In turn: of replicas that let in different volumes each would wait for the other's, whose commits
- * alone make room. */
+/*
+ * Admits entries round-robin. If replicas favored different volumes, each would wait for the
+ * commits of the other's volume, and only commits free space.
+ */
 void backlog_release(struct replica *r)
 {
     for (uint32_t idle = 0; r->held_bytes > 0 && idle < r->n_connections; idle++) {
         struct list *l = list_pop_front(&r->connections);
         list_push_back(&r->connections, l);
         if (release_one(container_of(l, struct connection, link)))
-            idle = UINT32_MAX; /* all are asked again */
+            idle = UINT32_MAX; /* Restart the count, so that all connections are tried again. */
     }
 }

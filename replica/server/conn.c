@@ -1,9 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Incoming connections: the greeting, and which part of the replica each message is for.
+/*
+ * Handles incoming connections: the HELLO exchange, and the dispatch of each message.
  *
- * What always holds: nothing but HELLO is taken from a stranger; a message meant for another
- * identity ends the connection (protocol.md "Messages"); an unknown group is NACKed with `unknown`,
- * never answered as an empty log. */
+ * Invariants:
+ * - A pending connection may send only HELLO.
+ * - A message for another identity ends the connection (docs/internals/protocol.md#messages).
+ * - A message for an unknown group gets a NACK with `unknown` set. It is never answered as if the
+ *   log were empty.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -14,7 +18,7 @@
 #include "base/util/mark.h"
 #include "replica/shards.h"
 
-/* What the replica still has to say to it finds nobody. */
+/* Removes the connection from this shard. Replies that become ready later are dropped. */
 static void leave(struct connection *s)
 {
     struct replica *r = s->replica;
@@ -43,7 +47,8 @@ static void enter(struct connection *s, struct replica *r)
     s->id = r->next_session++;
     s->group = 0;
     s->paused = s->slow = s->takes_log = false;
-    s->reading_bytes = 0; /* what another shard still reads for it finds nobody */
+    /* Reads that are still running in another shard will not find this connection. */
+    s->reading_bytes = 0;
     list_push_back(&r->connections, &s->link);
     r->n_connections++;
 }
@@ -95,7 +100,7 @@ static void refuse_without_storage(struct connection *s)
                      s->replica->superblock.name);
 }
 
-/* Closing also discards the answers that are queued or wait for the disk. */
+/* Closing also discards the replies that are queued or wait for the disk. */
 void connection_close_frontends(struct replica *r)
 {
     list_for_each_safe(p, &r->connections) {
@@ -128,7 +133,7 @@ static void on_hello(struct connection *s, const struct msg *m)
         return;
     }
     memcpy(s->name, m->u.hello.name, sizeof s->name);
-    /* A tool may ask any replica for its status; everybody else must be of this cluster. */
+    /* A tool may ask any replica for its status. All other senders must belong to this cluster. */
     s->foreign = !uuid_equal(&m->u.hello.cluster, &r->superblock.cluster);
     if (m->u.hello.role != ROLE_TOOL && s->foreign) {
         refuse(s, "it belongs to another cluster");
@@ -171,8 +176,11 @@ static void keep_codes_only(json_t *problems)
     }
 }
 
-/* What goes first when all of it does not fit one message. At last nobody may conclude that a
- * volume is not here. */
+/*
+ * Shortens a status that does not fit into one message. Each step removes more. The last step
+ * removes all groups and changes the state, so that the reader does not conclude that a volume is
+ * absent. Returns false if no step is left.
+ */
 static bool shorten(json_t *status, unsigned step)
 {
     json_t *groups = json_object_get(status, "groups"), *scrub = json_object_get(status, "scrub"),
@@ -242,7 +250,10 @@ static void on_fetched(void *user, struct entry *e, int err)
     struct fetch *f = user;
     struct connection *s = replica_find_connection(f->replica, f->connection);
     if (s) {
-        /* Values are named by (slot, e): another entry at that slot is not what was asked for. */
+        /*
+         * A value is identified by (slot, e). Another entry in that slot is not the requested
+         * value.
+         */
         bool found = e && e->slot == f->answer.u.value.at.slot &&
                      ballot_equal(&e->e, &f->answer.u.value.at.e);
         f->answer.u.value.found = found;
@@ -258,7 +269,7 @@ static void on_fetch(struct connection *s, struct replica_group *g, const struct
 {
     struct fetch *f = calloc(1, sizeof *f);
     if (!f)
-        return; /* the proposer asks again */
+        return; /* The proposer asks again. */
     f->replica = s->replica;
     f->connection = s->id;
     f->answer = (struct msg){.type = MSG_VALUE,
@@ -269,11 +280,16 @@ static void on_fetch(struct connection *s, struct replica_group *g, const struct
     store_value(s->replica->store, g->id, m->u.fetch.at.slot, on_fetched, f);
 }
 
-/* What a stream brought while no slab was left is dropped with it, and would come again each time
- * that the front end opens another one; one that brought no such thing may come: trims make room,
- * and a volume that nobody can hold gets none. Likewise each higher ballot takes a page of the log,
- * and starts that fail are followed by others. Refused, the front end asks again now and then, and
- * everything else goes on. */
+/*
+ * Refuses requests that a full store cannot take, and returns true if it did.
+ *
+ * Entries that a stream delivered while no slab was left are dropped with the stream, and would
+ * arrive again each time the front end opens a new stream. A ballot that delivered no such entries
+ * may open a stream: trims free space, and a volume without a holder receives no trims.
+ *
+ * Likewise, each higher ballot uses a page of the log, and failed session starts are retried. After
+ * a refusal, the front end retries occasionally, and all other work continues.
+ */
 static bool refuse_full(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     const struct store *store = s->replica->store;
@@ -493,7 +509,8 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         on_hello(s, m);
     else
         refuse(s, "no HELLO");
-    if (p->refusing && !s->pending_conn.peer) /* it need not take that in */
+    /* The other end may never read the refusal, so apply the timeout of pending connections. */
+    if (p->refusing && !s->pending_conn.peer)
         pending_conn_came(&s->replica->pending_conns, &s->pending_conn, p);
     answers_look(s);
 }
@@ -518,7 +535,10 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
 
 /* ---- between the shards of one replica ---- */
 
-/* False: it is closed, as one too many is that connects (connection_accept). */
+/*
+ * Adds the connection to shard r. Returns false and closes it if the shard is closing or has too
+ * many connections, as connection_accept() does.
+ */
 static bool arrive(struct connection *s, struct replica *r)
 {
     bool room = has_room(r);
@@ -541,8 +561,10 @@ static void on_moved(struct wire_peer *p)
     (void)arrive(s, s->replica);
 }
 
-/* A connection is where the group of its last message is. Front ends and replicas have one for each
- * group, so theirs move once. */
+/*
+ * A connection belongs to the shard that has the group of its last message. Front ends and replicas
+ * use one connection for each group, so their connections move only once.
+ */
 static bool on_header(struct wire_peer *p, const struct wire_header *h)
 {
     struct connection *s = p->user;
@@ -552,7 +574,7 @@ static bool on_header(struct wire_peer *p, const struct wire_header *h)
         return true;
     s->leaving = false;
     struct replica *home;
-    /* More than once: the first shard says where a new group goes. */
+    /* This may take several moves, because the first shard decides where a new group goes. */
     while ((home = shards_home(r, h)) != r) {
         if (answers_come_first(s))
             return false;

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica that has lost durable state, or whose disk failed again and again (store.md §2 "Lost
- * state", "Errors"). A restart would not help, so it stays up to report the reason. It never votes.
+/*
+ * A replica that has lost durable state, or whose disk has failed repeatedly
+ * (docs/internals/store.md#lost-state and docs/internals/store.md#errors). A restart would not
+ * help, so it stays up to report the reason. It never votes.
  */
 #include "replica/replica_internal.h"
 
@@ -18,7 +20,8 @@ struct failed {
 
 struct failed_connection {
     struct wire_peer peer;
-    struct pending_conn pending_conn; /* to its end: a question and its answer take no longer */
+    /* Stays pending until it closes, because one request and its reply fit within that timeout. */
+    struct pending_conn pending_conn;
     bool greeted;
     struct failed *failed;
 };
@@ -47,7 +50,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     struct failed_connection *s = p->user;
     (void)payload;
     if (m->type == MSG_STATUS && s->greeted) {
-        s->greeted = false; /* one for each */
+        s->greeted = false; /* Allow one STATUS for each HELLO. */
         send_status(s, m);
         return;
     }
@@ -90,8 +93,8 @@ static void on_accept(struct listener *l, struct conn *c)
 int replica_open_failed(struct reactor *r, const struct superblock *sb, const char *listen_address,
                         struct tls *tls, int pid, const char *why)
 {
-    struct buf *b =
-        buf_alloc_must(r->arena, sizeof(struct failed)); /* lives as long as the reactor */
+    /* The buffer lives as long as the reactor. */
+    struct buf *b = buf_alloc_must(r->arena, sizeof(struct failed));
     struct failed *f = (void *)b->data;
     *f = (struct failed){.superblock = *sb, .why = why, .pid = pid, .tls = tls};
     pending_conns_init(&f->pending_conns, r);

@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What front ends want to know of the blocks, at an applied slot at or above the watermark (P8).
- * READ: an image with the checksums that the front end gave them. CACHE: the same, kept here.
- * BLOCK_STATUS: what takes room, and what is zero. */
+/*
+ * Serves the read requests of front ends, at an applied slot at or above the watermark (P8).
+ * - READ returns the blocks with the checksums that the front end gave them.
+ * - CACHE reads the blocks in the same way but keeps them on this replica.
+ * - BLOCK_STATUS reports which ranges are allocated and which are zero.
+ */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
@@ -43,8 +46,10 @@ static bool bit(const uint64_t *map, uint32_t i)
     return map[i / 64] >> (i % 64) & 1;
 }
 
-/* A buffer lives until its last byte was sent: of one that holds little else than zeroes a slow
- * connection keeps only the rest. */
+/*
+ * A buffer stays allocated until its last byte is sent. If the connection is slow and the buffer is
+ * mostly zeroes, copy the data into a smaller buffer.
+ */
 static unsigned keep_little(const struct connection *s, struct store_read *r, struct segment *segs,
                             unsigned n, uint32_t bytes)
 {
@@ -99,11 +104,13 @@ static void answer_data(struct connection *s, struct pending_read *p)
         wire_send(s->peer.conn, &m, segs, n);
 }
 
-/* A read was checked against the ballot when it arrived. A higher ballot since then does no harm to
- * the answer's freshness, but the image could hold a successor's entries that the asking front
- * end's clients must not see mixed with older ones (A8 "Reads with a ballot < promised are
- * refused"): they are sent back. A replica that promised the successor nothing may have those
- * entries as well, from its peers. */
+/*
+ * A read is checked against the promised ballot when it arrives. A later, higher ballot does not
+ * make the reply outdated. But the blocks could contain a successor's entries, which the clients of
+ * the requesting front end must not see mixed with older entries (A8 "Reads with a ballot <
+ * promised are refused"). So such reads are refused. A replica that has promised the successor
+ * nothing may also have those entries, from its peers.
+ */
 static bool is_superseded(const struct pending_read *p)
 {
     const struct acceptor *a = &p->group->acceptor;
@@ -111,13 +118,13 @@ static bool is_superseded(const struct pending_read *p)
     return ballot_compare(&p->ballot, &a->promised) < 0 || ballot_compare(&p->ballot, &last.e) < 0;
 }
 
-/* In blocks of memory; where they lie costs none. */
+/* Returns the buffer memory that the request needs, in blocks. BLOCK_STATUS needs none. */
 static uint32_t cost(const struct pending_read *p)
 {
     return p->type == MSG_BLOCK_STATUS ? 0 : p->read.nblocks;
 }
 
-/* Some are kept: they are of a size that malloc has to look for. */
+/* Keeps some requests for reuse, because malloc is slow for objects of this size. */
 static void pending_put(struct replica *r, struct pending_read *p)
 {
     if (r->n_spare_reads == SPARE_READS_MAX) {
@@ -137,8 +144,8 @@ static void on_read(struct store_read *r)
         bool damaged = any_bit(r->bad) || any_bit(r->lost);
         MARK_IF(damaged, "read: damaged here");
         MARK_IF(r->err && !damaged, "read: not possible now");
-        if (is_superseded(p) ||
-            (r->err && !damaged)) /* short of memory, say: when all are, nothing is damaged */
+        /* An error such as a lack of memory is not damage, even if all replicas have it. */
+        if (is_superseded(p) || (r->err && !damaged))
             answer_status(s, p, DATA_BEHIND);
         else if (damaged)
             answer_status(s, p, DATA_BAD);
@@ -151,7 +158,7 @@ static void on_read(struct store_read *r)
     pending_put(p->group->replica, p);
 }
 
-/* ---- spans ---- */
+/* ---- block status ---- */
 
 struct pending_block_status {
     struct store_block_status x;
@@ -206,7 +213,7 @@ static void start_block_status(struct pending_read *p)
     store_block_status(p->group->replica->store, &e->x);
 }
 
-/* ---- what was asked ---- */
+/* ---- requests ---- */
 
 static void start(struct pending_read *p)
 {
@@ -240,7 +247,8 @@ static struct pending_read *pending_new(struct connection *s, struct replica_gro
     if (!p)
         return NULL;
     r->n_spare_reads -= spare != NULL;
-    memset(p, 0, offsetof(struct pending_read, read.crc)); /* what follows is the store's to fill */
+    /* The store fills the remaining fields. */
+    memset(p, 0, offsetof(struct pending_read, read.crc));
     p->group = g;
     p->connection = s->id;
     p->type = m->type;

@@ -1,19 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Answers that a connection does not take. Whoever asks for much and reads nothing, or died without
- * a word, costs the others no memory.
+/*
+ * Backpressure for connections that do not read their replies. A client that requests much and
+ * reads nothing, or that died silently, must not use up the memory of other clients.
  *
- * What always holds: a session owes what it was answered and has not taken, and what is being read
- * for it. One that owes more than its share is not read from until it owes less; one that takes
- * nothing for ANSWERS_PATIENCE_NS is closed. Those that owe little are left alone while there is
- * memory; when it is short they are looked at like the others, since many of them have much
- * together, and so is who began an entry and does not go on. */
+ * Invariants:
+ * - A connection's reply backlog is its unsent replies plus the blocks that are being read for it.
+ * - Reading stops while a connection's backlog exceeds its share.
+ * - A monitored connection that reads nothing for ANSWERS_PATIENCE_NS is closed.
+ * - Small backlogs are ignored while there is enough memory. When memory is short, they are
+ *   monitored too, because many small backlogs add up. So is a connection that stalls in the middle
+ *   of sending an entry.
+ */
 #include "replica/replica_internal.h"
 
 #include "base/util/mark.h"
 
-#define REPLY_BACKLOG_HIGH_WATERMARK (UINT64_C(8) << 20) /* nobody looks, ... */
-#define REPLY_BACKLOG_LOW_WATERMARK \
-    (UINT64_C(64) << 10) /* ... and nobody does even when memory is short */
+/* A smaller backlog is monitored only when memory is short. */
+#define REPLY_BACKLOG_HIGH_WATERMARK (UINT64_C(8) << 20)
+/* A smaller backlog is ignored even when memory is short. */
+#define REPLY_BACKLOG_LOW_WATERMARK (UINT64_C(64) << 10)
 #define ANSWERS_PATIENCE_NS (30 * NS_PER_S)
 #define ANSWERS_CHECK_NS (100 * NS_PER_MS)
 
@@ -22,13 +27,15 @@ static uint64_t reply_backlog_bytes(const struct connection *s)
     return s->reading_bytes + (s->peer.conn ? conn_unsent(s->peer.conn) : 0);
 }
 
-/* By now. TLS adds to what is unsent, so it may be less than before. */
+/* Returns the bytes sent so far. The result can decrease, because TLS adds to the unsent bytes. */
 static int64_t taken(const struct connection *s)
 {
     return (int64_t)(s->peer.conn->queued_bytes - conn_unsent(s->peer.conn));
 }
 
-/* Before the store holds back writes for it (store_has_room), and long before reads find no buffer.
+/*
+ * This becomes true before the store delays writes for lack of memory (store_has_room), and long
+ * before reads fail to get a buffer.
  */
 static bool memory_is_short(const struct replica *r)
 {
@@ -36,7 +43,10 @@ static bool memory_is_short(const struct replica *r)
     return arena_used_bytes(a) > arena_limit_bytes(a) / 4 * 3;
 }
 
-/* A quarter of all buffers; but little, while half of them are owed by all. */
+/*
+ * Returns the backlog limit of one connection. It is a quarter of all buffer memory, but only the
+ * high watermark while all backlogs together use more than half.
+ */
 static uint64_t share(const struct replica *r)
 {
     uint64_t all = 0, limit = arena_limit_bytes(r->reactor->arena);
@@ -91,7 +101,10 @@ bool answers_come_first(struct connection *s)
     return true;
 }
 
-/* False: it has had its time. What is still being read here is not its fault. */
+/*
+ * Returns false if the connection has read no reply for too long. Waiting for a local disk read
+ * does not count against it.
+ */
 static bool moves(struct connection *s, uint64_t now)
 {
     int64_t bytes = taken(s);
@@ -102,7 +115,7 @@ static bool moves(struct connection *s, uint64_t now)
     return now - s->took_ns < ANSWERS_PATIENCE_NS;
 }
 
-/* The same of an entry's payload, which has its buffer before it is there. */
+/* Like moves(), but for receiving an entry's payload, whose buffer is allocated in advance. */
 static bool brings(struct connection *s, uint64_t now)
 {
     if (!wire_peer_awaits_payload(&s->peer))
@@ -120,7 +133,7 @@ static void watch_many(struct replica *r)
     }
 }
 
-/* Why it has to go, or NULL. */
+/* Returns the reason to close the connection, or NULL. */
 static const char *had_its_time(struct connection *s, uint64_t now, bool is_short)
 {
     bool goes_on = brings(s, now);

@@ -1,14 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Where entries spend their time in a replica: one in TRACE_EVERY, by its slot, the same ones that
- * front ends look at (nbdserver/volume/trace.c).
+/*
+ * Measures where entries spend their time in a replica. One slot in TRACE_EVERY is sampled, the
+ * same slots that front ends sample (nbdserver/volume/trace.c). The stages are:
+ * - receive: from the start of the iteration that read the entry from its connection. This covers
+ *   the checksums, the acceptor's step and the append to the open WAL batch.
+ * - wait: until the write of its batch starts. Other batches are being written, or the iteration
+ *   continues with other work.
+ * - disk: until the write is durable.
+ * - answer: until the acknowledgement is queued.
  *
- *   receive   from the beginning of the loop turn that took it from its connection: checksums, the
- * acceptor's step, into the log's open batch wait      until its batch is written: others are, or
- * the turn goes on with other things disk      the write, durable answer    until the
- * acknowledgement is queued
- *
- * What always holds: samples are in ascending order of slots, and of each the four parts follow one
- * another. */
+ * Invariants:
+ * - Samples are in ascending order of slots.
+ * - The four stages of a sample are consecutive.
+ */
 #include "replica/replica_internal.h"
 
 static struct accept_sample *sample_at(struct accept_trace *t, uint64_t i)
@@ -20,9 +24,9 @@ void trace_accept(struct replica_group *g, uint64_t slot)
 {
     struct accept_trace *t = &g->trace;
     if (!g->acceptor.match_valid || g->acceptor.match != slot || g->acceptor.durable >= slot)
-        return; /* refused, or one that was there already */
+        return; /* The entry was refused or was already in the log. */
     if (t->n > 0 && sample_at(t, t->n - 1)->slot >= slot)
-        t->durable = t->n; /* the log was cut: what had this slot is gone */
+        t->durable = t->n; /* The log was truncated, and the earlier entry for this slot is gone. */
     struct accept_sample *s = sample_at(t, t->n++);
     *s = (struct accept_sample){.slot = slot, .appended_ns = io_now(g->replica->reactor)};
     s->received_ns = io_iteration_now(g->replica->reactor);
