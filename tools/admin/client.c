@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Blocking clients of the daemons' two protocols. Everything received is untrusted: frames go
- * through wire_check_header and wire_decode, NBD replies are bounded here. */
+/*
+ * Blocking clients for the cluster protocol and for NBD.
+ *
+ * All received data is untrusted. Frames are validated by wire_check_header and wire_decode. The
+ * lengths of NBD replies are checked in this file.
+ */
 #include "tools/admin/client.h"
 
 #include "base/daemon/config.h"
@@ -31,7 +35,7 @@ static int client_send(struct client *c, const struct msg *m, struct why *why)
     return err;
 }
 
-/* One frame. Payload (none of the answers that a tool asks for has any) is refused. */
+/* Receives one frame. Refuses a payload, because no reply to a tool's request has one. */
 static int client_recv(struct client *c, struct msg *ret, struct why *why)
 {
     struct wire_header h;
@@ -90,7 +94,7 @@ int client_open(struct client *c, const char *address, const struct uuid *cluste
     return err;
 }
 
-/* Within what is left of the time. */
+/* Like client_call, but keeps the current deadline, c->until_ms. */
 static int call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
                 struct why *why)
 {
@@ -152,9 +156,11 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 #define NBD_INFO_DESCRIPTION 2u
 #define NBD_REP_ERROR 0x80000000u
 #define NBD_REP_ERR_TLS_REQD (NBD_REP_ERROR + 5)
-#define NBD_HOLDER                                                           \
-    "@holder" /* behind a volume's name: nobody but who holds it serves that \
-                 (docs/guide/failover.md) */
+/*
+ * With this suffix on a volume's name, only the volume's holder serves the export
+ * (docs/guide/failover.md#connecting-to-the-holder-directly).
+ */
+#define NBD_HOLDER "@holder"
 #define NBD_FLAG_FIXED_NEWSTYLE 1u
 
 struct nbd_reply {
@@ -195,8 +201,10 @@ static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
     }
 }
 
-/* The option's final reply: 0, or -1 with the server's words. ret: what was told of the export, if
- * anything. */
+/*
+ * Reads replies up to the option's final reply. Returns 0, or -1 with the server's error message.
+ * Stores any information about the export in *ret.
+ */
 static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret, struct why *why)
 {
     for (;;) {
@@ -235,11 +243,12 @@ static int nbd_begin(struct stream *s, uint64_t until_ms, struct why *why)
     if (be64toh(greeting.magic) != NBD_MAGIC || be64toh(greeting.option_magic) != NBD_OPT_MAGIC ||
         !(be16toh(greeting.flags) & NBD_FLAG_FIXED_NEWSTYLE))
         return because(why, "what answers there is no NBD server of today");
-    uint32_t client_flags = htobe32(NBD_FLAG_FIXED_NEWSTYLE); /* GO is never padded */
+    /* NO_ZEROES is not needed, because the reply to NBD_OPT_GO is never padded. */
+    uint32_t client_flags = htobe32(NBD_FLAG_FIXED_NEWSTYLE);
     return stream_send(s, &client_flags, sizeof client_flags, until_ms, why);
 }
 
-/* An option that there is no going on without. As take_ack. */
+/* Negotiates a required option, and aborts the handshake if it fails. Returns like take_ack. */
 static int nbd_agree(struct stream *s, uint32_t option, const void *data, uint32_t len,
                      uint64_t until_ms, struct nbd_export *ret, struct why *why)
 {
@@ -262,7 +271,8 @@ static int nbd_go(struct stream *s, const char *volume, uint64_t until_ms, struc
     struct nbd_export told = {0};
     p = mempcpy(p, &be_name_len, 4);
     p = mempcpy(p, name, name_len);
-    p = mempcpy(p, (uint8_t[]){0, 1, 0, NBD_INFO_DESCRIPTION}, 4); /* one request for information */
+    /* Make one information request, for the description. */
+    p = mempcpy(p, (uint8_t[]){0, 1, 0, NBD_INFO_DESCRIPTION}, 4);
     if (nbd_agree(s, NBD_OPT_GO, go, (uint32_t)(p - go), until_ms, &told, why) < 0)
         return -1;
     if (told.size_bytes == 0)
@@ -271,14 +281,16 @@ static int nbd_go(struct stream *s, const char *volume, uint64_t until_ms, struc
     return 0;
 }
 
-/* A connection on which requests may follow, of this process or of the kernel's nbd driver. */
+/*
+ * Connects and completes the handshake. Afterwards this process, or the kernel's nbd driver if
+ * for_kernel is set, can send requests.
+ */
 static int nbd_connect(struct stream *s, const char *address, const char *volume, bool for_kernel,
                        unsigned timeout_ms, struct nbd_export *ret, struct why *why)
 {
     assert(strlen(volume) < NAME_MAX_BYTES);
     uint64_t until_ms = now_ms() + timeout_ms;
-    /* The kernel speaks TLS over TCP alone. What is said on a unix socket does not leave the
-     * machine. */
+    /* Kernel TLS works only over TCP. Data on a unix socket does not leave the machine. */
     bool secure = stream_has_tls() && !(for_kernel && strncmp(address, "unix:", 5) == 0);
     if (stream_open(s, address, until_ms, why) < 0)
         return -1;
@@ -306,7 +318,7 @@ int nbd_open(const char *address, const char *volume, unsigned timeout_ms, struc
     return s.fd;
 }
 
-/* So that the server need not wonder. */
+/* The disconnect request. It tells the server that the client closes the connection on purpose. */
 static const struct {
     uint32_t magic;
     uint16_t flags, type;
@@ -367,9 +379,11 @@ void nbd_uri(const char *address, const char *export, const char *certificates, 
     }
 }
 
-/* None that outgoing connections get (from 32768 on). While the front end is down its port stays
- * free so, and a client that tries it again and again never gets that very port as its own, and
- * reaches itself. */
+/*
+ * These ports are below the ephemeral range, which starts at 32768. No outgoing connection can
+ * therefore take the port while the front end is down. A client that keeps retrying also cannot get
+ * this port as its source port and connect to itself.
+ */
 #define PORT_FIRST 10809
 #define PORTS 20000
 #define PORT_TRIES 100u
@@ -387,8 +401,8 @@ int nbd_choose_port(char *address, size_t cap, struct why *why)
     int gai = getaddrinfo(host, "0", &hints, &found);
     if (gai)
         return because(why, "cannot resolve %s: %s", address, stream_resolve_error(gai));
-    struct sockaddr_in *a =
-        (struct sockaddr_in *)found->ai_addr; /* IPv6 has the port in the same place */
+    /* An IPv6 address has the port at the same offset. */
+    struct sockaddr_in *a = (struct sockaddr_in *)found->ai_addr;
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0), err = -1;
     for (unsigned i = 0; fd >= 0 && i < PORT_TRIES && err < 0; i++) {
         struct uuid random;

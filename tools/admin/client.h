@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Talking to daemons as a tool does: blocking, one request at a time, with a time limit.
+/*
+ * The client that tools use to talk to daemons. It blocks, sends one request at a time and has a
+ * time limit. base/proto/wire.h defines the frames. The NBD handshake is the smallest that proves
+ * that a volume is being served.
  *
- * Frames are base/proto/wire.h's; the NBD handshake is the smallest that proves that a volume
- * serves. */
+ * A function that takes `why` stores the reason for a failure there.
+ */
 #ifndef QBD_TOOLS_ADMIN_CLIENT_H
 #define QBD_TOOLS_ADMIN_CLIENT_H
 
@@ -14,53 +17,83 @@
 struct client {
     struct stream stream;
     struct arena *arena;
-    uint8_t *body; /* of the last answer: what its pointers point into */
+    /* The body of the last reply. The pointers in the decoded reply point into this buffer. */
+    uint8_t *body;
     struct uuid target;
     unsigned timeout_ms;
-    uint64_t until_ms; /* when what is under way is given up: a daemon that sends a byte now and
-                          then gets no longer */
+    /*
+     * The deadline of the current operation, on the clock of now_ms(). A daemon cannot extend it by
+     * sending its reply slowly.
+     */
+    uint64_t until_ms;
 };
 
-/* Connects and exchanges HELLOs, within timeout_ms altogether. target: the replica's identity, zero
- * for a front end. 0 or -1. */
+/*
+ * Connects to a daemon and exchanges HELLO messages, within timeout_ms in total. `target` is the
+ * replica's identity, or zero for a front end. Returns 0 or -1. After success, the caller must call
+ * client_close.
+ */
 MUST_USE int client_open(struct client *c, const char *address, const struct uuid *cluster,
                          const struct uuid *target, unsigned timeout_ms, struct why *why);
-/* Sends m and waits for its answer, for the client's timeout_ms altogether. 0 or -1. */
+/*
+ * Sends `m` and waits for the reply that has the type `answer` and the same cookie, within the
+ * client's timeout_ms in total. Pointers in *ret are valid until the next call. Returns 0 or -1.
+ */
 MUST_USE int client_call(struct client *c, const struct msg *m, enum msg_type answer,
                          struct msg *ret, struct why *why);
 void client_close(struct client *c);
 
-/* STATUS of the daemon at address, or NULL, within timeout_ms altogether (beside what the resolver
- * of names takes). The caller's reference. */
+/*
+ * Returns the STATUS of the daemon at `address` as a JSON object, or NULL. The caller owns the
+ * reference. Takes at most timeout_ms in total, plus the time to resolve a host name.
+ */
 json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
                       unsigned timeout_ms, struct why *why);
 
 struct nbd_export {
     uint64_t size_bytes;
-    uint16_t flags;        /* NBD's transmission flags */
-    char description[160]; /* "" when the server has none; a front end of qbd: "qbd CLUSTER VOLUME"
-                            */
+    uint16_t flags; /* NBD's transmission flags */
+    /* Empty if the server sends no description. A qbd front end sends "qbd CLUSTER VOLUME". */
+    char description[160];
 };
 
-/* A connection to the front end that holds the volume, on which requests may follow, after a real
- * NBD handshake with a successful GO, within timeout_ms altogether: its descriptor, blocking and
- * without time limits. Where the command has credentials the kernel speaks TLS on it (but not over
- * a unix socket), and whoever uses it need not know. Or -1, with the server's own words where it
- * has any; one that merely stands by refuses. */
+/*
+ * Connects to the front end that holds the volume and completes the NBD handshake with NBD_OPT_GO,
+ * within timeout_ms in total. Returns a blocking socket without timeouts that is ready for
+ * requests. The caller owns it.
+ *
+ * If the command has TLS credentials, the kernel encrypts the connection, transparently to the user
+ * of the socket. A unix socket is not encrypted.
+ *
+ * Returns -1 on failure, with the server's error message if there is one. A standby refuses the
+ * connection.
+ */
 MUST_USE int nbd_open(const char *address, const char *volume, unsigned timeout_ms,
                       struct nbd_export *ret, struct why *why);
-void nbd_leave(int fd); /* says goodbye and closes */
-/* Whether such a connection can be had, over TLS where the command has credentials. 0 or -1. */
+/* Sends NBD_CMD_DISC and closes the socket. */
+void nbd_leave(int fd);
+/*
+ * Tests whether the holder of the volume accepts an NBD connection at `address`. Uses TLS if the
+ * command has credentials. Returns 0 or -1.
+ */
 MUST_USE int nbd_probe(const char *address, const char *volume, unsigned timeout_ms,
                        struct why *why);
-/* The URI of an export at an address as --listen takes it; with the directory of a client's
- * certificates for TLS, or NULL. */
+/*
+ * Writes the NBD URI of an export to `buf`. `address` has the syntax of --listen. `certificates` is
+ * the directory of the client's TLS certificates, or NULL for no TLS.
+ */
 void nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
              size_t cap);
 
-/* An address, say, where a configuration file belongs. 0 or -1. */
+/*
+ * Checks that `path` exists and is not a directory. This catches, for example, an address given in
+ * place of a configuration file. Returns 0 or -1.
+ */
 MUST_USE int client_require_file(const char *path, struct why *why);
-/* Puts a free port in place of port 0: clients must be told one. Other addresses stay. 0 or -1. */
+/*
+ * Replaces port 0 in `address` with a free port, because clients need to know the port. Leaves
+ * other addresses unchanged. Returns 0 or -1.
+ */
 MUST_USE int nbd_choose_port(char *address, size_t cap, struct why *why);
 
 #endif

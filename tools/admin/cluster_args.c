@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Which cluster a command is about: the options, what is wrong with them, and loading its
- * configuration. */
+/* Parses and checks the options that select a cluster, and loads its configuration. */
 #include "tools/admin/cluster_args.h"
 
 #include "tools/admin/client.h"
@@ -21,8 +20,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case 'c':
         w->file = arg;
         return 0;
-    case ARGP_KEY_END: /* argp asks the children first: nothing else of the command line counts
-                          before this does */
+    /* argp calls child parsers first, so this check precedes the command's own final checks. */
+    case ARGP_KEY_END:
         if (!w->dir == !w->file || !*(w->dir ? w->dir : w->file))
             usage_error(state, "say which cluster: --dir DIR or --cluster FILE");
         return 0;
@@ -53,7 +52,7 @@ int which_cluster_load(const struct which_cluster *w, struct cluster_dir *ret, s
 {
     bool exists;
     char text[256];
-    if (w->dir) /* loading says it when there is none */
+    if (w->dir) /* cluster_dir_load reports a missing cluster. */
         return cluster_dir_locate(ret, w->dir, &exists, why) < 0 ? -1 : cluster_dir_load(ret, why);
     memset(ret, 0, sizeof *ret);
     if (client_require_file(w->file, why) < 0)

@@ -61,8 +61,10 @@ int cluster_dir_locate(struct cluster_dir *d, const char *dir, bool *ret_exists,
     return 0;
 }
 
-/* A socket's address must fit sun_path, and a configuration file's value ends at a blank or a
- * comment sign. */
+/*
+ * A socket's path must fit into sun_path. It must also contain no blank or comment sign, because
+ * these end a value in the configuration file.
+ */
 static bool run_path_is_plain(const char *run)
 {
     if (strlen(run) + SOCKET_NAME_ROOM > SOCKET_PATH_BYTES)
@@ -73,7 +75,7 @@ static bool run_path_is_plain(const char *run)
     return true;
 }
 
-/* The link's name follows from the directory's, so that every command finds the same one. */
+/* Derives the link's name from the directory's path, so that all commands use the same link. */
 static void run_link_name(const struct cluster_dir *d, char *buf, size_t cap)
 {
     const char *base = getenv("XDG_RUNTIME_DIR");
@@ -84,16 +86,19 @@ static void run_link_name(const struct cluster_dir *d, char *buf, size_t cap)
     snprintf(buf, cap, "%s/qbd-%u-%08x%08x", base, (unsigned)getuid(), a, b);
 }
 
-/* Addresses and pids in a copy of the directory are those of the original's daemons. */
+/* Refuses a copied directory: its addresses and pids belong to the original's daemons. */
 static int check_place(const struct cluster_dir *d, struct why *why)
 {
     char link[CONFIG_ADDRESS_MAX];
     run_link_name(d, link, sizeof link);
-    const char *end = strrchr(link, '-'),
-               *has = strrchr(d->run, '-'); /* what is before may differ from user to user */
+    /*
+     * Compare only the hash at the end of the name. The part before it can differ
+     * between users.
+     */
+    const char *end = strrchr(link, '-'), *has = strrchr(d->run, '-');
     if (strcmp(d->run, cluster_path(d, "run", "", "").s) == 0 || (has && strcmp(has, end) == 0))
         return 0;
-    struct stat there, here; /* the same directory by another path */
+    struct stat there, here; /* Accept another path to the same directory. */
     if (stat(d->run, &there) == 0 && stat(cluster_path(d, "run", "", "").s, &here) == 0 &&
         there.st_dev == here.st_dev && there.st_ino == here.st_ino)
         return 0;
@@ -142,7 +147,10 @@ int cluster_dir_check_owner(const struct cluster_dir *d, struct why *why)
 int cluster_dir_prepare(struct cluster_dir *d, struct why *why)
 {
     static const char *const folders[] = {"", "run", "logs", "data"};
-    /* Data that were there and are not may be elsewhere: nothing is put in their place. */
+    /*
+     * Do not create data/ again for an existing cluster: the missing data may still exist
+     * elsewhere.
+     */
     for (size_t i = 0; i < ARRAY_LEN(folders) - d->created; i++) {
         struct cluster_path p = cluster_path(d, folders[i], "", "");
         if (mkdir(p.s, 0755) < 0 && errno != EEXIST)
@@ -152,13 +160,14 @@ int cluster_dir_prepare(struct cluster_dir *d, struct why *why)
     if (!realpath(d->dir, real))
         return because(why, "%s: %s", d->dir, strerror(errno));
     memcpy(d->dir, real, strlen(real) + 1);
-    if (cluster_dir_check_owner(d, why) < 0) /* somebody may have made it a moment ago */
+    /* Another user may have created the directory a moment ago. */
+    if (cluster_dir_check_owner(d, why) < 0)
         return -1;
     struct cluster_path run = cluster_path(d, "run", "", "");
     if (!*d->run) {
         if (run_path_is_plain(run.s))
-            memcpy(d->run, run.s,
-                   strlen(run.s) + 1); /* a plain one is short enough for a socket's address */
+            /* run_path_is_plain has checked that the path fits. */
+            memcpy(d->run, run.s, strlen(run.s) + 1);
         else
             run_link_name(d, d->run, sizeof d->run);
     }
@@ -177,8 +186,10 @@ static bool is_empty_folder(const char *path)
     return n <= 2;
 }
 
-/* With a lock of ours, logs and a half-written configuration are ours, too; data never are without
- * their local.json. */
+/*
+ * Returns true if a failed first start can have left this entry. If the lock file exists, logs and
+ * a partly written configuration count as such. Data never exists without local.json.
+ */
 static bool is_ours(const struct cluster_dir *d, const char *name)
 {
     static const char *const locked[] = {
@@ -203,7 +214,7 @@ int cluster_dir_check_vacant(const struct cluster_dir *d, struct why *why)
         vacant =
             strcmp(e->d_name, ".") == 0 || strcmp(e->d_name, "..") == 0 || is_ours(d, e->d_name);
     closedir(dir);
-    /* Another start may be founding it at this moment. */
+    /* A concurrent `qbd local start` may be creating the cluster right now. */
     if (vacant || access(cluster_path(d, "", "local.json", "").s, F_OK) == 0)
         return 0;
     return because(why, "%s is not empty and holds no local cluster", d->dir);
@@ -246,7 +257,7 @@ static const char *json_text(json_t *o, const char *key)
     return s ? s : "";
 }
 
-/* Copies a string that must fit and not be empty. */
+/* Copies a string. Returns false if it is empty or does not fit. */
 static bool take_text(json_t *o, const char *key, char *to, size_t cap)
 {
     return *json_text(o, key) && snprintf(to, cap, "%s", json_text(o, key)) < (int)cap;
@@ -259,7 +270,7 @@ static bool local_from_json(struct cluster_dir *d, json_t *o)
         return false;
     d->wal_size_bytes = (uint64_t)json_integer_value(json_object_get(o, "wal_size"));
     d->extent_size_bytes = (uint64_t)json_integer_value(json_object_get(o, "extent_size"));
-    json_t *threads = json_object_get(o, "threads"); /* older ones have none */
+    json_t *threads = json_object_get(o, "threads"); /* Older files lack this key. */
     d->threads = threads ? (uint32_t)json_integer_value(threads) : 1;
     d->created = json_is_true(json_object_get(o, "created"));
     json_t *members = json_object_get(o, "founding_members"),
@@ -333,8 +344,10 @@ static int save_local(const struct cluster_dir *d)
     return err;
 }
 
-/* What qbd local starts is named as it is now, the front ends that somebody else wrote into the
- * file as they stand there. False: there is no room. */
+/*
+ * Adds or updates the front ends of qbd local in `c`. Front ends that the user added to the file
+ * stay unchanged. Returns false if there is no room.
+ */
 static bool name_frontends(const struct cluster_dir *d, struct cluster_config *c)
 {
     for (uint32_t i = 0; i < d->n_frontends; i++) {
@@ -365,7 +378,7 @@ static int save_conf(const struct cluster_dir *d, const struct cluster_config *c
     return err;
 }
 
-/* cluster.conf first: local.json is what says that there is a cluster. */
+/* Writes cluster.conf first, because the existence of local.json means that the cluster exists. */
 int cluster_dir_save(const struct cluster_dir *d, struct why *why)
 {
     static struct cluster_config c;
@@ -471,7 +484,7 @@ int cluster_add_frontend(struct cluster_dir *d, const char *volume, bool tls,
         cluster_socket_address(d, f->name, "nbd", f->listen);
         return 0;
     }
-    snprintf(f->listen, sizeof f->listen,
-             "127.0.0.1:0"); /* the kernel has no TLS over unix sockets: docs/guide/attach.md */
+    /* Kernel TLS does not work over unix sockets (docs/guide/attach.md#tls). */
+    snprintf(f->listen, sizeof f->listen, "127.0.0.1:0");
     return nbd_choose_port(f->listen, sizeof f->listen, why);
 }

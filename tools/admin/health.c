@@ -142,7 +142,9 @@ static void add_stall(struct health *h, json_t *frontend, const struct replica_v
             seconds(stall, "for_ms"), json_text_or(stall, "reason", "see the front end's log"));
 }
 
-/* In these cases the replica itself says why it makes no progress, and the network is not to blame.
+/*
+ * In these cases the replica itself reports why it makes no progress, so the network is not the
+ * cause.
  */
 static bool explains_stall(const struct replica_view *r, const char *state)
 {
@@ -167,7 +169,8 @@ static void judge_replica(struct health *h, const struct volume_view *v,
     else if (strcmp(state, "failed") == 0)
         add(h, HEALTH_WARNING, "replica_failed", name,
             "This replica does not come back by itself. Its log says more.", "%s", reason);
-    /* Without a front end that serves, the last reports of those that tried are the best evidence.
+    /*
+     * If no front end serves, the last reports of the front ends that tried are the best evidence.
      */
     for (uint32_t i = 0; i < v->n_frontends && r->status && !explains_stall(r, state); i++)
         if (v->serving ? v->frontends[i] == v->serving : !has_role(v->frontends[i], "standby"))
@@ -292,7 +295,7 @@ static void judge_frontends(struct health *h, const struct cluster_config *conf,
 
 /* ---- the volume ---- */
 
-/* How many of these voters may fail, given the ones that can take a write now. */
+/* Returns how many of these voters may fail, counting only voters that can accept a write now. */
 static int margin(const struct volume_view *v, const struct replica_view *replicas, json_t *voters,
                   uint32_t n_voters)
 {

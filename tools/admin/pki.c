@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The cluster's certificate authority: see pki.h.
+/*
+ * The cluster's certificate authority: see pki.h.
  *
- * What always holds: a private key is never readable by others than its owner, not for a moment; a
- * file is there whole or not at all. */
+ * Invariants:
+ * - A private key is never readable by anyone but its owner, not even briefly.
+ * - A file is either complete or absent.
+ */
 #include "tools/admin/pki.h"
 
 #include <errno.h>
@@ -17,7 +20,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define SKEW_S 3600 /* clocks differ: a certificate is good from an hour ago on */
+#define SKEW_S 3600 /* Certificates are backdated by an hour, because clocks differ. */
 #define DAY_S 86400L
 
 static const struct pki_kind kinds[] = {
@@ -47,8 +50,11 @@ static int openssl_because(struct why *why, const char *what)
 /* ---- files ---- */
 
 struct pem_path {
-    char s[PATH_MAX +
-           32]; /* a path that is too long stays too long, so the kernel reports ENAMETOOLONG */
+    /*
+     * A path that is too long is still too long after truncation, so the kernel reports
+     * ENAMETOOLONG.
+     */
+    char s[PATH_MAX + 32];
 };
 
 static struct pem_path pem_path(const char *dir, const char *name)
@@ -58,15 +64,17 @@ static struct pem_path pem_path(const char *dir, const char *name)
     return p;
 }
 
-/* Root renews what a daemon's own user has to read: files belong to whom their directory belongs
- * to. */
+/*
+ * Gives a file to the owner of its directory, because root may renew credentials that a daemon's
+ * user must read.
+ */
 static bool give_to_owner(int fd, const char *dir)
 {
     struct stat st;
     return geteuid() != 0 || (stat(dir, &st) == 0 && fchown(fd, st.st_uid, st.st_gid) == 0);
 }
 
-/* Writes what `put` prints, beside its place first. */
+/* Writes the output of `put` to a temporary file, then renames it into place. */
 static int write_pem(const char *dir, const char *name, int (*put)(FILE *f, void *what), void *what,
                      mode_t mode, struct why *why)
 {
@@ -141,7 +149,7 @@ static bool set_serial(X509 *x)
 {
     struct uuid random;
     random_uuid(&random);
-    random.b[0] &= 0x7f; /* positive */
+    random.b[0] &= 0x7f; /* The serial number must be positive. */
     BIGNUM *n = BN_bin2bn(random.b, sizeof random.b, NULL);
     bool good = n && BN_to_ASN1_INTEGER(n, X509_get_serialNumber(x));
     BN_free(n);
@@ -157,7 +165,7 @@ static bool set_subject(X509 *x, const char *unit, const char *name)
                                       -1, 0);
 }
 
-/* A certificate without extensions and signature, or NULL. */
+/* Returns a certificate without extensions and signature, or NULL. */
 static X509 *new_certificate(EVP_PKEY *key, const char *unit, const char *name,
                              const X509_NAME *issuer, int days)
 {
@@ -193,8 +201,8 @@ int pki_init(const char *dir, int days, struct why *why)
         openssl_because(why, "cannot make an authority");
     else if (write_pem(dir, "ca-cert", put_certificate, x, 0644, why) < 0 ||
              write_pem(dir, "ca-key", put_key, key, 0600, why) < 0)
-        why_append(why, "no authority was made"); /* the key comes last, and only the key keeps the
-                                                     command from being repeated */
+        /* The key is written last, and only an existing key prevents repeating the command. */
+        why_append(why, "no authority was made");
     else
         err = sync_directory(dir, why);
     X509_free(x);
@@ -230,7 +238,10 @@ static int load_authority(const char *dir, struct authority *ret, struct why *wh
     return -1;
 }
 
-/* "DNS:NAME,IP:ADDRESS": what a client that verifies whom it reached will compare. */
+/*
+ * Formats the subject alternative names, "DNS:NAME,IP:ADDRESS". A client that verifies the server's
+ * host name compares it with them.
+ */
 static int host_names(const struct pki_request *r, char *text, size_t cap, struct why *why)
 {
     size_t n = 0;
@@ -248,7 +259,7 @@ static int host_names(const struct pki_request *r, char *text, size_t cap, struc
     return 0;
 }
 
-/* Nobody believes a certificate for longer than its authority: it ends no later. */
+/* Limits the certificate's validity to that of its CA, because it is not trusted after that. */
 static bool end_with(X509 *x, const X509 *ca)
 {
     const ASN1_TIME *end = X509_get0_notAfter(ca);
@@ -282,8 +293,10 @@ static X509 *sign(const struct authority *ca, EVP_PKEY *key, const struct pki_re
     return NULL;
 }
 
-/* As qemu, libnbd and nbdkit name them; a party that stands on both ends has the same certificate
- * for both. */
+/*
+ * Writes the credentials under the file names that qemu, libnbd and nbdkit use. A party that is
+ * both server and client uses the same certificate for both roles.
+ */
 static int write_party(const char *dir, const struct authority *ca, EVP_PKEY *key, X509 *x,
                        bool server, struct why *why)
 {

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The cluster's own certificate authority (docs/guide/tls.md): a directory with its key, and one
- * below it for each party that it has signed. */
+/*
+ * The cluster's own certificate authority, or CA (docs/guide/tls.md#credentials). It is a directory
+ * with the CA's key and one subdirectory for each party whose certificate it has signed.
+ */
 #ifndef QBD_TOOLS_ADMIN_PKI_H
 #define QBD_TOOLS_ADMIN_PKI_H
 
@@ -10,25 +12,33 @@
 #define PKI_DAYS 1826
 #define PKI_HOSTS_MAX 32
 
-/* What a certificate is for: its OU, and on which ends of connections it may stand. */
+/*
+ * The purpose of a certificate: its organizational unit (OU), and whether it is valid for a server
+ * as well as for a client.
+ */
 struct pki_kind {
     const char *unit;
     bool server;
     const char *what;
 };
-const struct pki_kind *pki_find_kind(const char *unit); /* NULL: there is none */
+/* Returns the kind with this OU, or NULL if there is none. */
+const struct pki_kind *pki_find_kind(const char *unit);
 
 struct pki_request {
     const struct pki_kind *kind;
     const char *name;
-    const char *host[PKI_HOSTS_MAX]; /* names and addresses under which clients reach it */
+    /* The host names and addresses at which clients reach the party. */
+    const char *host[PKI_HOSTS_MAX];
     unsigned n_hosts;
-    int days; /* may be negative: for tests */
+    int days; /* validity; tests use a negative value to get an expired certificate */
 };
 
-/* Makes dir with a new authority; one that is there stays, and is an error. 0 or -1. */
+/*
+ * Creates `dir` with a new CA that is valid for `days`. Fails if a CA exists there, and leaves it
+ * unchanged. Returns 0 or -1.
+ */
 MUST_USE int pki_init(const char *dir, int days, struct why *why);
-/* Makes dir/NAME with a new key and certificate, in place of what was there. 0 or -1. */
+/* Creates dir/NAME with a new key and certificate, replacing any existing ones. Returns 0 or -1. */
 MUST_USE int pki_issue(const char *dir, const struct pki_request *r, struct why *why);
 
 #endif

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Blocking connections: see stream.h. Sockets never block by themselves, so that what is under way
- * ends with its time, whatever the other end does. */
+/*
+ * Blocking connections: see stream.h. Sending and receiving block only in poll, so every operation
+ * ends at its deadline, regardless of the peer's behavior.
+ */
 #include "tools/admin/stream.h"
 
 #include "base/daemon/config.h"
@@ -34,7 +36,7 @@ static unsigned left_ms(uint64_t until_ms)
     return now < until_ms && !interrupted ? (unsigned)(until_ms - now) : 0;
 }
 
-/* A limit of 0 would be none. */
+/* Sets the timeout of connect. It is at least 1 ms, because 0 would mean no timeout. */
 static void limit_connect(int fd, uint64_t until_ms)
 {
     unsigned ms = left_ms(until_ms);
@@ -112,7 +114,7 @@ static int connect_to(const char *address, uint64_t until_ms, struct why *why)
                                              : connect_tcp(address, until_ms, why);
 }
 
-/* 0 when the socket is ready, -1 when the time is over or poll fails. */
+/* Returns 0 when the socket is ready, or -1 when the deadline has passed or poll fails. */
 static int wait_ready(int fd, short events, uint64_t until_ms, struct why *why)
 {
     struct pollfd p = {.fd = fd, .events = events};
@@ -124,7 +126,7 @@ static int wait_ready(int fd, short events, uint64_t until_ms, struct why *why)
         return 0;
     if (n < 0 && errno != EINTR)
         return because(why, "cannot wait for the daemon: %s", strerror(errno));
-    /* The limit holds even if more data is there, because a peer may send for ever. */
+    /* The deadline applies even if more data is available, because a peer may send forever. */
     return because(why, "%s",
                    interrupted        ? "interrupted"
                    : events == POLLIN ? "no answer in time"
@@ -134,9 +136,9 @@ static int wait_ready(int fd, short events, uint64_t until_ms, struct why *why)
 /* ---- the command's credentials ---- */
 
 static char credentials_dir[CONFIG_TLS_MAX_BYTES + 8];
-static struct tls *credentials; /* read once */
-static pthread_mutex_t credentials_lock =
-    PTHREAD_MUTEX_INITIALIZER; /* several replicas are asked at once */
+static struct tls *credentials; /* loaded on first use */
+/* Several threads query replicas at the same time. */
+static pthread_mutex_t credentials_lock = PTHREAD_MUTEX_INITIALIZER;
 
 void stream_use_tls(const char *dir)
 {
@@ -146,7 +148,7 @@ void stream_use_tls(const char *dir)
     pthread_mutex_lock(&credentials_lock);
     if (strcmp(own, credentials_dir) != 0)
         memcpy(credentials_dir, own, sizeof own);
-    tls_free(credentials); /* they may have been renewed */
+    tls_free(credentials); /* The files may have been renewed. */
     credentials = NULL;
     pthread_mutex_unlock(&credentials_lock);
 }
@@ -213,7 +215,10 @@ void stream_close(struct stream *s)
     close(s->fd);
 }
 
-/* A call on the session gave r, not what was hoped for. 0: try again. */
+/*
+ * Handles the result `r` of an OpenSSL call that did not succeed. Returns 0 if the caller should
+ * repeat the call, or -1.
+ */
 static int wait_for_tls(struct stream *s, int r, uint64_t until_ms, struct why *why)
 {
     char text[WHY_MAX - 64];
@@ -339,8 +344,11 @@ int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct w
         ssize_t r = recv(s->fd, c, n, MSG_DONTWAIT);
         if (r < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
-        if (r < 0 &&
-            errno == EIO) /* the kernel's TLS: a record that is no data is a refusal, or the end */
+        /*
+         * Kernel TLS returns EIO for a record that is not data. Such a record refuses or ends the
+         * connection.
+         */
+        if (r < 0 && errno == EIO)
             return because(why, "the daemon ended TLS; its log says why");
         if (r < 0)
             return because(why, "cannot receive: %s", strerror(errno));

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A blocking connection with a time limit, plain or over TLS: what client.c says its protocols on.
+/*
+ * A blocking connection with a deadline, in plain text or over TLS. client.c runs its protocols on
+ * it.
  */
 #ifndef QBD_TOOLS_ADMIN_STREAM_H
 #define QBD_TOOLS_ADMIN_STREAM_H
@@ -10,34 +12,44 @@ struct tls_identity;
 
 struct stream {
     int fd;
-    struct ssl_st *ssl; /* NULL: plain text */
+    struct ssl_st *ssl; /* NULL for plain text */
 };
 
-/* Whose credentials the command uses from now on: DIR/qbd of a configuration's `tls`, or none ("").
- * Read when they are needed first. */
+/*
+ * Selects the command's credentials: DIR/qbd, where DIR is the configuration's `tls` setting. An
+ * empty string turns TLS off. The files are read on first use.
+ */
 void stream_use_tls(const char *dir);
 bool stream_has_tls(void);
-/* Reads them now, for whoever may have no disk to read from later. 0 or -1. */
+/*
+ * Reads the credentials now, for a caller that may be unable to read from disk later. Returns 0 or
+ * -1.
+ */
 MUST_USE int stream_load_tls(struct why *why);
-/* Reads them again; those from before stay when that fails. */
+/* Reads the credentials again. Returns 0, or -1 and keeps the previous credentials. */
 MUST_USE int stream_renew_tls(struct why *why);
 
-/* The text for a result of getaddrinfo. Call it at once: it may need errno. */
+/* Returns the text for an error of getaddrinfo. Call it at once, because it may need errno. */
 const char *stream_resolve_error(int gai_error);
 
-/* All of these: 0 or -1, within until_ms (now_ms()'s clock). */
+/*
+ * Connects to `address`, which is unix:PATH or HOST:PORT. This function and the next four return 0,
+ * or -1 with the reason in `why`. They return by the deadline until_ms, on the clock of now_ms().
+ */
 MUST_USE int stream_open(struct stream *s, const char *address, uint64_t until_ms, struct why *why);
-/* TLS from here on; who (or NULL) is filled in with whom it reached. */
+/* Starts TLS on the stream. Stores the peer's identity in *who, unless `who` is NULL. */
 MUST_USE int stream_secure(struct stream *s, uint64_t until_ms, struct tls_identity *who,
                            struct why *why);
-/* The same, but it is the kernel that speaks TLS on s->fd from then on, whoever uses that. Over TCP
- * alone. */
+/*
+ * Starts TLS and passes the keys to the kernel, which then encrypts s->fd for every user of the
+ * socket. Works only over TCP.
+ */
 MUST_USE int stream_secure_in_kernel(struct stream *s, uint64_t until_ms, struct why *why);
 MUST_USE int stream_send(struct stream *s, const void *p, size_t n, uint64_t until_ms,
                          struct why *why);
 MUST_USE int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct why *why);
 void stream_close(struct stream *s);
-/* For a signal handler: what any of them waits for has no time left from now on. */
+/* Makes all current and future waits of streams fail at once. Safe in a signal handler. */
 void stream_give_up(void);
 
 #endif

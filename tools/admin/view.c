@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What daemons say of themselves, looked at as replicas and volumes: who is how far, who holds
- * what, what redundancy is left. For qbd status, qbd rebuild and qbd recover; the simulator runs it
- * as well.
+/*
+ * Combines the daemons' status replies into views of replicas and volumes: each replica's progress,
+ * each volume's holder, and the remaining redundancy. qbd status, qbd rebuild, qbd recover and the
+ * simulator use this code.
  *
- * What always holds: a key that a daemon does not send is left out, never guessed. */
+ * Invariant: a key that a daemon does not send is left out, never guessed.
+ */
 #include "tools/admin/view.h"
 
 #include "base/util/log.h"
@@ -36,7 +38,7 @@ void replica_view_take(struct replica_view *r, const struct cluster_config *conf
     r->local = d;
     if (d) {
         r->process = cluster_process(d, config->name);
-        if (r->process.error) /* its process may run, so its answer decides */
+        if (r->process.error) /* The process may be running, so ask the daemon. */
             r->process.state = PROCESS_RUNNING;
         if (r->process.state != PROCESS_RUNNING)
             return;
@@ -74,15 +76,17 @@ static bool lists(json_t *members, const struct uuid *identity)
     return false;
 }
 
-/* The membership in force is the one in the group's own log; a replica that does not tell it is
- * believed. */
+/*
+ * The current membership is the one in the group's log. A replica that has the group but reports no
+ * voters is assumed to vote.
+ */
 bool replica_view_votes(const struct replica_view *r)
 {
     json_t *voters = json_object_get(r->group, "voters");
     return json_is_array(voters) ? lists(voters, &r->config->identity) : r->group != NULL;
 }
 
-/* A new disk under an old name. */
+/* Returns true for a new disk that runs under the name of an old replica. */
 static bool is_no_member(const struct replica_view *r)
 {
     return strncmp(json_text_or(r->status, "state", ""), "not a member", 12) == 0;
@@ -178,8 +182,10 @@ int64_t replica_view_behind(const struct replica_view *r, uint64_t commit)
     return (uint64_t)position >= commit ? 0 : (int64_t)(commit - (uint64_t)position);
 }
 
-/* The holder is whom the newest ballot belongs to; its lease, the longest that any replica granted
- * it. */
+/*
+ * The holder is the owner of the newest ballot. Its lease is the longest that any replica has
+ * granted it.
+ */
 static void see_holder(struct volume_view *v, const struct replica_view *r, uint64_t *round)
 {
     json_t *holder = json_object_get(r->group, "holder");
@@ -198,7 +204,7 @@ static void see_holder(struct volume_view *v, const struct replica_view *r, uint
     v->holder = name;
 }
 
-/* The group's own size and members are those of the replica that knows most of its log. */
+/* Takes the group's size and members from the replica with the highest commit position. */
 static void see_group(struct volume_view *v, const struct replica_view *r)
 {
     uint64_t commit = (uint64_t)json_number_or(r->group, "commit", 0);
@@ -217,14 +223,19 @@ static void see_group(struct volume_view *v, const struct replica_view *r)
     }
 }
 
-/* It may have a group of that number, created by mistake beside the real one. */
+/*
+ * A replica that is not a voter may still have a group with this number, created by mistake in
+ * addition to the real group.
+ */
 static bool is_stranger(const struct volume_view *v, const struct replica_view *r)
 {
     return v->voters && !lists(v->voters, &r->config->identity);
 }
 
-/* One that needs a resync gets it by itself; one that has retired is no proof of a loss: its
- * successor may be well. */
+/*
+ * A replica that needs a resync is not fresh, because it resyncs automatically. A retired replica
+ * does not prove a loss either, because its successor may be healthy.
+ */
 bool replica_view_is_fresh(const struct replica_view *r)
 {
     if (r->status)
@@ -264,7 +275,9 @@ bool frontend_is_live(json_t *report)
            strcmp(json_text_or(report, "role", ""), "stopped") != 0;
 }
 
-/* The replicas are asked one after the other, so the ages of one report differ a little among them.
+/*
+ * The replicas are queried one after the other, so they give slightly different ages for the same
+ * report.
  */
 static bool is_better_report(json_t *a, json_t *b)
 {
@@ -320,8 +333,10 @@ json_t *frontend_stall(json_t *report, const struct replica_view *r)
     return NULL;
 }
 
-/* While somebody streams, who takes no part in it does not count; while nobody does, holding all
- * that any replica knows to be chosen is enough. */
+/*
+ * While a front end streams entries, only the replicas in its stream count. Otherwise a replica
+ * counts if it has every entry that any replica knows to be chosen.
+ */
 bool volume_view_counts(const struct volume_view *v, const struct replica_view *r)
 {
     if (!replica_view_up_to_date(r) || is_stranger(v, r))
@@ -355,8 +370,8 @@ void volume_view_take(struct volume_view *v, const struct volume_config *config,
                    (is_no_member(r) || strcmp(json_text_or(r->status, "state", "up"), "up") == 0);
         created |= r->local && r->local->created;
     }
-    for (uint32_t i = 0; i < config->n_replicas && !v->exists;
-         i++) /* a diverged log is used only if there is no other */
+    /* Use a diverged log only if there is no other. */
+    for (uint32_t i = 0; i < config->n_replicas && !v->exists; i++)
         see_group(v, &replicas[config->replica[i]]);
     find_serving(v);
     for (uint32_t i = 0; i < config->n_replicas; i++) {
@@ -370,7 +385,7 @@ void volume_view_take(struct volume_view *v, const struct volume_config *config,
     uint32_t n_missing = v->n_voters > n_named ? v->n_voters - n_named : 0;
     v->n_lost = n_missing < n_fresh ? n_missing : n_fresh;
     v->n_unnamed = n_missing - v->n_lost;
-    /* Only when all were asked: those that do not answer may have it. */
+    /* All replicas must have answered, because a silent replica may have the group. */
     v->not_created = !v->exists && !created && n_asked == config->n_replicas;
 }
 
@@ -388,8 +403,8 @@ const char *volume_view_state(const struct volume_view *v, const struct replica_
         return "behind";
     const char *state = replica_view_state(r, r->local);
     bool empty = !r->group && v->exists && strcmp(state, "not a member") == 0;
-    return empty ? "not a member: needs rebuild"
-                 : state; /* the volume is there, and this disk has nothing of it */
+    /* The volume exists, but this disk has none of its data. */
+    return empty ? "not a member: needs rebuild" : state;
 }
 
 void advise_command(struct why *text, const struct cluster_dir *d, const char *fmt, ...)
@@ -413,8 +428,8 @@ void advise_replacement(struct why *text, const struct replica_view *r)
     bool has_old_disk = !replica_view_is_fresh(r);
     snprintf(text->text + len, sizeof text->text - len, "%srun ",
              !d && has_old_disk ? "stop its daemon, format and start an empty disk, and " : "");
-    if (d && replica_view_has_problem(r, "storage_lost")) { /* its daemon may hold the only copy of
-                                                               its files, so it keeps running */
+    /* The daemon may have the only copy of its files open, so it must keep running. */
+    if (d && replica_view_has_problem(r, "storage_lost")) {
         advise_command(text, d, "local add replica");
     } else if (d) {
         if (has_old_disk && r->process.state != PROCESS_GONE)
@@ -427,7 +442,9 @@ void advise_replacement(struct why *text, const struct replica_view *r)
     advise_command(text, d, "rebuild --lost %s", name);
 }
 
-/* One that is missing is most likely a disk that was replaced when it had just been given its vote.
+/*
+ * A voter that the configuration lacks is most likely a disk that was replaced just after it became
+ * a voter.
  */
 int voters_in_config(const struct cluster_config *conf, const char *volume,
                      const struct membership *m, uint32_t ret[MEMBERS_MAX], struct why *why)

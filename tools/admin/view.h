@@ -1,23 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Asking the daemons how they are, and saying it to people.
+/*
+ * Queries the daemons' status and describes it for the operator.
  *
- * What a daemon says of itself is shown as its own word; what follows from comparing them (how far
- * behind, how much redundancy is left) is worked out here. Keys that a daemon does not send are
- * left out, never guessed. */
+ * A daemon's own statements are shown unchanged. Values that need a comparison of replicas, such as
+ * the lag and the remaining redundancy, are computed here. Keys that a daemon does not send are
+ * left out, never guessed.
+ */
 #ifndef QBD_TOOLS_ADMIN_VIEW_H
 #define QBD_TOOLS_ADMIN_VIEW_H
 
 #include "tools/admin/client.h"
 #include "tools/admin/cluster_dir.h"
 
-/* One replica's part in one volume. */
+/* The status of one replica, with one volume selected. */
 struct replica_view {
     const struct replica_config *config;
-    const struct cluster_dir *local; /* or NULL */
+    const struct cluster_dir *local; /* NULL if the cluster is not local */
     struct process process;          /* known for a local cluster only */
-    json_t *status;                  /* what it says, or NULL */
-    json_t *group;  /* of status: its entry of the selected volume's group, borrowed, or NULL */
-    struct why why; /* no status: why */
+    json_t *status;                  /* the daemon's status (owned), or NULL */
+    json_t *group;  /* The selected group's entry in `status` (borrowed), or NULL. */
+    struct why why; /* the reason why there is no status */
 };
 
 #define VIEW_FRONTENDS_MAX 16
@@ -28,81 +30,119 @@ struct replica_view {
 struct volume_view {
     const struct volume_config *config;
     bool exists;         /* some replica has the group */
-    bool not_created;    /* all answer, and none has it */
+    bool not_created;    /* all replicas answer, and none has the group */
     bool streams;        /* some replica is in a front end's stream */
-    uint64_t size_bytes; /* the group's own; the configuration's while nobody tells */
-    uint32_t n_voters;   /* as is this */
+    uint64_t size_bytes; /* the group's size, or the configured size if no replica reports it */
+    uint32_t n_voters;   /* likewise from the group, or else from the configuration */
     json_t *voters;      /* borrowed from a replica's status, or NULL */
-    json_t *next_voters; /* likewise: those of a change that is not committed yet */
+    json_t *next_voters; /* likewise, for a change that is not committed yet */
     uint32_t n_answering, n_up_to_date;
-    uint32_t n_silent;  /* do not answer, and may be well: elsewhere, or running here */
-    uint32_t n_lost;    /* voters that cannot come back by themselves */
-    uint32_t n_unnamed; /* voters that the configuration does not give the volume, and that may be
-                           well */
-    uint32_t n_full;    /* have no space for new writes */
-    uint64_t commit;    /* the highest that any replica knows */
-    const char *holder; /* "" : nobody */
+    /*
+     * Replicas that do not answer but may be healthy: they are remote, or their local process runs.
+     */
+    uint32_t n_silent;
+    uint32_t n_lost; /* voters that cannot come back by themselves */
+    /* Voters that the configuration does not list for the volume. They may be healthy. */
+    uint32_t n_unnamed;
+    uint32_t n_full;    /* replicas without space for new writes */
+    uint64_t commit;    /* the highest commit position that any replica knows */
+    const char *holder; /* empty if there is no holder */
     int64_t lease_ms;
-    int64_t unnamed_lease_ms; /* of a holder whose name no replica knows: 0: none */
-    uint64_t promised_round;  /* the highest that any replica knows; 0: no front end has ever held
-                                 the volume */
-    json_t *frontends[VIEW_FRONTENDS_MAX]; /* the newest report of each front end
-                                              (base/proto/report.h), borrowed */
+    int64_t unnamed_lease_ms; /* The lease of a holder whose name no replica knows, or 0. */
+    /*
+     * The highest round that any replica has promised. 0 means that no front end has ever held the
+     * volume.
+     */
+    uint64_t promised_round;
+    /* The newest report of each front end (base/proto/report.h), borrowed. */
+    json_t *frontends[VIEW_FRONTENDS_MAX];
     uint32_t n_frontends;
-    json_t *serving; /* of these, the live one that serves, or NULL */
+    json_t *serving; /* the report of the live front end that serves, or NULL */
 };
 
-/* d: NULL for a cluster that is not local. Unpaused local processes and all remote ones are asked.
+/*
+ * Fetches a replica's status and selects `group`. `d` is NULL if the cluster is not local. A local
+ * replica is queried only if its process runs and is not paused. Release the view with
+ * replica_view_drop.
  */
 void replica_view_take(struct replica_view *r, const struct cluster_config *conf,
                        const struct replica_config *config, const struct cluster_dir *d,
                        uint64_t group);
-/* Turns to another group. */
+/* Selects another group in the status that was already fetched. */
 void replica_view_select(struct replica_view *r, uint64_t group);
 void replica_view_drop(struct replica_view *r);
-/* A word or few: "up to date", "behind", "needs resync", "resyncing", "stopped", "lost its data",
- * "not formatted", "not a member", "not a member: needs rebuild", "paused", "unreachable". */
+/*
+ * Returns the replica's state, for example "up to date", "behind", "needs resync", "resyncing",
+ * "stopped", "lost its data", "not formatted", "not a member", "not a member: needs rebuild",
+ * "paused" or "unreachable". The string may point into r->status.
+ */
 const char *replica_view_state(const struct replica_view *r, const struct cluster_dir *d);
-void size_describe(uint64_t bytes, char *buf, size_t cap); /* "1.5 GiB" */
-/* ... with how far a copy is. */
+/* Formats a size, such as "1.5 GiB". */
+void size_describe(uint64_t bytes, char *buf, size_t cap);
+/* Writes `state` to `buf`, followed by the progress of a resync if there is one. */
 void replica_view_describe(const struct replica_view *r, const char *state, char *buf, size_t cap);
-bool replica_view_votes(const struct replica_view *r); /* by the membership that it knows itself */
-/* Says so itself, and is a voter of its group. (Being in the holder's stream is judged apart: a
- * volume that nobody holds has none.) */
+/* Returns true if the replica is a voter in the membership that it knows itself. */
+bool replica_view_votes(const struct replica_view *r);
+/*
+ * Returns true if the replica is a voter and reports that it is up to date. It need not be in the
+ * holder's stream, because a volume without a holder has no stream.
+ */
 bool replica_view_up_to_date(const struct replica_view *r);
-bool replica_view_streams(
-    const struct replica_view *r); /* a voter that is in the holder's stream */
+/* Returns true if the replica is a voter and is in the holder's stream. */
+bool replica_view_streams(const struct replica_view *r);
 bool replica_view_is_listed(const struct replica_view *r, json_t *identities);
-/* True if it reports a problem with this code, for all volumes or for the selected one. */
+/*
+ * Returns true if the replica reports a problem with this code, for all volumes or for the selected
+ * one.
+ */
 bool replica_view_has_problem(const struct replica_view *r, const char *code);
-/* A disk that has nothing of the group, or only learns it: what the voter before it held is gone
- * for good. */
+/*
+ * Returns true if the disk has no data of the group or is only a learner. The data of the voter
+ * that it replaces is then permanently lost.
+ */
 bool replica_view_is_fresh(const struct replica_view *r);
-/* True if the replica runs only to report that it has lost durable state. */
+/* Returns true if the replica runs only to report that it has lost durable state. */
 bool replica_view_lost_state(const struct replica_view *r);
 bool replica_view_diverged(const struct replica_view *r);
-/* Slots it lacks of `commit`; -1 when unknown, or when its log has diverged. */
+/*
+ * Returns the number of slots that the replica lacks up to `commit`. Returns -1 if its position is
+ * not known or its log has diverged.
+ */
 int64_t replica_view_behind(const struct replica_view *r, uint64_t commit);
-int64_t replica_view_position(const struct replica_view *r); /* durable through; -1 when unknown */
+/* Returns the slot up to which the replica's log is durable, or -1 if it is not known. */
+int64_t replica_view_position(const struct replica_view *r);
 
-/* Indices of the voters in the configuration's replicas. 0, or -1 when one is not there. */
+/*
+ * Stores the index of each voter in conf->replicas in `ret`. Returns 0, or -1 if a voter is not in
+ * the configuration.
+ */
 MUST_USE int voters_in_config(const struct cluster_config *conf, const char *volume,
                               const struct membership *m, uint32_t ret[MEMBERS_MAX],
                               struct why *why);
-/* Selects the volume's group in its replicas' views. */
+/*
+ * Builds the view of a volume, and selects its group in the views of its replicas. `replicas` has
+ * one view for each replica in the configuration. *v borrows from these views.
+ */
 void volume_view_take(struct volume_view *v, const struct volume_config *config,
                       struct replica_view *replicas);
-/* As replica_view_state, with three more states. "joining": it holds everything, but takes no part
- * in the stream that others are in. "stalled": the front end sees no progress. "disk hangs": its
- * disk does not complete operations. */
+/*
+ * Like replica_view_state, with three more states:
+ * - "joining": the replica has all data, but is not in the stream that other replicas are in.
+ * - "stalled": the front end sees no progress.
+ * - "disk hangs": the disk does not complete operations.
+ */
 const char *volume_view_state(const struct volume_view *v, const struct replica_view *r);
-/* True if the replica is a voter that holds everything and makes progress. */
+/* Returns true if the replica is a voter that has all data and makes progress. */
 bool volume_view_counts(const struct volume_view *v, const struct replica_view *r);
-/* The part of a front end's report (which may be NULL) that says that this replica makes no
- * progress, or NULL. */
+/*
+ * Returns the part of a front end's report that says that this replica makes no progress, or NULL.
+ * `report` may be NULL.
+ */
 json_t *frontend_stall(json_t *report, const struct replica_view *r);
-/* True if this report of a front end is recent, and the front end has neither stopped nor lost its
- * connections since. */
+/*
+ * Returns true if this report is recent, and the front end has neither stopped nor lost its
+ * connections since.
+ */
 bool frontend_is_live(json_t *report);
 
 /* Appends "`qbd COMMAND --dir DIR`" to the advice in `text`, after ", then " if the text ends with

@@ -1,14 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd attach: a volume as a block device of this machine's kernel; and qbd detach
+/*
+ * The agent of qbd attach, which makes a volume a block device of the local kernel
  * (docs/guide/attach.md).
  *
- * The kernel's nbd driver does the I/O. This agent gives it connections to front ends, and new ones
- * for those that die: from whichever front end serves the volume then. Until there is one the
- * kernel lets requests wait.
+ * The kernel's nbd driver does the I/O. The agent gives it connections to front ends. It replaces
+ * each dead connection with one to the front end that serves the volume at that time. Until then,
+ * the kernel lets requests wait.
  *
- * What always holds: the device has a request timeout and waits for new connections, whoever set it
- * up; the agent may end at any time and be started again, and goes on with the device as it is. It
- * reads no file while the device is attached: that may lie on the device. */
+ * Invariants:
+ * - The device has a request timeout and waits for new connections, regardless of which process set
+ *   it up.
+ * - The agent may exit at any time. A new agent continues with the device in its current state.
+ * - The agent reads no file while the device is attached, because the file may be stored on the
+ *   device.
+ */
 #include "tools/attach/attach.h"
 
 #include "base/daemon/daemon.h"
@@ -23,27 +28,40 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#define START_MS 30000u /* for a front end that serves the volume, at the beginning */
-#define TRY_MS                                                                                   \
-    500u /* for one front end's answer at first, and a quarter longer than connections have been \
-            dead: */
-#define TRY_MAX_MS                                                                                 \
-    30000u /* a host that is gone must not keep it from another front end that has just taken over \
-            */
-#define PAUSE_MS 50u     /* between rounds */
-#define IDLE_MS 1000u    /* how often it looks whether the device is still attached */
-#define REPEAT_MS 10000u /* how often it says what it waits for */
-#define OFFERS \
-    10u /* the event of a death may come a moment before the driver counts the socket as dead */
+/* How long to wait at startup for a front end that serves the volume. */
+#define START_MS 30000u
+/*
+ * The initial time limit for one front end's answer. It grows by a quarter of the time for which
+ * connections have been dead.
+ */
+#define TRY_MS 500u
+/*
+ * The maximum of that limit. A dead host must not keep the agent from trying another front end that
+ * has just taken over.
+ */
+#define TRY_MAX_MS 30000u
+#define PAUSE_MS 50u     /* between two attempts */
+#define IDLE_MS 1000u    /* interval for checking that the device is still attached */
+#define REPEAT_MS 10000u /* interval for logging why requests wait */
+/*
+ * How often a new socket is offered. The event for a dead socket can arrive shortly before the
+ * driver marks the socket as dead.
+ */
+#define OFFERS 10u
 #define OFFER_PAUSE_MS 10u
 #define OPENERS 20u
 #define TIMEOUT_MAX_S 60u
-/* In place of the driver's 128: the two ends of each request may go to disk twice
- * (docs/internals/large-writes.md section 10). Longer than an entry they save little more, and
- * small ones wait behind them. */
+/*
+ * The maximum request size, in place of the driver's 128 KiB. Both ends of each request may be
+ * written to disk twice (docs/internals/large-writes.md#10-what-is-not-aligned). Requests longer
+ * than a log entry would save little more, and would delay small requests.
+ */
 #define REQUEST_KIB (ENTRY_MAX_BLOCKS * BLOCK_SIZE >> 10)
-#define STUCK_MS \
-    10000u /* beyond a request's timeout: then nobody waits for the news of dead connections */
+/*
+ * If requests make no progress for this long beyond their timeout, the agent assumes that
+ * connections are dead, without waiting for the driver's event.
+ */
+#define STUCK_MS 10000u
 
 static volatile sig_atomic_t stop_asked, renew_asked;
 
@@ -54,8 +72,8 @@ static void on_signal(int signo)
         return;
     }
     stop_asked = signo;
-    stream_give_up(); /* a front end may have half a minute to answer; whoever asks for the end has
-                         not */
+    /* A front end may have up to 30 s to answer, but the agent must stop promptly. */
+    stream_give_up();
 }
 
 /* ---- front ends ---- */
@@ -68,17 +86,21 @@ static void tune(const struct agent *a, int fd)
     if (getsockopt(fd, SOL_SOCKET, SO_DOMAIN, &domain, &len) < 0 || domain == AF_UNIX)
         return;
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-    /* A host that is gone without a word is noticed before the next request is. */
+    /* Keepalives detect a host that has silently disappeared, before the next request is sent. */
     setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on);
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof idle_s);
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &interval_s, sizeof interval_s);
-    /* When the driver sends a request again over another connection, the network must not go on
-     * trying to deliver the first one. */
+    /*
+     * When the driver resends a request over another connection, TCP must have stopped
+     * retransmitting the original.
+     */
     setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unacknowledged_ms, sizeof unacknowledged_ms);
 }
 
-/* A connection to the front end that gave the last one, else to the next that gives one. -1: none
- * does now. */
+/*
+ * Returns a new connection, or -1 if no front end accepts one now. Tries the front end that
+ * accepted the last connection first, then the others in order.
+ */
 static int find_link(struct agent *a, struct nbd_export *ret)
 {
     uint64_t try_ms = TRY_MS + (a->died_ms ? now_ms() - a->died_ms : 0) / 4;
@@ -102,7 +124,7 @@ static int find_link(struct agent *a, struct nbd_export *ret)
     return -1;
 }
 
-/* What each front end said last. */
+/* Formats the last error of each front end. */
 static const char *reasons(const struct agent *a, char *buf, size_t cap)
 {
     size_t n = 0;
@@ -114,20 +136,21 @@ static const char *reasons(const struct agent *a, char *buf, size_t cap)
 
 /* ---- the device's connections ---- */
 
-/* All that the device is to have: it can't get more later. */
+/* Opens all of the device's connections, because their number cannot grow later. */
 static int first_links(struct agent *a, int fds[NBD_LINKS_MAX], struct nbd_export *ret,
                        struct why *why)
 {
     char text[400];
     unsigned n = 0;
-    a->died_ms = now_ms(); /* none is there yet */
-    bool told = false,
-         patient = getenv("NOTIFY_SOCKET"); /* the service manager's: after a power cut this host
-                                               may be up before any front end */
+    a->died_ms = now_ms(); /* no connection exists yet */
+    /*
+     * Under a service manager, wait without limit: after a power failure, this host may start
+     * before any front end.
+     */
+    bool told = false, patient = getenv("NOTIFY_SOCKET");
     while (n < a->n_links && !stop_asked && (patient || now_ms() < a->died_ms + START_MS)) {
-        if (patient && !told &&
-            now_ms() >= a->died_ms + START_MS) { /* the rest of the host starts meanwhile; who
-                                                    mounts the device waits for it */
+        /* Let the rest of the host start meanwhile. A mount of the device still waits for it. */
+        if (patient && !told && now_ms() >= a->died_ms + START_MS) {
             log_warning("no front end serves %s yet; this goes on trying: %s", a->volume,
                         reasons(a, text, sizeof text));
             daemon_tell_ready();
@@ -160,8 +183,8 @@ static int connect_device(struct agent *a, struct why *why)
     a->setup.flags = x.flags;
     int allowed = nbd_device_allow_requests(a->setup.index, REQUEST_KIB);
     int rc = nbd_driver_connect(&a->driver, &a->setup, fds, a->n_links);
-    for (unsigned i = 0; i < OPENERS && rc == -EBUSY;
-         i++) { /* whoever looks at all devices has this one open for a moment */
+    /* A program that scans all devices may have this one open briefly. */
+    for (unsigned i = 0; i < OPENERS && rc == -EBUSY; i++) {
         sleep_ms(PAUSE_MS);
         rc = nbd_driver_connect(&a->driver, &a->setup, fds, a->n_links);
     }
@@ -193,7 +216,10 @@ static void cannot_mend(struct agent *a, const char *what, const char *detail)
     sleep_ms(PAUSE_MS);
 }
 
-/* One connection for one dead one, if a front end gives it. Returns how many are dead still. */
+/*
+ * Replaces one dead connection, if a front end accepts a new one. Returns the number of connections
+ * that are still dead.
+ */
 static unsigned mend(struct agent *a, unsigned dead)
 {
     struct nbd_export x;
@@ -206,7 +232,7 @@ static unsigned mend(struct agent *a, unsigned dead)
         cannot_mend(a, what, reasons(a, text, sizeof text));
         return dead;
     }
-    a->size_bytes = x.size_bytes; /* it may have grown */
+    a->size_bytes = x.size_bytes; /* The volume may have grown. */
     for (unsigned i = 0; i < OFFERS && rc == 0; i++) {
         if (i > 0)
             sleep_ms(OFFER_PAUSE_MS);
@@ -218,7 +244,7 @@ static unsigned mend(struct agent *a, unsigned dead)
         return dead - 1;
     }
     nbd_leave(fd);
-    if (rc == 0) /* none was dead */
+    if (rc == 0) /* No socket was dead. */
         return 0;
     cannot_mend(a, "the kernel does not take a new one", strerror(-rc));
     return dead;
@@ -226,8 +252,11 @@ static unsigned mend(struct agent *a, unsigned dead)
 
 /* ---- how long requests may take ---- */
 
-/* It only grows: a socket keeps the TCP_USER_TIMEOUT that it was made with, and must not deliver
- * anything any more when the driver sends it again elsewhere. */
+/*
+ * Doubles the request timeout, up to TIMEOUT_MAX_S. The timeout never shrinks. A socket keeps its
+ * initial TCP_USER_TIMEOUT, and it must have stopped delivering a request when the driver resends
+ * that request elsewhere.
+ */
 static void allow_twice(struct agent *a)
 {
     uint64_t timeout_s =
@@ -246,7 +275,10 @@ static void allow_twice(struct agent *a)
                  a->device, (unsigned long long)timeout_s);
 }
 
-/* On average, since all connections were there: a quarter of what they may take. */
+/*
+ * Returns true if requests took at least a quarter of the timeout on average, since all connections
+ * were last alive. Also true if requests are in flight and none has completed.
+ */
 static bool requests_are_slow(const struct agent *a)
 {
     struct nbd_work now = nbd_device_work(a->setup.index);
@@ -272,16 +304,21 @@ static void connections_are_back(struct agent *a)
         log_info("%s has all its connections again after %.1f s, the last of %u from %s", a->device,
                  (double)(now_ms() - a->died_ms) / 1000, a->replaced, a->frontend[a->serving].name);
     a->died_ms = 0;
-    /* Connections that die while their front end serves were given up by the kernel, if requests
-     * take long. To send these again makes nothing faster. */
+    /*
+     * If connections died while their front end kept serving and requests are slow, the kernel has
+     * timed them out. Resending the requests would not make them faster.
+     */
     if (a->replaced > 0 && !a->searched && requests_are_slow(a))
         allow_twice(a);
     a->back_ms = now_ms();
 }
 
-/* For a new size the driver waits until nothing is under way, and takes no new connection
- * meanwhile. What was lost with a connection is under way until its time is over: should the next
- * one die before that, nobody could mend the device. */
+/*
+ * Passes a new size to the driver when that is safe. To resize, the driver waits until no request
+ * is in flight, and accepts no new connection meanwhile. A request that was lost with a connection
+ * stays in flight until it times out. If another connection died before then, the device could not
+ * be repaired.
+ */
 static void tell_size(struct agent *a)
 {
     if (a->size_bytes == 0 || a->size_bytes == a->setup.size_bytes ||
@@ -296,8 +333,10 @@ static void tell_size(struct agent *a)
 
 /* ---- the agent ---- */
 
-/* It was detached; or it is so in all but name, as somebody has it open still; or it is another
- * program's by now. */
+/*
+ * Returns true if the device was detached, was detached by force but is still open, or now belongs
+ * to another program.
+ */
 static bool is_over(const struct agent *a)
 {
     char backend[NBD_BACKEND_BYTES];
@@ -307,7 +346,11 @@ static bool is_over(const struct agent *a)
     return a->named && strcmp(backend, a->setup.backend) != 0;
 }
 
-/* The driver tells of dead connections once, and only the host's own network namespace. */
+/*
+ * Returns true if requests have made no progress for too long. The agent can miss a dead
+ * connection, because the driver reports it only once, and only in the host's initial network
+ * namespace.
+ */
 static bool is_stuck(struct agent *a)
 {
     struct nbd_work now = nbd_device_work(a->setup.index);
@@ -333,7 +376,7 @@ static void renew_credentials(void)
         log_info("credentials were read again");
 }
 
-/* dead: how many of the device's connections may be. */
+/* Runs the agent's main loop. `dead` is the number of connections that may already be dead. */
 static int watch(struct agent *a, unsigned dead, struct why *why)
 {
     char backend[NBD_BACKEND_BYTES];
@@ -371,8 +414,10 @@ static int watch(struct agent *a, unsigned dead, struct why *why)
     return 0;
 }
 
-/* Whether the device is attached to this very volume: then an agent was here before. -1: it is in
- * use for something else. */
+/*
+ * Returns 1 if an earlier agent has attached the device to this volume, or 0 if it is not attached.
+ * Returns -1 if it cannot be used, for example because it is attached to something else.
+ */
 static int is_ours(struct agent *a, struct why *why)
 {
     char backend[NBD_BACKEND_BYTES];
@@ -383,7 +428,7 @@ static int is_ours(struct agent *a, struct why *why)
     if (strcmp(backend, a->setup.backend) != 0)
         return because(why, "%s is in use (%s): take another one, or detach it first", a->device,
                        backend[0] ? backend : "by another program");
-    if (timeout_s > a->setup.timeout_s) /* an agent before made it grow */
+    if (timeout_s > a->setup.timeout_s) /* An earlier agent has raised the timeout. */
         a->setup.timeout_s = timeout_s;
     int rc =
         nbd_device_is_void(a->setup.index) ? -EINVAL : nbd_driver_adjust(&a->driver, &a->setup);
@@ -399,7 +444,10 @@ static int is_ours(struct agent *a, struct why *why)
     return 1;
 }
 
-/* One agent for a device: whoever has the lock on this file, until he ends. */
+/*
+ * Opens the lock file that allows only one agent per device. The agent keeps the lock until it
+ * exits.
+ */
 static int open_lock(uint32_t index)
 {
     char path[64];
@@ -448,12 +496,15 @@ int agent_run(struct agent *a, struct why *why)
         err = connect_device(a, why);
     if (err == 0) {
         daemon_prepare();
-        daemon_lock_memory(true); /* its work is what the memory of dirty pages may wait for, and
-                                     its program may lie on the device */
+        /*
+         * Lock the memory. Reclaiming dirty pages may depend on the agent's work, and its
+         * executable may be stored on the device.
+         */
+        daemon_lock_memory(true);
         daemon_tell_ready();
         if (ours) {
             log_info("%s is attached to %s already; this goes on with it", a->device, a->volume);
-            connections_died(a); /* any may have, and nobody knows why */
+            connections_died(a); /* Any connection may have died, for a reason that is not known. */
             a->searched = true;
         }
         err = watch(a, ours ? NBD_LINKS_MAX : 0, why);

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The agent that keeps a block device of this machine's kernel connected to front ends
- * (docs/guide/attach.md). */
+/*
+ * The agent that keeps a block device of the local kernel connected to front ends
+ * (docs/guide/attach.md).
+ */
 #ifndef QBD_TOOLS_ATTACH_ATTACH_H
 #define QBD_TOOLS_ATTACH_ATTACH_H
 
@@ -8,38 +10,43 @@
 #include "tools/admin/client.h"
 #include "tools/attach/netlink.h"
 
-#define ATTACH_SERVERS_MAX \
-    (2 * CONFIG_FRONTENDS_MAX) /* those of the configuration, and those that were named */
+/* The front ends in the configuration, plus those on the command line. */
+#define ATTACH_SERVERS_MAX (2 * CONFIG_FRONTENDS_MAX)
 
 struct agent {
-    /* the caller's */
+    /* The caller sets these fields. */
     const char *volume;
     char device[24]; /* "/dev/nbd0" */
     unsigned n_links;
-    struct nbd_setup setup; /* all but size and flags, which a front end tells */
+    struct nbd_setup setup; /* except the size and the flags, which come from a front end */
     unsigned n_frontends;
     struct frontend_config frontend[ATTACH_SERVERS_MAX];
-    /* the agent's own */
+    /* These fields are private to the agent. Times are on the clock of now_ms(). */
     struct nbd_driver driver;
-    unsigned serving;                   /* the front end that gave the last connection */
-    struct why why[ATTACH_SERVERS_MAX]; /* why each gave none */
-    uint64_t died_ms;                   /* since when connections are dead; 0: none is. Of those: */
-    unsigned replaced;                  /* how many of them are */
-    uint64_t back_ms;                   /* since when all are there again */
-    bool searched;        /* the front end that had them did not give new ones at once */
-    bool named;           /* the kernel keeps the backend's name (Linux 5.14 and newer) */
-    struct nbd_work work; /* when all connections were there last */
-    uint64_t moved_ms;    /* when a request was answered last, or none was under way */
-    uint64_t said_ms;     /* when it last said that it waits */
-    uint64_t size_bytes;  /* the volume's, as the last connection told; the device's is
-                             setup.size_bytes */
+    unsigned serving;                   /* the front end that accepted the last connection */
+    struct why why[ATTACH_SERVERS_MAX]; /* the last error of each front end */
+    /* since when connections have been dead; 0 if all are alive */
+    uint64_t died_ms;
+    unsigned replaced;    /* connections replaced since died_ms */
+    uint64_t back_ms;     /* when the last dead connection was replaced */
+    bool searched;        /* the previous front end did not accept new connections at once */
+    bool named;           /* the kernel stores the backend's name (Linux 5.14 and newer) */
+    struct nbd_work work; /* the device's counters when all connections were last alive */
+    uint64_t moved_ms;    /* when a request last completed, or none was in flight */
+    uint64_t said_ms;     /* when the agent last logged that requests wait */
+    /*
+     * The volume's size, as the last connection reported it. The device's size is setup.size_bytes.
+     */
+    uint64_t size_bytes;
 };
 
-/* Attaches the device, or goes on with one that is attached to this volume already. Returns when it
- * is detached or a signal asks for the end: 0, or -1. */
+/*
+ * Attaches the device, or takes over a device that is already attached to this volume. Returns 0
+ * when the device is detached or a signal stops the agent, or -1 on failure.
+ */
 MUST_USE int agent_run(struct agent *a, struct why *why);
 
-/* Who looks after the device; 0: nobody. */
+/* Returns the pid of the agent of /dev/nbd<index>, or 0 if there is none. */
 pid_t agent_of(uint32_t index);
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Who has a disk open: /proc/PID/fd of every process. */
+/* Finds a process that has a disk open, by scanning /proc/PID/fd of all processes. */
 #include "tools/attach/disk_user.h"
 
 #include <dirent.h>
@@ -11,7 +11,10 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
-/* By its number, as it may have any name: /sys/dev/block/43:1 leads to .../block/nbd0/nbd0p1. */
+/*
+ * Looks up the device by number, because its node may have any name. For example,
+ * /sys/dev/block/43:1 links to .../block/nbd0/nbd0p1.
+ */
 static bool is_of_disk(dev_t device, const char *disk)
 {
     char link[64], path[PATH_MAX], *rest;
@@ -32,7 +35,7 @@ static bool has_open(const char *pid, const char *disk)
     snprintf(path, sizeof path, "/proc/%.20s/fd", pid);
     DIR *fds = opendir(path);
     if (!fds)
-        return false; /* it has ended */
+        return false; /* The process has exited. */
     for (const struct dirent *e = readdir(fds); e && !found; e = readdir(fds))
         found = fstatat(dirfd(fds), e->d_name, &st, 0) == 0 && S_ISBLK(st.st_mode) &&
                 is_of_disk(st.st_rdev, disk);
@@ -58,7 +61,7 @@ bool disk_user_find(const char *disk, struct disk_user *ret)
     bool found = false;
     for (const struct dirent *e = processes ? readdir(processes) : NULL; e && !found;
          e = readdir(processes)) {
-        ret->pid = (pid_t)atoi(e->d_name); /* 0: no process */
+        ret->pid = (pid_t)atoi(e->d_name); /* 0 for an entry that is not a process */
         found = ret->pid > 0 && ret->pid != getpid() && has_open(e->d_name, disk);
     }
     if (processes)

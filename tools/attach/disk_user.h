@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Who has a disk of this machine open. Mounting claims a disk for itself, which open(2) with O_EXCL
- * notices; a virtual machine or a database merely opens it. */
+/*
+ * Finds a process that has a local disk open. A mount claims a disk exclusively, which open(2) with
+ * O_EXCL detects. A virtual machine or a database only opens the disk.
+ */
 #ifndef QBD_TOOLS_ATTACH_DISK_USER_H
 #define QBD_TOOLS_ATTACH_DISK_USER_H
 
@@ -13,8 +15,10 @@ struct disk_user {
     char name[32];
 };
 
-/* One of the processes that have the disk ("nbd0") or one of its partitions open, but for this one.
- * Those of other users are only seen by root. */
+/*
+ * Finds another process that has the disk (such as "nbd0") or one of its partitions open. Returns
+ * false if there is none. Only root sees the processes of other users.
+ */
 MUST_USE bool disk_user_find(const char *disk, struct disk_user *ret);
 
 #endif

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Driving the kernel's nbd devices: see tools/attach/netlink.h. libmnl cuts and builds the
- * messages. */
+/*
+ * Controls the kernel's nbd devices: see tools/attach/netlink.h. libmnl parses and builds the
+ * messages.
+ */
 #include "tools/attach/netlink.h"
 
 #include <errno.h>
@@ -14,8 +16,10 @@
 #include <sys/time.h>
 #include <unistd.h>
 
-/* A message to or from the kernel: NBD_LINKS_MAX sockets take 16 bytes each, and there is little
- * else. */
+/*
+ * A buffer for one netlink message. NBD_LINKS_MAX sockets take 16 bytes each, and the other
+ * attributes are small.
+ */
 struct message {
     _Alignas(struct nlmsghdr) char b[8192];
 };
@@ -35,8 +39,10 @@ static struct nlmsghdr *begin(struct nbd_driver *d, struct message *m, uint16_t 
     return h;
 }
 
-/* Sends it and hands its answers to on_answer (NULL: they tell nothing new) until the kernel says
- * how it went. */
+/*
+ * Sends a request and passes the replies to on_answer, which may be NULL, until the kernel reports
+ * the result. Returns 0 or -errno.
+ */
 static int call(struct nbd_driver *d, const struct nlmsghdr *h, mnl_cb_t on_answer, void *user)
 {
     struct message m;
@@ -45,7 +51,7 @@ static int call(struct nbd_driver *d, const struct nlmsghdr *h, mnl_cb_t on_answ
     for (;;) {
         ssize_t n = mnl_socket_recvfrom(d->calls, m.b, sizeof m.b);
         if (n < 0 && errno == EINTR)
-            continue; /* the answer comes all the same */
+            continue; /* The reply still arrives. */
         if (n < 0)
             return -errno;
         int rc = mnl_cb_run(m.b, (size_t)n, d->sequence, mnl_socket_get_portid(d->calls), on_answer,
@@ -195,8 +201,10 @@ int nbd_driver_offer(struct nbd_driver *d, const struct nbd_setup *s, int fd)
     int rc = reconfigure(d, s, &fd);
     if (rc < 0)
         return rc;
-    /* The driver says success also when it had no use for the socket. One that it took has the
-     * requests' timeout as its own for sending. */
+    /*
+     * The driver reports success even if it did not use the socket. If it did, it has set the
+     * socket's send timeout to the request timeout.
+     */
     if (getsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &limit, &len) < 0)
         return -errno;
     return limit.tv_sec != 0 || limit.tv_usec != 0;
@@ -260,14 +268,14 @@ int nbd_driver_wait(struct nbd_driver *d, uint32_t index, unsigned timeout_ms)
     struct deaths deaths = {.index = index};
     struct pollfd p = {.fd = mnl_socket_get_fd(d->events), .events = POLLIN};
     for (int n = poll(&p, 1, (int)timeout_ms); n != 0; n = poll(&p, 1, 0)) {
-        if (n < 0 && errno != EINTR &&
-            errno != ENOMEM) /* the agent must outlast a shortage of memory */
+        /* The agent must survive a shortage of memory. */
+        if (n < 0 && errno != EINTR && errno != ENOMEM)
             return -errno;
         if (n < 0)
             break;
         ssize_t len = mnl_socket_recvfrom(d->events, m.b, sizeof m.b);
         if (len < 0 && errno == ENOBUFS)
-            deaths.n = NBD_LINKS_MAX; /* some were lost */
+            deaths.n = NBD_LINKS_MAX; /* Events were lost. */
         else if (len < 0 && errno != EINTR)
             return -errno;
         else if (len > 0 && mnl_cb_run(m.b, (size_t)len, 0, 0, on_event, &deaths) < 0)
@@ -278,8 +286,10 @@ int nbd_driver_wait(struct nbd_driver *d, uint32_t index, unsigned timeout_ms)
 
 /* ---- sysfs ---- */
 
-/* Not by the command STATUS: it counts a device that somebody merely has open, as udev does now and
- * then. */
+/*
+ * Does not use NBD_CMD_STATUS, which also reports a device that is merely open. udev opens devices
+ * from time to time.
+ */
 bool nbd_device_is_attached(uint32_t index)
 {
     char path[64];
@@ -287,7 +297,7 @@ bool nbd_device_is_attached(uint32_t index)
     return access(path, F_OK) == 0;
 }
 
-/* 0 too where there is no such file. */
+/* Reads a number from the device's sysfs directory. Returns 0 if the file does not exist. */
 static unsigned long long read_number(uint32_t index, const char *what)
 {
     char path[64];
@@ -306,8 +316,11 @@ bool nbd_device_is_void(uint32_t index)
     return nbd_device_is_attached(index) && read_number(index, "size") == 0;
 }
 
-/* As the kernel's Documentation/block/stat.rst has it: how many requests, merged, of sectors,
- * milliseconds. Reads begin at 0, writes at 4, discards at 11; 8 is how many are under way. */
+/*
+ * The kernel's Documentation/block/stat.rst defines the fields. Each group has requests, merges,
+ * sectors and milliseconds. Reads begin at field 0, writes at 4 and discards at 11. Field 8 is the
+ * number of requests in flight.
+ */
 struct nbd_work nbd_device_work(uint32_t index)
 {
     char path[64];

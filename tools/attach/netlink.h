@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The Linux kernel's nbd driver, through its generic netlink family (linux/nbd-netlink.h).
+/*
+ * Controls the Linux nbd driver through its generic netlink family (linux/nbd-netlink.h).
  *
- * The driver keeps a device's sockets in slots. One that dies leaves its slot dead until another
- * socket is offered for it; requests go to the others meanwhile, or wait. All calls return 0 or
- * more, or -errno. */
+ * The driver keeps a device's sockets in slots. When a socket dies, its slot stays dead until a new
+ * socket is offered. Meanwhile requests use the other sockets, or wait.
+ *
+ * Unless stated otherwise, functions that return int return 0 or more, or -errno.
+ */
 #ifndef QBD_TOOLS_ATTACH_NETLINK_H
 #define QBD_TOOLS_ATTACH_NETLINK_H
 
@@ -20,60 +23,85 @@ struct nbd_driver {
     uint32_t sequence;
 };
 
-/* A device as it is to be. */
+/* The desired settings of a device. */
 struct nbd_setup {
     uint32_t index; /* N of /dev/nbdN */
     uint64_t size_bytes;
     uint32_t block_bytes;
-    uint16_t flags;      /* NBD's transmission flags */
-    uint64_t timeout_s;  /* of a request: then its socket counts as dead, and the request is sent
-               again over another one.  Never 0 */
-    uint64_t patience_s; /* how long requests wait while all sockets are dead, before they fail */
-    char backend[NBD_BACKEND_BYTES]; /* what is behind it; whoever offers sockets later must say the
-                                        same */
+    uint16_t flags; /* NBD's transmission flags */
+    /*
+     * The request timeout, never 0. When it expires, the request's socket counts as dead and the
+     * driver resends the request over another socket.
+     */
+    uint64_t timeout_s;
+    uint64_t patience_s; /* How long requests wait while all sockets are dead, before they fail. */
+    /* Identifies the backend. A process that offers sockets later must give the same string. */
+    char backend[NBD_BACKEND_BYTES];
 };
 
-/* 0, or -1 with why the driver can't be had. */
+/* Opens the netlink sockets. Returns 0, or -1 with the reason why the driver is unavailable. */
 MUST_USE int nbd_driver_open(struct nbd_driver *d, struct why *why);
 void nbd_driver_close(struct nbd_driver *d);
 
-/* Makes the device, with these sockets. -EBUSY: it is in use, or somebody has it open. The
- * descriptors stay the caller's, who may close them. */
+/*
+ * Attaches the device with the `n` sockets in `fds`. Returns -EBUSY if the device is attached or
+ * open. The caller keeps the descriptors and may close them.
+ */
 MUST_USE int nbd_driver_connect(struct nbd_driver *d, const struct nbd_setup *s, const int *fds,
                                 unsigned n);
-/* Sets the timeouts anew. -EINVAL: the device is not (or no longer) attached to this backend. */
+/* Updates the timeouts. Returns -EINVAL if the device is not attached to this backend. */
 MUST_USE int nbd_driver_adjust(struct nbd_driver *d, const struct nbd_setup *s);
-/* The same, and offers a socket for a dead slot. 1: taken; 0: no slot is dead. */
+/*
+ * Updates the timeouts and offers a socket for a dead slot. Returns 1 if the driver took the
+ * socket, or 0 if no slot is dead. The caller keeps the descriptor.
+ */
 MUST_USE int nbd_driver_offer(struct nbd_driver *d, const struct nbd_setup *s, int fd);
-/* Sets the size anew. Only while all sockets are there: Linux 6.9 and newer first wait for all
- * requests under way, and nobody can offer a socket meanwhile. */
+/*
+ * Updates the size. Call it only while all sockets are alive: Linux 6.9 and newer first wait for
+ * all requests in flight, and no socket can be offered meanwhile.
+ */
 MUST_USE int nbd_driver_resize(struct nbd_driver *d, const struct nbd_setup *s);
-/* It lives on, as a name, while somebody has it open, and would take new sockets: see
- * nbd_driver_void. */
+/*
+ * Disconnects the device. While a process has it open, it continues to exist and would accept new
+ * sockets: see nbd_driver_void.
+ */
 MUST_USE int nbd_driver_disconnect(struct nbd_driver *d, uint32_t index);
-/* Of a device that was disconnected and is still in use: it has no bytes any more, whoever offers
- * it sockets. -EINVAL: it takes none (Linux 6.1). */
+/*
+ * Sets the size of a disconnected device that is still open to 0, so that it has no data even if it
+ * gets new sockets. Returns -EINVAL if the device accepts no sockets anyway (Linux 6.1).
+ */
 MUST_USE int nbd_driver_void(struct nbd_driver *d, uint32_t index);
-/* Waits until sockets of the device die, for timeout_ms at most, or until a signal comes. How many
- * did: NBD_LINKS_MAX when that is not known. */
+/*
+ * Waits until sockets of the device die, timeout_ms have passed or a signal arrives. Returns the
+ * number of sockets that died, or NBD_LINKS_MAX if the number is not known.
+ */
 MUST_USE int nbd_driver_wait(struct nbd_driver *d, uint32_t index, unsigned timeout_ms);
 
 bool nbd_device_is_attached(uint32_t index);
-bool nbd_device_is_void(uint32_t index); /* attached, without a byte */
-/* What the device has done since it was made. */
+/* Returns true if the device is attached and has size 0. */
+bool nbd_device_is_void(uint32_t index);
+/* The I/O counters of a device since its creation. */
 struct nbd_work {
-    uint64_t requests, took_ms; /* all of them together */
-    uint64_t under_way;         /* now */
+    uint64_t requests, took_ms; /* completed requests, and the sum of their durations */
+    uint64_t under_way;         /* requests in flight now */
 };
 struct nbd_work nbd_device_work(uint32_t index);
-uint64_t nbd_device_timeout_s(uint32_t index); /* of its requests; 0: nobody knows */
-/* Its requests may be so long from now on, unless they may be longer already. Only before it is
- * attached: Linux 6.11 and newer first wait for all requests under way, and the caller could offer
- * no socket meanwhile. -ENOENT: the driver has not made the device yet. */
+/* Returns the device's request timeout, or 0 if it is not known. */
+uint64_t nbd_device_timeout_s(uint32_t index);
+/*
+ * Raises the maximum request size to `kib`, unless it is larger already. Returns -ENOENT if the
+ * driver has not created the device yet.
+ *
+ * Call it only before attaching. Linux 6.11 and newer first wait for all requests in flight, and
+ * the caller could offer no socket meanwhile.
+ */
 MUST_USE int nbd_device_allow_requests(uint32_t index, unsigned kib);
-/* Who is behind an attached device: "" when nobody said (another client; Linux before 5.14). */
+/*
+ * Stores the backend identifier of an attached device in `ret`. It is empty if none was set, as
+ * with another NBD client or with Linux before 5.14.
+ */
 void nbd_device_backend(uint32_t index, char ret[NBD_BACKEND_BYTES]);
-/* The number in /dev/nbdN or nbdN. 0 or -1. */
+/* Parses the number in /dev/nbdN or nbdN. Returns 0 or -1. */
 MUST_USE int nbd_device_parse(const char *device, uint32_t *ret_index, struct why *why);
 
 #endif

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Durations by bucket: see histogram.h. */
+/* A log-linear histogram of durations: see histogram.h. */
 #include "tools/bench/histogram.h"
 
 static_assert(HISTOGRAM_STEPS == 1u << 6, "the arithmetic below knows it as six bits");
 
-/* Below 2 * STEPS each value has a bucket of its own. Above, `shift` bits are dropped so that STEPS
- * to 2 * STEPS - 1 remain; each shift has STEPS buckets. */
+/*
+ * Each value below 2 * STEPS has its own bucket. A larger value is shifted right until it is
+ * between STEPS and 2 * STEPS - 1. Each shift count has STEPS buckets.
+ */
 static uint32_t shift_of(uint64_t value)
 {
     return value < 2 * HISTOGRAM_STEPS ? 0 : 63 - (uint32_t)__builtin_clzll(value) - 6;
@@ -64,7 +66,7 @@ uint64_t histogram_percentile(const struct histogram *h, double percent)
     double wanted = percent / 100 * (double)h->n;
     uint64_t rank = (uint64_t)wanted, below = 0;
     if ((double)rank < wanted || rank == 0)
-        rank++; /* the first one that has at least so many at or below it */
+        rank++; /* Round up, to a rank of at least 1. */
     if (rank > h->n)
         rank = h->n;
     for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++) {

@@ -15,7 +15,8 @@
 
 #define MAGIC "qbdbench"
 #define VERSION 2u
-#define SEARCH_MAX 100000u /* how many writes a message looks back to name stale data */
+/* How many recent writes are searched to identify wrong data for an error message. */
+#define SEARCH_MAX 100000u
 #define STAMP_MAGIC UINT64_C(0x706d617473646271) /* "qbdstamp" */
 
 static_assert(sizeof(struct journal_header) == 4048 &&
@@ -67,7 +68,9 @@ int journal_create(struct journal *j, const char *path, const struct journal_hea
             path);
     if (j->fd < 0)
         return because(why, "cannot make %s: %s", path, strerror(errno));
-    /* Room is taken at once: a store into a mapped hole of a full file system kills the process. */
+    /*
+     * Allocate the space now. On a full file system, a store into a mapped hole kills the process.
+     */
     int err = posix_fallocate(j->fd, 0, (off_t)bytes_of(h));
     if (err)
         because(why, "cannot make %s: %s", path, strerror(err));
@@ -212,8 +215,8 @@ void stamp_fill(uint8_t *block, uint64_t run, uint64_t address, uint64_t seq)
     struct stamp_format s = {.magic = STAMP_MAGIC, .run = run, .address = address, .seq = seq};
     uint64_t x = run ^ address * UINT64_C(0x9e3779b97f4a7c15) ^ seq * UINT64_C(0xbf58476d1ce4e5b9);
     memcpy(block, &s, sizeof s);
-    for (size_t i = sizeof s; i < BLOCK_SIZE;
-         i += sizeof x) { /* what no layer can compress or take for another's */
+    /* Pseudorandom data cannot be compressed or mistaken for the data of another write. */
+    for (size_t i = sizeof s; i < BLOCK_SIZE; i += sizeof x) {
         x ^= x << 13;
         x ^= x >> 7;
         x ^= x << 17;
@@ -278,8 +281,8 @@ void journal_fill(const struct journal *j, uint64_t seq, uint64_t address, uint8
         uint64_t skip = address % BLOCK_SIZE;
         n = BLOCK_SIZE - skip < len ? BLOCK_SIZE - skip : len;
         stamp_fill(block, j->h->run, address - skip, seq);
-        if (j->h->unaligned) /* scramble the stamp, so that even the first byte differs from write
-                                to write */
+        /* Scramble the stamp, so that even the first byte differs from write to write. */
+        if (j->h->unaligned)
             for (size_t i = 0; i < sizeof(struct stamp_format); i++)
                 block[i] ^= block[i + sizeof(struct stamp_format)];
         memcpy(to, block + skip, n);
@@ -307,16 +310,16 @@ static struct stamp_read identify(const struct journal *j, uint64_t segment, con
     return (struct stamp_read){.kind = STAMP_NONE};
 }
 
-/* Whether the segment may hold data about which the journal knows nothing. */
+/* Returns true if the segment may contain this data although the journal has no record of it. */
 static bool allows_unrecorded(const struct journal *j, uint64_t segment, const uint8_t *data)
 {
     const struct journal_entry *e = &j->entry[segment];
-    bool unknown =
-        e->acked == 0 && !j->h->zeroed; /* it may still hold the data from before the run */
+    /* The segment may still contain the data from before the run. */
+    bool unknown = e->acked == 0 && !j->h->zeroed;
     if (j->h->unaligned)
         return unknown;
     struct stamp_read s = identify(j, segment, data);
-    if (s.kind == STAMP_OF_RUN) /* a restart of this machine may have lost the newest entries */
+    if (s.kind == STAMP_OF_RUN) /* A restart of this machine may have lost the newest entries. */
         return !j->same_boot && s.seq > e->acked && s.seq > e->pending[0];
     return unknown && s.kind != STAMP_MISPLACED;
 }

@@ -32,13 +32,13 @@ struct journal_header {
     uint8_t unaligned; /* 1: blocks are divided into segments */
     uint8_t zeroed;    /* 1: bytes that were never written must read as zeroes */
     uint16_t reserved;
-    uint64_t run; /* random: stamps of other runs are told apart by it */
+    uint64_t run; /* a random ID that distinguishes this run's stamps from those of other runs */
     uint64_t volume_bytes;
     uint64_t offset, size; /* the range in bytes, multiples of BLOCK_SIZE */
-    uint64_t connects;     /* connections made: scripts read it, at byte 48 */
-    uint64_t created_s;    /* since 1970 */
-    uint64_t last_seq;     /* the newest that was issued */
-    uint64_t acked;        /* writes acknowledged: scripts read it, at byte 72 */
+    uint64_t connects;     /* connections made; scripts read this field at byte 48 */
+    uint64_t created_s;    /* Unix time */
+    uint64_t last_seq;     /* the newest sequence number that was issued */
+    uint64_t acked;        /* acknowledged writes; scripts read this field at byte 72 */
     char boot_id[40];      /* of the machine that ran the load */
     char uri[3928];
 };
@@ -52,19 +52,22 @@ struct journal {
     size_t map_bytes;
     struct journal_header *h;
     struct journal_entry *entry;
-    bool same_boot; /* the machine has not been restarted since it was made: it lacks nothing */
+    /* The machine has not restarted since the journal was created, so no entry is missing. */
+    bool same_boot;
 };
 
-/* A new file; one that is there already is an error. 0 or -1. */
+/* Creates and maps a new journal with the header `h`. Fails if the file exists. Returns 0 or -1. */
 MUST_USE int journal_create(struct journal *j, const char *path, const struct journal_header *h,
                             struct why *why);
 MUST_USE int journal_open(struct journal *j, const char *path, struct why *why);
 void journal_close(struct journal *j);
 
-/* The number of segments in `bytes`, which is a multiple of BLOCK_SIZE. */
+/* Returns the number of segments in `bytes`, which is a multiple of BLOCK_SIZE. */
 uint64_t journal_segments(const struct journal_header *h, uint64_t bytes);
-/* The volume address at which a segment begins. The segment after the last gives the end of the
- * range. */
+/*
+ * Returns the volume address, in bytes, at which a segment begins. The segment after the last gives
+ * the end of the range.
+ */
 uint64_t journal_address(const struct journal *j, uint64_t segment);
 unsigned journal_pending(const struct journal *j, uint64_t segment);
 /* Records a write that is about to be sent, and returns its sequence number. Each of the n segments
@@ -74,26 +77,28 @@ void journal_ack(struct journal *j, uint64_t first, uint64_t n, uint64_t seq);
 /* Produces the `len` bytes that write `seq` puts at `address`. */
 void journal_fill(const struct journal *j, uint64_t seq, uint64_t address, uint8_t *to,
                   uint64_t len);
-/* Whether the segment, as read from the volume, holds the data of write `seq`. */
+/* Returns true if the segment, as read from the volume, contains the data of write `seq`. */
 bool journal_holds(const struct journal *j, uint64_t segment, const uint8_t *data, uint64_t seq);
-/* Checks a segment that was read from the volume. On failure, describes the fault in buf unless cap
- * is 0. */
+/*
+ * Checks a segment that was read from the volume. If it is wrong, returns false and describes the
+ * fault in `buf`, unless `cap` is 0.
+ */
 bool journal_check(struct journal *j, uint64_t segment, const uint8_t *data, char *buf, size_t cap);
 MUST_USE int journal_sync(struct journal *j, struct why *why);
 
 /* ---- stamps: one in each 4 KiB block ---- */
 
 enum stamp {
-    STAMP_OF_RUN,    /* this run's, of this block's address */
-    STAMP_MISPLACED, /* this run's, of another address */
+    STAMP_OF_RUN,    /* written by this run for this address */
+    STAMP_MISPLACED, /* written by this run for another address */
     STAMP_OTHER_RUN,
     STAMP_ZEROES,
-    STAMP_NONE, /* something else, or a damaged or torn one */
+    STAMP_NONE, /* other data, or a damaged or torn stamp */
 };
 
 struct stamp_read {
     enum stamp kind;
-    uint64_t seq, address; /* of kinds that have one */
+    uint64_t seq, address; /* set only if the block has a valid stamp */
 };
 
 /* Fills the block of BLOCK_SIZE bytes that belongs at `address`. */

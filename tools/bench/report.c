@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What a run shows: a line a second while it lasts, and the report. */
+/* The output of a run: one progress line per second, and the final report. */
 #include "tools/bench/bench.h"
 
 #include <errno.h>
@@ -34,7 +34,7 @@ static double mib(uint64_t bytes)
     return (double)bytes / (1 << 20);
 }
 
-/* ---- while it lasts ---- */
+/* ---- the progress line ---- */
 
 static bool on_terminal(void)
 {
@@ -141,7 +141,10 @@ static int report_json(const struct bench_options *o, const struct bench_result 
     return err ? because(why, "cannot write the report: %s", strerror(errno)) : 0;
 }
 
-/* Rows from 1, 2, 5, 10, 20, ... us, each of the buckets that begin in it. */
+/*
+ * Prints rows that begin at 1, 2, 5, 10, 20, ... us. Each row counts the buckets that begin in its
+ * range.
+ */
 static void print_histogram(const struct histogram *h)
 {
     static const unsigned step[] = {1, 2, 5};

@@ -1,13 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The load: connections by libnbd, each with `depth` requests under way, in one thread.
+/*
+ * Generates the load in one thread, over libnbd connections that each have `depth` requests in
+ * flight.
  *
- * Latency is what a client waits: from the moment at which a request was due (with --rate: by its
- * timetable, so that a server that stalls is charged for what could not be sent meanwhile) until
- * its answer, its flush included.
+ * Latency is the time that a client waits: from the moment a request was due until its reply,
+ * including its flush. With --rate, requests are due on a fixed schedule. A stall of the server
+ * therefore also counts for the requests that could not be sent meanwhile.
  *
- * What always holds: a slot has at most one request under way; libnbd's callbacks only note what
- * came and when (they may not call libnbd), and everything follows in the loop. With --verify no
- * two requests of one segment are under way at once. */
+ * Invariants:
+ * - A slot has at most one request in flight.
+ * - libnbd's callbacks only record the reply and its time, because they may not call libnbd. The
+ *   main loop does the rest.
+ * - With --verify, a segment never has two requests in flight.
+ */
 #include "tools/bench/bench.h"
 
 #include <errno.h>
@@ -21,41 +26,49 @@
 
 #define CONNECT_LIMIT_NS (10 * NS_PER_S)
 #define RETRY_NS (NS_PER_S / 100)
-/* A running server may still find requests in the socket of a client that hung up. Their segments
- * rest this long. */
+/*
+ * A running server may still read requests from the socket of a client that disconnected. Their
+ * segments are not used for this long.
+ */
 #define SETTLE_NS (2 * NS_PER_S)
 #define ZEROES_PERCENT 4 /* of the writes of the unaligned workload */
 #define FUA_PERCENT 10
 #define DRAIN_LIMIT_NS (30 * NS_PER_S)
-#define TRIES                                                                                    \
-    64 /* at finding by chance a position that nothing is under way at; then one after the other \
-        */
+/*
+ * The number of random attempts to find a position without a request in flight. After that, aligned
+ * workloads search sequentially.
+ */
+#define TRIES 64
 
 struct bench;
 
 struct slot {
     struct bench *b;
-    unsigned home, connection; /* the connection whose idle list it belongs to; the connection of
-                                  its request */
-    enum bench_kind kind; /* of the request under way: BENCH_FLUSH is the second half of a write */
+    /*
+     * `home` is the connection whose idle list the slot belongs to. `connection` carries its
+     * request.
+     */
+    unsigned home, connection;
+    /* The kind of the request in flight. BENCH_FLUSH is the second half of a write. */
+    enum bench_kind kind;
     bool busy, answered;
     int error;
     uint64_t address, len;
-    uint64_t first, n,
-        seq; /* segments of the journal, and the write's sequence number (--verify) */
+    /* The segments of the journal, and the write's sequence number (--verify). */
+    uint64_t first, n, seq;
     uint32_t flags;
     uint64_t resume_ns; /* when a lost request is sent again or abandoned; 0: it is not lost */
     uint64_t due_ns, flush_ns, answered_ns;
     uint8_t *buf;
-    struct slot *next; /* idle, or answered */
+    struct slot *next; /* in the idle list or the answered list */
 };
 
 struct connection {
-    struct nbd_handle *nbd; /* NULL: to be connected again at retry_ns */
+    struct nbd_handle *nbd; /* NULL until the connection is reopened at retry_ns */
     bool ready, lost, hanging_up;
     uint64_t since_ns, retry_ns;
     struct slot *idle;
-    char why[256]; /* what its last failure was */
+    char why[256]; /* the last error */
 };
 
 struct bench {
@@ -65,15 +78,19 @@ struct bench {
     uint64_t begin_ns, end_ns, last_answer_ns, tick_ns, next_due_ns, hangup_ns;
     unsigned n_waiting; /* slots with a resume_ns */
     uint64_t n_positions, cursor, issued, in_flight, rng;
-    uint64_t n_spent; /* positions with a write that was never answered, and may come about at any
-                         time: never written again (--verify) */
+    /*
+     * Positions with an unanswered write (--verify). Such a write may take effect at any time, so
+     * the position is never written again.
+     */
+    uint64_t n_spent;
     bool stopping;
     uint64_t stop_ns;
     struct connection c[BENCH_CONNECTIONS_MAX];
     struct slot *slots, *answered, **answered_end;
     uint8_t *buffers;
-    uint8_t *busy;                 /* by segment (--verify) */
-    struct slot *held, **held_end; /* answered writes that wait for the journal (--journal-sync) */
+    uint8_t *busy; /* one flag per segment (--verify) */
+    /* Answered writes that wait for the journal to be synced (--journal-sync). */
+    struct slot *held, **held_end;
     struct histogram second;
     uint64_t second_bytes;
 };
@@ -108,7 +125,7 @@ static void stop(struct bench *b)
     b->stopping = true;
 }
 
-/* The first thing that went wrong is what is told; the run comes to its end. */
+/* Stops the run. Only the first error is reported. */
 PRINTF_LIKE(2, 3) static void fail(struct bench *b, const char *fmt, ...)
 {
     va_list ap;
@@ -120,7 +137,7 @@ PRINTF_LIKE(2, 3) static void fail(struct bench *b, const char *fmt, ...)
     va_end(ap);
 }
 
-/* ---- what to ask for ---- */
+/* ---- choosing requests ---- */
 
 static bool chance(struct bench *b, unsigned percent)
 {
@@ -197,7 +214,8 @@ static void fill_buffer(struct bench *b, struct slot *s)
         journal_fill(b->j, s->seq, s->address, s->buf, s->len);
         return;
     }
-    for (uint64_t at = 0; at < b->o->block_bytes; at += BLOCK_SIZE) { /* no two blocks alike */
+    /* Make every block different. */
+    for (uint64_t at = 0; at < b->o->block_bytes; at += BLOCK_SIZE) {
         uint64_t x = rnd(b);
         memcpy(s->buf + at, &x, b->o->block_bytes < sizeof x ? b->o->block_bytes : sizeof x);
     }
@@ -236,7 +254,7 @@ static void send_request(struct bench *b, struct slot *s)
     nbd_completion_callback done = {.callback = on_answer, .user_data = s};
     int64_t cookie;
     s->answered = false;
-    if (!nbd) { /* its write was the last thing that this connection answered */
+    if (!nbd) { /* The connection was closed after it answered this slot's write. */
         on_answer(s, &(int){ENOTCONN});
         return;
     }
@@ -251,7 +269,10 @@ static void send_request(struct bench *b, struct slot *s)
         cookie = nbd_aio_pwrite(nbd, s->buf, s->len, s->address, done, s->flags);
     if (cookie >= 0 || s->answered)
         return;
-    /* Not taken: as good as lost with its connection, or it says what is wrong with it. */
+    /*
+     * libnbd refused the request. If the connection is dead, the request counts as lost. Otherwise
+     * the run fails with libnbd's error.
+     */
     int error = nbd_get_errno();
     if (!nbd_aio_is_dead(nbd) && !nbd_aio_is_closed(nbd))
         fail(b, "%s", nbd_get_error());
@@ -295,7 +316,7 @@ static void finish_write(struct bench *b, struct slot *s, uint64_t at_ns)
     make_idle(b, s);
 }
 
-/* A durable write was answered. */
+/* Handles the reply that makes a write durable. */
 static void take_write(struct bench *b, struct slot *s)
 {
     if (b->j)
@@ -314,10 +335,9 @@ static void take_answer(struct bench *b, struct slot *s)
     static const char *const name[] = {"a read", "a write", "a flush"};
     struct connection *c = &b->c[s->connection];
     if (s->error) {
+        /* A fenced front end replies EIO, and the outcome of the request is not known. */
         if (c->lost || !c->nbd || nbd_aio_is_dead(c->nbd) || nbd_aio_is_closed(c->nbd) ||
-            s->error == ENOTCONN || s->error == ESHUTDOWN ||
-            (b->o->unaligned &&
-             s->error == EIO)) { /* a fenced front end replies EIO, and the outcome is unknown */
+            s->error == ENOTCONN || s->error == ESHUTDOWN || (b->o->unaligned && s->error == EIO)) {
             b->r->lost++;
             if (b->o->unaligned) {
                 s->resume_ns = now_ns() + (c->hanging_up ? SETTLE_NS : 0);
@@ -414,7 +434,7 @@ static void connection_begin(struct bench *b, struct connection *c)
         return;
     }
     nbd_set_pread_initialize(c->nbd, false);
-    nbd_set_uri_allow_local_file(c->nbd, true); /* its certificates */
+    nbd_set_uri_allow_local_file(c->nbd, true); /* The URI may name local certificate files. */
     if (nbd_aio_connect_uri(c->nbd, b->o->uri) < 0) {
         note_failure(c);
         connection_drop(b, c);
@@ -456,7 +476,7 @@ static void notify(struct bench *b, struct connection *c, short events)
     else if (dir & LIBNBD_AIO_DIRECTION_WRITE && events & (POLLOUT | POLLHUP | POLLERR))
         err = nbd_aio_notify_write(c->nbd);
     if (err < 0)
-        note_failure(c); /* the handle's state says what becomes of it */
+        note_failure(c); /* connection_step acts on the handle's state. */
 }
 
 static void poll_connections(struct bench *b, uint64_t timeout_ns)
@@ -478,7 +498,7 @@ static void poll_connections(struct bench *b, uint64_t timeout_ns)
         which[n++] = c;
     }
     if (ppoll(fds, n, &ts, NULL) < 0)
-        return; /* a signal: the loop looks at it */
+        return; /* The main loop handles the signal. */
     for (unsigned i = 0; i < n; i++)
         if (fds[i].revents)
             notify(b, which[i], fds[i].revents);
@@ -486,7 +506,7 @@ static void poll_connections(struct bench *b, uint64_t timeout_ns)
 
 /* ---- the loop ---- */
 
-/* False: nothing may be sent now. */
+/* Sends one request. Returns false if none can be sent now. */
 static bool issue_one(struct bench *b, struct connection *c, uint64_t now)
 {
     struct slot *s = c->idle;
@@ -517,7 +537,7 @@ static bool issue_one(struct bench *b, struct connection *c, uint64_t now)
             b->o->fua || (b->o->unaligned && chance(b, FUA_PERCENT)) ? LIBNBD_CMD_FLAG_FUA : 0;
         fill_buffer(b, s);
         if (b->o->rate == 0)
-            s->due_ns = now_ns(); /* making up the contents is not the server's time */
+            s->due_ns = now_ns(); /* Generating the data does not count as latency. */
     }
     send_request(b, s);
     return true;
@@ -554,7 +574,7 @@ static void maybe_hang_up(struct bench *b, uint64_t now)
     c->hanging_up = false;
 }
 
-/* In turns, so that a rate is spread over all connections. */
+/* Sends requests round-robin, so that a limited rate is spread over all connections. */
 static void issue(struct bench *b)
 {
     uint64_t now = now_ns();
@@ -586,8 +606,10 @@ static void tick(struct bench *b, uint64_t now)
         b->tick_ns += NS_PER_S;
 }
 
-/* Until something is to be done that no answer brings. What is due already and could not be sent
- * waits for answers. */
+/*
+ * Returns the time until the next timed event. A request that is already due but could not be sent
+ * waits for replies instead.
+ */
 static uint64_t timeout_ns(const struct bench *b, uint64_t now)
 {
     uint64_t until = b->tick_ns;
@@ -685,7 +707,7 @@ static void run(struct bench *b)
         resume_lost(b, now);
         issue(b);
         maybe_hang_up(b, now);
-        take_answers(b); /* what libnbd answered at once */
+        take_answers(b); /* libnbd may have completed requests at once. */
         poll_connections(b, timeout_ns(b, now));
         take_answers(b);
         for (unsigned i = 0; i < b->o->connections; i++)

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Looking at an export before a load destroys it, and reading back afterwards what the journal says
- * must be there. */
+/*
+ * Inspects an export before a run overwrites it, and afterwards checks its data against the
+ * journal.
+ */
 #include "tools/bench/bench.h"
 
 #include <errno.h>
@@ -61,7 +63,7 @@ int bench_look(const struct bench_options *o, struct bench_export *ret, struct w
     return 0;
 }
 
-/* ---- what is on it ---- */
+/* ---- describing the contents ---- */
 
 static const struct {
     uint32_t at;
@@ -133,7 +135,7 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
     return err;
 }
 
-/* ---- what must be on it ---- */
+/* ---- checking against the journal ---- */
 
 struct check {
     struct journal *j;

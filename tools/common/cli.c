@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What every sub-command of qbd shares. Tools are ordinary blocking programs: they read the clock
- * and the disk themselves. */
+/*
+ * Helpers that all subcommands of qbd share. Tools are ordinary blocking programs that read the
+ * clock and the disk directly.
+ */
 #include "tools/common/cli.h"
 
 #include <errno.h>
@@ -21,7 +23,7 @@ int because(struct why *why, const char *fmt, ...)
     va_end(ap);
     for (char *c = why->text; *c; c++)
         if (*c == '\n')
-            *c = ' '; /* the contract is one line */
+            *c = ' '; /* The text must be a single line. */
     return -1;
 }
 
@@ -35,8 +37,10 @@ int why_append(struct why *why, const char *fmt, ...)
     return because(why, "%s; %s", cause.text, clause.text);
 }
 
-/* getopt says its one line itself; the stream is where argp would add another. Without it argp does
- * not exit, either. */
+/*
+ * getopt prints its own error line, and argp would add a second one to err_stream. Without that
+ * stream, argp also does not exit.
+ */
 void arguments_quiet(struct argp_state *state)
 {
     state->err_stream = NULL;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The clock of tools, which wait. Apart, because the simulator has another one for them. */
+/* The clock of the tools. It has its own file because the simulator replaces it. */
 #include "tools/common/cli.h"
 
 #include <errno.h>

@@ -10,8 +10,8 @@
 #include <unistd.h>
 
 static char interrupt_line[WHY_MAX + 32];
-static pid_t command_pid; /* a forked child inherits the handler, and must not print the line */
-static int stdout_errno;  /* of the first flush that failed; stdio keeps only a flag */
+static pid_t command_pid; /* A forked child inherits the handler, but must not print the line. */
+static int stdout_errno;  /* The errno of the first failed flush. stdio keeps only a flag. */
 
 static void on_interrupt(int signo)
 {

@@ -7,19 +7,26 @@
 
 #include "tools/common/cli.h"
 
-/* From now on, SIGINT and SIGTERM print "qbd: interrupted; TEXT" before they end the process. Call
- * it before the step that makes the text true. A later call replaces the text. For commands with
- * one thread and without signal handlers of their own. */
+/*
+ * From now on, SIGINT and SIGTERM print "qbd: interrupted; TEXT" before they end the process. Call
+ * it before the step that makes the text true. A later call replaces the text. Use it only in
+ * commands that have one thread and no signal handlers of their own.
+ */
 void outcome_if_interrupted(const char *fmt, ...) PRINTF_LIKE(1, 2);
 
-/* Flushes stdout and remembers the errno of a failure for outcome_check_stdout. False if any write
- * to stdout has failed. */
+/*
+ * Flushes stdout and remembers the errno of a failure for outcome_check_stdout. Returns false if
+ * any write to stdout has failed.
+ */
 bool outcome_flush_stdout(void);
 /* A handler for on_exit(3). If a write to stdout has failed, it reports that and turns exit status
  * 0 into 1. */
 void outcome_check_stdout(int exit_status, void *unused);
 
-/* The text as one word for a shell, quoted if necessary, for commands that a message suggests. */
+/*
+ * shell_word returns the text as one shell word, quoted if necessary. Use it for commands that a
+ * message suggests.
+ */
 struct shell_word {
     char s[WHY_MAX];
 };

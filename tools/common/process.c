@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Daemons of a local cluster as processes. */
+/* Manages the daemon processes of a local cluster: see process.h. */
 #include "tools/common/process.h"
 
 #include <errno.h>
@@ -41,8 +41,10 @@ static bool read_boot_id(char id[64])
     return true;
 }
 
-/* State letter and start time from /proc/PID/stat. The command's name in it may hold anything, so
- * fields count from the LAST parenthesis. */
+/*
+ * Reads the state letter and the start time from /proc/PID/stat. The command name in that file may
+ * contain any character, so fields are counted from the last parenthesis.
+ */
 static bool read_stat(pid_t pid, char *ret_state, uint64_t *ret_start_ticks)
 {
     char path[64], text[1024];
@@ -64,7 +66,10 @@ static bool read_stat(pid_t pid, char *ret_state, uint64_t *ret_start_ticks)
     return true;
 }
 
-/* After a failed read: 0 if errno shows that the process does not exist, otherwise errno. */
+/*
+ * Call this after a failed read. Returns 0 if errno shows that the process does not exist,
+ * otherwise errno.
+ */
 static int error_unless_gone(void)
 {
     return errno == ENOENT || errno == ESRCH || errno == ENODATA ? 0 : errno;
@@ -107,8 +112,10 @@ static struct start_failure failed_to(const char *action, const char *object)
     return (struct start_failure){.action = action, .object = object, .error = errno};
 }
 
-/* In the child, before exec: the parent may die at any moment, so the daemon writes its own pid
- * file. Sets errno when it fails. */
+/*
+ * Runs in the child before exec. The child writes its own pid file, because the parent may die at
+ * any moment. Sets errno when it fails.
+ */
 static bool write_pid_file(const char *path, uint64_t start_ticks, const char *boot_id)
 {
     char new[PATH_MAX];
@@ -127,8 +134,8 @@ static struct start_failure become(const struct process_start *s, pid_t parent)
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
     signal(SIGPIPE, SIG_DFL);
-    unsetenv(
-        "JOURNAL_STREAM"); /* the daemon logs to a file, even if this command logs to the journal */
+    /* The daemon logs to a file, even if this command logs to the journal. */
+    unsetenv("JOURNAL_STREAM");
     if (setsid() < 0)
         return failed_to("create", "a session");
     if (chdir(s->cwd) < 0)
@@ -152,7 +159,10 @@ static struct start_failure become(const struct process_start *s, pid_t parent)
         return failed_to("set", "the parent-death signal");
     if (s->dies_with_us && getppid() != parent)
         _exit(127);
-    /* Nothing of the caller's (a pipe that a script reads, a lock) may stay open in a daemon. */
+    /*
+     * The daemon must not inherit the caller's descriptors, such as a lock or a pipe that a script
+     * reads.
+     */
     if (close_range(3, ~0u, CLOSE_RANGE_CLOEXEC) < 0)
         return failed_to("close", "inherited descriptors");
     execv(s->argv[0], s->argv);
@@ -161,7 +171,7 @@ static struct start_failure become(const struct process_start *s, pid_t parent)
 
 pid_t process_start(const struct process_start *s, struct why *why)
 {
-    int report[2]; /* a successful exec closes it without a word */
+    int report[2]; /* A successful exec closes this pipe without writing to it. */
     struct start_failure failure;
     if (pipe2(report, O_CLOEXEC) < 0)
         return because(why, "cannot start %s: cannot make a pipe: %s", s->argv[0], strerror(errno));
@@ -206,11 +216,11 @@ off_t process_log_size(const char *log)
     return stat(log, &st) == 0 ? st.st_size : 0;
 }
 
-/* NULL, with errno set, if the log cannot be read. */
+/* Opens the log at log_start. Returns NULL, with errno set, if the log cannot be read. */
 static FILE *open_log(const char *log, off_t log_start)
 {
     FILE *f = fopen(log, "re");
-    if (f && log_start <= process_log_size(log)) /* otherwise the log was truncated meanwhile */
+    if (f && log_start <= process_log_size(log)) /* Otherwise the log was truncated meanwhile. */
         fseeko(f, log_start, SEEK_SET);
     return f;
 }
@@ -282,7 +292,10 @@ void process_print_warnings(const char *log, off_t log_start)
     fclose(f);
 }
 
-/* A pidfd that is certain to mean p: opened first, then checked. -ESRCH when p is gone. */
+/*
+ * Returns a pidfd for `p`, or -errno (-ESRCH if it is gone). The start time is checked after the
+ * pidfd is opened, so the pidfd cannot refer to another process.
+ */
 static int open_checked(const struct process *p)
 {
     if (p->state == PROCESS_GONE)

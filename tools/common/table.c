@@ -19,7 +19,7 @@ void print_table(const char *const *headings, unsigned n_columns, char *const *c
                 abort();
     }
     if (!t)
-        abort(); /* out of memory, in a tool that has nothing to lose */
+        abort(); /* Out of memory. This tool has no state to lose. */
     scols_print_table(t);
     scols_unref_table(t);
 }

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Tables for people. */
+/* Prints human-readable tables. */
 #ifndef QBD_TOOLS_COMMON_TABLE_H
 #define QBD_TOOLS_COMMON_TABLE_H
 
-/* Plain aligned columns; rows are n_columns cells each. */
+/* Prints aligned columns to stdout. `cells` has n_rows rows of n_columns strings each. */
 void print_table(const char *const *headings, unsigned n_columns, char *const *cells,
                  unsigned n_rows);
 

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd local: shared by its commands. */
+/* Declarations that the subcommands of qbd local share. */
 #ifndef QBD_TOOLS_LOCAL_LOCAL_H
 #define QBD_TOOLS_LOCAL_LOCAL_H
 
 #include "tools/admin/cluster_dir.h"
 
-/* What the command line asked for; a bit in `given` for each option that was there. */
+/* The bits of local_args.given, one for each option that appears on the command line. */
 enum local_option {
     GIVEN_REPLICAS = 1 << 0,
     GIVEN_NBDSERVERS = 1 << 1,
@@ -34,23 +34,29 @@ struct local_args {
     uint64_t size_bytes, wal_size_bytes, extent_size_bytes;
 };
 
-/* tools/local/start.c */
+/* The subcommands start, restart and add (tools/local/start.c). They return 0 or -1. */
 MUST_USE int local_start(struct cluster_dir *d, bool exists, const struct local_args *a,
                          struct why *why);
 MUST_USE int local_restart(struct cluster_dir *d, const struct local_args *a, struct why *why);
 MUST_USE int local_add(struct cluster_dir *d, const struct local_args *a, struct why *why);
-/* The URI of the front end that has the volume, else of its first one; false when there is none. */
+/*
+ * Writes the URI of the volume's holder to `buf`, or that of its first front end if no holder is
+ * found. Returns false if the volume has no front end.
+ */
 bool local_uri(struct cluster_dir *d, const char *volume, char *buf, size_t cap);
 
-/* tools/local/tls.c: the authority of a new cluster, with credentials for all that is in it, an
- * operator and a client; and for one component more. 0 or -1. */
+/*
+ * local_tls_found creates the CA of a new cluster, and credentials for all its components, an
+ * operator and a client. local_tls_add issues credentials for one more component. Both return 0 or
+ * -1 (tools/local/tls.c).
+ */
 MUST_USE int local_tls_found(struct cluster_dir *d, struct why *why);
 MUST_USE int local_tls_add(const struct cluster_dir *d, const char *unit, const char *name,
                            struct why *why);
-/* What a client shows; NULL without TLS. */
+/* Returns the directory of the client's credentials, stored in *ret, or NULL without TLS. */
 const char *local_tls_client(const struct cluster_dir *d, struct cluster_path *ret);
 
-/* tools/local/status.c */
+/* The subcommand status (tools/local/status.c). */
 MUST_USE int local_status(struct cluster_dir *d, const struct local_args *a, struct why *why);
 
 #endif

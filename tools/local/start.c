@@ -1,9 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Bringing components of a local cluster up: formatting, starting, creating the volume, waiting
- * until it serves.
+/*
+ * Starts the components of a local cluster: formats the replicas, starts the daemons, creates the
+ * volume and waits until it is served.
  *
- * Nothing here starts a component that its caller did not ask for, and a component that dies while
- * it is waited for ends the wait with the last error that it logged. */
+ * Invariants:
+ * - Only the components that the caller asked for are started.
+ * - If a component dies while the command waits for it, the wait ends with the last error that the
+ *   component logged.
+ */
 #include "tools/admin/client.h"
 #include "tools/local/local.h"
 #include "tools/common/outcome.h"
@@ -31,7 +35,7 @@ struct started {
     char name[NAME_MAX_BYTES];
     pid_t pid;
     off_t log_start; /* the size of its log before this start */
-    bool gone;       /* and somebody was told */
+    bool gone;       /* it has exited, and the exit was reported */
 };
 
 struct bring_up {
@@ -48,8 +52,10 @@ static int died(const struct bring_up *b, const struct started *s, int status, s
                                 s->log_start, why);
 }
 
-/* 0, or -1 when something that this command started has ended: that component, or with NULL any. It
- * is told once. */
+/*
+ * Returns -1 if a component that this command started has exited, otherwise 0. Checks the component
+ * `name`, or all components if `name` is NULL. Each exit is reported once.
+ */
 static int check_alive(struct bring_up *b, const char *name, struct why *why)
 {
     for (uint32_t i = 0; i < b->n; i++) {
@@ -73,7 +79,10 @@ static void add_option(const char *argv[ARGUMENTS_MAX], const char *option, cons
     argv[n + 1] = value;
 }
 
-/* argv: its own arguments, then NULLs. Those that both daemons take are added. */
+/*
+ * `argv` has the daemon's own arguments, followed by NULLs. The options that both daemons take are
+ * added to it.
+ */
 static int start_component(struct bring_up *b, const char *name, const char *argv[ARGUMENTS_MAX],
                            struct why *why)
 {
@@ -127,8 +136,10 @@ static int start_frontend(struct bring_up *b, const struct local_frontend *f, st
     return start_component(b, f->name, argv, why);
 }
 
-/* A format is made beside its place and renamed to it: a data directory that is there is a whole
- * one. */
+/*
+ * Formats into a temporary directory, which end_format renames. An existing data directory is
+ * therefore complete.
+ */
 static int begin_format(struct bring_up *b, const struct replica_config *r, struct started *ret,
                         struct why *why)
 {
@@ -140,8 +151,8 @@ static int begin_format(struct bring_up *b, const struct replica_config *r, stru
     int err = file_remove_tree(new.s);
     if (err)
         return because(why, "cannot remove %s: %s", new.s, strerror(-err));
-    if (access(cluster_path(b->d, "data", r->name, "").s, F_OK) ==
-        0) /* a wiped mount point is formatted in place */
+    /* A wiped mount point is formatted in place. */
+    if (access(cluster_path(b->d, "data", r->name, "").s, F_OK) == 0)
         new = cluster_path(b->d, "data", r->name, "");
     snprintf(wal, sizeof wal, "%" PRIu64, b->d->wal_size_bytes);
     snprintf(extent, sizeof extent, "%" PRIu64, b->d->extent_size_bytes);
@@ -165,8 +176,11 @@ static int begin_format(struct bring_up *b, const struct replica_config *r, stru
                           NULL};
     struct process_start s = {
         .cwd = b->d->dir, .log = log.s, .discard_stdout = true, .argv = (char *const *)argv};
-    s.dies_with_us = true; /* otherwise it would still write into the directory when an interrupted
-                              command is given again */
+    /*
+     * Otherwise the child could still write to the directory when an interrupted command is
+     * repeated.
+     */
+    s.dies_with_us = true;
     snprintf(ret->name, sizeof ret->name, "%s", r->name);
     ret->log_start = process_log_size(log.s);
     ret->pid = process_start(&s, why);
@@ -206,9 +220,11 @@ static bool has_founder(const struct cluster_dir *d, const struct uuid *identity
     return false;
 }
 
-/* Formats those of the replicas that have no data. One that had some before gets a NEW identity:
- * what is gone was promised under the old one, and nothing may ever answer for it (protocol.md
- * "What looks right and is wrong", 18). */
+/*
+ * Formats the replicas that have no data. A replica that had data before gets a new identity. Its
+ * lost promises were made under the old identity, so no disk may ever answer under it again
+ * (docs/internals/protocol.md#known-mistakes-what-looks-right-and-is-wrong, item 18).
+ */
 static int format_missing(struct bring_up *b, struct replica_config *const replicas[], uint32_t n,
                           struct why *why)
 {
@@ -282,7 +298,7 @@ static int wait_component(struct bring_up *b, const char *name, const char *addr
     because(why, "%s does not answer within %" PRIu32 " s: %s", name, b->a->timeout_ms / 1000,
             last.text);
     quote_error(b, name, why);
-    /* The daemons of a cluster that was never created are ended by the caller. */
+    /* If the cluster was never created, the caller stops its daemons. */
     return b->d->created ? why_append(why, "it keeps running, and may still come up") : -1;
 }
 
@@ -299,8 +315,10 @@ static int wait_frontend(struct bring_up *b, const struct local_frontend *f, str
     return wait_component(b, f->name, status, &any, why);
 }
 
-/* The volume's group at every founding member. The same content again is fine, so being interrupted
- * is too. */
+/*
+ * Creates the volume's group on every founding member. The request is idempotent, so an interrupted
+ * creation can be repeated.
+ */
 static int create_group(struct bring_up *b, struct why *why)
 {
     struct cluster_dir *d = b->d;
@@ -355,7 +373,7 @@ static int wait_serving(struct bring_up *b, const char *volume, const struct loc
     }
 }
 
-/* What can be said against a new cluster before anything is made. */
+/* Validates the options for a new cluster before anything is created. */
 static int check_new(const struct local_args *a, struct why *why)
 {
     if (a->n_replicas < 1 || a->n_replicas > MEMBERS_MAX)
@@ -367,7 +385,7 @@ static int check_new(const struct local_args *a, struct why *why)
     return 0;
 }
 
-/* A new cluster, in memory. */
+/* Builds the description of a new cluster in memory. With --tls, also creates its credentials. */
 static int found_cluster(struct cluster_dir *d, const struct local_args *a, struct why *why)
 {
     random_uuid(&d->conf.id);
@@ -394,7 +412,7 @@ static int found_cluster(struct cluster_dir *d, const struct local_args *a, stru
     return a->given & GIVEN_TLS ? local_tls_found(d, why) : 0;
 }
 
-/* Options that describe a cluster cannot change one. */
+/* Refuses options that differ from the existing cluster, because they cannot change it. */
 static int check_same(const struct cluster_dir *d, const struct local_args *a, struct why *why)
 {
     const struct volume_config *v = &d->conf.volumes[0];
@@ -427,7 +445,10 @@ static int check_same(const struct cluster_dir *d, const struct local_args *a, s
     return 0;
 }
 
-/* The address and the lease may change while what uses them is stopped. */
+/*
+ * Applies a new address or lease duration. This is allowed only while the first front end is
+ * stopped.
+ */
 static int take_changes(struct cluster_dir *d, const struct local_args *a, bool exists,
                         struct why *why)
 {
@@ -440,8 +461,8 @@ static int take_changes(struct cluster_dir *d, const struct local_args *a, bool 
             return because(why, "--listen %.64s… is too long", a->listen);
         if (nbd_choose_port(f->listen, sizeof f->listen, why) < 0)
             return -1;
-        if (d->conf.tls[0] &&
-            local_tls_add(d, "frontend", f->name, why) < 0) /* clients know it by its host */
+        /* Clients check the host name in the front end's certificate. */
+        if (d->conf.tls[0] && local_tls_add(d, "frontend", f->name, why) < 0)
             return -1;
         exists = false;
     }
@@ -472,7 +493,9 @@ static int found_replicas(struct bring_up *b, struct why *why)
     return create_group(b, why);
 }
 
-/* Disks that qbd recover gave up could form a majority of the old voters. */
+/*
+ * Refuses a disk that qbd recover has retired. Such disks could form a majority of the old voters.
+ */
 static int check_not_retired(const struct cluster_dir *d, const struct replica_config *r,
                              struct why *why)
 {
@@ -499,7 +522,10 @@ static bool needs_start(const struct cluster_dir *d, const char *name)
     return state == PROCESS_GONE;
 }
 
-/* One that cannot start does not keep the others from it. -1 with what ails the first such. */
+/*
+ * Starts the stopped replicas, and continues if a replica fails to start. Returns 0, or -1 with the
+ * first failure.
+ */
 static int start_replicas(struct bring_up *b, struct why *why)
 {
     struct cluster_dir *d = b->d;
@@ -533,7 +559,7 @@ static int start_frontends(struct bring_up *b, struct why *why)
     return 0;
 }
 
-/* DIR/data itself stays: a disk may be mounted there. */
+/* Keeps DIR/data itself, because a disk may be mounted there. */
 static int remove_data(const struct cluster_dir *d)
 {
     static const char *const suffix[] = {".new", ".wiped", ""};
@@ -544,9 +570,11 @@ static int remove_data(const struct cluster_dir *d)
     return err;
 }
 
-/* A cluster whose volume was never created holds nothing of anybody's: the replicas' daemons are
- * ended and all is removed but the logs, which say why. local.json goes after the data, so that an
- * interrupted removal is repeated. */
+/*
+ * Removes a cluster whose volume was never created, and which therefore has no user data. Kills the
+ * replicas and keeps only the logs, which explain the failure. local.json is removed after the
+ * data, so that an interrupted removal is repeated.
+ */
 static int discard(struct cluster_dir *d, struct why *why)
 {
     for (uint32_t i = 0; i < d->n_frontends; i++)
@@ -577,7 +605,7 @@ static int discard(struct cluster_dir *d, struct why *why)
     return 0;
 }
 
-/* What an interrupted first start was told, where this one is not told otherwise. */
+/* Takes the options of an interrupted first start as defaults for this start. */
 static void take_over(struct local_args *a, const struct cluster_dir *d)
 {
     const struct volume_config *v = &d->conf.volumes[0];
@@ -607,7 +635,10 @@ static void take_over(struct local_args *a, const struct cluster_dir *d)
         a->given |= GIVEN_TLS;
 }
 
-/* The cluster that is there, or a new one where there is none or none that was ever created. */
+/*
+ * Loads the existing cluster. Sets up a new cluster if there is none, or if its volume was never
+ * created.
+ */
 static int load_or_found(struct cluster_dir *d, bool exists, const struct local_args *a,
                          struct why *why)
 {
@@ -654,12 +685,13 @@ int local_start(struct cluster_dir *d, bool exists, const struct local_args *a, 
     int lock = cluster_dir_lock(d, why);
     if (lock < 0)
         return -1;
-    /* Another start may have founded the cluster while this one waited for the lock. */
+    /* Another start may have created the cluster while this one waited for the lock. */
     exists = exists || access(cluster_path(d, "", "local.json", "").s, F_OK) == 0;
     int err = load_or_found(d, exists, a, why);
     struct why cleanup, trouble = {""};
     if (!err && d->created && start_replicas(&b, &trouble) < 0) {
-        b.until_ms = now_ms() + a->timeout_ms; /* the others may serve without it */
+        /* The other replicas may serve without the failed one. */
+        b.until_ms = now_ms() + a->timeout_ms;
     } else if (!err && !d->created) {
         err = found_replicas(&b, why);
         if (err)
@@ -668,7 +700,8 @@ int local_start(struct cluster_dir *d, bool exists, const struct local_args *a, 
     }
     if (!err)
         err = start_frontends(&b, why);
-    close(lock); /* what follows only waits; others may kill and restart meanwhile */
+    /* The rest only waits, so other commands may kill and restart components meanwhile. */
+    close(lock);
     const struct local_frontend *f = NULL;
     const char *volume = d->conf.volumes[0].name;
     if (err || wait_serving(&b, volume, &f, why) < 0) {

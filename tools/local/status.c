@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd local status: each component as a process and as a daemon. */
+/* qbd local status: shows the process state and the reported status of each component. */
 #include "tools/local/local.h"
 #include "tools/common/table.h"
 #include "tools/admin/view.h"
@@ -12,7 +12,7 @@
 #define ASK_TIMEOUT_MS 1500
 #define COLUMNS 5
 
-/* What is shown of one component; texts are owned. */
+/* The output for one component. The row owns its strings. */
 struct row {
     char *cell[COLUMNS];
     json_t *json;

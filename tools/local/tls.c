@@ -6,10 +6,11 @@
 
 #include <stdio.h>
 
-#define OPERATOR "qbd" /* where the command looks for its own (stream.h) */
+/* The subdirectory in which qbd looks for its own credentials (tools/admin/stream.h). */
+#define OPERATOR "qbd"
 #define CLIENT "client"
 
-/* Under what names clients reach this machine, and the host of a TCP address beside them. */
+/* Adds the loopback names, and the host of the front end's address if it uses TCP. */
 static void add_hosts(struct pki_request *r, const struct local_frontend *f,
                       char host[CONFIG_ADDRESS_MAX])
 {
@@ -40,8 +41,8 @@ int local_tls_found(struct cluster_dir *d, struct why *why)
     if (snprintf(d->conf.tls, sizeof d->conf.tls, "%s", pki.s) >= (int)sizeof d->conf.tls)
         return because(why, "the path %.100s... is too long for TLS (%d bytes at most)", d->dir,
                        CONFIG_TLS_MAX_BYTES - 5);
-    int err =
-        file_remove_tree(pki.s); /* of a start that was interrupted before there was a cluster */
+    /* Remove the files of a start that was interrupted before the cluster existed. */
+    int err = file_remove_tree(pki.s);
     if (err)
         return because(why, "cannot remove %s: %s", pki.s, strerror(-err));
     err = pki_init(pki.s, PKI_CA_DAYS, why);

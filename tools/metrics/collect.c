@@ -1,11 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Asking all daemons of a cluster at once. Each is asked by a thread of its own, for the clients of
- * tools are blocking ones.
+/*
+ * Queries all daemons of a cluster in parallel. Each query has its own thread, because the tools'
+ * client blocks. A round is one query to every daemon.
  *
- * What always holds: nobody waits for such a thread beyond the limit. One that is late (only the
- * resolver of names can make it so: all else has its own limit) finds the round closed, drops what
- * it brings, and the last who leaves a round frees it. There are never more than ASKERS_MAX
- * threads, however long they take. */
+ * Invariants:
+ * - The caller never waits for a thread beyond SCRAPE_LIMIT_MS.
+ * - A late thread finds its round closed and drops its result. Only name resolution can make a
+ *   thread late, because all other steps have their own time limit.
+ * - The last thread to leave a round frees it.
+ * - There are never more than ASKERS_MAX query threads, however long they take.
+ */
 #include "tools/metrics/collect.h"
 
 #include <errno.h>
@@ -26,13 +30,13 @@ static_assert(ASK_TIMEOUT_MS < SCRAPE_LIMIT_MS,
 
 static atomic_int n_askers;
 
-/* One question to every daemon. */
+/* One query to every daemon. */
 struct round {
     pthread_mutex_t lock;
     pthread_cond_t answered;
     unsigned refs, waiting;
     bool closed;
-    struct cluster_dir dir; /* what the views point into */
+    struct cluster_dir dir; /* the views point into this copy of the configuration */
     bool local;
     struct replica_view replicas[CONFIG_REPLICAS_MAX];
     struct metrics_input in;
@@ -73,7 +77,10 @@ static json_t *ask_frontend(const struct round *r, const struct frontend_view *f
     return client_status(f->address, &r->dir.conf.id, &any, ASK_TIMEOUT_MS, why);
 }
 
-/* Reads what does not change after the round began, and writes under its lock. */
+/*
+ * The query thread. It reads only data that is constant during the round, and stores its result
+ * under the round's lock.
+ */
 static void *asker_main(void *arg)
 {
     struct asker *a = arg;
@@ -105,7 +112,7 @@ static void *asker_main(void *arg)
     return NULL;
 }
 
-/* What is said of a daemon until it has answered. */
+/* Sets the result that is reported if the daemon does not answer. */
 static void expect_nothing(struct round *r, uint32_t number, const char *why)
 {
     uint32_t n = r->dir.conf.n_replicas;
@@ -114,14 +121,14 @@ static void expect_nothing(struct round *r, uint32_t number, const char *why)
         return;
     }
     struct replica_view *v = &r->replicas[number];
-    /* Whether its process runs is not known: then it is not said to be stopped, or lost. */
+    /* The state of its process is not known, so do not report it as stopped or lost. */
     *v = (struct replica_view){.config = &r->dir.conf.replicas[number],
                                .local = r->local ? &r->dir : NULL,
                                .process.state = PROCESS_RUNNING};
     because(&v->why, "%s", why);
 }
 
-/* Under the lock: an asker waits for it before it writes. */
+/* Called with the round's lock held, so the new thread cannot store its result yet. */
 static void start_asker(struct round *r, uint32_t number)
 {
     pthread_t thread;
@@ -171,9 +178,8 @@ static struct round *round_new(const struct metrics_source *s)
         cluster_socket_address(&r->dir, f->name, "status", f->address);
     }
     for (uint32_t i = 0; i < s->n_frontends && r->in.n_frontends < METRICS_FRONTENDS_MAX; i++)
-        if (!cluster_find_frontend(
-                &r->dir,
-                s->frontends[i].name)) /* a local one may have come by that name meanwhile */
+        /* A local front end with this name may have been added meanwhile. */
+        if (!cluster_find_frontend(&r->dir, s->frontends[i].name))
             r->in.frontends[r->in.n_frontends++] = s->frontends[i];
     return r;
 }
@@ -229,7 +235,7 @@ int metrics_add_frontend(struct metrics_source *s, const char *arg, struct why *
     if (s->n_frontends == METRICS_FRONTENDS_MAX)
         return because(why, "--frontend: at most %d", METRICS_FRONTENDS_MAX);
     *f = (struct frontend_view){0};
-    if (equals && equals - arg < NAME_MAX_BYTES) { /* a path may have that sign, too */
+    if (equals && equals - arg < NAME_MAX_BYTES) { /* A path may also contain an equals sign. */
         snprintf(f->name, sizeof f->name, "%.*s", (int)(equals - arg), arg);
         if (config_name_is_valid(f->name))
             address = equals + 1;
@@ -249,6 +255,6 @@ int metrics_add_frontend(struct metrics_source *s, const char *arg, struct why *
 
 int metrics_source_open(struct metrics_source *s, struct why *why)
 {
-    json_object_seed(0); /* before threads need it */
+    json_object_seed(0); /* Seed jansson before any thread uses it. */
     return which_cluster_load(&s->which, &s->conf, why);
 }

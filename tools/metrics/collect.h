@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Asking all daemons of a cluster at once, within a limit, and making a page of metrics of what
- * they say. */
+/*
+ * Queries all daemons of a cluster in parallel, within a time limit, and builds a page of metrics
+ * from their replies.
+ */
 #ifndef QBD_TOOLS_METRICS_COLLECT_H
 #define QBD_TOOLS_METRICS_COLLECT_H
 
@@ -11,18 +13,20 @@
 
 struct metrics_source {
     struct which_cluster which;
-    struct frontend_view
-        frontends[METRICS_FRONTENDS_MAX]; /* names and addresses that the command line gave */
+    /* The names and addresses from the command line. */
+    struct frontend_view frontends[METRICS_FRONTENDS_MAX];
     uint32_t n_frontends;
-    struct cluster_dir conf; /* as it was read last */
+    struct cluster_dir conf; /* the configuration that was last read successfully */
 };
 
-/* "[NAME=]ADDR": one more front end. 0 or -1. */
+/* Adds a front end given as "[NAME=]ADDR". Returns 0 or -1. */
 MUST_USE int metrics_add_frontend(struct metrics_source *s, const char *arg, struct why *why);
-/* Reads the configuration for the first time. 0 or -1. */
+/* Reads the configuration for the first time. Returns 0 or -1. */
 MUST_USE int metrics_source_open(struct metrics_source *s, struct why *why);
-/* A page: the caller frees it. Takes little more than SCRAPE_LIMIT_MS whatever the daemons do. One
- * at a time. NULL: out of memory. */
+/*
+ * Returns a page of *ret_len bytes, which the caller frees, or NULL if memory runs out. Takes
+ * little more than SCRAPE_LIMIT_MS, regardless of the daemons. Calls must not overlap.
+ */
 char *metrics_collect(struct metrics_source *s, size_t *ret_len);
 
 #endif

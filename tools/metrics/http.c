@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The page of metrics over HTTP (libmicrohttpd, a thread for each connection).
+/*
+ * Serves the page of metrics over HTTP, with libmicrohttpd and one thread per connection.
  *
- * What always holds: the daemons are asked by one round at a time. Who comes while a round is under
- * way gets its page: it is as new as one can be had, and no number of scrapers asks the daemons
- * more often than rounds take. */
+ * Invariants:
+ * - Only one round of queries to the daemons runs at a time.
+ * - A request that arrives during a round gets that round's page, which is the newest available.
+ *   Any number of scrapers therefore causes at most back-to-back rounds.
+ */
 #include "tools/metrics/http.h"
 
 #include "tools/admin/stream.h"
@@ -24,9 +27,9 @@ struct server {
     struct metrics_source *source;
     pthread_mutex_t lock;
     pthread_cond_t done;
-    bool running;              /* a round is under way */
-    uint64_t n_rounds;         /* over */
-    struct MHD_Response *page; /* of the last one; NULL: it failed */
+    bool running;              /* a round is in progress */
+    uint64_t n_rounds;         /* completed rounds */
+    struct MHD_Response *page; /* the page of the last round; NULL if it failed */
     struct MHD_Response *index, *not_found, *not_allowed, *failed;
 };
 
@@ -35,7 +38,7 @@ static struct MHD_Response *make_response(const char *type, char *text, size_t l
 {
     struct MHD_Response *r = text ? MHD_create_response_from_buffer(len, text, mode) : NULL;
     if (r && MHD_add_response_header(r, "Content-Type", type) != MHD_YES)
-        abort(); /* out of memory, in a tool that has nothing to lose */
+        abort(); /* Out of memory. This tool has no state to lose. */
     return r;
 }
 
@@ -48,8 +51,10 @@ static struct MHD_Response *fixed(const char *type, const char *text)
     return r;
 }
 
-/* A round, by whom comes first; the others wait for it. The page is queued under the lock, which
- * keeps it from being replaced: the connection then has a reference of its own. */
+/*
+ * The first request runs a round, and concurrent requests wait for it. The page is queued under the
+ * lock, so that it cannot be replaced before the connection has its own reference.
+ */
 static enum MHD_Result answer_metrics(struct server *s, struct MHD_Connection *c)
 {
     pthread_mutex_lock(&s->lock);
@@ -83,7 +88,11 @@ static enum MHD_Result on_request(void *user, struct MHD_Connection *c, const ch
 {
     static char headers_seen;
     struct server *s = user;
-    if (!*request) { /* called once for the headers, then for the body and at its end */
+    /*
+     * This function is called once for the headers, then for the body, and again at the end of the
+     * body.
+     */
+    if (!*request) {
         *request = &headers_seen;
         return MHD_YES;
     }
@@ -129,7 +138,10 @@ static int bind_to(const struct addrinfo *ai)
     return -1;
 }
 
-/* Listens, and says where: the port may have been 0. */
+/*
+ * Returns a listening socket, or -1. Stores the actual address in `where`, because the port may
+ * have been 0.
+ */
 static int listen_at(const char *address, char where[300], struct why *why)
 {
     char host[256], name[256], service[16];
@@ -160,7 +172,7 @@ static int listen_at(const char *address, char where[300], struct why *why)
     return fd;
 }
 
-/* ---- its life ---- */
+/* ---- starting and stopping ---- */
 
 static void server_close(struct server *s)
 {
@@ -185,7 +197,8 @@ int metrics_serve(struct metrics_source *source, const char *address, struct why
     sigemptyset(&end);
     sigaddset(&end, SIGTERM);
     sigaddset(&end, SIGINT);
-    pthread_sigmask(SIG_BLOCK, &end, NULL); /* before there are threads: only sigwait takes them */
+    /* Block the signals before any thread starts, so that only sigwait receives them. */
+    pthread_sigmask(SIG_BLOCK, &end, NULL);
     pthread_mutex_init(&s.lock, NULL);
     pthread_cond_init(&s.done, NULL);
     s.index = fixed(
@@ -204,7 +217,7 @@ int metrics_serve(struct metrics_source *source, const char *address, struct why
         printf("serving http://%s/metrics\n", where);
         fflush(stdout);
         sigwait(&end, &signal_number);
-        MHD_stop_daemon(d); /* ends what is being answered: at most a round */
+        MHD_stop_daemon(d); /* Ends the requests in progress, which takes at most one round. */
     } else {
         close(fd);
     }

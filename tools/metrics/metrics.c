@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A cluster's metrics as a page: whom there is something to say of, and what. See metrics.h. */
+/*
+ * Builds a cluster's page of metrics: finds the objects to report, then writes their samples. See
+ * metrics.h.
+ */
 #include "tools/metrics/metrics.h"
 
 #include "base/util/log.h"
@@ -20,16 +23,16 @@ static json_t *of_group(json_t *array, uint64_t group)
 
 /* ---- the page ---- */
 
-/* One replica and one volume that it is to have, or has. */
+/* A replica and one volume that it stores or is configured to store. */
 struct part {
     const struct volume_view *volume;
     const struct replica_view *replica;
     json_t *group, *resync, *scrub; /* borrowed, or NULL */
     const char *state;
-    double behind; /* -1: unknown */
+    double behind; /* in slots; -1 if not known */
 };
 
-/* One front end and one volume that it speaks of; one of its replicas. */
+/* A session is a front end and one volume in its status. A peer is one replica of that volume. */
 struct session {
     const struct frontend_view *frontend;
     json_t *volume;
@@ -47,7 +50,7 @@ struct page {
     struct metrics_input *in;
     char cluster[37];
     struct volume_view volumes[CONFIG_VOLUMES_MAX];
-    struct health *health; /* of each volume */
+    struct health *health; /* one for each volume */
     struct part *parts;
     struct session *sessions;
     struct peer *peers;
@@ -66,15 +69,15 @@ static const struct metric_label none = {NULL, NULL};
 
 static void *grown(void *array, size_t n, size_t size)
 {
-    if (n & (n - 1)) /* full only at powers of two */
+    if (n & (n - 1)) /* The array is full only when n is 0 or a power of two. */
         return array;
     array = realloc(array, (n ? 2 * n : 1) * size);
     if (!array)
-        abort(); /* out of memory, in a tool that has nothing to lose */
+        abort(); /* Out of memory. This tool has no state to lose. */
     return array;
 }
 
-/* ---- who is there ---- */
+/* ---- finding the objects to report ---- */
 
 static void find_parts(struct page *p)
 {
@@ -90,7 +93,11 @@ static void find_parts(struct page *p)
                 listed |= v->replica[l] == k;
             replica_view_select(r, v->group);
             if (!listed && !r->group)
-                continue; /* the configuration names a new one only when a rebuild is through */
+                /*
+                 * Both tests are needed: the configuration lists a new replica only after the
+                 * rebuild has finished.
+                 */
+                continue;
             p->parts = grown(p->parts, p->n_parts, sizeof *p->parts);
             p->parts[p->n_parts++] = (struct part){
                 .volume = &p->volumes[i],
@@ -118,8 +125,9 @@ static bool is_linked(json_t *replica)
     return strcmp(json_text_or(replica, "link", ""), "up") == 0;
 }
 
-/* During a rebuild there are two of one name, the lost disk and the new one: whose link is up is
- * the one that is meant.
+/*
+ * During a rebuild, the lost disk and the new disk have the same name. Prefer the entry whose link
+ * is up.
  */
 static bool is_the_one(json_t *replicas, size_t i, const char *name)
 {
@@ -237,7 +245,7 @@ static void put_volumes(struct page *p)
 
 /* ---- replicas ---- */
 
-/* From a place in the log, which counts bytes, to its head. */
+/* Reports the bytes between the WAL position `from` and the head of the WAL. */
 static void put_wal(struct page *p, const struct metric_family *m, const char *from)
 {
     const struct cluster_config *conf = p->in->conf;
@@ -279,7 +287,7 @@ static void put_replicas(struct page *p)
                     LABEL("replica", conf->replicas[i].name), none, none);
 }
 
-/* The last one is for words that are not known here. */
+/* The last entry stands for all states that are not listed. */
 static const struct {
     const char *word, *label;
 } states[] = {

@@ -1,10 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What daemons say of themselves, as metrics for Prometheus (docs/guide/metrics.md lists them all).
+/*
+ * Converts the daemons' status into Prometheus metrics. docs/guide/metrics.md#metric-reference
+ * lists them all.
  *
- * What always holds: a page is valid text format 0.0.4, whatever the daemons said: each name has
- * its HELP and TYPE once, before its samples, and no series comes twice. A daemon that did not
- * answer has up 0 and nothing else that it would have to say itself; a key that it does not send
- * makes no sample. */
+ * Invariants:
+ * - A page is valid text format 0.0.4, regardless of the daemons' replies. Each name has HELP and
+ *   TYPE once, before its samples, and no series appears twice.
+ * - A daemon that did not answer has `up` 0, and no sample that would come from its own status.
+ * - A key that a daemon does not send produces no sample.
+ */
 #ifndef QBD_TOOLS_METRICS_METRICS_H
 #define QBD_TOOLS_METRICS_METRICS_H
 
@@ -15,25 +19,28 @@
 #define METRICS_FRONTENDS_MAX 32
 
 struct frontend_view {
-    char name[CONFIG_ADDRESS_MAX]; /* the label */
+    char name[CONFIG_ADDRESS_MAX]; /* the value of the `frontend` label */
     char address[CONFIG_ADDRESS_MAX];
-    json_t *status; /* or NULL */
-    struct why why; /* no status: why */
+    json_t *status; /* NULL if it did not answer */
+    struct why why; /* the reason why there is no status */
 };
 
 struct metrics_input {
     const struct cluster_config *conf;
-    struct replica_view *replicas; /* one for each of conf's, in its order */
+    struct replica_view *replicas; /* one for each replica of `conf`, in the same order */
     struct frontend_view frontends[METRICS_FRONTENDS_MAX];
     uint32_t n_frontends;
-    bool config_ok; /* conf was read for this page; else it is an older one */
+    bool config_ok; /* false if reading the configuration failed and `conf` is an older version */
     double scrape_seconds;
 };
 
-/* The whole page. Looks at nothing but its input; turns the replicas' views to other groups. */
+/*
+ * Writes the whole page to `f`. Uses only `in`, and changes the selected group of its replica
+ * views.
+ */
 void metrics_write(FILE *f, struct metrics_input *in);
 
-/* Every metric that there is, in the page's order. */
+/* Calls `fn` for every metric, in the order of the page. */
 void metrics_list(void (*fn)(void *user, const char *name, const char *type, const char *help),
                   void *user);
 

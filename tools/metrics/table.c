@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Which metrics there are, and where each is in what the daemons say. */
+/* Defines all metrics, and the location of each value in the daemons' status. */
 #include "tools/metrics/table.h"
 
 #define SLAB_BYTES 65536
@@ -14,7 +14,7 @@
         {name, "counter", help}, path, unit \
     }
 
-/* ---- of a replica's daemon ---- */
+/* ---- replicas ---- */
 
 static const struct told replica_rows[] = {
     GAUGE("qbd_replica_uptime_seconds", "uptime_ms", MILLI, "Time since the daemon started."),
@@ -111,7 +111,7 @@ static const struct told replica_rows[] = {
           "When the last whole scrub since the daemon started ended, Unix time."),
 };
 
-/* ---- of a replica's part in a volume ---- */
+/* ---- replicas, per volume ---- */
 
 static const struct told part_rows[] = {
     GAUGE("qbd_replica_state_seconds", "state_ms", MILLI,
@@ -171,7 +171,7 @@ static const struct told part_scrub_rows[] = {
             "Scrubs of this volume from end to end on this replica, ever."),
 };
 
-/* ---- of a front end ---- */
+/* ---- front ends ---- */
 
 static const struct told frontend_rows[] = {
     GAUGE("qbd_frontend_uptime_seconds", "uptime_ms", MILLI, "Time since the daemon started."),
@@ -258,7 +258,7 @@ const struct metrics_table metrics_of_frontend = {frontend_rows, ARRAY_LEN(front
 const struct metrics_table metrics_of_session = {session_rows, ARRAY_LEN(session_rows)};
 const struct metrics_table metrics_of_peer = {peer_rows, ARRAY_LEN(peer_rows)};
 
-/* ---- what is worked out here ---- */
+/* ---- metrics that the exporter computes ---- */
 
 const struct metric_family
     metric_exporter_info = {"qbd_exporter_info", "gauge", "Always 1; the exporter's version."},

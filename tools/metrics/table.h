@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Which metrics there are: those that stand in a daemon's status as they are, and those that
- * metrics.c works out. */
+/*
+ * The definitions of all metrics. Some are read directly from a daemon's status, and metrics.c
+ * computes the others.
+ */
 #ifndef QBD_TOOLS_METRICS_TABLE_H
 #define QBD_TOOLS_METRICS_TABLE_H
 
@@ -9,10 +11,13 @@
 
 #include <jansson.h>
 
-/* How a number of the status becomes one in base units. */
+/* The unit of a number in the status. It is converted to base units (seconds or bytes). */
 enum unit { PLAIN, MILLI, MICRO, SLABS };
 
-/* One that is in a status under a path of keys ("store.wal.bytes"). Booleans count as 1 and 0. */
+/*
+ * A metric that is read from a status at a path of keys, such as "store.wal.bytes". Booleans count
+ * as 1 and 0.
+ */
 struct told {
     struct metric_family family;
     const char *path;
@@ -27,10 +32,13 @@ struct metrics_table {
 extern const struct metrics_table metrics_of_replica, metrics_of_part, metrics_of_resync,
     metrics_of_part_scrub, metrics_of_frontend, metrics_of_session, metrics_of_peer;
 
-/* The number that a status has under the path, in base units. False: it has none. */
+/*
+ * Stores the value at the metric's path in *ret, in base units. Returns false if the status has no
+ * such value.
+ */
 bool metrics_number(json_t *status, const struct told *m, double *ret);
 
-/* ---- what is worked out ---- */
+/* ---- computed metrics ---- */
 
 extern const struct metric_family metric_exporter_info, metric_exporter_config_ok,
     metric_exporter_errors, metric_exporter_seconds, metric_volume_holder, metric_volume_problem,

@@ -1,16 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Prometheus' text format: see tools/metrics/text.h. What always holds: whatever is in a label's
- * value, the line stays one line of valid UTF-8. */
+/*
+ * Writes the Prometheus text format: see tools/metrics/text.h.
+ *
+ * Invariant: a sample is one line of valid UTF-8, regardless of the bytes in its label values.
+ */
 #include "tools/metrics/text.h"
 
 #include <jansson.h>
 #include <math.h>
 
-/* Values come from the configuration, too, which may hold any bytes: one bad byte would cost the
- * whole page. */
+/*
+ * Some values come from the configuration, which may contain any bytes. One bad byte would
+ * invalidate the whole page.
+ */
 static void put_escaped(FILE *f, const char *s)
 {
-    json_t *checked = json_string(s); /* refuses what is not UTF-8 */
+    json_t *checked = json_string(s); /* NULL if `s` is not UTF-8 */
     for (; *s; s++) {
         unsigned char c = (unsigned char)*s;
         if (c == '\\' || c == '"')
@@ -29,8 +34,8 @@ static void put_value(FILE *f, double v)
         fputs("NaN", f);
     else if (isinf(v))
         fputs(v > 0 ? "+Inf" : "-Inf", f);
-    else if (v == floor(v) && fabs(v) < 9007199254740992.0) /* 2^53: exact */
-        fprintf(f, "%.0f", v == 0 ? 0.0 : v);               /* no "-0" */
+    else if (v == floor(v) && fabs(v) < 9007199254740992.0) /* Integers below 2^53 are exact. */
+        fprintf(f, "%.0f", v == 0 ? 0.0 : v);               /* Avoid "-0". */
     else
         fprintf(f, "%.10g", v);
 }

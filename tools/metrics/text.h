@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Prometheus' text format 0.0.4: a family's head, its samples. The head comes with the first
- * sample: a family without samples is not there. */
+/*
+ * Writes the Prometheus text format 0.0.4. A family's HELP and TYPE lines are written with its
+ * first sample, so a family without samples does not appear.
+ */
 #ifndef QBD_TOOLS_METRICS_TEXT_H
 #define QBD_TOOLS_METRICS_TEXT_H
 
@@ -19,11 +21,13 @@ struct metric_label {
 
 struct metrics_text {
     FILE *f;
-    const struct metric_family *headed; /* whose head was written last */
+    const struct metric_family *headed; /* the family whose HELP and TYPE were written last */
 };
 
-/* One sample; labels end with a NULL name or at METRIC_LABELS_MAX. Samples of one family follow
- * each other. */
+/*
+ * Writes one sample. `labels` ends at a NULL name or after METRIC_LABELS_MAX entries. The samples
+ * of a family must be written consecutively.
+ */
 void metrics_sample(struct metrics_text *t, const struct metric_family *m,
                     const struct metric_label *labels, double value);
 
