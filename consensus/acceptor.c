@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The acceptor's answers: promises and leases (A1, A2, A8), streams (A3, A5), watermarks (A6).
+/* The acceptor's replies: promises and leases (A1, A2, A8), streams (A3, A5) and watermarks
+ * (A6).
  *
- * What always holds:
- *  - what an answer rests on is durable before it leaves (effect.after): Promise: promised, the log
- * it lists, the largest lease. Opened, Accepted, BeatAck: promised and the largest lease.
- *  - promised rises in memory at once: from then on lower ballots are refused, durable or not.
- *  - one stream at a time: Accepts count only on the link whose Open was answered under the
- * promised ballot, so the late bytes of an older connection change nothing. */
+ * Invariants:
+ * - The state that a reply depends on is durable before the reply is sent (effect.after).
+ *   PROMISE depends on `promised`, the log that it lists and the longest lease. OPENED, ACCEPTED
+ *   and BEAT_ACK depend on `promised` and the longest lease.
+ * - `promised` rises in memory at once. Lower ballots are refused even before it is durable.
+ * - There is one stream at a time. ACCEPTs count only on the link whose OPEN was answered under
+ *   the promised ballot, so late bytes from an older connection change nothing. */
 #include "base/util/mark.h"
 #include "consensus/acceptor_internal.h"
 
@@ -46,13 +48,13 @@ static struct msg *answer(struct acceptor *a, struct acceptor_effects *fx,
 /* ---- leases (A8) ---- */
 
 struct lease {
-    const struct uuid *holder; /* NULL: free */
+    const struct uuid *holder; /* NULL if there is no lease */
     uint64_t until_ns;
     const char *name;
 };
 
-/* Who keeps others from being promised anything: a Force, a lease, or after a restart whoever might
- * still have one. */
+/* Returns the proposer that currently excludes others from promises. It has sent a FORCE, has a
+ * lease, or may still have a lease from before a restart. */
 static struct lease current_lease(const struct acceptor *a, uint64_t now_ns)
 {
     if (now_ns < a->force_until_ns)
@@ -93,7 +95,7 @@ static void nack(struct acceptor *a, struct acceptor_effects *fx, const struct a
     fill_holder(a, ev->now_ns, answer(a, fx, ev, MSG_NACK, 0));
 }
 
-/* A stream's queue may be long: one NACK says it for all of it. */
+/* A stream may have many queued ACCEPTs. One NACK refuses them all. */
 static void refuse_accept(struct acceptor *a, struct acceptor_effects *fx,
                           const struct acceptor_event *ev)
 {
@@ -111,7 +113,8 @@ static void persist_promise(struct acceptor *a, struct acceptor_effects *fx)
     a->promise_seq = acceptor_persist(a, fx, ACCEPTOR_PROMISE)->seq;
 }
 
-/* Who holds the promised ballot, and is called so where that is told. */
+/* Records the proposer of the promised ballot as the holder, with its name if the message has
+ * one. */
 static void note_holder(struct acceptor *a, const char *name)
 {
     if (!uuid_equal(&a->holder, &a->promised.proposer)) {
@@ -125,8 +128,8 @@ static void note_holder(struct acceptor *a, const char *name)
     }
 }
 
-/* Grants the promised ballot's proposer a lease from now on; returns its length. `recorded`: a
- * PROMISE record with max_lease_ns follows anyway. */
+/* Grants the proposer of the promised ballot a lease from now on, and returns its length.
+ * `recorded` means that the caller writes a PROMISE record with max_lease_ns anyway. */
 static uint64_t grant(struct acceptor *a, struct acceptor_effects *fx, uint64_t now_ns,
                       uint64_t lease_ns, const char *name, bool recorded)
 {
@@ -138,8 +141,9 @@ static uint64_t grant(struct acceptor *a, struct acceptor_effects *fx, uint64_t 
     if (now_ns + lease_ns > a->lease_until_ns)
         a->lease_until_ns = now_ns + lease_ns;
     if (lease_ns > a->max_lease_ns) {
-        a->max_lease_ns = lease_ns; /* a restart has to wait this long: durable before the lease is
-                                       known to anybody */
+        /* A restart must wait this long, so the value must be durable before the lease is
+         * reported. */
+        a->max_lease_ns = lease_ns;
         if (!recorded)
             persist_promise(a, fx);
     }
@@ -159,8 +163,8 @@ void acceptor_drop_stream(struct acceptor *a)
 static void raise_promised(struct acceptor *a, const struct ballot *b)
 {
     assert(ballot_compare(b, &a->promised) > 0);
-    /* Whoever got a majority's promises for b proves that an older lease is void; a Prepare was
-     * checked against it. */
+    /* A proposer that got a majority's promises for b proves that an older lease is void. A
+     * PREPARE was already checked against the lease. */
     if (!uuid_equal(&a->holder, &b->proposer)) {
         memset(&a->holder, 0, sizeof a->holder);
         a->holder_name[0] = 0;
@@ -181,7 +185,7 @@ static void on_query(struct acceptor *a, struct acceptor_effects *fx,
 {
     struct msg *m = answer(a, fx, ev, MSG_QUERY_ACK, 0);
     fill_holder(a, ev->now_ns, m);
-    m->u.holder.membership = a->committed; /* who votes, for those who have to know whom to ask */
+    m->u.holder.membership = a->committed; /* tells the proposer which replicas to ask */
 }
 
 static void on_prepare(struct acceptor *a, struct acceptor_effects *fx,
@@ -204,8 +208,8 @@ static void on_prepare(struct acceptor *a, struct acceptor_effects *fx,
         lease_ns = grant(a, fx, ev->now_ns, m->u.prepare.lease_ns, m->u.prepare.name, false);
         MARK("acceptor: prepare repeated under the promised ballot");
     }
-    /* A1: the log as it stands at this record's place in the WAL: what this step lists, released
-     * when all records so far are durable. */
+    /* A1: the reply lists the log as of this record's position in the WAL. It is sent when all
+     * records so far are durable. */
     struct msg *p = answer(a, fx, ev, MSG_PROMISE, a->seq);
     p->u.promise.t_ns = m->u.prepare.t_ns;
     p->u.promise.lease_ns = lease_ns;
@@ -224,7 +228,8 @@ static void on_prepare(struct acceptor *a, struct acceptor_effects *fx,
     p->u.promise.retired = a->retired;
 }
 
-/* Accepted, when what is both matched and durable has grown (A5), or once more for a duplicate. */
+/* Sends ACCEPTED when the matched and durable prefix has grown (A5). `again` repeats the reply,
+ * for example for a duplicate. */
 static void acknowledge(struct acceptor *a, struct acceptor_effects *fx, bool again)
 {
     if (a->stream == ACCEPTOR_NO_LINK)
@@ -260,11 +265,11 @@ static void on_open(struct acceptor *a, struct acceptor_effects *fx,
         raise_promised(a, &m->ballot);
         persist_promise(a, fx);
     }
-    note_holder(a,
-                m->u.open.name); /* who has been started again since the Prepare has forgotten it */
+    /* An acceptor that restarted after the PREPARE has forgotten the name. */
+    note_holder(a, m->u.open.name);
     const struct log_pos *at = &m->u.open.at;
-    /* A3: fine iff the own entry at m has the same ballot, no LOST slot <= m, and m >= commit. It
-     * cuts nothing. */
+    /* A3: OPEN succeeds if and only if the local entry at m has the same ballot, no slot <= m is
+     * LOST, and m >= commit. It truncates nothing. */
     bool fine = paxos_log_holds(&a->log, at) && at->slot >= a->commit &&
                 !(a->n_lost > 0 && a->lost[0] <= at->slot);
     if (!fine) {
@@ -273,8 +278,8 @@ static void on_open(struct acceptor *a, struct acceptor_effects *fx,
         MARK_IF(a->n_lost > 0 && a->lost[0] <= at->slot, "acceptor: open at or above a LOST slot");
         MARK_IF(a->stream != ACCEPTOR_NO_LINK && a->stream != ev->link,
                 "acceptor: mismatch ends the stream of another link");
-        /* Also when the stream was another link's: its proposer has turned away from it, and this
-         * process may not know for long. */
+        /* Drop the stream even if it is on another link. The proposer has abandoned that link,
+         * and this process may not notice for a long time. */
         acceptor_drop_stream(a);
         struct msg *r = answer(a, fx, ev, MSG_MISMATCH, a->promise_seq);
         r->u.mismatch.base = a->log.base;
@@ -297,7 +302,7 @@ static void on_open(struct acceptor *a, struct acceptor_effects *fx,
     acknowledge(a, fx, false);
 }
 
-/* A6: a watermark never vouches for an entry that was not matched under its ballot. */
+/* A6: an announced commit never covers an entry that was not matched under its ballot. */
 static void announced(struct acceptor *a, uint64_t slot)
 {
     if (a->match_valid)
@@ -312,7 +317,7 @@ static void on_accept(struct acceptor *a, struct acceptor_effects *fx,
     int c = ballot_compare(&m->ballot, &a->promised);
     if (c > 0) {
         MARK("acceptor: accept above promised");
-        raise_promised(a, &m->ballot); /* A2; but nothing was opened under it */
+        raise_promised(a, &m->ballot); /* A2; no stream is open under this ballot */
         persist_promise(a, fx);
     }
     if (c != 0 || a->stream != ev->link || !e || e->slot > a->match + 1) {
@@ -321,9 +326,9 @@ static void on_accept(struct acceptor *a, struct acceptor_effects *fx,
         refuse_accept(a, fx, ev);
         return;
     }
-    announced(
-        a,
-        m->u.accept.commit); /* first, so that a committed membership makes room for the next one */
+    announced(a,
+              /* Commit first, so that a committed membership makes room for the next membership. */
+              m->u.accept.commit);
     if (e->slot <= a->match) {
         MARK("acceptor: accept of what is matched");
         acknowledge(a, fx, true);
@@ -339,7 +344,8 @@ static void on_accept(struct acceptor *a, struct acceptor_effects *fx,
     acknowledge(a, fx, false);
 }
 
-/* Its entry may have to wait until what is committed is known, and has left the log. */
+/* The commit number counts at once, because the entry may have to wait until committed entries
+ * have left the log. */
 static void on_held(struct acceptor *a, const struct acceptor_event *ev)
 {
     if (a->stream == ev->link && ballot_equal(&ev->msg->ballot, &a->promised))
@@ -350,7 +356,7 @@ static void on_beat(struct acceptor *a, struct acceptor_effects *fx,
                     const struct acceptor_event *ev)
 {
     const struct msg *m = ev->msg;
-    /* A2: a Beat above promised is granted nothing; A8: nor is one of a released ballot. */
+    /* A BEAT gets no lease if its ballot is above `promised` (A2) or was released (A8). */
     if (!ballot_equal(&m->ballot, &a->promised) || a->released) {
         MARK_IF(a->released, "acceptor: beat of a released ballot");
         MARK_IF(!a->released, "acceptor: beat of another ballot");
@@ -360,7 +366,8 @@ static void on_beat(struct acceptor *a, struct acceptor_effects *fx,
     uint64_t lease_ns = grant(a, fx, ev->now_ns, m->u.beat.lease_ns, NULL, false);
     const struct log_pos *target = &m->u.beat.commit;
     announced(a, target->slot);
-    /* A stream that is open will bring what is missing; else the peers have to. */
+    /* An open stream will deliver the missing entries. Without a stream, the peers must supply
+     * them. */
     if (a->commit < target->slot && a->stream == ACCEPTOR_NO_LINK) {
         MARK("acceptor: behind, asks its peers");
         acceptor_effect(fx, ACCEPTOR_BEHIND)->target = *target;
@@ -374,8 +381,8 @@ static void on_beat(struct acceptor *a, struct acceptor_effects *fx,
     r->u.beat_ack.credits = a->credits;
     r->u.beat_ack.needs_resync = a->needs_resync;
     r->u.beat_ack.retired = a->retired;
-    /* A late OPEN of an older connection may have taken the stream along when that ended: whoever
-     * has nothing to send would never know. */
+    /* A late OPEN on an older connection may have taken the stream, which then ended with that
+     * connection. Without this NACK, an idle proposer would never notice. */
     if (a->stream != ev->link)
         nack(a, fx, ev);
 }
@@ -384,9 +391,8 @@ static void on_release(struct acceptor *a, const struct msg *m)
 {
     if (!ballot_equal(&m->ballot, &a->promised))
         return;
-    /* A8. Nobody but the promised ballot's proposer could hold a lease from before a restart: that
-     * wait ends as well.
-     */
+    /* A8: only the proposer of the promised ballot could have a lease from before a restart, so
+     * the restart wait ends too. */
     MARK("acceptor: released");
     a->released = true;
     a->restart_until_ns = 0;
@@ -442,11 +448,11 @@ static void on_msg(struct acceptor *a, struct acceptor_effects *fx, const struct
         on_force(a, fx, ev);
         break;
     default:
-        break; /* not the acceptor's */
+        break; /* not a message for the acceptor */
     }
 }
 
-/* ---- the public face ---- */
+/* ---- public functions ---- */
 
 void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
                    struct acceptor_effects *effects)
@@ -463,7 +469,7 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
         acceptor_on_durable(a, ev->durable_seq);
         break;
     case ACCEPTOR_LINK_DOWN:
-        /* What was matched stays matched under the ballot; only nothing flows any more. */
+        /* Only the stream ends. The match stays valid under the ballot. */
         if (a->stream == ev->link)
             a->stream = ACCEPTOR_NO_LINK;
         if (a->refused_link == ev->link)
@@ -592,8 +598,8 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, uint64_t 
     }
     a->needs_resync = s->needs_resync;
     acceptor_find_durable(a);
-    /* Commit is volatile and may be forgotten: below a LOST slot, so that catch-up starts there and
-     * fills it. */
+    /* The commit slot is volatile and may be lowered. Keep it below the first LOST slot, so that
+     * catch-up starts there and refills that slot. */
     a->commit = s->commit < a->durable ? s->commit : a->durable;
     if (a->commit < a->log.base.slot)
         a->commit = a->log.base.slot;
@@ -606,7 +612,7 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, uint64_t 
         a->has_uncommitted = false;
     }
     a->stream = a->refused_link = ACCEPTOR_NO_LINK;
-    /* A8: whoever held a lease when this process died may still count on it. */
+    /* A8: a proposer that had a lease when this process died may still rely on it. */
     if (s->restarted && a->promised.round > 0)
         a->restart_until_ns = now_ns + a->max_lease_ns;
     acceptor_check(a);

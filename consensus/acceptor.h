@@ -1,85 +1,94 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The acceptor of one group: rules A1-A8 of protocol.md.
+/* The acceptor of one group. It implements rules A1-A8 of docs/internals/protocol.md#acceptor.
  *
- * What always holds (acceptor_check):
- *  - promised never goes down; an answer that depends on a record is released only when that record
- * is durable (effect.after).
- *  - commit <= last slot of the log + base; no CUT at or below commit.
- *  - match is meaningful only under promised, and only for the stream (link) that opened it.
- *  - durable <= last; no LOST slot <= durable or <= commit; Accepted(through): through = min(match,
- * durable).
- *  - while needs_resync holds, every answer says so; the log may be empty, and `log.base` what the
- * last jump took over.
- *  - at most one uncommitted membership is known, and it stands above commit. The one before it is
- * committed (P9), whether that was heard here or not.
+ * Invariants (see acceptor_check()):
+ * - `promised` never decreases. A reply that depends on a record is sent only after that record
+ *   is durable (effect.after).
+ * - log.base.slot <= commit <= the last slot of the log. No CUT is at or below `commit`.
+ * - `match` is valid only under `promised`, and only for the link that opened the stream.
+ * - durable <= the last slot. No slot at or below `durable` or `commit` is LOST. ACCEPTED
+ *   reports through = min(match, durable).
+ * - While `needs_resync` is set, every reply reports it. The log may then be empty, and
+ *   `log.base` may be the position that was taken over when the last resync began.
+ * - At most one uncommitted membership is known, and its slot is above `commit`. The membership
+ *   before it is committed (P9), even if this acceptor has not heard that.
  *
- * The driver (replica/) owns values: the acceptor sees entries only while it is handed them. Each
- * PERSIST effect (PROMISE, CUT, APPEND, REFILL) becomes WAL records in the order of the effects;
- * when the batch that holds it is durable, batches in order, the driver reports the largest seq
- * with ACCEPTOR_DURABLE. */
+ * The driver (replica/) owns the entries, and the acceptor uses an entry only during the step
+ * that receives it. The driver turns the persist effects (PROMISE, CUT, APPEND, REFILL) into WAL
+ * records, in the order of the effects. When a batch and all earlier batches are durable, the
+ * driver reports the batch's largest seq with ACCEPTOR_DURABLE. */
 #ifndef QBD_CONSENSUS_ACCEPTOR_H
 #define QBD_CONSENSUS_ACCEPTOR_H
 
 #include "consensus/paxos.h"
 
-#define ACCEPTOR_PENDING_MAX 128u /* runs of consecutive appends not yet durable */
+/* The maximum number of runs of consecutive appends that are not durable yet. */
+#define ACCEPTOR_PENDING_MAX 128u
 #define ACCEPTOR_NO_LINK UINT32_MAX
 
 struct acceptor {
-    /* durable */
+    /* The following state is durable. */
     uint64_t group;
     struct uuid identity;
-    uint64_t size_blocks; /* as the group was created: memberships may say another
-                             (acceptor_size_blocks) */
+    /* The group's size at creation. A membership may change it; see acceptor_size_blocks(). */
+    uint64_t size_blocks;
     struct ballot promised;
-    uint64_t max_lease_ns; /* the largest ever granted */
-    struct paxos_log log;  /* from the log's floor (at or below the checkpoint) to its last entry,
-                              LOST ones included */
+    uint64_t max_lease_ns; /* the longest lease ever granted */
+    /* Covers the slots from the log's base (at or below the checkpoint) to its last entry,
+     * including LOST entries. */
+    struct paxos_log log;
     uint32_t n_lost;
-    uint64_t lost[LOST_MAX]; /* ascending slots whose value was lost (rot) */
+    uint64_t lost[LOST_MAX]; /* the slots whose value is damaged, in ascending order */
     union {
         struct {
             struct membership committed, uncommitted;
         };
-        struct membership memberships[2]; /* the same, as a Promise lists them */
+        struct membership memberships[2]; /* the same two, in the order of a PROMISE */
     };
     bool has_uncommitted;
-    bool membership_changed; /* by the step under way */
-    bool needs_resync; /* not complete: what it says counts for nothing (docs/internals/resync.md
-                "Counting"), though it says it and is in the stream. Changed by
-                acceptor_set_needs_resync and ACCEPTOR_COMPLETE alone. */
-    bool retired;      /* it was a voter, and the committed membership has it no more */
-    /* volatile */
+    bool membership_changed; /* set during the current step */
+    /* The replica is incomplete. It still replies and receives the stream, but its replies count
+     * towards no quorum (docs/internals/resync.md#5-counting). Only acceptor_set_needs_resync()
+     * and ACCEPTOR_COMPLETE change this field. */
+    bool needs_resync;
+    bool retired; /* The replica was a voter, and the committed membership no longer includes it. */
+    /* The following state is kept in memory only. */
     uint64_t commit;
     uint64_t durable; /* all slots <= durable are durable here and not LOST */
     uint64_t told;    /* slot of the last COMMIT effect: min(commit, durable) */
     uint64_t seq, durable_seq;
-    uint64_t promise_seq; /* the newest PROMISE record: what rests on promised or max_lease_ns waits
-                             for it */
+    /* The seq of the newest PROMISE record. Replies that depend on `promised` or `max_lease_ns`
+     * wait for this record. */
+    uint64_t promise_seq;
     bool match_valid;
-    uint64_t match;        /* match[promised] */
-    uint64_t acked;        /* last `through` sent */
-    uint32_t stream;       /* link of the opened stream; ACCEPTOR_NO_LINK: none */
-    uint32_t refused_link; /* was told that its Accepts are refused: one NACK is enough for a queue
-                              full of them */
-    bool tell_complete;    /* it has become complete and has not said so yet */
-    struct uuid holder;    /* of the lease; zero: none */
+    uint64_t match;  /* The log equals the log of the proposer of `promised` through this slot. */
+    uint64_t acked;  /* the last `through` that was sent */
+    uint32_t stream; /* the link of the open stream, or ACCEPTOR_NO_LINK */
+    /* The link that was told that its ACCEPTs are refused. One NACK covers all its queued
+     * ACCEPTs. */
+    uint32_t refused_link;
+    bool tell_complete; /* The resync is complete, and the proposer has not been told yet. */
+    struct uuid holder; /* the proposer that has the lease; zero if there is none */
     uint64_t lease_until_ns;
-    bool released; /* the promised ballot was released: no more leases for it */
+    bool released; /* The promised ballot was released and gets no more leases. */
     char holder_name[NAME_MAX_BYTES];
-    uint64_t restart_until_ns; /* A8: until then only promised's proposer is promised anything */
+    /* A8: until this time, only the proposer of `promised` gets a promise. */
+    uint64_t restart_until_ns;
     struct uuid force_proposer;
     uint64_t force_until_ns;
-    struct credits credits; /* the group's space and log room, as the store sees them; copied into
-                               answers. The driver keeps it current */
+    /* The group's free space and log room in the store. The driver keeps the value current, and
+     * the acceptor copies it into replies. */
+    struct credits credits;
     struct {
         uint64_t first_slot, first_seq, n;
-    } pending[ACCEPTOR_PENDING_MAX]; /* appends and refills not yet durable: n slots from first_slot
-                                        on, with seqs from first_seq on */
+        /* The appends and refills that are not durable yet. Each run has n consecutive slots from
+         * first_slot and n consecutive seqs from first_seq. */
+    } pending[ACCEPTOR_PENDING_MAX];
     uint32_t n_pending;
 };
 
-/* What was found on disk (or made by CREATE). log, lost and memberships are copied. */
+/* The state that was recovered from disk or made by CREATE. acceptor_init() copies the log, the
+ * LOST slots and the memberships. */
 struct acceptor_state {
     uint64_t group;
     struct uuid identity;
@@ -94,36 +103,46 @@ struct acceptor_state {
     uint64_t commit;
     bool restarted; /* false for a group just created: no restart wait */
     bool needs_resync;
-    bool retired; /* known from before; what the memberships show is found without it */
+    /* Retirement that was recorded earlier. The acceptor itself detects a retirement that the
+     * memberships show. */
+    bool retired;
 };
 
 void acceptor_init(struct acceptor *a, const struct acceptor_state *s, uint64_t now_ns);
 
 enum acceptor_event_type {
-    ACCEPTOR_MSG,     /* a consensus message from link (QUERY, PREPARE, OPEN, ACCEPT, BEAT, RELEASE,
-                         FORCE) */
-    ACCEPTOR_HELD,    /* an ACCEPT from link that is to be stepped later: what it says is committed
-                         counts now */
-    ACCEPTOR_DURABLE, /* all persist effects with seq <= durable_seq are durable */
-    ACCEPTOR_LINK_DOWN, /* the link is gone: its stream too */
-    /* A7: entries (from.slot+1 .. through.slot), all committed at a peer. Without entries:
-     * `through` alone is known to be committed, and is so here as well if the own log holds it. */
+    /* A consensus message arrived on `link`: QUERY, PREPARE, OPEN, ACCEPT, BEAT, RELEASE or
+     * FORCE. */
+    ACCEPTOR_MSG,
+    /* An ACCEPT from `link` waits in the backlog and will be stepped later. Its commit number
+     * counts now. */
+    ACCEPTOR_HELD,
+    ACCEPTOR_DURABLE,   /* All persist effects with seq <= durable_seq are durable. */
+    ACCEPTOR_LINK_DOWN, /* The link closed, which also ends its stream. */
+    /* A7: `entries` are the slots from.slot + 1 to through.slot, all committed at a peer.
+     * Without entries, the event only says that `through` is committed. That position is then
+     * committed here too if the local log contains it. */
     ACCEPTOR_CAUGHT_UP,
-    ACCEPTOR_TRIM, /* the log's floor rises to `trim` (<= the last COMMIT effect's slot) */
-    /* A7 by copy: `to` is committed (a donor's applied position), with the membership that was
-     * committed then, and the store takes it for its own position in the same turn. Only while
-     * needs_resync, and only above the last COMMIT effect's slot; else nothing happens. If the log
-     * holds `to`, what stands above it stays, for it may have been acknowledged with this replica's
-     * vote; otherwise the log is emptied (a CUT(to.slot + 1) says so). Any stream is dropped. The
-     * COMMIT effect that comes next is for a slot above `to`. Nothing that later effects bring may
-     * become durable before the jump. */
+    /* Raises the log's base to `trim`, which is at most the slot of the last COMMIT effect. */
+    ACCEPTOR_TRIM,
+    /* A7 by resync. `to` is the source's applied position, and `membership` was committed at
+     * that position. The store takes `to` as its own position in the same iteration. The event
+     * is ignored unless needs_resync is set and `to` is above the slot of the last COMMIT
+     * effect.
+     *
+     * If the log contains `to`, the entries above it stay, because this replica's vote may have
+     * chosen them. Otherwise the log is emptied, with the effect CUT(to.slot + 1). Any stream is
+     * dropped. The next COMMIT effect is for a slot above `to`. No later effect may become
+     * durable before the new position is durable. */
     ACCEPTOR_RESYNC_START,
-    /* An operator's last resort (docs/internals/resync.md "Recovery"): the log as it stands,
-     * without LOST entries and what follows them, is the group's from now on, and this replica its
-     * only voter. entries[0] is an ENTRY_MEMBER with this voter alone; its slot, e and size are set
-     * here; `ballot` is above promised. Only after acceptor_may_recover(). */
+    /* An operator's last resort (docs/internals/resync.md#10-recovery). The local log, up to its
+     * first LOST entry, becomes the group's log, and this replica becomes the only voter.
+     * entries[0] is an ENTRY_MEMBER with only this voter; the acceptor sets its slot, e and
+     * size. `ballot` must be above `promised`, and acceptor_may_recover() must have returned
+     * NULL. */
     ACCEPTOR_RECOVER,
-    ACCEPTOR_COMPLETE, /* the resync is complete, durably: it counts from now on, and says so */
+    /* The resync is durably complete. The replica counts from now on and tells the proposer. */
+    ACCEPTOR_COMPLETE,
 };
 
 struct acceptor_event {
@@ -132,10 +151,10 @@ struct acceptor_event {
     uint32_t link;
     const struct msg *msg;
     uint64_t durable_seq;
-    struct log_pos from,
-        through;          /* CAUGHT_UP: from is the own commit's position as it was asked for */
-    struct log_pos to;    /* JUMP */
-    struct ballot ballot; /* RECOVER */
+    /* For CAUGHT_UP. `from` is the local commit position at the time of the request. */
+    struct log_pos from, through;
+    struct log_pos to;    /* for RESYNC_START */
+    struct ballot ballot; /* for RECOVER */
     const struct membership *membership;
     struct entry *const *entries;
     uint32_t n_entries;
@@ -143,24 +162,26 @@ struct acceptor_event {
 };
 
 enum acceptor_effect_type {
-    /* persist, in this order */
-    ACCEPTOR_PROMISE, /* record promised and max_lease_ns */
-    ACCEPTOR_CUT,     /* slots >= slot are gone */
-    ACCEPTOR_APPEND,  /* entry stands at entry->slot (new last) */
-    ACCEPTOR_REFILL,  /* entry's value for a LOST slot */
-    /* then */
-    ACCEPTOR_SEND, /* msg to link, once everything with seq <= after is durable (at once when after
-                  <= durable_seq). Pointers inside point into the acceptor: encode it now. */
-    ACCEPTOR_COMMIT,     /* slots <= slot are committed AND locally durable: apply them in order */
-    ACCEPTOR_BEHIND,     /* the group has chosen `target`, which is not matched here: catch up from
-                            peers */
-    ACCEPTOR_MEMBERSHIP, /* the committed or uncommitted membership changed */
+    /* The driver must persist these effects in the order in which they are returned. */
+    ACCEPTOR_PROMISE, /* Record `promised` and `max_lease_ns`. */
+    ACCEPTOR_CUT,     /* Discard the slots >= `slot`. */
+    ACCEPTOR_APPEND,  /* Append `entry` at entry->slot, the new last slot. */
+    ACCEPTOR_REFILL,  /* Store `entry` as the value of a LOST slot. */
+    /* The remaining effects write no record. */
+    /* Send `msg` to `link` once all effects with seq <= `after` are durable, which is at once if
+     * after <= durable_seq. Encode the message now, because it points into the acceptor. */
+    ACCEPTOR_SEND,
+    /* The slots <= `slot` are committed and locally durable. Apply them in order. */
+    ACCEPTOR_COMMIT,
+    /* The group has chosen `target`, which is not matched here. Catch up from the peers. */
+    ACCEPTOR_BEHIND,
+    ACCEPTOR_MEMBERSHIP, /* The committed or the uncommitted membership changed. */
 };
 
 struct acceptor_effect {
     enum acceptor_effect_type type;
-    uint64_t seq;   /* of a persist effect */
-    uint64_t after; /* SEND */
+    uint64_t seq;   /* for persist effects */
+    uint64_t after; /* for SEND */
     uint32_t link;
     uint64_t slot;
     struct log_pos target;
@@ -173,44 +194,49 @@ struct acceptor_effects {
     struct acceptor_effect *effect;
 };
 
-/* One step. Refused messages yield a NACK or nothing, never an error: the sender's view is its own
- * matter. effects->n is reset first. */
+/* Processes one event and replaces the contents of `effects` with the resulting effects. A step
+ * cannot fail: a refused message produces a NACK or no reply. */
 void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
                    struct acceptor_effects *effects);
-/* The group lost what peers still hold, or regained it by a copy that is durable. `on` drops the
- * stream: another one may be opened, and is of use to the copy. Off is the same as
- * ACCEPTOR_COMPLETE, but is told with the next step. */
+/* Sets needs_resync when the replica has lost data that its peers still have, and clears it when
+ * the resync is durable. Setting it drops the stream. The proposer may open another stream,
+ * which helps the resync. Clearing it equals ACCEPTOR_COMPLETE, except that the proposer is told
+ * in the next step. */
 void acceptor_set_needs_resync(struct acceptor *a, bool on);
-/* True: the committed membership has this replica as a voter. Neither a voter nor retired: a
- * learner. */
+/* Returns true if this replica is a voter in the committed membership. A replica that is neither
+ * a voter nor retired is a learner. */
 bool acceptor_is_voter(const struct acceptor *a);
-/* The group's size, as far as it is known here to be committed: to tell people, not to judge
- * entries by (S1 of docs/guide/resize.md). */
+/* Returns the group's size in blocks, as far as this acceptor knows it to be committed. Use it
+ * for display only, never to validate entries (S1 in docs/guide/resize.md#how-it-works). */
 static inline uint64_t acceptor_size_blocks(const struct acceptor *a)
 {
     return membership_size(&a->committed, a->size_blocks);
 }
-/* NULL, or why this replica's log can't be made the group's (yet). */
+/* Returns NULL if ACCEPTOR_RECOVER is allowed now. Otherwise returns a static text with the
+ * reason. */
 const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns);
-/* The place of the own commit: where catch-up starts (`from` of CAUGHT_UP). */
+/* Returns the position of the local commit slot. Catch-up starts there (`from` of CAUGHT_UP). */
 struct log_pos acceptor_commit_pos(const struct acceptor *a);
-/* Its log has e, with its value. e->slot is at most one above the last. */
+/* Returns true if the log contains `e` and its value is not LOST. e->slot must be at most one
+ * above the last slot. */
 bool acceptor_holds(const struct acceptor *a, const struct entry *e);
-/* False while the pending table is nearly full: hold back ACCEPTs until the next DURABLE. */
+/* Returns false while the `pending` table is nearly full. The driver must then delay ACCEPTs
+ * until the next ACCEPTOR_DURABLE. */
 bool acceptor_has_room(const struct acceptor *a);
 
 enum acceptor_read_verdict {
-    ACCEPTOR_READ_OK, /* serve when applied >= watermark (it will be without further messages) */
-    ACCEPTOR_READ_BEHIND, /* the watermark is neither committed nor matched under this ballot */
-    ACCEPTOR_READ_NACK,   /* ballot < promised (effects hold the NACK), or needs_resync */
+    ACCEPTOR_READ_OK, /* Serve the read when applied >= watermark. That needs no further message. */
+    ACCEPTOR_READ_BEHIND, /* The watermark is neither committed nor matched under this ballot. */
+    /* The ballot is below `promised`, or needs_resync is set. The effects contain the NACK. */
+    ACCEPTOR_READ_NACK,
 };
-/* P8 at the acceptor: the watermark is an announced commit as well (A6), so a COMMIT effect may
- * follow. */
+/* Decides whether a read may be served (P8). The read's watermark also announces a commit (A6),
+ * so `effects` may contain a COMMIT. */
 enum acceptor_read_verdict acceptor_read(struct acceptor *a, uint64_t now_ns, uint32_t link,
                                          const struct msg *read, struct acceptor_effects *effects);
 
-/* The whole state's invariants; aborts with a message on violation. Called after every step in
- * debug builds. */
+/* Checks all invariants and aborts with a message on a violation. Debug builds call it after
+ * every step. */
 void acceptor_check(const struct acceptor *a);
 
 #endif

@@ -1,13 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* How the acceptor's log changes: by Accept (A4), by catch-up (A7), by rising commits (A6) and
- * durability (A5).
+/* Changes to the acceptor's log: ACCEPT (A4), catch-up (A7), commits (A6) and durability (A5).
  *
- * What always holds:
- *  - nothing at or below commit is ever cut or replaced.
- *  - a slot is durable when its record is and its value is not LOST; `durable` is the end of the
- * gapless durable prefix.
- *  - a log only ever holds what some proposer's log held through the same slot (log matching):
- * equal (slot, e) means equal prefixes. */
+ * Invariants:
+ * - No entry at or below `commit` is ever truncated or replaced.
+ * - A slot is durable when its record is durable and its value is not LOST. `durable` is the end
+ *   of the gapless durable prefix.
+ * - The log always equals some proposer's log through the same slot (log matching). Equal (slot,
+ *   e) therefore means equal prefixes. */
 #include "base/util/mark.h"
 #include "consensus/acceptor_internal.h"
 
@@ -28,9 +27,10 @@ void acceptor_find_durable(struct acceptor *a)
     a->durable = durable;
 }
 
-/* ---- what is not yet durable ---- */
+/* ---- records that are not durable yet ---- */
 
-/* Whether the record with the next seq but `skip` can be noted for slot. */
+/* Returns true if the pending table can take a record for `slot` that follows `skip` other
+ * records. */
 static bool pending_fits(const struct acceptor *a, uint64_t slot, unsigned skip)
 {
     if (a->n_pending < ACCEPTOR_PENDING_MAX)
@@ -69,7 +69,7 @@ static void pending_cut(struct acceptor *a, uint64_t slot)
     a->n_pending = n;
 }
 
-/* Records of slots <= slot are waited for no more. */
+/* Stops waiting for the records of slots <= `slot`. */
 static void pending_forget(struct acceptor *a, uint64_t slot)
 {
     uint32_t n = 0;
@@ -116,7 +116,7 @@ void acceptor_on_durable(struct acceptor *a, uint64_t seq)
 void acceptor_set_committed(struct acceptor *a, const struct membership *m)
 {
     bool was = acceptor_is_voter(a);
-    struct membership copy = *m; /* it may be the uncommitted one, and so a member of `a` */
+    struct membership copy = *m; /* `m` may point to a->uncommitted */
     a->committed = copy;
     if (acceptor_is_voter(a))
         a->retired = false;
@@ -133,8 +133,8 @@ static void note_membership(struct acceptor *a, const struct entry *e)
     a->membership_changed = true;
     struct membership m = e->u[0].membership;
     m.slot = e->slot;
-    /* P9: another one is proposed only when the one before it is committed. That this is so may not
-     * have been heard here: watermarks are forgotten by restarts. */
+    /* P9: a membership is proposed only when the previous membership is committed. This acceptor
+     * may not know of that commit, because a restart forgets watermarks. */
     if (a->has_uncommitted && a->uncommitted.slot > m.slot) {
         acceptor_set_committed(a, &m);
         return;
@@ -182,12 +182,12 @@ static void cut(struct acceptor *a, struct acceptor_effects *fx, uint64_t slot)
         a->membership_changed = true;
     }
     if (a->match_valid && a->match >= slot)
-        acceptor_drop_stream(
-            a); /* only catch-up cuts there: what was matched is not what was chosen */
+        /* Only catch-up truncates matched entries. They were not the chosen entries. */
+        acceptor_drop_stream(a);
 }
 
-/* A new run needs a place in the table, here and where it is persisted: a checkpoint makes room
- * there first (ACCEPTOR_TRIM), long before it is full, or now. */
+/* A new run needs room in this table and in the persisted table. A checkpoint frees room in the
+ * persisted table first (ACCEPTOR_TRIM), normally long before it is full. */
 static bool has_run_room(const struct acceptor *a, const struct ballot *e)
 {
     bool full = a->log.n == RUNS_MAX && !ballot_equal(&a->log.run[a->log.n - 1].e, e);
@@ -221,7 +221,7 @@ static void refill(struct acceptor *a, struct acceptor_effects *fx, struct entry
     note_membership(a, e);
 }
 
-/* What stands at the entry's slot, which is at most one above the last. */
+/* The state of the log at an entry's slot, which is at most one above the last slot. */
 enum place { PLACE_SAME, PLACE_LOST, PLACE_OTHER, PLACE_NEW };
 
 static enum place place_of(const struct acceptor *a, const struct entry *e)
@@ -239,8 +239,8 @@ bool acceptor_holds(const struct acceptor *a, const struct entry *e)
     return place_of(a, e) == PLACE_SAME;
 }
 
-/* Puts e, which follows the log's slot e->slot - 1, into the log. False: it may not stand there, or
- * a table is full; nothing has changed. */
+/* Puts `e` into the log after slot e->slot - 1. Returns false, and changes nothing, if the entry
+ * is not allowed there or a table is full. */
 static bool put(struct acceptor *a, struct acceptor_effects *fx, struct entry *e)
 {
     enum place place = place_of(a, e);
@@ -254,7 +254,8 @@ static bool put(struct acceptor *a, struct acceptor_effects *fx, struct entry *e
         refill(a, fx, e);
         return true;
     }
-    /* A4: different e: refuse what is committed; else cut it and everything above. */
+    /* A4: if the slot has another ballot e, refuse when it is committed. Otherwise truncate the
+     * log from that slot. */
     MARK_IF(place == PLACE_OTHER && e->slot <= a->commit,
             "acceptor: entry against a committed one");
     if (place == PLACE_OTHER && e->slot <= a->commit)
@@ -278,8 +279,8 @@ bool acceptor_take(struct acceptor *a, struct acceptor_effects *fx, struct entry
     assert(a->match_valid && e->slot == a->match + 1);
     if (e->group != a->group || e->e.round == 0 || ballot_compare(&e->e, &a->promised) > 0)
         return false;
-    /* Catch-up and a checkpoint may have passed the stream: whether the entry is the one that stood
-     * there cannot be told any more. */
+    /* Catch-up and a checkpoint may have overtaken the stream. The entry can then no longer be
+     * compared with the entry that was at its slot. */
     if (e->slot < a->log.base.slot || !put(a, fx, e)) {
         MARK("acceptor: entry can't be put");
         return false;
@@ -288,9 +289,9 @@ bool acceptor_take(struct acceptor *a, struct acceptor_effects *fx, struct entry
     return true;
 }
 
-/* A7 without a value: what a peer has committed at `at` is committed here as well when the own log
- * holds that very entry, for then it holds all that the peer has below it (up to the first LOST
- * slot). */
+/* A7 without values. If the local log contains the entry that a peer has committed at `at`, it
+ * also contains the peer's entries below it. They are committed here too, up to the first LOST
+ * slot. */
 static void confirmed(struct acceptor *a, const struct log_pos *at)
 {
     if (!paxos_log_holds(&a->log, at))
@@ -301,9 +302,9 @@ static void confirmed(struct acceptor *a, const struct log_pos *at)
     acceptor_find_durable(a);
 }
 
-/* A7, piecewise: the entries are all committed at a peer. Where the own entry has the same ballot
- * it is kept (a LOST one filled), from the first other one on the own log becomes the peer's. If
- * that never happens the own tail stays. */
+/* A7 for one batch of entries that are all committed at a peer. A local entry with the same
+ * ballot is kept, and refilled if it is LOST. From the first differing entry on, the peer's log
+ * replaces the local log. If no entry differs, the local tail stays. */
 void acceptor_on_caught_up(struct acceptor *a, struct acceptor_effects *fx,
                            const struct acceptor_event *ev)
 {
@@ -313,7 +314,7 @@ void acceptor_on_caught_up(struct acceptor *a, struct acceptor_effects *fx,
         return;
     }
     if (ev->through.slot - slot != ev->n_entries || ev->through.slot < slot || slot > a->commit)
-        return; /* malformed, or not contiguous to what is committed here */
+        return; /* malformed, or not contiguous with the local commit */
     struct ballot own;
     if (slot >= a->log.base.slot &&
         (!paxos_log_at(&a->log, slot, &own) || !ballot_equal(&own, &ev->from.e)))
@@ -328,7 +329,7 @@ void acceptor_on_caught_up(struct acceptor *a, struct acceptor_effects *fx,
         if (e->slot != slot || e->group != a->group)
             break;
         if (slot <= a->log.base.slot)
-            continue; /* long done */
+            continue; /* already applied and trimmed */
         if (!put(a, fx, e))
             break;
         acceptor_commit_to(a, slot);
@@ -342,14 +343,15 @@ void acceptor_on_trim(struct acceptor *a, uint64_t slot)
 {
     if (slot <= a->log.base.slot)
         return;
-    assert(slot <= a->told); /* hence no LOST slot goes with it */
+    assert(slot <= a->told); /* so no LOST slot is trimmed */
     paxos_log_trim(&a->log, slot);
 }
 
-/* ---- the jump (docs/internals/resync.md section 3) ---- */
+/* ---- beginning a resync (docs/internals/resync.md#3-beginning-a-resync) ---- */
 
-/* The own log does not hold `to`: it ends below, or parted from what was chosen at or below it.
- * Nothing in it above `to` was ever chosen, and what was chosen at or below it the peers have. */
+/* The local log does not contain `to`: it ends below `to`, or differs from the chosen log at or
+ * below it. None of its entries above `to` was ever chosen, and the peers have the chosen
+ * entries through `to`. */
 static void empty_log(struct acceptor *a, struct acceptor_effects *fx, const struct log_pos *to)
 {
     MARK("acceptor: a resync start empties the log");
@@ -384,8 +386,8 @@ void acceptor_on_resync_start(struct acceptor *a, struct acceptor_effects *fx,
         keep_tail(a, to);
     else
         empty_log(a, fx, to);
-    a->commit = a->told = to->slot; /* a commit above it is forgotten, as by a restart: nothing is
-                                       applied by the jump */
+    /* A higher commit slot is forgotten, as in a restart. Beginning a resync applies no entry. */
+    a->commit = a->told = to->slot;
     acceptor_find_durable(a);
     if (m->slot > a->committed.slot)
         acceptor_set_committed(a, m);
@@ -398,8 +400,8 @@ void acceptor_on_resync_start(struct acceptor *a, struct acceptor_effects *fx,
     acceptor_drop_stream(a);
 }
 
-/* What nobody else may have is declared chosen: the only step that is not Paxos, and an operator's
- * alone. */
+/* Declares entries chosen that possibly no other replica has. This is the only step outside
+ * Paxos, and only an operator can request it. */
 void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
                          const struct acceptor_event *ev)
 {
@@ -407,11 +409,11 @@ void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
     assert(e->kind == ENTRY_MEMBER && ev->n_entries == 1 &&
            acceptor_may_recover(a, ev->now_ns) == NULL);
     if (a->n_lost > 0)
-        cut(a, fx, a->lost[0]); /* values that are gone for good, and what stood on them */
+        cut(a, fx, a->lost[0]); /* Discard the unrecoverable values and all entries after them. */
     e->slot = paxos_log_last(&a->log).slot + 1;
     e->e = ev->ballot;
     if (a->committed.slot >= e->slot)
-        a->committed.slot = e->slot - 1; /* it was cut as well */
+        a->committed.slot = e->slot - 1; /* the membership's entry was truncated too */
     e->u[0].membership.slot = e->slot;
     e->u[0].membership.size_blocks =
         a->has_uncommitted ? a->uncommitted.size_blocks : a->committed.size_blocks;

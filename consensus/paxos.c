@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Logs as runs, memberships.
+/* Operations on logs that are described as runs, and on their histories.
  *
- * What always holds of a struct paxos_log: runs follow each other without gap from base.slot + 1
- * on, and their ballots rise strictly. (Entries keep the ballot of their first proposal and a
- * proposer only appends at the end of a log, so e never falls along a log.) */
+ * Invariants of a struct paxos_log:
+ * - The runs follow each other without gaps, from base.slot + 1 on.
+ * - Their ballots strictly increase. An entry keeps the ballot of its first proposal, and a
+ *   proposer only appends to a log, so e never decreases along a log. */
 #include "consensus/paxos.h"
 
 struct log_pos paxos_log_last(const struct paxos_log *l)
@@ -13,7 +14,7 @@ struct log_pos paxos_log_last(const struct paxos_log *l)
     return (struct log_pos){.slot = l->run[l->n - 1].last, .e = l->run[l->n - 1].e};
 }
 
-/* The run that holds slot, or l->n. */
+/* Returns the index of the run that contains `slot`, or l->n. */
 static uint32_t run_of(const struct paxos_log *l, uint64_t slot)
 {
     if (l->n == 0 || slot <= l->base.slot || slot > l->run[l->n - 1].last)
@@ -71,8 +72,8 @@ bool paxos_log_match(const struct paxos_log *a, const struct paxos_log *b, struc
             *ret = (struct log_pos){.slot = slot, .e = ea};
             return true;
         }
-        /* No slot of either run can agree with the other's run: go on below the later start of the
-         * two. */
+        /* These two runs cannot agree at any slot. Continue below the later of their first
+         * slots. */
         uint32_t ia = run_of(a, slot), ib = run_of(b, slot);
         uint64_t fa = ia == a->n ? slot : a->run[ia].first,
                  fb = ib == b->n ? slot : b->run[ib].first;
@@ -170,8 +171,8 @@ void log_history_add(struct log_history *h, const struct log_pos *pos)
         newest->last = pos->slot;
         return;
     }
-    if (c < 0) /* Ballots never fall along a log, so the older runs belong to a log that was given
-                  up. */
+    /* Ballots never decrease along a log, so the older runs belong to a discarded log. */
+    if (c < 0)
         memset(h, 0, sizeof *h);
     if (h->n == HISTORY_RUNS)
         memmove(h->run, h->run + 1, --h->n * sizeof h->run[0]);
@@ -211,7 +212,7 @@ uint64_t log_history_conflict(const struct log_history *a, const struct log_hist
 }
 
 /* A ballot proposes only one log, so an entry of the same ballot at the same or a later slot
- * vouches for all of `prefix`. */
+ * proves that the log contains all of `prefix`. */
 static bool is_prefix(const struct log_history *prefix, const struct log_history *h)
 {
     if (prefix->n == 0)

@@ -1,20 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What acceptor and proposer share: logs as runs, memberships and quorums, the shape of effects.
+/* Types and functions that the acceptor and the proposer share, mainly for logs described as
+ * runs.
  *
- * The core is pure: a step takes one event and returns effects as data, in order. It reads no clock
- * (time is a field of the event), does no I/O, allocates nothing: memory is the caller's and fixed
- * at start. Source: protocol.md, whose rule numbers the code quotes. */
+ * The consensus core is pure: a step takes one event and returns ordered effects as data. It
+ * reads no clock (the event carries the time), does no I/O and allocates nothing. The caller
+ * provides all memory at the start. The code cites the rule numbers of
+ * docs/internals/protocol.md. */
 #ifndef QBD_CONSENSUS_PAXOS_H
 #define QBD_CONSENSUS_PAXOS_H
 
 #include "base/proto/msg.h"
 
-/* Bounds on what somebody else may ask of an acceptor: a slip in a configuration must not lock a
- * group for a year. */
+/* Limits on the durations that a proposer may request. A mistake in a configuration must not
+ * lock a group for a year. */
 #define PAXOS_LEASE_MAX_NS (600 * NS_PER_S)
 #define PAXOS_FORCE_MAX_NS (3600 * NS_PER_S)
 
-/* A log known by its runs: slots base.slot+1 .. last, without gaps. */
+/* A log described by its runs of equal ballot. It covers the slots from base.slot + 1 to the
+ * last slot, without gaps. */
 struct paxos_log {
     struct log_pos base;
     uint32_t n;
@@ -22,28 +25,32 @@ struct paxos_log {
 };
 
 struct log_pos paxos_log_last(const struct paxos_log *l);
-/* The ballot at slot (an entry's, or the base's); false when slot is below base or above last. */
+/* Stores the ballot of the entry (or base) at `slot` in *ret. Returns false if the slot is below
+ * the base or above the last slot. */
 bool paxos_log_at(const struct paxos_log *l, uint64_t slot, struct ballot *ret);
-/* True when the entry (or base) at pos->slot has the ballot pos->e. */
+/* Returns true if the entry (or base) at pos->slot has the ballot pos->e. */
 bool paxos_log_holds(const struct paxos_log *l, const struct log_pos *pos);
-/* The order of logs (protocol.md "Order of logs"). */
+/* Compares by ballot, then by slot, and returns a negative, zero or positive value. See "Order
+ * of logs" in docs/internals/protocol.md#state. */
 int log_pos_compare(const struct log_pos *a, const struct log_pos *b);
-/* The highest slot at which both hold an entry (or base) of equal ballot; false when there is none
- * at or above both bases. */
+/* Finds the highest slot at which both logs have an entry (or base) with the same ballot.
+ * Returns false if there is no such slot at or above both bases. */
 bool paxos_log_match(const struct paxos_log *a, const struct paxos_log *b, struct log_pos *ret);
 
-/* What a peer says its log is: fits, has no gap, starts behind its base, ballots never fall. */
+/* Validates a peer's description of its log. The runs must number at most RUNS_MAX, start
+ * directly after the base and have no gaps. Their ballots must never decrease. */
 bool paxos_runs_valid(const struct log_pos *base, uint32_t n, const struct run *runs);
-/* Slots ascending, above base and not above last. */
+/* Returns true if the slots ascend, lie in (base, last] and number at most LOST_MAX. */
 bool paxos_lost_valid(uint32_t n, const uint64_t *lost, uint64_t base, uint64_t last);
 
-/* False: one run more does not fit. slot must be last + 1. */
+/* Appends `slot`, which must be the last slot + 1. Returns false if it needs a new run and the
+ * run table is full. */
 bool paxos_log_append(struct paxos_log *l, uint64_t slot, const struct ballot *e);
-/* Slots >= slot are gone; slot > base. */
+/* Discards the slots >= `slot`, which must be above the base. */
 void paxos_log_cut(struct paxos_log *l, uint64_t slot);
-/* The base rises to slot (base <= slot <= last). */
+/* Raises the base to `slot` (base <= slot <= last). */
 void paxos_log_trim(struct paxos_log *l, uint64_t slot);
-/* Gaps, order, bounds: for the whole-state checks. */
+/* Checks the gaps, order and bounds of a log, for the invariant checks. */
 bool paxos_log_valid(const struct paxos_log *l);
 
 /* Notes that `pos` is committed. Positions are added in the order of the log; a position at or
@@ -58,7 +65,7 @@ uint64_t log_history_conflict(const struct log_history *a, const struct log_hist
  * agree nor conflict. */
 bool log_history_agree(const struct log_history *a, const struct log_history *b);
 
-/* The index of the first element >= slot in an ascending list. */
+/* Returns the index of the first element >= `slot` in an ascending list, or n if there is none. */
 uint32_t paxos_lower_bound(const uint64_t *list, uint32_t n, uint64_t slot);
 
 #endif

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The proposer's events: links, ticks, beats and leases (P8), refusals. Phase 1 is in
- * proposer_attach.c, phase 2 in proposer_stream.c.
+/* The proposer's events: links, ticks, beats, leases (P8) and refusals. Phase 1 is in
+ * proposer_attach.c and proposer_choose.c, and phase 2 is in proposer_stream.c.
  *
- * What always holds:
- *  - an answer counts only under the current ballot, from a link that is up.
- *  - a lease is counted from the send time of the request that it answers, shortened by the drift
- * bound, and only up to what was asked for. */
+ * Invariants:
+ * - A reply counts only under the current ballot, and only from a link that is up.
+ * - A lease is counted from the send time of its request. It is limited to the requested length
+ *   and shortened by the drift allowance. */
 #include "base/util/mark.h"
 #include "consensus/proposer_internal.h"
 
@@ -51,7 +51,7 @@ void proposer_disconnect(struct step *x, uint32_t i, const char *why)
 void proposer_beat(struct step *x)
 {
     struct proposer *p = x->p;
-    proposer_send_deferred(x); /* a beat tells how far all is chosen */
+    proposer_send_deferred(x); /* a beat announces the chosen slots, so send them first */
     p->next_beat_ns = x->now_ns + p->params.beat_ns;
     /* P5: announce as commit only W or chosen slots. */
     struct log_pos commit = p->recovered_commit;
@@ -98,8 +98,8 @@ void proposer_note_incomplete(struct proposer_replica *r, uint32_t needs_resync)
     r->acked = 0;
 }
 
-/* Voted out: it is told no more than that the group goes on. What it said under this ballot stands.
- */
+/* A retired replica gets no more entries, only the news that the group continues. Its earlier
+ * replies under this ballot stay valid. */
 static void note_retired(struct step *x, uint32_t i, uint32_t retired)
 {
     struct proposer_replica *r = &x->p->replica[i];
@@ -142,22 +142,23 @@ static void on_nack(struct step *x, uint32_t i, const struct msg *m)
         }
     } else if (c > 0) {
         MARK("proposer: outbid");
-        /* Another ballot stands above ours. Whether its proposer got anywhere, the next attempt
-         * finds out (P7). */
+        /* A higher ballot exists. The next attempt finds out whether its proposer started a
+         * session (P7). */
         proposer_note_holder(x, m);
         proposer_abandon(x, x->now_ns + proposer_backoff(x));
     } else if (p->state == PROPOSER_PREPARING || p->state == PROPOSER_RECOVERING) {
         proposer_on_refused(x, i, m);
     } else if (r->stream == STREAM_OPEN) {
         MARK("proposer: open stream refused");
-        proposer_reopen(
-            x, i); /* the replica knows of no stream from here: it refused what it could not take */
+        /* The replica has no stream from this proposer, or refused an entry that it could not
+         * take. */
+        proposer_reopen(x, i);
     }
 }
 
 /* ---- events ---- */
 
-/* Rounds are only ever heard, never trusted: a round that nothing could outbid is damage. */
+/* Records the highest round seen. A round that no ballot could exceed indicates corruption. */
 static bool hear_round(struct step *x, uint32_t i, const struct ballot *b)
 {
     if (b->round > BALLOT_ROUND_MAX) {
@@ -288,8 +289,8 @@ static void on_tick(struct step *x)
         }
         return;
     case PROPOSER_STARTING:
-        /* A majority is there and still nothing moves: what they need may no longer be here.
-         * Another ballot looks again at what they hold. */
+        /* A quorum is connected but makes no progress. The ring may no longer have the entries
+         * that the replicas need. A new ballot examines their logs again. */
         if (late && proposer_is_quorum(p, linked)) {
             MARK("proposer: start stuck with a quorum connected");
             proposer_abandon(x, x->now_ns + proposer_backoff(x));
@@ -324,8 +325,8 @@ static void on_session_entry(struct step *x, struct entry *e)
         proposer_recover(x);
 }
 
-/* Nothing is known of it. Runs and lost slots that nobody counts are not touched: a group has three
- * replicas of twenty. */
+/* Resets the replica's state. The large arrays of runs and LOST slots stay untouched, because a
+ * group typically uses only three of its twenty replica structs. */
 static void replica_clear(struct proposer_replica *r)
 {
     memset(r, 0, offsetof(struct proposer_replica, log.run));
@@ -345,14 +346,14 @@ static void on_add_link(struct step *x, const struct proposer_event *ev)
     uint32_t i = ev->link;
     assert(i < PROPOSER_REPLICAS_MAX && !uuid_is_zero(&ev->identity));
     for (uint32_t k = 0; k < p->params.n_replicas; k++)
-        assert(k == i || !uuid_equal(&p->params.identity[k],
-                                     &ev->identity)); /* nobody has two links, or two votes */
+        /* No replica may have two links, which would give it two votes. */
+        assert(k == i || !uuid_equal(&p->params.identity[k], &ev->identity));
     if (i < p->params.n_replicas && uuid_equal(&p->params.identity[i], &ev->identity)) {
         p->replica[i].learner = ev->learner;
         return;
     }
     if (i >= p->params.n_replicas)
-        p->params.n_replicas = i + 1; /* numbers in between lead nowhere */
+        p->params.n_replicas = i + 1; /* the numbers in between stay unused */
     assert(uuid_is_zero(&p->params.identity[i]));
     replica_clear(&p->replica[i]);
     p->params.identity[i] = ev->identity;
@@ -401,7 +402,7 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
         proposer_send_deferred(&x);
         proposer_release(&x);
         proposer_drop_all(&x);
-        p->last_session_slot = 0; /* nothing is pending: a later attach is a fresh one */
+        p->last_session_slot = 0; /* nothing is pending, so a later attach starts afresh */
         if (p->state != PROPOSER_FENCED)
             proposer_set_state(&x, PROPOSER_IDLE);
         break;
@@ -438,7 +439,7 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
         proposer_check(p);
 }
 
-/* ---- the rest of the public face ---- */
+/* ---- other public functions ---- */
 
 void proposer_init(struct proposer *p, const struct proposer_params *params)
 {
@@ -467,13 +468,13 @@ bool proposer_can_read(const struct proposer *p, uint64_t now_ns, uint64_t *ret_
                 << i;
     if (!proposer_is_quorum(p, mask))
         return false;
-    *ret_watermark = p->chosen; /* P8: the highest chosen, >= the own session start */
+    *ret_watermark = p->chosen; /* P8: the highest chosen slot, >= the session start */
     return true;
 }
 
 static void check_ring(const struct proposer *p)
 {
-    /* All of a short ring; the ends of a long one. */
+    /* Check all slots of a short ring, but only both ends of a long ring. */
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++) {
         const struct proposer_slot *s = proposer_slot_of(p, slot);
         struct ballot e;

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Phase 1, first half: query, prepare, back off, give a ballot up; and the fate of own writes after
- * a lost ballot (P1, P7).
+/* The first half of phase 1: querying, preparing, backing off and abandoning a ballot (P1). This
+ * file also settles the proposer's own writes after a lost ballot (P7).
  *
- * What always holds:
- *  - a round is above everything heard and never used twice.
- *  - own writes of a lost ballot stay in cell.own until the own next session start is chosen: only
- * then is a place that they do not have in the log out of reach for ever. */
+ * Invariants:
+ * - A new round is above every round seen, and is never used twice.
+ * - The writes of a lost ballot stay in proposer_slot.own until the next session start of this
+ *   proposer is chosen. Only then can a write that is missing from the log never be chosen at
+ *   its old slot. */
 #include "base/util/mark.h"
 #include "consensus/proposer_internal.h"
 
@@ -27,8 +28,8 @@ void proposer_query(struct step *x)
 {
     struct proposer *p = x->p;
     p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
-    p->has_uncommitted = false; /* the logs will tell again */
-    proposer_links_changed(p);  /* and so will this, who is missing */
+    p->has_uncommitted = false; /* the promises will report it again */
+    proposer_links_changed(p);  /* requests the missing links again */
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
         p->replica[i].answered_query = p->replica[i].said_free = false;
     proposer_set_state(x, PROPOSER_QUERYING);
@@ -65,7 +66,7 @@ uint64_t proposer_backoff(struct step *x)
     return ns / 2 + x->random % (ns / 2 + 1);
 }
 
-/* How long to leave a holder alone. */
+/* Returns the time to wait while another proposer has the lease. */
 static uint64_t held_wait(struct step *x)
 {
     uint64_t ns = x->p->holder_until_ns > x->now_ns ? x->p->holder_until_ns - x->now_ns : 0;
@@ -77,7 +78,7 @@ static uint64_t held_wait(struct step *x)
 static void prepare(struct step *x)
 {
     struct proposer *p = x->p;
-    p->max_round++; /* above everything heard: never used before, by anybody with this id */
+    p->max_round++; /* above every round seen, so this id has never used it */
     p->ballot = (struct ballot){.round = p->max_round, .proposer = p->params.id};
     p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
     p->next_beat_ns = x->now_ns + p->params.beat_ns;
@@ -104,14 +105,14 @@ void proposer_prepare_replica(struct step *x, uint32_t i)
     proposer_send(x, &e);
 }
 
-/* Enough to go by before a Prepare. The membership known here may be an old one: a majority of all
- * that are configured is as good a reason to look. */
+/* Returns true if these replies suffice to decide about a PREPARE. The known membership may be
+ * out of date, so a majority of the configured replicas suffices too. */
 static bool is_enough(const struct proposer *p, uint32_t mask)
 {
     return proposer_is_configured_majority(p, mask) || proposer_is_quorum(p, mask);
 }
 
-/* P1: Prepare only when a majority says free. */
+/* P1: send PREPARE only when a majority reports that the group is free. */
 void proposer_judge_query(struct step *x, bool late)
 {
     struct proposer *p = x->p;
@@ -139,9 +140,10 @@ void proposer_judge_query(struct step *x, bool late)
     }
 }
 
-/* Whom to ask; the promises will be held against it. A learner was told anything when it was made:
- * as long as nobody else tells, those that it names are looked for, and what they say themselves
- * counts. */
+/* Learns the voters from a query reply. The promises are checked against them later. A learner
+ * may have been created with any membership, so its reply is only a hint. While no membership is
+ * known, the proposer asks for links to the voters that a learner names, and trusts their own
+ * replies. */
 static void note_voters(struct step *x, uint32_t i, const struct msg *m)
 {
     struct proposer *p = x->p;
@@ -172,7 +174,8 @@ void proposer_on_query_ack(struct step *x, uint32_t i, const struct msg *m)
     proposer_judge_query(x, false);
 }
 
-/* A lease of another holds at i. The others may still be enough. */
+/* Replica i has granted its lease to another proposer. The other replicas may still form a
+ * quorum. */
 void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m)
 {
     struct proposer *p = x->p;
@@ -189,10 +192,10 @@ void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m)
     }
 }
 
-/* ---- giving up a ballot ---- */
+/* ---- abandoning a ballot ---- */
 
-/* Losers release their leases (P1). Everybody who was sent a Prepare hears it, promised or not: on
- * one link it comes after the Prepare. */
+/* A proposer that loses releases its leases (P1). RELEASE goes to every replica that was sent a
+ * PREPARE, even without a promise. On each link it arrives after the PREPARE. */
 void proposer_release(struct step *x)
 {
     struct proposer *p = x->p;
@@ -209,7 +212,7 @@ void proposer_release(struct step *x)
     }
 }
 
-/* What is chosen stays chosen: the next attempt need not hear it again. */
+/* Chosen slots stay chosen, so the next attempt does not need to learn them again. */
 static void remember_chosen(struct proposer *p)
 {
     if (p->state != PROPOSER_SERVING)
@@ -228,7 +231,7 @@ void proposer_forget_entry(struct step *x, uint64_t slot)
     s->entry = NULL;
 }
 
-/* The ballot is lost while serving: own writes that are not known to be chosen wait aside. */
+/* The ballot was lost while serving. Set aside the writes that are not known to be chosen. */
 static void stash_own(struct step *x)
 {
     struct proposer *p = x->p;
@@ -242,7 +245,7 @@ static void stash_own(struct step *x)
     MARK_IF(p->own_first < p->own_end, "proposer: own writes set aside");
     for (uint64_t slot = p->own_first; slot < p->own_end; slot++) {
         struct proposer_slot *s = proposer_slot_of(p, slot);
-        /* Everything above the own session start is own, and that start is chosen. */
+        /* The session start is chosen, and all entries above it are this proposer's own. */
         assert(s->entry && !s->own && uuid_equal(&s->entry->e.proposer, &p->params.id) &&
                s->entry->kind != ENTRY_SESSION);
         s->own = s->entry;

@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Phase 1, second half: the choice of a log from the promises, the values of what is not known to
- * be chosen of it, and the session start behind it (P2, P3, P4).
+/* The second half of phase 1: selecting a log from the promises, fetching the values that are
+ * not known to be chosen, and appending the session start (P2, P3, P4).
  *
- * What always holds:
- *  - the choice is a function of the promises heard; it is made anew with every further promise
- * until STARTING, and nothing that follows from it is sent before.
- *  - ring cells in (floor, next) belong to the chosen log while one is chosen: cell.e is its ballot
- * there, cell.entry (if any) its value. */
+ * Invariants:
+ * - The selection depends only on the promises received. It is repeated with each further
+ *   promise until STARTING, and nothing that depends on it is sent before then.
+ * - While a log is selected, the ring slots in (floor, next) describe it. proposer_slot.e is the
+ *   slot's ballot, and proposer_slot.entry is its value, if present. */
 #include "base/util/mark.h"
 #include "consensus/proposer_internal.h"
 
 /* ---- P2: the choice of a log ---- */
 
-/* W: the highest commit that anybody told, or that this process itself saw chosen. */
+/* Returns W, the highest commit that a promise reported or that this process saw chosen. */
 static struct log_pos highest_commit(const struct proposer *p)
 {
     struct log_pos w = p->recovered_commit;
@@ -24,8 +24,8 @@ static struct log_pos highest_commit(const struct proposer *p)
     return w;
 }
 
-/* A learner knows what it was made with, which may be anything: only voters, and those who were,
- * are asked who votes. */
+/* A learner may have been created with any membership. Only voters and former voters are trusted
+ * to report the membership. */
 static bool tells_membership(const struct proposer *p, uint32_t i)
 {
     const struct proposer_replica *r = &p->replica[i];
@@ -33,8 +33,8 @@ static bool tells_membership(const struct proposer *p, uint32_t i)
            (r->retired || membership_has_voter(&r->memberships[0], &p->params.identity[i]));
 }
 
-/* Memberships in the answers. Only a committed one replaces the old one; one that the chosen log
- * holds above W asks for both (P2). */
+/* Adopts the newest committed membership in the promises. Only a committed membership replaces
+ * the old membership. A membership above W in the selected log requires a quorum of both (P2). */
 static void adopt_committed(struct proposer *p)
 {
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
@@ -45,9 +45,10 @@ static void adopt_committed(struct proposer *p)
     }
 }
 
-/* Two answers that name different voters for one slot: a disk was put in by creating the group anew
- * on it instead of by a membership change. Neither can be believed; a quorum of the wrong one would
- * not intersect those that chose. */
+/* Detects two replies that name different voters for the same slot. This happens when a disk was
+ * added by creating the group on it instead of by a membership change. Neither reply can be
+ * trusted, because a quorum of the wrong voters would not intersect the quorums that chose
+ * entries. */
 static bool memberships_conflict(const struct proposer *p)
 {
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
@@ -60,7 +61,8 @@ static bool memberships_conflict(const struct proposer *p)
     return false;
 }
 
-/* Of two that the log holds the first is committed: the second was proposed only then (P9). */
+/* If the log contains two memberships, the first is committed, because the second could only be
+ * proposed after that (P9). */
 static void note_membership(struct proposer *p, const struct membership *m, uint64_t w)
 {
     if (m->slot <= p->committed.slot || (p->has_uncommitted && m->slot == p->uncommitted.slot))
@@ -91,7 +93,7 @@ static void adopt_uncommitted(struct proposer *p, const struct paxos_log *best, 
         if (paxos_log_at(&r->log, at.slot, &at.e) && paxos_log_holds(best, &at))
             note_membership(p, &r->memberships[1], w);
     }
-    /* One whose value was lost at those who answered may have come with a value. */
+    /* A membership entry that was LOST in the promises may have been fetched since. */
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++) {
         const struct proposer_slot *s = proposer_slot_of(p, slot);
         if (!s->entry || s->entry->kind != ENTRY_MEMBER)
@@ -126,8 +128,8 @@ static const struct paxos_log *best_log(struct proposer *p, uint32_t mask)
     return best;
 }
 
-/* P7: a foreign session start after the own last one that served. Every session's entries begin
- * with its start, so a run of another proposer tells. */
+/* P7: returns true if a foreign session start follows the last session in which this process
+ * served. Every session begins with its start entry, so a run of another proposer proves it. */
 static bool has_foreign_session(const struct proposer *p, const struct paxos_log *l)
 {
     if (p->last_session_slot == 0)
@@ -141,7 +143,7 @@ static bool has_foreign_session(const struct proposer *p, const struct paxos_log
     return false;
 }
 
-/* The highest slot through which a quorum's logs equal `best`, values included. */
+/* Returns the highest slot through which a quorum's logs equal `best`, including the values. */
 static uint64_t quorum_match(const struct proposer *p, const struct paxos_log *best, uint32_t mask)
 {
     uint64_t match[PROPOSER_REPLICAS_MAX] = {0};
@@ -155,9 +157,9 @@ static uint64_t quorum_match(const struct proposer *p, const struct paxos_log *b
     return proposer_quorum_value(p, match);
 }
 
-/* What lies at or below W is for catch-up to bring. But where no quorum holds all of it, and nobody
- * who could donate knows that it is committed (this process knows, or an incomplete replica), it
- * passes through here like what is above W. */
+/* Catch-up normally supplies the entries at or below W. That fails if no quorum has them all and
+ * no possible source knows that they are committed, because only this process or an incomplete
+ * replica knows. Those entries then pass through the ring like the entries above W. */
 static uint64_t below_w(const struct proposer *p, const struct paxos_log *best, uint64_t w,
                         uint32_t mask)
 {
@@ -171,9 +173,10 @@ static uint64_t below_w(const struct proposer *p, const struct paxos_log *best, 
     return sources;
 }
 
-/* Where the ring starts: at W; where the tail above it does not fit, higher, as far as a quorum
- * needs nothing (the others catch up from them once the session start is chosen). False: it cannot
- * be held. */
+/* Chooses where the ring starts, normally at W. If the tail above W does not fit, the ring
+ * starts higher, at the slot through which a quorum has all entries. The other replicas catch up
+ * from that quorum once the session start is chosen. Returns false if the tail still does not
+ * fit. */
 static bool choose_floor(const struct proposer *p, const struct paxos_log *best, uint64_t w,
                          uint32_t mask, uint64_t *ret)
 {
@@ -206,7 +209,7 @@ static void count_missing(struct proposer *p)
     p->fetch_scan = p->floor + 1;
 }
 
-/* The ring takes the shape of the chosen log; values that are here already stay. */
+/* Makes the ring describe the selected log. Matching values that are already present stay. */
 static void rebase(struct step *x, const struct paxos_log *best, uint64_t floor)
 {
     struct proposer *p = x->p;
@@ -255,19 +258,20 @@ static void select_log(struct step *x)
     p->has_uncommitted = false;
     if (!p->has_membership) {
         proposer_set_state(x, PROPOSER_PREPARING);
-        return; /* learners alone have answered */
+        return; /* only learners have answered */
     }
     if (memberships_conflict(p)) {
         MARK("proposer: two disks name different voters");
         if (p->last_session_slot == 0)
-            p->has_membership = false; /* it may be the wrong one that was heard first */
+            /* the first membership that was reported may be the wrong one */
+            p->has_membership = false;
         proposer_abandon(x, x->now_ns + proposer_backoff(x));
         return;
     }
     uint32_t mask = voting_mask(p);
     if (!proposer_is_quorum(p, mask)) {
-        /* It may have been one before somebody said that it needs a resync: what was chosen from
-         * then must not go on without the voters that were proposed in it. */
+        /* There may have been a quorum before a replica reported that it needs a resync. The log
+         * that was selected then must not proceed without the voters that it proposed. */
         proposer_set_state(x, PROPOSER_PREPARING);
         return;
     }
@@ -276,8 +280,8 @@ static void select_log(struct step *x)
     uint64_t floor;
     if (!paxos_log_holds(best, &w)) {
         MARK("proposer: somebody committed what no log holds");
-        /* Somebody has committed what no log here holds: this ballot is not the highest any more,
-         * whoever told us. */
+        /* A committed entry is missing from the selected log. This ballot is therefore no longer
+         * the highest, whichever replica reported the commit. */
         proposer_abandon(x, x->now_ns + proposer_backoff(x));
         return;
     }
@@ -341,7 +345,7 @@ void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m)
 
 /* ---- values (P3) and the start ---- */
 
-/* The voters' answers about (slot, e): who holds it, LOST or not. */
+/* Returns the mask of the replicas whose promise lists (slot, e), even if its value is LOST. */
 static uint32_t holders(const struct proposer *p, uint64_t slot, const struct ballot *e)
 {
     struct log_pos at = {.slot = slot, .e = *e};
@@ -369,7 +373,7 @@ static uint32_t pick_holder(const struct proposer *p, uint64_t slot, uint32_t ma
     return PROPOSER_NOBODY;
 }
 
-/* P3: it was never chosen, and so nothing above it was. */
+/* P3: the entry at `slot` was never chosen, so no entry above it was chosen either. */
 static void cut_log(struct step *x, uint64_t slot)
 {
     struct proposer *p = x->p;
@@ -390,11 +394,8 @@ static void start(struct step *x)
     struct proposer *p = x->p;
     struct entry *e = p->session_entry;
     if (!paxos_log_append(&p->log, p->next, &p->ballot)) {
-        proposer_abandon(
-            x,
-            x->now_ns +
-                proposer_backoff(
-                    x)); /* as many sessions as a log can list, and none of them known as chosen */
+        /* The log's run table is full of sessions, and none of them is known to be chosen. */
+        proposer_abandon(x, x->now_ns + proposer_backoff(x));
         return;
     }
     e->group = p->params.group;
@@ -405,8 +406,8 @@ static void start(struct step *x)
     s->e = p->ballot;
     p->session_entry = NULL;
     p->session_slot = p->next++;
-    /* Else each attempt that gets no further would leave one more at those who can take it, until
-     * no log can list them. */
+    /* Delay the session start until a quorum has the tail. Otherwise each failed attempt would
+     * add a run to some logs, until no log could list them all. */
     p->start_waits = p->session_slot - 1 > p->chosen;
     p->bytes_total = p->slabs_total = p->floor_bytes = p->floor_slabs = 0;
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++)
@@ -431,8 +432,9 @@ void proposer_recover(struct step *x)
         uint32_t mask = holders(p, slot, &s->e);
         uint32_t i = pick_holder(p, slot, mask, s->tried);
         if (i == PROPOSER_NOBODY) {
-            /* P3: no holder of (s, e) can give it. If holders + LOST + unheard voters are no
-             * majority it was never chosen; else wait for more answers. */
+            /* P3: no replica with (slot, e) can supply the value. The entry was never chosen if
+             * the voters that have it, have it as LOST or have not answered are no majority.
+             * Otherwise wait for more replies. */
             if (slot > p->recovered_commit.slot && !proposer_may_be_chosen(p, mask, heard)) {
                 cut_log(x, slot);
                 break;
@@ -485,7 +487,8 @@ void proposer_on_value(struct step *x, uint32_t i, const struct msg *m)
         return;
     }
     MARK_IF(s->asked != PROPOSER_NOBODY, "proposer: late value taken");
-    if (s->asked != PROPOSER_NOBODY) { /* somebody else is asked as well: a late answer, as good */
+    /* Another replica was asked meanwhile, but this late reply is as good. */
+    if (s->asked != PROPOSER_NOBODY) {
         s->asked = PROPOSER_NOBODY;
         p->n_fetching--;
     }
@@ -493,9 +496,10 @@ void proposer_on_value(struct step *x, uint32_t i, const struct msg *m)
     s->entry = e;
     p->n_missing--;
     p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
+    /* P2: select again if the value is a membership that no promise could list. */
     if (e->kind == ENTRY_MEMBER && e->slot > p->committed.slot &&
         (!p->has_uncommitted || p->uncommitted.slot != e->slot))
-        select_log(x); /* P2: a membership that nobody could list */
+        select_log(x);
     else
         proposer_recover(x);
 }

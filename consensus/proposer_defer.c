@@ -1,17 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Entries for replicas that do not count go out together, a moment later.
+/* Batches the entries for replicas that do not count towards a quorum.
  *
- * A learner, or one that needs a resync, is sent every entry, and no write ever waits for it. So it
- * gets those of some milliseconds at once: one wake-up, one write of its log and one
- * acknowledgement for many entries, while its disk, its donors and the links have a copy to bring
- * in besides, and clients are to notice as little of that as can be.
+ * A learner or a replica that needs a resync receives every entry, but no write waits for it. It
+ * therefore gets the entries of a few milliseconds together, at the cost of one wake-up, one log
+ * write and one acknowledgement. Its disk, its sources and the links also carry the resync,
+ * which should affect clients as little as possible.
  *
- * What always holds: whoever counts is sent an entry the moment it has its slot; nothing waits
- * longer than DEFER_NS. */
+ * Invariants:
+ * - A replica that counts is sent an entry as soon as the entry has a slot.
+ * - No entry is deferred for longer than DEFER_NS. */
 #include "consensus/proposer_internal.h"
 
 #define DEFER_NS (2 * NS_PER_MS)
-#define DEFER_BYTES (UINT64_C(256) << 10) /* more than that is worth a message of its own */
+#define DEFER_BYTES (UINT64_C(256) << 10) /* a larger batch is sent at once */
 
 static bool counts(const struct proposer *p, uint32_t i)
 {
@@ -37,8 +38,8 @@ void proposer_send_deferred(struct step *x)
             proposer_send_rest(x, i);
 }
 
-/* With more of it, the bounds of what is retained would take whoever waits for one that is far
- * behind. */
+/* Returns true if the batch must be sent now. With a larger batch, the retention limits would
+ * mistake a waiting replica for a replica that is far behind. */
 static bool much_waits(const struct proposer *p)
 {
     uint64_t most =
@@ -64,7 +65,7 @@ void proposer_send_newest(struct step *x)
         proposer_send_deferred(x);
 }
 
-/* Whoever waited for what is forgotten has left the stream. */
+/* A replica that waited for a forgotten entry no longer has an open stream. */
 void proposer_forget_deferred(struct proposer *p)
 {
     for (uint32_t i = 0; i < p->params.n_replicas; i++)

@@ -1,27 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the proposer's files share: proposer.c (events, beats, leases), proposer_attach.c and
- * proposer_choose.c (phase 1), proposer_stream.c and proposer_defer.c (phase 2), proposer_quorum.c.
- */
+/* Declarations that the proposer's files share: proposer.c (events, beats, leases),
+ * proposer_attach.c and proposer_choose.c (phase 1), proposer_stream.c and proposer_defer.c
+ * (phase 2), and proposer_quorum.c. In a mask of replicas, bit i stands for link i. */
 #ifndef QBD_CONSENSUS_PROPOSER_INTERNAL_H
 #define QBD_CONSENSUS_PROPOSER_INTERNAL_H
 
 #include "consensus/proposer.h"
 
-/* One step's surroundings. */
+/* The context of one step. */
 struct step {
     struct proposer *p;
     struct proposer_sink *sink;
     uint64_t now_ns, random;
 };
 
-#define PROPOSER_FETCH_MAX 32u /* values asked for at a time */
-#define PROPOSER_REOPEN_NS \
-    (1000 *                \
-     NS_PER_MS) /* a replica that is behind without visible progress is asked again this often */
-#define PROPOSER_REFUSED_NS                                                                       \
-    (50 * NS_PER_MS) /* one that refuses what comes first on its stream is left alone for so long \
-                      */
-#define PROPOSER_ENTRY_BYTES 512u /* what an entry costs beyond its payload */
+#define PROPOSER_FETCH_MAX 32u /* the most values that are requested at a time */
+/* The retry interval for a replica that is behind and shows no progress. */
+#define PROPOSER_REOPEN_NS (1000 * NS_PER_MS)
+/* The delay before reopening a stream whose first entry the replica refused. */
+#define PROPOSER_REFUSED_NS (50 * NS_PER_MS)
+#define PROPOSER_ENTRY_BYTES 512u /* the accounted size of an entry beyond its payload */
 
 static inline struct proposer_slot *proposer_slot_of(const struct proposer *p, uint64_t slot)
 {
@@ -34,46 +32,45 @@ static inline bool proposer_linked(const struct proposer *p, uint32_t i)
 }
 
 /* ---- proposer.c ---- */
-/* What every answer of a replica says of itself. Once it says that it needs a resync, nothing that
- * it acknowledged before counts any more; that it says the contrary makes it count only in an
- * Accepted, by what that acknowledges. */
+/* Records the needs_resync flag of a reply. When a replica reports that it needs a resync, its
+ * earlier acknowledgements stop counting. It counts again only with an ACCEPTED that clears the
+ * flag, for the slots which that reply acknowledges. */
 void proposer_note_incomplete(struct proposer_replica *r, uint32_t needs_resync);
 void proposer_set_state(struct step *x, enum proposer_state state);
 void proposer_emit_entry(struct step *x, enum proposer_effect_type type, uint64_t slot,
                          struct entry *entry);
-/* A message to replica i, to be filled in and given to proposer_send. */
+/* Returns a message for replica i. Fill it in and pass it to proposer_send(). */
 struct proposer_effect proposer_message(const struct proposer *p, uint32_t i, enum msg_type type);
 static inline void proposer_send(struct step *x, const struct proposer_effect *e)
 {
     x->sink->fn(x->sink, e);
 }
-/* Drops the link: nothing from it counts until LINK_UP. */
+/* Drops the link. Its messages are ignored until LINK_UP. */
 void proposer_disconnect(struct step *x, uint32_t i, const char *why);
 void proposer_beat(struct step *x);
-void proposer_want_links(
-    struct step *x, const struct membership *m); /* to those of its voters to whom there is none */
-/* A lease granted in answer to what was sent at t_ns (P8). */
+/* Emits WANT_LINK for each voter of `m` that has no link. */
+void proposer_want_links(struct step *x, const struct membership *m);
+/* Records a lease that was granted for a request sent at t_ns (P8). */
 void proposer_count_lease(struct step *x, struct proposer_replica *r, uint64_t t_ns,
                           uint64_t lease_ns);
 
 /* ---- proposer_quorum.c ---- */
 void proposer_set_membership(struct proposer *p, bool uncommitted, const struct membership *m);
-/* The link has another identity than before, or none: who votes through which link is found anew.
- */
+/* Recomputes voter_link after a link's identity was changed or removed. */
 void proposer_links_changed(struct proposer *p);
 bool proposer_is_voter(const struct proposer *p, uint32_t i);
-/* Somebody whom it is of use to send entries: not one that was voted out and is not wanted as a
- * learner. */
+/* Returns true if replica i should receive entries. A retired replica should not, unless it is
+ * wanted as a learner. */
 bool proposer_wants_stream(const struct proposer *p, uint32_t i);
-/* A majority of the configured replicas. */
+/* Returns true if `mask` contains a majority of the configured replicas. */
 bool proposer_is_configured_majority(const struct proposer *p, uint32_t mask);
-/* A majority of the membership, of both while one is uncommitted; of the configured replicas while
- * none is known. */
+/* Returns true if `mask` contains a majority of the membership, or of both memberships while one
+ * is uncommitted. While no membership is known, the configured replicas are used. */
 bool proposer_is_quorum(const struct proposer *p, uint32_t mask);
-/* The highest v such that a quorum has value[i] >= v. */
+/* Returns the highest v such that a quorum has value[i] >= v. */
 uint64_t proposer_quorum_value(const struct proposer *p, const uint64_t *value);
-/* P3: whether a majority of some known membership may hold what the replicas of `mask`, and those
- * that were not heard, hold. */
+/* P3: returns true if the replicas in `holds`, together with the voters that are not in `heard`,
+ * are a majority of a known membership. */
 bool proposer_may_be_chosen(const struct proposer *p, uint32_t holds, uint32_t heard);
 
 /* ---- proposer_attach.c ---- */
@@ -84,29 +81,32 @@ void proposer_judge_query(struct step *x, bool late);
 void proposer_note_holder(struct step *x, const struct msg *m);
 void proposer_prepare_replica(struct step *x, uint32_t i);
 void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m);
-/* Gives the ballot up (leases released) and tries again at retry_at_ns. Own pending writes are kept
- * (P7). */
+/* Abandons the ballot, releases its leases and retries at retry_at_ns. The proposer's own
+ * pending writes are kept (P7). */
 void proposer_abandon(struct step *x, uint64_t retry_at_ns);
 uint64_t proposer_backoff(struct step *x);
-/* P7, when the own session start is chosen: what becomes of the writes from before. */
+/* P7: settles the pending writes of an earlier ballot, once the new session start is chosen. */
 void proposer_settle_own(struct step *x);
 void proposer_release(struct step *x);
 void proposer_drop_all(struct step *x);
-/* Lets go of the slot's value, unless it is an own write as well. */
+/* Drops the slot's value. The reference stays if the value is also the slot's `own` entry. */
 void proposer_forget_entry(struct step *x, uint64_t slot);
 
 /* ---- proposer_choose.c ---- */
 void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m);
 void proposer_on_value(struct step *x, uint32_t i, const struct msg *m);
-/* Asks for values, cuts by P3, starts when nothing is missing. */
+/* Requests missing values, truncates the log by P3, and starts the session when no value is
+ * missing. */
 void proposer_recover(struct step *x);
-/* What i was asked for is to be asked for elsewhere; when its link is back, of i again. */
+/* Requests the values that replica i was asked for from other replicas. With link_up, replica i
+ * may be asked again. */
 void proposer_forget_asked(struct step *x, uint32_t i, bool link_up);
 
 /* ---- proposer_stream.c ---- */
 void proposer_start_streams(struct step *x);
 void proposer_open(struct step *x, uint32_t i);
-/* After a refusal: at once, unless the last Open at the same place has led to nothing. */
+/* Reopens a refused stream. It does so at once, unless the last OPEN was at the same slot and
+ * brought no progress. */
 void proposer_reopen(struct step *x, uint32_t i);
 void proposer_retry_streams(struct step *x);
 void proposer_on_opened(struct step *x, uint32_t i, const struct msg *m);
@@ -114,27 +114,27 @@ void proposer_on_mismatch(struct step *x, uint32_t i, const struct msg *m);
 void proposer_on_accepted(struct step *x, uint32_t i, const struct msg *m);
 void proposer_on_progress(struct step *x, uint32_t i);
 void proposer_send_accept(struct step *x, uint32_t i, uint64_t slot);
-/* What the entries from this slot on, which is in the ring, amount to. */
+/* Returns the accounted bytes of the entries from `slot` on. The slot must be in the ring. */
 uint64_t proposer_bytes_from(const struct proposer *p, uint64_t slot);
 /* Adds the slot's entry to the running totals. */
 void proposer_account(struct proposer *p, uint64_t slot);
-/* Takes a copy of what a Promise or Mismatch says the log is; false when it cannot be one. */
+/* Copies the log description of a PROMISE or MISMATCH. Returns false if it is not a valid log. */
 bool proposer_copy_log(struct proposer_replica *r, const struct log_pos *base, uint32_t n_runs,
                        const struct run *runs, uint32_t n_lost, const uint64_t *lost,
                        const struct log_pos *commit);
 
 /* ---- proposer_defer.c ---- */
-/* An entry has got its slot, the last one: it goes to whom it is urgent for. */
+/* Sends the newest entry to the replicas that count, and defers it for the others. */
 void proposer_send_newest(struct step *x);
-/* What a stream has not been sent, of what may be. */
+/* Sends replica i all entries below proposer_send_end() that it has not been sent. */
 void proposer_send_rest(struct step *x, uint32_t i);
 static inline uint64_t proposer_send_end(const struct proposer *p)
 {
     return p->start_waits ? p->session_slot : p->next;
 }
-/* The ring begins above floor now. */
+/* Adjusts the oldest deferred slot after `floor` has risen. */
 void proposer_forget_deferred(struct proposer *p);
-/* Nothing waits any longer. */
+/* Sends all deferred entries now. */
 void proposer_send_deferred(struct step *x);
 
 #endif

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Quorums (protocol.md "Quorum Q"): a majority of the committed membership; while the own log holds
- * an uncommitted one, of both. Learners never count. */
+/* Quorums ("Quorum Q" in docs/internals/protocol.md#state). A quorum is a majority of the
+ * committed membership. While the proposer's log contains an uncommitted membership, a quorum
+ * needs a majority of both. Learners never count. */
 #include "consensus/proposer_internal.h"
 
 static void find_voters(struct proposer *p, unsigned which)

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Phase 2: streams, choosing, forgetting, submitting (P4, P5, P9, P10).
+/* Phase 2: streams, and choosing, forgetting and submitting entries (P4, P5, P9, P10).
  *
- * What always holds:
- *  - a stream that is OPEN has been sent everything up to its own next - 1: entries go out the
- * moment they get their slot, or a moment later (proposer_defer.c).
- *  - `acked` only grows under a ballot and only by its own Accepted, but for a replica that says
- * that it needs a resync: that begins anew. n is chosen when a quorum acked >= n >= session start.
- *  - a slot leaves the ring only when it is chosen. */
+ * Invariants:
+ * - An OPEN stream has been sent all entries below its `next`. An entry is sent when it gets its
+ *   slot, or shortly afterwards (proposer_defer.c).
+ * - Under one ballot, a replica's `acked` only grows, and only by that replica's ACCEPTED. The
+ *   exception is a replica that reports that it needs a resync: its `acked` returns to 0.
+ * - Slot n is chosen when a quorum has acked >= n, and n >= the session start.
+ * - A slot leaves the ring only when it is chosen. */
 #include "consensus/proposer_internal.h"
 
 #include <errno.h>
@@ -18,7 +19,8 @@ static uint64_t entry_bytes(const struct entry *e)
     return PROPOSER_ENTRY_BYTES + entry_payload_bytes(e);
 }
 
-/* The slabs that a write touches: each may need a new one (P10 counts the worst case). */
+/* Returns the number of slabs that a write touches. Each may need a new slab, and P10 counts the
+ * worst case. */
 static uint64_t entry_slabs(const struct entry *e)
 {
     if (e->kind != ENTRY_WRITE || e->nblocks == 0)
@@ -88,7 +90,8 @@ static uint64_t likely_place(const struct proposer *p, uint32_t i)
     return slot < p->next ? slot : p->next - 1;
 }
 
-/* Without its log at hand: where it was last heard to be. A Mismatch brings its log. */
+/* Opens the stream at the replica's last reported position, without knowing its log. A MISMATCH
+ * reply describes the log. */
 void proposer_open(struct step *x, uint32_t i)
 {
     open_at(x, i, likely_place(x->p, i));
@@ -115,8 +118,8 @@ static void set_behind(struct step *x, uint32_t i)
     r->reopen_at_ns = x->now_ns + PROPOSER_REOPEN_NS;
 }
 
-/* P4, with its log at hand: m = the highest slot of equal e, below anything LOST. `again`: the last
- * Open failed, so the same one would fail as well. */
+/* P4: opens the stream when the replica's log is known. m is the highest slot with equal e below
+ * any LOST slot. `again` means that the last OPEN failed, so the same OPEN would fail too. */
 static void place(struct step *x, uint32_t i, bool again)
 {
     struct proposer *p = x->p;
@@ -164,7 +167,7 @@ void proposer_retry_streams(struct step *x)
     }
 }
 
-/* A replica that is behind has moved: maybe far enough. */
+/* Reopens the stream of a replica that was behind, if its progress has reached the ring. */
 void proposer_on_progress(struct step *x, uint32_t i)
 {
     struct proposer_replica *r = &x->p->replica[i];
@@ -187,8 +190,9 @@ void proposer_on_opened(struct step *x, uint32_t i, const struct msg *m)
     r->has_log = false;
     if (r->opened.slot < p->floor) {
         MARK("proposer: opened at what was forgotten meanwhile");
-        /* What it needs was forgotten meanwhile. It believes in a stream that nothing will come on:
-         * a Mismatch ends that, and it turns to its peers. */
+        /* The entries that the replica needs were forgotten meanwhile, so it waits on a stream
+         * that will deliver nothing. A new OPEN causes a MISMATCH, which ends the stream. The
+         * replica then catches up from its peers. */
         proposer_open(x, i);
         return;
     }
@@ -262,9 +266,9 @@ static bool is_tight(const struct proposer *p, uint64_t bytes, uint64_t slots)
     return bytes > p->params.retain_bytes || slots > p->params.ring_slots / 2;
 }
 
-/* Chosen entries go when nobody needs them any more. Those that a replica may still need are kept
- * within bounds; one whose unacknowledged part is beyond them is cut off (its connection's queue
- * holds the same bytes) and catches up from its peers. */
+/* Drops the chosen entries that no replica needs. Entries that a replica may still need are kept
+ * within limits. A replica whose unacknowledged entries exceed the limits is disconnected,
+ * because its connection's queue references the same bytes. It then catches up from its peers. */
 static void forget(struct step *x)
 {
     struct proposer *p = x->p;
@@ -274,8 +278,8 @@ static void forget(struct step *x)
         const struct proposer_replica *r = &p->replica[i];
         if (r->stream != STREAM_OPEN)
             all_open &= !proposer_wants_stream(p, i);
-        else if (r->received <
-                 acked) /* wanted or not: entries may be waiting for it (proposer_defer.c) */
+        else if (r->received < acked)
+            /* Even an unwanted stream may have deferred entries (proposer_defer.c). */
             acked = r->received;
     }
     if (all_open)
@@ -312,9 +316,8 @@ static void advance(struct step *x)
 {
     struct proposer *p = x->p;
     uint64_t n = quorum_acked(p);
-    /* P5: n is chosen iff n >= the own session start and a quorum acknowledged >= n under this
-     * ballot; then everything
-     * <= n is. */
+    /* P5: n is chosen if and only if n >= the session start and a quorum has acknowledged n or
+     * more under this ballot. All lower slots are then chosen too. */
     if (n < p->session_slot || n <= p->chosen)
         return;
     p->chosen = n;
@@ -322,7 +325,8 @@ static void advance(struct step *x)
         struct membership m = p->uncommitted;
         p->has_uncommitted = false;
         proposer_set_membership(p, false, &m);
-        n = quorum_acked(p); /* from here on the new voters alone: they may have more already */
+        /* From now on only the new voters count. They may have acknowledged more already. */
+        n = quorum_acked(p);
         MARK_IF(n > p->chosen, "proposer: chosen by the new voters alone");
         p->chosen = n > p->chosen ? n : p->chosen;
     }
@@ -340,7 +344,7 @@ static void advance(struct step *x)
     if (starting) {
         struct proposer_effect s = {.type = PROPOSER_STATE};
         x->sink->fn(x->sink, &s);
-        proposer_beat(x); /* at once: what is chosen is worth knowing by more than this process */
+        proposer_beat(x); /* announce the commit at once, so that the replicas know it too */
     }
 }
 
@@ -401,24 +405,24 @@ static int check_credits(const struct proposer *p, uint64_t now_ns, uint64_t nee
         if (r->needs_resync)
             continue;
         if (r->stream != STREAM_OPEN || !r->has_credits) {
-            /* What it said before says nothing of now; but if it was there a moment ago, it may
-             * soon be back. */
+            /* Its earlier credits are out of date. But a replica that was reachable a moment ago
+             * may soon be back. */
             hope |= (uint32_t)(r->lease_until_ns > now_ns) << i;
             continue;
         }
-        /* What it has not acknowledged may not be counted in its credit yet. */
+        /* Its credit may not reflect the entries that it has not acknowledged yet. */
         uint64_t unacked = p->slabs_total - slabs_through(p, r->acked);
         bool fits = need == 0 || r->credits.slabs >= unacked + need;
         MARK_IF(!fits && r->credits.slabs >= need && !r->credits.growing,
                 "proposer: space depends on outstanding acknowledgements");
-        hope |= (uint32_t)(r->credits.slabs >= need || r->credits.growing)
-                << i; /* as soon as it has acknowledged everything */
+        /* The replica may have room once it has acknowledged all entries. */
+        hope |= (uint32_t)(r->credits.slabs >= need || r->credits.growing) << i;
         room |= (uint32_t)(fits && r->credits.slot_limit >= p->next) << i;
     }
     if (proposer_is_quorum(p, room))
         return 0;
-    /* Log room comes back with the next checkpoint, and the lost replicas of a quorum do too; space
-     * does not come back by waiting when nothing is under way. */
+    /* Log room returns with the next checkpoint, and the missing replicas of a quorum may return
+     * too. Waiting frees no space when nothing is in flight. */
     if (proposer_is_quorum(p, hope) || !proposer_is_quorum(p, open_streams(p)) ||
         p->chosen != p->next - 1)
         return -EAGAIN;
@@ -426,7 +430,7 @@ static int check_credits(const struct proposer *p, uint64_t now_ns, uint64_t nee
     return -ENOSPC;
 }
 
-/* Whoever is to vote now and did not before: complete, in the stream, and holding everything. */
+/* A joining voter must be complete, have an open stream and have all entries. */
 static int check_new_voter(const struct proposer *p, const struct uuid *identity, const char **why)
 {
     const struct proposer_replica *r = NULL;
@@ -445,8 +449,9 @@ static int check_new_voter(const struct proposer *p, const struct uuid *identity
     return r->acked == p->next - 1 ? 0 : -EAGAIN;
 }
 
-/* P9: the pipeline drained, at most one uncommitted, and a majority of the new voters durably holds
- * everything; of those that come in, each, for the others may be the ones that go. */
+/* P9: the pipeline must be drained, no other membership may be uncommitted, and a majority of
+ * the new voters must durably have all entries. Every joining voter must have them too, because
+ * the other voters may be the ones that leave. */
 int proposer_may_change(const struct proposer *p, const struct membership *m, const char **why)
 {
     *why = "the volume is not being served";
@@ -461,7 +466,7 @@ int proposer_may_change(const struct proposer *p, const struct membership *m, co
     for (uint32_t v = 0; v < m->n_voters; v++)
         for (uint32_t k = 0; k <= v; k++)
             if (k == v ? uuid_is_zero(&m->voter[v]) : uuid_equal(&m->voter[v], &m->voter[k]))
-                return -EINVAL; /* one voice each */
+                return -EINVAL; /* each voter has one vote */
     int soon = 0;
     const char *soon_why = "";
     for (uint32_t v = 0; v < m->n_voters; v++) {
@@ -513,8 +518,9 @@ static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry 
         MARK("proposer: ring full");
         return -EAGAIN;
     }
-    /* What is not chosen can't leave the replicas' WALs: it must stay well below the smallest ring,
-     * or a full WAL would hold back the very messages that announce its commit. */
+    /* Entries that are not chosen cannot leave the replicas' WALs, so their size must stay well
+     * below the smallest WAL. Otherwise a full WAL would block the messages that announce their
+     * commit. */
     if (p->chosen < p->next - 1 &&
         p->bytes_total - bytes_through(p, p->chosen) + entry_bytes(e) > p->params.inflight_bytes) {
         MARK("proposer: too many bytes in flight");
@@ -547,7 +553,8 @@ int proposer_submit(struct proposer *p, uint64_t now_ns, struct entry *entry,
     proposer_account(p, slot);
     if (entry->kind == ENTRY_MEMBER) {
         entry->u[0].membership.slot = slot;
-        proposer_set_membership(p, true, &entry->u[0].membership); /* joint quorum from now on */
+        /* a quorum now needs both memberships */
+        proposer_set_membership(p, true, &entry->u[0].membership);
     }
     proposer_send_newest(&x);
     if (is_tight(p, p->retained_bytes, p->next - p->floor))

@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* TLS credentials: see tls.h. What always holds: the two contexts of a struct tls come from one
- * reading of its files; a session keeps the context that it was made of, and with it the keys. */
+/* TLS credentials. See base/tls/tls.h.
+ *
+ * Invariants:
+ * - Both contexts of a struct tls come from the same reading of its files.
+ * - An OpenSSL session keeps the context that it was created from, and so keeps that context's
+ *   keys. */
 #include "base/tls/tls.h"
 
 #include <errno.h>
@@ -15,10 +19,11 @@
 
 #define PATH_BYTES 512
 #define PSK_KEY_MAX 64
-#define PSK_FILE_MAX 65536 /* keys */
+#define PSK_FILE_MAX 65536 /* limits the number of keys */
 
-/* AES-128 first: it is the fastest where the processor has it, and no weaker link than the rest.
- * For TLS 1.2 keys come before certificates: a client that offers to use one has one. */
+/* AES-128 comes first: it is the fastest with hardware support, and no weaker than the rest of
+ * the protocol. For TLS 1.2, pre-shared keys come before certificates, because a client that
+ * offers such a cipher has a key. */
 #define SUITES "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256"
 #define CIPHERS                                                                                \
     "DHE-PSK-AES128-GCM-SHA256:DHE-PSK-AES256-GCM-SHA384:ECDHE-PSK-CHACHA20-POLY1305:DHE-PSK-" \
@@ -37,17 +42,18 @@ struct psk_list {
 };
 
 struct contexts {
-    SSL_CTX *server, *client; /* client: of a cluster's alone */
+    SSL_CTX *server, *client; /* only cluster credentials have a client context */
 };
 
 struct tls {
-    pthread_mutex_t lock; /* over `now` */
+    pthread_mutex_t lock; /* protects `now` */
     struct contexts now;
-    char certificates[PATH_BYTES], psk_file[PATH_BYTES]; /* "": none */
+    char certificates[PATH_BYTES], psk_file[PATH_BYTES]; /* empty if not configured */
     bool cluster, any_client, connects_alone;
 };
 
-/* Where a context keeps its keys, and a session the name of the key that was asked for. */
+/* The ex_data indexes of a context's pre-shared keys and of the key name that a session's client
+ * requested. */
 static int keys_index, name_index;
 static pthread_once_t once = PTHREAD_ONCE_INIT;
 
@@ -65,8 +71,8 @@ static void free_name(void *parent, void *ptr, CRYPTO_EX_DATA *ad, int index, lo
 
 static void begin_once(void)
 {
-    /* At the process's end other threads may still be using OpenSSL, or ending themselves: it must
-     * not be taken apart. */
+    /* Do not let OpenSSL clean up at exit. Other threads may still be using it or be
+     * terminating. */
     OPENSSL_init_crypto(OPENSSL_INIT_NO_ATEXIT, NULL);
     keys_index = SSL_CTX_get_ex_new_index(0, NULL, NULL, NULL, free_keys);
     name_index = SSL_get_ex_new_index(0, NULL, NULL, NULL, free_name);
@@ -128,7 +134,7 @@ static int read_keys(const char *path, struct psk_list **ret, char why[TLS_WHY_M
     while (!err && fgets(line, sizeof line, f)) {
         number++;
         while (line[0] == '#' && !strchr(line, '\n') && fgets(line + 1, sizeof line - 1, f))
-            ; /* a comment may be longer than a key */
+            ; /* a comment line may be longer than the buffer */
         if (line[0] == '#' || line[strspn(line, "\r\n")] == 0)
             continue;
         if (!parse_psk(line, &p) || number >= PSK_FILE_MAX)
@@ -159,7 +165,8 @@ static int read_keys(const char *path, struct psk_list **ret, char why[TLS_WHY_M
     return err;
 }
 
-/* Also called for TLS 1.3. That a key was asked for proves nothing: see tls_session_identity(). */
+/* OpenSSL also calls this for TLS 1.3. A request for a key proves nothing; see
+ * tls_session_identity(). */
 static unsigned find_key(SSL *ssl, const char *name, unsigned char *to, unsigned cap)
 {
     const struct psk_list *l = SSL_CTX_get_ex_data(SSL_get_SSL_CTX(ssl), keys_index);
@@ -195,7 +202,7 @@ static void file_path(const struct tls *t, const char *end, const char *suffix,
     snprintf(path, PATH_BYTES + 32, "%s/%s%s", t->certificates, end, suffix);
 }
 
-/* What we show. */
+/* Loads this process's certificate and private key. */
 static int take_own(const struct tls *t, SSL_CTX *ctx, const char *end, char why[TLS_WHY_MAX])
 {
     char cert[PATH_BYTES + 32], key[PATH_BYTES + 32];
@@ -208,7 +215,7 @@ static int take_own(const struct tls *t, SSL_CTX *ctx, const char *end, char why
     return 0;
 }
 
-/* Whom we believe. */
+/* Loads the trusted CA and, if present, its revocation list. */
 static int take_authority(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MAX])
 {
     char ca[PATH_BYTES + 32], crl[PATH_BYTES + 32];
@@ -216,9 +223,8 @@ static int take_authority(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MA
     file_path(t, "ca", "-crl.pem", crl);
     if (SSL_CTX_load_verify_file(ctx, ca) != 1)
         return file_problem(ca, why);
-    SSL_CTX_set_client_CA_list(
-        ctx, SSL_load_client_CA_file(
-                 ca)); /* so that a client with several certificates shows the right one */
+    /* Name the CA, so that a client with several certificates presents the right one. */
+    SSL_CTX_set_client_CA_list(ctx, SSL_load_client_CA_file(ca));
     if (access(crl, F_OK) < 0)
         return 0;
     X509_STORE *store = SSL_CTX_get_cert_store(ctx);
@@ -231,8 +237,8 @@ static int take_authority(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MA
 
 /* ---- contexts ---- */
 
-/* OpenSSL tells secrets as lines of a file for network analysers: which, of whom, and the secret.
- */
+/* OpenSSL reports secrets as key log lines for network analyzers. A line has a label, the
+ * client's random value and the secret. */
 static void take_secret(const char *line, const char *which, struct tls_secret *ret)
 {
     if (strncmp(line, which, strlen(which)) == 0)
@@ -284,7 +290,8 @@ static int fill_server(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MAX])
     if (!err && t->psk_file[0])
         err = read_keys(t->psk_file, &keys, why);
     if (!err && keys) {
-        /* A key counts as the session of an earlier handshake, which must have been one of ours. */
+        /* OpenSSL treats a pre-shared key as a resumed session, which needs this server's
+         * session ID context. */
         SSL_CTX_set_session_id_context(ctx, (const unsigned char *)"qbd", 3);
         SSL_CTX_set_ex_data(ctx, keys_index, keys);
         SSL_CTX_set_psk_server_callback(ctx, find_key);
@@ -383,7 +390,7 @@ static int64_t days_until(const ASN1_TIME *end)
     return seconds < 0 && days == 0 ? -1 : days;
 }
 
-/* NULL: it is of another kind. */
+/* Returns the object's expiry time, or NULL if the object is of another kind. */
 static const ASN1_TIME *end_of(const X509_OBJECT *o, enum tls_part part)
 {
     X509_LOOKUP_TYPE type = X509_OBJECT_get_type(o);
@@ -404,7 +411,7 @@ static int64_t days_left(SSL_CTX *ctx, enum tls_part part)
         return days_until(own ? X509_get0_notAfter(own) : NULL);
     }
     X509_STORE *store = SSL_CTX_get_cert_store(ctx);
-    X509_STORE_lock(store); /* handshakes sort it */
+    X509_STORE_lock(store); /* concurrent handshakes sort the store */
     const STACK_OF(X509_OBJECT) *all = X509_STORE_get0_objects(store);
     for (int i = 0; i < sk_X509_OBJECT_num(all); i++) {
         int64_t days = days_until(end_of(sk_X509_OBJECT_value(all, i), part));
@@ -443,8 +450,9 @@ bool tls_session_want_secrets(SSL *ssl, struct tls_secrets *ret)
     return SSL_set_app_data(ssl, ret) == 1;
 }
 
-/* The one value of that kind; "" when there is none, more than one, or one that does not fit:
- * nobody is taken for less than he said. */
+/* Copies the subject's only value of that kind. The result is empty if there is no value,
+ * several values, or a value that does not fit. A peer must never be identified by only a part
+ * of its name. */
 static void take_part(const X509_NAME *subject, int nid, char to[NAME_MAX_BYTES])
 {
     int at = X509_NAME_get_index_by_NID(subject, nid, -1);
@@ -474,9 +482,9 @@ static void take_certificate(const X509 *x, struct tls_identity *ret)
     take_part(subject, NID_organizationalUnitName, ret->unit);
 }
 
-/* A key was used when TLS 1.3 took up its "session" (there are no others), or TLS 1.2 chose a
- * cipher that lives by it. That a client asked for a key's name is not enough: the handshake may
- * have gone on without it. */
+/* A pre-shared key was used if TLS 1.3 resumed a session (no other resumption is enabled), or if
+ * TLS 1.2 chose a PSK cipher. A client's request for a key is not enough, because the handshake
+ * may have continued without the key. */
 static bool used_key(SSL *ssl)
 {
     if (SSL_version(ssl) >= TLS1_3_VERSION)

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* TLS credentials (docs/guide/tls.md): what this process shows of itself, and whom it lets in or
- * believes.
+/* TLS credentials: the certificates and keys that this process presents, and the peers that it
+ * trusts (docs/guide/tls.md#credentials).
  *
- * A struct tls is shared by all connections and threads of a process, and is read again without
- * disturbing any of them. */
+ * All connections and threads of a process share a struct tls. Reloading it does not disturb
+ * them. */
 #ifndef QBD_BASE_TLS_TLS_H
 #define QBD_BASE_TLS_TLS_H
 
@@ -17,25 +17,30 @@
 struct tls;
 
 struct tls_options {
-    const char *certificates; /* a directory; NULL: pre-shared keys alone */
-    const char *psk_file;     /* or NULL */
-    bool cluster; /* TLS 1.3 alone, and nobody without a certificate; who connects needs one, too */
-    bool any_client;     /* also clients that show neither certificate nor key */
-    bool connects_alone; /* of a cluster: nobody connects to it, so it needs no server's certificate
-                          */
+    const char *certificates; /* a directory, or NULL to use only pre-shared keys */
+    const char *psk_file;     /* the file of pre-shared keys, or NULL */
+    /* Allow only TLS 1.3, and require a certificate from both the server and the client. */
+    bool cluster;
+    bool any_client; /* Also accept clients that have neither a certificate nor a key. */
+    /* With `cluster`: the process accepts no connections, so it needs no server certificate. */
+    bool connects_alone;
 };
 
-/* Who is at the other end, as the handshake proved it. All of it empty: somebody. */
+/* The peer's identity, as the handshake proved it. The names are all empty for an anonymous
+ * peer. */
 struct tls_identity {
-    char subject[TLS_SUBJECT_MAX]; /* of the certificate, by RFC 4514: "CN=app-1,OU=client" */
-    char name[NAME_MAX_BYTES];     /* the subject's CN and OU, when it has one of each */
+    /* The certificate's subject in RFC 4514 form, such as "CN=app-1,OU=client". */
+    char subject[TLS_SUBJECT_MAX];
+    /* The subject's CN and OU. Each is empty unless the subject has exactly one such value. */
+    char name[NAME_MAX_BYTES];
     char unit[NAME_MAX_BYTES];
-    char psk[TLS_PSK_NAME_MAX]; /* the key's name */
-    char how[128];              /* "TLSv1.3, TLS_AES_128_GCM_SHA256": for the log */
+    char psk[TLS_PSK_NAME_MAX]; /* the name of the pre-shared key */
+    /* The version and cipher for the log, such as "TLSv1.3, TLS_AES_128_GCM_SHA256". */
+    char how[128];
 };
 
-/* What each end's keys are made of behind a handshake of TLS 1.3 (RFC 8446 section 7.1,
- * application_traffic_secret_0). */
+/* The secrets from which each side derives its keys after a TLS 1.3 handshake
+ * (application_traffic_secret_0 in RFC 8446 section 7.1). */
 struct tls_secrets {
     struct tls_secret {
         uint8_t bytes[TLS_SECRET_MAX];
@@ -43,28 +48,31 @@ struct tls_secrets {
     } client, server;
 };
 
-/* Reads the files. -errno, with what is wrong with which file. */
+/* Reads the credential files. Returns 0, or -errno with the file and its problem in `why`. The
+ * caller frees *ret with tls_free(). */
 MUST_USE int tls_new(const struct tls_options *o, struct tls **ret, char why[TLS_WHY_MAX]);
-/* Reads them again, for connections that begin from now on. When that fails, all stays as it was.
- */
+/* Reads the files again, for connections that begin from now on. Fails like tls_new(), and keeps
+ * the old credentials in that case. */
 MUST_USE int tls_reload(struct tls *t, char why[TLS_WHY_MAX]);
-void tls_free(struct tls *t); /* connections that have it go on */
+void tls_free(struct tls *t); /* Accepts NULL. Connections that use the credentials keep working. */
 enum tls_part { TLS_CERTIFICATE, TLS_AUTHORITY, TLS_REVOCATIONS, TLS_PARTS };
-/* How long the first of that kind that is in use is still good; negative: it has ended; INT64_MAX:
- * there is none. */
+/* Returns the days until the first loaded item of that kind expires. The result is negative if
+ * it has expired, and INT64_MAX if there is no such item. */
 int64_t tls_days_left(struct tls *t, enum tls_part part);
 
-/* The text of who it is, for people. */
+/* Describes the identity for a message. The result points into `who` or `buf`. */
 const char *tls_identity_text(const struct tls_identity *who, char buf[TLS_SUBJECT_MAX]);
 
-/* An OpenSSL session of these credentials, for whoever moves the bytes (base/tls/stream.c, tools).
- * NULL: out of memory, or they have nothing for that end. */
+/* Returns a new OpenSSL session with these credentials. The caller (base/tls/stream.c or a tool)
+ * does its I/O and frees it. Returns NULL if memory is short or there are no credentials for
+ * that role. */
 struct ssl_st *tls_session(struct tls *t, bool server);
-/* Before the handshake, which fills them in. False: out of memory. */
+/* Makes the handshake store its secrets in *ret. Call it before the handshake. Returns false if
+ * memory is short. */
 MUST_USE bool tls_session_want_secrets(struct ssl_st *ssl, struct tls_secrets *ret);
-/* What the peer of a session has proved, when the handshake is over. */
+/* Stores the peer's proven identity in *ret. Call it after the handshake. */
 void tls_session_identity(struct ssl_st *ssl, struct tls_identity *ret);
-/* Why the last call on the session failed, as a sentence about the peer. */
+/* Writes the reason for the session's last failure to `why`, as a sentence about the peer. */
 void tls_session_why(struct ssl_st *ssl, char *why, size_t cap);
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Addresses: "unix:PATH", "HOST:PORT", "[v6]:PORT" to socket addresses and back. */
+/* Converts "unix:PATH", "HOST:PORT" and "[v6]:PORT" to socket addresses and back. */
 #include "base/uring/uring_internal.h"
 
 #include <arpa/inet.h>
@@ -26,7 +26,7 @@ static int parse_unix(const char *path, struct addresses *ret)
     return 0;
 }
 
-/* Cuts "HOST:PORT" in two. A v6 address stands in brackets, since it has colons of its own. */
+/* Splits "HOST:PORT". An IPv6 address is in brackets, because it contains colons. */
 static int split(const char *s, enum address_use use, char host[256], char port[6])
 {
     const char *colon = strrchr(s, ':');
@@ -84,8 +84,8 @@ int address_parse(const char *s, enum address_use use, struct addresses *ret)
     int r = split(s, use, host, port);
     if (r < 0)
         return r;
-    /* Numbers first: a look-up of names waits for a name server, which only an operator who writes
-     * names asks for. */
+    /* Try a numeric address first. A name lookup waits for a name server, which should happen
+     * only if the operator wrote a name. */
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
                              .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV |
                                          (use == ADDRESS_LISTEN ? AI_PASSIVE : 0)};
@@ -139,8 +139,8 @@ void address_format(const struct sockaddr *sa, char to[112])
     }
 }
 
-/* A blocking socket: the ring waits for it by polling, and reports EAGAIN at once for one that does
- * not block. */
+/* Creates a blocking socket. The ring polls such a socket, but reports EAGAIN at once for a
+ * non-blocking socket. */
 int address_socket(const struct sockaddr *sa)
 {
     int fd = socket(sa->sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);

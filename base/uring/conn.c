@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Connections: sockets as ordered byte streams (io.h "connections"): how they begin, how they end,
- * and what they are told in a turn.
+/* Opens and closes connections and delivers their events. A connection is a socket used as an
+ * ordered byte stream (see "connections" in base/io/io.h).
  *
- * base/uring/conn_internal.h says what always holds of them; base/uring/recv.c and
- * base/uring/send.c carry the bytes. */
+ * base/uring/conn_internal.h lists the invariants. base/uring/recv.c and base/uring/send.c
+ * transfer the bytes. */
 #include "base/uring/conn_internal.h"
 
 #include <netinet/tcp.h>
@@ -11,12 +11,12 @@
 
 #include "base/io/error.h"
 
-#define NEXT_ADDRESS_NS                                                                       \
-    (NS_PER_S / 2) /* a host's address that is silent for so long makes way for its next one: \
-                      owners wait 2 s for all of them */
+/* Try a host's next address after this time without a reply. Callers wait 2 s for all
+ * addresses together. */
+#define NEXT_ADDRESS_NS (NS_PER_S / 2)
 #define UNIX_BUFFER_BYTES (4 << 20) /* unix sockets don't tune their buffers themselves */
 
-/* ---- the end ---- */
+/* ---- closing ---- */
 
 void uconn_gone_if_idle(struct uconn *c)
 {
@@ -49,10 +49,9 @@ void uconn_die(struct uconn *c, int err)
     c->unsent = 0;
     uring_timer_cancel(c->conn.reactor, &c->linger);
     list_remove(&c->dirty);
-    list_remove(&c->ready); /* on_closed is not for this turn */
+    list_remove(&c->ready); /* on_closed must not run in this iteration */
     if (c->ops) {
-        /* Ends what the kernel may wait in on behalf of our operations; then takes them off its
-         * hands. */
+        /* Wake the operations that wait in the kernel, then cancel them. */
         if (c->fd >= 0)
             shutdown(c->fd, SHUT_RDWR);
         if (connecting)
@@ -104,7 +103,7 @@ static void on_linger(struct timer *t)
         uconn_die(c, c->err);
 }
 
-/* ---- beginnings ---- */
+/* ---- opening ---- */
 
 static struct uconn *conn_new(struct uring *u, int fd)
 {
@@ -122,8 +121,8 @@ static struct uconn *conn_new(struct uring *u, int fd)
     return c;
 }
 
-/* A peer whose host lost power never ends the connection: one that is silent is asked whether it is
- * there, and given up after some minutes. */
+/* A peer whose host lost power never closes the connection. Probe a silent peer, and time out
+ * after a few minutes. */
 static void keep_alive(int fd)
 {
     int one = 1, idle_s = 60, interval_s = 20, tries = 9;
@@ -142,7 +141,8 @@ static void tune(struct uconn *c, int family)
         keep_alive(fd);
         return;
     }
-    /* As much as we may. Less only means more turns for large payloads. */
+    /* Use the largest buffer allowed. A smaller buffer only costs more iterations for large
+     * payloads. */
     if (setsockopt(fd, SOL_SOCKET, SO_SNDBUFFORCE, &bytes, sizeof bytes) < 0)
         (void)setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &bytes, sizeof bytes);
 }
@@ -159,7 +159,7 @@ struct conn *uring_conn_accepted(struct uring *u, int fd, const char *local_addr
     struct ucred cred;
     socklen_t cred_len = sizeof cred;
     if (getpeername(fd, &peer.a[0].sa, &len) < 0)
-        peer.a[0].sa.sa_family = AF_UNSPEC; /* gone already */
+        peer.a[0].sa.sa_family = AF_UNSPEC; /* the peer has already disconnected */
     tune(c, peer.a[0].sa.sa_family);
     if (!c->is_unix)
         address_format(&peer.a[0].sa, c->conn.peer);
@@ -182,7 +182,7 @@ static void note_connect_error(struct uconn *c, int err)
         c->connect_err = err;
 }
 
-/* Begins with the next address. When none is left, returns the -errno of the attempts. */
+/* Starts connecting to the next address. If none is left, returns the -errno of the attempts. */
 static int connect_next(struct uconn *c)
 {
     while (c->next_address < c->addresses->n) {
@@ -200,8 +200,8 @@ static int connect_next(struct uconn *c)
         tune(c, sa->sa_family);
         struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->connect);
         io_uring_prep_connect(sqe, fd, sa, c->addresses->len[i]);
-        if (c->is_unix) /* resolving the path may sleep on its file system, so a kernel worker does
-                           it */
+        /* Resolving the path may sleep on its file system, so a kernel worker does it. */
+        if (c->is_unix)
             sqe->flags |= IOSQE_ASYNC;
         uring_sqe_set(sqe, &c->connect);
         c->ops++;
@@ -289,7 +289,7 @@ int uring_connect(struct reactor *r, const char *address, const struct conn_hand
     return 0;
 }
 
-/* ---- turns ---- */
+/* ---- events ---- */
 
 static void tell(struct uconn *c)
 {
@@ -318,7 +318,8 @@ void uring_conns_ready(struct uring *u)
 {
     struct list *l;
     assert(list_empty(&u->ready_now));
-    /* What becomes ready from here on is told in the next turn (io.h: "in a later turn"). */
+    /* Events that become ready from now on are delivered in the next iteration, as io.h
+     * requires. */
     while ((l = list_pop_front(&u->ready)))
         list_push_back(&u->ready_now, l);
     while ((l = list_pop_front(&u->ready_now)))

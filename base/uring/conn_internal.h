@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A connection as the parts of its code share it: base/uring/conn.c (beginnings, ends, turns),
- * base/uring/recv.c, base/uring/send.c, base/uring/migrate.c. Only they include this.
+/* The state of a connection. Only conn.c (opening, closing, events), recv.c, send.c and
+ * migrate.c in base/uring/ include this file.
  *
- * What always holds:
- *  - a connection dies once (uconn_die); from then on no handler is called but on_closed, which
- * comes when the kernel has given back every buffer (ops == 0), from the next turn's ready list;
- * then the struct is freed.
- *  - the window moves only while no receive into it is in flight.
- *  - a connection that moves is in no list and in no ring when it leaves: the kernel has given back
- * every buffer, and of the old reactor's memory it has nothing.
- *  - segments stay in the queue, with their references, until the kernel, or TLS, took their last
- * byte. */
+ * Invariants:
+ * - A connection dies once (uconn_die()). After that, on_closed is the only handler that is
+ *   called. It is called from the next iteration's ready list, once the kernel has returned
+ *   every buffer (ops == 0). The struct is then freed.
+ * - The receive window moves only while no receive into it is in flight.
+ * - A migrating connection is in no list and no ring when it leaves. The kernel has returned
+ *   every buffer, and the connection references no memory of the old reactor.
+ * - A segment keeps its place in the queue and its reference until the kernel or TLS has taken
+ *   its last byte. */
 #ifndef QBD_BASE_URING_CONN_INTERNAL_H
 #define QBD_BASE_URING_CONN_INTERNAL_H
 
@@ -24,7 +24,7 @@
 #include "base/tls/stream.h"
 
 #define IOVS_MAX 128
-#define LINGER_NS (1 * NS_PER_S) /* how long a finished connection waits for the peer's end */
+#define LINGER_NS (1 * NS_PER_S) /* how long a finished connection waits for the peer to close */
 
 enum conn_state { CONN_CONNECTING, CONN_OPEN, CONN_MOVING, CONN_DEAD };
 
@@ -34,14 +34,14 @@ struct queued {
     uint32_t len;
 };
 
-/* What one sendmsg() is given. */
+/* The arguments of one sendmsg(). */
 struct outgoing {
     struct msghdr msg;
     struct iovec iov[IOVS_MAX];
 };
 
 struct uconn {
-    struct conn conn;  /* first */
+    struct conn conn;  /* must be first */
     struct list link;  /* in uring.conns */
     struct list ready; /* in uring.ready */
     struct list dirty; /* in uring.dirty */
@@ -49,13 +49,13 @@ struct uconn {
     enum conn_state state;
     int err;
     int connect_err; /* the most telling failure among the addresses tried so far */
-    unsigned ops;    /* in flight */
+    unsigned ops;    /* the number of operations in flight */
     bool is_unix, finishing, lingering, presenting;
 
     /* receiving */
     struct ureq recv;
     bool recv_armed, recv_is_fill, recv_is_sealed, paused, eof, present_pending;
-    bool socket_empty; /* the last receive said so: poll before the next */
+    bool socket_empty; /* The last receive emptied the socket, so poll before the next receive. */
     bool short_window; /* WINDOW_AFTER_FILL applies */
     uint8_t *window;
     uint32_t w_off, w_len;
@@ -71,24 +71,25 @@ struct uconn {
     size_t unsent, low_water;
     struct buf *tx;
     uint32_t tx_off;
-    struct outgoing *armed; /* what the ring sends */
-    struct timer linger;    /* while connecting: until the next address's turn */
+    struct outgoing *armed; /* the message that the ring is sending */
+    struct timer linger; /* While connecting, this timer starts the attempt on the next address. */
 
-    struct tls_stream *tls; /* NULL: none */
-    size_t plain_left;      /* of what is queued, this much was said before TLS began */
-    bool sends_records;     /* what the socket was given last is TLS's, not the queue's */
+    struct tls_stream *tls; /* NULL without TLS */
+    size_t plain_left;      /* the queued bytes that precede the start of TLS */
+    bool sends_records;     /* The last send came from the TLS output buffer, not from the queue. */
 
     /* connecting */
     struct ureq connect;
     struct addresses *addresses;
-    struct lookup *lookup; /* of the host's name, under way or done; else NULL */
+    struct lookup *lookup; /* the pending or completed lookup of the host name, or NULL */
     unsigned next_address;
 
     /* moving */
     struct reactor_msg move;
     struct reactor *move_to;
     void (*moved)(struct conn *c);
-    uint8_t *carried; /* what was not sent yet: a copy, since buffers are the old reactor's */
+    /* A copy of the unsent bytes, because the queued buffers belong to the old reactor. */
+    uint8_t *carried;
     size_t carried_len;
 };
 
@@ -102,7 +103,7 @@ static inline struct uring *uconn_ring(struct uconn *c)
     return uring_of(c->conn.reactor);
 }
 
-/* The i-th of what is queued. */
+/* Returns the i-th queued segment. */
 static inline struct queued *uconn_queued(const struct uconn *c, uint32_t i)
 {
     return &c->queue[(c->q_head + i) & (c->queue_cap - 1)];
@@ -117,7 +118,7 @@ static inline void *uconn_must(void *p)
     return p;
 }
 
-/* Has the connection looked after in the next turn. */
+/* Schedules the connection's events for the next iteration. */
 static inline void uconn_schedule(struct uconn *c)
 {
     if (list_empty(&c->ready))
@@ -129,7 +130,8 @@ static inline int uconn_end_reason(const struct uconn *c)
     return c->err ? c->err : -ECANCELED;
 }
 
-/* A handshake goes on for the sake of what is queued, whether the handler listens or not. */
+/* A handshake continues even if the handler has stopped receiving, because queued bytes wait for
+ * it. */
 static inline bool uconn_shakes_hands(const struct uconn *c)
 {
     return c->tls && !c->tls->ready && !c->tls->failed && !c->eof;
@@ -137,27 +139,31 @@ static inline bool uconn_shakes_hands(const struct uconn *c)
 
 /* base/uring/conn.c */
 void uconn_die(struct uconn *c, int err);
-void uconn_gone_if_idle(struct uconn *c); /* after each completion of a dead one's operations */
+/* Call this after each completion on a dead connection. */
+void uconn_gone_if_idle(struct uconn *c);
 void uconn_cancel(struct uconn *c, struct ureq *q);
 void uconn_free(struct uconn *c);
 
 /* base/uring/recv.c */
 void uconn_arm_recv(struct uconn *c);
 void uconn_on_recv(struct ureq *q, int res, unsigned flags);
-void uconn_present(struct uconn *c);   /* hands over what is there, and goes on receiving */
-void uconn_begin_tls(struct uconn *c); /* the socket stands, and what was said before is consumed */
-void uconn_tls_failed(
-    struct uconn *c); /* what is wrong goes to the peer as an alert, then the connection ends */
+/* Passes the received bytes to the handler and continues receiving. */
+void uconn_present(struct uconn *c);
+/* Call this once the socket is connected and the preceding plain text is consumed. */
+void uconn_begin_tls(struct uconn *c);
+/* Sends the failure to the peer as an alert, then ends the connection. */
+void uconn_tls_failed(struct uconn *c);
 
 /* base/uring/send.c */
-void uconn_send_soon(struct uconn *c); /* when this turn's queued bytes are sent */
+void uconn_send_soon(struct uconn *c); /* Sends at the end of this iteration. */
 void uconn_on_sent(struct ureq *q, int res, unsigned flags);
-void uconn_queue_copy(struct uconn *c, const uint8_t *from,
-                      size_t len); /* small bytes of many messages gather in one segment */
+/* Queues a copy of the bytes. Small pieces of many messages share one segment. */
+void uconn_queue_copy(struct uconn *c, const uint8_t *from, size_t len);
 void uconn_drop_queue(struct uconn *c);
-void uconn_say_end(struct uconn *c); /* to the peer's TLS: that the connection is closed, not cut */
+/* Sends close_notify, so that the peer can distinguish a close from a truncation. */
+void uconn_say_end(struct uconn *c);
 
 /* base/uring/migrate.c */
-void uconn_leave(struct uconn *c); /* nothing is in flight any more */
+void uconn_leave(struct uconn *c); /* Call this when no operation is in flight. */
 
 #endif

@@ -1,14 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Data directories and devices: files (or partitions) opened O_DIRECT, locked on the descriptor
- * that does the I/O.
+/* Data directories and devices. A device is a file or partition that is opened with O_DIRECT and
+ * locked on the descriptor that does the I/O.
  *
- * Beside it there may be a second descriptor for reads through the page cache (dev_read_cached).
- * The kernel keeps the two coherent: a direct write drops the cached pages of its range before it
- * begins and again before it is told as complete.
+ * A device may have a second descriptor for reads through the page cache (dev_read_cached()).
+ * The kernel keeps the two coherent: a direct write drops the cached pages of its range before
+ * it begins, and again before it completes.
  *
- * What always holds: an operation completes with all bytes that were asked for, or with an error.
- * While it is in flight, its io_op remembers what it takes to go on after a short count: result:
- * the offset   link: the iovec   scratch[0]: the device   scratch[1]: count | what << 16 */
+ * Invariants:
+ * - An operation completes with all requested bytes or with an error.
+ * - While it is in flight, its io_op stores the state needed to continue after a short transfer.
+ *   `result` is the offset, `link` is the iovec and scratch[0] is the device. scratch[1] has the
+ *   iovec count in its low 16 bits and the enum op_what above them. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -38,7 +40,7 @@ static struct uring_dev *udev_of(struct dev *d)
 
 /* ---- operations ---- */
 
-/* What remains of a read or write that the kernel cut short. */
+/* The remainder of a short read or write. */
 struct rest {
     struct ureq req;
     struct io_op *op;
@@ -131,14 +133,14 @@ void uring_dev_flush(struct dev *d, struct io_op *op)
     sqe->user_data = user_data;
 }
 
-/* A file keeps its blocks: what was zero-filled once takes writes at half the cost of a hole
- * (store.md §2). */
+/* A file keeps its blocks, because writing to a zero-filled block costs half as much as writing
+ * to a hole (docs/internals/store.md, "On disk"). */
 void uring_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
 {
     struct io_uring_sqe *sqe = uring_sqe_op(uring_of(d->reactor), op);
     op->scratch[1] = (uint64_t)OP_DISCARD << 16;
     if (!udev_of(d)->is_block_device)
-        return; /* the entry does nothing as it is, and completes */
+        return; /* the entry is still a no-op, and completes as such */
     uint64_t user_data = sqe->user_data;
     io_uring_prep_fallocate(sqe, udev_of(d)->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE,
                             (off_t)off, (off_t)len);
@@ -153,8 +155,8 @@ static int64_t total_bytes(const struct iovec *iov, unsigned n)
     return total;
 }
 
-/* Takes res bytes (whole blocks of them: direct I/O goes on only there) off the front, or counts a
- * retry. */
+/* Advances by `res` bytes, or counts a retry. It rounds down to whole blocks, because direct I/O
+ * can only continue at a block boundary. */
 static int rest_advance(struct rest *r, int res)
 {
     if (res <= 0 && res != -EINTR && res != -EAGAIN)
@@ -209,7 +211,7 @@ void uring_dev_done(struct io_op *op, int res)
         return;
     }
     if (what == OP_DISCARD) {
-        complete(op, 0); /* a hint: that it was not taken is no error */
+        complete(op, 0); /* a discard is only a hint, so its failure is no error */
         return;
     }
     const struct iovec *iov = (const void *)op->link;
@@ -294,8 +296,8 @@ struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uin
     return d;
 }
 
-/* The lock that a killed daemon held goes only when its last I/O has landed: waiting for it is what
- * keeps us from reading too early (store.md §2). */
+/* A killed daemon's lock is released only when its last I/O has completed. Waiting for the lock
+ * prevents reading too early (docs/internals/store.md, "On disk"). */
 static int lock(int fd, unsigned wait_ms)
 {
     for (unsigned waited_ms = 0;;) {
@@ -359,7 +361,7 @@ int uring_dev_open(struct dir *dir, const char *name, unsigned lock_wait_ms, str
     return 0;
 }
 
-/* Half of the descriptors that the process may have stay for what it cannot do without. */
+/* Half of the process's descriptor limit stays reserved for essential uses. */
 int uring_open_cached(int dir_fd, const char *name, int fd)
 {
     struct rlimit limit;

@@ -114,8 +114,8 @@ void uring_dir_set_check_path(struct uring_dir *d)
     struct stat st;
     if (d->dir.path[0] != '/' && getcwd(cwd, sizeof cwd)) {
         snprintf(d->check_path, sizeof d->check_path, "%s/%s", cwd, d->dir.path);
-        if (stat(d->check_path, &st) ==
-            0) /* the daemon's user may lack the right to search a parent */
+        /* The daemon's user may lack the right to search a parent directory. */
+        if (stat(d->check_path, &st) == 0)
             return;
     }
     strcpy(d->check_path, d->dir.path);

@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Making devices, in helper threads: allocating and zero-filling takes seconds, and the reactor
- * serves meanwhile.
+/* Creates devices in helper threads. Allocating and zero-filling a file takes seconds, and the
+ * reactor must keep serving.
  *
- * What always holds: a name appears in its directory only when the file behind it is allocated,
- * zero-filled, durable and locked; until then it is NAME.tmp, which a later attempt starts anew. A
- * whole one that an earlier attempt left, before anybody put something into it, is taken as it is;
- * a file that holds anything is never touched. A thread touches its own job and, under the lock,
- * the list of finished ones; everything else is the reactor's. */
+ * Invariants:
+ * - A name appears in its directory only when the file is allocated, zero-filled, durable and
+ *   locked. Until then the file is NAME.tmp, which a later attempt starts again.
+ * - A complete, still unused file from an earlier attempt is adopted. A file that contains data
+ *   is never changed.
+ * - A helper thread accesses only its own job and, under the lock, the list of finished jobs.
+ *   All other state belongs to the reactor. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -25,18 +27,19 @@
 #include "base/io/error.h"
 
 #define FILL_BYTES (1u << 20)
-#define FILL_PATIENT_BYTES (128u << 10) /* a piece, when breaks are made */
-#define FILL_FLUSH_BYTES                                                                         \
-    (8u << 20) /* while nobody else flushes, so much waits in the disk's cache at most: the next \
-                  append to the log waits for all of it */
+#define FILL_PATIENT_BYTES (128u << 10) /* the write size when pauses are enabled */
+/* The most bytes left in the disk's cache while the reactor does not flush. The next WAL
+ * append has to wait for all of them. */
+#define FILL_FLUSH_BYTES (8u << 20)
 
 struct job {
     struct list link; /* in uring.jobs, then in uring.jobs_done */
     struct uring *u;
     struct dev_create_op *op;
     pthread_t thread;
-    int dir_fd; /* the data directory's; stays open as long as the struct dir, which outlives its
-                   jobs */
+    /* The data directory's descriptor. It stays open as long as the struct dir, which outlives
+     * its jobs. */
+    int dir_fd;
     char name[NAME_MAX_BYTES];
     uint64_t size_bytes;
     bool allocate_only;
@@ -57,9 +60,9 @@ static bool is_zero(const uint8_t *p, size_t n)
     return p[0] == 0 && memcmp(p, p + 1, n - 1) == 0;
 }
 
-/* Writes zeroes over the whole file, or (check) reads whether it holds nothing else: -EEXIST when
- * it does. The politeness: when the reactor used its devices since the last piece, a break, some
- * times (op.patience) as long as the piece took. */
+/* Writes zeroes over the whole file. With `check`, reads the file instead and returns -EEXIST if
+ * it contains other data. If the reactor has used its devices since the last piece, the thread
+ * pauses for op.patience times as long as the piece took. */
 static int zero_fill(struct job *j, int fd, bool check)
 {
     void *piece;
@@ -112,7 +115,8 @@ static int zero_fill(struct job *j, int fd, bool check)
     return err;
 }
 
-/* Opens the directory that name is in, made if need be; *ret_leaf is the rest of the name. */
+/* Opens the parent directory of `name`, and creates it if necessary. *ret_leaf is the rest of
+ * the name. */
 static int open_parent(int dir_fd, const char *name, const char **ret_leaf)
 {
     const char *slash = strchr(name, '/');
@@ -134,8 +138,9 @@ static int open_parent(int dir_fd, const char *name, const char **ret_leaf)
     return fd < 0 ? -errno : fd;
 }
 
-/* btrfs writes each block to a new place, which a full disk does not have, unless it is told not to
- * while the file is empty. Others do not know the flag, or need none. */
+/* Turns off copy-on-write, which is only possible while the file is empty. Otherwise btrfs
+ * writes each block to a new place, which fails on a full disk. Other file systems ignore the
+ * flag or do not need it. */
 static void write_in_place(int fd)
 {
     int flags;
@@ -145,8 +150,8 @@ static void write_in_place(int fd)
     }
 }
 
-/* Zero-filled and durable under its temporary name. The lock is taken first: it comes along with
- * the descriptor. */
+/* Zero-fills the temporary file and makes it durable. The lock is taken first and stays with the
+ * descriptor. */
 static int fill(struct job *j, int fd)
 {
     if (flock(fd, LOCK_EX | LOCK_NB) < 0)
@@ -163,9 +168,9 @@ static int fill(struct job *j, int fd)
     return fsync(fd) < 0 ? -errno : 0;
 }
 
-/* A daemon that died between making an extent and counting it left it behind: without this the
- * store could never grow again. Returns its descriptor, locked; -ENOENT when there is none, -EEXIST
- * when it is held, holds something or has another size. */
+/* Adopts an extent that a daemon created but did not count before it died. Otherwise the store
+ * could never grow again. Returns the locked descriptor, or -ENOENT if there is no such file.
+ * Returns -EEXIST if the file is locked, contains data or has another size. */
 static int take(struct job *j, int parent, const char *leaf)
 {
     struct stat st;
@@ -329,7 +334,7 @@ static int job_start(struct uring *u, struct job *j)
     return err;
 }
 
-/* What fails before there is a thread is told by a thread's way too: in a later turn. */
+/* A failure before the thread starts is also reported in a later iteration. */
 struct failed_create {
     struct ureq req;
     struct dev_create_op *op;

@@ -1,14 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Writes that take longer than the device does: how a test makes one disk of several slow
- * (qbd-replica --inject). Only the answer is held back: what is written is written, and durable, as
- * without it. */
+/* Delays writes, so that a test can make one of several disks slow (qbd-replica --inject). Only
+ * the completion is delayed. The data is written and becomes durable as usual. */
 #include "base/uring/uring_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
 struct slow_write {
-    struct io_op op; /* the device's */
+    struct io_op op; /* the operation that the device executes */
     struct timer timer;
     struct io_op *user;
     struct reactor *reactor;

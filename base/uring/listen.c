@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Listeners: one accept in flight each, armed again after every connection. */
+/* Listeners. Each has one accept in flight, which is submitted again after every connection. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -15,22 +15,23 @@
 #include "base/util/log.h"
 
 #define BACKLOG 512
-#define RETRY_NS (100 * NS_PER_MS) /* after an accept that failed for lack of something */
+#define RETRY_NS (100 * NS_PER_MS) /* the delay after an accept failed for lack of resources */
 #define RECHECK_NS NS_PER_S        /* after the last failure */
-/* A daemon that was just killed still listens for a moment: the kernel takes its ring down, and
- * what the ring holds, after the process is gone. Its successor waits that long before it says that
- * the address is taken. */
+/* A killed daemon still listens for a moment, because the kernel releases its ring and the
+ * ring's sockets after the process is gone. Its successor waits this long before it reports that
+ * the address is in use. */
 #define IN_USE_WAIT_MS 2000u
 #define IN_USE_LOOK_MS 10u
 
 struct ulistener {
-    struct listener l; /* first */
+    struct listener l; /* must be first */
     struct ureq accept;
     struct list link;
     struct timer retry, recheck;
     int fd;
-    int reserve_fd; /* closed to accept a connection when no other descriptor is left; -1: not held
-                     */
+    /* A spare descriptor, or -1. It is closed to accept a connection when no other descriptor is
+     * left. */
+    int reserve_fd;
     struct error_filter log_filter;
     bool error_logged;
     bool armed, closing;
@@ -85,8 +86,8 @@ static void set_error(struct ulistener *ul, int err)
     }
 }
 
-/* An accept that waits does not tell that the shortage is over, and the next client may be far off.
- */
+/* A waiting accept does not show that the shortage is over, and the next client may not come
+ * soon. */
 static void on_recheck(struct timer *t)
 {
     struct ulistener *ul = container_of(t, struct ulistener, recheck);
@@ -155,7 +156,7 @@ static int remove_stale(const struct sockaddr_un *un)
     int r = connect(fd, (const struct sockaddr *)un, sizeof *un) < 0 ? -errno : 0;
     close(fd);
     if (r != -ECONNREFUSED)
-        return r == -EACCES ? r : -EADDRINUSE; /* another user's may be either */
+        return r == -EACCES ? r : -EADDRINUSE; /* another user's socket may be live or stale */
     return unlink(un->sun_path) < 0 && errno != ENOENT ? -errno : 0;
 }
 
@@ -251,8 +252,8 @@ void uring_listener_close(struct listener *l)
     if (ul->closing)
         return;
     ul->closing = true;
-    /* The address is free at once, though the accept is still to be taken back. Only our own
-     * socket: another daemon may have replaced the file. */
+    /* Free the address at once, although the accept is not canceled yet. Unlink only this
+     * listener's socket, because another daemon may have replaced the file. */
     shutdown(ul->fd, SHUT_RDWR);
     if (ul->path[0] && lstat(ul->path, &st) == 0 && st.st_dev == ul->path_dev &&
         st.st_ino == ul->path_ino)

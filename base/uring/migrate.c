@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A connection moves to another reactor (io.h conn_move): its operations are taken back, it leaves
- * with what was received and not yet sent, and a message brings it there. */
+/* Moves a connection to another reactor (conn_move() in base/io/io.h). Its operations are
+ * canceled, and a message carries it to the new reactor with its received and unsent bytes. */
 #include "base/uring/conn_internal.h"
 
 static void arrived(struct reactor_msg *m)
@@ -29,7 +29,8 @@ static void arrived(struct reactor_msg *m)
         uconn_die(c, c->err);
         return;
     }
-    c->present_pending = true; /* what it brought, or its end; then receiving begins */
+    /* Deliver the received bytes or the end of the stream, then start receiving. */
+    c->present_pending = true;
     uconn_schedule(c);
 }
 
@@ -72,7 +73,7 @@ void uring_conn_move(struct conn *conn, struct reactor *to, void (*fn)(struct co
         uconn_cancel(c, &c->recv);
     if (c->send_armed)
         uconn_cancel(c, &c->send);
-    uconn_schedule(c); /* not from inside its own callback */
+    uconn_schedule(c); /* it must not leave from inside its own callback */
 }
 
 bool uring_conn_drop_moved(struct reactor_msg *m)

@@ -1,15 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Messages between the reactors of a process: a bounded queue for each ordered pair, and a bell
- * (docs/internals/threads.md section 2).
+/* Messages between the reactors of a process. Each ordered pair of reactors has a bounded queue
+ * and a doorbell (docs/internals/threads.md#2-messages-and-connection-migration).
  *
- * A queue has one writer and one reader, so two indices are all that they share. The bell is
- * IORING_OP_MSG_RING: a completion in the receiver's ring, which ends its sleep; where the kernel
- * has no such operation (before 5.18) or refuses, an eventfd that the receiver reads through its
- * ring. It is rung once for whatever comes until the receiver looks.
+ * A queue has one writer and one reader, which share only two indexes. The doorbell is
+ * IORING_OP_MSG_RING, which wakes the receiver with a completion in its ring. If the kernel
+ * lacks that operation (before 5.18) or refuses it, the doorbell is an eventfd that the receiver
+ * reads through its ring. It is rung once for all messages that arrive before the receiver reads
+ * its queues.
  *
- * What always holds: between two reactors messages arrive in the order in which they were posted;
- * what does not fit the queue waits with its writer, before everything that is posted later; nobody
- * waits for anybody. */
+ * Invariants:
+ * - Messages between two reactors arrive in the order in which they were posted.
+ * - A message that does not fit in the queue waits at the writer, ahead of all later messages.
+ * - No reactor blocks on another reactor. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -20,13 +22,15 @@
 
 #define SLOTS 128u /* a power of two */
 #define CACHE_LINE 64
-#define RETRY_NS NS_PER_MS /* a full queue: the reader has not come by yet */
+#define RETRY_NS NS_PER_MS /* the retry interval for a full queue */
 
 struct msg_queue_push {
-    _Alignas(CACHE_LINE) atomic_uint head; /* the reader's: those before it are taken */
-    _Alignas(CACHE_LINE) atomic_uint tail; /* the writer's: those before it are there */
+    /* The reader advances this index past the messages that it has taken. */
+    _Alignas(CACHE_LINE) atomic_uint head;
+    /* The writer advances this index past the messages that it has stored. */
+    _Alignas(CACHE_LINE) atomic_uint tail;
     struct reactor_msg *slot[SLOTS];
-    /* the writer's alone */
+    /* Only the writer uses the following fields. */
     struct list waiting;
     struct timer retry;
     struct ureq doorbell;
@@ -64,7 +68,7 @@ static struct reactor_msg *queue_take(struct msg_queue_push *q)
     return m;
 }
 
-/* What the queue has is the reader's, who may free it at once: a message leaves the list first. */
+/* Remove a message from the list before queuing it, because the reader may free it at once. */
 static void put_waiting(struct msg_queue_push *q)
 {
     for (struct list *l; (l = list_pop_front(&q->waiting));)
@@ -74,7 +78,7 @@ static void put_waiting(struct msg_queue_push *q)
         }
 }
 
-/* ---- the bell ---- */
+/* ---- the doorbell ---- */
 
 static void ring_event(struct uring *to)
 {
@@ -83,8 +87,9 @@ static void ring_event(struct uring *to)
         ;
 }
 
-/* True: nobody has rung since it last looked. The exchange and the one in uring_msg_queue_take()
- * make what was put before seen after. */
+/* Returns true if the doorbell was not rung since the receiver last read its queues. This
+ * exchange pairs with the exchange in uring_msg_queue_take(), so that the receiver sees all
+ * earlier messages. */
 static bool must_ring(struct uring *to)
 {
     return !atomic_exchange(&to->msg_came, true);
@@ -152,7 +157,7 @@ void uring_post(struct reactor *from, struct reactor *to, struct reactor_msg *m)
     list_push_back(&q->waiting, &m->link);
 }
 
-/* A full queue does not mean that its reader is awake: the bell for it may be an entry that this
+/* A full queue does not mean that its reader is awake. The doorbell may be an entry that this
  * ring never submitted. */
 void uring_post_at_once(struct uring *from, struct uring *to, struct reactor_msg *m)
 {
@@ -175,7 +180,8 @@ void uring_msg_queue_take(struct uring *u)
     (void)atomic_exchange(&u->msg_came, false);
     for (unsigned i = 0; i < u->msg_queue->n; i++) {
         struct msg_queue_push *q = &u->msg_queue->queue[i * u->msg_queue->n + u->reactor.index];
-        /* No more than were there: an answer to an answer is for another turn. */
+        /* Take only the messages that are already queued. Later messages wait for another
+         * iteration. */
         unsigned n = atomic_load_explicit(&q->tail, memory_order_acquire) -
                      atomic_load_explicit(&q->head, memory_order_relaxed);
         for (struct reactor_msg *m; n > 0 && (m = queue_take(q)); n--)
@@ -183,7 +189,7 @@ void uring_msg_queue_take(struct uring *u)
     }
 }
 
-/* ---- beginning and end ---- */
+/* ---- life cycle ---- */
 
 int uring_msg_queue_new(struct uring **rings, unsigned n, struct msg_queue **ret)
 {
@@ -229,7 +235,8 @@ int uring_msg_queue_open(struct uring *u)
     return 0;
 }
 
-/* What nobody will take: connections are closed, other messages are their owners'. */
+/* Drops undelivered messages. Migrating connections are closed, and other messages remain their
+ * owners' responsibility. */
 static void drop(struct msg_queue_push *q)
 {
     for (struct list *l; (l = list_pop_front(&q->waiting));)

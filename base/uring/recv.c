@@ -1,16 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What a connection receives: at most one receive in flight, into the window or, when
- * conn_recv_into() asked, straight to where the bytes stay.
+/* Receiving on a connection. At most one receive is in flight. It goes into the window or, after
+ * conn_recv_into(), directly into the caller's buffer (a "fill").
  *
- * TLS (base/tls/stream.h) stands between the socket and the rest: what comes is opened into where
- * it would have been received. */
+ * With TLS (base/tls/stream.h), the socket's bytes go into the TLS input buffer and are
+ * decrypted into the same destinations. */
 #include "base/uring/conn_internal.h"
 
-#define FILL_LARGE (64u << 10) /* after a fill of this many bytes more such is expected, ... */
-#define WINDOW_AFTER_FILL \
-    BLOCK_SIZE /* ... so the window takes little of what follows: its bytes are copied */
+#define FILL_LARGE (64u << 10) /* after such a fill, more large fills are expected */
+/* After a large fill, receive only this much into the window, because the window's bytes
+ * must be copied to the next fill. */
+#define WINDOW_AFTER_FILL BLOCK_SIZE
 
-/* Where the handler's next bytes go: straight to where they stay, or into the window. */
+/* Returns the destination of the next bytes: the fill buffer or the window. */
 static uint8_t *destination(struct uconn *c, size_t *ret_len)
 {
     c->recv_is_fill = c->into && !c->lingering;
@@ -54,7 +55,7 @@ void uconn_arm_recv(struct uconn *c)
         sqe->ioprio |= IORING_RECVSEND_POLL_FIRST;
 }
 
-/* Bytes for the handler, at their destination. */
+/* Accounts for n bytes that have arrived at their destination. */
 static void received(struct uconn *c, size_t n, size_t asked)
 {
     if (c->recv_is_fill) {
@@ -66,10 +67,10 @@ static void received(struct uconn *c, size_t n, size_t asked)
     c->w_len += (uint32_t)n;
     assert(c->w_len <= CONN_WINDOW);
     if (c->short_window && n == asked)
-        c->short_window = false; /* no fill came of it: small messages */
+        c->short_window = false; /* no fill followed, so the messages are small */
 }
 
-/* ---- TLS, on the way in ---- */
+/* ---- TLS input ---- */
 
 void uconn_tls_failed(struct uconn *c)
 {
@@ -77,7 +78,8 @@ void uconn_tls_failed(struct uconn *c)
     c->conn.why = c->tls->why;
     c->finishing = true;
     uconn_send_soon(c);
-    /* The peer may take nothing, not even the alert. One that moves ends where it arrives. */
+    /* The peer may not even read the alert, so set a time limit. A migrating connection ends on
+     * its new reactor. */
     if (c->state == CONN_OPEN)
         uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
 }
@@ -89,7 +91,7 @@ static int no_tls(struct uconn *c)
     return -EPROTO;
 }
 
-/* What stands in the window was received before TLS began, and belongs to it. */
+/* Bytes that are left in the window when TLS begins belong to the TLS stream. */
 static void window_to_tls(struct uconn *c)
 {
     if (!tls_stream_feed(c->tls, c->window + c->w_off, c->w_len - c->w_off)) {
@@ -111,7 +113,7 @@ void uconn_begin_tls(struct uconn *c)
     uconn_send_soon(c);
 }
 
-/* Opens records into where their bytes go. False: more must come first. */
+/* Decrypts records into the destination. Returns false if no bytes could be delivered. */
 static bool open_records(struct uconn *c)
 {
     struct tls_stream *t = c->tls;
@@ -124,7 +126,7 @@ static bool open_records(struct uconn *c)
     size_t n = tls_stream_read(t, to, asked);
     if (t->ready && !c->conn.identity) {
         c->conn.identity = &t->identity;
-        uconn_send_soon(c); /* what has waited for this */
+        uconn_send_soon(c); /* send the bytes that waited for the handshake */
     }
     if (tls_stream_unsent(t))
         uconn_send_soon(c);
@@ -149,7 +151,7 @@ void uring_conn_start_tls(struct conn *conn, struct tls *tls)
         uconn_begin_tls(c);
 }
 
-/* The kernel has put that much where it was asked to. */
+/* Accounts for a receive that completed with `res` bytes. */
 static void came(struct uconn *c, int res)
 {
     if (c->recv_is_sealed) {
@@ -161,7 +163,7 @@ static void came(struct uconn *c, int res)
         window_to_tls(c);
 }
 
-/* Serves a fill from what the window holds already. True when the fill is complete. */
+/* Copies the window's bytes into the fill buffer. Returns true if the fill is complete. */
 static bool fill_from_window(struct uconn *c)
 {
     size_t n = c->w_len - c->w_off;
@@ -174,7 +176,7 @@ static bool fill_from_window(struct uconn *c)
     return c->into_left == 0;
 }
 
-/* Hands over what is there, until the handler takes nothing more. */
+/* Passes received bytes to the handler until it consumes no more. */
 static void hand_over(struct uconn *c)
 {
     while (c->state == CONN_OPEN && !c->paused && !c->finishing) {
@@ -198,13 +200,14 @@ static void hand_over(struct uconn *c)
             uconn_begin_tls(c);
         if (used == 0 && !c->into) {
             if (len == CONN_WINDOW && c->state == CONN_OPEN && !c->paused)
-                uconn_die(c, -EMSGSIZE); /* it waits for more than the window holds */
+                uconn_die(c, -EMSGSIZE); /* the handler needs more than the window holds */
             break;
         }
     }
 }
 
-/* The same with what TLS has still to open, and goes on receiving. */
+/* Passes all received bytes to the handler, including those still to be decrypted, then
+ * continues receiving. */
 void uconn_present(struct uconn *c)
 {
     c->present_pending = false;
@@ -221,7 +224,7 @@ void uconn_present(struct uconn *c)
         uconn_arm_recv(c);
 }
 
-/* What came before the receive was taken back goes along. */
+/* Bytes that arrived before the receive was canceled move with the connection. */
 static void received_moving(struct uconn *c, int res)
 {
     if (res > 0)

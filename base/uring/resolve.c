@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Names of hosts: looked up in a thread of their own, for a name server that does not answer holds
- * its caller up for many seconds, and the reactor serves others meanwhile.
+/* Looks up host names in separate threads. An unresponsive name server blocks its caller for
+ * many seconds, and the reactor must keep serving.
  *
- * What always holds: there is one lookup of an address at a time, which all who connect to it wait
- * for, and its result is for them or, when they have given up, for the next; it belongs to them, to
- * its thread and, until somebody has its result, to the reactor, and the last of these frees it. */
+ * Invariants:
+ * - There is at most one lookup of an address at a time, and all connections to that address
+ *   wait for it. If they have all closed, the next connection gets the result.
+ * - The waiting connections and the thread each have a reference to the lookup. The reactor has
+ *   a reference until the result is collected. The last reference frees the lookup. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -16,7 +18,7 @@
 struct lookup {
     struct list link; /* in uring.lookups, or in no list */
     atomic_uint owners;
-    int event; /* readable from when all below is there */
+    int event; /* an eventfd that becomes readable when the result below is ready */
     int err;
     struct addresses found;
     char address[];
@@ -105,7 +107,7 @@ int lookup_result(struct lookup *l, struct addresses *ret)
 {
     *ret = l->found;
     int err = l->err;
-    forget(l); /* the caller still has it */
+    forget(l); /* the caller still has a reference */
     return err;
 }
 

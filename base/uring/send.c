@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What a connection sends: segments queue up during a turn; at its end one sendmsg() takes as many
- * as it can without blocking, and the ring sends the rest.
+/* Sending on a connection. Segments are queued during an iteration. At its end, one sendmsg()
+ * takes as many as it can without blocking, and the ring sends the rest.
  *
  * With TLS, queued bytes are encrypted just before they are sent. */
 #include "base/uring/conn_internal.h"
@@ -8,8 +8,8 @@
 #include <poll.h>
 
 #define TX_BYTES (16u << 10) /* a transmit buffer for copied bytes */
-/* So much the ring is given at a time: what was taken is known when all of it was, and who takes
- * nothing is closed. */
+/* The most bytes in one ring send. Progress is visible only when a send completes, and a peer
+ * that shows no progress is disconnected. */
 #define ARMED_BYTES ((size_t)1 << 20)
 
 static void queue_pop(struct uconn *c)
@@ -104,8 +104,8 @@ bool uring_conn_has_ended(const struct conn *conn)
 {
     const struct uconn *c = uconn_of(conn);
     struct pollfd p = {.fd = c->fd, .events = POLLRDHUP};
-    return c->state != CONN_OPEN || c->eof ||
-           poll(&p, 1, 0) > 0; /* POLLHUP and POLLERR are told in any case */
+    /* poll() always reports POLLHUP and POLLERR */
+    return c->state != CONN_OPEN || c->eof || poll(&p, 1, 0) > 0;
 }
 
 void uring_conn_set_low_water(struct conn *conn, size_t bytes)
@@ -124,7 +124,7 @@ static void fell(struct uconn *c)
     }
 }
 
-/* n bytes of the queue are on their way. */
+/* Removes n bytes that the kernel or TLS has taken from the queue. */
 static void sent(struct uconn *c, size_t n)
 {
     assert(n <= c->unsent);
@@ -151,9 +151,9 @@ static void sent(struct uconn *c, size_t n)
     fell(c);
 }
 
-/* Everything is sent: tells the peer so, and waits a moment for its end. Closing at once with
- * unread bytes would make the kernel reset the connection, and the peer could lose what we sent
- * last (a REFUSED with its reason). */
+/* Shuts down the sending side after all bytes are sent, and waits briefly for the peer to close.
+ * Closing with unread bytes would make the kernel reset the connection. The peer could then lose
+ * the last message, such as a REFUSED with its reason. */
 static void linger(struct uconn *c)
 {
     c->lingering = true;
@@ -167,8 +167,8 @@ static void linger(struct uconn *c)
     uconn_arm_recv(c);
 }
 
-/* The peer takes nothing more. What it said before may still be unread, so the receiving side
- * decides when this ends; the timer, when it doesn't. */
+/* The peer accepts no more bytes, but its earlier bytes may still be unread. The receiving side
+ * therefore ends the connection, with the timer as a limit. */
 static void send_failed(struct uconn *c, int err)
 {
     if (c->finishing) {
@@ -182,7 +182,7 @@ static void send_failed(struct uconn *c, int err)
     uring_timer_set(c->conn.reactor, &c->linger, uring_now(c->conn.reactor) + LINGER_NS);
 }
 
-/* The queue's next bytes, up to max. */
+/* Fills `iov` with up to `max` of the next queued bytes. Returns the number of elements. */
 static unsigned gather(const struct uconn *c, struct iovec *iov, size_t max, size_t *ret_bytes)
 {
     unsigned n = 0;
@@ -209,7 +209,7 @@ static void encrypt_queued(struct uconn *c, struct iovec *iov)
         uconn_tls_failed(c);
 }
 
-/* What goes to the socket next, about `most` bytes of it. Returns how many. */
+/* Fills `o` with about `most` of the next bytes for the socket, and returns their number. */
 static size_t next_bytes(struct uconn *c, struct outgoing *o, size_t most)
 {
     struct tls_stream *t = c->tls;
@@ -226,7 +226,7 @@ static size_t next_bytes(struct uconn *c, struct outgoing *o, size_t most)
     return o->iov[0].iov_len;
 }
 
-/* The kernel took n of them. */
+/* Accounts for n bytes that the kernel has taken. */
 static void went(struct uconn *c, size_t n)
 {
     if (c->sends_records) {
@@ -245,13 +245,13 @@ static void arm_send(struct uconn *c)
     next_bytes(c, c->armed, ARMED_BYTES);
     struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->send);
     io_uring_prep_sendmsg(sqe, c->fd, &c->armed->msg, MSG_NOSIGNAL | MSG_WAITALL);
-    sqe->ioprio |= IORING_RECVSEND_POLL_FIRST; /* we have just tried */
+    sqe->ioprio |= IORING_RECVSEND_POLL_FIRST; /* a direct send has just found the socket full */
     uring_sqe_set(sqe, &c->send);
     c->send_armed = true;
     c->ops++;
 }
 
-/* Without waiting. How much was taken, or -errno. */
+/* Sends without blocking. Returns the number of bytes taken, or -errno. */
 static ssize_t give(struct uconn *c, const struct msghdr *m)
 {
     ssize_t n;
@@ -261,7 +261,7 @@ static ssize_t give(struct uconn *c, const struct msghdr *m)
     return n < 0 ? -errno : n;
 }
 
-/* False: there is nothing to be sent (yet). */
+/* Returns false if there is nothing to send at the moment. */
 static bool try_send(struct uconn *c)
 {
     struct outgoing o;
@@ -292,8 +292,8 @@ static void kick(struct uconn *c)
         linger(c);
 }
 
-/* Behind half a record nobody would understand it, and what the socket does not take now is not
- * waited for. */
+/* Sends close_notify only at a record boundary, because the peer could not parse it after half a
+ * record. It does not wait for a full socket. */
 void uconn_say_end(struct uconn *c)
 {
     struct tls_stream *t = c->tls;

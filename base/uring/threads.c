@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The reactors of a process and their threads.
+/* The thread pool: the reactors of a process and their threads.
  *
- * What always holds: a ring is made, run and freed by the thread that owns it
- * (IORING_SETUP_SINGLE_ISSUER); a thread does nothing but what it is told, one order after the
- * other, and while a loop runs in it, messages are the only way to it. */
+ * Invariants:
+ * - Only the thread that owns a ring creates, runs and frees it (IORING_SETUP_SINGLE_ISSUER).
+ * - A worker only executes commands, one at a time.
+ * - While a worker runs its event loop, other threads reach it only through messages. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -22,7 +23,7 @@ struct worker {
     unsigned index;
     pthread_t thread;
     struct uring *ring;
-    enum command command; /* under the team's lock */
+    enum command command; /* protected by the pool's lock */
     struct reactor_msg stop;
 };
 
@@ -33,14 +34,14 @@ struct uring_pool {
     struct msg_queue *msg_queue;
     pthread_mutex_t lock;
     pthread_cond_t change;
-    /* of the order under way */
+    /* The arguments and the result of the current command. */
     int (*fn)(void *user, unsigned i);
     void *user;
     int result;
     const char *why;
 };
 
-/* ---- what a member does ---- */
+/* ---- workers ---- */
 
 static int open_ring(struct worker *m)
 {
@@ -59,7 +60,7 @@ static int run_ring(struct worker *m)
     if (err < 0 && m->index > 0) {
         log_error("the event loop of thread %u failed: %s", m->index, strerror(-err));
         log_flush();
-        _exit(1); /* all or nobody */
+        _exit(1); /* the daemon must not run with only some of its threads */
     }
     return err;
 }
@@ -108,7 +109,7 @@ static void *member_thread(void *arg)
     return NULL;
 }
 
-/* ---- orders ---- */
+/* ---- commands ---- */
 
 static void give(struct worker *m, enum command command)
 {
@@ -137,7 +138,7 @@ static int command_one(struct worker *m, enum command command)
     return wait_for(m);
 }
 
-/* Signals are the first's: it takes them through its ring. */
+/* Workers block all signals. The first reactor receives them through its ring. */
 static int start_thread(struct worker *m)
 {
     sigset_t all, before;

@@ -1,16 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The reactor on io_uring: turns, completions, timers, signals (store.md §1).
+/* The reactor on io_uring: iterations, completions, timers and signals (docs/internals/store.md,
+ * "The I/O boundary").
  *
- * One thread, one ring. A turn tells connections what became ready, handles completions, fires
- * timers, runs the hooks and kicks sends; then one kernel entry submits everything that the turn
- * produced and waits for more.
+ * Each thread has one ring. An iteration delivers the connections' events, handles completions,
+ * fires timers, runs the hooks and starts sends. One system call then submits all requests of
+ * the iteration and waits for completions.
  *
- * Flags of the ring: SINGLE_ISSUER, since one thread owns it; DEFER_TASKRUN, so that completions
- * are worked off when we ask for them and never interrupt a turn; TASKRUN_FLAG, so that spinning
- * sees in memory that there is such work.
+ * The ring has these flags:
+ * - SINGLE_ISSUER, because one thread owns it.
+ * - DEFER_TASKRUN, so that the kernel processes completions on request and never interrupts an
+ *   iteration.
+ * - TASKRUN_FLAG, so that polling can see in memory that such work is pending.
  *
- * What always holds: no callback runs from inside one of io.h's calls, only from run_iteration().
- */
+ * Invariant: callbacks run only from run_iteration(), never from inside a call of io.h. */
 #include "base/uring/uring_internal.h"
 
 #include <errno.h>
@@ -30,7 +32,7 @@
 #define CQ_ENTRIES 8192u
 #define OP_TAG UINT64_C(1)
 
-/* ---- time and chance ---- */
+/* ---- time and randomness ---- */
 
 static uint64_t clock_ns(clockid_t id)
 {
@@ -91,7 +93,7 @@ static void make_room(struct uring *u, unsigned n)
     u->batch_cap = cap;
 }
 
-/* Takes what the ring holds into the batch, so that the ring has room again. */
+/* Moves the ring's completions into the batch, so that the ring has room again. */
 static void take_completions(struct uring *u)
 {
     unsigned n = io_uring_cq_ready(&u->ring);
@@ -168,14 +170,15 @@ static void handle(struct uring *u, struct uring_cqe cqe)
 
 static void handle_completions(struct uring *u)
 {
-    /* Only here: a handler may take more (get_sqe), also the last one's. */
+    /* Compact the batch only here, because any handler may add completions to it (get_sqe()),
+     * even the last handler. */
     if (u->batch_next < u->batch_n)
         memmove(u->batch, u->batch + u->batch_next,
                 (u->batch_n - u->batch_next) * sizeof *u->batch);
     u->batch_n -= u->batch_next;
     u->batch_next = 0;
     take_completions(u);
-    /* What comes in meanwhile belongs to the next turn: hooks get their run. */
+    /* Completions that arrive meanwhile wait for the next iteration, so that the hooks can run. */
     unsigned end = u->batch_n;
     while (u->batch_next < end)
         handle(u, u->batch[u->batch_next++]);
@@ -187,9 +190,9 @@ static bool has_kernel_work(struct uring *u)
            (IO_URING_READ_ONCE(*u->ring.sq.kflags) & (IORING_SQ_TASKRUN | IORING_SQ_CQ_OVERFLOW));
 }
 
-/* Polls for completions. Only what the kernel completes in our context needs an entry, and TASKRUN
- * says so. Whoever is to answer may be waiting for this very processor: hence the yield. Returns
- * the time. */
+/* Polls for completions and returns the current time. A system call is needed only for work that
+ * the kernel completes in this thread's context, which TASKRUN indicates. The loop yields,
+ * because the process that must answer may be waiting for this processor. */
 static uint64_t poll_until(struct uring *u, uint64_t now, uint64_t until)
 {
     if (now >= until || (io_uring_sq_ready(&u->ring) && io_uring_submit(&u->ring) < 0))
@@ -208,13 +211,13 @@ static void on_alarm(struct ureq *q, int res, unsigned flags)
     container_of(q, struct alarm, req)->at_ns = UINT64_MAX;
 }
 
-/* The ring is to wake us at `at` or before. An alarm that has rung cannot be moved: its completion
- * wakes us then. */
+/* Makes the ring wake the thread at `at` or earlier. An alarm that has already fired cannot be
+ * moved, but its completion wakes the thread. */
 static void alarm_by(struct uring *u, uint64_t now, uint64_t at)
 {
     struct alarm *a = &u->alarm;
-    if (at == UINT64_MAX ||
-        (now < a->at_ns && a->at_ns <= at)) /* one that is overdue may have been submitted late */
+    /* An overdue alarm is not relied on, because it may have been submitted late. */
+    if (at == UINT64_MAX || (now < a->at_ns && a->at_ns <= at))
         return;
     uint64_t ns = at > now ? at - now : 0;
     struct io_uring_sqe *sqe = uring_sqe(u, NULL);
@@ -246,7 +249,7 @@ static int poll_then_sleep(struct uring *u, uint64_t began, uint64_t at)
     return r;
 }
 
-/* One kernel entry: submits, and waits unless there is something to do already. */
+/* Submits with one system call, and waits unless there is work to do already. */
 static int enter(struct uring *u)
 {
     int r = 0;
@@ -267,9 +270,9 @@ static void run_iteration(struct uring *u)
     uring_conns_ready(u);
     handle_completions(u);
     if (u->timers.n)
-        timer_heap_run(&u->timers,
-                       u->reactor.iteration_ns); /* what came due meanwhile fires in the next turn,
-                                                    which then comes at once */
+        /* Timers that became due during this iteration fire in the next iteration, which starts
+         * at once. */
+        timer_heap_run(&u->timers, u->reactor.iteration_ns);
     for (struct iteration_hook *h = u->reactor.hooks; h; h = h->next)
         h->fn(h);
     uring_conns_kick(u);
@@ -282,7 +285,7 @@ static void run_iteration(struct uring *u)
 int uring_reactor_run(struct reactor *r)
 {
     struct uring *u = uring_of(r);
-    /* A turn comes first: what was queued before the start is sent by it. */
+    /* Run an iteration first, to send the bytes that were queued before the start. */
     for (;;) {
         run_iteration(u);
         if (r->stopping)
@@ -354,7 +357,7 @@ int uring_on_signals(struct reactor *r, const int *signals, unsigned n,
     return 0;
 }
 
-/* ---- making and freeing ---- */
+/* ---- life cycle ---- */
 
 static const struct io_vtable uring_io = {
     .now = uring_now,
@@ -432,10 +435,10 @@ static const char *why_no_ring(int err)
 static int ring_init(struct io_uring *ring)
 {
     static const unsigned wanted[] = {
-        IORING_SETUP_SINGLE_ISSUER | IORING_SETUP_DEFER_TASKRUN |
-            IORING_SETUP_TASKRUN_FLAG, /* Linux 6.1 */
-        IORING_SETUP_COOP_TASKRUN |
-            IORING_SETUP_TASKRUN_FLAG, /* Linux 5.19: same meaning, more interruptions */
+        /* Linux 6.1 */
+        IORING_SETUP_SINGLE_ISSUER | IORING_SETUP_DEFER_TASKRUN | IORING_SETUP_TASKRUN_FLAG,
+        /* Linux 5.19: same meaning, more interruptions */
+        IORING_SETUP_COOP_TASKRUN | IORING_SETUP_TASKRUN_FLAG,
     };
     const unsigned needed = IORING_FEAT_NODROP | IORING_FEAT_SUBMIT_STABLE | IORING_FEAT_FAST_POLL;
     int r = -EINVAL;
@@ -454,8 +457,8 @@ static int ring_init(struct io_uring *ring)
     if (r == 0 && (r = io_uring_get_events(ring)) < 0)
         io_uring_queue_exit(ring);
     if (r == 0)
-        (void)io_uring_register_ring_fd(
-            ring); /* saves a descriptor look-up per entry; not needed */
+        /* Optional: this saves a descriptor lookup in each system call. */
+        (void)io_uring_register_ring_fd(ring);
     return r;
 }
 
@@ -512,13 +515,15 @@ static void cancel_all(struct uring *u)
     struct io_uring_sqe *sqe = uring_sqe(u, NULL);
     io_uring_prep_cancel64(sqe, 0, IORING_ASYNC_CANCEL_ANY | IORING_ASYNC_CANCEL_ALL);
     uring_sqe_set(sqe, NULL);
-    sqe = uring_sqe(u, NULL); /* by name as well: older kernels may pass a timeout over */
+    /* Remove the timeout explicitly too, because older kernels may skip it when they cancel all
+     * requests. */
+    sqe = uring_sqe(u, NULL);
     io_uring_prep_timeout_remove(sqe, (uintptr_t)&u->alarm.req, 0);
     uring_sqe_set(sqe, NULL);
 }
 
-/* Nothing of the kernel's may land in memory that is about to be freed: cancels what waits for
- * others, and waits for what is on its way to a disk. */
+/* The kernel must not write to memory that is about to be freed. Cancel the operations that wait
+ * for external events, and wait for disk I/O to complete. */
 static void drain(struct uring *u)
 {
     u->draining = true;

@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the parts of the io_uring reactor share. Only uring*.c include this.
+/* Declarations that the parts of the io_uring reactor share. Only base/uring/ includes this
+ * file.
  *
- * user_data of a submission is a pointer to a struct ureq, or to a struct io_op with bit 0 set, or
- * 0 for what nobody waits for; URING_MSG_QUEUE is a completion that another ring has put there. */
+ * The user_data of a submission is a pointer to a struct ureq, a pointer to a struct io_op with
+ * bit 0 set, or 0 if the completion is ignored. URING_MSG_QUEUE marks a completion that another
+ * ring has posted. */
 #ifndef QBD_BASE_URING_URING_INTERNAL_H
 #define QBD_BASE_URING_URING_INTERNAL_H
 
-/* liburing brings <linux/fs.h> along, which has a BLOCK_SIZE of its own: it comes before ours, and
- * goes. Hence this header is a file's first. */
+/* liburing includes <linux/fs.h>, which defines its own BLOCK_SIZE. That definition must come
+ * first and be removed before qbd's. Therefore include this header before all others. */
 #include <liburing.h>
 #undef BLOCK_SIZE
 
@@ -23,7 +25,7 @@
 
 static_assert(BLOCK_SIZE == 4096, "BLOCK_SIZE is qbd's");
 
-/* A submission of the reactor's own. fn is called once, with the completion's result and flags. */
+/* An internal request of the reactor. fn is called once, with the completion's result and flags. */
 struct ureq {
     void (*fn)(struct ureq *q, int res, unsigned flags);
 };
@@ -34,22 +36,23 @@ struct uring_cqe {
     uint32_t flags;
 };
 
-/* The ring's one timeout, which stays set from one sleep to the next and is only ever moved
- * forward. A timeout for each sleep has the processor's timer programmed twice a sleep, and in a
- * virtual machine each time is an exit to its host. */
+/* The ring's only timeout. It stays set between sleeps and is only moved to an earlier time. A
+ * timeout for each sleep would program the processor's timer twice per sleep, and in a virtual
+ * machine each programming causes an exit to the host. */
 struct alarm {
     struct ureq req;
-    uint64_t at_ns; /* UINT64_MAX: it is not set */
+    uint64_t at_ns; /* UINT64_MAX if the alarm is not set */
     struct __kernel_timespec after;
 };
 
 struct uring {
-    struct reactor reactor; /* first */
+    struct reactor reactor; /* must be first */
     struct io_uring ring;
     struct spin spin;
-    uint64_t settle_ns; /* when the arena gives back next what it does not need */
+    uint64_t settle_ns; /* when the arena next releases unneeded memory */
     unsigned in_flight; /* submissions without a completion yet */
-    bool draining;      /* the reactor is being freed: completions are taken and nobody is called */
+    /* The reactor is being freed. Completions are consumed without calling users' callbacks. */
+    bool draining;
     struct timer_heap timers;
     struct alarm alarm;
 
@@ -59,27 +62,28 @@ struct uring {
 
     struct list conns;
     struct list listeners;
-    struct list ready;     /* connections that have something to be told in the next turn */
-    struct list ready_now; /* those of this turn */
+    struct list ready;     /* connections with events for the next iteration */
+    struct list ready_now; /* connections with events for this iteration */
     struct list dirty;     /* connections with bytes queued since the last kick */
     struct list signals;
 
-    /* Devices being made by helper threads. */
+    /* The devices that helper threads are creating. */
     struct list jobs;
-    pthread_mutex_t jobs_lock; /* over jobs_done */
+    pthread_mutex_t jobs_lock; /* protects jobs_done */
     struct list jobs_done;
-    int jobs_event; /* eventfd; -1: none yet */
+    int jobs_event; /* an eventfd, or -1 until the first job */
     uint64_t jobs_count;
     struct ureq jobs_req;
     atomic_bool jobs_cancel;
-    struct list lookups;         /* whose results nobody has yet */
-    struct msg_queue *msg_queue; /* of the process; NULL: there is no other reactor */
-    atomic_bool msg_came;        /* the owner was told, and has not looked yet */
-    int msg_queue_event;         /* eventfd: the bell where rings cannot write to each other */
+    struct list lookups;         /* name lookups whose result has not been collected */
+    struct msg_queue *msg_queue; /* shared by the process; NULL if there is only one reactor */
+    atomic_bool msg_came; /* The doorbell was rung, and this reactor has not read its queues yet. */
+    int msg_queue_event; /* An eventfd that is the doorbell when rings cannot post to each other. */
     uint64_t msg_count;
     struct ureq msg_queue_req;
-    atomic_ulong
-        dev_ops; /* device operations begun: how helper threads see that the disk is in use */
+    /* Counts the device operations begun. Helper threads read it to see whether the disk is in
+     * use. */
+    atomic_ulong dev_ops;
 };
 
 static inline struct uring *uring_of(struct reactor *r)
@@ -87,32 +91,32 @@ static inline struct uring *uring_of(struct reactor *r)
     return (struct uring *)r;
 }
 
-/* Never NULL: a full queue is submitted first. The caller prepares the entry; q may be NULL. */
+/* Returns a submission entry for the caller to prepare. It never returns NULL, because it
+ * submits a full queue first. `q` may be NULL. */
 struct io_uring_sqe *uring_sqe(struct uring *u, struct ureq *q);
 struct io_uring_sqe *uring_sqe_op(struct uring *u, struct io_op *op);
-/* prep functions of liburing reset user_data: these come after them. */
+/* Call this after liburing's prep functions, which reset user_data. */
 static inline void uring_sqe_set(struct io_uring_sqe *sqe, struct ureq *q)
 {
     sqe->user_data = (uintptr_t)q;
 }
 
-#define URING_MSG_QUEUE UINT64_C(2) /* no pointer: bit 0 is clear, and nothing lives there */
+#define URING_MSG_QUEUE UINT64_C(2) /* bit 0 is clear, and no object has this address */
 
 uint64_t uring_now(struct reactor *r);
 void uring_timer_set(struct reactor *r, struct timer *t, uint64_t at_ns);
 void uring_timer_cancel(struct reactor *r, struct timer *t);
 
 /* base/uring/msg_queue.c */
-MUST_USE int
-uring_msg_queue_new(struct uring **rings, unsigned n,
-                    struct msg_queue **ret); /* once all rings are there, before any runs */
+/* Call this after all rings exist and before any of them runs. */
+MUST_USE int uring_msg_queue_new(struct uring **rings, unsigned n, struct msg_queue **ret);
 void uring_msg_queue_free(struct msg_queue *m);
-MUST_USE int
-uring_msg_queue_open(struct uring *u);       /* by its own thread: it can be told from now on */
-void uring_msg_queue_close(struct uring *u); /* when none of the rings runs any more */
+/* Call this in the ring's own thread. The ring can receive messages afterwards. */
+MUST_USE int uring_msg_queue_open(struct uring *u);
+void uring_msg_queue_close(struct uring *u); /* Call this after all rings have stopped. */
 void uring_msg_queue_take(struct uring *u);
 void uring_post(struct reactor *from, struct reactor *to, struct reactor_msg *m);
-/* The same from a thread whose ring does not run: nothing is submitted. */
+/* Like uring_post(), for a thread whose ring is not running. It submits nothing to the ring. */
 void uring_post_at_once(struct uring *from, struct uring *to, struct reactor_msg *m);
 
 /* base/uring/dev.c */
@@ -126,7 +130,8 @@ void uring_dev_flush(struct dev *d, struct io_op *op);
 void uring_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op);
 void uring_dev_done(struct io_op *op, int res);
 
-/* base/uring/inject.c: the operation to begin in place of the user's, which it completes later. */
+/* base/uring/inject.c: returns the operation to start in place of `user`. It completes `user`
+ * after the delay. */
 struct io_op *uring_slow_write(struct dev *d, struct io_op *user);
 
 /* base/uring/dev_create.c */
@@ -135,7 +140,7 @@ void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
 void uring_jobs_drain(struct uring *u);
 
 struct uring_dir {
-    struct dir dir; /* first */
+    struct dir dir; /* must be first */
     int fd;
     char check_path[PATH_MAX]; /* the path that dir_check() resolves */
 };
@@ -145,20 +150,21 @@ void uring_dir_set_check_path(struct uring_dir *d);
 int uring_dir_check(struct dir *d, struct dir_check_op *op);
 
 struct uring_dev {
-    struct dev dev; /* first */
+    struct dev dev; /* must be first */
     int fd;
-    int cached_fd; /* the same file through the page cache, for reads; -1: none, they are direct as
-                      well */
+    /* The same file, opened for reads through the page cache. If it is -1, those reads are
+     * direct too. */
+    int cached_fd;
     bool is_block_device;
     const struct dev_slowness *slowness; /* or NULL */
 };
 
-/* Wraps an open, locked descriptor, which is adopted. NULL when out of memory. */
+/* Wraps an open, locked descriptor and takes ownership of it. Returns NULL if memory is short. */
 struct uring_dev *uring_dev_new(struct reactor *r, int fd, const char *name, uint64_t size_bytes,
                                 bool is_block_device);
-/* A descriptor for reads of the file that fd is open on, through the page cache; or -1. */
+/* Opens the file of `fd` again, for reads through the page cache. Returns the descriptor or -1. */
 int uring_open_cached(int dir_fd, const char *name, int fd);
-/* A device's name: relative, at most one '/', no part that begins with a dot. */
+/* A valid device name is relative, has at most one '/', and has no part that begins with a dot. */
 bool uring_name_is_valid(const char *name);
 
 /* base/uring/addr.c */
@@ -178,7 +184,8 @@ struct addresses {
 enum address_use {
     ADDRESS_LISTEN,
     ADDRESS_CONNECT,
-    ADDRESS_AT_ONCE /* to connect; -EAGAIN: its host is a name, which has to be looked up */
+    /* To connect without blocking. Parsing returns -EAGAIN if the host name needs a lookup. */
+    ADDRESS_AT_ONCE
 };
 MUST_USE int address_parse(const char *s, enum address_use use, struct addresses *ret);
 void address_format(const struct sockaddr *sa, char to[112]);
@@ -187,12 +194,13 @@ int address_socket(const struct sockaddr *sa);
  * address of the host gives the better cause. */
 bool address_is_unusable(int err);
 
-/* base/uring/resolve.c: q completes when the result is there. What it returns in *ret is the
- * caller's until lookup_unref(); not before q has completed. */
+/* base/uring/resolve.c: lookup_begin() completes `q` when the result is ready. The caller owns a
+ * reference to *ret. It drops the reference with lookup_unref(), but only after `q` has
+ * completed. */
 struct lookup;
 MUST_USE int lookup_begin(struct uring *u, const char *address, struct ureq *q,
                           struct lookup **ret);
-int lookup_result(struct lookup *l, struct addresses *ret); /* as address_parse() */
+int lookup_result(struct lookup *l, struct addresses *ret); /* fails like address_parse() */
 void lookup_unref(struct lookup *l);
 void uring_lookups_forget(struct uring *u);
 
@@ -204,9 +212,9 @@ void uring_listener_close(struct listener *l);
 void uring_listeners_drain(struct uring *u);
 
 /* base/uring/conn.c, base/uring/recv.c, base/uring/send.c, base/uring/migrate.c */
-/* An accepted socket, which is adopted. NULL when out of memory; the descriptor is closed then. */
+/* Takes ownership of an accepted socket. If memory is short, closes it and returns NULL. */
 struct conn *uring_conn_accepted(struct uring *u, int fd, const char *local_address);
-/* The acceptor has set the handler: receiving may begin. */
+/* Starts receiving, after on_accept has set the handler. */
 void uring_conn_start(struct conn *conn);
 int uring_connect(struct reactor *r, const char *address, const struct conn_handler *h, void *user,
                   struct conn **ret);
@@ -220,10 +228,12 @@ void uring_conn_close(struct conn *conn);
 void uring_conn_finish(struct conn *conn);
 void uring_conn_start_tls(struct conn *conn, struct tls *tls);
 void uring_conn_move(struct conn *conn, struct reactor *to, void (*fn)(struct conn *c));
-bool uring_conn_drop_moved(
-    struct reactor_msg *m); /* frees the connection that m brings; false: it is another message */
-void uring_conns_ready(struct uring *u); /* tells what became ready before this turn */
-void uring_conns_kick(struct uring *u);  /* sends what was queued */
+/* Frees the migrating connection that `m` carries. Returns false if `m` is another kind of
+ * message. */
+bool uring_conn_drop_moved(struct reactor_msg *m);
+/* Delivers the events that became ready before this iteration. */
+void uring_conns_ready(struct uring *u);
+void uring_conns_kick(struct uring *u); /* Sends the queued bytes. */
 void uring_conns_drain(struct uring *u);
 void uring_conns_free(struct uring *u);
 
