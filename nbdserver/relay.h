@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The export that a volume's clients use at a front end that others can take the place of
- * (docs/guide/failover.md): requests go to the own session when this front end holds the volume,
- * else to the holder. */
+/*
+ * The export that clients use when the cluster has other front ends (docs/guide/failover.md). It
+ * passes requests to the local session if this front end holds the volume, and otherwise forwards
+ * them to the holder.
+ */
 #ifndef QBD_NBDSERVER_RELAY_H
 #define QBD_NBDSERVER_RELAY_H
 
@@ -10,45 +12,54 @@
 #include "nbdserver/volume/volume.h"
 
 struct relay {
-    /* the owner's, set before relay_open() */
+    /* The owner sets these fields before relay_open(). */
     struct reactor *reactor;
     const struct cluster_config *config;
     struct volume *volume;
-    struct tls *tls;        /* the cluster's, as nbdserver/nbd/client.h has it */
-    uint64_t fail_after_ns; /* as in volume_options, for what can be sent to nobody */
-    void (*on_state)(void *user, struct relay *r); /* export.attached or export.refused changed */
+    struct tls *tls; /* The cluster's credentials, as in struct nbd_link. */
+    /* As in volume_options. It applies to requests that cannot be sent to any holder. */
+    uint64_t fail_after_ns;
+    /* Called when export.attached or export.refused has changed. */
+    void (*on_state)(void *user, struct relay *r);
     void *user;
-    /* the clients' */
+    /* The export that clients use. */
     struct export export;
-    /* its own */
+    /* The remaining fields are private. */
     char holder_export[NAME_MAX_BYTES + sizeof EXPORT_STANDBY_SUFFIX];
-    bool own; /* the own session serves, or did since it was fenced last: nothing goes to another
-                 front end */
+    /*
+     * The local session serves, or has served since it was last fenced. No request goes to another
+     * front end.
+     */
+    bool own;
     bool closing;
-    const struct frontend_config
-        *holder;            /* who has the volume, if the configuration says where it is */
-    struct nbd_link scout;  /* to the holder: whether it serves, and how large the volume is */
-    uint64_t next_scout_ns; /* it is not opened before that */
-    uint64_t session_bytes; /* the own session's idea of that, when it was last looked at */
-    uint64_t asked_ns;      /* when the holder said how large it is */
+    /* The front end that holds the volume, or NULL if it is unknown or not in the configuration. */
+    const struct frontend_config *holder;
+    /* A connection to the holder that shows whether it serves and how large the volume is. */
+    struct nbd_link scout;
+    uint64_t next_scout_ns; /* The scout is not opened before this time. */
+    /* The volume's size according to the local session, at the last check. */
+    uint64_t session_bytes;
+    uint64_t asked_ns; /* The time when the holder reported the size. */
     struct export_request ping;
-    uint64_t pinged_ns; /* when the ping that is under way was sent; 0: none is */
+    uint64_t pinged_ns; /* The time when the outstanding ping was sent, or 0. */
     uint64_t next_ping_ns;
-    uint64_t looked_ns, awake_ns; /* when it was updated last; and for the first time after this
-                                     process had been stopped */
-    struct list clients;          /* those that had requests while the volume was not held here */
+    /* The time of the last update, and of the first update after this process was suspended. */
+    uint64_t looked_ns, awake_ns;
+    /* The clients that had requests while this front end did not hold the volume. */
+    struct list clients;
     struct timer timer;
     struct error_filter log_filter;
 };
 
-/* The volume is open. */
+/* Starts the relay. The volume must be open. */
 void relay_open(struct relay *r);
-/* The volume's state has changed. */
+/* Call this when the volume's state has changed. */
 void relay_update(struct relay *r);
-/* The volume was fenced, and its clients' connections are closed. */
+/* Call this after the volume was fenced and its clients' connections were closed. */
 void relay_fenced(struct relay *r);
-/* Requests that others have not answered end now. */
+/* Closes the relay and ends the requests that the holder has not answered. */
 void relay_close(struct relay *r);
-bool relay_is_idle(const struct relay *r); /* closed, and nothing is left */
+/* Returns true if the relay is closed and has no connections or clients left. */
+bool relay_is_idle(const struct relay *r);
 
 #endif

@@ -1,25 +1,30 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The services of one front end of several threads, as one to the outside
- * (docs/internals/threads.md): who has which volume, the status of all, what operators order, and
- * the end.
+/*
+ * The thread pool makes the services of several threads act as one front end
+ * (docs/internals/threads.md). It assigns volumes to services, merges their status, forwards
+ * operators' commands and stops all services.
  *
- * What always holds: a service is touched in its own loop alone; what another is to do goes there
- * as a message and comes back as one. The first accepts clients and answers operators. */
+ * Invariants:
+ * - A service is accessed only from its own event loop. Work for another service travels there as a
+ *   message, and the result returns as a message.
+ * - The first service accepts the clients and answers the operators.
+ */
 #ifndef QBD_NBDSERVER_THREADS_H
 #define QBD_NBDSERVER_THREADS_H
 
 #include "nbdserver/service.h"
 
-#define POOL_STATUS_WAIT_NS \
-    NS_PER_S /* a thread that does not say its part by then is named as missing */
+/* A thread that does not supply its status within this time is reported as missing. */
+#define POOL_STATUS_WAIT_NS NS_PER_S
 
-/* There and back. */
+/* A call from the first service to another service. */
 struct pool_call {
     struct reactor_msg msg;
     struct thread_pool *pool;
     struct service *to;
-    void (*there)(struct pool_call *c); /* in to's loop: pool_return(c) follows, now or later */
-    void (*back)(struct pool_call *c);  /* in the first's */
+    /* Runs in the loop of `to`. It must call pool_return(c), at once or later. */
+    void (*there)(struct pool_call *c);
+    void (*back)(struct pool_call *c); /* Runs afterwards in the first service's loop. */
 };
 
 struct thread_pool {
@@ -29,32 +34,41 @@ struct thread_pool {
     struct nbd_place place[CONFIG_VOLUMES_MAX];
     struct pool_call stop[REACTORS_MAX];
     unsigned n_stopped;
-    atomic_int accept_error; /* written by the first service, which accepts the clients of all; an
-                                errno or 0 */
-    uint32_t n_calls;        /* that have not come back */
+    /*
+     * An errno or 0. The first service writes it, because it accepts the clients of all services.
+     */
+    atomic_int accept_error;
+    uint32_t n_calls; /* The number of calls that have not returned. */
 };
 
-/* Which of n services has volume number i of those that the front end serves. */
+/* Returns which of n services has the front end's volume with this index. */
 static inline unsigned pool_index(uint32_t volume, unsigned n)
 {
     return volume % n;
 }
 
-/* The services have their volumes (each at least one) and none of their loops runs. With one
- * service: does nothing, it is by itself. */
+/*
+ * Joins n services into a pool. Each must have at least one volume already, and none of their loops
+ * may be running. A single service is left unchanged and works alone.
+ */
 void pool_init(struct thread_pool *t, struct service *const *services, unsigned n);
-/* In the first's loop: as service_stop() of all; the first's on_stopped is called when all have
- * stopped. */
+/*
+ * Calls service_stop() for all services. Call it in the first service's loop. The first service's
+ * on_stopped is called when all have stopped.
+ */
 void pool_stop(struct thread_pool *t);
-/* After that, and the reactors' last turns: service_free() of all. False, and nothing is freed,
- * when something is left. */
+/*
+ * Calls service_free() for all services. Call it after they have stopped and after the reactors'
+ * last iterations. Returns false and frees nothing if a service is not idle, or if a call or a
+ * connection is still between threads.
+ */
 bool pool_free(struct thread_pool *t);
 
 /* ---- for service.c ---- */
 bool pool_status(struct thread_pool *t, struct operator_caller who);
 int pool_learn_address(struct thread_pool *t, struct operator_caller who,
                        const struct uuid *identity, const char *name, const char *address);
-/* False: no member has that group. */
+/* Forwards a MEMBERS request. Returns false if no service has the group. */
 bool pool_members(struct thread_pool *t, uint64_t request, uint64_t group, enum members_verb verb,
                   const struct membership *m);
 void pool_service_stopped(struct service *s);

@@ -1,25 +1,30 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A connection to another front end, as its NBD client (docs/guide/failover.md): structured replies
- * and base:allocation, requests answered in any order.
+/*
+ * An NBD client connection to another front end (docs/guide/failover.md). It uses structured
+ * replies and base:allocation. Requests may be answered in any order.
  *
- * A request that was sent is the link's until it is answered or the link is closed; closed() gives
- * back what was not answered. */
+ * The link owns a sent request until the request is answered or the link is closed. closed() hands
+ * the unanswered requests back.
+ */
 #ifndef QBD_NBDSERVER_NBD_CLIENT_H
 #define QBD_NBDSERVER_NBD_CLIENT_H
 
 #include "base/io/io.h"
 #include "nbdserver/nbd/export.h"
 
-#define NBD_LINK_ANSWER_NS (2 * NS_PER_S) /* to connect and to be greeted */
-/* Whoever was answered and is gone is known to be by then: its host sends a reset. */
+/* The time limit for connecting and completing the handshake. */
+#define NBD_LINK_ANSWER_NS (2 * NS_PER_S)
+/* If a client that was sent a reply is gone, the reset from its host arrives within this time. */
 #define NBD_LINK_LIFE_NS (50 * NS_PER_MS)
 
 struct nbd_link;
 
 struct nbd_link_handler {
-    void (*up)(struct nbd_link *l); /* size_bytes is known, and requests may be sent */
-    /* The last callback: l->sent holds what was not answered, without data. l may be freed or
-     * opened again. */
+    void (*up)(struct nbd_link *l); /* Called when size_bytes is known and requests may be sent. */
+    /*
+     * The last callback. l->sent contains the unanswered requests, without any data that READs had
+     * received. The callback may free l or open it again.
+     */
     void (*closed)(struct nbd_link *l);
 };
 
@@ -39,37 +44,49 @@ struct nbd_link {
     struct reactor *reactor;
     const struct nbd_link_handler *handler;
     void *user;
-    struct tls *tls; /* the owner's credentials, set before it is opened: then nothing is said in
-                        plain text. Or NULL */
+    /*
+     * The owner's credentials, set before the link is opened. The link then requires TLS. NULL
+     * selects plain text.
+     */
+    struct tls *tls;
     enum nbd_link_state state;
     uint64_t size_bytes;
-    char problem[160]; /* why it is closed, or why it was last time; "": no reason */
-    /* its own */
+    char problem[160]; /* The reason why the link was last closed, or "". */
+    /* The remaining fields are private. */
     const char *export;
     struct conn *conn;
     struct timer timer;
-    struct list sent; /* struct export_request, in the order in which they were sent */
+    struct list sent; /* The unanswered struct export_request, in the order of sending. */
     uint64_t cookie;
-    struct export_request *reading; /* the READ whose data arrive now ... */
-    uint32_t piece;                 /* ... and which of its pieces */
-    bool told;                      /* the size */
+    struct export_request *reading; /* The READ whose data is arriving. */
+    uint32_t piece;                 /* The index of its piece that is being received. */
+    bool told;                      /* The server has reported the size. */
     bool finishing;
-    bool doubted; /* the other side wants to know whether the client lives; nothing else is sent
-                     meanwhile */
+    /*
+     * The server has asked whether the client is alive. No request is sent until that is settled.
+     */
+    bool doubted;
 };
 
 void nbd_link_init(struct nbd_link *l, struct reactor *r, const struct nbd_link_handler *handler,
                    void *user);
-/* Of a link that is closed. export lives as long as it is open. False: the address can't be used,
- * and l->problem says why. */
+/*
+ * Opens a closed link. The string `export` must stay valid while the link is open. Returns false if
+ * the address cannot be used, with the reason in l->problem.
+ */
 MUST_USE bool nbd_link_open(struct nbd_link *l, const char *address, const char *export);
-/* Sends a request; the link is up. It is answered by r->done, with data where it is a READ. */
+/*
+ * Sends a request on a link that is up. r->done is called with the result, and with the data of a
+ * READ.
+ */
 void nbd_link_send(struct nbd_link *l, struct export_request *r);
-/* Ends it in order, when all that was sent is answered. */
+/* Disconnects cleanly after all sent requests are answered. */
 void nbd_link_finish(struct nbd_link *l);
-/* At once, and without a word: after DISC the server would have to do what was sent, which others
- * may do by then (R4). Nothing that arrives counts any more; closed() follows, in a later turn.
- * Nothing happens when it is closed. */
+/*
+ * Closes the link at once, without sending DISC. After a DISC the server would have to execute the
+ * sent requests, which another front end may be executing by then (R4). Later replies are ignored,
+ * and closed() is called in a later iteration. Does nothing if the link is closed.
+ */
 void nbd_link_close(struct nbd_link *l);
 
 #endif

@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* One NBD client: fixed-newstyle handshake, then transmission (NBD's doc/proto.md;
- * docs/internals/nbd-conformance.md lists which MUST is held where).
+/*
+ * The NBD server. Each connection performs the fixed newstyle handshake and then enters
+ * transmission, as NBD's doc/proto.md specifies. docs/internals/nbd-conformance.md lists where each
+ * requirement is met.
  *
- * A connection is a state machine fed by conn callbacks. Malformed input ends it alone, with one
- * log line. */
+ * A connection is a state machine that the conn callbacks drive. Malformed input closes only that
+ * connection and logs one line.
+ */
 #ifndef QBD_NBDSERVER_NBD_CONN_H
 #define QBD_NBDSERVER_NBD_CONN_H
 
@@ -15,85 +18,112 @@
 struct nbd_server;
 struct cluster_config;
 
-/* All exports of a front end of several threads (docs/internals/threads.md): which server has
- * which. It changes no more when the first client comes. */
+/*
+ * Maps each export of a front end with several threads to the server that has it
+ * (docs/internals/threads.md). The mapping is fixed before the first client connects.
+ */
 struct nbd_directory {
     struct nbd_place {
         const char *name, *description;
         struct nbd_server *server;
     } * place;
     uint32_t n;
-    atomic_uint moving; /* connections that are between two servers */
+    atomic_uint moving; /* The number of connections that are migrating between servers. */
 };
 
 struct nbd_server {
     struct reactor *reactor;
     struct export_list exports;
-    struct nbd_directory *directory; /* NULL: `exports` are all there are */
-    struct tls *tls;                 /* NULL: STARTTLS is not offered */
+    struct nbd_directory *directory; /* NULL if `exports` lists all exports. */
+    struct tls *tls;                 /* NULL if STARTTLS is not offered. */
     bool tls_required;
-    bool tls_is_cluster; /* of the cluster's authority: a certificate for a front end is one's of
-                            the cluster */
-    const struct cluster_config
-        *access; /* who may use which export, under which other name; NULL: everybody all */
-    /* Limits; nbd_server_init sets defaults that may be changed before the first connection. */
-    uint64_t
-        payload_limit_bytes; /* of all connections: payload and replies held in memory, but for one
-                                request of each volume, and a small one of each client; above it
-                                sockets are not read. A quarter of the arena's limit is safe. */
+    /*
+     * `tls` uses the cluster's certificate authority, so a front end's certificate identifies a
+     * front end of this cluster.
+     */
+    bool tls_is_cluster;
+    /*
+     * Defines which clients may use each export, and its public name. NULL allows every client to
+     * use every export.
+     */
+    const struct cluster_config *access;
+    /* Limits. nbd_server_init() sets defaults, which may be changed before the first connection. */
+    /*
+     * The limit for the payloads and replies in memory, over all connections. Above it, sockets are
+     * not read. One request per volume and one small request per client may exceed it. A quarter of
+     * the arena's limit is safe.
+     */
+    uint64_t payload_limit_bytes;
     uint32_t connections_max;
     uint64_t handshake_timeout_ns;
-    uint64_t attach_wait_ns; /* how long a client waits for an export that is not attached (yet) */
-    uint64_t unsent_max_bytes; /* of one connection: above it its socket is not read */
-    uint32_t in_flight_max; /* requests of one connection; at it its socket is not read. Fewer while
-                               others use the export, too */
-    /* state */
+    uint64_t attach_wait_ns;   /* How long a client waits for its export to be attached. */
+    uint64_t unsent_max_bytes; /* A connection with more unsent bytes than this is not read. */
+    /*
+     * A connection with this many requests in flight is not read. The limit is lower while other
+     * connections use the same export.
+     */
+    uint32_t in_flight_max;
+    /* State. */
     struct list connections;
     uint32_t n_connections;
-    uint64_t refused_ns; /* when a client was last refused for lack of room */
-    int refused_error;   /* EUSERS or ENOMEM; 0: no client was ever refused */
+    uint64_t refused_ns; /* The time when a client was last refused for lack of room. */
+    int refused_error;   /* EUSERS or ENOMEM, or 0 if no client was ever refused. */
     uint64_t payload_bytes;
-    uint64_t busy_counted_ns; /* when the exports' n_busy were */
+    uint64_t busy_counted_ns; /* The time when the exports' n_busy was last counted. */
     bool shutting_down;
-    uint64_t requests, errors; /* counters for status */
+    uint64_t requests, errors; /* Counters for the status. */
     void (*drained)(struct nbd_server *s);
-    struct list memory_waiters; /* connections in the order in which they were stopped */
-    struct iteration_hook hook; /* gives memory to waiters once per turn; ends a shutdown */
-    struct timer pulse; /* while there are connections a turn comes at least this often, unless this
-                           process is stopped */
-    uint64_t due_ns;    /* by when the next one is to come; 0: nobody is connected */
-    uint64_t stale_until_ns;   /* until then what clients say may be old */
-    struct timer stall_timer;  /* runs while somebody waits for memory, and once more */
-    struct timer look_timer;   /* runs while somebody is held back */
-    struct buf zeroes;         /* what zero pieces are sent from; its reference count never ends */
-    struct list free_requests; /* the pool: requests outlive their connections */
+    struct list memory_waiters; /* The connections that wait for memory, oldest first. */
+    /* Once per iteration, gives memory to waiting connections and advances a shutdown. */
+    struct iteration_hook hook;
+    /*
+     * Forces regular iterations while there are connections, so that a long gap shows that this
+     * process was suspended.
+     */
+    struct timer pulse;
+    uint64_t due_ns; /* The time by which the next iteration is due, or 0 without connections. */
+    uint64_t stale_until_ns;  /* Until this time, input from clients may be old. */
+    struct timer stall_timer; /* Runs while a connection waits for memory, and once more. */
+    struct timer look_timer;  /* Runs while a connection is paused. */
+    /* The source of the zeroes in replies. Its reference count never drops to 0. */
+    struct buf zeroes;
+    struct list free_requests; /* The request pool. Requests can outlive their connections. */
     struct nbd_request_slab *slabs;
-    uint32_t requests_out; /* taken from the pool */
+    uint32_t requests_out; /* The number of requests taken from the pool. */
 };
 
-/* Once per reactor; s lives as long as the reactor (a turn hook points to it). */
+/* Call this once per reactor. s must live as long as the reactor, whose hook points to it. */
 void nbd_server_init(struct nbd_server *s, struct reactor *r);
-/* Gives back the pool. No connection and no request may be left; runs after the reactor's last
- * turn. */
+/*
+ * Frees the request pool. Call it after the reactor's last iteration, when no connection and no
+ * request is left.
+ */
 void nbd_server_free(struct nbd_server *s);
-/* Takes over an accepted connection. Never fails: a refused one is closed with a log line. */
+/* Takes ownership of an accepted connection. A refused connection is logged and closed. */
 void nbd_server_accept(struct nbd_server *s, struct conn *c);
-/* attached, refused or state of x changed: clients that wait for it are looked at now (a slow poll
- * finds out otherwise). */
+/*
+ * Call this when attached, refused or state of x has changed. It checks the clients that wait for x
+ * at once. Otherwise a slow poll finds the change.
+ */
 void nbd_server_export_changed(struct nbd_server *s, const struct export *x);
 /* The clients of one volume, for its health report. */
 struct nbd_waiters {
     uint32_t n_connected;
-    uint64_t oldest_ns; /* since when the oldest request or handshake has waited for the server; 0:
-                           none waits */
-    bool waits_for_memory; /* some request waits for admission */
+    /* The time since which the oldest request or handshake has waited for the server, or 0. */
+    uint64_t oldest_ns;
+    bool waits_for_memory; /* A request waits for admission. */
 };
 /* `session` is the volume's own export, not a relay in front of it. */
 struct nbd_waiters nbd_server_waiters(const struct nbd_server *s, const struct export *session);
-/* Closes all transmission-phase connections of this export (fenced: P7). NULL: of all. */
+/*
+ * Closes all connections that use export x in the transmission phase, for example after fencing
+ * (P7). If x is NULL, it closes those of all exports.
+ */
 void nbd_server_drop(struct nbd_server *s, const struct export *x, const char *why);
-/* Graceful: new requests are not read, requests under way complete, then connections close; drained
- * is called once, at the end of a loop turn. */
+/*
+ * Shuts down gracefully. The server reads no new requests, completes the requests in flight and
+ * then closes the connections. It calls `drained` once, at the end of an iteration.
+ */
 void nbd_server_shutdown(struct nbd_server *s, void (*drained)(struct nbd_server *s));
 
 #endif

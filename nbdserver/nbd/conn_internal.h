@@ -1,17 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the files of the NBD side share: a connection's states, its requests, and who does what.
+/*
+ * Declarations that the files of the NBD server share: connection states and requests.
  *
- *   nbdserver/nbd/conn.c       life cycle: accept, the reading loop, limits and who waits for them,
- * closing, drop, shutdown nbdserver/nbd/handshake.c  options nbdserver/nbd/meta_context.c    those
- * about metadata contexts nbdserver/nbd/tls.c        who needs TLS, and who may use what
- *   nbdserver/nbd/transmit.c   requests: checks, admission, payload, hand-over to the export
- *   nbdserver/nbd/fairness.c      how much of an export each of its connections may have
- *   nbdserver/nbd/reply.c      replies
+ * - conn.c: accepting, reading, limits and the connections that wait for them, closing, shutdown.
+ * - handshake.c: options.
+ * - meta_context.c: the options for metadata contexts.
+ * - tls.c: TLS requirements and access control.
+ * - transmit.c: request checks, admission, payloads and submission to the export.
+ * - fairness.c: each connection's share of an export.
+ * - reply.c: replies.
  *
- * What always holds: a request that was submitted is owned by the export until done(); it points to
- * its connection only while that connection is open. A connection's struct lives until on_closed.
- * The bytes that a request holds (charge) and the replies not yet sent (unsent_charge) are counted
- * in server->payload_bytes, and in the volume's. */
+ * Invariants:
+ * - The export owns a submitted request until done(). The request points to its connection only
+ *   while that connection is open.
+ * - A connection's struct lives until on_closed.
+ * - The bytes of a request (charge) and of unsent replies (unsent_charge) are counted in both the
+ *   server's and the volume's payload_bytes.
+ */
 #ifndef QBD_NBDSERVER_NBD_CONN_INTERNAL_H
 #define QBD_NBDSERVER_NBD_CONN_INTERNAL_H
 
@@ -20,56 +25,61 @@
 #include "base/proto/nbd.h"
 
 enum nbd_state {
-    NBD_CLIENT_FLAGS, /* greeting sent */
-    NBD_OPTION,       /* haggling: an option comes next */
-    NBD_STARTTLS,     /* the same, but TLS's handshake comes before */
-    NBD_OPTION_SKIP,  /* an option's data is being skipped; its answer is known */
-    NBD_ATTACHING,    /* INFO, GO or EXPORT_NAME waits for an export that is not attached */
-    NBD_REQUEST,      /* transmission: a request header comes next */
-    NBD_ADMISSION,    /* a request waits for memory */
-    NBD_PAYLOAD,      /* a WRITE's payload is received */
-    NBD_DRAIN,        /* a failed WRITE's payload is thrown away; its answer is known */
-    NBD_DISC_SEEN, /* DISC came (or a shutdown): requests under way are answered, then it closes */
-    NBD_FINISHING, /* the last replies are being sent */
-    NBD_CLOSED,    /* conn_close was called */
+    NBD_CLIENT_FLAGS, /* The greeting was sent. */
+    NBD_OPTION,       /* An option comes next. */
+    NBD_STARTTLS,     /* The TLS handshake comes next, and then an option. */
+    NBD_OPTION_SKIP,  /* An option's data is being skipped. Its reply is known. */
+    NBD_ATTACHING,    /* INFO, GO or EXPORT_NAME waits for the export to be attached. */
+    NBD_REQUEST,      /* Transmission: a request header comes next. */
+    NBD_ADMISSION,    /* A request waits for memory. */
+    NBD_PAYLOAD,      /* A WRITE's payload is being received. */
+    NBD_DRAIN,        /* A refused request's payload is being discarded. Its reply is known. */
+    NBD_DISC_SEEN,    /* After DISC or a shutdown: answer the requests in flight, then close. */
+    NBD_FINISHING,    /* The last replies are being sent. */
+    NBD_CLOSED,       /* conn_close() was called. */
 };
 
-/* Why a socket is not read. */
+/* The reasons why a socket is not read. */
 enum nbd_pause {
-    NBD_PAUSE_IN_FLIGHT = 1, /* as many requests under way as it may have now */
-    NBD_PAUSE_UNSENT = 2,    /* the client does not take its replies */
-    NBD_PAUSE_MEMORY = 4,    /* payload_limit_bytes or the arena is used up */
-    NBD_PAUSE_ATTACHING = 8, /* the client talks although an option is unanswered */
-    NBD_PAUSE_END = 16,      /* nothing more is wanted */
-    NBD_PAUSE_IN_DOUBT = 32, /* the client may have given it up meanwhile */
+    NBD_PAUSE_IN_FLIGHT = 1, /* The connection has used up its share of requests in flight. */
+    NBD_PAUSE_UNSENT = 2,    /* The client does not read its replies. */
+    NBD_PAUSE_MEMORY = 4,    /* payload_limit_bytes or the arena is used up. */
+    NBD_PAUSE_ATTACHING = 8, /* The client sent data although an option is unanswered. */
+    NBD_PAUSE_END = 16,      /* No more input is wanted. */
+    NBD_PAUSE_IN_DOUBT = 32, /* The client may have abandoned the connection during a pause. */
 };
 
-#define NBD_LOW_WATER_BYTES \
-    (16u << 20) /* replies wanted again below this: enough to keep any link busy meanwhile */
+/* Reading resumes below this many unsent bytes, which keep any link busy in the meantime. */
+#define NBD_LOW_WATER_BYTES (16u << 20)
 #define NBD_HANDSHAKE_UNSENT_MAX (1u << 20)
-/* A payload piece up to this is awaited in the window and copied; larger ones are received in
- * place. */
+/*
+ * A payload piece up to this size is collected in the receive window and copied. Larger pieces are
+ * received in place.
+ */
 #define NBD_COPY_MAX (32u << 10)
 #define NBD_ATTACH_POLL_NS (200 * NS_PER_MS)
-#define NBD_LINGER_NS (10 * NS_PER_S) /* for a client that does not take the last replies */
+#define NBD_LINGER_NS (10 * NS_PER_S) /* The time that a client gets to read the last replies. */
 #define NBD_STALL_CHECK_NS NS_PER_S
-/* For a client that makes no progress while others wait for the memory it holds: a payload is to be
- * whole by then, and so much of the replies taken. */
+/*
+ * While other clients wait for memory, a client that holds memory must complete its payload, or
+ * read NBD_STALL_BYTES of replies, within NBD_STALL_NS.
+ */
 #define NBD_STALL_NS (60 * NS_PER_S)
 #define NBD_STALL_BYTES (1u << 20)
-/* Clients give a request up after a second at the earliest, and send it again over another
- * connection. */
+/*
+ * Input older than this may be obsolete. Clients time a request out after one second at the
+ * earliest, and then send it again over another connection.
+ */
 #define NBD_STALE_NS (500 * NS_PER_MS)
 #define NBD_PULSE_NS (100 * NS_PER_MS)
-#define NBD_DOUBT_NS                                                                              \
-    (2 * NS_PER_S) /* so long a write that a standby may not want any more keeps its memory, once \
-                      it is whole */
-#define NBD_LOOK_NS (20 * NS_PER_MS) /* how often those that are held back are looked at */
-#define NBD_PARTING_MAX 4096u        /* requests of a client that has hung up */
+/* A completely received write that a standby may no longer want keeps its memory this long. */
+#define NBD_DOUBT_NS (2 * NS_PER_S)
+#define NBD_LOOK_NS (20 * NS_PER_MS) /* The interval for checking paused connections. */
+#define NBD_PARTING_MAX 4096u /* The most requests that are kept for a client that has hung up. */
 #define NBD_SLAB_REQUESTS 64u
 #define NBD_ZEROES_BYTES (256u << 10)
-#define NBD_MESSAGE_MAX 256u   /* of our own error messages */
-#define NBD_FORBIDDEN_MAX 512u /* of those that name a client and an export */
+#define NBD_MESSAGE_MAX 256u   /* The size limit for the server's error messages. */
+#define NBD_FORBIDDEN_MAX 512u /* The same for messages that name a client and an export. */
 
 /* The longest well-formed option: GO with the longest name and every information request. */
 #define NBD_OPTION_MAX (4u + NBD_STRING_MAX + 2u + 2u * 65535u)
@@ -82,38 +92,38 @@ static_assert(NBD_COPY_MAX + sizeof(struct nbd_extended_request) <= CONN_WINDOW,
 struct nbd_header {
     uint64_t cookie;
     uint64_t offset;
-    uint64_t length;  /* how much of the export it is about */
-    uint32_t payload; /* so many bytes follow it */
+    uint64_t length;  /* The number of bytes of the export that the request affects. */
+    uint32_t payload; /* The number of bytes that follow the header. */
     uint16_t type, flags;
 };
 
 struct nbd_request {
     struct export_request x;
-    struct list link; /* connection's requests under way, or the pool */
+    struct list link; /* In the connection's `requests` or `parted`, or in the pool. */
     struct nbd_server *server;
-    struct nbd_conn *conn; /* NULL: gone, no reply */
-    struct export *volume; /* counts the charge, too */
+    struct nbd_conn *conn; /* NULL if the connection is gone. No reply is sent then. */
+    struct export *volume; /* The export whose payload_bytes also counts the charge. */
     struct nbd_header header;
     uint64_t submitted_ns;
-    uint64_t charge; /* bytes counted in server->payload_bytes */
+    uint64_t charge; /* The bytes counted in server->payload_bytes. */
 };
 
-/* An INFO, GO or EXPORT_NAME that was understood. */
+/* A parsed INFO, GO or EXPORT_NAME option. */
 struct nbd_go {
     uint32_t option;
     bool want_name, want_description, want_block_size;
-    bool holder_only; /* it said NAME@holder or NAME@standby */
-    bool relayed;     /* the latter */
+    bool holder_only; /* The name was NAME@holder or NAME@standby. */
+    bool relayed;     /* The name was NAME@standby. */
     struct export *export;
-    uint64_t deadline_ns; /* of the wait for the export */
+    uint64_t deadline_ns; /* The end of the wait for the export. */
     uint64_t since_ns;
 };
 
-/* What options have agreed on. */
+/* The features that options have negotiated. */
 struct nbd_agreed {
     bool structured_replies;
-    bool extended_headers;     /* takes precedence */
-    const char *allocation_of; /* the export whose base:allocation was selected; NULL: none */
+    bool extended_headers;     /* Takes precedence over structured_replies. */
+    const char *allocation_of; /* The export whose base:allocation was selected, or NULL. */
 };
 
 struct nbd_conn {
@@ -122,43 +132,54 @@ struct nbd_conn {
     struct list link;        /* server->connections */
     struct list memory_link; /* server->memory_waiters */
     enum nbd_state state;
-    uint32_t paused;    /* nbd_pause bits */
-    uint64_t alive_ns;  /* while it is: its client was there at that time */
-    uint64_t asked_ns;  /* the first reply since; 0: none */
-    struct timer timer; /* handshake, attaching, doubted or lingering, by state */
+    uint32_t paused;   /* Bits of enum nbd_pause. */
+    uint64_t alive_ns; /* While paused: the last time when the client was known to be alive. */
+    uint64_t asked_ns; /* The time of the first reply after alive_ns, or 0. */
+    /*
+     * Depending on the state: the handshake timeout, the attach poll, NBD_DOUBT_NS or
+     * NBD_LINGER_NS.
+     */
+    struct timer timer;
     uint64_t handshake_deadline_ns;
     /* negotiated */
     bool fixed_newstyle;
     bool no_zeroes;
     struct nbd_agreed agreed;
-    struct export *export; /* set in transmission */
-    bool tells_allocation; /* ... where BLOCK_STATUS may be asked */
-    bool relayed;          /* it is one, on behalf of a client of its own */
+    struct export *export; /* Set in the transmission phase. */
+    bool tells_allocation; /* The client may send BLOCK_STATUS. */
+    bool relayed;          /* The client is a standby that acts for a client of its own. */
     struct export_client client;
     /* handshake */
     struct nbd_go go;
-    uint32_t option; /* OPTION_SKIP: the option, how much of it is left, its answer */
+    uint32_t option; /* For NBD_OPTION_SKIP: the option, its remaining bytes and its reply. */
     uint32_t skip_left;
     uint32_t skip_reply;
     const char *skip_why;
     /* transmission */
-    struct list requests; /* submitted, not done */
-    bool
-        said_disc; /* the client is done with, and wants what it asked for: also when it hangs up */
-    bool said_forbidden; /* in the log, once for all that it tries */
-    bool parting; /* the client has hung up; what is read now was late, and waits here for a DISC */
-    uint64_t doubted_ns; /* relayed: when the standby was asked whether its client lives; 0: that is
-                            known */
+    struct list requests; /* The submitted requests that are not done. */
+    /* The client sent DISC. Its requests are executed even if it hangs up. */
+    bool said_disc;
+    bool said_forbidden; /* A denied access was logged. Only the first is logged. */
+    /*
+     * The client has hung up. Requests that are read now are late, and wait in `parted` for a DISC.
+     */
+    bool parting;
+    /*
+     * For a relayed connection: the time when the standby was asked whether its client is alive, or
+     * 0 if no such question is open.
+     */
+    uint64_t doubted_ns;
     struct list parted;
     uint32_t n_parted;
-    uint32_t in_flight, load; /* load: in units of nbdserver/nbd/fairness.c */
-    uint64_t submitted_ns;    /* the last one */
+    uint32_t in_flight, load; /* `load` is in the units of fairness.c. */
+    uint64_t submitted_ns;    /* The time of the last submission. */
     uint64_t unsent_charge;
-    struct nbd_header header;    /* ADMISSION, DRAIN: the request */
-    uint64_t header_ns;          /* ADMISSION: when it arrived */
-    struct nbd_request *payload; /* PAYLOAD: the WRITE, its piece and how much of that is there */
+    struct nbd_header header; /* The current request in NBD_ADMISSION and NBD_DRAIN. */
+    uint64_t header_ns;       /* Its arrival time, in NBD_ADMISSION. */
+    /* In NBD_PAYLOAD: the WRITE, and the index of the piece that is being received. */
+    struct nbd_request *payload;
     uint32_t piece;
-    bool filling; /* conn_recv_into is under way */
+    bool filling; /* conn_recv_into() is in progress. */
     uint32_t drain_left;
     uint32_t drain_error;
     const char *drain_why;
@@ -166,49 +187,57 @@ struct nbd_conn {
     uint64_t stall_mark, stall_since_ns;
 };
 
-/* NAME and NAME@holder are one volume. */
+/* Returns the session's export, so that NAME and NAME@holder count as one volume. */
 static inline struct export *nbd_volume_of(struct export *x)
 {
     return x->session ? x->session : x;
 }
 
-/* What each client may hold whatever the others do. */
+/* Returns the memory that each client may use regardless of the other clients. */
 static inline uint64_t nbd_own_bytes(const struct nbd_server *s)
 {
     return s->payload_limit_bytes / 1024;
 }
 
-/* Replies may come in chunks. */
+/* Returns true if replies may consist of chunks. */
 static inline bool nbd_has_chunks(const struct nbd_conn *c)
 {
     return c->agreed.structured_replies || c->agreed.extended_headers;
 }
 
 /* ---- nbdserver/nbd/conn.c ---- */
-/* Logs "peer: reason" and closes at once. */
+/* Logs the peer and the reason, and closes the connection at once. */
 void nbd_fail(struct nbd_conn *c, const char *fmt, ...) PRINTF_LIKE(2, 3);
-void nbd_close(struct nbd_conn *c);  /* closes at once, silently */
-void nbd_finish(struct nbd_conn *c); /* sends what is queued, then closes */
-void nbd_give_up(struct nbd_conn *c,
-                 const char *why); /* the same, though requests are under way; logs "peer: why" */
-void nbd_end_when_idle(
-    struct nbd_conn *c); /* takes no more requests; finishes when those under way are answered */
-bool nbd_left_long_ago(const struct nbd_conn *c); /* ... a standby, and has hung up */
+void nbd_close(struct nbd_conn *c);  /* Closes at once, without logging. */
+void nbd_finish(struct nbd_conn *c); /* Sends the queued replies, then closes. */
+/* Like nbd_finish(), but leaves the requests in flight unanswered and logs `why`. */
+void nbd_give_up(struct nbd_conn *c, const char *why);
+/* Reads no more requests, and finishes when the requests in flight are answered. */
+void nbd_end_when_idle(struct nbd_conn *c);
+/*
+ * For a client that has hung up: returns true if this is a standby and the client was last known to
+ * be alive more than NBD_STALE_NS ago.
+ */
+bool nbd_left_long_ago(const struct nbd_conn *c);
 void nbd_pause(struct nbd_conn *c, enum nbd_pause why);
 void nbd_resume(struct nbd_conn *c, enum nbd_pause why);
-void nbd_ask_standby(struct nbd_conn *c); /* does its client live? */
-void nbd_after_send(
-    struct nbd_conn *c); /* accounts for unsent bytes, pauses when there are too many */
-/* To the server that has the export which the client names; its bytes are read again there. c is
- * that one's from now on. */
+void nbd_ask_standby(struct nbd_conn *c); /* Asks a standby whether its client is alive. */
+/* Counts the unsent bytes, and pauses the connection if there are too many. */
+void nbd_after_send(struct nbd_conn *c);
+/*
+ * Migrates the connection to the server that has the requested export. That server owns c from now
+ * on and reads the unconsumed input again.
+ */
 void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to);
 bool nbd_in_transmission(const struct nbd_conn *c);
 void nbd_wait_for_memory(struct nbd_conn *c);
-struct nbd_request *nbd_request_get(struct nbd_server *s); /* NULL: out of memory */
+struct nbd_request *nbd_request_get(struct nbd_server *s); /* Returns NULL if out of memory. */
 void nbd_request_charge(struct nbd_request *r, struct export *volume, uint64_t bytes);
-void nbd_request_put(struct nbd_request *r); /* drops its buffers and its charge */
+void nbd_request_put(struct nbd_request *r); /* Releases the request, its buffers and its charge. */
 
-/* ---- each: how many of the len bytes were consumed; 0: more is needed (or nothing can go on) ----
+/*
+ * These functions return how many of the len bytes they consumed. They return 0 if they need more
+ * input or cannot continue now.
  */
 size_t nbd_handshake_data(struct nbd_conn *c, const uint8_t *data, size_t len);
 size_t nbd_transmit_data(struct nbd_conn *c, const uint8_t *data, size_t len);
@@ -216,32 +245,42 @@ size_t nbd_transmit_data(struct nbd_conn *c, const uint8_t *data, size_t len);
 /* ---- nbdserver/nbd/handshake.c ---- */
 void nbd_greet(struct nbd_conn *c);
 void nbd_handshake_timer(struct nbd_conn *c);
-void nbd_attach_check(
-    struct nbd_conn *c); /* in ATTACHING: answers when the export's state decides it */
+/* In NBD_ATTACHING: answers the option if the export's state allows a decision. */
+void nbd_attach_check(struct nbd_conn *c);
 
 /* ---- nbdserver/nbd/tls.c ---- */
 bool nbd_offers_tls(const struct nbd_conn *c);
-bool nbd_needs_tls(const struct nbd_conn *c); /* nothing but STARTTLS and ABORT is answered */
+/* Returns true if only STARTTLS and ABORT are allowed now. */
+bool nbd_needs_tls(const struct nbd_conn *c);
 void nbd_tls_is_up(struct nbd_conn *c);
 bool nbd_may_use(const struct nbd_conn *c, const char *export_name);
-/* 0 when the client may use the export; else the error reply, and a sentence. */
+/*
+ * Returns 0 if the client may use the export. Otherwise it returns the type of the error reply and
+ * writes the reason into `why`.
+ */
 uint32_t nbd_forbids(struct nbd_conn *c, const struct export *x, char why[NBD_FORBIDDEN_MAX]);
 
 /* ---- nbdserver/nbd/transmit.c ---- */
 void nbd_payload_filled(struct nbd_conn *c);
-bool nbd_admit(struct nbd_conn *c); /* in ADMISSION; false: still no memory */
+/* In NBD_ADMISSION: admits the request. Returns false if there is still no memory. */
+bool nbd_admit(struct nbd_conn *c);
 
 /* ---- nbdserver/nbd/fairness.c ---- */
-/* A request is handed over, and holds the connection back when that was its share; it is done; what
- * was held back may go on. */
+/*
+ * nbd_share_take() counts a submitted request and pauses the connection if its share is used up.
+ * nbd_share_give() removes a request from the count. nbd_share_go_on() resumes the connection if it
+ * has room again.
+ */
 void nbd_share_take(struct nbd_conn *c, const struct nbd_header *h);
 void nbd_share_give(struct nbd_conn *c, const struct nbd_header *h);
 void nbd_share_go_on(struct nbd_conn *c);
 
 /* ---- nbdserver/nbd/reply.c ---- */
-void nbd_reply_done(struct nbd_conn *c, const struct nbd_request *r); /* by r->x.error */
+/* Sends the reply for the result in r->x.error. */
+void nbd_reply_done(struct nbd_conn *c, const struct nbd_request *r);
 void nbd_reply_error(struct nbd_conn *c, const struct nbd_header *h, uint32_t error,
                      const char *why);
-void nbd_reply_empty(struct nbd_conn *c, const struct nbd_header *h); /* success without data */
+/* Sends a successful reply without data. */
+void nbd_reply_empty(struct nbd_conn *c, const struct nbd_header *h);
 
 #endif

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What handlers of options share: an option's data, and the replies to it ("Option types", "Option
- * reply types"). */
+/*
+ * Helpers for the handlers of NBD options: access to an option's data, and replies. See "Option
+ * types" and "Option reply types" in the NBD specification.
+ */
 #ifndef QBD_NBDSERVER_NBD_OPTION_H
 #define QBD_NBDSERVER_NBD_OPTION_H
 
@@ -32,10 +34,12 @@ void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct b
 void option_ack(struct nbd_conn *c, uint32_t option);
 /* "All error replies MAY have some data set, ... an error message string suitable for display". */
 void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why);
-/* "Conventions": a string is UTF-8, MUST NOT contain NUL and MUST be no longer than 4096 bytes.
- * NULL when it is one, else what is wrong. */
+/*
+ * Checks the rules of "Conventions": a string is UTF-8, MUST NOT contain NUL and MUST be no longer
+ * than 4096 bytes. Returns NULL if s is valid, and otherwise a description of the fault.
+ */
 const char *option_check_string(struct bytes s);
-/* The name under which the export is known, on whatever thread it is; NULL: there is none. */
+/* Returns the volume's own name for an export on any thread, or NULL if there is no such export. */
 const char *option_export_name(const struct nbd_conn *c, struct bytes name);
 
 /* ---- nbdserver/nbd/meta_context.c: LIST_META_CONTEXT and SET_META_CONTEXT ---- */

@@ -1,18 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Locks over ranges of blocks: what orders read-modify-write against other writes of the same
- * block.
+/*
+ * Locks on ranges of blocks. They order a read-modify-write against other writes of the same block.
  *
- * Shared locks (writes of whole blocks) go together: their slots order them. An exclusive lock (a
- * sub-block write, which reads the block, merges and writes it back) goes with nobody that
- * overlaps. Granting is FIFO fair: a lock waits for every earlier one that it conflicts with, held
- * or waiting, hence no lock waits for ever and nothing deadlocks (an owner holds one lock and waits
- * for no other).
+ * Writes of whole blocks take shared locks, which are compatible because the slots order these
+ * writes. A sub-block write reads its block, merges the new bytes and writes the block back. It
+ * takes an exclusive lock, which conflicts with every overlapping lock.
  *
- * What always holds: a lock's `blockers` is the number of earlier, conflicting locks in the table;
- * it is held iff blockers == 0.
+ * Locks are granted in FIFO order: a lock waits for every earlier conflicting lock, whether that is
+ * held or waiting. So no lock starves. There is no deadlock, because an owner that holds a lock
+ * waits for no other lock.
  *
- * Cost: with no sub-block write about, taking and releasing is O(1); otherwise linear in the locks
- * of the other kind. */
+ * Invariant: `blockers` is the number of earlier conflicting locks in the table. A lock is held if
+ * and only if blockers == 0.
+ *
+ * Without sub-block writes, acquiring and releasing take O(1) time. Otherwise the time is linear in
+ * the number of locks of the other kind.
+ */
 #ifndef QBD_NBDSERVER_VOLUME_BLOCK_LOCK_H
 #define QBD_NBDSERVER_VOLUME_BLOCK_LOCK_H
 
@@ -20,32 +23,40 @@
 #include "base/util/types.h"
 
 struct block_lock {
-    struct list link; /* in one of the table's lists while held or waiting */
+    struct list link; /* In one of the table's lists while the lock is held or waiting. */
     uint64_t block, nblocks;
-    uint64_t seq; /* order of arrival */
+    uint64_t seq; /* The order of arrival. */
     uint32_t blockers;
     bool exclusive;
-    /* Called when the lock is held, if it was not at once. Must not call into the table (note it,
-     * act later). */
+    /*
+     * Called when a lock that had to wait is granted. It must not call the table's functions, so it
+     * should record the event and act later.
+     */
     void (*granted)(struct block_lock *l);
 };
 
 struct block_locks {
-    struct list shared,
-        exclusive; /* in the order of arrival, downgraded ones at their place's end */
+    /* Each list is in the order of arrival. A downgraded lock moves to the end of `shared`. */
+    struct list shared, exclusive;
     uint64_t next_seq;
 };
 
 void block_locks_init(struct block_locks *t);
 bool block_locks_empty(const struct block_locks *t);
-/* True: held now. False: granted() will be called. nblocks > 0. */
+/*
+ * Requests a lock on nblocks > 0 blocks. Returns true if the lock is held at once. Otherwise
+ * granted() is called later.
+ */
 MUST_USE bool block_lock_acquire(struct block_locks *t, struct block_lock *l, uint64_t block,
                                  uint64_t nblocks, bool exclusive,
                                  void (*granted)(struct block_lock *l));
-/* A held exclusive lock becomes a shared one: its owner's entry has its place in the order of
- * slots, so later writes of whole blocks may follow; later exclusive ones go on waiting. */
+/*
+ * Turns a held exclusive lock into a shared lock. Call it when the owner's entry has its place in
+ * the order of slots. Later writes of whole blocks may then proceed, while later exclusive locks
+ * keep waiting.
+ */
 void block_lock_downgrade(struct block_locks *t, struct block_lock *l);
-/* Gives up a lock, held or waiting. */
+/* Releases a held lock, or cancels a waiting lock. */
 void block_lock_release(struct block_locks *t, struct block_lock *l);
 
 static inline bool block_lock_held(const struct block_lock *l)

@@ -1,11 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The front end's connection to one replica: connect, HELLO, messages; reconnects by itself with
- * jittered backoff.
+/*
+ * The front end's connection to one replica. It connects, exchanges HELLO and then carries
+ * messages. After a failure it reconnects by itself, with jittered backoff.
  *
- * What always holds: `up` and `down` alternate, up first; messages and sends only between the two.
- * A peer whose HELLO names another cluster, version or identity than the configured one is refused
- * with a log line (a wiped disk is a new identity: protocol.md 18) and tried again later, for an
- * operator may put it right. */
+ * Invariants:
+ * - The callbacks `up` and `down` alternate, starting with `up`. Messages are delivered and sent
+ *   only between the two.
+ * - If the peer's HELLO names an unexpected cluster, version or identity, the link logs that and
+ *   refuses the peer. A wiped disk has a new identity (known mistake 18 in
+ *   docs/internals/protocol.md). The link tries again later, because an operator may fix the cause.
+ */
 #ifndef QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
 #define QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
 
@@ -15,21 +19,21 @@
 
 #define LINK_BACKOFF_MIN_NS (20 * NS_PER_MS)
 #define LINK_BACKOFF_MAX_NS (1000 * NS_PER_MS)
-#define LINK_HELLO_TIMEOUT_NS (2000 * NS_PER_MS) /* connect and HELLO together */
-#define LINK_FINISH_TIMEOUT_NS                                        \
-    (500 * NS_PER_MS) /* for the last bytes of a link that is stopped \
-                       */
+/* The time limit for connecting and exchanging HELLO. */
+#define LINK_HELLO_TIMEOUT_NS (2000 * NS_PER_MS)
+/* The time that a stopping link gets to send its last bytes. */
+#define LINK_FINISH_TIMEOUT_NS (500 * NS_PER_MS)
 
 struct replica_link;
 
 struct replica_link_handler {
     void (*up)(struct replica_link *l);
-    void (*down)(struct replica_link *l); /* sends are no-ops from now on */
-    void (*msg)(struct replica_link *l, const struct msg *m,
-                struct buf *payload); /* as in wire_handler */
-    struct buf *(*payload_buf)(struct replica_link *l, const struct msg *m,
-                               uint32_t len); /* as in wire_handler */
-    void (*stopped)(struct replica_link *l);  /* after replica_link_stop: the last callback */
+    void (*down)(struct replica_link *l); /* Sending has no effect from now on. */
+    /* See struct wire_handler. */
+    void (*msg)(struct replica_link *l, const struct msg *m, struct buf *payload);
+    /* See struct wire_handler. */
+    struct buf *(*payload_buf)(struct replica_link *l, const struct msg *m, uint32_t len);
+    void (*stopped)(struct replica_link *l); /* The last callback, after replica_link_stop(). */
 };
 
 enum replica_link_state {
@@ -45,38 +49,46 @@ struct replica_link {
     struct reactor *reactor;
     const struct replica_link_handler *handler;
     void *user;
-    uint32_t index; /* the owner's number of this link */
+    uint32_t index; /* The owner's index of this link. */
     const struct replica_config *replica;
-    const char *volume; /* for messages */
-    struct tls *tls;    /* the owner's: NULL for plain text */
+    const char *volume; /* The volume's name, for log messages. */
+    struct tls *tls;    /* The owner's credentials. NULL selects plain text. */
     struct uuid cluster, self;
     char self_name[NAME_MAX_BYTES];
     /* state */
     enum replica_link_state state;
     bool stopping;
     struct wire_peer peer;
-    struct timer timer; /* reconnect, HELLO timeout, finish timeout */
+    struct timer timer; /* For reconnecting, and for the HELLO and finish timeouts. */
     uint64_t backoff_ns;
-    uint64_t heard_ns; /* the last message */
+    uint64_t heard_ns; /* The time of the last received message. */
     uint64_t connects;
-    char problem[320]; /* why it is down, for log and status; "" when up or not tried yet */
+    /*
+     * The reason why the link is down, for the log and the status. It is "" while the link is up or
+     * has not been tried yet.
+     */
+    char problem[320];
     struct error_filter log_filter;
 };
 
 void replica_link_init(struct replica_link *l, struct reactor *r,
                        const struct replica_config *replica, const struct uuid *cluster,
                        const struct replica_link_handler *handler, void *user, uint32_t index);
-/* Connects under this identity and name; goes on until stopped. */
+/* Connects with this identity and name, and keeps reconnecting until the link is stopped. */
 void replica_link_start(struct replica_link *l, const struct uuid *self, const char *self_name);
-/* No-op unless up. */
+/* Sends the message if the link is up, and otherwise does nothing. */
 void replica_link_send(struct replica_link *l, const struct msg *m);
-/* Cuts the connection, whose unsent bytes are lost, and connects again. `down` is called before it
- * returns, if it was up. why is for the log. */
+/*
+ * Closes the connection, losing its unsent bytes, and reconnects. If the link was up, `down` is
+ * called before this function returns. `why` is logged unless it is NULL.
+ */
 void replica_link_drop(struct replica_link *l, const char *why);
-/* Takes another identity: the connection is made anew. */
+/* Changes the front end's identity and reconnects. */
 void replica_link_rename(struct replica_link *l, const struct uuid *self);
-/* Sends what is queued (for a short while), closes, calls stopped once (perhaps before it returns).
- * No `down`. */
+/*
+ * Tries briefly to send the queued messages, then closes the link. It calls `stopped` once,
+ * possibly before it returns. It does not call `down`.
+ */
 void replica_link_stop(struct replica_link *l);
 
 static inline bool replica_link_is_up(const struct replica_link *l)

@@ -1,25 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The volume session's insides, shared by volume*.c alone.
+/*
+ * The internals of a volume session, for the files in nbdserver/volume only.
  *
- * A volume is a row of groups (one for now: S = 1); each group has its proposer, the writes on
+ * A volume consists of groups, currently exactly one. Each group has a proposer, the writes on
  * their way into its log and the reads on their way to its replicas. All groups share the links,
- * one per replica; messages find their group by its id.
+ * one per replica. A message names its group by ID.
  *
- * Life of a write: a request is cut into ops, one entry each. An op takes the lock of its blocks
- * (LOCK), a sub-block op then reads its block (READ) and merges, the op waits in order for a slot
- * (QUEUED), and for its slot to be chosen (INFLIGHT). The request is answered when its last op is
- * done.
+ * A write request is cut into ops, one per entry. An op first locks its blocks (OP_LOCK). A
+ * sub-block op then reads its block (OP_READ) and merges the new bytes. The op waits in order for a
+ * slot (OP_QUEUED), and then for the slot to be chosen (OP_INFLIGHT). The request is answered when
+ * its last op is done.
  *
- * What always holds:
- *  - `inflight` is in ascending order of slots; every op in it has its entry in the proposer's
- * ring.
- *  - queue and inflight together hold the entries of any one block in the order in which they will
- * take effect (an op is queued only with its lock held, and slots are assigned in the queue's
- * order).
- *  - an op whose request was answered early (request == NULL) is INFLIGHT: what has a slot is never
- * withdrawn (P10), and it keeps its lock until it is chosen.
- *  - events only note what happened; volume_pump() acts. So no step of the proposer happens inside
- * another, and no callback of a request inside a loop over requests. */
+ * Invariants:
+ * - `inflight` is sorted by ascending slot. The entry of each op in it is in the proposer's ring.
+ * - `inflight` and `queue` together hold the entries of any block in the order in which they will
+ *   take effect. An op is queued only while it holds its lock, and slots are assigned in queue
+ *   order.
+ * - An op whose request was answered early (request == NULL) is OP_INFLIGHT. An entry that has a
+ *   slot is never withdrawn (P10), and the op keeps its lock until the entry is chosen.
+ * - Event handlers only record what happened, and volume_pump() acts on it. So no proposer step
+ *   runs inside another step, and no request callback runs inside a loop over requests.
+ */
 #ifndef QBD_NBDSERVER_VOLUME_VOLUME_INTERNAL_H
 #define QBD_NBDSERVER_VOLUME_VOLUME_INTERNAL_H
 
@@ -32,25 +33,31 @@
 #include "nbdserver/volume/replica_link.h"
 #include "nbdserver/volume/volume.h"
 
-#define VOLUME_GROUPS_MAX                                                                         \
-    1u /* stripes; more come with striping (P6: serve when ALL groups' session starts are chosen) \
-        */
+/*
+ * Striping will need more groups. A volume serves only when the session starts of all its groups
+ * are chosen (P6).
+ */
+#define VOLUME_GROUPS_MAX 1u
 #define VOLUME_LINKS_MAX PROPOSER_REPLICAS_MAX
 #define VOLUME_RING_SLOTS_MIN 1024u
 #define VOLUME_RING_SLOTS_MAX 65536u
-#define VOLUME_TICK_BUSY_NS (20 * NS_PER_MS) /* while not serving */
+/* The tick interval while the volume does not serve. */
+#define VOLUME_TICK_BUSY_NS (20 * NS_PER_MS)
 
-#define READ_ATTEMPTS_MAX \
-    4096u /* READs under way, to all replicas together, those that nobody waits for included */
-#define READ_PER_LINK_MAX 1024u /* ... to one replica */
+/* The most READs in flight to all replicas together, including attempts whose read has ended. */
+#define READ_ATTEMPTS_MAX 4096u
+#define READ_PER_LINK_MAX 1024u /* The most READs in flight to one replica. */
 #define READ_HEDGE_MIN_NS (2 * NS_PER_MS)
-#define READ_HEDGE_EVERY                                                                          \
-    16u /* at most one read in so many is hedged in the long run: when everything is slow, asking \
-           twice makes it slower */
-#define READ_HEDGE_BURST \
-    64u /* ... but so many in a row, for a replica that just stopped answering */
-#define READ_HEDGE_ALWAYS_NS (25 * NS_PER_MS)  /* a read as old as that is hedged in any case */
-#define READ_HEDGE_UNKNOWN_NS (10 * NS_PER_MS) /* for a replica not measured yet */
+/*
+ * On average, at most one in this many reads is hedged. When all replicas are slow, asking twice
+ * makes them slower.
+ */
+#define READ_HEDGE_EVERY 16u
+/* This many reads in a row may be hedged, for a replica that has just stopped answering. */
+#define READ_HEDGE_BURST 64u
+#define READ_HEDGE_ALWAYS_NS (25 * NS_PER_MS) /* A read of this age is always hedged. */
+/* The hedge delay for a replica whose latency is not measured yet. */
+#define READ_HEDGE_UNKNOWN_NS (10 * NS_PER_MS)
 #define READ_RETRY_MIN_NS (2 * NS_PER_MS)
 #define READ_RETRY_MAX_NS (100 * NS_PER_MS)
 #define READ_TIMER_GRAIN_NS (500u * 1000u)
@@ -74,26 +81,33 @@ static inline uint64_t mix_u64(uint64_t z)
 
 struct volume_read;
 
-/* Kinds of questions, by what an answer takes: 1 MiB takes longer than 4 KiB, which says nothing
- * about the replica's health, and neither does a disk that has to be asked first. */
+/*
+ * Latency is measured separately for each class of request. Reading 1 MiB takes longer than reading
+ * 4 KiB, and so does a request that must go to the disk first. Neither says anything about the
+ * replica's health.
+ */
 enum read_class { READ_SMALL, READ_LARGE, READ_ASIDE, READ_CLASSES };
 
 /* One READ sent to one replica. It outlives its read when another replica was faster. */
 struct read_attempt {
-    struct list link; /* in the replica's outstanding ones (oldest first), or in the free list */
-    struct volume_read *read; /* NULL: nobody waits for it any more */
+    struct list link; /* In the replica's `outstanding` list, oldest first, or in the free list. */
+    struct volume_read *read; /* NULL if no read waits for this attempt any more. */
     uint64_t sent_ns;
     uint32_t replica;
-    uint32_t generation; /* with the index, the cookie: a stale answer finds nothing */
+    /* Forms the cookie together with the index, so that an outdated answer matches no attempt. */
+    uint32_t generation;
     bool in_use;
     uint8_t class; /* enum read_class */
 };
 
-/* What is known of a replica's answers of one class. */
+/* The latency of one replica for one class of request. */
 struct read_latency {
-    uint64_t mean_ns, deviation_ns, sampled_ns; /* mean 0: none yet */
-    uint64_t steady_ns; /* the mean of many more answers: the last few say who is to be asked now,
-                           not where a cache is worth filling */
+    uint64_t mean_ns, deviation_ns, sampled_ns; /* mean_ns is 0 before the first sample. */
+    /*
+     * The mean over many more answers. The last few answers show which replica to ask now, but not
+     * which replica's cache is worth filling.
+     */
+    uint64_t steady_ns;
 };
 
 struct read_replica {
@@ -103,55 +117,67 @@ struct read_replica {
     uint64_t answers, bad, hedged;
 };
 
-/* Blocks, or what is known of them, wanted from any replica. Embedded in its owner. */
+/* A request for blocks or their status, which any replica may answer. Its owner embeds it. */
 struct volume_read {
     struct list link; /* in the group's reads_waiting, reads_retry or reads_active */
     struct volume_group *group;
     uint16_t ask; /* MSG_READ, MSG_CACHE or MSG_BLOCK_STATUS */
     uint64_t block;
     uint32_t nblocks;
-    uint32_t most; /* spans */
-    void (*done)(struct volume_read *read,
-                 int error); /* error 0: buf holds the blocks (reference the owner's), or is NULL:
-                                all zero. Else EIO. */
+    uint32_t most; /* For BLOCK_STATUS: the most extents to return. */
+    /*
+     * `error` is 0 or EIO. After a successful READ, buf holds the blocks and the owner owns the
+     * reference. buf is NULL if all blocks are zero.
+     */
+    void (*done)(struct volume_read *read, int error);
     struct buf *buf;
-    const struct status_extent *extent; /* BLOCK_STATUS: n_status_extents of them, during done() */
+    /* For BLOCK_STATUS: n_status_extents extents, valid only during done(). */
+    const struct status_extent *extent;
     uint32_t n_status_extents;
-    /* nbdserver/volume/read.c's own */
-    uint32_t tried, bad; /* replicas, as bits; bad: they said BAD (or their answer was) for the
-                            range being asked for in this round */
+    /* The remaining fields are private to read.c. */
+    /*
+     * Bit masks of replicas for the current range and round of attempts. `bad` has the replicas
+     * that answered BAD or sent damaged data.
+     */
+    uint32_t tried, bad;
     uint32_t n_attempts;
     struct read_attempt *attempt[VOLUME_LINKS_MAX];
-    uint64_t asked_ns; /* the last time */
+    uint64_t asked_ns; /* The time when the last attempt was sent. */
     uint64_t hedge_at_ns, retry_at_ns, retry_delay_ns;
     bool active;
-    bool by_block; /* every replica has some bad block in the range: block by block each may be had
-                      from another */
-    uint32_t at;   /* by_block: the one being read */
+    /*
+     * Every replica has a damaged block in the range. The range is read block by block, because
+     * each block may be intact on a different replica.
+     */
+    bool by_block;
+    uint32_t at; /* With by_block: the index of the block that is being read. */
 };
 
 enum op_state { OP_LOCK, OP_READ, OP_QUEUED, OP_INFLIGHT };
 
-/* One entry's way into the log, or one piece of a READ. */
+/* One entry on its way into the log, or one piece of a READ. */
 struct volume_op {
     struct list link;               /* granted, queue, unplaced or inflight */
     struct list of_request;         /* in its request's ops */
-    struct export_request *request; /* NULL: answered already */
+    struct export_request *request; /* NULL if the request was already answered. */
     struct volume_group *group;
     enum op_state state;
-    enum entry_kind kind; /* 0: a READ's piece */
+    enum entry_kind kind; /* 0 for a piece of a READ. */
     uint32_t piece;
     uint64_t block;
     uint32_t nblocks;
-    struct buf *payload; /* WRITE: own reference until the entry has it */
+    struct buf *payload; /* For WRITE: the op owns this reference until the entry takes it. */
     uint32_t payload_off;
     bool sub_block;
-    uint32_t sub_off, sub_len; /* sub-block: the bytes of the block that change ... */
-    const uint8_t *sub_data;   /* ... to these, in the request's payload; NULL: to zeroes */
-    struct entry *entry;       /* QUEUED: a reference, NULL until it is tried first; INFLIGHT: the
-                                  proposer's, for comparison only */
+    uint32_t sub_off, sub_len; /* For a sub-block op: the bytes of the block that change. */
+    const uint8_t *sub_data; /* Their new value, within the request's payload. NULL means zeroes. */
+    /*
+     * In OP_QUEUED the op owns this reference, which is NULL before the first attempt to get a
+     * slot. In OP_INFLIGHT the proposer owns it, and the pointer is only for comparison.
+     */
+    struct entry *entry;
     uint64_t slot;
-    uint64_t checksum_ns; /* of one that is traced */
+    uint64_t checksum_ns; /* The time spent on checksums, if the op is traced. */
     struct block_lock lock;
     struct volume_read read;
 };
@@ -161,12 +187,12 @@ struct op_chunk {
     struct volume_op op[];
 };
 
-/* In export_request.scratch. */
+/* The volume's state for a request, stored in export_request.scratch. */
 struct request_state {
     struct list ops;
     uint64_t submitted_ns;
-    uint64_t next, end; /* blocks that are no op's yet: there are not more than some ops of a long
-                           range at a time */
+    /* The blocks that have no op yet. A long range has only a limited number of ops at a time. */
+    uint64_t next, end;
     enum entry_kind kind;
 };
 static_assert(sizeof(struct request_state) <= sizeof(((struct export_request *)0)->scratch),
@@ -177,30 +203,30 @@ static inline struct request_state *request_state(struct export_request *r)
     return (struct request_state *)r->scratch;
 }
 
-/* nbdserver/volume/trace.c: a sampled write. Times are 0 until they come. */
+/* A sampled write (trace.c). Each time is 0 until its event happens. */
 struct write_sample {
     uint64_t slot;
     uint32_t nblocks;
-    uint64_t arrived_ns; /* at the volume, to within a loop turn */
-    uint64_t placed_ns;  /* it has its slot, and is queued to the replicas */
+    uint64_t arrived_ns; /* The write reached the volume. The precision is one iteration. */
+    uint64_t placed_ns;  /* The write got its slot and was queued to the replicas. */
     uint64_t chosen_ns, replied_ns;
     uint64_t acked_ns[VOLUME_LINKS_MAX];
 };
 
 struct trace_part {
-    uint64_t n, ns; /* of all samples since the start */
+    uint64_t n, ns; /* The count and the total time of all samples since the start. */
 };
 
 struct write_trace {
-    struct write_sample sample[TRACE_KEPT]; /* a ring */
-    uint64_t n;                             /* samples ever */
-    uint64_t chosen,
-        acked[VOLUME_LINKS_MAX]; /* those before these are chosen, acknowledged by that link */
-    uint32_t by;                 /* the link whose acknowledgement is being dealt with */
+    struct write_sample sample[TRACE_KEPT]; /* A ring buffer. */
+    uint64_t n;                             /* The number of samples ever taken. */
+    /* The samples before these indexes are chosen, or acknowledged by that link. */
+    uint64_t chosen, acked[VOLUME_LINKS_MAX];
+    uint32_t by; /* The link whose acknowledgement is being processed. */
     struct trace_part prepare, checksum /* a part of prepare */, quorum, reply,
         ack[VOLUME_LINKS_MAX];
-    uint64_t decided[VOLUME_LINKS_MAX]; /* how often it was that link's acknowledgement that made
-                                           the majority */
+    /* How often each link's acknowledgement completed the majority. */
+    uint64_t decided[VOLUME_LINKS_MAX];
 };
 
 struct volume_group {
@@ -210,42 +236,45 @@ struct volume_group {
     struct proposer_slot *ring;
     uint32_t ring_slots;
     struct proposer_sink sink;
-    /* noted by the sink, acted upon by the pump */
-    uint64_t chosen;     /* highest that the sink told */
-    uint64_t chosen_ns;  /* ... when */
-    uint32_t disconnect; /* links, as bits */
+    /* The sink records these fields, and the pump acts on them. */
+    uint64_t chosen;     /* The highest chosen slot that the sink reported. */
+    uint64_t chosen_ns;  /* The time of that report. */
+    uint32_t disconnect; /* A bit mask of the links to disconnect. */
     const char *disconnect_why[VOLUME_LINKS_MAX];
     bool want_session, state_changed;
-    struct timer due_timer; /* the proposer has entries that wait to be sent */
+    struct timer due_timer; /* Runs while the proposer has entries that wait to be sent. */
     /* writes */
     struct block_locks locks;
-    struct list granted;  /* got their lock */
-    struct list queue;    /* want a slot, in order */
-    struct list unplaced; /* P7: had one that the new log does not hold; they go before the queue */
+    struct list granted;  /* Ops whose lock was granted. */
+    struct list queue;    /* Ops that wait for a slot, in order. */
+    struct list unplaced; /* Ops whose entry is not in the new log (P7). They go before `queue`. */
     struct list inflight;
-    bool no_space; /* said in the log */
+    bool no_space; /* The lack of space was logged. */
     /* reads */
-    struct list reads_waiting; /* for the lease */
-    struct list reads_retry;   /* for a replica: until retry_at_ns */
+    struct list reads_waiting; /* Reads that wait for the lease. */
+    struct list reads_retry;   /* Reads that wait for a replica, until retry_at_ns. */
     struct list reads_active;
     struct read_replica replica[VOLUME_LINKS_MAX];
     struct read_attempt *attempts;
     struct list attempts_free;
     struct timer read_timer;
-    uint64_t read_timer_ns; /* 0: not set */
-    uint32_t hedge_credit;  /* in READ_HEDGE_EVERYths of a hedge */
+    uint64_t read_timer_ns; /* 0 if the timer is not set. */
+    uint32_t hedge_credit;  /* One hedge costs READ_HEDGE_EVERY units. */
     uint64_t reads, hedges, read_retries, writes;
     struct write_trace trace;
 };
 
-/* A change of the voters, or of the size, that somebody asked for. */
+/* A requested change of the voters or of the size. */
 struct member_change {
-    /* EMPTYING: a volume that is to shrink; nothing may be left beyond its new end. */
+    /* In CHANGE_EMPTYING, the data beyond the new end of a shrinking volume is trimmed. */
     enum { CHANGE_NONE, CHANGE_EMPTYING, CHANGE_WAITING, CHANGE_PROPOSED, CHANGE_TELLING } state;
-    struct membership membership; /* n_voters 0: they stay, and size_blocks is wanted */
-    struct export_request trim;   /* EMPTYING: done is set when it was submitted */
-    uint64_t since_ns, held_ns;   /* held_ns: since when writes wait for it; 0: they don't */
-    const char *why;              /* WAITING: what for */
+    /* If n_voters is 0, the voters stay and size_blocks is the requested size. */
+    struct membership membership;
+    /* In CHANGE_EMPTYING, trim.done is set once the TRIM was submitted. */
+    struct export_request trim;
+    /* held_ns is the time since which writes wait for the change, or 0. */
+    uint64_t since_ns, held_ns;
+    const char *why; /* In CHANGE_WAITING: the reason for waiting. */
     int err;
     char text[160];
     void (*done)(void *user, int err, const char *text);
@@ -256,16 +285,16 @@ struct member_change {
  * hold. */
 struct link_progress {
     uint64_t probed_ns;
-    bool connection_is_new; /* no probe was sent on it yet */
-    uint64_t
-        unanswered_since_ns; /* a probe is unanswered, or there is no connection to send one on */
-    uint32_t probes_unanswered; /* at most one is sent on each connection */
-    uint64_t lagging_since_ns;  /* it has not acknowledged an entry in time */
+    bool connection_is_new; /* No probe was sent on this connection yet. */
+    /* A probe is unanswered, or there is no connection to send a probe on. */
+    uint64_t unanswered_since_ns;
+    uint32_t probes_unanswered; /* Each connection adds at most one. */
+    uint64_t lagging_since_ns;  /* The replica has not acknowledged an entry in time. */
 };
 
 struct volume_health {
-    struct report report; /* the newest one; role 0: none was made */
-    struct ballot ballot; /* of the marks */
+    struct report report; /* The newest report. Its role is 0 before the first report. */
+    struct ballot ballot; /* The ballot that the marks belong to. */
     struct slot_mark {
         uint64_t at_ns, slot;
     } mark[REPORT_STALL_NS / REPORT_INTERVAL_NS +
@@ -286,55 +315,63 @@ struct volume {
     struct uuid proposer_id;
     uint64_t lease_ns, beat_ns;
     uint64_t random_state;
-    uint32_t n_configured, n_links; /* the first n_configured are the configuration's; of the others
-                                       some may not be in use (replica == NULL) */
+    /*
+     * The first n_configured links come from the configuration. The others may be unused (replica
+     * == NULL).
+     */
+    uint32_t n_configured, n_links;
     struct replica_link link[VOLUME_LINKS_MAX];
-    struct replica_config peer[VOLUME_LINKS_MAX]; /* where each leads to */
-    uint32_t learners, removing;                  /* links, as bits */
-    struct replica_config known[2 * MEMBERS_MAX]; /* addresses that were told */
+    struct replica_config peer[VOLUME_LINKS_MAX]; /* The replica that each link leads to. */
+    uint32_t learners, removing;                  /* Bit masks of links. */
+    struct replica_config known[2 * MEMBERS_MAX]; /* Addresses from volume_learn_address(). */
     uint32_t n_known;
-    struct uuid wanted[2 * MEMBERS_MAX]; /* voters without a link, noted by the sink */
+    struct uuid wanted[2 * MEMBERS_MAX]; /* The voters without a link, as the sink recorded them. */
     uint32_t n_wanted;
     struct uuid said_missing;
     struct member_change change;
     uint32_t n_groups;
     struct volume_group group[VOLUME_GROUPS_MAX];
-    struct list requests; /* not answered, in the order of arrival */
+    struct list requests; /* The unanswered requests, in the order of arrival. */
     uint64_t n_requests;
     struct list ops_free;
-    struct op_chunk *op_chunks; /* all the ops' memory */
+    struct op_chunk *op_chunks; /* The memory of all ops. */
     struct timer tick;
-    uint64_t ticked_ns, awake_ns; /* the last tick; since when none came late */
+    /* The time of the last tick, and of the last tick that came late. */
+    uint64_t ticked_ns, awake_ns;
     bool pumping, pump_again;
-    bool fencing; /* failing everything: requests that come in between belong to the old attachment
-                   */
+    /* All requests are being failed. Requests that arrive meanwhile belong to the old session. */
+    bool fencing;
     bool closing;
-    uint32_t links_open; /* closing: links not stopped yet */
+    uint32_t links_open; /* While closing: the number of links that have not stopped. */
     void (*close_done)(void *user);
     void *close_user;
-    char held_by[NAME_MAX_BYTES]; /* another front end, while held_since_ns != 0 */
+    /* The other front end that holds the volume, while held_since_ns != 0. */
+    char held_by[NAME_MAX_BYTES];
     uint64_t held_since_ns, held_until_ns;
-    char warned_of[NAME_MAX_BYTES]; /* the holder that the log names already */
-    uint32_t unknown_at; /* links, as bits: the replica says that it has no such volume */
-    bool absent;         /* so says a majority */
+    char warned_of[NAME_MAX_BYTES]; /* The holder that was already logged. */
+    /* A bit mask of the links whose replica says that it does not have the volume. */
+    uint32_t unknown_at;
+    bool absent; /* A majority of the replicas does not have the volume. */
     bool has_majority;
-    uint64_t majority_lost_ns; /* when it was lost, while it is; 0 otherwise */
-    bool served;               /* since the session began */
+    uint64_t majority_lost_ns; /* The time when the majority was lost, or 0 while it is not lost. */
+    bool served;               /* The volume has served since the session began. */
     uint64_t sessions, requests_failed;
     struct volume_health health;
 };
 
 /* ---- volume.c ---- */
 uint64_t volume_random(struct volume *v);
-/* Acts upon everything that was noted, until nothing is left. Inside itself it only notes that
- * there is more. */
+/*
+ * Acts on all recorded events until none is left. A recursive call only records that there is more
+ * work.
+ */
 void volume_pump(struct volume *v);
-/* Steps the group's proposer; its effects are noted, and dealt with by the pump. */
+/* Steps the group's proposer and records its effects for the pump. */
 void volume_group_step(struct volume_group *g, struct proposer_event ev);
 extern const struct replica_link_handler volume_link_handler;
-/* Submits for a slot; deals with the proposer's effects. */
+/* Submits an entry for a slot and handles the effects. Returns the result of proposer_submit(). */
 MUST_USE int group_propose(struct volume_group *g, struct entry *e);
-/* Answers a request: takes it off the list and calls done. No op refers to it any more. */
+/* Removes a request from the list and calls its `done`. No op may refer to it any more. */
 void request_done(struct export_request *r, struct volume *v);
 /* True if the request reads a block that none of the connected replicas could deliver. */
 bool request_reads_in_vain(struct export_request *r);
@@ -348,58 +385,73 @@ void report_stopped(struct volume *v);
 
 /* ---- nbdserver/volume/members.c ---- */
 void volume_link_init(struct volume *v, uint32_t i, const struct replica_config *replica);
-/* The link that leads there, or VOLUME_LINKS_MAX. */
+/* Returns the index of the link to this replica, or VOLUME_LINKS_MAX. */
 uint32_t volume_find_link(const struct volume *v, const struct uuid *identity);
-/* A link that was to be taken away is gone. */
+/* Frees the place of a removed link after the link has stopped. */
 void volume_link_removed(struct volume *v, uint32_t i);
 void members_wanted(struct volume *v, const struct uuid *identity);
 void members_link_wanted(struct volume *v);
-/* The group's proposer is new: it is told of the links that are not the configuration's. */
+/* Tells a group's new proposer about the links that are not in the configuration. */
 void members_begin(struct volume *v, struct volume_group *g);
-/* Goes on with the change that was asked for. */
+/* Advances the requested change. */
 void members_pump(struct volume *v);
-/* No write may get a slot now. */
+/* Returns true while a change keeps writes from getting slots. */
 bool members_hold(const struct volume *v);
 void members_unplaced(struct volume *v);
-/* What clients are held to (docs/guide/resize.md S3, S4). The volume serves. */
+/*
+ * Returns the size that is enforced for clients (S3 and S4 in docs/guide/resize.md#how-it-works).
+ * The volume must be serving.
+ */
 uint64_t members_size_bytes(const struct volume *v);
-/* Nothing will come of it here; tells so at once. */
+/* Ends a pending change with -ESHUTDOWN and calls its `done` at once. */
 void members_fail(struct volume *v, const char *text);
 
 /* ---- nbdserver/volume/write.c ---- */
 struct volume_op *op_new(struct volume *v, struct volume_group *g, struct export_request *r);
-/* The op is over: out of its lists, lock and references given up. Its request is answered with the
- * last one. */
+/*
+ * Ends an op: removes it from its lists and releases its lock and references. The request is
+ * answered when its last op ends.
+ */
 void op_finish(struct volume *v, struct volume_op *op, int error);
 void write_submit(struct volume *v, struct export_request *r);
-/* Ops whose lock was granted go on; ops in the queue get slots. */
+/* Continues the ops whose lock was granted, and assigns slots to queued ops. */
 void write_pump(struct volume_group *g);
-/* Slots <= g->chosen are chosen: their ops are done. */
+/* Finishes the ops whose slots are at most g->chosen. */
 void write_chosen(struct volume_group *g);
-/* P7: the entry of an op in flight is not in the new log. Its reference is the op's again. */
+/*
+ * Handles an op in flight whose entry is not in the new log (P7). The op owns the entry's reference
+ * again.
+ */
 void write_unplaced(struct volume_group *g, struct entry *e);
-/* Drops the request's ops that have no slot yet; it is answered with this error when the others are
- * done, at once if there are none. */
+/*
+ * Drops the request's ops that have no slot yet. The request is answered with this error when its
+ * other ops are done, or at once if there are none.
+ */
 void request_refuse(struct volume *v, struct export_request *r, int error);
-/* Answers the request now; what has a slot goes on without it. */
+/* Answers the request now. Ops that have a slot continue without it. */
 void request_fail(struct volume *v, struct export_request *r, int error);
 
 /* ---- nbdserver/volume/trace.c ---- */
-/* The time if the next slot is a sampled one, else 0. */
+/* Returns the current time if the next slot is sampled, and otherwise 0. */
 uint64_t trace_clock(const struct volume_group *g);
-/* The op has its slot. */
+/* Records that the op got its slot. */
 void trace_placed(struct volume_group *g, const struct volume_op *op);
-/* The link's replica has everything through that slot; what this makes chosen was decided by it. */
+/*
+ * Records that the link's replica has acknowledged all slots up to `through`. Slots that become
+ * chosen as a result count as decided by this link.
+ */
 void trace_acked(struct volume_group *g, uint32_t link, uint64_t through);
-/* Of a slot that is chosen: its sample if there is one, for trace_replied() when its request was
- * answered. */
+/*
+ * Records that a slot is chosen, and returns its sample or NULL. Pass the sample to trace_replied()
+ * after the request was answered.
+ */
 struct write_sample *trace_chosen(struct volume_group *g, uint64_t slot);
 void trace_replied(struct volume_group *g, struct write_sample *s);
 void trace_forget(struct write_trace *t);
 
 /* ---- nbdserver/volume/route.c ---- */
 enum read_class route_class(const struct volume_read *r);
-/* The replica that is to be asked next, of those not tried yet. VOLUME_LINKS_MAX: none. */
+/* Returns the untried replica to ask next, or VOLUME_LINKS_MAX if there is none. */
 uint32_t route_choose(const struct volume_group *g, const struct volume_read *r, uint64_t watermark,
                       uint64_t now);
 void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns);
@@ -407,23 +459,28 @@ void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns);
 /* ---- nbdserver/volume/read.c ---- */
 void read_init(struct volume_group *g);
 void read_submit(struct volume *v, struct export_request *r);
-/* Begins; read->done is called later, from a message or timer, never from inside. */
+/* Starts a read. read->done is called later, from a message or a timer, never from this call. */
 void volume_read_start(struct volume_group *g, struct volume_read *read, uint64_t block,
                        uint32_t nblocks, void (*done)(struct volume_read *, int));
-/* Likewise. The blocks are to be in a replica's memory. */
+/* Like volume_read_start(), but only asks a replica to load the blocks into its memory. */
 void volume_cache_start(struct volume_group *g, struct volume_read *read, uint64_t block,
                         uint32_t nblocks, void (*done)(struct volume_read *, int));
-/* Likewise. At most `most` spans, from the first block on; they may end early. */
+/*
+ * Like volume_read_start(), but asks for at most `most` extents, starting at `block`. They may end
+ * before the range does.
+ */
 void volume_block_status_start(struct volume_group *g, struct volume_read *read, uint64_t block,
                                uint32_t nblocks, uint32_t most,
                                void (*done)(struct volume_read *, int));
-/* Forgets it; done is not called, late answers are dropped. */
+/* Cancels a read. Its `done` is not called, and late answers are dropped. */
 void volume_read_cancel(struct volume_read *read);
 void read_pump(struct volume_group *g);
 void read_timer_fn(struct timer *t);
 void read_link_down(struct volume_group *g, uint32_t replica);
-/* A DATA or an BLOCK_STATUS_REPLY, or a NACK that answers such a question. Returns what is wrong
- * with it, if it violates the protocol, else NULL. */
+/*
+ * Handles a DATA, a BLOCK_STATUS_REPLY or a NACK that answers a read. Returns NULL, or a
+ * description of the fault if the message violates the protocol.
+ */
 const char *read_answer(struct volume_group *g, uint32_t replica, const struct msg *m,
                         struct buf *payload);
 struct buf *read_payload_buf(struct volume_group *g, uint32_t replica, const struct msg *m,
