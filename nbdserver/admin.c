@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What operators ask and order: see nbdserver/admin.h. What always holds: a stranger's first
- * message is HELLO, and nobody keeps more than a connection, the answer that is being made, and a
- * few that he has not taken. */
+/*
+ * The operators' socket: see nbdserver/admin.h.
+ *
+ * Invariants:
+ * - The first message on a connection is HELLO.
+ * - A client occupies no more than its connection, the reply that is being prepared and a few
+ *   unsent replies.
+ */
 #include "nbdserver/admin.h"
 
 #include <errno.h>
@@ -10,7 +15,8 @@
 
 #include "base/util/log.h"
 
-#define LOOK_NS (20 * NS_PER_MS) /* how often those who do not take their answers are looked at */
+/* The interval for checking connections that do not read their replies. */
+#define LOOK_NS (20 * NS_PER_MS)
 
 struct operator_connection {
     struct list link;
@@ -18,15 +24,18 @@ struct operator_connection {
     struct operator_server *server;
     struct pending_conn pending_conn;
     bool greeted;
-    bool foreign;   /* of another cluster: only the status is told */
-    bool gathering; /* a STATUS or an ADDRESS that others answer */
+    bool foreign;   /* The client belongs to another cluster and may only ask for the status. */
+    bool gathering; /* A STATUS or ADDRESS waits for other threads. */
     uint64_t id;
-    uint64_t request; /* a MEMBERS that is not answered yet; 0: none */
+    uint64_t request; /* The ID of the unanswered MEMBERS request, or 0. */
     uint64_t cookie;
 };
 
-/* Who is owed answers is not read from. A MEMBERS may take long, and others may be asked for
- * meanwhile. */
+/*
+ * Stops reading from a connection while its reply is being gathered or too many reply bytes are
+ * unsent. MEMBERS does not pause it, because MEMBERS may take long and the client may send other
+ * requests meanwhile.
+ */
 static void hold_back(struct operator_connection *c)
 {
     struct operator_server *s = c->server;

@@ -1,9 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Requests to whoever holds the volume: see relay.h. R1 to R5 are docs/guide/failover.md's.
+/*
+ * Passes requests to the volume's holder: see relay.h. The rules R1 to R5 are in
+ * docs/guide/failover.md#how-it-works.
  *
- * What always holds: each request is in one place: with the own session, on a client's link to the
- * holder, or in that client's queue. A request goes from a link back to the queue only if asking
- * again changes nothing (R2), and from the own session nowhere (R3). */
+ * Invariants:
+ * - Each request is in exactly one place: in the local session, on its client's link to the holder,
+ *   or in that client's queue.
+ * - A request returns from a link to the queue only if repeating it changes nothing (R2).
+ * - A request never moves from the local session to another place (R3).
+ */
 #include "nbdserver/relay.h"
 
 #include <errno.h>
@@ -13,20 +18,21 @@
 #include "base/util/log.h"
 #include "base/util/mark.h"
 
-#define LOOK_NS (100 * NS_PER_MS) /* how often a standby looks for the holder */
+#define LOOK_NS (100 * NS_PER_MS) /* How often a standby looks for the holder. */
 #define PING_NS NS_PER_S
-#define ASK_AGAIN_NS \
-    (10 * NS_PER_S)              /* a holder that tells of a smaller volume than the replicas do */
-#define SILENT_NS (5 * NS_PER_S) /* the holder answers a ping at once, whatever its replicas do */
+/* How often to ask a holder again that reports a smaller size than the replicas do. */
+#define ASK_AGAIN_NS (10 * NS_PER_S)
+/* The ping timeout. A holder answers pings at once, whatever its replicas do. */
+#define SILENT_NS (5 * NS_PER_S)
 
 /* A client that had requests while the volume was not held here. */
 struct relay_client {
     struct list link; /* relay->clients */
     struct relay *relay;
-    struct export_client *client; /* NULL: gone */
+    struct export_client *client; /* NULL if the client is gone. */
     struct nbd_link to_holder;
     uint64_t next_open_ns;
-    struct list queue; /* not sent to anybody */
+    struct list queue; /* The requests that have not been sent. */
     bool pumping, pump_again;
 };
 
@@ -38,7 +44,10 @@ static void answer(struct export_request *q, int error)
     q->done(q);
 }
 
-/* scratch[0] of what is in a queue: since when. Nobody is there whom it could be sent to. */
+/*
+ * Returns true if a queued request has waited too long for a holder. Its scratch[0] is the time
+ * when it was queued.
+ */
 static bool is_overdue(const struct relay *r, const struct export_request *q)
 {
     uint64_t since = q->scratch[0] > r->awake_ns ? q->scratch[0] : r->awake_ns;
@@ -94,7 +103,7 @@ static void client_step(struct relay_client *k)
         nbd_link_finish(l);
 }
 
-/* Answers may end the client's connection, which comes back here. */
+/* Answering a request may close the client's connection, which calls this function again. */
 static void client_pump(struct relay_client *k)
 {
     k->pump_again = true;
@@ -120,8 +129,10 @@ static void client_link_up(struct nbd_link *l)
     client_pump(l->user);
 }
 
-/* R2: what was not answered is asked again if that changes nothing; else nobody can tell whether it
- * was done. */
+/*
+ * R2: an unanswered request is sent again if repeating it changes nothing. For any other request,
+ * it is unknown whether it was executed.
+ */
 static void client_link_closed(struct nbd_link *l)
 {
     struct relay_client *k = l->user;
@@ -183,7 +194,8 @@ static void relay_submit(struct export *x, struct export_request *q)
         struct export *session = volume_export(r->volume);
         session->submit(session, q);
     } else if (q->op == EXPORT_FLUSH) {
-        answer(q, 0); /* it covers what was answered, which is chosen, hence durable */
+        /* A flush covers the answered writes, which are chosen and therefore durable. */
+        answer(q, 0);
     } else if (k || (k = client_new(r, q->client))) {
         q->scratch[0] = io_now(r->reactor);
         list_push_back(&k->queue, &q->link);
@@ -203,7 +215,7 @@ static void relay_client_gone(struct export *x, struct export_client *client)
     list_for_each(n, &k->to_holder.sent)
         abandoned |= container_of(n, struct export_request, link)->abandoned;
     if (abandoned)
-        nbd_link_close(&k->to_holder); /* R4: the holder drops what has no slot */
+        nbd_link_close(&k->to_holder); /* R4: the holder drops requests without a slot. */
     client_pump(k);
 }
 
@@ -233,7 +245,7 @@ static void scout_closed(struct nbd_link *l)
 
 static const struct nbd_link_handler scout_handler = {.up = scout_up, .closed = scout_closed};
 
-/* What clients had sent there and is not answered is over (R2). */
+/* Closes all links to the holder, which ends their unanswered requests (R2). */
 static void leave_holder(struct relay *r)
 {
     nbd_link_close(&r->scout);
@@ -241,8 +253,9 @@ static void leave_holder(struct relay *r)
         nbd_link_close(&container_of(n, struct relay_client, link)->to_holder);
 }
 
-/* A holder that nothing is heard of is not waited for: its connections may stay open for long after
- * its host is gone.
+/*
+ * Pings the holder and leaves it if it is silent. Its connections may stay open long after its host
+ * is gone.
  */
 static void ping(struct relay *r, uint64_t now)
 {
@@ -259,8 +272,11 @@ static void ping(struct relay *r, uint64_t now)
     }
 }
 
-/* The replicas tell of a resize. Or the holder was asked in the middle of a shrink: if that comes
- * to nothing, nobody tells of it. */
+/*
+ * Returns true if the holder must be asked for the size again. That is so when the replicas report
+ * a resize. The holder may also have answered during a shrink, and if that shrink is abandoned, no
+ * message says so.
+ */
 static bool size_is_doubtful(const struct relay *r, uint64_t session_bytes)
 {
     bool smaller = r->scout.state == NBD_LINK_UP && r->scout.size_bytes < session_bytes;
@@ -268,7 +284,10 @@ static bool size_is_doubtful(const struct relay *r, uint64_t session_bytes)
            (smaller && io_now(r->reactor) - r->asked_ns > ASK_AGAIN_NS);
 }
 
-/* Whoever is at its address may refuse at once, and would again. The timer comes back here. */
+/*
+ * Limits the rate of attempts, because the server at the holder's address may refuse each of them
+ * at once. The timer calls this function again.
+ */
 static void open_scout(struct relay *r, uint64_t now)
 {
     if (now < r->next_scout_ns)
@@ -332,16 +351,18 @@ void relay_update(struct relay *r)
     }
     if (!r->own)
         look_for_holder(r);
-    if (!r->own || !session->attached) /* there is more to be told than attached or not */
+    if (!r->own || !session->attached)
+        /* The state can change in more ways than `attached` shows, so keep polling. */
         timer_set(r->reactor, &r->timer, io_now(r->reactor) + LOOK_NS);
     bool served = !r->own && r->scout.state == NBD_LINK_UP;
     x->attached = r->own ? session->attached : served;
     x->refused = session->refused && (r->own || !r->holder);
     if (served)
         x->size_bytes = r->scout.size_bytes;
-    else if (r->own ||
-             x->size_bytes ==
-                 0) /* before it has served the session knows only what the configuration says */
+    else if (r->own || x->size_bytes == 0)
+        /*
+         * Before it has served, the session knows only the size in the configuration.
+         */
         x->size_bytes = session->size_bytes;
     x->read_only = session->read_only;
     x->stands_by = !r->own;
@@ -377,7 +398,7 @@ void relay_open(struct relay *r)
 
 void relay_fenced(struct relay *r)
 {
-    r->own = false; /* R3: nobody is connected who was while it held the volume */
+    r->own = false; /* R3: all clients of the lost session have been disconnected. */
     relay_update(r);
 }
 

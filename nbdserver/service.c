@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The front end's parts put together: see service.h. What always holds: a volume's clients hear of
- * its state before anybody else does, and volumes are closed once, when no request is under way or
- * the drain's time is up. */
+/*
+ * Connects the parts of the front end: see service.h.
+ *
+ * Invariants:
+ * - A volume's clients are notified of its state before the service's owner is.
+ * - The volumes are closed once, when no request is in flight or the drain has timed out.
+ */
 #include "nbdserver/service.h"
 
 #include <errno.h>
@@ -72,8 +76,8 @@ static void on_state(void *user, struct volume *v)
 {
     struct served_volume *sv = user;
     struct service *s = sv->service;
-    report(
-        sv); /* first, so that the status knows of the front end when a client's handshake ends */
+    /* Report first, so that the status shows this front end when a client's handshake ends. */
+    report(sv);
     nbd_server_export_changed(&s->nbd, volume_export(v));
     if (sv->has_relay)
         relay_update(&sv->relay);
@@ -135,13 +139,13 @@ size_t service_status_head(const struct service *s, const struct service_sums *s
         (unsigned long long)sums->errors, (unsigned long long)sums->payload_bytes,
         (unsigned long long)sums->memory_bytes, (unsigned long long)sums->memory_held_bytes,
         (unsigned long long)log_dropped_lines());
-    assert(rc > 0 && (size_t)rc + 2 < STATUS_HEAD_BYTES); /* and its end */
+    assert(rc > 0 && (size_t)rc + 2 < STATUS_HEAD_BYTES); /* with room for the closing "]}" */
     return (size_t)rc;
 }
 
 size_t service_status_share(uint32_t n_volumes)
 {
-    return (WIRE_BODY_MAX - STATUS_HEAD_BYTES) / n_volumes - 1; /* a comma */
+    return (WIRE_BODY_MAX - STATUS_HEAD_BYTES) / n_volumes - 1; /* one byte for a comma */
 }
 
 static size_t render_status(void *user, char *buf)
@@ -165,7 +169,7 @@ static bool on_status(void *user, struct operator_caller who)
     return s->pool && pool_status(s->pool, who);
 }
 
-/* ---- what operators order ---- */
+/* ---- operators' commands ---- */
 
 struct members_request {
     struct service *service;
@@ -230,7 +234,7 @@ static void on_members(void *user, uint64_t request, uint64_t group, enum member
         on_members_done(q, rc, text);
 }
 
-/* ---- the end ---- */
+/* ---- stopping ---- */
 
 static void on_volume_closed(void *user)
 {
@@ -269,7 +273,10 @@ static void on_drain_timeout(struct timer *t)
     log_warning("requests are still under way after %u s (no majority of replicas?); their "
                 "clients' connections end now",
                 (unsigned)(SERVICE_DRAIN_TIMEOUT_NS / NS_PER_S));
-    /* an error would reach the file system; from a lost connection the kernel goes on elsewhere */
+    /*
+     * Close the connections instead of failing the requests. An error would reach the file system,
+     * while after a lost connection the kernel continues at another front end.
+     */
     nbd_server_drop(&s->nbd, NULL, "the front end ends while requests wait");
     close_volumes(s);
 }
@@ -311,7 +318,7 @@ bool service_free(struct service *s)
     return true;
 }
 
-/* ---- the beginning ---- */
+/* ---- starting ---- */
 
 void service_init(struct service *s, struct reactor *r, const struct service_options *o,
                   const struct service_callbacks *cb)
@@ -333,8 +340,10 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
         s->nbd.payload_limit_bytes = o->payload_limit_bytes;
 }
 
-/* Without other front ends, or where the configuration does not say where they are, there is nobody
- * to pass requests on to. */
+/*
+ * Opens a relay only if the configuration names another front end. Otherwise requests cannot be
+ * forwarded. Returns true if the volume has a relay.
+ */
 static bool open_relay(struct served_volume *sv)
 {
     struct service *s = sv->service;
@@ -385,7 +394,7 @@ int service_add_volume(struct service *s, const char *name)
                                           .n = s->n_volumes,
                                           .default_export = s->n_volumes == 1 ? s->export[0] -> name
                                                                               : NULL};
-    report(sv); /* each link sends it as soon as it is up */
+    report(sv); /* Each link sends the report as soon as it is up. */
     return 0;
 }
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Several services as one front end: see nbdserver/threads.h. */
+/* The thread pool, which makes several services one front end: see nbdserver/threads.h. */
 #include "nbdserver/threads.h"
 
 #include <errno.h>
@@ -55,22 +55,22 @@ static void *must(void *p)
 
 /* ---- status ---- */
 
-/* What one member has to say. */
+/* One service's part of the status. */
 struct part {
     struct pool_call call;
     struct gathering *gathering;
     bool here;
     struct service_sums sums;
-    char *text;                        /* its volumes, one behind the other */
-    size_t at[CONFIG_VOLUMES_MAX + 1]; /* where each begins, and the last ends */
-    size_t share;                      /* of the status, for each */
+    char *text;                        /* The status texts of its volumes, concatenated. */
+    size_t at[CONFIG_VOLUMES_MAX + 1]; /* The offset of each text, and the end of the last text. */
+    size_t share;                      /* The bytes that each volume may use. */
 };
 
 struct gathering {
     struct thread_pool *pool;
     struct operator_caller who;
     struct timer timeout;
-    unsigned left; /* parts that have not come */
+    unsigned left; /* The number of parts that have not arrived. */
     bool answered;
     struct part part[];
 };
@@ -84,7 +84,7 @@ static void say(struct part *p, struct service *s)
     p->text = text;
 }
 
-/* The volumes stand in the order of the configuration, which goes round the members. */
+/* Lists the volumes in the configuration's order. They are assigned round-robin to the services. */
 static size_t compose(const struct gathering *g, char *buf)
 {
     const struct thread_pool *t = g->pool;
@@ -175,7 +175,7 @@ bool pool_status(struct thread_pool *t, struct operator_caller who)
     return true;
 }
 
-/* ---- where a replica lives ---- */
+/* ---- replica addresses ---- */
 
 struct address_call {
     struct pool_call call;
@@ -228,7 +228,7 @@ int pool_learn_address(struct thread_pool *t, struct operator_caller who,
     return -EINPROGRESS;
 }
 
-/* ---- who its replicas are ---- */
+/* ---- membership ---- */
 
 struct members_call {
     struct pool_call call;
@@ -283,7 +283,7 @@ bool pool_members(struct thread_pool *t, uint64_t request, uint64_t group, enum 
     return false;
 }
 
-/* ---- the end ---- */
+/* ---- stopping ---- */
 
 static void one_stopped(struct thread_pool *t)
 {
@@ -328,7 +328,7 @@ bool pool_free(struct thread_pool *t)
     return idle;
 }
 
-/* ---- the beginning ---- */
+/* ---- starting ---- */
 
 void pool_init(struct thread_pool *t, struct service *const *services, unsigned n)
 {

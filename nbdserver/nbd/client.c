@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A small NBD client over base/io/io.h: see nbdserver/nbd/client.h.
+/*
+ * A small NBD client on top of base/io/io.h: see nbdserver/nbd/client.h.
  *
- * What always holds: a request is in l->sent from nbd_link_send() until its reply is complete; the
- * buffers that a READ's data are received into stay until the connection says that it is over,
- * whatever becomes of the request. */
+ * Invariants:
+ * - A request is in l->sent from nbd_link_send() until its reply is complete.
+ * - The buffers that receive a READ's data stay allocated until the connection has finished with
+ *   them, whatever happens to the request.
+ */
 #include "nbdserver/nbd/client.h"
 
 #include <errno.h>
@@ -15,16 +18,17 @@
 #include "base/tls/tls.h"
 #include "base/proto/nbd.h"
 
-#define REPLY_TEXT_MAX 4096u /* an option's reply that is longer is none that a front end gives */
-#define CHUNK_BODY_MAX (64u << 10) /* nor is such a chunk, but for data */
+#define REPLY_TEXT_MAX 4096u       /* A front end sends no longer reply to an option. */
+#define CHUNK_BODY_MAX (64u << 10) /* A front end sends no longer chunk, except for data. */
 
-/* lengths have 32 bits here, and may have more at the client */
+/* Lengths have 32 bits on this link, but the client's request may be longer. */
 #define PART_MAX (UINT64_C(1) << 30)
 
-/* In the volume's part of a request that is here (export.h). */
+/* The link's state for a request, stored in export_request.scratch. */
 struct on_its_way {
-    uint64_t cookie;                 /* 0: it is to be sent, as soon as nothing is doubted */
-    uint64_t done_bytes, part_bytes; /* a TRIM or ZERO goes part by part, a READ comes so */
+    uint64_t cookie; /* 0 if the request is to be sent as soon as l->doubted is false. */
+    /* The progress. TRIM and ZERO are sent in parts, and a READ's data arrives in parts. */
+    uint64_t done_bytes, part_bytes;
 };
 static_assert(sizeof(struct on_its_way) <= sizeof(((struct export_request *)0)->scratch),
               "it fits");
@@ -45,7 +49,7 @@ PRINTF_LIKE(2, 3) static void fail(struct nbd_link *l, const char *fmt, ...)
     nbd_link_close(l);
 }
 
-/* Says that this is the end, and no broken connection. */
+/* Sends a final message and closes, so that the server sees a clean disconnect. */
 static void leave(struct nbd_link *l, const void *goodbye, uint32_t len)
 {
     l->state = NBD_LINK_CLOSING;
@@ -65,7 +69,7 @@ static struct nbd_option_header option_header(uint32_t option, uint32_t length)
     };
 }
 
-/* One without data. */
+/* Sends an option without data. */
 static void send_option(struct nbd_link *l, uint32_t option, enum nbd_link_state next)
 {
     struct nbd_option_header h = option_header(option, 0);
@@ -73,7 +77,7 @@ static void send_option(struct nbd_link *l, uint32_t option, enum nbd_link_state
     l->state = next;
 }
 
-/* One of the export's name and `rest`. */
+/* Sends an option whose data is the export's name followed by `rest`. */
 static void send_named(struct nbd_link *l, uint32_t option, const void *rest, uint32_t rest_len,
                        enum nbd_link_state next)
 {
@@ -158,7 +162,7 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
     }
 }
 
-/* What followed STARTTLS's answer in plain text is not looked at. */
+/* Returns true once TLS is up with a front end. Plain text after STARTTLS's reply is ignored. */
 static bool is_secure(struct nbd_link *l)
 {
     const struct tls_identity *who = l->conn->identity;
@@ -201,7 +205,7 @@ static void receive_piece(struct nbd_link *l)
     conn_recv_into(l->conn, r->data[l->piece]->data + r->data_off[l->piece], r->data_len[l->piece]);
 }
 
-/* Of a READ that will be asked again. */
+/* Drops the data of a READ that will be sent again. */
 static void drop_data(struct export_request *r)
 {
     if (r->op != EXPORT_READ)
@@ -211,9 +215,11 @@ static void drop_data(struct export_request *r)
     way_of(r)->done_bytes = 0;
 }
 
-/* The next bytes of a READ, in pieces as a volume would give them: the NBD side counts them among
- * what it may hold. False: they are not that. A front end sends chunks in order, cut where pieces
- * end, and says DONE with the last. */
+/*
+ * Accepts the next chunk of a READ. It cuts the chunk into pieces as a volume would, because the
+ * NBD server counts them against its memory limit. Returns false if the chunk is not the expected
+ * one. A front end sends chunks in order, cuts them at piece boundaries and sets DONE on the last.
+ */
 static bool take_content(struct nbd_link *l, struct export_request *r, uint64_t offset,
                          uint32_t length, bool hole, bool done)
 {
@@ -242,7 +248,10 @@ static bool take_content(struct nbd_link *l, struct export_request *r, uint64_t 
     return true;
 }
 
-/* As many as there is room for, and none beyond what was asked. False: there are none. */
+/*
+ * Takes as many extents as fit, limited to the requested range. Returns false if the reply has no
+ * valid extents.
+ */
 static bool take_extents(struct nbd_link *l, struct export_request *r, const uint8_t *data,
                          uint32_t len)
 {
@@ -280,19 +289,23 @@ static struct export_request *find_sent(struct nbd_link *l, uint64_t cookie)
 
 static void send_part(struct nbd_link *l, struct export_request *r);
 
-/* A part of it is done, or all. */
+/* A part of the request has succeeded. Sends the next part or answers the request. */
 static void succeeded(struct nbd_link *l, struct export_request *r)
 {
     struct on_its_way *w = way_of(r);
     w->done_bytes += w->part_bytes;
-    if (w->done_bytes < r->length && r->op != EXPORT_CACHE) /* of which the beginning counts */
+    if (w->done_bytes < r->length && r->op != EXPORT_CACHE)
+        /* For CACHE, the first part is enough. */
         send_part(l, r);
     else
         answered(l, r, 0);
 }
 
-/* R4: the holder has not read for long. It does nothing before it knows that the client lives, who
- * has the time to show that it does not. */
+/*
+ * R4: the holder has not read this connection for a long time. It executes nothing until it knows
+ * that the client is alive. Wait before confirming that, so that a client that is gone has time to
+ * be detected.
+ */
 static void on_doubt(struct nbd_link *l, uint32_t error)
 {
     l->doubted = error != NBD_SUCCESS;
@@ -315,8 +328,9 @@ static void say_that_client_lives(struct nbd_link *l)
     conn_send(l->conn, &(struct segment){NULL, &flush, sizeof flush}, 1);
 }
 
-/* A reply that is an error, or says no more than that there was none. False: that is no answer to
- * anything. */
+/*
+ * Handles an error reply or a successful reply without data. Returns false if it fits no request.
+ */
 static bool take_result(struct nbd_link *l, uint64_t cookie, uint32_t error)
 {
     struct export_request *r = find_sent(l, cookie);
@@ -329,7 +343,7 @@ static bool take_result(struct nbd_link *l, uint64_t cookie, uint32_t error)
         drop_data(r);
         way_of(r)->cookie = 0;
     } else if (error == NBD_ESHUTDOWN) {
-        fail(l, "it is stopping"); /* what it had not done others can do */
+        fail(l, "it is stopping"); /* Another front end can execute the rest. */
     } else if (error == NBD_SUCCESS) {
         succeeded(l, r);
     } else {
@@ -338,7 +352,7 @@ static bool take_result(struct nbd_link *l, uint64_t cookie, uint32_t error)
     return true;
 }
 
-/* body: all that follows its header, len bytes; but for data, which is still to come. */
+/* `body` is the len bytes after the chunk's header. A data chunk's data is still to come. */
 static bool take_chunk(struct nbd_link *l, const struct nbd_chunk *h, const uint8_t *body,
                        uint32_t len)
 {
@@ -487,7 +501,7 @@ bool nbd_link_open(struct nbd_link *l, const char *address, const char *export)
         snprintf(l->problem, sizeof l->problem, "%s", error_text_connect(rc));
         return false;
     }
-    l->conn->abrupt = true; /* R4: what is on its way ends with its client */
+    l->conn->abrupt = true; /* R4: requests in transit must end with their client. */
     l->export = export;
     l->told = l->finishing = l->doubted = false;
     l->state = NBD_LINK_CONNECTING;

@@ -1,12 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The life of NBD connections: accepted, read, held back when memory or the client's patience with
- * replies runs out, closed.
+/*
+ * The life cycle of NBD connections: accepting, reading, pausing and closing. A connection is
+ * paused when memory runs out or its client does not read the replies.
  *
- * What always holds: a connection is in server->connections from accept until on_closed; its
- * requests that are still with the export then lose it (no reply). Sockets are held back (not read)
- * and never dropped for want of memory. Whoever waits for memory waits in one queue, and what
- * became free is given out once per loop turn: to each volume's clients in their order, and no
- * volume's wait for another's. */
+ * Invariants:
+ * - A connection is in server->connections from accept until on_closed. Its requests that the
+ *   export still has then lose their connection and get no reply.
+ * - A lack of memory pauses a connection and never closes it.
+ * - All connections that wait for memory are in one queue. Freed memory is handed out once per
+ *   iteration, to each volume's clients in order. The clients of one volume never wait behind those
+ *   of another.
+ */
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -63,11 +67,11 @@ void nbd_request_put(struct nbd_request *r)
     if (r->volume)
         r->volume->payload_bytes -= r->charge;
     s->requests_out--;
-    list_push_front(&s->free_requests,
-                    &r->link); /* the one that is warm in the cache comes first */
+    /* Reuse the request that is warm in the cache first. */
+    list_push_front(&s->free_requests, &r->link);
 }
 
-/* ---- holding back ---- */
+/* ---- backpressure ---- */
 
 bool nbd_in_transmission(const struct nbd_conn *c)
 {
@@ -88,22 +92,28 @@ void nbd_pause(struct nbd_conn *c, enum nbd_pause why)
     c->paused |= why;
 }
 
-/* R4: at a standby a DISC speaks for half a second. The holder may be reached much later, when the
- * client has written the same blocks there. Elsewhere all is done, whenever that can be. */
+/*
+ * R4: at a standby, a DISC keeps the requests valid for only half a second. The standby may reach
+ * the holder much later, when the client has written the same blocks there. A holder executes all
+ * requests before a DISC, however long that takes.
+ */
 bool nbd_left_long_ago(const struct nbd_conn *c)
 {
     return c->export->stands_by &&
            io_iteration_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
 }
 
-/* What waited in a socket may be old. Who has hung up since may have sent the same again elsewhere,
- * and newer things after it, which the old ones must not undo. Or it said DISC, and all is to be
- * done. Only the end of it tells, so that is read now, whatever held it back. */
+/*
+ * Checks whether the client has hung up, because input that waited in the socket may be old. Such a
+ * client may have sent the same requests elsewhere, followed by newer writes, which the old
+ * requests must not undo. Or it may have sent DISC, and then all requests must be executed. Only
+ * the end of the stream tells which, so the stream is read now, whatever paused it.
+ */
 static void look_for_end(struct nbd_conn *c)
 {
     if (c->state == NBD_DISC_SEEN && conn_has_ended(c->conn)) {
         c->said_disc &= !nbd_left_long_ago(c);
-        if (!c->said_disc) /* or a shutdown: nothing more is read */
+        if (!c->said_disc) /* This is also the case in a shutdown, when nothing more is read. */
             nbd_close(c);
         return;
     }
@@ -123,9 +133,11 @@ static void look_for_end(struct nbd_conn *c)
     nbd_resume(c, NBD_PAUSE_IN_DOUBT);
 }
 
-/* The end of a client with more to say than the network takes stands behind all that, and is not
- * seen. But its host answers a reply with a reset. So whoever was held back for long is read again
- * when a reply has brought none. */
+/*
+ * If a client has sent more than the network can buffer, the end of its stream is stuck behind that
+ * data and cannot be seen. However, the host of a client that is gone answers a reply with a reset.
+ * So after a long pause, a connection is read again only when a reply has caused no reset.
+ */
 static bool is_in_doubt(const struct nbd_conn *c)
 {
     return nbd_in_transmission(c) && !c->parting &&
@@ -142,9 +154,11 @@ static void look_for_life(struct nbd_conn *c)
     nbd_resume(c, NBD_PAUSE_IN_DOUBT);
 }
 
-/* A standby that was stopped, or is lost, ends no connection, whatever became of its client. So it
- * is to say that the client lives. That stands behind all that it had said before, none of which is
- * done until then. */
+/*
+ * A suspended or lost standby closes no connection, even if its client is gone. So ask it to
+ * confirm that the client is alive. The confirmation arrives behind all its earlier requests, and
+ * none of them is executed before that.
+ */
 void nbd_ask_standby(struct nbd_conn *c)
 {
     MARK("nbd: a standby is asked whether its client lives");
@@ -152,7 +166,9 @@ void nbd_ask_standby(struct nbd_conn *c)
     nbd_reply_error(c, &(struct nbd_header){.cookie = NBD_LIFE_COOKIE}, NBD_EAGAIN, "");
 }
 
-/* It does not say so, and the memory is for those who live. */
+/*
+ * The standby has not confirmed in time. Refuse its requests to free their memory for live clients.
+ */
 static void give_back_doubted(struct nbd_conn *c)
 {
     while (c->doubted_ns && !c->parting && !list_empty(&c->parted)) {
@@ -180,13 +196,18 @@ void nbd_resume(struct nbd_conn *c, enum nbd_pause why)
     }
     MARK("nbd: a client was held back for so long that it may have given up");
     c->paused = NBD_PAUSE_IN_DOUBT;
-    if (c->asked_ns == 0) /* it waited for memory; whatever gave that back is about to answer its
-                             own requests, too */
+    if (c->asked_ns == 0)
+        /*
+         * The connection waited for memory. The event that freed the memory is about to answer this
+         * connection's requests too.
+         */
         c->asked_ns = io_iteration_now(c->server->reactor);
 }
 
-/* The end of a connection that is not read goes unnoticed. Requests that wait for it, here or at
- * another front end, are to end with it. */
+/*
+ * Polls the paused connections, whose end would otherwise go unnoticed. Their waiting requests,
+ * here or at another front end, must end with them.
+ */
 static void on_look_timer(struct timer *t)
 {
     struct nbd_server *s = container_of(t, struct nbd_server, look_timer);
@@ -213,7 +234,10 @@ static void count_unsent(struct nbd_conn *c)
     c->unsent_charge = unsent;
 }
 
-/* Beyond its limit, or more than it leaves free of what its volume may hold. */
+/*
+ * Returns true if the unsent replies exceed the connection's limit, or exceed the memory that they
+ * leave available to the volume.
+ */
 static bool has_too_much_unsent(const struct nbd_conn *c)
 {
     const struct nbd_server *s = c->server;
@@ -250,8 +274,10 @@ void nbd_wait_for_memory(struct nbd_conn *c)
     nbd_volume_of(c->export)->held_up = true;
 }
 
-/* The turn hook: whatever became free in this turn (requests done, replies sent, buffers of others)
- * goes to those who wait. */
+/*
+ * Runs once per iteration. Gives the memory that has become free (from finished requests, sent
+ * replies and other buffers) to the waiting connections.
+ */
 static void serve_memory_waiters(struct nbd_server *s)
 {
     if (list_empty(&s->memory_waiters))
@@ -271,18 +297,21 @@ static void serve_memory_waiters(struct nbd_server *s)
         list_remove(&c->memory_link);
         if (c->state != NBD_CLOSED)
             nbd_resume(c, NBD_PAUSE_MEMORY);
-        n = s->memory_waiters.next; /* what was admitted may have ended other connections */
+        /* Restart, because the admitted request may have closed other connections. */
+        n = s->memory_waiters.next;
     }
 }
 
-/* Nobody but the client keeps it from coming. */
+/* Returns true if a payload is outstanding and only the client delays it. */
 static bool owes_payload(const struct nbd_conn *c)
 {
     return c->payload && c->paused == 0;
 }
 
-/* Another number whenever a client has made progress; 0: it holds nothing. Nothing else is
- * submitted while a payload is awaited. */
+/*
+ * Returns a number that changes whenever the client makes progress, or 0 if the client holds no
+ * memory. No other request is submitted while a payload is outstanding.
+ */
 static uint64_t progress_of(const struct nbd_conn *c)
 {
     if (owes_payload(c))
@@ -290,10 +319,12 @@ static uint64_t progress_of(const struct nbd_conn *c)
     return c->unsent_charge ? 1 + (c->conn->queued_bytes - c->unsent_charge) / NBD_STALL_BYTES : 0;
 }
 
-/* Clients that hold memory and neither send the payload they announced nor take their replies may
- * not starve the others of their volume for ever ("if a server believes a client's behaviour
- * constitutes a denial of service, it MAY initiate a hard disconnect"). Without others who wait
- * they may take all the time they want. */
+/*
+ * Closes connections that hold memory but neither send their announced payload nor read their
+ * replies. They must not starve the volume's other clients forever ("if a server believes a
+ * client's behaviour constitutes a denial of service, it MAY initiate a hard disconnect"). There is
+ * no time limit while no other client waits.
+ */
 static void on_stall_timer(struct timer *t)
 {
     struct nbd_server *s = container_of(t, struct nbd_server, stall_timer);
@@ -351,12 +382,14 @@ struct nbd_waiters nbd_server_waiters(const struct nbd_server *s, const struct e
 
 /* ---- closing ---- */
 
-/* What is with the export goes on without the connection. */
+/* Requests that the export has continue without the connection. */
 static void let_go_of_requests(struct nbd_conn *c)
 {
-    /* After DISC "the server MUST handle all outstanding requests"; otherwise a request that has no
-     * slot yet may be dropped (protocol.md P11: the client may have sent it again elsewhere). A
-     * shutdown is no DISC. */
+    /*
+     * After DISC "the server MUST handle all outstanding requests". Otherwise a request that has no
+     * slot yet may be dropped, because the client may have sent it again elsewhere (P11 in
+     * docs/internals/protocol.md#proposer). A shutdown does not count as DISC.
+     */
     bool keep = c->said_disc;
     for (struct list *n; (n = list_pop_front(&c->requests));) {
         struct nbd_request *r = container_of(n, struct nbd_request, link);
@@ -371,7 +404,7 @@ static void let_go_of_requests(struct nbd_conn *c)
     assert(c->in_flight == 0);
 }
 
-/* The connection takes no part any more: what it holds is given back. */
+/* Takes the connection out of service and releases its resources. */
 static void detach(struct nbd_conn *c)
 {
     timer_cancel(c->server->reactor, &c->timer);
@@ -388,7 +421,7 @@ void nbd_close(struct nbd_conn *c)
     if (c->state == NBD_CLOSED)
         return;
     detach(c);
-    conn_close(c->conn); /* the payload buffer that it may be filling stays until on_closed */
+    conn_close(c->conn); /* A payload buffer that is being filled stays until on_closed. */
 }
 
 void nbd_fail(struct nbd_conn *c, const char *fmt, ...)
@@ -447,8 +480,11 @@ static void on_timer(struct timer *t)
 
 /* ---- callbacks of the connection ---- */
 
-/* When this process was stopped for a while, what it finds in its sockets is old. Not all of it is
- * there in the first turn: whoever is stopped in his sleep wakes up with nothing. */
+/*
+ * After this process was suspended, the input in its sockets is old. Treat input as old for a
+ * while, because it does not all appear in the first iteration: a process that was suspended while
+ * it slept wakes up without any events.
+ */
 static void note_standstill(struct nbd_server *s)
 {
     uint64_t now = io_iteration_now(s->reactor);
@@ -548,9 +584,12 @@ static void refuse(struct conn *conn, const char *why)
     conn_close(conn);
 }
 
-/* It said DISC and hung up, and what it had asked for is done without it. That is not for any
- * number of clients: what they leave behind takes room, too. At a standby their connections end
- * soon by themselves, and with them what is not done (R4). */
+/*
+ * Returns true if the client has sent DISC and hung up, so that its requests can continue without
+ * the connection. The number of such clients is limited, because their requests use memory too. A
+ * standby is excluded: there these connections soon end by themselves, together with their
+ * unfinished requests (R4).
+ */
 static bool has_left(const struct nbd_conn *c)
 {
     const struct nbd_server *s = c->server;
@@ -558,8 +597,10 @@ static bool has_left(const struct nbd_conn *c)
            conn_has_ended(c->conn) && s->requests_out < s->connections_max * s->in_flight_max;
 }
 
-/* The oldest goes that uses no export, and waits for none, so that whoever only opens connections
- * keeps nobody out. */
+/*
+ * Closes the oldest connection that has left, or that neither uses nor waits for an export. A
+ * client that only opens connections therefore cannot lock other clients out.
+ */
 static bool make_room(struct nbd_server *s)
 {
     list_for_each(n, &s->connections) {
@@ -655,8 +696,10 @@ void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to)
 
 /* ---- the server ---- */
 
-/* Transmission ends for each client when its requests under way are answered; handshakes are
- * answered ERR_SHUTDOWN meanwhile and end last. */
+/*
+ * Ends each connection in transmission once its requests in flight are answered. Connections in the
+ * handshake get ERR_SHUTDOWN meanwhile and end last.
+ */
 static void end_shutdown(struct nbd_server *s)
 {
     bool busy = false;
@@ -753,8 +796,10 @@ void nbd_server_shutdown(struct nbd_server *s, void (*drained)(struct nbd_server
     s->drained = drained;
     list_for_each_safe(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
-        /* A client that comes again, to this front end or another, sends there what is not read
-         * here. ESHUTDOWN would be an I/O error to the kernel and to qemu's guests. */
+        /*
+         * Leave further requests unread. A client that reconnects, to this front end or another,
+         * sends them again. ESHUTDOWN would be an I/O error for the kernel and for qemu's guests.
+         */
         if (nbd_in_transmission(c) && c->state < NBD_DISC_SEEN)
             nbd_end_when_idle(c);
         else if (c->state == NBD_ATTACHING)

@@ -1,29 +1,36 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Fair service between the connections of an export: one that keeps a thousand requests under way
- * does not make the others wait behind all of them.
+/*
+ * Fair service for the connections of an export. A connection with a thousand requests in flight
+ * must not make the other connections wait behind all of them.
  *
- * An export answers at some rate, whoever asks, so what a request waits for is what was handed over
- * before it. While one connection alone is busy it may hand over all that it likes. While several
- * are, each has an equal share of a total that keeps any volume busy; whoever has used up his own
- * is not read from, and the others find the way free.
+ * An export answers at the same rate for all clients, so a request waits for the requests that were
+ * submitted before it. A connection that is the only busy one may submit almost without limit.
+ * Several busy connections get equal shares of a total that is enough to keep any volume busy. A
+ * connection that has used up its share is not read, which keeps the queue short for the others.
  *
- * What always holds: a connection without a request under way may hand over one. So one that is
- * held back has an answer to come, which lets it go on. */
+ * Invariant: a connection without a request in flight may submit a request. So a paused connection
+ * always has a reply coming, which lets it continue.
+ */
 #include "nbdserver/nbd/conn_internal.h"
 
-/* Of all connections of an export together, in units: a request is one, and one more for each 32
- * KiB of data (CACHE reads no more than a MiB at a time), or for each entry of the log that a TRIM
- * or WRITE_ZEROES takes besides the first. No more than 64 of those wait at a time
- * (nbdserver/volume/write.c). */
+/*
+ * The total load of all connections of an export, in units. A request counts as one unit. Each 32
+ * KiB of data adds a unit (CACHE reads at most 1 MiB at a time). For TRIM and WRITE_ZEROES, each
+ * log entry after the first adds a unit, and at most 64 of their entries wait at a time
+ * (nbdserver/volume/write.c).
+ */
 #define SHARED_LOAD 256u
-#define ALONE_LOAD                                                                            \
-    8192u /* of the only one: more than all that fits the memory, but for ranges, whose locks \
-             others' volumes on the thread would wait for */
+/*
+ * The load of the only busy connection. It is more than fits in memory, so it limits only TRIM and
+ * WRITE_ZEROES, whose locks would delay the other volumes on the thread.
+ */
+#define ALONE_LOAD 8192u
 #define SHARE_MIN 4u
 #define UNIT_BYTES (32u << 10)
 #define RANGE_UNIT_BYTES ((uint64_t)ENTRY_MAX_RANGE_BLOCKS * BLOCK_SIZE)
 #define RANGE_UNITS_MAX 63u
-#define BUSY_NS (100 * NS_PER_MS) /* so long after its last request a connection still counts */
+/* A connection counts as busy for this long after its last request. */
+#define BUSY_NS (100 * NS_PER_MS)
 #define COUNT_EVERY_NS (10 * NS_PER_MS)
 
 static uint32_t load_of(const struct nbd_header *h)
@@ -51,7 +58,9 @@ static void count_busy(struct nbd_server *s, uint64_t now)
     }
 }
 
-/* Without `room` units of its share, and as many eighths of its requests, a connection has to wait.
+/*
+ * Returns true if the connection may submit a request, with this many eighths of its share and of
+ * its request limit kept in reserve.
  */
 static bool has_share(const struct nbd_conn *c, uint32_t eighths)
 {
@@ -84,7 +93,7 @@ void nbd_share_give(struct nbd_conn *c, const struct nbd_header *h)
 
 void nbd_share_go_on(struct nbd_conn *c)
 {
-    /* With some room, so that a full pipeline is not stopped and started at every request. */
+    /* Wait for some room, so that a full pipeline does not stop and start at every request. */
     if (has_share(c, 1))
         nbd_resume(c, NBD_PAUSE_IN_FLIGHT);
 }

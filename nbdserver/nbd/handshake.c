@@ -1,9 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Fixed newstyle negotiation: from the greeting to transmission ("Handshake", "Option types").
+/*
+ * Fixed newstyle negotiation, from the greeting to transmission. See "Handshake" and "Option types"
+ * in the NBD specification.
  *
- * What always holds: each option gets its final reply (EXPORT_NAME: its only one, or a close), then
- * the next is parsed at the right place whatever the last one held. "Prefer an error reply to a
- * disconnect": only a violated MUST of the client or a denial of service closes. */
+ * Invariants:
+ * - Each option gets its final reply. EXPORT_NAME gets its only reply, or the connection is closed.
+ * - The next option is parsed at the right position, whatever the previous option contained.
+ * - "Prefer an error reply to a disconnect": the connection is closed only if the client violates a
+ *   MUST or causes a denial of service.
+ */
 #include <stdio.h>
 
 #include "base/util/utf8.h"
@@ -35,8 +40,10 @@ void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct b
     if (b.len > 0)
         seg[n++] = (struct segment){NULL, b.at, (uint32_t)b.len};
     conn_send(c->conn, seg, n);
-    /* "The client MUST NOT send any option until it has received a final reply": one that never
-     * reads is no client. */
+    /*
+     * "The client MUST NOT send any option until it has received a final reply", so a peer that
+     * never reads is not a valid client.
+     */
     if (c->state != NBD_CLOSED && conn_unsent(c->conn) > NBD_HANDSHAKE_UNSENT_MAX)
         nbd_fail(c, "sends options without reading the replies");
 }
@@ -77,8 +84,10 @@ const char *option_check_string(struct bytes s)
     return NULL;
 }
 
-/* What replicas and other front ends said may be part of it, and may have been cut where it did not
- * fit. */
+/*
+ * Replaces invalid UTF-8. The text may quote replicas and other front ends, and may have been
+ * truncated inside a character.
+ */
 void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why)
 {
     uint8_t text[NBD_FORBIDDEN_MAX];
@@ -102,9 +111,11 @@ static bool take_suffix(struct bytes *name, const char *suffix)
     return true;
 }
 
-/* From what a client says to a volume's own name. NAME@holder is NAME, but served by this front
- * end's own session alone (docs/guide/failover.md). So is NAME@standby, which other front ends ask
- * for. */
+/*
+ * Translates the client's export name into the volume's own name. NAME@holder means NAME, but
+ * served only by this front end's own session (docs/guide/failover.md). NAME@standby, which other
+ * front ends ask for, means the same.
+ */
 static void resolve_name(const struct nbd_server *s, struct bytes *name, struct nbd_go *go)
 {
     go->relayed = take_suffix(name, EXPORT_STANDBY_SUFFIX);
@@ -115,14 +126,14 @@ static void resolve_name(const struct nbd_server *s, struct bytes *name, struct 
         *name = (struct bytes){(const uint8_t *)v->name, strlen(v->name)};
 }
 
-/* And back: what clients are told. */
+/* Translates a volume's own name into the name that clients see. */
 static const char *public_name(const struct nbd_server *s, const char *name)
 {
     const struct volume_config *v = s->access ? config_find_volume(s->access, name) : NULL;
     return v && v->export_name[0] ? v->export_name : name;
 }
 
-/* Fills in go->export, NULL when there is none of that name. */
+/* Sets go->export, to NULL if no export has that name. */
 static bool find_export(const struct nbd_server *s, struct bytes name, struct nbd_go *go)
 {
     resolve_name(s, &name, go);
@@ -158,7 +169,9 @@ const char *option_export_name(const struct nbd_conn *c, struct bytes name)
     return x ? x->name : NULL;
 }
 
-/* What the option calls the export; false: it is malformed, or names none, which its handler says.
+/*
+ * Extracts the export's name from an option. Returns false if the option names no export, or is
+ * malformed, which its handler reports.
  */
 static bool option_names(const struct nbd_server *s, uint32_t option, struct bytes d,
                          struct bytes *ret)
@@ -174,7 +187,7 @@ static bool option_names(const struct nbd_server *s, uint32_t option, struct byt
     return true;
 }
 
-/* The server that has the export which the option is about, when it is another one. */
+/* Returns the server that has the option's export, or NULL unless that is another server. */
 static struct nbd_server *other_server(const struct nbd_conn *c, uint32_t option, struct bytes data)
 {
     const struct nbd_directory *all = c->server->directory;
@@ -284,8 +297,10 @@ static void go_accept(struct nbd_conn *c)
         enter_transmission(c);
 }
 
-/* "NBD_REP_ERR_UNKNOWN: the server SHOULD NOT send NBD_REP_INFO replies"; haggling goes on.
- * EXPORT_NAME has no error reply: "MUST terminate the session". */
+/*
+ * "NBD_REP_ERR_UNKNOWN: the server SHOULD NOT send NBD_REP_INFO replies", and negotiation
+ * continues. EXPORT_NAME has no error reply: "MUST terminate the session".
+ */
 static void go_refuse(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why)
 {
     c->state = NBD_OPTION;
@@ -311,7 +326,7 @@ void nbd_attach_check(struct nbd_conn *c)
         set_attach_timer(c);
         return;
     }
-    /* The wait was ours, not the client's. */
+    /* The server's wait does not count against the client's deadline. */
     c->handshake_deadline_ns += now - c->go.since_ns;
     timer_set(s->reactor, &c->timer, c->handshake_deadline_ns);
     char why[NBD_MESSAGE_MAX];
@@ -321,7 +336,10 @@ void nbd_attach_check(struct nbd_conn *c)
         go_refuse(c, c->go.option, NBD_REP_ERR_SHUTDOWN, "the server is shutting down");
     else if (x->attached)
         go_accept(c);
-    else /* one writer at a time is policy; a volume without a majority is merely not available */
+    else
+        /*
+         * Allowing only one writer is a policy. A volume without a majority is merely unavailable.
+         */
         go_refuse(c, c->go.option, x->refused ? NBD_REP_ERR_POLICY : NBD_REP_ERR_UNKNOWN, why);
     if (c->state != NBD_CLOSED)
         nbd_resume(c, NBD_PAUSE_ATTACHING);
@@ -421,7 +439,7 @@ static void send_server(struct nbd_conn *c, uint32_t option, const char *x_name,
                    (struct bytes){(const uint8_t *)text, strlen(text)});
 }
 
-/* Who may not use an export need not know that there is one. */
+/* Lists only the exports that the client may use. */
 static void on_list(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
     const struct export_list *l = &c->server->exports;
@@ -452,8 +470,10 @@ static void on_extended_headers(struct nbd_conn *c, uint32_t option, struct byte
     option_ack(c, option);
 }
 
-/* "The server MUST NOT preserve any negotiation state ... that was issued before this command", and
- * whatever stands behind it in the stream was not said over TLS. */
+/*
+ * "The server MUST NOT preserve any negotiation state ... that was issued before this command". Any
+ * input that already follows the option in the stream was not sent over TLS.
+ */
 static void on_starttls(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
     if (c->conn->identity) {
@@ -468,9 +488,10 @@ static void on_starttls(struct nbd_conn *c, uint32_t option, struct bytes data)
     conn_start_tls(c->conn, c->server->tls);
 }
 
-/* Those without a handler have their place here and are answered as by a server that lacks them:
- * "Servers that receive messages which they do not implement MUST reply with NBD_REP_ERR_UNSUP". So
- * is STARTTLS in NOTLS mode. */
+/*
+ * An option without a handler is answered as unsupported: "Servers that receive messages which they
+ * do not implement MUST reply with NBD_REP_ERR_UNSUP". So is STARTTLS in NOTLS mode.
+ */
 static const struct option options[] = {
     {NBD_OPT_EXPORT_NAME, false, false, on_export_name},
     {NBD_OPT_ABORT, false, true, on_abort},
@@ -503,8 +524,10 @@ static void end_skip(struct nbd_conn *c)
         option_error(c, c->option, c->skip_reply, c->skip_why);
 }
 
-/* The answer is known without looking at the data: that is skipped, whatever its length, then the
- * reply goes out. */
+/*
+ * For an option whose reply does not depend on its data: skips the data, whatever its length, and
+ * then sends the reply.
+ */
 static void skip_option(struct nbd_conn *c, uint32_t option, uint32_t length, uint32_t reply,
                         const char *why)
 {
@@ -577,12 +600,12 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
     } else if (length > NBD_OPTION_MAX) {
         skip_option(c, number, length, NBD_REP_ERR_TOO_BIG, "the option's data is too long");
     } else if (len - sizeof h < length) {
-        return 0; /* seen whole */
+        return 0; /* Wait for the whole option. */
     } else {
         struct bytes d = {data + sizeof h, length};
         struct nbd_server *other = other_server(c, number, d);
         if (other) {
-            nbd_conn_move(c, other); /* with this option, which is answered there */
+            nbd_conn_move(c, other); /* The other server reads and answers this option. */
             return 0;
         }
         o->handle(c, number, d);
@@ -616,8 +639,10 @@ size_t nbd_handshake_data(struct nbd_conn *c, const uint8_t *data, size_t len)
     case NBD_OPTION_SKIP:
         return on_skip(c, len);
     case NBD_ATTACHING:
-        /* "The client MUST NOT send any option until it has received a final reply": one that does
-         * anyway is read afterwards. */
+        /*
+         * "The client MUST NOT send any option until it has received a final reply". If it does
+         * anyway, the option is read afterwards.
+         */
         if (len > 0)
             nbd_pause(c, NBD_PAUSE_ATTACHING);
         return 0;

@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The options about metadata contexts ("Metadata querying"). There is one context: base:allocation.
+/*
+ * The options for metadata contexts. See "Metadata querying" in the NBD specification. The only
+ * context is base:allocation.
  *
- * What always holds: a selection is for one export, and the next SET_META_CONTEXT replaces it even
- * when it fails (on_option forgets it first). */
+ * Invariant: a selection applies to one export. The next SET_META_CONTEXT replaces it even if that
+ * option fails, because on_option() clears the selection first.
+ */
 #include "nbdserver/nbd/option.h"
 
 struct queries {
@@ -11,7 +14,7 @@ struct queries {
     const uint8_t *at, *end;
 };
 
-/* Takes a string that its length comes before. */
+/* Parses a length-prefixed string. Returns NULL, or a description of the fault. */
 static const char *take_string(struct queries *q, struct bytes *ret)
 {
     if (q->end - q->at < 4 || take_be32(q->at) > (size_t)(q->end - q->at) - 4)
@@ -21,8 +24,10 @@ static const char *take_string(struct queries *q, struct bytes *ret)
     return option_check_string(*ret);
 }
 
-/* Data: 32 bits length of name, name, 32 bits number of queries, each 32 bits length and a string.
- * Checks all of it. NULL, or what is wrong. */
+/*
+ * Checks all of the option's data: a 32-bit name length, the name, a 32-bit number of queries, and
+ * for each query a 32-bit length and a string. Returns NULL, or a description of the fault.
+ */
 static const char *parse(struct bytes d, struct queries *q)
 {
     *q = (struct queries){.at = d.at, .end = d.at + d.len};
@@ -64,7 +69,7 @@ static bool finds_allocation(struct queries *q, bool wildcard)
     return found;
 }
 
-/* The export's name, or NULL when the option was answered with an error. */
+/* Returns the export's name, or NULL if the option was answered with an error. */
 static const char *begin(struct nbd_conn *c, uint32_t option, struct bytes data, struct queries *q)
 {
     const char *wrong = parse(data, q);

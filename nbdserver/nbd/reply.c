@@ -1,20 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Replies of the transmission phase ("Simple reply message", "Structured reply types").
+/*
+ * Replies in the transmission phase. See "Simple reply message" and "Structured reply types" in the
+ * NBD specification.
  *
- * What always holds: a reply's data is the export's buffers, by reference; only headers are copied.
- * Once structured replies were negotiated a READ never gets a simple one, not even for an error. A
- * reply is composed when its request is complete, so no chunk that says DONE can still fail. */
+ * Invariants:
+ * - A reply refers to the export's buffers for its data. Only headers are copied.
+ * - Once structured replies are negotiated, a READ never gets a simple reply, even for an error.
+ * - A reply is composed when its request is complete, so a chunk with DONE cannot fail later.
+ */
 #include <errno.h>
 
 #include "nbdserver/nbd/conn_internal.h"
 
-/* Per piece a chunk's header and the data; zeroes need one segment per NBD_ZEROES_BYTES. */
+/* Each piece needs a chunk header and its data. Zeroes need one segment per NBD_ZEROES_BYTES. */
 #define SEGMENTS_MAX (2 * EXPORT_PIECES_MAX + NBD_PAYLOAD_MAX / NBD_ZEROES_BYTES + 2)
 static_assert(NBD_ZEROES_BYTES <= ENTRY_MAX_BYTES, "a zero piece of 1 MiB is a few segments");
-/* With the longest of what a chunk begins with. */
+/* The largest chunk header plus the largest fixed part of a chunk's body. */
 #define CHUNK_HEAD_MAX (sizeof(struct nbd_extended_chunk) + sizeof(struct nbd_offset_hole))
 
-/* Large: never initialized as a whole. */
+/* This struct is large, so it is never initialized as a whole. */
 struct reply {
     unsigned n, n_heads;
     struct segment seg[SEGMENTS_MAX];
@@ -45,7 +49,7 @@ static void send_reply(struct nbd_conn *c, const struct reply *o)
     nbd_after_send(c);
 }
 
-/* Returns its length. */
+/* Writes a chunk header to `to` and returns its length. */
 static uint32_t put_chunk_header(const struct nbd_conn *c, uint8_t *to, const struct nbd_header *h,
                                  uint32_t type, uint16_t flags, uint32_t length)
 {
@@ -71,7 +75,7 @@ static uint32_t put_chunk_header(const struct nbd_conn *c, uint8_t *to, const st
     return c->agreed.extended_headers ? sizeof e : sizeof k;
 }
 
-/* A chunk's header and what it begins with; `more` bytes are to follow. */
+/* Adds a chunk header and the fixed part of the body. The caller adds `more` further bytes. */
 static void add_chunk(const struct nbd_conn *c, struct reply *o, const struct nbd_header *h,
                       uint32_t type, uint16_t flags, const void *first, uint32_t first_len,
                       uint32_t more)
@@ -96,7 +100,8 @@ void nbd_reply_error(struct nbd_conn *c, const struct nbd_header *h, uint32_t er
 {
     struct reply o;
     reply_begin(&o);
-    c->server->errors += error != NBD_EAGAIN; /* it will be done */
+    /* EAGAIN is no failure, because the request will be sent again. */
+    c->server->errors += error != NBD_EAGAIN;
     if (!nbd_has_chunks(c)) {
         struct nbd_simple_reply s =
             simple(h, error); /* "MUST NOT send any payload for this request" */
@@ -150,8 +155,10 @@ static void add_pieces(struct nbd_conn *c, struct reply *o, const struct export_
     }
 }
 
-/* Neighbouring pieces of a kind make one chunk: "A server SHOULD try to minimize the number of
- * chunks". With DF it is one chunk, "with the zeroes explicitly present". */
+/*
+ * Adjacent pieces of the same kind form one chunk: "A server SHOULD try to minimize the number of
+ * chunks". With DF there is a single chunk, "with the zeroes explicitly present".
+ */
 static void reply_chunks(struct nbd_conn *c, const struct nbd_request *r)
 {
     const struct export_request *x = &r->x;
@@ -207,8 +214,10 @@ static_assert(NBD_STATE_HOLE == (int)STATUS_EXTENT_HOLE &&
                   NBD_STATE_ZERO == (int)STATUS_EXTENT_ZERO,
               "flags go out as they are");
 
-/* "The server MUST return at least one status descriptor", each of "non-zero length"; and, here,
- * none beyond what was asked for. */
+/*
+ * "The server MUST return at least one status descriptor", each of "non-zero length". This server
+ * also returns nothing beyond the requested range.
+ */
 static void check_extents(const struct export_request *x)
 {
     const struct export_extent *e = (const struct export_extent *)(const void *)x->data[0]->data;
@@ -221,7 +230,10 @@ static void check_extents(const struct export_request *x)
     assert(sum <= x->length);
 }
 
-/* The export's list becomes the wire's in its own buffer: that is no longer. Returns its length. */
+/*
+ * Converts the export's extents to the wire format, which is never larger, in place. Returns the
+ * length in bytes.
+ */
 static uint32_t encode_extents(const struct export_request *x, bool extended)
 {
     static_assert(sizeof(struct nbd_extent_ext) <= sizeof(struct export_extent) &&
@@ -262,8 +274,10 @@ static void reply_extents(struct nbd_conn *c, const struct nbd_request *r)
 
 /* ---- results of the export ---- */
 
-/* "The allowed values for the error field have been restricted": ENOTSUP is for FAST_ZERO alone,
- * EOVERFLOW for what was refused before it got here. */
+/*
+ * "The allowed values for the error field have been restricted". ENOTSUP is only for FAST_ZERO, and
+ * EOVERFLOW only for requests that were refused before submission.
+ */
 static uint32_t wire_error(const struct nbd_request *r)
 {
     switch (r->x.error) {

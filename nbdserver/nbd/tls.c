@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* TLS towards NBD clients (docs/guide/tls.md): when it is needed, and which exports are whose.
+/*
+ * TLS for NBD clients (docs/guide/tls.md): when it is required, and which client may use which
+ * export.
  *
- * NOTLS is a server without credentials, SELECTIVETLS one with them, FORCEDTLS one that requires
- * it. */
+ * In the NBD specification's terms, a server without credentials is in NOTLS mode. A server with
+ * credentials is in SELECTIVETLS mode, or in FORCEDTLS mode if it requires TLS.
+ */
 #include <stdio.h>
 
 #include "base/daemon/config.h"
@@ -28,9 +31,11 @@ void nbd_tls_is_up(struct nbd_conn *c)
              c->conn->identity->how);
 }
 
-/* What another front end asks for is its clients', whom it has compared with the same list
- * (docs/guide/failover.md). An operator's certificate counts as a front end's towards replicas,
- * too. */
+/*
+ * Another front end may use every export. It acts for its own clients, which it has checked against
+ * the same list (docs/guide/failover.md#access-control). An operator's certificate counts as a
+ * front end's, as it does at the replicas.
+ */
 static bool is_front_end(const struct nbd_server *s, const struct tls_identity *who)
 {
     return s->tls_is_cluster &&

@@ -1,11 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The transmission phase's requests: what a header must satisfy, memory for it, its payload, and
- * the hand-over to the export ("Request message", "Request types", "Error values").
+/*
+ * Requests in the transmission phase: checking the header, reserving memory, receiving the payload
+ * and submitting to the export. See "Request message", "Request types" and "Error values" in the
+ * NBD specification.
  *
- * What always holds: a header that is well formed gets exactly one answer, whatever it asks for,
- * and the stream stays in step: a failed WRITE's payload is taken all the same. An admitted request
- * holds all the memory it will need before its first payload byte is received, so that requests
- * never wait for each other with memory half taken. */
+ * Invariants:
+ * - A well-formed header gets exactly one reply, whatever it asks for.
+ * - The stream stays in step: the payload of a failed WRITE is still consumed.
+ * - An admitted request has all its memory before its first payload byte is received. So requests
+ *   never wait for each other while each holds part of its memory.
+ */
 #include "base/util/mark.h"
 #include "nbdserver/nbd/conn_internal.h"
 
@@ -35,7 +39,10 @@ static bool may_have_payload(const struct nbd_conn *c, uint16_t type)
            (type == NBD_CMD_WRITE || (type == NBD_CMD_BLOCK_STATUS && c->tells_allocation));
 }
 
-/* 0, or the error to answer with and why. The request touches nothing unless this says 0. */
+/*
+ * Returns 0 if the request is valid. Otherwise it returns the error for the reply and sets *why,
+ * and the request has no effect.
+ */
 static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, const char **why)
 {
     const struct export *x = c->export;
@@ -96,7 +103,7 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     return 0;
 }
 
-/* ---- hand-over ---- */
+/* ---- submission ---- */
 
 /* Only the storage's own failures matter for health. A write beyond the end of a volume that has
  * just shrunk is not one. */
@@ -121,14 +128,13 @@ static void on_done(struct export_request *x)
         if (x->error)
             note_failure(c, r);
         if (x->error == EXPORT_IN_DOUBT)
-            nbd_give_up(
-                c, "its front end lost the volume's holder while it wrote"); /* it may have been
-                                                                                written, or not */
+            /* The write may or may not have happened. */
+            nbd_give_up(c, "its front end lost the volume's holder while it wrote");
         else
             nbd_reply_done(c, r);
     }
-    nbd_request_put(
-        r); /* queued replies hold references of their own, and nbd_after_send counted them */
+    /* Queued replies have their own references, which nbd_after_send() has counted. */
+    nbd_request_put(r);
     if (!c)
         return;
     nbd_share_go_on(c);
@@ -141,11 +147,13 @@ static void submit(struct nbd_conn *c, struct nbd_request *r)
     r->submitted_ns = io_iteration_now(c->server->reactor);
     list_push_back(&c->requests, &r->link);
     nbd_share_take(c, &r->header);
-    c->export->submit(c->export, &r->x); /* may be done, and c closed, when this returns */
+    c->export->submit(c->export, &r->x); /* This may complete the request and close c. */
 }
 
-/* It is here with all that belongs to it. Of one that a standby may not want any more the memory is
- * not kept for long. */
+/*
+ * Handles a completely received request. If a standby may no longer want it, it keeps its memory
+ * for only NBD_DOUBT_NS.
+ */
 static void on_whole(struct nbd_conn *c, struct nbd_request *r)
 {
     c->state = NBD_REQUEST;
@@ -229,7 +237,7 @@ static uint64_t memory_of(const struct nbd_header *h)
     return 0;
 }
 
-/* Where the export is to put its answer. */
+/* Allocates the buffer for the export's answer. */
 static bool alloc_extents(struct nbd_conn *c, struct nbd_request *r)
 {
     r->x.most = extents_most(&r->header);
@@ -246,17 +254,19 @@ static bool alloc_payload(struct nbd_conn *c, struct nbd_request *r)
         struct buf *b =
             buf_alloc(c->server->reactor->arena, blocks_bytes(x->data_off[i], x->data_len[i]));
         if (!b)
-            return false; /* nbd_request_put drops those before */
+            return false; /* nbd_request_put() releases the earlier pieces. */
         x->data[i] = b;
         x->n_pieces = i + 1;
     }
     return true;
 }
 
-/* A volume may hold as much as it leaves free, so those that don't answer never hold everything,
- * however many they are. Whatever the limit is, one request of each volume goes on, and a small one
- * of each client that holds nothing. Those who wait come first, or a large request would wait for
- * ever beside a stream of small ones. */
+/*
+ * A volume may use as much memory as it leaves free. So volumes that do not answer never use all
+ * memory, however many they are. Regardless of the limit, each volume may have one request, and
+ * each client that holds no memory may have one small request. Waiting clients come first, because
+ * otherwise a stream of small requests would starve a large request.
+ */
 static bool has_room(const struct nbd_conn *c, const struct export *volume, uint64_t bytes)
 {
     const struct nbd_server *s = c->server;
@@ -264,7 +274,7 @@ static bool has_room(const struct nbd_conn *c, const struct export *volume, uint
         return true;
     if (!c->parting && volume->held_up)
         return false;
-    /* What small ones hold, who need not wait, is not waited for. */
+    /* Do not wait for the memory of small requests, because they bypass the queue. */
     return volume->payload_bytes <= s->n_connections * nbd_own_bytes(s) ||
            s->payload_bytes + volume->payload_bytes + bytes <= s->payload_limit_bytes;
 }
@@ -275,14 +285,19 @@ bool nbd_admit(struct nbd_conn *c)
     struct nbd_server *s = c->server;
     struct export *volume = nbd_volume_of(c->export);
     const struct nbd_header *h = &c->header;
-    /* What takes none waits for nobody: by a FLUSH other front ends find out whether this one
-     * lives. */
+    /*
+     * A request that needs no memory never waits. Other front ends use FLUSH to check that this
+     * front end is alive.
+     */
     uint64_t charge = memory_of(h);
     if (charge > 0 && !has_room(c, volume, charge)) {
         if (!c->parting)
             return false;
-        if (h->type != NBD_CMD_WRITE) { /* a write's payload is here already, and bounded by the
-                                           socket; what would be read need not be */
+        if (h->type != NBD_CMD_WRITE) {
+            /*
+             * A write's payload has already arrived and is bounded by the socket's buffer. The data
+             * of a read has no such bound.
+             */
             c->state = NBD_REQUEST;
             s->requests++;
             nbd_reply_error(c, h, NBD_ENOMEM,
@@ -312,7 +327,10 @@ bool nbd_admit(struct nbd_conn *c)
 
 /* ---- payload ---- */
 
-/* The next piece: out of the window when it is there, received in place when it is large. */
+/*
+ * Takes the next piece from the receive window if it is there. A large piece is otherwise received
+ * in place.
+ */
 static size_t on_payload(struct nbd_conn *c, const uint8_t *data, size_t len)
 {
     struct nbd_request *r = c->payload;
@@ -377,8 +395,10 @@ static void refuse(struct nbd_conn *c, const struct nbd_header *h, uint32_t erro
     c->state = NBD_DRAIN;
 }
 
-/* What a standby had said when it was asked whether its client lives. An answer that took long is
- * old, too. */
+/*
+ * Refuses the requests that a standby sent before it confirmed that its client is alive. A
+ * confirmation that took too long is outdated too, so the standby is asked again.
+ */
 static void on_doubted(struct nbd_conn *c, const struct nbd_header *h)
 {
     if (h->type != NBD_CMD_FLUSH || h->cookie != NBD_LIFE_COOKIE) {
@@ -408,8 +428,10 @@ static void on_request(struct nbd_conn *c, const struct nbd_header *h)
         refuse(c, h, error, why);
         return;
     }
-    /* "The client SHOULD NOT request a length of 0; ... the server SHOULD NOT disconnect": nothing
-     * is done, successfully. */
+    /*
+     * "The client SHOULD NOT request a length of 0; ... the server SHOULD NOT disconnect". Such a
+     * request succeeds without any effect.
+     */
     if (h->length == 0 && h->type != NBD_CMD_FLUSH) {
         c->server->requests++;
         nbd_reply_empty(c, h);
@@ -446,8 +468,10 @@ static size_t on_compact_header(struct nbd_conn *c, const uint8_t *data, size_t 
     return sizeof w;
 }
 
-/* A payload that names the selected context says what the request is about, and is then done with.
- * Any other stays, and check() refuses it. */
+/*
+ * If the payload names the selected context, takes the request's length from it and consumes it.
+ * Any other payload stays, and check() refuses the request.
+ */
 static size_t take_status_payload(struct nbd_header *h, const uint8_t *data)
 {
     struct nbd_status_payload p;

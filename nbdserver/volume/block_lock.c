@@ -46,14 +46,14 @@ bool block_lock_acquire(struct block_locks *t, struct block_lock *l, uint64_t bl
     return block_lock_held(l);
 }
 
-/* l no longer stands in the way of the later locks of this list that overlap it. */
+/* Removes l as a blocker from the later locks in this list that overlap it. */
 static void unblock(struct list *head, const struct block_lock *l)
 {
     list_for_each_safe(p, head) {
         struct block_lock *w = container_of(p, struct block_lock, link);
         if (w->seq <= l->seq || !overlap(w, l))
             continue;
-        assert(w->blockers > 0); /* l conflicted with it and was there */
+        assert(w->blockers > 0); /* l was counted, because it conflicts and came earlier. */
         if (--w->blockers == 0)
             w->granted(w);
     }
@@ -65,7 +65,7 @@ void block_lock_downgrade(struct block_locks *t, struct block_lock *l)
     list_remove(&l->link);
     l->exclusive = false;
     list_push_back(&t->shared, &l->link);
-    /* Nothing earlier in `shared` overlaps it (it was held), so only later ones waited for it. */
+    /* l was held, so no earlier lock in `shared` overlaps it. Only later locks waited for it. */
     unblock(&t->shared, l);
 }
 

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Requests that want to know or to have at hand, and move no data: BLOCK_STATUS and CACHE.
+/*
+ * BLOCK_STATUS and CACHE, the requests that go to a replica but transfer no data.
  *
- * Both are questions to one replica under the watermark of a READ (nbdserver/volume/read.c). A
- * replica tells of as much as it can in one go, and the client asks on from there. */
+ * Both are sent to one replica with a watermark, like a READ (nbdserver/volume/read.c). A replica
+ * describes as much of the range as it can in one reply, and the client asks again for the rest.
+ */
 #include "nbdserver/volume/volume_internal.h"
 
-/* More than that would drive out of a replica's memory what came first. */
+/* Caching more than this would evict the start of the range from a replica's memory. */
 #define CACHE_MAX_BLOCKS ((UINT64_C(1) << 30) / BLOCK_SIZE)
 
 static uint64_t first_block(const struct export_request *r)
@@ -27,7 +29,7 @@ static struct volume_op *op_ask(struct volume *v, struct export_request *r)
 
 /* ---- BLOCK_STATUS ---- */
 
-/* In bytes, and of the request's range alone. */
+/* Converts the extents to bytes and limits them to the request's range. */
 static void take_block_status(struct export_request *r, const struct volume_read *read)
 {
     struct export_extent *to = (struct export_extent *)(void *)r->data[0]->data;
@@ -66,7 +68,7 @@ void block_status_submit(struct volume *v, struct export_request *r)
 
 static void cache_done(struct volume_read *read, int error);
 
-/* One piece after the other: nobody waits for it, and others do for their reads. */
+/* Caches one piece at a time. No client waits for this data, while clients do wait for reads. */
 static void cache_next(struct volume_op *op)
 {
     struct request_state *s = request_state(op->request);

@@ -1,18 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Who the volume's replicas are: links to learners and to voters that the configuration does not
- * name, and changes of the voters (docs/internals/resync.md section 6) or of the size
+/*
+ * The volume's membership: links to learners and to voters that the configuration does not name,
+ * changes of the voters (docs/internals/resync.md#6-membership), and changes of the size
  * (docs/guide/resize.md).
  *
- * What always holds:
- *  - the first n_configured links are the configuration's, for the life of the volume; the others
- * come and go. Link i of the volume is link i of every proposer.
- *  - a link that is being taken away is in `removing` until its connection is gone; no proposer
- * knows it any more then.
- *  - at most one change is asked for at a time. While it waits for the entries under way to be
- * chosen, no write gets a slot; that is bounded by CHANGE_HOLD_NS.
- *  - voters are changed only by one who knows those in force: he names their membership's slot.
- * Else the later of two commands would undo the earlier.
- *  - `done` of a request is called once, never from inside the call that asked. */
+ * Invariants:
+ * - The first n_configured links come from the configuration and last as long as the volume. The
+ *   other links come and go. Link i of the volume is link i of every proposer.
+ * - A link that is being removed is in `removing` until its connection is gone. No proposer knows
+ *   it during that time.
+ * - At most one change is pending. While it waits for the entries in flight to be chosen, no write
+ *   gets a slot. CHANGE_HOLD_NS limits this wait.
+ * - A request to change the voters must name the slot of the current membership. Otherwise the
+ *   later of two commands would undo the earlier.
+ * - A request's `done` is called once, and never from inside the call that made the request.
+ */
 #include "nbdserver/volume/volume_internal.h"
 
 #include <stdio.h>
@@ -20,8 +22,8 @@
 #include "base/util/mark.h"
 
 #define CHANGE_HOLD_NS (1000 * NS_PER_MS) /* writes wait at most this long for a change */
-#define CHANGE_TIMEOUT_NS \
-    (30 * NS_PER_S) /* after that the one who asked is told that it is not known how it ends */
+/* After this time, the caller is told that the outcome is unknown. */
+#define CHANGE_TIMEOUT_NS (30 * NS_PER_S)
 
 /* ---- links ---- */
 
@@ -53,7 +55,10 @@ void volume_link_init(struct volume *v, uint32_t i, const struct replica_config 
     v->link[i].tls = v->options.tls;
 }
 
-/* VOLUME_LINKS_MAX: it is not known where this replica is, or there are too many links. */
+/*
+ * Returns the index of the link, or VOLUME_LINKS_MAX if the replica's address is unknown or there
+ * are too many links.
+ */
 static uint32_t make_link(struct volume *v, const struct uuid *identity, bool learner)
 {
     uint32_t i = volume_find_link(v, identity);
@@ -138,7 +143,7 @@ void members_link_wanted(struct volume *v)
     }
 }
 
-/* A new session: its proposer knows the configuration's links alone, and nothing of learners. */
+/* A new session's proposer knows only the configured links, and no learners. */
 void members_begin(struct volume *v, struct volume_group *g)
 {
     for (uint32_t i = 0; i < v->n_links; i++)
@@ -149,8 +154,10 @@ void members_begin(struct volume *v, struct volume_group *g)
                                                          .learner = v->learners >> i & 1});
 }
 
-/* Where the address of this replica is kept, or is to be: when all places are taken, in that of one
- * that neither votes nor has a link. */
+/*
+ * Returns the index in v->known for this replica's address. If the table is full, it reuses the
+ * entry of a replica that neither votes nor has a link.
+ */
 static uint32_t place_for_address(const struct volume *v, const struct uuid *identity)
 {
     for (uint32_t i = 0; i < v->n_known; i++)
@@ -189,7 +196,7 @@ int volume_learn_address(struct volume *v, const struct uuid *identity, const ch
 
 /* ---- changes ---- */
 
-/* Who votes is no learner any more: when it is voted out one day, it is sent nothing. */
+/* A voter stops being a learner, so that it is sent nothing if it is voted out later. */
 static void learners_vote(struct volume *v)
 {
     for (uint32_t i = 0; i < v->n_links; i++)
@@ -203,8 +210,11 @@ static void learners_vote(struct volume *v)
         }
 }
 
-/* Who was voted out and does not answer is not tried for ever: what has been replaced often would
- * fill all places. One that answers stays, and hears of what became of it. */
+/*
+ * Removes the links to replicas that were voted out and do not answer. Otherwise repeated
+ * replacements would use up all links. A replica that answers keeps its link and so learns that it
+ * is retired.
+ */
 static void forget_gone(struct volume *v)
 {
     for (uint32_t i = v->n_configured; i < v->n_links; i++) {
@@ -225,7 +235,8 @@ static void change_end(struct volume *v, int err, const char *text)
     }
     struct member_change *c = &v->change;
     assert(c->state != CHANGE_NONE && c->state != CHANGE_TELLING);
-    c->state = CHANGE_TELLING; /* with the next turn of the pump: the one who asked may ask on */
+    /* The pump calls `done` in its next pass, so that the callback may make another request. */
+    c->state = CHANGE_TELLING;
     c->err = err;
     snprintf(c->text, sizeof c->text, "%s", text);
     if (err == 0)
@@ -236,7 +247,7 @@ static void change_end(struct volume *v, int err, const char *text)
     v->pump_again = true;
 }
 
-/* The membership in force, with other voters or another size. */
+/* Returns the current membership with the requested voters or size. */
 static struct membership wanted(const struct volume *v)
 {
     const struct membership *now = &v->group[0].proposer->committed, *c = &v->change.membership;
@@ -253,9 +264,11 @@ static bool is_committed(const struct volume *v)
            membership_size(&p->committed, p->size_blocks) == membership_size(&m, p->size_blocks);
 }
 
-/* Committed, and known so to a majority of the new voters, who write that down at once: until then
- * the old ones may be needed to find it out. A front end without a lease may have been replaced,
- * and by now all may be otherwise. */
+/*
+ * A change is done when it is committed and a majority of the new voters knows that. They record it
+ * at once. Until then, the old voters may be needed to find it out. The front end also needs a
+ * lease: without it, it may have been replaced, and the membership may have changed again.
+ */
 static bool is_done(const struct volume *v)
 {
     const struct proposer *p = v->group[0].proposer;
@@ -276,7 +289,7 @@ static void propose(struct volume *v)
     struct volume_group *g = &v->group[0];
     struct entry *e = entry_new(v->reactor->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
     if (!e)
-        return; /* no memory: with the next tick */
+        return; /* Out of memory. The next tick tries again. */
     e->u[0].membership = wanted(v);
     int rc = group_propose(g, e);
     if (rc == 0) {
@@ -303,7 +316,7 @@ static void on_trimmed(struct export_request *r)
 {
     struct volume *v = r->user;
     if (v->change.state != CHANGE_EMPTYING)
-        return; /* members_fail was here first */
+        return; /* members_fail() has already ended the change. */
     if (r->error) {
         change_end(v, -r->error,
                    "what lies beyond its new end could not be trimmed; some of it may be");
@@ -314,8 +327,11 @@ static void on_trimmed(struct export_request *r)
     v->pump_again = true;
 }
 
-/* S4: a volume that grows again shows zeroes. Nobody comes beyond the new end any more; who is
- * there already has to be done first, for what gets its slot later would stay. */
+/*
+ * S4: trims the range beyond the new end, so that it reads as zeroes if the volume grows again. New
+ * requests beyond that end are already refused. Earlier requests must finish first, because a write
+ * that got its slot after the trim would remain.
+ */
 static void empty_the_rest(struct volume *v)
 {
     struct member_change *c = &v->change;
@@ -367,7 +383,7 @@ static int check_voters(const struct membership *m, const char **text)
 
 /* ---- the change under way ---- */
 
-/* Before any write gets a slot. */
+/* This runs before any write gets a slot. */
 void members_pump(struct volume *v)
 {
     struct member_change *c = &v->change;
@@ -402,7 +418,7 @@ void members_pump(struct volume *v)
     if (c->state == CHANGE_PROPOSED)
         return;
     if (is_committed(v))
-        return; /* is_done, as soon as enough of them have heard of it */
+        return; /* is_done() becomes true when enough voters know of the commit. */
     const struct proposer *p = v->group[0].proposer;
     if (c->membership.n_voters && p->has_membership && p->committed.slot != c->membership.slot) {
         MARK("volume: voters are to be changed by one who does not know those in force");
@@ -422,7 +438,7 @@ void members_pump(struct volume *v)
         MARK("volume: writes wait for a change of the voters");
         if (now - c->held_ns > CHANGE_HOLD_NS)
             change_end(v, -EAGAIN, why);
-    } else if (rc != -ENOTCONN) { /* while it is not served, it waits */
+    } else if (rc != -ENOTCONN) { /* While the volume is not served, the change waits. */
         change_end(v, rc, why);
     }
 }
@@ -528,8 +544,8 @@ int volume_members(struct volume *v, enum members_verb verb, const struct member
             return rc;
         *text = "";
         v->change = c;
-        timer_set(v->reactor, &v->tick,
-                  io_now(v->reactor)); /* in a turn of its own: nobody is told from in here */
+        /* Continue from the timer, so that `done` is not called from inside this function. */
+        timer_set(v->reactor, &v->tick, io_now(v->reactor));
         return -EINPROGRESS;
     }
     volume_pump(v);

@@ -1,20 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Reads: when a replica is asked (which: nbdserver/volume/route.c), when another one too, and
- * whether the answer is what was written.
+/*
+ * Reads: when to ask a replica, when to ask another replica too, and how the answer is verified.
+ * nbdserver/volume/route.c chooses the replica.
  *
- * A read is issued when the proposer's leases allow it (P8) with the highest chosen slot as its
- * watermark; it goes to one replica and, when that one is late, to a second as well. The first good
- * answer wins; a late one finds its attempt without a read and is dropped. An answer that is not
- * good (behind, damaged, refused, link lost) sends the read to a replica not tried yet; when all
- * were tried it starts again a little later, for ever: only when every replica says that the very
- * same block is damaged there, or the operator's bound passes, it ends with EIO.
+ * A read is issued when the proposer's leases allow it (P8), with the highest chosen slot as its
+ * watermark. It goes to one replica, and also to a second if the first is late (a hedge). The first
+ * good answer wins. A later answer finds that its attempt has no read, and is dropped.
  *
- * Every block is checked against the CRC that the front end computed when it was written, here,
- * after its last hop: whatever rotted on the way is caught. */
+ * If an attempt fails (the replica is behind, has damaged data, refuses or is disconnected), the
+ * read goes to a replica that was not tried yet. When all were tried, it starts again after a
+ * delay, indefinitely. It fails with EIO only if every replica reports the same block as damaged,
+ * or if the operator's time limit passes.
+ *
+ * Every block is checked against the CRC that the front end computed when the block was written.
+ * The check happens here, after the last hop, so it catches corruption anywhere on the way.
+ */
 #include "base/util/mark.h"
 #include "nbdserver/volume/volume_internal.h"
 
-#define COOKIE_MARK (UINT64_C(1) << 63) /* tells a READ's cookie from others */
+#define COOKIE_MARK (UINT64_C(1) << 63) /* Distinguishes a READ's cookie from other cookies. */
 
 /* ---- attempts ---- */
 
@@ -52,7 +56,7 @@ static void attempt_free(struct volume_group *g, struct read_attempt *a)
     list_push_front(&g->attempts_free, &a->link);
 }
 
-/* Its read no longer waits for it. */
+/* Detaches an attempt from its read, which no longer waits for it. */
 static void attempt_detach(struct read_attempt *a)
 {
     struct volume_read *r = a->read;
@@ -94,14 +98,17 @@ static void read_move(struct volume_read *r, struct list *to)
     list_push_back(to, &r->link);
 }
 
-/* All were tried (or none is there): again in a while. */
+/* Schedules a retry, because all replicas were tried or none is available. */
 static void read_retry_later(struct volume_group *g, struct volume_read *r, uint64_t now)
 {
     assert(r->n_attempts == 0);
     uint64_t delay = r->retry_delay_ns ? r->retry_delay_ns : READ_RETRY_MIN_NS;
     r->retry_delay_ns = delay * 2 < READ_RETRY_MAX_NS ? delay * 2 : READ_RETRY_MAX_NS;
-    r->tried = r->bad = 0; /* repairs may have been made: only one round in which all say BAD means
-                              that nobody has it */
+    /*
+     * Replicas may have repaired the block meanwhile. It is unrecoverable only if all of them
+     * answer BAD in the same round of attempts.
+     */
+    r->tried = r->bad = 0;
     MARK("volume: read retried later, all were tried");
     r->retry_at_ns = now + delay / 2 + volume_random(g->volume) % delay;
     g->read_retries++;
@@ -148,8 +155,10 @@ static bool group_can_read(struct volume_group *g, uint64_t now, uint64_t *water
     return g->proposer->state == PROPOSER_SERVING && proposer_can_read(g->proposer, now, watermark);
 }
 
-/* Answers are under way but there is nobody else to ask now. One of them may never come (a replica
- * that hangs), so those that have answered are asked again after a while. */
+/*
+ * Attempts are in flight, but no other replica can be asked now. A replica that hangs may never
+ * answer, so the replicas that have answered are asked again after a while.
+ */
 static void read_ask_later(struct volume_group *g, struct volume_read *r, uint64_t now)
 {
     r->tried = 0;
@@ -159,7 +168,7 @@ static void read_ask_later(struct volume_group *g, struct volume_read *r, uint64
     read_timer_at(g, r->hedge_at_ns);
 }
 
-/* Sends the read to one more replica. Without one: waits, unless an attempt is still under way. */
+/* Sends the read to one more replica. If none is available, schedules a later attempt. */
 static void read_try(struct volume_group *g, struct volume_read *r, uint64_t now)
 {
     uint64_t watermark;
@@ -265,8 +274,10 @@ static bool block_is_zero(const struct msg *m, uint32_t i)
     return m->u.data.zero[i / 64] >> (i % 64) & 1;
 }
 
-/* The wire has checked lengths and zero map. The index of the first block that is not what its CRC
- * says, or -1. */
+/*
+ * Returns the index of the first block that does not match its CRC, or -1. The wire layer has
+ * checked the lengths and the zero map.
+ */
 static int data_verify(const struct msg *m, const struct buf *payload)
 {
     const uint8_t *p = payload ? payload->data : NULL;
@@ -283,8 +294,10 @@ static int data_verify(const struct msg *m, const struct buf *payload)
     return -1;
 }
 
-/* The payload holds the blocks that are not zero, in order: each moves up to its place, the last
- * one first, and zeroes fill the gaps. */
+/*
+ * The payload holds the nonzero blocks in order. Moves each block to its position, starting with
+ * the last, and fills the gaps with zeroes.
+ */
 static struct buf *data_expand(struct volume_group *g, const struct msg *m, struct buf *payload)
 {
     uint32_t n = m->u.data.nblocks, packed = m->u.data.payload_len / BLOCK_SIZE;
@@ -308,7 +321,7 @@ static struct buf *data_expand(struct volume_group *g, const struct msg *m, stru
     return to;
 }
 
-/* One block of a read that goes block by block is here (NULL: zeroes). */
+/* Stores one block of a read that goes block by block. NULL means zeroes. */
 static void read_block_done(struct volume_group *g, struct volume_read *r, struct buf *one)
 {
     if (!r->buf)
@@ -329,7 +342,10 @@ static void read_block_done(struct volume_group *g, struct volume_read *r, struc
     read_try(g, r, io_now(g->volume->reactor));
 }
 
-/* Every voter said so: who is away, or has no link, or is not complete, may have it. */
+/*
+ * Returns true if every voter has reported damage. A voter that is down, has no link or is
+ * incomplete may still have the intact block.
+ */
 static bool all_bad(const struct volume_group *g, uint32_t bad)
 {
     const struct proposer *p = g->proposer;
@@ -344,14 +360,15 @@ static bool all_bad(const struct volume_group *g, uint32_t bad)
     return all;
 }
 
-/* A replica's copy of the range is damaged. Returns true when that ended the read. */
+/* Records that the range is damaged on a replica. Returns true if that ended the read. */
 static bool read_bad(struct volume_group *g, struct volume_read *r, uint32_t replica)
 {
     r->bad |= 1u << replica;
     g->replica[replica].bad++;
     if (!all_bad(g, r->bad))
         return false;
-    if (r->ask == MSG_CACHE) { /* a hint: whoever reads them will hear more */
+    if (r->ask == MSG_CACHE) {
+        /* CACHE is only a hint. A later read of these blocks reports the details. */
         MARK("volume: can't be cached, damaged on every replica");
         read_end(r, EIO);
         return true;
@@ -404,7 +421,7 @@ static void data_ok(struct volume_group *g, struct volume_read *r, uint32_t repl
     }
 }
 
-/* NULL, or what is wrong with an answer that says that all is well. */
+/* Checks an answer that reports success. Returns NULL, or a description of the fault. */
 static const char *check_answer(const struct volume_read *r, const struct msg *m)
 {
     if (r->ask == MSG_BLOCK_STATUS) {
@@ -437,11 +454,11 @@ static void answer_ok(struct volume_group *g, struct volume_read *r, uint32_t re
     read_end(r, 0);
 }
 
-/* True when that ended the read. */
+/* Returns true if the answer ended the read. */
 static bool answer_bad(struct volume_group *g, struct volume_read *r, uint32_t replica)
 {
     MARK("volume: replica says that a block is damaged");
-    if (r->retry_delay_ns == 0) /* later rounds say nothing new */
+    if (r->retry_delay_ns == 0) /* Log only the first round of attempts. */
         log_warning("volume %s: %s has a damaged block in %llu..%llu; asking another replica",
                     g->volume->name, g->volume->link[replica].replica->name,
                     (unsigned long long)range_block(r),
@@ -454,7 +471,7 @@ const char *read_answer(struct volume_group *g, uint32_t replica, const struct m
 {
     struct read_attempt *a = attempt_find(g, replica, m->cookie);
     if (!a)
-        return NULL; /* of an earlier connection's */
+        return NULL; /* The answer belongs to an earlier connection. */
     uint64_t now = io_now(g->volume->reactor);
     struct volume_read *r = a->read;
     bool refused = m->type == MSG_NACK;
@@ -465,7 +482,7 @@ const char *read_answer(struct volume_group *g, uint32_t replica, const struct m
     if (ok) {
         const char *wrong = r ? check_answer(r, m) : NULL;
         if (wrong)
-            return wrong; /* the link is cut: the attempt fails with it */
+            return wrong; /* The caller drops the link, which fails the attempt. */
         route_sample(&g->replica[replica].latency[a->class], now, now - a->sent_ns);
         g->replica[replica].answers++;
     }
@@ -516,11 +533,11 @@ void read_pump(struct volume_group *g)
         read_try(g, container_of(again.next, struct volume_read, link), now);
 }
 
-/* The read is late. */
+/* Sends a late read to another replica, if the hedge budget allows it. */
 static void read_hedge(struct volume_group *g, struct volume_read *r, uint64_t now)
 {
     if (r->n_attempts == g->volume->n_links) {
-        r->hedge_at_ns = UINT64_MAX; /* all are asked */
+        r->hedge_at_ns = UINT64_MAX; /* All replicas are being asked already. */
         return;
     }
     bool always = now - r->asked_ns >= READ_HEDGE_ALWAYS_NS;
@@ -575,12 +592,12 @@ static void read_op_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
     struct export_request *r = op->request;
-    r->data[op->piece] = read->buf; /* the reference goes with it */
+    r->data[op->piece] = read->buf; /* The request takes the reference. */
     read->buf = NULL;
     op_finish(op->group->volume, op, error);
 }
 
-/* Pieces that never cross a 1 MiB boundary of the volume, one op each. */
+/* Cuts the request into pieces at the volume's 1 MiB boundaries, with one op for each piece. */
 void read_submit(struct volume *v, struct export_request *r)
 {
     uint64_t at = r->offset, end = r->offset + r->length;

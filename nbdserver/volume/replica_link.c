@@ -11,8 +11,7 @@
 
 static void link_connect(struct replica_link *l);
 
-/* Remembers why the link is down. The same reason again and again is one log line, not one a
- * second. */
+/* Records why the link is down. A repeated reason is logged once, not at every attempt. */
 PRINTF_LIKE(2, 3) static void link_problem(struct replica_link *l, const char *fmt, ...)
 {
     va_list ap;
@@ -42,7 +41,7 @@ static void link_stopped(struct replica_link *l)
     l->handler->stopped(l);
 }
 
-/* The connection that there is goes away; on_closed ends the state CLOSING. */
+/* Closes the current connection. on_closed() ends the state LINK_CLOSING. */
 static void link_close(struct replica_link *l)
 {
     bool was_up = l->state == LINK_UP;
@@ -69,7 +68,7 @@ static void on_open(struct wire_peer *p)
     wire_peer_send(p, &m);
 }
 
-/* The replica's HELLO: is it the one that the configuration means? */
+/* Returns true if the HELLO comes from the replica that the configuration names. */
 static bool link_check_hello(struct replica_link *l, const struct msg *m)
 {
     char have[37], want[37];
@@ -177,8 +176,10 @@ static void link_connect(struct replica_link *l)
     }
     if (l->tls)
         conn_start_tls(l->peer.conn, l->tls);
-    /* Blocks that a replica sends are verified where they are used, for another replica is asked
-     * for a bad one; a bad entry (VALUE) ends the connection. */
+    /*
+     * The blocks of a read are verified where they are used, so that another replica can be asked
+     * for a damaged block. A damaged entry (VALUE) closes the connection.
+     */
     l->peer.verify_payload = true;
     timer_set(l->reactor, &l->timer, io_now(l->reactor) + LINK_HELLO_TIMEOUT_NS);
 }
@@ -197,7 +198,7 @@ static void on_timer(struct timer *t)
                      error_text_timeout(l->peer.conn, l->state == LINK_HELLO, l->tls));
         link_close(l);
         break;
-    case LINK_UP: /* being stopped: it had its time to send the rest */
+    case LINK_UP: /* The link is stopping, and its time to send the rest is over. */
     case LINK_CLOSING:
         l->state = LINK_CLOSING;
         wire_peer_close(&l->peer);

@@ -1,27 +1,35 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Which replica a read goes to (docs/internals/architecture.md, "The way of a read").
+/*
+ * Chooses the replica for a read (docs/internals/architecture.md#the-way-of-a-read).
  *
- * Replicas keep small reads in their page caches. So each MiB has a *home* among them, and three
- * hosts hold three times as much as one: the replica with the highest hash of that MiB and its own
- * identity (rendezvous hashing: Thaler and Ravishankar, 1998). Every front end finds the same
- * homes, and a replica that drops out moves none but its own. One that is much slower or busier
- * than the others is nobody's home for so long.
+ * Replicas keep the data of small reads in their page caches. Each MiB of the volume therefore has
+ * a *home* replica, so that three hosts cache three times as much as one host. The home is the
+ * replica with the highest hash of that MiB and its own identity (rendezvous hashing: Thaler and
+ * Ravishankar, 1998). Every front end finds the same homes. When a replica drops out, only its own
+ * ranges move. A replica is not used as a home while it is much slower or busier than the others.
  *
- * What is not cached goes where it is expected to be answered first. So does everything if that is
- * a replica in this process: it is there to save the hop.
+ * A read that is not cached goes to the replica that is expected to answer first.
  *
- * Nothing but speed depends on any of this: a replica that is behind the read says so. */
+ * These choices affect only speed. A replica that is behind the read's watermark says so.
+ */
 #include "nbdserver/volume/volume_internal.h"
 
-#define HOME_SLOWER_MAX 2u /* times the fastest replica's steady latency */
-#define HOME_PROBE_EVERY                                                                           \
-    251u /* one read in so many goes to a slow home all the same: too few for the 99th percentile, \
-            and prime against strides */
-#define HOME_QUEUE_MORE                                                                           \
-    16u /* reads under way, beyond twice another's: one MiB that everybody wants is served by all \
-         */
-#define STEADY_ANSWERS 256u         /* a steady latency is the mean of about so many, ... */
-#define STEADY_NS (128 * NS_PER_MS) /* ... or of this time, where they are fewer */
+/* A home's steady latency may be this many times the fastest replica's. */
+#define HOME_SLOWER_MAX 2u
+/*
+ * One in this many reads goes to a slow home anyway. That is too few to affect the 99th percentile.
+ * The number is prime, so that it does not coincide with strided access.
+ */
+#define HOME_PROBE_EVERY 251u
+/*
+ * A home may have twice as many reads in flight as the best replica, plus this many. Beyond that,
+ * all replicas share the reads of a popular MiB.
+ */
+#define HOME_QUEUE_MORE 16u
+#define STEADY_ANSWERS 256u /* The steady latency is the mean of about this many answers. */
+#define STEADY_NS                                                                   \
+    (128 * NS_PER_MS) /* If answers are rarer, it is the mean over about this time. \
+                       */
 
 enum read_class route_class(const struct volume_read *r)
 {
@@ -30,7 +38,7 @@ enum read_class route_class(const struct volume_read *r)
                                                  : READ_SMALL;
 }
 
-/* pause_ns: for so long before this read nothing was heard of the replica. */
+/* Returns the new steady latency. pause_ns is the time without samples before this read. */
 static uint64_t steady(uint64_t mean_ns, uint64_t pause_ns, uint64_t took_ns)
 {
     uint64_t parts = 1 + pause_ns / (STEADY_NS / STEADY_ANSWERS);
@@ -54,7 +62,7 @@ void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns)
     l->sampled_ns = now;
 }
 
-/* The age of the oldest read that it has not answered. */
+/* Returns the age of the replica's oldest unanswered read, or 0. */
 static uint64_t owing_ns(const struct read_replica *rr, uint64_t now)
 {
     return list_empty(&rr->outstanding)
@@ -62,9 +70,11 @@ static uint64_t owing_ns(const struct read_replica *rr, uint64_t now)
                : now - container_of(rr->outstanding.next, struct read_attempt, link)->sent_ns;
 }
 
-/* What a read there is expected to take: the mean, halved for each second since it was measured (or
- * a replica that was slow once would never be asked again), but never much less than it is taking
- * now. */
+/*
+ * Returns the expected latency of a read at this replica. The mean is halved for each second since
+ * it was measured, because otherwise a replica that was slow once would never be asked again. The
+ * result is at least half the age of the oldest unanswered read.
+ */
 static uint64_t expected_ns(const struct read_replica *rr, enum read_class class, uint64_t now)
 {
     const struct read_latency *l = &rr->latency[class];
@@ -72,8 +82,10 @@ static uint64_t expected_ns(const struct read_replica *rr, enum read_class class
     return max_u64(max_u64(l->mean_ns >> (idle_s < 16 ? idle_s : 16), owing_ns(rr, now) / 2), 1000);
 }
 
-/* Who may be asked, as bits. Those that durably hold the watermark come first: the others may say
- * BEHIND. */
+/*
+ * Returns a bit mask of the replicas that may be asked. It prefers replicas that have the
+ * watermark's slot durably, because the others may answer BEHIND.
+ */
 static uint32_t candidates(const struct volume_group *g, const struct volume_read *r,
                            uint64_t watermark)
 {
@@ -90,7 +102,7 @@ static uint32_t candidates(const struct volume_group *g, const struct volume_rea
     return holders ? holders : all;
 }
 
-/* By latency times queue. */
+/* Returns the replica with the lowest product of latency and queue length. */
 static uint32_t soonest(const struct volume_group *g, uint32_t among, enum read_class class,
                         uint64_t now)
 {
@@ -114,7 +126,7 @@ static uint64_t weight(const struct volume_group *g, uint32_t replica, uint64_t 
     return mix_u64(mix_u64(mix_u64(g->id ^ identity[0]) ^ identity[1]) ^ block / ENTRY_MAX_BLOCKS);
 }
 
-/* The least steady latency; 0: none is known. */
+/* Returns the lowest steady latency, or 0 if none is known. */
 static uint64_t fastest_ns(const struct volume_group *g, uint32_t among)
 {
     uint64_t least = 0;
@@ -126,7 +138,9 @@ static uint64_t fastest_ns(const struct volume_group *g, uint32_t among)
     return least;
 }
 
-/* Of those that are neither slow nor stuck. VOLUME_LINKS_MAX: none. */
+/*
+ * Returns the block's home among the replicas that are neither slow nor stuck, or VOLUME_LINKS_MAX.
+ */
 static uint32_t home(const struct volume_group *g, uint32_t among, uint64_t block, uint64_t now)
 {
     uint32_t best = VOLUME_LINKS_MAX;
@@ -147,13 +161,14 @@ static uint32_t home(const struct volume_group *g, uint32_t among, uint64_t bloc
 uint32_t route_choose(const struct volume_group *g, const struct volume_read *r, uint64_t watermark,
                       uint64_t now)
 {
-    /* What is to be cached belongs where the reads that follow will go. */
+    /* A CACHE request goes to the replica that the following reads will use. */
     enum read_class class = r->ask == MSG_CACHE ? READ_SMALL : route_class(r);
     uint32_t among = candidates(g, r, watermark), first = soonest(g, among, class, now);
     if (!among || class != READ_SMALL)
         return first;
     if (r->ask == MSG_READ && g->replica[first].latency[class].mean_ns == 0)
-        return first; /* a home that is slow is known by the others: each is asked once */
+        /* Measure each replica once, because only comparison shows that a home is slow. */
+        return first;
     uint32_t at = home(g, among, r->block, now);
     return at < VOLUME_LINKS_MAX && g->replica[at].n_outstanding <
                                         2 * g->replica[first].n_outstanding + HOME_QUEUE_MORE

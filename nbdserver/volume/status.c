@@ -6,11 +6,13 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-/* How much is told: each one is the one before, and more. */
+/* The levels of detail. Each level includes the previous levels. */
 enum detail { DETAIL_SESSION, DETAIL_REPLICAS, DETAIL_COUNTERS, DETAIL_TRACE, DETAIL_SAMPLES };
 
-/* Text grows in a buffer of fixed size; what does not fit makes `full`, and the whole is then told
- * again in less detail, never cut. */
+/*
+ * A text in a buffer of fixed size. If it does not fit, `full` is set and the whole status is
+ * written again in less detail. It is never truncated.
+ */
 struct json {
     char *buf;
     size_t len, cap;
@@ -30,8 +32,10 @@ PRINTF_LIKE(2, 3) static void put(struct json *j, const char *fmt, ...)
         j->len += (size_t)n;
 }
 
-/* What replicas said may be part of it, and is anything. A sequence that the string's end cuts
- * short is none. */
+/*
+ * Writes a JSON string. The text may quote replicas and contain any bytes. Invalid UTF-8, including
+ * a sequence that the string's end cuts short, becomes "?".
+ */
 static void put_string(struct json *j, const char *s)
 {
     put(j, "\"");
@@ -129,9 +133,11 @@ static void put_acks(struct json *j, const struct write_trace *t, uint32_t link)
     put_u64(j, "traced_decided", t->decided[link]);
 }
 
-/* Sums over all sampled writes, and the newest ones: [slot, blocks, prepare, quorum, reply,
- * {replica: acknowledged after}, when it was placed], us, the last by this machine's clock; null:
- * not yet. */
+/*
+ * Writes the sums over all sampled writes, and the newest samples. A sample is [slot, blocks,
+ * prepare, quorum, reply, {replica: time until its acknowledgement}, time of placement]. Times are
+ * in microseconds, and the last uses this machine's clock. null means "not yet".
+ */
 static void put_trace(struct json *j, const struct volume *v)
 {
     const struct write_trace *t = &v->group[0].trace;

@@ -1,13 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Where writes spend their time, as far as the front end sees it: one write in TRACE_EVERY, by its
- * slot.
+/*
+ * Measures where writes spend their time in the front end. One in TRACE_EVERY writes is sampled,
+ * selected by its slot.
  *
- * Both ends of a stream look at the same slots, so a tool can put a write together from what the
- * front end and the replicas say of it (qbd trace). The clock is read for sampled writes alone,
- * which is why this may always run.
+ * Both ends of a stream sample the same slots, so `qbd trace` can combine the front end's and the
+ * replicas' data for a write. The clock is read only for sampled writes, so tracing is cheap enough
+ * to be always on.
  *
- * What always holds: samples are in ascending order of slots; everything about one is told once, or
- * never when the ring went over it. */
+ * Invariants:
+ * - The samples are sorted by ascending slot.
+ * - Each event of a sample is recorded once, or never if the ring has overwritten the sample.
+ */
 #include "nbdserver/volume/volume_internal.h"
 
 static void part_add(struct trace_part *p, uint64_t from_ns, uint64_t to_ns)
@@ -21,7 +24,7 @@ static struct write_sample *sample_at(struct write_trace *t, uint64_t i)
     return &t->sample[i % TRACE_KEPT];
 }
 
-/* What is under way is waited for no more. */
+/* Stops waiting for the events of the samples in flight. */
 void trace_forget(struct write_trace *t)
 {
     t->chosen = t->n;
@@ -40,7 +43,7 @@ void trace_placed(struct volume_group *g, const struct volume_op *op)
     if (op->slot % TRACE_EVERY != 0)
         return;
     if (t->n > 0 && sample_at(t, t->n - 1)->slot >= op->slot)
-        trace_forget(t); /* slots begin anew: what had them was not chosen */
+        trace_forget(t); /* Slots are being reused. Their earlier entries were not chosen. */
     struct write_sample *s = sample_at(t, t->n++);
     memset(s, 0, sizeof *s);
     s->slot = op->slot;

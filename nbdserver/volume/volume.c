@@ -1,11 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A volume session: its life, its proposers' steps, its links; see volume_internal.h for how the
- * parts go together.
+/*
+ * A volume session: its life cycle, its proposers' steps and its links. volume_internal.h explains
+ * how the parts fit together.
  *
- * What the volume promises here: requests wait while no majority can be reached (or fail after the
- * operator's bound), go on by themselves when the same session gets its ballot back, and all fail
- * when another front end had the volume meanwhile (P7): then this object begins a new session under
- * a new proposer id, to which nothing of the old one belongs. */
+ * Guarantees:
+ * - Requests wait while no majority is reachable, or fail after the operator's time limit.
+ * - They continue by themselves when the same session gets its ballot back.
+ * - They all fail if another front end has held the volume meanwhile (P7). The volume then begins a
+ *   new session under a new proposer ID, which inherits nothing from the old session.
+ */
 #include "nbdserver/volume/volume_internal.h"
 
 #include <stdarg.h>
@@ -16,17 +19,19 @@
 
 #define RETAIN_DEFAULT_BYTES (UINT64_C(64) << 20)
 #define LEASE_DEFAULT_MS 2000u
-#define HELD_GRACE_NS                                                                           \
-    (200 * NS_PER_MS) /* a holder is asked about anew about when its lease ends: the answer may \
-                         take this long */
+/*
+ * The replicas are asked about the holder again at about the end of its lease. Their answer may
+ * take this long.
+ */
+#define HELD_GRACE_NS (200 * NS_PER_MS)
 #define LINK_SILENT_LEASES 5u
-#define LINK_SILENT_STANDBY_NS \
-    (10 * NS_PER_S) /* while not serving: replicas are asked every second or two */
+/* The limit while the volume is not served, when replicas are asked only every second or two. */
+#define LINK_SILENT_STANDBY_NS (10 * NS_PER_S)
 #define ATTACH_TIMEOUT_NS (2000 * NS_PER_MS)
 
 static void session_begin(struct volume *v);
 
-/* splitmix64: jitter needs no better, and no system call per message. */
+/* SplitMix64 is good enough for jitter and avoids a system call per message. */
 uint64_t volume_random(struct volume *v)
 {
     return mix_u64(v->random_state += UINT64_C(0x9E3779B97F4A7C15));
@@ -95,7 +100,7 @@ static void group_give_session_entry(struct volume_group *g)
 {
     struct entry *e = entry_new(g->volume->reactor->arena, ENTRY_SESSION, 0, 0, NULL, 0);
     if (!e)
-        return; /* no memory: with the next tick */
+        return; /* Out of memory. The next tick tries again. */
     e->group = g->id;
     g->want_session = false;
     volume_group_step(g, (struct proposer_event){.type = PROPOSER_SESSION_ENTRY, .entry = e});
@@ -111,7 +116,10 @@ void request_done(struct export_request *r, struct volume *v)
     r->done(r);
 }
 
-/* Who was told of a larger volume, or whose request was on its way when it shrank. */
+/*
+ * A request can lie beyond the end if its client was told a larger size, or if it was in transit
+ * when the volume shrank.
+ */
 static bool is_beyond_end(const struct volume *v, const struct export_request *r)
 {
     return r != &v->change.trim &&
@@ -123,7 +131,7 @@ static void volume_submit(struct export *x, struct export_request *r)
     struct volume *v = container_of(x, struct volume, export);
     struct request_state *s = request_state(r);
     r->error = 0;
-    r->pending = 1; /* not done before all of it is cut */
+    r->pending = 1; /* Keeps the request from completing before all its ops exist. */
     *s = (struct request_state){.submitted_ns = io_iteration_now(v->reactor)};
     list_init(&s->ops);
     list_push_back(&v->requests, &r->link);
@@ -140,9 +148,11 @@ static void volume_submit(struct export *x, struct export_request *r)
         cache_submit(v, r);
     else if (r->op != EXPORT_FLUSH)
         write_submit(v, r);
-    /* A FLUSH covers the writes that were answered before it. These were chosen before they were
-     * answered, hence are on stable storage at a majority: nothing is left to do, and it waits for
-     * nobody. FUA, for the same reason, asks for nothing. */
+    /*
+     * A FLUSH covers the writes that were answered before it. Those were chosen before they were
+     * answered, so they are durable on a majority. A FLUSH therefore has nothing to do or wait for,
+     * and neither has FUA.
+     */
     if (--r->pending == 0)
         request_done(r, v);
     volume_pump(v);
@@ -164,8 +174,10 @@ static void fail_all(struct volume *v, int error)
     }
 }
 
-/* Can anybody be answered now? A lease held by a quorum says that one answered within the last
- * seconds. */
+/*
+ * Returns true if requests can be answered now. Leases from a quorum show that a quorum has
+ * answered within the last seconds.
+ */
 static bool volume_has_majority(const struct volume *v)
 {
     uint64_t watermark, now = io_now(v->reactor);
@@ -177,8 +189,10 @@ static bool volume_has_majority(const struct volume *v)
     return true;
 }
 
-/* P11, also for what waits for a block that nobody gives, or for a lock of one: that may last for
- * ever. */
+/*
+ * Drops abandoned requests (P11). This includes requests that wait for a block that no replica
+ * delivers, or for the lock of such a block, because they could wait forever.
+ */
 static void drop_abandoned(struct volume *v)
 {
     list_for_each_safe(p, &v->requests) {
@@ -200,7 +214,7 @@ bool request_reads_in_vain(struct export_request *r)
     return false;
 }
 
-/* Replicas may answer while their disks hang: then nothing that was written since is chosen. */
+/* Replicas may still answer while their disks hang. Then no new write is chosen. */
 static bool writes_in_vain(const struct volume *v, const struct export_request *r, uint64_t now)
 {
     if (r->op != EXPORT_WRITE && r->op != EXPORT_ZERO && r->op != EXPORT_TRIM)
@@ -236,7 +250,7 @@ static void fail_overdue(struct volume *v)
     }
 }
 
-/* ---- what people are told ---- */
+/* ---- state and log messages ---- */
 
 static unsigned links_up(const struct volume *v)
 {
@@ -257,7 +271,10 @@ static const char *first_problem(const struct volume *v, const char **ret_name)
     return NULL;
 }
 
-/* All groups must serve before anybody is served (P6): the first that does not decides. */
+/*
+ * Returns the proposer of the first group that does not serve, or NULL. All groups must serve
+ * before any client is served (P6).
+ */
 static const struct proposer *volume_laggard(const struct volume *v)
 {
     for (uint32_t i = 0; i < v->n_groups; i++)
@@ -274,7 +291,7 @@ PRINTF_LIKE(2, 3) static void say(struct volume *v, const char *fmt, ...)
     va_end(ap);
 }
 
-/* Keeps in mind who else has the volume: the proposer forgets between its attempts. */
+/* Remembers which other front end holds the volume. The proposer forgets it between attempts. */
 static void volume_note_holder(struct volume *v, const struct proposer *p, uint64_t now)
 {
     bool asking = p && (p->state == PROPOSER_WAITING || p->state == PROPOSER_QUERYING);
@@ -289,8 +306,11 @@ static void volume_note_holder(struct volume *v, const struct proposer *p, uint6
              p->holder_name[0] ? p->holder_name : "another front end");
 }
 
-/* Returns whether clients wait in vain: another live front end has the volume. One of the own name
- * is a former life of this one (names are unique), which will not renew its lease. */
+/*
+ * Sets export.state. Returns true if waiting is useless because another live front end holds the
+ * volume. Names are unique, so a holder with this front end's name is an earlier run of it, which
+ * will not renew its lease.
+ */
 static bool volume_say(struct volume *v, const struct proposer *p)
 {
     uint64_t now = io_now(v->reactor);
@@ -307,8 +327,10 @@ static bool volume_say(struct volume *v, const struct proposer *p)
         uint64_t tenths = v->held_until_ns > now ? (v->held_until_ns - now) / (NS_PER_S / 10) : 0;
         say(v, "volume %s is held by %s; its lease ends in %llu.%llu s", v->name, v->held_by,
             (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
-        /* Replicas that were restarted know no name: until the lease is seen to be renewed, it may
-         * be that of a former life. */
+        /*
+         * Restarted replicas do not know the holder's name. Until the lease is seen to be renewed,
+         * it may belong to an earlier run of this front end.
+         */
         return p->holder_name[0] ? strcmp(v->held_by, v->frontend_name) != 0
                                  : v->held_until_ns - v->held_since_ns > 2 * v->lease_ns;
     } else if ((unsigned)__builtin_popcount(v->unknown_at & ((1u << v->n_configured) - 1)) >=
@@ -343,8 +365,10 @@ static void volume_serves(struct volume *v)
     v->warned_of[0] = 0;
 }
 
-/* One line when the majority goes, one when it is back. Before it was there, export.state says what
- * is awaited. */
+/*
+ * Logs one line when the majority is lost and one when it is back. Before the first majority,
+ * export.state says what the volume waits for.
+ */
 static void volume_note_majority(struct volume *v, const struct proposer *laggard)
 {
     bool has = volume_has_majority(v), lost = v->has_majority && !has;
@@ -365,8 +389,10 @@ static void volume_note_majority(struct volume *v, const struct proposer *laggar
     }
 }
 
-/* Attached only while serving: a client that comes in between waits in its handshake. Those that
- * are there wait with their requests. */
+/*
+ * The export is attached only while the volume serves. At other times, new clients wait in their
+ * handshake, and the requests of connected clients wait.
+ */
 static void volume_update_state(struct volume *v)
 {
     const struct proposer *laggard = volume_laggard(v);
@@ -387,7 +413,7 @@ static void volume_update_state(struct volume *v)
         v->cb.on_state(v->cb.user, v);
 }
 
-/* Who stands by hears of another size from the replicas. */
+/* Updates the export's size. A standby learns of a new size from the replicas. */
 static void volume_update_size(struct volume *v)
 {
     uint64_t size = v->export.size_bytes,
@@ -401,7 +427,7 @@ static void volume_update_size(struct volume *v)
     v->export.size_bytes = size;
     log_info("volume %s: its size is %llu bytes now", v->name,
              (unsigned long long)v->export.size_bytes);
-    v->pump_again = true; /* what waits for it goes on */
+    v->pump_again = true; /* Work that waits for the new size can continue. */
     if (v->cb.on_state)
         v->cb.on_state(v->cb.user, v);
 }
@@ -421,19 +447,20 @@ static void volume_fence(struct volume *v)
     fail_all(v, ESHUTDOWN);
     if (v->cb.on_fenced)
         v->cb.on_fenced(v->cb.user, v);
-    fail_all(v, ESHUTDOWN); /* nothing that came in meanwhile gets into the next session */
+    fail_all(v, ESHUTDOWN); /* Keep requests that arrived meanwhile out of the next session. */
     for (uint32_t i = 0; i < v->n_groups; i++)
-        volume_group_step(
-            &v->group[i],
-            (struct proposer_event){.type = PROPOSER_DETACH}); /* it gives its entries back */
+        /* The proposer releases its entries. */
+        volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_DETACH});
     session_begin(v);
     v->fencing = false;
 }
 
-/* The proposer knows that it is fenced when it has seen its successor's session start, which takes
- * a Prepare, which the successor's lease forbids for as long as it lives. But who renews a lease
- * for longer than one lease serves; waiting for its end would only keep the clients of a lost
- * session hanging. */
+/*
+ * The proposer knows that it is fenced only when it has seen its successor's session start. That
+ * needs a Prepare, which the successor's lease forbids while the successor lives. However, a front
+ * end that renews its lease for longer than one lease period is serving. Waiting for it to end
+ * would only keep the clients of the lost session hanging.
+ */
 static bool volume_is_taken_over(const struct volume *v)
 {
     return v->served && v->held_since_ns != 0 &&
@@ -448,7 +475,7 @@ static bool volume_is_fenced(const struct volume *v)
     }
     for (uint32_t i = 0; i < v->n_groups; i++)
         if (v->group[i].proposer->state == PROPOSER_FENCED)
-            return true; /* P6: fenced in one is fenced in all */
+            return true; /* P6: a volume that is fenced in one group is fenced in all. */
     return false;
 }
 
@@ -477,8 +504,11 @@ static void group_pump(struct volume_group *g)
     if (g->want_session)
         group_give_session_entry(g);
     if (g->proposer->state == PROPOSER_FENCED)
-        return; /* before any op is taken for chosen: what was chosen after the fence may be
-                   another's */
+        /*
+         * Return before any op counts as chosen. A slot that was chosen after the fence may hold
+         * another proposer's entry.
+         */
+        return;
     write_chosen(g);
     members_pump(v);
     if (!members_hold(v))
@@ -569,8 +599,11 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
     case MSG_BLOCK_STATUS_REPLY:
         wrong = read_answer(g, l->index, m, payload);
         break;
-    case MSG_NACK: /* of a READ, perhaps: the read goes elsewhere; the proposer learns of the higher
-                      ballot either way */
+    case MSG_NACK:
+        /*
+         * If this refuses a READ, the read goes to another replica. The proposer learns of the
+         * higher ballot in either case.
+         */
         volume_group_step(
             g, (struct proposer_event){.type = PROPOSER_MSG, .link = l->index, .msg = m});
         wrong = read_answer(g, l->index, m, NULL);
@@ -625,9 +658,11 @@ const struct replica_link_handler volume_link_handler = {
 
 /* ---- time ---- */
 
-/* Every replica is sent beats, or asked who holds the volume, and answers. One that says nothing
- * for so long may be gone without a word (a power cut leaves a half-open connection): a new
- * connection finds out, and the old one's unsent bytes and unanswered reads are let go. */
+/*
+ * Every replica answers heartbeats, or queries about the holder. A replica that is silent for this
+ * long may be gone: a power cut leaves a half-open connection. Reconnecting detects that, and
+ * releases the old connection's unsent bytes and unanswered reads.
+ */
 static void drop_silent_links(struct volume *v, bool serving)
 {
     uint64_t now = io_now(v->reactor), most = LINK_SILENT_LEASES * v->lease_ns;
@@ -650,8 +685,11 @@ static void on_tick(struct timer *t)
     uint64_t now = io_now(v->reactor);
     if (now - v->ticked_ns > v->lease_ns) {
         MARK("volume: it slept");
-        v->awake_ns = now; /* what came meanwhile has not been read yet: nobody was silent, and no
-                              request was in vain for so long */
+        /*
+         * The messages that arrived meanwhile are still unread. So this time counts neither as a
+         * replica's silence nor against a request's time limit.
+         */
+        v->awake_ns = now;
     }
     v->ticked_ns = now;
     for (uint32_t i = 0; i < v->n_groups; i++) {
@@ -661,7 +699,7 @@ static void on_tick(struct timer *t)
     drop_silent_links(v, serving);
     drop_abandoned(v);
     fail_overdue(v);
-    volume_update_state(v); /* the holder's remaining time */
+    volume_update_state(v); /* This refreshes the holder's remaining lease time. */
     volume_pump(v);
     uint64_t interval = v->beat_ns / 2;
     if (!serving && interval > VOLUME_TICK_BUSY_NS)
@@ -699,8 +737,10 @@ static void group_begin(struct volume_group *g)
     volume_group_step(g, (struct proposer_event){.type = PROPOSER_ATTACH});
 }
 
-/* A new proposer id: nothing of an earlier session is ever taken for this one's (protocol.md
- * "Ballot"). The links say it in their HELLO, so they are made anew. */
+/*
+ * Uses a new proposer ID, so that nothing from an earlier session is mistaken for this session's
+ * (docs/internals/protocol.md#state). The links send the ID in their HELLO, so they reconnect.
+ */
 static void session_begin(struct volume *v)
 {
     bool first = v->sessions++ == 0;
@@ -736,9 +776,8 @@ static int group_init(struct volume_group *g, struct volume *v, uint64_t id)
     g->id = id;
     g->sink.fn = on_effect;
     g->ring_slots = ring_slots_for(v->options.retain_bytes);
-    g->ring =
-        malloc(g->ring_slots *
-               sizeof *g->ring); /* proposer_init() sets both to nothing, at each session's begin */
+    /* proposer_init() clears the ring and the proposer at the start of each session. */
+    g->ring = malloc(g->ring_slots * sizeof *g->ring);
     g->proposer = malloc(sizeof *g->proposer);
     g->attempts = calloc(READ_ATTEMPTS_MAX, sizeof *g->attempts);
     if (!g->ring || !g->proposer || !g->attempts)
@@ -776,7 +815,8 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
     v->export.name = v->name;
     snprintf(v->description, sizeof v->description, "qbd %s %s", uuid_format(&o->config->id, id),
              v->name);
-    v->export.description = v->description; /* qbd attach knows it again */
+    /* `qbd attach` recognizes the volume by this description. */
+    v->export.description = v->description;
     v->export.size_bytes = vc->size_bytes;
     v->export.read_only = vc->read_only;
     v->export.submit = volume_submit;
@@ -847,9 +887,11 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
             replica_link_stop(&v->link[i]);
 }
 
-/* After volume_close() is done; or when the reactor is dead and no callback will ever come again (a
- * simulated crash): then requests under way are forgotten, and what buffers they hold goes with the
- * reactor's arena. */
+/*
+ * Call this after volume_close() is done, or when the reactor is dead and will never call back (a
+ * simulated crash). In the second case, the requests in flight are forgotten, and their buffers are
+ * freed with the reactor's arena.
+ */
 void volume_free(struct volume *v)
 {
     if (!v)

@@ -1,13 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Writes: how a request becomes entries, and how these get their slots in an order that makes
- * sub-block writes whole.
+/*
+ * Writes: how a request becomes entries, and how the entries get their slots in an order that makes
+ * sub-block writes atomic.
  *
- * Whole blocks go into entries as they are: the payload is shared with the client's request, the
- * CRC of each block is computed here, once. The ends of a request that cover a block in part are
- * read-modify-write under an exclusive lock of that block: all earlier writes of the block are
- * chosen before it is read (so the read sees them: its watermark is not lower), and no later one
- * gets a slot before the merged block is in the queue. From there on the order of slots does the
- * rest, so the lock becomes a shared one. */
+ * Whole blocks go into entries unchanged. The entry shares the payload with the client's request,
+ * and each block's CRC is computed here, once.
+ *
+ * A partial block at either end of a request is read, modified and written under an exclusive lock
+ * on that block. All earlier writes of the block are chosen before it is read, so the read's
+ * watermark includes them. No later write gets a slot before the merged block is in the queue. From
+ * then on, the order of slots is sufficient, so the lock becomes shared.
+ */
 #include "nbdserver/volume/volume_internal.h"
 
 #include <stdlib.h>
@@ -17,10 +20,12 @@
 /* ---- ops ---- */
 
 #define OPS_AT_ONCE 64
-#define RANGE_OPS_MAX 64u /* of one TRIM or ZERO: 4 GiB */
+#define RANGE_OPS_MAX 64u /* The most ops of one TRIM or ZERO at a time: 4 GiB. */
 
-/* An op of the request; its memory comes from the volume's pool, which grows to the most that were
- * ever under way (the NBD side bounds that by its payload limit). */
+/*
+ * Creates an op for the request from the volume's pool. The pool grows to the most ops that were
+ * ever in flight, which the NBD server's payload limit bounds.
+ */
 struct volume_op *op_new(struct volume *v, struct volume_group *g, struct export_request *r)
 {
     if (list_empty(&v->ops_free)) {
@@ -66,7 +71,7 @@ void op_finish(struct volume *v, struct volume_op *op, int error)
     buf_unref(op->payload);
     list_remove(&op->of_request);
     list_push_front(&v->ops_free, &op->link);
-    v->pump_again = true; /* the lock may have let others go */
+    v->pump_again = true; /* Releasing the lock may have unblocked other ops. */
     if (r) {
         if (error && !r->error)
             r->error = error;
@@ -77,7 +82,7 @@ void op_finish(struct volume *v, struct volume_op *op, int error)
 
 void request_refuse(struct volume *v, struct export_request *r, int error)
 {
-    r->pending++; /* not answered while its ops are walked */
+    r->pending++; /* Keeps the request from completing during the loop. */
     if (!r->error)
         r->error = error;
     list_for_each_safe(p, &request_state(r)->ops) {
@@ -122,7 +127,7 @@ static void sub_block_read_done(struct volume_read *read, int error)
         return;
     }
     MARK("volume: part of a block written");
-    /* The block's buffer is this read's alone: merging in place disturbs nobody. */
+    /* Only this read uses the block's buffer, so merging in place is safe. */
     struct buf *block = read->buf;
     read->buf = NULL;
     if (!block) {
@@ -177,7 +182,7 @@ static struct volume_op *op_for(struct volume *v, struct export_request *r, enum
     return op;
 }
 
-/* Part of one block, [at, end); data NULL: zeroes. */
+/* Creates an op for the bytes [at, end) of one block. If data is NULL, it writes zeroes. */
 static void cut_sub_block(struct volume *v, struct export_request *r, uint64_t at, uint64_t end,
                           const uint8_t *data)
 {
@@ -190,7 +195,7 @@ static void cut_sub_block(struct volume *v, struct export_request *r, uint64_t a
     op_begin(op);
 }
 
-/* The next part of a TRIM or ZERO: at most 64 MiB that end at a multiple of it. */
+/* Starts the next part of a TRIM or ZERO, up to the next multiple of 64 MiB. */
 static void range_next(struct volume *v, struct export_request *r)
 {
     struct request_state *s = request_state(r);
@@ -200,7 +205,7 @@ static void range_next(struct volume *v, struct export_request *r)
     op_begin(op_for(v, r, s->kind, block, (uint32_t)n));
 }
 
-/* An op of it is over: another one in its place. */
+/* Starts the next part of a range after one of its ops has ended. */
 static void range_go_on(struct volume *v, struct export_request *r)
 {
     const struct request_state *s = request_state(r);
@@ -208,8 +213,10 @@ static void range_go_on(struct volume *v, struct export_request *r)
         range_next(v, r);
 }
 
-/* TRIM and ZERO of whole blocks. Terabytes take many entries: not all at once, or everybody else
- * would wait behind them. */
+/*
+ * Cuts a TRIM or ZERO of whole blocks. A range of terabytes needs many entries. They are not
+ * created all at once, because all other requests would wait behind them.
+ */
 static void cut_range(struct volume *v, struct export_request *r, enum entry_kind kind,
                       uint64_t block, uint64_t nblocks)
 {
@@ -227,7 +234,7 @@ static void cut_zeroes(struct volume *v, struct export_request *r)
     uint64_t first = (at + BLOCK_SIZE - 1) / BLOCK_SIZE,
              last = end / BLOCK_SIZE; /* whole blocks: [first, last) */
     if (r->op == EXPORT_TRIM) {
-        /* A hint: the parts of blocks at its ends keep their bytes. */
+        /* TRIM is a hint, so the partial blocks at its ends keep their bytes. */
         if (first < last)
             cut_range(v, r, ENTRY_TRIM, first, last - first);
         return;
@@ -235,7 +242,7 @@ static void cut_zeroes(struct volume *v, struct export_request *r)
     uint64_t head_end = first * BLOCK_SIZE < end ? first * BLOCK_SIZE : end;
     if (at < head_end)
         cut_sub_block(v, r, at, head_end, NULL);
-    /* A hole reads as zeroes too and gives its space back; NO_HOLE keeps it. */
+    /* A hole also reads as zeroes, and it frees the space. NO_HOLE keeps the space. */
     if (first < last)
         cut_range(v, r, r->flags & EXPORT_NO_HOLE ? ENTRY_ZERO : ENTRY_TRIM, first, last - first);
     if (last * BLOCK_SIZE < end && first <= last)
@@ -256,8 +263,8 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
     }
     uint32_t whole = (uint32_t)((end - at) / BLOCK_SIZE);
     if (whole > 0) {
-        assert(whole <= ENTRY_MAX_BLOCKS &&
-               (uintptr_t)data % BLOCK_SIZE == 0); /* export.h's rule of pieces */
+        /* See the rules for pieces in export.h. */
+        assert(whole <= ENTRY_MAX_BLOCKS && (uintptr_t)data % BLOCK_SIZE == 0);
         struct volume_op *op = op_for(v, r, ENTRY_WRITE, at / BLOCK_SIZE, whole);
         op->payload = buf_ref(buf);
         op->payload_off = (uint32_t)(data - buf->data);
@@ -285,14 +292,14 @@ void write_submit(struct volume *v, struct export_request *r)
 
 /* ---- slots ---- */
 
-/* False when memory is short: later. */
+/* Returns false if memory is short. The caller tries again later. */
 static bool op_make_entry(struct volume_op *op)
 {
     struct entry *e = entry_new(op->group->volume->reactor->arena, op->kind, op->block, op->nblocks,
                                 op->payload, op->payload_off);
     if (!e)
         return false;
-    op->payload = NULL; /* the entry's now */
+    op->payload = NULL; /* The entry owns it now. */
     e->group = op->group->id;
     if (op->kind == ENTRY_WRITE) {
         uint32_t *crc = entry_crcs(e);
@@ -305,13 +312,16 @@ static bool op_make_entry(struct volume_op *op)
     return true;
 }
 
-/* The queue's first op gets its slot. False: not now. */
+/* Assigns a slot to the queue's first op, or drops the op. Returns false if the op must wait. */
 static bool op_place(struct volume_group *g, struct volume_op *op)
 {
     struct volume *v = g->volume;
     struct export_request *r = op->request;
-    if (!r) { /* unplaced, and answered with an error meanwhile: it never was and never will be in
-                 the log */
+    if (!r) {
+        /*
+         * The op was unplaced, and its request has failed meanwhile. Its entry never was in the log
+         * and never will be.
+         */
         MARK("volume: unplaced write was answered with an error meanwhile");
         op_finish(v, op, 0);
         return true;
@@ -344,7 +354,7 @@ static bool op_place(struct volume_group *g, struct volume_op *op)
         g->no_space = true;
         request_refuse(v, r, ENOSPC);
         return true;
-    default: /* EAGAIN, ENOTCONN: in order, later; ESTALE: the fence deals with it */
+    default: /* EAGAIN, ENOTCONN: retry later, in order. ESTALE: fencing handles it. */
         return false;
     }
 }
@@ -394,5 +404,5 @@ void write_unplaced(struct volume_group *g, struct entry *e)
         op->slot = 0;
         return;
     }
-    entry_unref(e); /* no op's: a session start */
+    entry_unref(e); /* The entry is a session start, which belongs to no op. */
 }
