@@ -39,7 +39,7 @@ def identity(c, name):
 
 
 def front_end_restarts(t, c):
-    slow = "resync_floor = 1048576\ncopy_ceiling = 4194304\n"
+    slow = "resync_floor = 1048576\nresync_ceiling = 4194304\n"
     c.edit_config("lease_ms", slow + "lease_ms")
     c.kill("replica-2")
     c.qbd("wipe", "replica-2")

@@ -26,7 +26,7 @@ def scenario(t):
     # 100 MiB of the 250 change, more than logs of 64 MiB reach back
     t.write_random(uri, "more", 100)
     run(["dd", f"if={t.path('more')}", f"of={t.path('bulk')}", "bs=1M", "conv=notrunc"])
-    c.edit_config("lease_ms", f"resync_floor = {4 * MIB}\ncopy_ceiling = {4 * MIB}\nlease_ms")  # it takes long enough to be looked at
+    c.edit_config("lease_ms", f"resync_floor = {4 * MIB}\nresync_ceiling = {4 * MIB}\nlease_ms")  # it takes long enough to be looked at
     c.restart("replica-3")
     wait_until("replica-3 copies", lambda: incomplete(c, "replica-3"), 40, 0.05)
     c.kill("replica-1")

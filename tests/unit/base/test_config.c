@@ -109,10 +109,10 @@ static void lease_has_a_default(void **state)
 
 static void resync_may_be_bounded(void **state)
 {
-    assert_int_equal(load(HEAD "resync_floor = 1M\ncopy_ceiling = 1T\n"), 0);
+    assert_int_equal(load(HEAD "resync_floor = 1M\nresync_ceiling = 1T\n"), 0);
     assert_int_equal(config.resync_floor_bytes_per_s, 1 << 20);
     assert_true(config.resync_ceiling_bytes_per_s == UINT64_C(1) << 40);
-    assert_int_equal(load(HEAD "resync_ceiling = 65536\ncopy_floor = 64K\n"), 0);
+    assert_int_equal(load(HEAD "resync_ceiling = 65536\nresync_floor = 64K\n"), 0);
 }
 
 static void says_which_volumes_are_read_only(void **state)
@@ -168,9 +168,9 @@ static const struct mistake mistakes[] = {
     {HEAD "resync_floor = 65535\n", 3, "resync_floor is a number"},
     {HEAD "resync_floor = 1M/s\n", 3, "resync_floor is a number"},
     {HEAD "resync_ceiling = 2T\n", 3, "resync_ceiling is a number"},
-    {HEAD "resync_ceiling = 1M\ncopy_ceiling = 2M\n", 4, "resync_ceiling a second time"},
-    {HEAD "resync_floor = 2M\ncopy_ceiling = 1M\n", 4, "above resync_ceiling"},
-    {HEAD "resync_ceiling = 1M\ncopy_floor = 2M\n", 4, "above resync_ceiling"},
+    {HEAD "resync_ceiling = 1M\nresync_ceiling = 2M\n", 4, "resync_ceiling a second time"},
+    {HEAD "resync_floor = 2M\nresync_ceiling = 1M\n", 4, "above resync_ceiling"},
+    {HEAD "resync_ceiling = 1M\nresync_floor = 2M\n", 4, "above resync_ceiling"},
     {HEAD "tls = a\ntls = b\n", 4, "tls a second time"},
     {VOLUME("client = CN=app-1\n"), 13, "client is 'subject'"},
     {VOLUME("client = psk\n"), 13, "client is 'subject'"},
