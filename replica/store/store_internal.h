@@ -136,7 +136,7 @@ struct slot_info {
 /* A jump is in force for good when both roots have it: a newest root that rots may not lead back
  * before it. */
 enum resync_start_state { RESYNC_START_NONE, RESYNC_START_FIRST_ROOT, RESYNC_START_SECOND_ROOT };
-enum complete_state { COMPLETE_NONE, COMPLETE_WANTED, COMPLETE_IN_BLOCKS };
+enum complete_state { COMPLETE_NONE, COMPLETE_WANTED, COMPLETE_IN_IMAGE };
 
 struct group {
     struct store *store;

@@ -629,7 +629,7 @@ void resync_on_root(struct store *s, struct group *g)
     /* The completion was requested while that checkpoint was running. */
     if (g->completing == COMPLETE_WANTED)
         s->checkpoint.again = true;
-    if (g->completing != COMPLETE_IN_BLOCKS)
+    if (g->completing != COMPLETE_IN_IMAGE)
         return;
     MARK("resync: complete");
     g->completing = COMPLETE_NONE;

@@ -311,7 +311,7 @@ static void name_tail(struct group *g, struct group_page *p)
     }
 }
 
-static void take_blocks(struct group *g)
+static void take_group_image(struct group *g)
 {
     struct group_page *p = g->image;
     memset(p, 0, sizeof *p);
@@ -339,7 +339,7 @@ static void take_blocks(struct group *g)
     p->scrub_done_at = g->scrub.done_at;
     if (g->completing == COMPLETE_WANTED && g->resync_starting == RESYNC_START_NONE) {
         assert(g->needs_resync && g->n_stale == 0);
-        g->completing = COMPLETE_IN_BLOCKS;
+        g->completing = COMPLETE_IN_IMAGE;
         p->needs_resync = 0;
         p->since = GROUP_SINCE_NONE;
     }
@@ -371,7 +371,7 @@ void checkpoint_start(struct store *s)
     s->unconfirmed = false;
     for (unsigned p = 0; p < GROUPS_MAX; p++)
         if (s->groups[p])
-            take_blocks(s->groups[p]);
+            take_group_image(s->groups[p]);
     if (!c->root)
         c->root = aligned_alloc(BLOCK_SIZE, sizeof *c->root);
     if (!c->root)
