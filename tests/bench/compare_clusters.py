@@ -58,20 +58,52 @@ class Gluster(ThroughQemu):
 
     @staticmethod
     def missing():
-        return missing_for({"glusterd": "glusterfs-server", "gluster": "glusterfs-cli", "qemu-nbd": "qemu-utils"}, "gluster", 24007)
+        return missing_for(
+            {"glusterd": "glusterfs-server", "gluster": "glusterfs-cli", "qemu-nbd": "qemu-utils"},
+            "gluster",
+            24007,
+        )
 
     def begin(self):
-        self.cli = ["gluster", "--mode=script", f"--glusterd-sock={os.path.join(self.sockets, 'glusterd')}"]
+        self.cli = [
+            "gluster",
+            "--mode=script",
+            f"--glusterd-sock={os.path.join(self.sockets, 'glusterd')}",
+        ]
         for d in ("work", "run", "b1", "b2", "b3"):
             os.makedirs(os.path.join(self.dir, d))
         conf = os.path.join(self.dir, "glusterd.vol")
         with open(conf, "w") as f:
-            f.write(f"volume management\n  type mgmt/glusterd\n  option working-directory {self.dir}/work\n  option run-directory {self.dir}/run\n"
-                    f"  option glusterd-sockfile {self.sockets}/glusterd\n  option transport-type socket\nend-volume\n")
-        self.glusterd = self.popen(["glusterd", "--no-daemon", "--volfile", conf, "--log-file", os.path.join(self.dir, "glusterd.log"), "--pid-file", os.path.join(self.dir, "pid")])
+            f.write(
+                f"volume management\n  type mgmt/glusterd\n  option working-directory {self.dir}/work\n  option run-directory {self.dir}/run\n"
+                f"  option glusterd-sockfile {self.sockets}/glusterd\n  option transport-type socket\nend-volume\n"
+            )
+        self.glusterd = self.popen(
+            [
+                "glusterd",
+                "--no-daemon",
+                "--volfile",
+                conf,
+                "--log-file",
+                os.path.join(self.dir, "glusterd.log"),
+                "--pid-file",
+                os.path.join(self.dir, "pid"),
+            ]
+        )
         retry(lambda: call([*self.cli, "volume", "list"]), "glusterd answers")
         self.address = own_address()
-        call([*self.cli, "volume", "create", "v", "replica", "3", *[f"{self.address}:{self.dir}/b{i}" for i in (1, 2, 3)], "force"])
+        call(
+            [
+                *self.cli,
+                "volume",
+                "create",
+                "v",
+                "replica",
+                "3",
+                *[f"{self.address}:{self.dir}/b{i}" for i in (1, 2, 3)],
+                "force",
+            ]
+        )
         call([*self.cli, "volume", "start", "v"])
 
     def image(self, name):
@@ -96,13 +128,21 @@ class Gluster(ThroughQemu):
         return got
 
     def pids(self):
-        named = {("glusterd" if p is self.glusterd else f"qemu-nbd-{i}"): p.pid for i, p in enumerate(self.processes)}
+        named = {
+            ("glusterd" if p is self.glusterd else f"qemu-nbd-{i}"): p.pid
+            for i, p in enumerate(self.processes)
+        }
         return {**named, **self.bricks()}
 
     def end(self):
         stop(self.processes[1:])
         if self.processes:
-            subprocess.run([*self.cli, "volume", "stop", "v", "force"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
+            subprocess.run(
+                [*self.cli, "volume", "stop", "v", "force"],
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                check=False,
+            )
         for pid in self.bricks().values():
             os.kill(pid, signal.SIGKILL)
         super().end()
@@ -119,23 +159,49 @@ class Ceph(ThroughQemu):
 
     @staticmethod
     def missing():
-        return missing_for({"ceph-mon": "ceph-mon", "ceph-osd": "ceph-osd", "ceph": "ceph-common", "rbd": "ceph-common", "qemu-nbd": "qemu-utils"}, "rbd", Ceph.PORT)
+        return missing_for(
+            {
+                "ceph-mon": "ceph-mon",
+                "ceph-osd": "ceph-osd",
+                "ceph": "ceph-common",
+                "rbd": "ceph-common",
+                "qemu-nbd": "qemu-utils",
+            },
+            "rbd",
+            Ceph.PORT,
+        )
 
     def ceph(self, *args):
         """Again where it fails: like an OSD (all_up) it is refused now and then while the cluster is new. No command here minds being repeated."""
-        return retry(lambda: call(["ceph", "--conf", self.conf, "--connect-timeout", "10", *args]), f"the monitor answers to {' '.join(args)}")
+        return retry(
+            lambda: call(["ceph", "--conf", self.conf, "--connect-timeout", "10", *args]),
+            f"the monitor answers to {' '.join(args)}",
+        )
 
     def begin(self):
         self.conf, self.restarts = os.path.join(self.dir, "ceph.conf"), 0
         fsid = str(uuid.uuid4())
         with open(self.conf, "w") as f:
-            f.write(f"[global]\nfsid = {fsid}\nmon host = v1:127.0.0.1:{self.PORT}\npublic addr = 127.0.0.1\ncluster addr = 127.0.0.1\nauth cluster required = none\nauth service required = none\n"
-                    f"auth client required = none\nosd pool default size = 3\nosd pool default min size = 2\nosd crush chooseleaf type = 0\nrun dir = {self.sockets}\nadmin socket = {self.sockets}/$name.asok\n"
-                    f"log file = {self.dir}/$name.log\npid file = {self.dir}/$name.pid\nmon data = {self.dir}/mon\nosd data = {self.dir}/osd$id\nbluestore block create = true\n"
-                    f"bluestore block size = {self.OSD_GIB << 30}\nosd objectstore = bluestore\nkeyring = {self.dir}/keyring\nmon data avail crit = 1\n"
-                    "auth allow insecure global id reclaim = true\nmon allow pool delete = true\n")
+            f.write(
+                f"[global]\nfsid = {fsid}\nmon host = v1:127.0.0.1:{self.PORT}\npublic addr = 127.0.0.1\ncluster addr = 127.0.0.1\nauth cluster required = none\nauth service required = none\n"
+                f"auth client required = none\nosd pool default size = 3\nosd pool default min size = 2\nosd crush chooseleaf type = 0\nrun dir = {self.sockets}\nadmin socket = {self.sockets}/$name.asok\n"
+                f"log file = {self.dir}/$name.log\npid file = {self.dir}/$name.pid\nmon data = {self.dir}/mon\nosd data = {self.dir}/osd$id\nbluestore block create = true\n"
+                f"bluestore block size = {self.OSD_GIB << 30}\nosd objectstore = bluestore\nkeyring = {self.dir}/keyring\nmon data avail crit = 1\n"
+                "auth allow insecure global id reclaim = true\nmon allow pool delete = true\n"
+            )
         monmap = os.path.join(self.dir, "monmap")
-        call(["monmaptool", "--create", "--addv", "a", f"[v1:127.0.0.1:{self.PORT}]", "--fsid", fsid, monmap])
+        call(
+            [
+                "monmaptool",
+                "--create",
+                "--addv",
+                "a",
+                f"[v1:127.0.0.1:{self.PORT}]",
+                "--fsid",
+                fsid,
+                monmap,
+            ]
+        )
         os.makedirs(os.path.join(self.dir, "mon"))
         call(["ceph-mon", "--conf", self.conf, "--mkfs", "-i", "a", "--monmap", monmap])
         self.popen(["ceph-mon", "--conf", self.conf, "-f", "-i", "a"])
@@ -168,8 +234,25 @@ class Ceph(ThroughQemu):
         return f"rbd:rbd/{name}:conf={self.conf}"
 
     def make(self, name, size):
-        retry(lambda: call(["rbd", "--conf", self.conf, "create", "--size", size, "--image-shared", f"rbd/{name}"]), "the pool takes an image")
+        retry(
+            lambda: call(
+                [
+                    "rbd",
+                    "--conf",
+                    self.conf,
+                    "create",
+                    "--size",
+                    size,
+                    "--image-shared",
+                    f"rbd/{name}",
+                ]
+            ),
+            "the pool takes an image",
+        )
 
     def pids(self):
         names = ["ceph-mon", "ceph-osd-0", "ceph-osd-1", "ceph-osd-2"]
-        return {names[i] if i < len(names) else f"qemu-nbd-{i}": p.pid for i, p in enumerate(self.processes)}
+        return {
+            names[i] if i < len(names) else f"qemu-nbd-{i}": p.pid
+            for i, p in enumerate(self.processes)
+        }

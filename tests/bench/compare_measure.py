@@ -18,11 +18,39 @@ PERCENTILES = {"p50": "50.000000", "p99": "99.000000", "p99.9": "99.900000"}
 class Row:
     """One row of the table. `flushed`: what fio is told for servers whose answer alone is not durable; `tool`: connections and depth of the run of qbd bench that measures write and flush together.
 
-    The rate of the mixed row is that run's, too: among reads fio (3.33) flushes after each request, not after each write."""
+    The rate of the mixed row is that run's, too: among reads fio (3.33) flushes after each request, not after each write.
+    """
 
-    def __init__(self, title, label, rw, kib, depth, jobs=1, extra=(), flushed=None, buffered=(), tool=None, volumes=1, again=False):
-        self.title, self.label, self.rw, self.kib, self.depth, self.jobs = title, label, rw, kib, depth, jobs
-        self.extra, self.flushed, self.buffered, self.tool, self.volumes = list(extra), flushed, list(buffered), tool, volumes
+    def __init__(
+        self,
+        title,
+        label,
+        rw,
+        kib,
+        depth,
+        jobs=1,
+        extra=(),
+        flushed=None,
+        buffered=(),
+        tool=None,
+        volumes=1,
+        again=False,
+    ):
+        self.title, self.label, self.rw, self.kib, self.depth, self.jobs = (
+            title,
+            label,
+            rw,
+            kib,
+            depth,
+            jobs,
+        )
+        self.extra, self.flushed, self.buffered, self.tool, self.volumes = (
+            list(extra),
+            flushed,
+            list(buffered),
+            tool,
+            volumes,
+        )
         self.again = again  # within --volume-size, all of which was read before; else nothing is in the page cache
         self.small = kib == 4
         self.mixed = rw == "randrw"
@@ -35,26 +63,89 @@ class Row:
 
 SPREAD = ["--fsync=1", "--numjobs=16", "--iodepth=2"]  # an fsync holds back its own job only
 ROWS = {
-    "w1": Row("4k random write, QD1", "write QD1", "randwrite", 4, 1, flushed=["--fsync=1"], tool=(1, 1)),
-    "w32": Row("4k random write, QD32", "write QD32", "randwrite", 4, 32, flushed=SPREAD, tool=(16, 2)),
-    "w32h": Row("4k random write, QD32, within 32 MiB", "write QD32 hot", "randwrite", 4, 32, extra=["--size=32m"], flushed=SPREAD),
+    "w1": Row(
+        "4k random write, QD1", "write QD1", "randwrite", 4, 1, flushed=["--fsync=1"], tool=(1, 1)
+    ),
+    "w32": Row(
+        "4k random write, QD32", "write QD32", "randwrite", 4, 32, flushed=SPREAD, tool=(16, 2)
+    ),
+    "w32h": Row(
+        "4k random write, QD32, within 32 MiB",
+        "write QD32 hot",
+        "randwrite",
+        4,
+        32,
+        extra=["--size=32m"],
+        flushed=SPREAD,
+    ),
     "mixed": Row("4k random 70/30, QD32", "70/30 QD32", "randrw", 4, 32, tool=(16, 2)),
     "r1": Row("4k random read, QD1", "read QD1", "randread", 4, 1),
     "r32": Row("4k random read, QD32", "read QD32", "randread", 4, 32),
-    "r1a": Row("4k random read, QD1, of what was read before", "read QD1 again", "randread", 4, 1, again=True),
-    "r32a": Row("4k random read, QD32, of what was read before", "read QD32 again", "randread", 4, 32, again=True),
-    "sw": Row("1 MiB sequential write, QD8", "write 1 MiB", "write", 1024, 8, buffered=["--fsync=8"]),
-    "swu": Row("1 MiB sequential write, QD8, 4 KiB off", "write 1 MiB, off", "write", 1024, 8, extra=["--offset=4k"], buffered=["--fsync=8"]),
-    "sw64": Row("64 KiB sequential write, QD8", "write 64 KiB", "write", 64, 8, buffered=["--fsync=8"]),
-    "sw64u": Row("64 KiB sequential write, QD8, 4 KiB off", "write 64 KiB, off", "write", 64, 8, extra=["--offset=4k"], buffered=["--fsync=8"]),
+    "r1a": Row(
+        "4k random read, QD1, of what was read before",
+        "read QD1 again",
+        "randread",
+        4,
+        1,
+        again=True,
+    ),
+    "r32a": Row(
+        "4k random read, QD32, of what was read before",
+        "read QD32 again",
+        "randread",
+        4,
+        32,
+        again=True,
+    ),
+    "sw": Row(
+        "1 MiB sequential write, QD8", "write 1 MiB", "write", 1024, 8, buffered=["--fsync=8"]
+    ),
+    "swu": Row(
+        "1 MiB sequential write, QD8, 4 KiB off",
+        "write 1 MiB, off",
+        "write",
+        1024,
+        8,
+        extra=["--offset=4k"],
+        buffered=["--fsync=8"],
+    ),
+    "sw64": Row(
+        "64 KiB sequential write, QD8", "write 64 KiB", "write", 64, 8, buffered=["--fsync=8"]
+    ),
+    "sw64u": Row(
+        "64 KiB sequential write, QD8, 4 KiB off",
+        "write 64 KiB, off",
+        "write",
+        64,
+        8,
+        extra=["--offset=4k"],
+        buffered=["--fsync=8"],
+    ),
     "sr": Row("1 MiB sequential read, QD8", "read 1 MiB", "read", 1024, 8),
-    "w4c": Row("4k random write, 4 connections, QD8 each", "write 4 conn.", "randwrite", 4, 8, jobs=4, flushed=["--fsync=1"]),
+    "w4c": Row(
+        "4k random write, 4 connections, QD8 each",
+        "write 4 conn.",
+        "randwrite",
+        4,
+        8,
+        jobs=4,
+        flushed=["--fsync=1"],
+    ),
     "r4c": Row("4k random read, 4 connections, QD8 each", "read 4 conn.", "randread", 4, 8, jobs=4),
-    "w4v": Row("4k random write, 4 volumes, QD8 each", "write 4 vol.", "randwrite", 4, 8, flushed=["--fsync=1"], volumes=4),
+    "w4v": Row(
+        "4k random write, 4 volumes, QD8 each",
+        "write 4 vol.",
+        "randwrite",
+        4,
+        8,
+        flushed=["--fsync=1"],
+        volumes=4,
+    ),
 }
 
 
 # ---- what processes and the disk did ----
+
 
 def process_cost(pid):
     with open(f"/proc/{pid}/stat") as f:
@@ -70,8 +161,14 @@ def process_cost(pid):
         io = {k: int(v) for k, v in (line.split(": ") for line in f)}
     with open(f"/proc/{pid}/status") as f:
         status = dict(line.split(":", 1) for line in f)
-    return {"cpu_s": (int(fields[11]) + int(fields[12])) / TICKS, "switches": switches, "write_bytes": io["write_bytes"], "read_bytes": io["read_bytes"],
-            "rss_bytes": int(status["VmRSS"].split()[0]) * 1024, "rss_peak_bytes": int(status["VmHWM"].split()[0]) * 1024}
+    return {
+        "cpu_s": (int(fields[11]) + int(fields[12])) / TICKS,
+        "switches": switches,
+        "write_bytes": io["write_bytes"],
+        "read_bytes": io["read_bytes"],
+        "rss_bytes": int(status["VmRSS"].split()[0]) * 1024,
+        "rss_peak_bytes": int(status["VmHWM"].split()[0]) * 1024,
+    }
 
 
 def disk_of(path):
@@ -89,7 +186,12 @@ def disk_cost(disk):
         return {}
     with open(os.path.join(disk, "stat")) as f:
         x = [int(n) for n in f.read().split()]
-    return {"disk_reads": x[0], "disk_writes": x[4], "disk_write_bytes": x[6] * 512, "disk_flushes": x[15] if len(x) > 15 else 0}
+    return {
+        "disk_reads": x[0],
+        "disk_writes": x[4],
+        "disk_write_bytes": x[6] * 512,
+        "disk_flushes": x[15] if len(x) > 15 else 0,
+    }
 
 
 def stolen_s():
@@ -106,23 +208,43 @@ class Meter:
         self.before = self.take()
 
     def take(self):
-        return {n: process_cost(p) for n, p in self.server.pids().items()}, disk_cost(self.disk), self.server.counters()
+        return (
+            {n: process_cost(p) for n, p in self.server.pids().items()},
+            disk_cost(self.disk),
+            self.server.counters(),
+        )
 
     def read(self):
         processes, disk, counters = self.take()
         was_processes, was_disk, was_counters = self.before
         grown = ("cpu_s", "switches", "write_bytes", "read_bytes")
-        return {"processes": {n: {k: v - was_processes.get(n, {}).get(k, 0) if k in grown else v for k, v in c.items()} for n, c in processes.items()},
-                "disk": {k: v - was_disk[k] for k, v in disk.items()},
-                "counters": {r: {k: v - was_counters.get(r, {}).get(k, 0) for k, v in c.items() if k.endswith("_total") or k == "store_size_bytes"} for r, c in counters.items()}}
+        return {
+            "processes": {
+                n: {
+                    k: v - was_processes.get(n, {}).get(k, 0) if k in grown else v
+                    for k, v in c.items()
+                }
+                for n, c in processes.items()
+            },
+            "disk": {k: v - was_disk[k] for k, v in disk.items()},
+            "counters": {
+                r: {
+                    k: v - was_counters.get(r, {}).get(k, 0)
+                    for k, v in c.items()
+                    if k.endswith("_total") or k == "store_size_bytes"
+                }
+                for r, c in counters.items()
+            },
+        }
 
 
 class Rest:
     """A disk with a cache in front of it (a virtual machine's host, an SSD's fast cells) takes a burst at once, and stalls whoever writes when that is full. No short
-    probe shows how full it is. So what was written is counted, and is given time to drain: nobody is to pay for those who were measured before."""
+    probe shows how full it is. So what was written is counted, and is given time to drain: nobody is to pay for those who were measured before.
+    """
 
     CACHE_MIB = 10 << 10  # more than this is not thought to wait there
-    LEFT_MIB = 1 << 10    # so much may be there when a round begins
+    LEFT_MIB = 1 << 10  # so much may be there when a round begins
 
     def __init__(self, disk, drain_mib_s):
         self.disk, self.drain_mib_s = disk, drain_mib_s
@@ -135,17 +257,24 @@ class Rest:
         """What was written since the last call may have been draining all that time: so call it before a burst that follows a pause."""
         written, now = self.written(), time.monotonic()
         backlog = self.backlog_mib + written - self.written_mib - (now - self.at) * self.drain_mib_s
-        self.backlog_mib, self.written_mib, self.at = min(max(backlog, 0), self.CACHE_MIB), written, now
+        self.backlog_mib, self.written_mib, self.at = (
+            min(max(backlog, 0), self.CACHE_MIB),
+            written,
+            now,
+        )
 
     def take(self):
         """Returns the seconds that it waited."""
         self.count()
-        seconds = max(self.backlog_mib - self.LEFT_MIB, 0) / self.drain_mib_s if self.drain_mib_s else 0
+        seconds = (
+            max(self.backlog_mib - self.LEFT_MIB, 0) / self.drain_mib_s if self.drain_mib_s else 0
+        )
         time.sleep(seconds)
         return seconds
 
 
 # ---- fio, and qbd bench for what fio cannot tell ----
+
 
 def latency(side):
     lat, clat = side["lat_ns"], side["clat_ns"]
@@ -158,26 +287,48 @@ def sync_latency(job):
     lat = job.get("sync", {}).get("lat_ns", {})
     if not lat.get("N", 0) and not job.get("sync", {}).get("total_ios"):
         return None
-    return {"mean": lat["mean"] / 1000, "max": lat["max"] / 1000, **{k: lat.get("percentile", {}).get(v, 0) / 1000 for k, v in PERCENTILES.items()}}
+    return {
+        "mean": lat["mean"] / 1000,
+        "max": lat["max"] / 1000,
+        **{k: lat.get("percentile", {}).get(v, 0) / 1000 for k, v in PERCENTILES.items()},
+    }
 
 
 def fio(server, row, runtime, size):
     uris = server.volumes() if row.volumes > 1 else [server.uri]
     size = server.volume_size if row.volumes > 1 else size
-    argv = ["fio", "--name=global", "--ioengine=nbd", f"--rw={row.rw}", f"--bs={row.kib}k", f"--iodepth={row.depth}", f"--numjobs={row.jobs}", f"--size={size}", "--time_based",
-            f"--runtime={int(runtime * 1000)}ms", "--randrepeat=0", "--group_reporting", "--output-format=json", *row.options(server)]
+    argv = [
+        "fio",
+        "--name=global",
+        "--ioengine=nbd",
+        f"--rw={row.rw}",
+        f"--bs={row.kib}k",
+        f"--iodepth={row.depth}",
+        f"--numjobs={row.jobs}",
+        f"--size={size}",
+        "--time_based",
+        f"--runtime={int(runtime * 1000)}ms",
+        "--randrepeat=0",
+        "--group_reporting",
+        "--output-format=json",
+        *row.options(server),
+    ]
     if row.writes or row.again:
         argv.append("--norandommap")  # else a job reads no block twice before it has read all
     for i, uri in enumerate(uris):
         argv += [f"--name=job{i}", f"--uri={uri}"]
     out = call(argv, env=server.environment)
-    job = json.loads(out[out.index("{"):])["jobs"][0]
+    job = json.loads(out[out.index("{") :])["jobs"][0]
     if job["error"]:
         raise SystemExit(f"fio against {server.name}: error {job['error']}")
     got = {"iops": 0, "mib_s": 0, "ops": 0, "write_payload_bytes": job["write"]["io_bytes"]}
     for side in ("read", "write"):
         if job[side]["total_ios"]:
-            got[side] = {"iops": job[side]["iops"], "mib_s": job[side]["bw_bytes"] / 2**20, "latency_us": latency(job[side])}
+            got[side] = {
+                "iops": job[side]["iops"],
+                "mib_s": job[side]["bw_bytes"] / 2**20,
+                "latency_us": latency(job[side]),
+            }
             got["iops"] += job[side]["iops"]
             got["mib_s"] += job[side]["bw_bytes"] / 2**20
             got["ops"] += job[side]["total_ios"]
@@ -192,30 +343,71 @@ def bench_argv(server, row, uri, runtime, qbd):
     flush = row.writes and (server.flush if row.small else server.buffered)
     connections, depth = row.tool if flush and row.tool else (row.jobs, row.depth)
     workload = "mixed" if row.mixed else "write" if row.writes else "read"
-    return [qbd, "bench", uri, "--workload", workload if row.small else f"seq-{workload}", "--block-size", f"{row.kib}K", "--json", "--quiet", "--runtime", str(runtime),
-            "--connections", str(connections), "--depth", str(depth), *(["--overwrite"] if row.writes else []), *(["--flush"] if flush else [])]
+    return [
+        qbd,
+        "bench",
+        uri,
+        "--workload",
+        workload if row.small else f"seq-{workload}",
+        "--block-size",
+        f"{row.kib}K",
+        "--json",
+        "--quiet",
+        "--runtime",
+        str(runtime),
+        "--connections",
+        str(connections),
+        "--depth",
+        str(depth),
+        *(["--overwrite"] if row.writes else []),
+        *(["--flush"] if flush else []),
+    ]
 
 
 def bench(server, row, runtime, qbd):
     report = json.loads(call(bench_argv(server, row, server.uri, runtime, qbd)))
-    return {side: {k: report[side][k] for k in ("ops", "bytes", "iops", "mib_s", "latency_us")} for side in ("read", "write") if side in report}
+    return {
+        side: {k: report[side][k] for k in ("ops", "bytes", "iops", "mib_s", "latency_us")}
+        for side in ("read", "write")
+        if side in report
+    }
 
 
 def mixed(server, row, runtime, qbd):
     """As fio() has it."""
     sides = bench(server, row, runtime, qbd)
-    return {**{k: sum(s[k] for s in sides.values()) for k in ("iops", "mib_s", "ops")}, "write_payload_bytes": sides["write"]["bytes"], "read": sides["read"], "durable_write": sides["write"]}
+    return {
+        **{k: sum(s[k] for s in sides.values()) for k in ("iops", "mib_s", "ops")},
+        "write_payload_bytes": sides["write"]["bytes"],
+        "read": sides["read"],
+        "durable_write": sides["write"],
+    }
 
 
 def read_before(server, size):
     """Three times, one request after the other: one that finds its replica slow goes to another, and each replica has a cache of its own."""
-    call(["fio", "--name=read", "--ioengine=nbd", f"--uri={server.uri}", "--rw=read", "--bs=64k", "--iodepth=1", f"--size={size}", "--loops=3"], env=server.environment)
+    call(
+        [
+            "fio",
+            "--name=read",
+            "--ioengine=nbd",
+            f"--uri={server.uri}",
+            "--rw=read",
+            "--bs=64k",
+            "--iodepth=1",
+            f"--size={size}",
+            "--loops=3",
+        ],
+        env=server.environment,
+    )
 
 
 def warm_up(server, load):
     """A log takes the first small writes faster than it can go on: they are measured when write-back has begun. Returns the runs that this took."""
     before, runs = server.written_back(), [load()]
-    while len(runs) < WARM_UP_RUNS and any(now == was for now, was in zip(server.written_back(), before)):
+    while len(runs) < WARM_UP_RUNS and any(
+        now == was for now, was in zip(server.written_back(), before)
+    ):
         runs.append(load())
     return runs
 
@@ -224,12 +416,16 @@ def one_round(server, row, a, disk, rest):
     size = a.volume_size if row.again else a.size
 
     def load():
-        return mixed(server, row, a.runtime, a.qbd) if row.mixed else fio(server, row, a.runtime, size)
+        return (
+            mixed(server, row, a.runtime, a.qbd) if row.mixed else fio(server, row, a.runtime, size)
+        )
 
     rested = rest.take()
     warm = warm_up(server, load) if row.writes and row.small else []
     if row.again:
-        read_before(server, size)  # before each round: some hosts take back pages that were not used for a minute
+        read_before(
+            server, size
+        )  # before each round: some hosts take back pages that were not used for a minute
     elif row.reads:
         server.evict()
     meter = Meter(server, disk)
@@ -249,7 +445,9 @@ def one_round(server, row, a, disk, rest):
     got["disk_reads_per_op"] = cost["disk"].get("disk_reads", 0) / n
     got["cost"] = cost
     if cost["counters"]:
-        got["log_writes_per_op"] = max(c["wal_batches_total"] for c in cost["counters"].values()) / n
+        got["log_writes_per_op"] = (
+            max(c["wal_batches_total"] for c in cost["counters"].values()) / n
+        )
     if row.tool and not row.mixed:
         got["durable_write"] = bench(server, row, a.runtime, a.qbd)["write"]
         got["write_payload_bytes"] += got["durable_write"]["bytes"]
@@ -258,7 +456,22 @@ def one_round(server, row, a, disk, rest):
 
 def fill(server, size, uris):
     for uri in uris:
-        call(["fio", "--name=fill", "--ioengine=nbd", f"--uri={uri}", "--rw=write", "--bs=1m", "--iodepth=8", f"--size={size}", "--randrepeat=0", "--refill_buffers", "--end_fsync=1"], env=server.environment)
+        call(
+            [
+                "fio",
+                "--name=fill",
+                "--ioengine=nbd",
+                f"--uri={uri}",
+                "--rw=write",
+                "--bs=1m",
+                "--iodepth=8",
+                f"--size={size}",
+                "--randrepeat=0",
+                "--refill_buffers",
+                "--end_fsync=1",
+            ],
+            env=server.environment,
+        )
 
 
 def median_of(rounds):
@@ -278,9 +491,14 @@ def per_replica(cost, payload):
     """Bytes to disk per byte of payload over a whole row, what was written back later included."""
     got = {}
     for name, c in cost["counters"].items():
-        got[name] = {"write_bytes_per_payload_byte": cost["processes"][name]["write_bytes"] / payload, "log_bytes_per_payload_byte": c["wal_written_bytes_total"] / payload,
-                     "write_back_bytes_per_payload_byte": c["write_back_bytes_total"] / payload, "new_extent_bytes_per_payload_byte": c["store_size_bytes"] / payload,
-                     "log_writes": c["wal_batches_total"], "checkpoints": c["checkpoints_total"]}
+        got[name] = {
+            "write_bytes_per_payload_byte": cost["processes"][name]["write_bytes"] / payload,
+            "log_bytes_per_payload_byte": c["wal_written_bytes_total"] / payload,
+            "write_back_bytes_per_payload_byte": c["write_back_bytes_total"] / payload,
+            "new_extent_bytes_per_payload_byte": c["store_size_bytes"] / payload,
+            "log_writes": c["wal_batches_total"],
+            "checkpoints": c["checkpoints_total"],
+        }
     return got
 
 
@@ -313,12 +531,15 @@ def measure_row(servers, row, a, disk, rest, say):
         payload = sum(t["write_payload_bytes"] for t in rounds[s.key])
         if s.key in meters and payload:
             cost = meters[s.key].read()
-            got[s.key]["bytes_per_payload_byte"] = sum(p["write_bytes"] for p in cost["processes"].values()) / payload
+            got[s.key]["bytes_per_payload_byte"] = (
+                sum(p["write_bytes"] for p in cost["processes"].values()) / payload
+            )
             got[s.key]["replicas"] = per_replica(cost, payload)
     return got
 
 
 # ---- where it was measured ----
+
 
 def read_line(path, default="?"):
     try:
@@ -330,7 +551,14 @@ def read_line(path, default="?"):
 
 def first_line(argv):
     try:
-        r = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+        r = subprocess.run(
+            argv,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
         return r.stdout.splitlines()[0].strip() if r.stdout else "?"
     except FileNotFoundError:
         return None
@@ -338,20 +566,45 @@ def first_line(argv):
 
 def conditions(a, base, disk, left_out):
     with open("/proc/cpuinfo") as f:
-        model = next((line.split(":", 1)[1].strip() for line in f if line.startswith("model name")), "?")
+        model = next(
+            (line.split(":", 1)[1].strip() for line in f if line.startswith("model name")), "?"
+        )
     with open("/proc/meminfo") as f:
         memory = int(f.readline().split()[1]) * 1024
     here = os.path.dirname(os.path.abspath(__file__))
     git = ["git", "-C", here]
     queue = os.path.join(disk, "queue") if disk else ""
     return {
-        "date": time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime()), "command": a.command,
-        "commit": first_line([*git, "rev-parse", "HEAD"]) or "?", "changed_since": first_line([*git, "status", "--porcelain", "-uno"]) not in ("?", None),
-        "kernel": platform.release(), "cpus": os.cpu_count(), "cpu": model, "memory_bytes": memory,
+        "date": time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime()),
+        "command": a.command,
+        "commit": first_line([*git, "rev-parse", "HEAD"]) or "?",
+        "changed_since": first_line([*git, "status", "--porcelain", "-uno"]) not in ("?", None),
+        "kernel": platform.release(),
+        "cpus": os.cpu_count(),
+        "cpu": model,
+        "memory_bytes": memory,
         "file_system": call(["df", "--output=fstype", base]).split()[-1],
-        "disk": {"name": os.path.basename(disk), "rotational": read_line(os.path.join(queue, "rotational")), "write_cache": read_line(os.path.join(queue, "write_cache")),
-                 "scheduler": (re.findall(r"\[(.*?)\]", read_line(os.path.join(queue, "scheduler"))) or ["?"])[0]} if disk else None,
-        "versions": {"fio": first_line(["fio", "--version"]), "qemu-nbd": first_line(["qemu-nbd", "--version"]), "nbdkit": first_line(["nbdkit", "--version"]), "glusterfs": first_line(["glusterd", "--version"]), "ceph": first_line(["ceph-osd", "--version"])},
-        "runtime_s": a.runtime, "rounds": a.rounds, "short_rounds": a.short_rounds, "size": a.size, "drain_mib_s": a.drain,
+        "disk": {
+            "name": os.path.basename(disk),
+            "rotational": read_line(os.path.join(queue, "rotational")),
+            "write_cache": read_line(os.path.join(queue, "write_cache")),
+            "scheduler": (
+                re.findall(r"\[(.*?)\]", read_line(os.path.join(queue, "scheduler"))) or ["?"]
+            )[0],
+        }
+        if disk
+        else None,
+        "versions": {
+            "fio": first_line(["fio", "--version"]),
+            "qemu-nbd": first_line(["qemu-nbd", "--version"]),
+            "nbdkit": first_line(["nbdkit", "--version"]),
+            "glusterfs": first_line(["glusterd", "--version"]),
+            "ceph": first_line(["ceph-osd", "--version"]),
+        },
+        "runtime_s": a.runtime,
+        "rounds": a.rounds,
+        "short_rounds": a.short_rounds,
+        "size": a.size,
+        "drain_mib_s": a.drain,
         "not_measured": left_out,
     }

@@ -16,9 +16,18 @@ VOLUMES = 4
 
 
 def call(argv, **kw):
-    r = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **kw)
+    r = subprocess.run(
+        argv,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        **kw,
+    )
     if r.returncode:
-        raise SystemExit(f"{' '.join(argv)}: exit status {r.returncode}: {r.stderr.strip()[-2000:]}")
+        raise SystemExit(
+            f"{' '.join(argv)}: exit status {r.returncode}: {r.stderr.strip()[-2000:]}"
+        )
     return r.stdout
 
 
@@ -32,7 +41,10 @@ def wait_for(path):
 
 def free_ports(n):
     with contextlib.ExitStack() as held:
-        return [held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(n)]
+        return [
+            held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+            for _ in range(n)
+        ]
 
 
 def stop(processes):
@@ -47,7 +59,7 @@ def stop(processes):
 
 
 class Server:
-    flush = True     # its writes need a flush to be durable
+    flush = True  # its writes need a flush to be durable
     buffered = False  # its writes and reads go through the page cache
     copies = 1
     stoppable = True  # it bears SIGSTOP of all its processes for some seconds (compare_short.py)
@@ -57,7 +69,9 @@ class Server:
         self.size, self.volume_size = size, volume_size
         self.dir = os.path.join(base, self.key)
         os.makedirs(self.dir)
-        self.sockets = tempfile.mkdtemp(prefix="qbd-bench-")  # a socket's path has room for 107 bytes
+        self.sockets = tempfile.mkdtemp(
+            prefix="qbd-bench-"
+        )  # a socket's path has room for 107 bytes
         self.processes = []
         try:
             self.uri = self.start()
@@ -78,7 +92,9 @@ class Server:
     def require_alive(self):
         for p in self.processes:
             if p.poll() is not None:
-                raise SystemExit(f"{self.name}: {p.args[0]} has ended by itself, with status {p.returncode}")
+                raise SystemExit(
+                    f"{self.name}: {p.args[0]} has ended by itself, with status {p.returncode}"
+                )
 
     def pids(self):
         """{name: pid} of all its processes."""
@@ -128,11 +144,24 @@ class Qbd(Server):
 
     def start(self):
         self.cluster = os.path.join(self.dir, "cluster")
-        return self.local_start("--size", self.size, "--threads", self.threads, "--listen", self.address or f"unix:{self.sockets}/first", *self.options)
+        return self.local_start(
+            "--size",
+            self.size,
+            "--threads",
+            self.threads,
+            "--listen",
+            self.address or f"unix:{self.sockets}/first",
+            *self.options,
+        )
 
     def local_start(self, *options):
         """Returns the URI."""
-        return call([self.qbd, "local", "start", "--dir", self.cluster, *options]).strip().splitlines()[-1].split(" ", 1)[1]
+        return (
+            call([self.qbd, "local", "start", "--dir", self.cluster, *options])
+            .strip()
+            .splitlines()[-1]
+            .split(" ", 1)[1]
+        )
 
     def volumes(self):
         """More volumes on the same replicas, served by one more front end."""
@@ -144,12 +173,33 @@ class Qbd(Server):
         names = [f"many{i}" for i in range(VOLUMES)]
         replicas = text.split("replicas = ", 1)[1].splitlines()[0]
         with open(conf, "w") as f:
-            f.write(text + "".join(f"\n[volume {n}]\ngroup = {100 + i}\nsize = {self.volume_size}\nreplicas = {replicas}\n" for i, n in enumerate(names)))
+            f.write(
+                text
+                + "".join(
+                    f"\n[volume {n}]\ngroup = {100 + i}\nsize = {self.volume_size}\nreplicas = {replicas}\n"
+                    for i, n in enumerate(names)
+                )
+            )
         tls = self.prepare("many")
         for n in names:
             call([self.qbd, "volume", "create", "--cluster", conf, n])
-        self.popen([os.path.join(self.bin, "qbd-nbdserver"), "--config", conf, "--name", "many", "--listen", f"unix:{sock}", "--log-level", "error", "--threads", self.threads, *tls,
-                    *[x for n in names for x in ("--volume", n)]])
+        self.popen(
+            [
+                os.path.join(self.bin, "qbd-nbdserver"),
+                "--config",
+                conf,
+                "--name",
+                "many",
+                "--listen",
+                f"unix:{sock}",
+                "--log-level",
+                "error",
+                "--threads",
+                self.threads,
+                *tls,
+                *[x for n in names for x in ("--volume", n)],
+            ]
+        )
         wait_for(sock)
         self.many = [self.at(n, sock) for n in names]
         for uri in self.many:  # its session has begun when it serves
@@ -166,29 +216,47 @@ class Qbd(Server):
     @staticmethod
     def serves(uri):
         for _ in range(500):
-            if subprocess.run(["nbdinfo", "--size", uri], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False).returncode == 0:
+            if (
+                subprocess.run(
+                    ["nbdinfo", "--size", uri],
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                    check=False,
+                ).returncode
+                == 0
+            ):
                 return
             time.sleep(0.02)
         raise SystemExit(f"{uri} does not serve")
 
     def pids(self):
-        components = json.loads(call([self.qbd, "local", "status", "--dir", self.cluster, "--json"]))["components"]
+        components = json.loads(
+            call([self.qbd, "local", "status", "--dir", self.cluster, "--json"])
+        )["components"]
         return {**{c["name"]: c["pid"] for c in components if c["pid"]}, **super().pids()}
 
     def counters(self):
         got = {}
-        for line in call([self.qbd, "metrics", "--cluster", f"{self.cluster}/cluster.conf", "--once"]).splitlines():
+        for line in call(
+            [self.qbd, "metrics", "--cluster", f"{self.cluster}/cluster.conf", "--once"]
+        ).splitlines():
             if line.startswith("qbd_replica_") and 'volume="' not in line:
                 name, rest = line.split("{", 1)
                 labels, value = rest.rsplit("} ", 1)
-                replica = next(x.split('"')[1] for x in labels.split(",") if x.startswith("replica="))
+                replica = next(
+                    x.split('"')[1] for x in labels.split(",") if x.startswith("replica=")
+                )
                 got.setdefault(replica, {})[name.removeprefix("qbd_replica_")] = float(value)
         return got
 
     def settle(self):
         """Until no replica has anything left to write back: its checkpoint comes five seconds after the last write."""
         for _ in range(300):
-            if all(c["overlay_bytes"] == 0 and c["checkpoint_running"] == 0 for c in self.counters().values()):
+            if all(
+                c["overlay_bytes"] == 0 and c["checkpoint_running"] == 0
+                for c in self.counters().values()
+            ):
                 return
             time.sleep(0.1)
 
@@ -216,7 +284,11 @@ class QbdTcp(Qbd):
         call([self.qbd, "local", "stop", "--dir", self.cluster])
         conf, ports = os.path.join(self.cluster, "cluster.conf"), free_ports(self.copies)
         with open(conf) as f:
-            text, n = re.subn(r"(?m)^address = unix:.*/replica-\d+\.sock$", lambda _: f"address = 127.0.0.1:{ports.pop()}", f.read())
+            text, n = re.subn(
+                r"(?m)^address = unix:.*/replica-\d+\.sock$",
+                lambda _: f"address = 127.0.0.1:{ports.pop()}",
+                f.read(),
+            )
         if n != self.copies:
             raise SystemExit(f"{conf}: the replicas' addresses are not as expected")
         with open(conf, "w") as f:
@@ -265,7 +337,23 @@ class ThroughQemu(Server):
     def serve(self, name, size):
         sock = os.path.join(self.sockets, name)
         self.make(name, size)
-        self.popen(["qemu-nbd", "-f", "raw", "--cache=none", *self.options, "-e", "32", "-t", "-k", sock, "-x", "v", self.image(name)])
+        self.popen(
+            [
+                "qemu-nbd",
+                "-f",
+                "raw",
+                "--cache=none",
+                *self.options,
+                "-e",
+                "32",
+                "-t",
+                "-k",
+                sock,
+                "-x",
+                "v",
+                self.image(name),
+            ]
+        )
         wait_for(sock)
         return f"nbd+unix:///v?socket={sock}"
 
@@ -296,5 +384,9 @@ class Nbdkit(Server):
         return f"nbd+unix:///{name}?socket={self.sock}"
 
     def volumes(self):
-        return [self.make(f"many{i}", self.volume_size) if not os.path.exists(os.path.join(self.dir, f"many{i}")) else f"nbd+unix:///many{i}?socket={self.sock}"
-                for i in range(VOLUMES)]
+        return [
+            self.make(f"many{i}", self.volume_size)
+            if not os.path.exists(os.path.join(self.dir, f"many{i}"))
+            else f"nbd+unix:///many{i}?socket={self.sock}"
+            for i in range(VOLUMES)
+        ]

@@ -20,10 +20,10 @@ from compare_measure import bench_argv, disk_cost, process_cost, stolen_s
 
 ROWS = ("w1", "w32", "r1", "r32", "sw", "sr", "w4v")  # those that a target is about
 ROUND_S = 0.25
-START_S = 0.02       # the load is started so long before its server goes on, and waits for it
+START_S = 0.02  # the load is started so long before its server goes on, and waits for it
 WARM_UP_ROUNDS = 80  # at most
-STRETCHES = 10       # an interval is drawn from tenths of a run: neighbours are not independent, and write-back has its cycles
-ROUNDS_LEAST = 40     # for an interval
+STRETCHES = 10  # an interval is drawn from tenths of a run: neighbours are not independent, and write-back has its cycles
+ROUNDS_LEAST = 40  # for an interval
 DRAWS = 1000
 
 
@@ -43,7 +43,14 @@ def running(pids):
 def load(server, pids, row, a):
     """What qbd bench says of each volume."""
     uris = server.volumes() if row.volumes > 1 else [server.uri]
-    benches = [subprocess.Popen(bench_argv(server, row, uri, ROUND_S, a.qbd), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) for uri in uris]
+    benches = [
+        subprocess.Popen(
+            bench_argv(server, row, uri, ROUND_S, a.qbd),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+        )
+        for uri in uris
+    ]
     time.sleep(START_S * len(uris))
     with running(pids):
         said = [p.communicate()[0] for p in benches]
@@ -55,16 +62,26 @@ def load(server, pids, row, a):
 def one_round(server, pids, row, a, disk):
     def costs():
         server.require_alive()
-        return {"cpu_s": sum(process_cost(p)["cpu_s"] for p in pids), "stolen_s": stolen_s(), **disk_cost(disk)}
+        return {
+            "cpu_s": sum(process_cost(p)["cpu_s"] for p in pids),
+            "stolen_s": stolen_s(),
+            **disk_cost(disk),
+        }
 
     if row.reads:
         server.evict()
     before = costs()
     reports = load(server, pids, row, a)
     sides = [r["write" if row.writes else "read"] for r in reports]
-    measured = {"seconds": max(r["seconds"] for r in reports), "ops": sum(s["ops"] for s in sides), "latency_s": sum(s["ops"] * s["latency_us"]["mean"] for s in sides) / 1e6,
-            **{k: v - before[k] for k, v in costs().items()}}
-    return {k: round(v, 6) for k, v in measured.items()}, [bucket for s in sides for bucket in s["histogram_us"]]
+    measured = {
+        "seconds": max(r["seconds"] for r in reports),
+        "ops": sum(s["ops"] for s in sides),
+        "latency_s": sum(s["ops"] * s["latency_us"]["mean"] for s in sides) / 1e6,
+        **{k: v - before[k] for k, v in costs().items()},
+    }
+    return {k: round(v, 6) for k, v in measured.items()}, [
+        bucket for s in sides for bucket in s["histogram_us"]
+    ]
 
 
 def percentile(histograms, percent):
@@ -84,8 +101,13 @@ def figures(rounds):
     """Of all requests of these rounds together."""
     total = {k: sum(t[k] for t in rounds) for k in rounds[0]}
     n = max(total["ops"], 1)
-    return {"iops": total["ops"] / total["seconds"], "mean_us": total["latency_s"] / n * 1e6, "cpu_us_per_op": total["cpu_s"] / n * 1e6, "stolen": total["stolen_s"] / total["seconds"],
-            **{f"{k}_per_op": total[k] / n for k in ("disk_reads", "disk_writes") if k in total}}
+    return {
+        "iops": total["ops"] / total["seconds"],
+        "mean_us": total["latency_s"] / n * 1e6,
+        "cpu_us_per_op": total["cpu_s"] / n * 1e6,
+        "stolen": total["stolen_s"] / total["seconds"],
+        **{f"{k}_per_op": total[k] / n for k in ("disk_reads", "disk_writes") if k in total},
+    }
 
 
 def interval(rounds, others, figure):
@@ -94,14 +116,22 @@ def interval(rounds, others, figure):
         return None
     stretch, rng, ratios = len(rounds) // STRETCHES, random.Random(0), []
     for _ in range(DRAWS):
-        drawn = [(i + j) % len(rounds) for i in rng.choices(range(len(rounds)), k=STRETCHES) for j in range(stretch)]
-        ratios.append(figures([rounds[i] for i in drawn])[figure] / figures([others[i] for i in drawn])[figure])
+        drawn = [
+            (i + j) % len(rounds)
+            for i in rng.choices(range(len(rounds)), k=STRETCHES)
+            for j in range(stretch)
+        ]
+        ratios.append(
+            figures([rounds[i] for i in drawn])[figure]
+            / figures([others[i] for i in drawn])[figure]
+        )
     ratios.sort()
     return ratios[DRAWS // 40], ratios[-1 - DRAWS // 40]
 
 
 def warm_up(servers, pids, row, a):
     """Until write-back has begun everywhere, as for long rounds; but for no more rounds than are to be measured."""
+
     def written_back(s):
         with running(pids[s.key]):
             return s.written_back()
@@ -137,5 +167,7 @@ def measure_row(servers, row, a, disk, rest, say):
     for s in servers:
         tails = {f"p{p}_us": percentile(histograms[s.key], p) for p in (50, 99)}
         got[s.key] = {"all": {**figures(rounds[s.key]), **tails}, "rounds": rounds[s.key]}
-        say(f"  {row.title}: {a.short_rounds} short rounds, {s.name}: {got[s.key]['all']['iops']:.0f} /s")
+        say(
+            f"  {row.title}: {a.short_rounds} short rounds, {s.name}: {got[s.key]['all']['iops']:.0f} /s"
+        )
     return got

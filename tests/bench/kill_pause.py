@@ -49,11 +49,29 @@ def scenario(t):
     figures = []
     for name, quiet, killed, end in events:
         ms = [x * 1000 - report["began_at_ms"] for x in (quiet, killed, end)]
-        before, after = longest(report["timeline"], ms[0], ms[1] - 10), longest(report["timeline"], ms[1] - 10, ms[2])
-        figures.append({"replica": name, "before_ms": before, "after_ms": after, "more_ms": round(after - before, 3)})
+        before, after = longest(report["timeline"], ms[0], ms[1] - 10), longest(
+            report["timeline"], ms[1] - 10, ms[2]
+        )
+        figures.append(
+            {
+                "replica": name,
+                "before_ms": before,
+                "after_ms": after,
+                "more_ms": round(after - before, 3),
+            }
+        )
         say(f"{name}: longest wait {before:.1f} ms before its death, {after:.1f} ms after it")
     latency = report["write"]["latency_us"]
-    print(json.dumps({"kill_pause": figures, "median_ms": latency["p50"] / 1000, "p99_ms": latency["p99"] / 1000}), flush=True)
+    print(
+        json.dumps(
+            {
+                "kill_pause": figures,
+                "median_ms": latency["p50"] / 1000,
+                "p99_ms": latency["p99"] / 1000,
+            }
+        ),
+        flush=True,
+    )
     require(report["lost"] == 0, f"requests were lost: {report['lost']}")
     require(max(f["after_ms"] for f in figures) < STALL_MS * SCALE, "a client's write stalled")
     verify(uri, t.path("model"))

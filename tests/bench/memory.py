@@ -23,8 +23,12 @@ MINUTES = float(os.environ.get("QBD_MINUTES", "60"))
 OUT = os.environ.get("QBD_OUT")
 SAMPLES = 240
 BURSTS = 20  # of large requests, spread over the run
-BURST_KINDS = (["seq-write", "--overwrite"], ["seq-read"], ["seq-write", "--overwrite", "--block-size", "1000K"],
-               ["seq-write", "--overwrite", "--depth", "48"])  # more than the payload window
+BURST_KINDS = (
+    ["seq-write", "--overwrite"],
+    ["seq-read"],
+    ["seq-write", "--overwrite", "--block-size", "1000K"],
+    ["seq-write", "--overwrite", "--depth", "48"],
+)  # more than the payload window
 SIZE = os.environ.get("QBD_SIZE", "2G")
 FRONTEND_MIB, PAYLOAD_MIB, REPLICA_MIB = 64, 128, 128
 QBD = os.path.join(BIN, "qbd")
@@ -33,7 +37,10 @@ QBD = os.path.join(BIN, "qbd")
 def resident(pid):
     with open(f"/proc/{pid}/status") as f:
         s = dict(line.split(":", 1) for line in f)
-    return {ours: int(s[theirs].split()[0]) * 1024 for ours, theirs in (("rss", "VmRSS"), ("rss_peak", "VmHWM"))}
+    return {
+        ours: int(s[theirs].split()[0]) * 1024
+        for ours, theirs in (("rss", "VmRSS"), ("rss_peak", "VmHWM"))
+    }
 
 
 def metrics(c):
@@ -44,7 +51,9 @@ def metrics(c):
             continue
         name, rest = line.split("{", 1)
         labels, value = rest.rsplit("} ", 1)
-        who = [x.split('"')[1] for x in labels.split(",") if x.startswith(("replica=", "frontend="))]
+        who = [
+            x.split('"')[1] for x in labels.split(",") if x.startswith(("replica=", "frontend="))
+        ]
         if who:
             got[name, who[0]] = float(value)
     return got
@@ -54,21 +63,58 @@ def sample(c, pids, began):
     m, got = metrics(c), {}
     for name, pid in pids.items():
         role = "replica" if name.startswith("replica") else "frontend"
-        overlay, peak, leaves = (m.get((f"qbd_replica_{what}_bytes", name), 0) for what in ("overlay", "overlay_peak", "leaf_cache"))
-        got[name] = {**resident(pid), "caches": overlay + leaves, "caches_peak": peak + leaves,
-                     "buffers": m[f"qbd_{role}_memory_bytes", name], "buffers_held": m[f"qbd_{role}_memory_held_bytes", name]}
+        overlay, peak, leaves = (
+            m.get((f"qbd_replica_{what}_bytes", name), 0)
+            for what in ("overlay", "overlay_peak", "leaf_cache")
+        )
+        got[name] = {
+            **resident(pid),
+            "caches": overlay + leaves,
+            "caches_peak": peak + leaves,
+            "buffers": m[f"qbd_{role}_memory_bytes", name],
+            "buffers_held": m[f"qbd_{role}_memory_held_bytes", name],
+        }
     return {"s": round(time.monotonic() - began, 1), "daemons": got}
 
 
 def burst(t, uri, k, seconds):
-    return t.popen([QBD, "bench", uri, "--workload", *BURST_KINDS[k % len(BURST_KINDS)], "--connections", "4", "--runtime", f"{seconds:.2f}", "--json", "--quiet"],
-                   stdout=subprocess.DEVNULL)
+    return t.popen(
+        [
+            QBD,
+            "bench",
+            uri,
+            "--workload",
+            *BURST_KINDS[k % len(BURST_KINDS)],
+            "--connections",
+            "4",
+            "--runtime",
+            f"{seconds:.2f}",
+            "--json",
+            "--quiet",
+        ],
+        stdout=subprocess.DEVNULL,
+    )
 
 
 def watch(t, c, uri):
     seconds = MINUTES * 60
     pids = {n: c.pid(n) for n in c.names()}
-    load = t.popen([QBD, "bench", uri, "--workload", "mixed", "--overwrite", "--runtime", f"{seconds:.1f}", "--json", "--quiet"], stdout=subprocess.PIPE, text=True)
+    load = t.popen(
+        [
+            QBD,
+            "bench",
+            uri,
+            "--workload",
+            "mixed",
+            "--overwrite",
+            "--runtime",
+            f"{seconds:.1f}",
+            "--json",
+            "--quiet",
+        ],
+        stdout=subprocess.PIPE,
+        text=True,
+    )
     began, samples, bursts, last = time.monotonic(), [], [], None
     while time.monotonic() - began < seconds:
         samples.append(sample(c, pids, began))
@@ -90,21 +136,42 @@ def watch(t, c, uri):
 def judge(samples, name):
     rss = [s["daemons"][name]["rss"] / MIB for s in samples]
     quarter = max(1, len(rss) // 4)
-    early, late = statistics.median(rss[quarter:2 * quarter] or rss), statistics.median(rss[-quarter:])
-    most, caches = (max(s["daemons"][name][k] for s in samples) / MIB for k in ("rss_peak", "caches_peak"))
+    early, late = statistics.median(rss[quarter : 2 * quarter] or rss), statistics.median(
+        rss[-quarter:]
+    )
+    most, caches = (
+        max(s["daemons"][name][k] for s in samples) / MIB for k in ("rss_peak", "caches_peak")
+    )
     limit = REPLICA_MIB + caches if name.startswith("replica") else FRONTEND_MIB + PAYLOAD_MIB
-    return {"first_mib": rss[0], "most_mib": most, "second_quarter_mib": early, "last_quarter_mib": late, "caches_mib": caches, "limit_mib": limit,
-            "within": most <= limit, "flat": late <= max(early * 1.03, early + 4)}
+    return {
+        "first_mib": rss[0],
+        "most_mib": most,
+        "second_quarter_mib": early,
+        "last_quarter_mib": late,
+        "caches_mib": caches,
+        "limit_mib": limit,
+        "within": most <= limit,
+        "flat": late <= max(early * 1.03, early + 4),
+    }
 
 
 def plot(samples, names, path):
     if not shutil.which("gnuplot"):
         say("no plot: gnuplot is not installed (Debian: gnuplot-nox)")
         return
-    data = "".join(f"{s['s'] / 60:.3f} " + " ".join(f"{s['daemons'][n]['rss'] / MIB:.1f}" for n in names) + "\n" for s in samples)
-    lines = ", ".join(f"$d using 1:{i + 2} with lines lw 2 title '{n}'" for i, n in enumerate(names))
-    script = (f"set terminal svg size 900,420 font 'sans-serif,12' background '#ffffff'\nset output '{path}'\nset title 'Resident memory through mixed load'\nset xlabel 'minutes'\nset ylabel 'MiB'\n"
-              f"set yrange [0:*]\nset grid\nset key outside top center horizontal\n$d << END\n{data}END\nplot {lines}\n")
+    data = "".join(
+        f"{s['s'] / 60:.3f} "
+        + " ".join(f"{s['daemons'][n]['rss'] / MIB:.1f}" for n in names)
+        + "\n"
+        for s in samples
+    )
+    lines = ", ".join(
+        f"$d using 1:{i + 2} with lines lw 2 title '{n}'" for i, n in enumerate(names)
+    )
+    script = (
+        f"set terminal svg size 900,420 font 'sans-serif,12' background '#ffffff'\nset output '{path}'\nset title 'Resident memory through mixed load'\nset xlabel 'minutes'\nset ylabel 'MiB'\n"
+        f"set yrange [0:*]\nset grid\nset key outside top center horizontal\n$d << END\n{data}END\nplot {lines}\n"
+    )
     subprocess.run(["gnuplot"], input=script, text=True, check=True)
 
 
@@ -115,9 +182,16 @@ def scenario(t):
     names = list(samples[0]["daemons"])
     figures = {n: judge(samples, n) for n in names}
     for n, f in figures.items():
-        say(f"{n}: {f['first_mib']:.0f} MiB at first, {f['second_quarter_mib']:.0f} in the second quarter, {f['last_quarter_mib']:.0f} in the last, at most {f['most_mib']:.0f} of {f['limit_mib']:.0f}"
-            f"{' (its caches held ' + format(f['caches_mib'], '.0f') + ')' if f['caches_mib'] else ''}: {'within' if f['within'] else 'TOO MUCH'}, {'flat' if f['flat'] else 'GROWS'}")
-    result = {"minutes": MINUTES, "size": SIZE, "requests": load["read"]["ops"] + load["write"]["ops"], "daemons": figures}
+        say(
+            f"{n}: {f['first_mib']:.0f} MiB at first, {f['second_quarter_mib']:.0f} in the second quarter, {f['last_quarter_mib']:.0f} in the last, at most {f['most_mib']:.0f} of {f['limit_mib']:.0f}"
+            f"{' (its caches held ' + format(f['caches_mib'], '.0f') + ')' if f['caches_mib'] else ''}: {'within' if f['within'] else 'TOO MUCH'}, {'flat' if f['flat'] else 'GROWS'}"
+        )
+    result = {
+        "minutes": MINUTES,
+        "size": SIZE,
+        "requests": load["read"]["ops"] + load["write"]["ops"],
+        "daemons": figures,
+    }
     print(json.dumps({"memory": result}), flush=True)
     if OUT:
         os.makedirs(OUT, exist_ok=True)
@@ -127,7 +201,10 @@ def scenario(t):
         plot(samples, names, os.path.join(OUT, "memory.svg"))
     require(MINUTES < 10 or all(f["flat"] for f in figures.values()), "memory grows")
     for name, f in figures.items():
-        require(f["within"], f"{name} used {f['most_mib']:.0f} MiB, more than its limit of {f['limit_mib']:.0f} MiB")
+        require(
+            f["within"],
+            f"{name} used {f['most_mib']:.0f} MiB, more than its limit of {f['limit_mib']:.0f} MiB",
+        )
 
 
 main(scenario)

@@ -23,18 +23,40 @@ SLOW = "replica-3"
 
 def wait_up_to_date(c):
     """By the daemons' own words: qbd local does not know the one that was started by hand."""
+
     def all_are():
         r = run([os.path.join(BIN, "qbd"), "status", "--cluster", c.config(), "--json"])
         return json.loads(r.stdout)["volumes"][0]["up_to_date"] == 3
+
     wait_until("all replicas are up to date", all_are, 120, 0.1)
 
 
 def bench(uri, depth, seconds):
-    r = json.loads(run([os.path.join(BIN, "qbd"), "bench", uri, "--workload", "write", "--overwrite", "--json", "--quiet", "--depth", str(depth), "--runtime", str(seconds)],
-                       timeout=seconds + 60).stdout)
+    r = json.loads(
+        run(
+            [
+                os.path.join(BIN, "qbd"),
+                "bench",
+                uri,
+                "--workload",
+                "write",
+                "--overwrite",
+                "--json",
+                "--quiet",
+                "--depth",
+                str(depth),
+                "--runtime",
+                str(seconds),
+            ],
+            timeout=seconds + 60,
+        ).stdout
+    )
     w = r["write"]
     require(r["lost"] == 0 and r["unanswered"] == 0, f"requests were lost: {r['lost']}")
-    return {"iops": w["iops"], **{k: w["latency_us"][k] for k in ("mean", "p50", "p99", "p99.9", "max")}}
+    return {
+        "iops": w["iops"],
+        **{k: w["latency_us"][k] for k in ("mean", "p50", "p99", "p99.9", "max")},
+    }
 
 
 class Stopped:
@@ -79,7 +101,12 @@ class SlowLog:
 
             def said():
                 with open(self.log) as f:
-                    return [line for line in f.read().splitlines() if "--inject: the log's writes are" in line][-1].endswith(says)
+                    return [
+                        line
+                        for line in f.read().splitlines()
+                        if "--inject: the log's writes are" in line
+                    ][-1].endswith(says)
+
             wait_until(f"its log is {says}", said)
 
     def begin(self):
@@ -101,7 +128,9 @@ def median(rounds):
 def measure(c, uri, trouble, depth):
     before, after = [], []
     for _ in range(trouble.rounds):
-        bench(uri, depth, trouble.seconds)  # write-back is under way then, and no longer that of what the slow one had missed
+        bench(
+            uri, depth, trouble.seconds
+        )  # write-back is under way then, and no longer that of what the slow one had missed
         before.append(bench(uri, depth, trouble.seconds))
         trouble.begin()
         after.append(bench(uri, depth, trouble.seconds))
@@ -109,15 +138,40 @@ def measure(c, uri, trouble, depth):
         wait_up_to_date(c)
     b, a = median(before), median(after)
     pairs = [{k: y[k] / x[k] if x[k] else 0 for k in x} for x, y in zip(before, after)]
-    ratios, quartiles = median(pairs), {k: [sorted(p[k] for p in pairs)[i] for i in (len(pairs) // 4, -1 - len(pairs) // 4)] for k in b}
-    say(f"{trouble.name}, QD{depth}: p50 {b['p50']:.0f} -> {a['p50']:.0f} us ({ratios['p50']:.2f}), p99 {b['p99']:.0f} -> {a['p99']:.0f} us ({ratios['p99']:.2f}), "
-        f"{b['iops']:.0f} -> {a['iops']:.0f} /s ({ratios['iops']:.2f}), longest {b['max'] / 1000:.1f} -> {a['max'] / 1000:.1f} ms")
-    return {"seconds": trouble.seconds, "before": b, "after": a, "ratios": ratios, "quartiles": quartiles, "rounds": {"before": before, "after": after}}
+    ratios, quartiles = median(pairs), {
+        k: [sorted(p[k] for p in pairs)[i] for i in (len(pairs) // 4, -1 - len(pairs) // 4)]
+        for k in b
+    }
+    say(
+        f"{trouble.name}, QD{depth}: p50 {b['p50']:.0f} -> {a['p50']:.0f} us ({ratios['p50']:.2f}), p99 {b['p99']:.0f} -> {a['p99']:.0f} us ({ratios['p99']:.2f}), "
+        f"{b['iops']:.0f} -> {a['iops']:.0f} /s ({ratios['iops']:.2f}), longest {b['max'] / 1000:.1f} -> {a['max'] / 1000:.1f} ms"
+    )
+    return {
+        "seconds": trouble.seconds,
+        "before": b,
+        "after": a,
+        "ratios": ratios,
+        "quartiles": quartiles,
+        "rounds": {"before": before, "after": after},
+    }
 
 
 def fill(uri, t):
     """Nothing grows any more while it is measured."""
-    run(fio(uri, "fill", "--rw=write", "--bs=1M", "--iodepth=8", "--randrepeat=0", "--refill_buffers", "--size=512M"), cwd=t.dir, timeout=300)
+    run(
+        fio(
+            uri,
+            "fill",
+            "--rw=write",
+            "--bs=1M",
+            "--iodepth=8",
+            "--randrepeat=0",
+            "--refill_buffers",
+            "--size=512M",
+        ),
+        cwd=t.dir,
+        timeout=300,
+    )
 
 
 def scenario(t):

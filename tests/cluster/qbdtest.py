@@ -20,7 +20,9 @@ import tempfile
 import time
 import traceback
 
-BIN = os.environ.get("QBD_BIN") or os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "build", "release", "bin")
+BIN = os.environ.get("QBD_BIN") or os.path.join(
+    os.path.dirname(os.path.abspath(__file__)), "..", "..", "build", "release", "bin"
+)
 QBD = os.path.join(BIN, "qbd")
 SCALE = float(os.environ.get("QBD_SCALE", "1"))
 SEED = int(os.environ.get("QBD_SEED", "0")) or int.from_bytes(os.urandom(4), "little")
@@ -58,8 +60,19 @@ def wait_until(what, condition, timeout=30.0, pause=0.02):
 
 
 def run(argv, timeout=120.0, check=True, **kw):
-    r = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, timeout=timeout * SCALE, **kw)
-    require(not check or r.returncode == 0, f"{' '.join(map(str, argv))}: exit status {r.returncode}: {r.stderr.strip()[-1500:]}")
+    r = subprocess.run(
+        argv,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        timeout=timeout * SCALE,
+        **kw,
+    )
+    require(
+        not check or r.returncode == 0,
+        f"{' '.join(map(str, argv))}: exit status {r.returncode}: {r.stderr.strip()[-1500:]}",
+    )
     return r
 
 
@@ -80,11 +93,19 @@ class Cluster:
         self.uri = None
 
     def qbd(self, command, *args, check=True, timeout=120.0):
-        return run([os.path.join(BIN, "qbd"), "local", command, "--dir", self.dir, *map(str, args)], check=check, timeout=timeout)
+        return run(
+            [os.path.join(BIN, "qbd"), "local", command, "--dir", self.dir, *map(str, args)],
+            check=check,
+            timeout=timeout,
+        )
 
     def tool(self, command, *args, check=True, timeout=120.0):
         """Any other command of qbd, on this cluster."""
-        return run([os.path.join(BIN, "qbd"), command, "--dir", self.dir, *map(str, args)], check=check, timeout=timeout)
+        return run(
+            [os.path.join(BIN, "qbd"), command, "--dir", self.dir, *map(str, args)],
+            check=check,
+            timeout=timeout,
+        )
 
     def follow(self, advice):
         """Runs the quoted commands of a message as they are printed. Returns the output of the last command."""
@@ -94,14 +115,25 @@ class Cluster:
             say(command)
 
             def attempt(command=command):
-                r = run(["sh", "-c", command], env={**os.environ, "PATH": f"{BIN}:{os.environ['PATH']}"}, check=False)
-                require(r.returncode == 0 or "lease" in r.stderr, f"{command}: {r.stdout} {r.stderr}")
+                r = run(
+                    ["sh", "-c", command],
+                    env={**os.environ, "PATH": f"{BIN}:{os.environ['PATH']}"},
+                    check=False,
+                )
+                require(
+                    r.returncode == 0 or "lease" in r.stderr, f"{command}: {r.stdout} {r.stderr}"
+                )
                 return r.returncode == 0 and [r.stdout]
+
             output = wait_until("the old lease ends", attempt, 60.0, 0.3)[0]
         return output
 
     def advice(self, code):
-        return next(p["advice"] for p in json.loads(self.tool("status", "--json").stdout)["problems"] if p["code"] == code)
+        return next(
+            p["advice"]
+            for p in json.loads(self.tool("status", "--json").stdout)["problems"]
+            if p["code"] == code
+        )
 
     def start(self, *args, timeout=90.0):
         r = self.qbd("start", *args, timeout=timeout)
@@ -149,7 +181,9 @@ class Cluster:
         self.qbd("restart", name)
 
     def wait_up_to_date(self, n=3, timeout=60.0):
-        wait_until(f"{n} replicas up to date", lambda: self.status()["up_to_date"] >= n, timeout, 0.1)
+        wait_until(
+            f"{n} replicas up to date", lambda: self.status()["up_to_date"] >= n, timeout, 0.1
+        )
 
     def config(self):
         return os.path.join(self.dir, "cluster.conf")
@@ -169,7 +203,9 @@ class Cluster:
         """By pid, through the pid files and their checks; a start that is still forking cannot be, for run() waits."""
         if os.path.exists(os.path.join(self.dir, "local.json")):
             self.qbd("kill", "all", check=False)
-            self.qbd("stop")  # fails when something runs still; takes the socket directory's link away
+            self.qbd(
+                "stop"
+            )  # fails when something runs still; takes the socket directory's link away
 
     def check_logs(self):
         """Daemons that said something that they never should."""
@@ -177,7 +213,21 @@ class Cluster:
         for name in sorted(os.listdir(logs)) if os.path.isdir(logs) else []:
             with open(os.path.join(logs, name), errors="replace") as f:
                 for line in f:
-                    bad = next((w for w in ("Assertion", "assertion failed", "AddressSanitizer", "runtime error:", "LeakSanitizer", "ThreadSanitizer") if w in line), None)
+                    bad = next(
+                        (
+                            w
+                            for w in (
+                                "Assertion",
+                                "assertion failed",
+                                "AddressSanitizer",
+                                "runtime error:",
+                                "LeakSanitizer",
+                                "ThreadSanitizer",
+                            )
+                            if w in line
+                        ),
+                        None,
+                    )
                     require(not bad, f"{name}: {line.strip()}")
 
 
@@ -187,7 +237,9 @@ class FrontEnd:
     def __init__(self, t, c, volumes):
         self.t, self.volumes = t, volumes
         run_dir = os.path.realpath(os.path.join(c.dir, "run"))  # short enough for a socket's path
-        self.sock, self.status_sock = os.path.join(run_dir, "many"), os.path.join(run_dir, "many.status")
+        self.sock, self.status_sock = os.path.join(run_dir, "many"), os.path.join(
+            run_dir, "many.status"
+        )
         self.conf = t.path("many.conf")
         self.process = None
         self.configure(c)
@@ -200,14 +252,38 @@ class FrontEnd:
             text = f.read()
         replicas = text.split("replicas = ", 1)[1].splitlines()[0]
         with open(self.conf, "w") as f:
-            f.write(text + "".join(f"\n[volume {n}]\ngroup = {100 + i}\nsize = 64M\nreplicas = {replicas}\n" for i, n in enumerate(self.volumes)))
+            f.write(
+                text
+                + "".join(
+                    f"\n[volume {n}]\ngroup = {100 + i}\nsize = 64M\nreplicas = {replicas}\n"
+                    for i, n in enumerate(self.volumes)
+                )
+            )
 
     def start(self):
         log = open(self.t.path("many.log"), "a")
-        self.process = self.t.popen([os.path.join(BIN, "qbd-nbdserver"), "--config", self.conf, "--name", "many", "--listen", f"unix:{self.sock}", "--status",
-                                     f"unix:{self.status_sock}", "--threads", "2", *[x for n in self.volumes for x in ("--volume", n)]], stderr=log)
+        self.process = self.t.popen(
+            [
+                os.path.join(BIN, "qbd-nbdserver"),
+                "--config",
+                self.conf,
+                "--name",
+                "many",
+                "--listen",
+                f"unix:{self.sock}",
+                "--status",
+                f"unix:{self.status_sock}",
+                "--threads",
+                "2",
+                *[x for n in self.volumes for x in ("--volume", n)],
+            ],
+            stderr=log,
+        )
         for n in self.volumes:
-            wait_until(f"{n} is served", lambda: run(["nbdinfo", "--size", self.uri(n)], check=False).returncode == 0)
+            wait_until(
+                f"{n} is served",
+                lambda: run(["nbdinfo", "--size", self.uri(n)], check=False).returncode == 0,
+            )
 
     def uri(self, volume):
         return f"nbd+unix:///{volume}?socket={self.sock}"
@@ -222,7 +298,10 @@ class FrontEnd:
     def check_log(self):
         with open(self.t.path("many.log"), errors="replace") as f:
             for line in f:
-                require(not any(w in line for w in ("Assertion", "Sanitizer", "runtime error:")), line.strip())
+                require(
+                    not any(w in line for w in ("Assertion", "Sanitizer", "runtime error:")),
+                    line.strip(),
+                )
 
 
 class Load:
@@ -234,13 +313,34 @@ class Load:
     def __init__(self, test, uri, model, *args, seconds=600, drain=True, timeline=False):
         self.model, self.drain = model, drain
         self.out = open(os.path.join(test.dir, f"load-{len(test.loads)}.out"), "w+")
-        options = {"--workload": "unaligned", "--connections": 2, "--size": 64 * MIB, "--seed": 1, "--runtime": seconds, "--reconnect": 60}
+        options = {
+            "--workload": "unaligned",
+            "--connections": 2,
+            "--size": 64 * MIB,
+            "--seed": 1,
+            "--runtime": seconds,
+            "--reconnect": 60,
+        }
         options.update(zip(args[::2], args[1::2], strict=True))
         if options["--workload"] == "unaligned":
             options.setdefault("--read-percent", 15)
-        argv = [QBD, "bench", uri, "--overwrite", "--verify", "--journal", model, "--resume" if os.path.exists(model) else "--zeroed",
-                "--json", "--quiet", *(["--timeline"] if timeline else []), *(f"{k}={v}" for k, v in options.items())]
-        self.process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=self.out, stderr=subprocess.STDOUT)
+        argv = [
+            QBD,
+            "bench",
+            uri,
+            "--overwrite",
+            "--verify",
+            "--journal",
+            model,
+            "--resume" if os.path.exists(model) else "--zeroed",
+            "--json",
+            "--quiet",
+            *(["--timeline"] if timeline else []),
+            *(f"{k}={v}" for k, v in options.items()),
+        ]
+        self.process = subprocess.Popen(
+            argv, stdin=subprocess.DEVNULL, stdout=self.out, stderr=subprocess.STDOUT
+        )
         test.loads.append(self)
 
     def _counter(self, at):
@@ -271,7 +371,12 @@ class Load:
     def wait_progress(self, more, timeout=40.0):
         """Until `more` further writes were acknowledged."""
         target = self.acked() + more
-        wait_until(f"{more} more acknowledged writes", lambda: self.alive() and self.acked() >= target, timeout, 0.005)
+        wait_until(
+            f"{more} more acknowledged writes",
+            lambda: self.alive() and self.acked() >= target,
+            timeout,
+            0.005,
+        )
 
     def finish(self, timeout=60.0):
         """Ends it as its time would; returns its report."""
@@ -284,11 +389,20 @@ class Load:
         except subprocess.TimeoutExpired:
             raise Failure("the load does not end") from None
         text = self.output()
-        require(self.process.returncode == 0, f"the load ended with {self.process.returncode}: {text[-3000:]}")
-        report = json.loads(text[text.index("{"):])
-        sides = {side: report.get(side, {"ops": 0, "latency_us": {"max": 0}}) for side in ("read", "write")}
-        return report | {"reads": sides["read"]["ops"], "writes": sides["write"]["ops"],
-                         "longest_ms": max(side["latency_us"]["max"] for side in sides.values()) / 1000}
+        require(
+            self.process.returncode == 0,
+            f"the load ended with {self.process.returncode}: {text[-3000:]}",
+        )
+        report = json.loads(text[text.index("{") :])
+        sides = {
+            side: report.get(side, {"ops": 0, "latency_us": {"max": 0}})
+            for side in ("read", "write")
+        }
+        return report | {
+            "reads": sides["read"]["ops"],
+            "writes": sides["write"]["ops"],
+            "longest_ms": max(side["latency_us"]["max"] for side in sides.values()) / 1000,
+        }
 
     def kill(self):
         if self.process.poll() is None:
@@ -297,10 +411,16 @@ class Load:
 
 
 def verify(uri, model, timeout=120.0):
-    r = run([QBD, "bench", uri, "--check", "--journal", model, "--reconnect=60", "--json"], check=False, timeout=timeout)
+    r = run(
+        [QBD, "bench", uri, "--check", "--journal", model, "--reconnect=60", "--json"],
+        check=False,
+        timeout=timeout,
+    )
     require(r.returncode == 0, f"verification failed ({r.returncode}): {r.stderr.strip()[-3000:]}")
     report = json.loads(r.stdout)
-    say(f"verified {report['blocks_read'] * BLOCK // MIB} MiB after {report['acknowledged_writes']} acknowledged writes")
+    say(
+        f"verified {report['blocks_read'] * BLOCK // MIB} MiB after {report['acknowledged_writes']} acknowledged writes"
+    )
     return report
 
 
@@ -321,7 +441,7 @@ def find(c, name, want):
 
 def rot(c, name, data, block):
     """Flips a bit of the block of the data, on one replica's disk."""
-    path, at = find(c, name, data[block * BLOCK:(block + 1) * BLOCK])
+    path, at = find(c, name, data[block * BLOCK : (block + 1) * BLOCK])
     with open(path, "r+b") as f:
         f.seek(at + 77)
         old = f.read(1)
@@ -337,6 +457,7 @@ def socket_path(uri):
 
 def nbd_go(path, export, timeout=10.0):
     """A bare handshake: (True, "") when GO succeeds, else (False, the server's own words)."""
+
     def take(s, n):
         b = b""
         while len(b) < n:
@@ -345,14 +466,23 @@ def nbd_go(path, export, timeout=10.0):
                 raise ConnectionError("closed")
             b += more
         return b
+
     with socket.socket(socket.AF_UNIX) as s:
         s.settimeout(timeout * SCALE)
         try:
             s.connect(path)
             magic, opt, _flags = struct.unpack(">QQH", take(s, 18))
-            require(magic == 0x4E42444D41474943 and opt == 0x49484156454F5054, "no NBD server's greeting")
+            require(
+                magic == 0x4E42444D41474943 and opt == 0x49484156454F5054,
+                "no NBD server's greeting",
+            )
             name = export.encode()
-            s.sendall(struct.pack(">IQII", 3, opt, 7, 4 + len(name) + 2) + struct.pack(">I", len(name)) + name + b"\0\0")
+            s.sendall(
+                struct.pack(">IQII", 3, opt, 7, 4 + len(name) + 2)
+                + struct.pack(">I", len(name))
+                + name
+                + b"\0\0"
+            )
             while True:
                 _m, _o, kind, length = struct.unpack(">QIII", take(s, 20))
                 text = take(s, length)
@@ -370,7 +500,9 @@ class Test:
         self.random = random.Random(SEED)
         self.clusters, self.loads, self.processes = [], [], []
         # A path as long as this one also shows that long paths are fine (unix sockets have room for 107 bytes).
-        self.dir = tempfile.mkdtemp(prefix=f"qbd-{name}-", dir=os.environ.get("QBD_TEST_DIR", os.getcwd()))
+        self.dir = tempfile.mkdtemp(
+            prefix=f"qbd-{name}-", dir=os.environ.get("QBD_TEST_DIR", os.getcwd())
+        )
 
     def cluster(self, name="cluster"):
         c = Cluster(self.dir, name)
@@ -393,7 +525,14 @@ class Test:
     def compare(self, uri, name):
         """The volume begins with what the file holds."""
         run(["nbdcopy", "--requests=8", uri, self.path("back")])
-        run(["cmp", f"--bytes={os.path.getsize(self.path(name))}", self.path(name), self.path("back")])
+        run(
+            [
+                "cmp",
+                f"--bytes={os.path.getsize(self.path(name))}",
+                self.path(name),
+                self.path("back"),
+            ]
+        )
         os.remove(self.path("back"))
 
     def popen(self, argv, **kw):
@@ -437,7 +576,9 @@ class Test:
 
 def main(scenario):
     """Runs one scenario(test); exit status 0 or 1."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that `finally` runs when the time is over (tests/CMakeLists.txt)
+    signal.signal(
+        signal.SIGTERM, lambda *_: sys.exit(1)
+    )  # so that `finally` runs when the time is over (tests/CMakeLists.txt)
     test = Test(os.path.basename(sys.argv[0]).removesuffix(".py").removeprefix("test_"))
     print(f"{test.name}: seed {SEED} (QBD_SEED={SEED} repeats its choices)", flush=True)
     good = False

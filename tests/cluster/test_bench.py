@@ -29,8 +29,13 @@ def report(*args):
 
 def refused(words, *args):
     r = bench(*args, check=False)
-    require(r.returncode == 1 and words in r.stderr and len(r.stderr.strip().splitlines()) == 1 and not r.stdout,
-            f"{args}: {r.returncode} {r.stdout} {r.stderr}")
+    require(
+        r.returncode == 1
+        and words in r.stderr
+        and len(r.stderr.strip().splitlines()) == 1
+        and not r.stdout,
+        f"{args}: {r.returncode} {r.stdout} {r.stderr}",
+    )
 
 
 def acked(journal):
@@ -64,11 +69,43 @@ def wrong_command_lines(t, c, uri):
     refused("is about writes", uri, "--verify", "--journal", "j")
     refused("for --workload mixed", uri, "--read-percent", "5")
     refused("one of them", uri, "--workload", "write", "--flush", "--fua")
-    refused("multiples of it", uri, "--workload", "write", "--overwrite", "--verify", "--journal", t.path("x"), "--block-size", "512")
-    refused("too few", uri, "--workload", "write", "--overwrite", "--verify", "--journal", t.path("x"), "--size", "64K")
+    refused(
+        "multiples of it",
+        uri,
+        "--workload",
+        "write",
+        "--overwrite",
+        "--verify",
+        "--journal",
+        t.path("x"),
+        "--block-size",
+        "512",
+    )
+    refused(
+        "too few",
+        uri,
+        "--workload",
+        "write",
+        "--overwrite",
+        "--verify",
+        "--journal",
+        t.path("x"),
+        "--size",
+        "64K",
+    )
     refused("needs --verify", uri, "--workload", "unaligned")
     refused("needs --reconnect", uri, "--hangup", 1)
-    refused("cannot open", uri, "--workload", "write", "--overwrite", "--verify", "--journal", t.path("x"), "--resume")
+    refused(
+        "cannot open",
+        uri,
+        "--workload",
+        "write",
+        "--overwrite",
+        "--verify",
+        "--journal",
+        t.path("x"),
+        "--resume",
+    )
     require(not os.path.exists(t.path("x")), "a refused run left a journal")
     refused("cannot open", "--check", "--journal", t.path("x"))
     refused("is no journal", "--check", "--journal", c.config())
@@ -88,41 +125,114 @@ def consent(uri):
 def check_side(r, name, n=None):
     s = r[name]
     x = s["latency_us"]
-    require(0 < x["min"] <= x["p50"] <= x["p90"] <= x["p99"] <= x["p99.9"] <= x["max"] and x["min"] <= x["mean"] <= x["max"], f"{name}: {x}")
-    require(sum(k for _, k in s["histogram_us"]) == s["ops"] and (n is None or s["ops"] == n), f"{name}: {s['ops']} requests, {n} wanted")
+    require(
+        0 < x["min"] <= x["p50"] <= x["p90"] <= x["p99"] <= x["p99.9"] <= x["max"]
+        and x["min"] <= x["mean"] <= x["max"],
+        f"{name}: {x}",
+    )
+    require(
+        sum(k for _, k in s["histogram_us"]) == s["ops"] and (n is None or s["ops"] == n),
+        f"{name}: {s['ops']} requests, {n} wanted",
+    )
     require(s["histogram_us"][-1][0] == x["max"], "the last bucket ends with the longest wait")
 
 
 def reports(t, c, uri):
     r = report(uri, "--ops", 500)
     check_side(r, "read", 500)
-    require("write" not in r and r["depth"] == 32 and r["block_bytes"] == 4096 and r["lost"] == r["unanswered"] == 0, str(r)[:300])
-    r = report("--dir", c.dir, "--workload", "mixed", "--overwrite", "--ops", 2000, "--connections", 3, "--depth", 5, "--flush")
-    require(r["read"]["ops"] + r["write"]["ops"] == 2000 and 1200 < r["read"]["ops"] < 1600, f"70/30 gave {r['read']['ops']}")
+    require(
+        "write" not in r
+        and r["depth"] == 32
+        and r["block_bytes"] == 4096
+        and r["lost"] == r["unanswered"] == 0,
+        str(r)[:300],
+    )
+    r = report(
+        "--dir",
+        c.dir,
+        "--workload",
+        "mixed",
+        "--overwrite",
+        "--ops",
+        2000,
+        "--connections",
+        3,
+        "--depth",
+        5,
+        "--flush",
+    )
+    require(
+        r["read"]["ops"] + r["write"]["ops"] == 2000 and 1200 < r["read"]["ops"] < 1600,
+        f"70/30 gave {r['read']['ops']}",
+    )
     check_side(r, "read")
     check_side(r, "write")
     check_side(r, "flush", r["write"]["ops"])
-    check_side(report(uri, "--workload", "write", "--overwrite", "--fua", "--ops", 100, "--block-size", 512, "--depth", 1), "write", 100)
-    check_side(report(uri, "--workload", "seq-write", "--overwrite", "--ops", 40, "--size", "16M"), "write", 40)  # round and round
+    check_side(
+        report(
+            uri,
+            "--workload",
+            "write",
+            "--overwrite",
+            "--fua",
+            "--ops",
+            100,
+            "--block-size",
+            512,
+            "--depth",
+            1,
+        ),
+        "write",
+        100,
+    )
+    check_side(
+        report(uri, "--workload", "seq-write", "--overwrite", "--ops", 40, "--size", "16M"),
+        "write",
+        40,
+    )  # round and round
     check_side(report(uri, "--workload", "seq-read", "--ops", 40), "read", 40)
     began = time.monotonic()
     r = report(uri, "--rate", 200, "--ops", 200)
     took = time.monotonic() - began
     require(took > 0.99, f"200 requests at 200 a second took {took:.2f} s")
     r = bench(uri, "--runtime", "1.5", "--workload", "write", "--overwrite")
-    require(re.search(r"^write +\d+ ", r.stdout, re.M) and "write latency" in r.stdout and "####" in r.stdout, r.stdout)
-    require(re.search(r"^ +1 s +\d+ /s .*under way$", r.stderr, re.M) and "\033" not in r.stderr and "\r" not in r.stderr, repr(r.stderr))
+    require(
+        re.search(r"^write +\d+ ", r.stdout, re.M)
+        and "write latency" in r.stdout
+        and "####" in r.stdout,
+        r.stdout,
+    )
+    require(
+        re.search(r"^ +1 s +\d+ /s .*under way$", r.stderr, re.M)
+        and "\033" not in r.stderr
+        and "\r" not in r.stderr,
+        repr(r.stderr),
+    )
     require(not bench(uri, "--quiet", "--ops", 10).stderr, "--quiet says something")
     ours, theirs = pty.openpty()
-    require(t.popen([QBD, "bench", uri, "--runtime", "2.5"], stdout=subprocess.DEVNULL, stderr=theirs).wait() == 0, "on a terminal it fails")
+    require(
+        t.popen(
+            [QBD, "bench", uri, "--runtime", "2.5"], stdout=subprocess.DEVNULL, stderr=theirs
+        ).wait()
+        == 0,
+        "on a terminal it fails",
+    )
     seen = os.read(ours, 65536).decode()
-    require(seen.startswith("\r\033[K    1 s ") and "\n" not in seen and seen.endswith("\r\033[K"), f"on a terminal: {seen!r}")
+    require(
+        seen.startswith("\r\033[K    1 s ") and "\n" not in seen and seen.endswith("\r\033[K"),
+        f"on a terminal: {seen!r}",
+    )
     os.close(ours)
     os.close(theirs)
 
 
 def ends_on_a_signal(t, uri):
-    p = t.popen([QBD, "bench", uri, "--runtime", "1000", "--json"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    p = t.popen(
+        [QBD, "bench", uri, "--runtime", "1000", "--json"],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
     p.stderr.readline()
     p.send_signal(signal.SIGINT)
     out, _ = p.communicate(timeout=30 * SCALE)
@@ -130,8 +240,27 @@ def ends_on_a_signal(t, uri):
 
 
 def verifying(t, uri, journal, *args):
-    p = t.popen([QBD, "bench", uri, "--overwrite", "--verify", "--journal", journal, "--size", str(SIZE), "--runtime", "600", "--quiet", "--json", *map(str, args)],
-                stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    p = t.popen(
+        [
+            QBD,
+            "bench",
+            uri,
+            "--overwrite",
+            "--verify",
+            "--journal",
+            journal,
+            "--size",
+            str(SIZE),
+            "--runtime",
+            "600",
+            "--quiet",
+            "--json",
+            *map(str, args),
+        ],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
     return p
 
 
@@ -139,8 +268,11 @@ def progress(p, journal, more):
     target = acked(journal) + more
 
     def enough():
-        require(p.poll() is None, f"the load ended: {p.stderr.read() if p.poll() is not None else ''}")
+        require(
+            p.poll() is None, f"the load ended: {p.stderr.read() if p.poll() is not None else ''}"
+        )
         return acked(journal) >= target
+
     wait_until(f"{more} more acknowledged writes", enough, 60, 0.01)
 
 
@@ -161,20 +293,51 @@ def kill_everything(t, c, uri):
     c.kill("all")
     out, err = p.communicate(timeout=60 * SCALE)
     r = json.loads(out)
-    require(p.returncode == 1 and "connection is lost" in err and "connection is lost" in r["error"] and r["lost"] > 0, f"{p.returncode} {err} {out[-500:]}")
-    require(r["write"]["ops"] == acked(journal), f"{r['write']['ops']} reported, {acked(journal)} in the journal")
+    require(
+        p.returncode == 1
+        and "connection is lost" in err
+        and "connection is lost" in r["error"]
+        and r["lost"] > 0,
+        f"{p.returncode} {err} {out[-500:]}",
+    )
+    require(
+        r["write"]["ops"] == acked(journal),
+        f"{r['write']['ops']} reported, {acked(journal)} in the journal",
+    )
     refused("cannot connect", "--check", "--journal", journal)  # by the URI in the journal
     c.start()
     j, _ = proof(journal)
     require(j["acknowledged_writes"] == acked(journal) and j["segments_unanswered"] > 0, str(j))
     refused("exists", uri, "--workload", "write", "--overwrite", "--verify", "--journal", journal)
-    refused("another range", uri, "--workload", "write", "--overwrite", "--verify", "--journal", journal, "--resume")
+    refused(
+        "another range",
+        uri,
+        "--workload",
+        "write",
+        "--overwrite",
+        "--verify",
+        "--journal",
+        journal,
+        "--resume",
+    )
 
 
 def survive(t, c, uri):
     """The replicas die alone (requests wait), then everything (it reconnects), then the load itself is killed."""
     journal = t.path("journal-2")
-    p = verifying(t, uri, journal, "--workload", "mixed", "--block-size", "16K", "--depth", 8, "--reconnect", int(60 * SCALE))
+    p = verifying(
+        t,
+        uri,
+        journal,
+        "--workload",
+        "mixed",
+        "--block-size",
+        "16K",
+        "--depth",
+        8,
+        "--reconnect",
+        int(60 * SCALE),
+    )
     for _ in range(2):
         progress(p, journal, 500)
         for n in (1, 2, 3):
@@ -192,7 +355,24 @@ def survive(t, c, uri):
     proof(journal)
     # And an ordinary end, the journal on disk before a write counts.
     journal = t.path("journal-3")
-    r = json.loads(bench(uri, "--workload", "write", "--overwrite", "--verify", "--journal", journal, "--journal-sync", "--size", SIZE, "--ops", 1000, "--json", "--quiet").stdout)
+    r = json.loads(
+        bench(
+            uri,
+            "--workload",
+            "write",
+            "--overwrite",
+            "--verify",
+            "--journal",
+            journal,
+            "--journal-sync",
+            "--size",
+            SIZE,
+            "--ops",
+            1000,
+            "--json",
+            "--quiet",
+        ).stdout
+    )
     require(r["write"]["ops"] == acked(journal) == 1000, "all are acknowledged")
     j, _ = proof(journal)
     require(j["segments_unanswered"] == 0, str(j))
@@ -201,7 +381,19 @@ def survive(t, c, uri):
 
 def ends_by_itself(t, c, uri):
     """With --reconnect, too: when every place has a write that nobody answered, and when a server takes connections and says nothing."""
-    p = verifying(t, uri, t.path("journal-4"), "--workload", "write", "--size", "64K", "--depth", 8, "--reconnect", int(60 * SCALE))
+    p = verifying(
+        t,
+        uri,
+        t.path("journal-4"),
+        "--workload",
+        "write",
+        "--size",
+        "64K",
+        "--depth",
+        8,
+        "--reconnect",
+        int(60 * SCALE),
+    )
     for _ in range(2):  # of 16 places 8 each time
         progress(p, t.path("journal-4"), 100)
         for n in ("replica-1", "replica-2"):
@@ -211,7 +403,10 @@ def ends_by_itself(t, c, uri):
         for n in ("replica-1", "replica-2", "nbdserver-1"):
             c.restart(n)
     _, err = p.communicate(timeout=60 * SCALE)
-    require(p.returncode == 1 and "take a larger --size" in err, f"no place is left: {p.returncode} {err}")
+    require(
+        p.returncode == 1 and "take a larger --size" in err,
+        f"no place is left: {p.returncode} {err}",
+    )
     p = verifying(t, uri, t.path("journal-5"), "--workload", "write", "--reconnect", 2)
     progress(p, t.path("journal-5"), 100)
     c.kill("nbdserver-1")
@@ -238,8 +433,12 @@ def finds_what_is_wrong(t, uri, journal):
     h = nbd.NBD()
     h.connect_uri(uri)
     block = bytes(h.pread(BLOCK, at))
-    for data, words in ((bytes(BLOCK), "it holds zeroes"), (b"x" * BLOCK, "no write of this run"), (block[:512] + bytes(BLOCK - 512), "damaged"),
-                        (block[:-1] + bytes([block[-1] ^ 1]), "damaged")):
+    for data, words in (
+        (bytes(BLOCK), "it holds zeroes"),
+        (b"x" * BLOCK, "no write of this run"),
+        (block[:512] + bytes(BLOCK - 512), "damaged"),
+        (block[:-1] + bytes([block[-1] ^ 1]), "damaged"),
+    ):
         h.pwrite(data, at)
         j, err = proof(journal, uri, good=False)
         require(j["blocks_wrong"] == 1 and f"byte {at}:" in err and words in err, f"{j} {err}")

@@ -8,7 +8,9 @@ BULK = 100 * MIB
 
 def scenario(t):
     c = t.cluster()
-    uri = c.start("--size", "512M", "--extent-size", "128M")  # logs as in a real one: they reach back far enough
+    uri = c.start(
+        "--size", "512M", "--extent-size", "128M"
+    )  # logs as in a real one: they reach back far enough
     load = t.load(uri, "--depth", 4, "--rate", 200, "--offset", 256 * MIB, "--size", 32 * MIB)
     load.wait_progress(200)
     c.kill("replica-3")

@@ -24,8 +24,14 @@ def connect(uri, name):
     h.opt_list(lambda export, description: listed.append(export))
     h.set_export_name(name)
     h.opt_go()
-    require(listed == [EXPORT] and h.get_canonical_export_name() == EXPORT, f"it lists {listed}, and calls it {h.get_canonical_export_name()}")
-    require(h.get_export_description().endswith(" vol0") and h.can_meta_context("base:allocation"), "it is described, and tells its allocation")
+    require(
+        listed == [EXPORT] and h.get_canonical_export_name() == EXPORT,
+        f"it lists {listed}, and calls it {h.get_canonical_export_name()}",
+    )
+    require(
+        h.get_export_description().endswith(" vol0") and h.can_meta_context("base:allocation"),
+        "it is described, and tells its allocation",
+    )
     return h
 
 
@@ -33,19 +39,32 @@ def cache_brings_it_in(c, h):
     files = [f for i in (1, 2, 3) for f in extents(c, f"replica-{i}")]
 
     def cached():
-        return sum(int(n) for n in run(["fincore", "--bytes", "--noheadings", "--output=RES", *files]).stdout.split())
+        return sum(
+            int(n)
+            for n in run(
+                ["fincore", "--bytes", "--noheadings", "--output=RES", *files]
+            ).stdout.split()
+        )
 
     for path in files:
         with open(path, "rb") as f:
             os.posix_fadvise(f.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
     before = cached()
     h.cache(8 * MIB, 0)
-    require(cached() - before >= 8 * MIB, f"of 8 MiB {cached() - before} bytes are in the replicas' page cache")
+    require(
+        cached() - before >= 8 * MIB,
+        f"of 8 MiB {cached() - before} bytes are in the replicas' page cache",
+    )
 
 
 def is_only_read(h):
-    require(h.is_read_only() and not h.can_trim() and not h.can_zero(), "its flags say that it is only read")
-    h.set_strict_mode(h.get_strict_mode() & 0x40)  # AUTO_FLAG stays: from 1.18 on, writes would lack PAYLOAD_LEN
+    require(
+        h.is_read_only() and not h.can_trim() and not h.can_zero(),
+        "its flags say that it is only read",
+    )
+    h.set_strict_mode(
+        h.get_strict_mode() & 0x40
+    )  # AUTO_FLAG stays: from 1.18 on, writes would lack PAYLOAD_LEN
     for change in (lambda: h.pwrite(b"x", 0), lambda: h.trim(MIB, 0), lambda: h.zero(MIB, 0)):
         try:
             change()
@@ -61,12 +80,17 @@ def who_comes_early_is_served(c, uris):
         c.start()
         for uri in uris:
             connect(uri, EXPORT)
-    require(not any("held by another" in c.log(f"nbdserver-{i}") for i in (1, 2)), "a front end took a lease that ran out for a holder's")
+    require(
+        not any("held by another" in c.log(f"nbdserver-{i}") for i in (1, 2)),
+        "a front end took a lease that ran out for a holder's",
+    )
 
 
 def scenario(t):
     c = t.cluster()
-    first = c.small("--nbdservers", 2).replace("nbdserver-2", "nbdserver-1")  # either may serve first
+    first = c.small("--nbdservers", 2).replace(
+        "nbdserver-2", "nbdserver-1"
+    )  # either may serve first
     uris = (first, first.replace("nbdserver-1", "nbdserver-2"))
     for uri in uris:
         r = run([sys.executable, CHECK, "--uri", uri], timeout=600, check=False)

@@ -27,7 +27,12 @@ def diverge(t, c):
     c.start()
     c.kill("replica-3")
     t.write_random(uri, "lost", 2)
-    wait_until("replica-1 knows that the writes are committed", lambda: (g := group(c, "replica-1"))["applied"] == g["last"] == group(c, "replica-2")["last"])
+    wait_until(
+        "replica-1 knows that the writes are committed",
+        lambda: (g := group(c, "replica-1"))["applied"]
+        == g["last"]
+        == group(c, "replica-2")["last"],
+    )
     c.qbd("stop")
     shutil.rmtree(directory)
     os.rename(image, directory)
@@ -35,10 +40,17 @@ def diverge(t, c):
         c.restart(name)
     t.write_random(uri, "kept", 2)
     c.restart("replica-1")
-    wait_until("all replicas report the contradiction",
-               lambda: reports(c, "replica-1", "diverged") and reports(c, "replica-2", "up to date") and reports(c, "replica-3", "up to date"))
+    wait_until(
+        "all replicas report the contradiction",
+        lambda: reports(c, "replica-1", "diverged")
+        and reports(c, "replica-2", "up to date")
+        and reports(c, "replica-3", "up to date"),
+    )
     wait_until("the log names the contradiction", lambda: "DIVERGED" in c.log("replica-1"))
-    require(c.tool("status", "--check", check=False).returncode != 0, f"the check passes: {json.dumps(c.status())}")
+    require(
+        c.tool("status", "--check", check=False).returncode != 0,
+        f"the check passes: {json.dumps(c.status())}",
+    )
     t.compare(uri, "kept")
     return uri
 
@@ -46,10 +58,17 @@ def diverge(t, c):
 def keep_the_majority(t):
     c = t.cluster("majority")
     uri = diverge(t, c)
-    require("behind" not in c.replica("replica-1") and c.status()["commit"] <= group(c, "replica-2")["last"], f"the two logs are compared: {c.status()}")
+    require(
+        "behind" not in c.replica("replica-1")
+        and c.status()["commit"] <= group(c, "replica-2")["last"],
+        f"the two logs are compared: {c.status()}",
+    )
     c.follow(c.tool("rebuild", "--lost", "replica-1", "--dry-run", check=False).stderr)
     c.wait_up_to_date(3)
-    require(not any(group(c, f"replica-{i}").get("problems") for i in (1, 2, 3)), "a problem is still reported after the rebuild")
+    require(
+        not any(group(c, f"replica-{i}").get("problems") for i in (1, 2, 3)),
+        "a problem is still reported after the rebuild",
+    )
     t.compare(uri, "kept")
     c.qbd("stop")
     say("the majority was kept")
@@ -59,13 +78,20 @@ def keep_the_outvoted_replica(t):
     c = t.cluster("outvoted")
     uri = diverge(t, c)
     plan = c.follow(c.tool("recover", "--from", "replica-1", check=False).stderr)
-    require(reports(c, "replica-1", "diverged"), "a restart without peers forgets the contradiction")
+    require(
+        reports(c, "replica-1", "diverged"), "a restart without peers forgets the contradiction"
+    )
     c.follow(c.follow(plan))
-    require(c.pid("replica-2") is None and c.pid("replica-3") is None, "a disk that was given up has been started")
+    require(
+        c.pid("replica-2") is None and c.pid("replica-3") is None,
+        "a disk that was given up has been started",
+    )
     t.compare(uri, "lost")
     c.follow(c.qbd("restart", "replica-2", check=False).stderr)
     c.wait_up_to_date(4)
-    require(not group(c, "replica-1").get("problems"), "a problem is still reported after the recovery")
+    require(
+        not group(c, "replica-1").get("problems"), "a problem is still reported after the recovery"
+    )
     say("the outvoted replica was kept, with the writes that the others had lost")
 
 

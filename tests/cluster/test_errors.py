@@ -21,7 +21,10 @@ COMMANDS = [
     (f"prlimit --fsize=1000000 {REPLICA}", "may only write the first 1000000", "ulimit -f"),
     (f"prlimit --nofile=8 {REPLICA}", "Too many open files", "ulimit -n"),
     (f"{FORMAT} --dir conf/x", "Not a directory"),
-    (f"mkdir pipe && mkfifo pipe/superblock && {FORMAT} --dir pipe", "neither a regular file nor a block device"),
+    (
+        f"mkdir pipe && mkfifo pipe/superblock && {FORMAT} --dir pipe",
+        "neither a regular file nor a block device",
+    ),
     ("qbd-replica --config data --dir data --name r1", "Is a directory"),
     (f"{REPLICA} --listen unix:{'x' * 120}", "too long for a unix socket"),
     (f"{FRONTEND} --listen unix:{'x' * 120}", "too long for a unix socket"),
@@ -36,7 +39,10 @@ PRIVATE_COMMANDS = [
     (f"mount -t ramfs none mnt && {FORMAT} --dir mnt/r", "no direct I/O (O_DIRECT)"),
     (f"mount -t tmpfs -o nr_inodes=2 none mnt && {FORMAT} --dir mnt/r", "no free inode"),
     (f"mount --bind -o ro data mnt && {REPLICA} --dir mnt", "Read-only file system"),
-    (f"ip link set lo up && {REPLICA} --listen 192.0.2.1:7000", "no network interface of this machine has that address"),
+    (
+        f"ip link set lo up && {REPLICA} --listen 192.0.2.1:7000",
+        "no network interface of this machine has that address",
+    ),
     (f"{FRONTEND} --listen name.invalid:7000", "host name cannot be resolved"),
 ]
 
@@ -45,29 +51,44 @@ TMPFS_COMMAND = f"mount -t tmpfs none mnt && {FORMAT} --dir mnt/r"
 
 
 def shell(t, command, prefix=()):
-    return run([*prefix, "sh", "-c", command], check=False, cwd=t.dir, env={**os.environ, "PATH": f"{os.path.abspath(BIN)}:{os.environ['PATH']}"})
+    return run(
+        [*prefix, "sh", "-c", command],
+        check=False,
+        cwd=t.dir,
+        env={**os.environ, "PATH": f"{os.path.abspath(BIN)}:{os.environ['PATH']}"},
+    )
 
 
 def check_failures(t, rows, prefix=()):
     for command, *words in rows:
         r = shell(t, command, prefix)
-        require(r.returncode == 1 and all(w in r.stderr for w in words), f"{command}: wanted {words}, got exit status {r.returncode} and: {r.stderr}")
+        require(
+            r.returncode == 1 and all(w in r.stderr for w in words),
+            f"{command}: wanted {words}, got exit status {r.returncode} and: {r.stderr}",
+        )
     say(f"{len(rows)} failures name their cause")
 
 
 def check_file_systems(t):
     prefix = ["unshare", "--mount", "--net"]
     if shell(t, "mount -t tmpfs none mnt && ip link set lo up", prefix).returncode != 0:
-        say("SKIP the failures of file systems and addresses: they need root, namespaces and iproute2")
+        say(
+            "SKIP the failures of file systems and addresses: they need root, namespaces and iproute2"
+        )
         return
     check_failures(t, PRIVATE_COMMANDS, prefix)
     r = shell(t, TMPFS_COMMAND, prefix)
-    require(("does not survive a reboot" if r.returncode == 0 else "O_DIRECT") in r.stderr, f"format on tmpfs: {r.stderr}")
+    require(
+        ("does not survive a reboot" if r.returncode == 0 else "O_DIRECT") in r.stderr,
+        f"format on tmpfs: {r.stderr}",
+    )
 
 
 def write_config(t, identity, address):
     with open(t.path("conf"), "w") as f:
-        f.write(f"[cluster]\nid = {CLUSTER}\n[replica r1]\nidentity = {identity}\naddress = {address}\n[volume vol0]\ngroup = 1\nsize = 1G\nreplicas = r1\n")
+        f.write(
+            f"[cluster]\nid = {CLUSTER}\n[replica r1]\nidentity = {identity}\naddress = {address}\n[volume vol0]\ngroup = 1\nsize = 1G\nreplicas = r1\n"
+        )
 
 
 class Daemon:
@@ -75,7 +96,9 @@ class Daemon:
         program, *arguments = shlex.split(command)
         self.path = t.path(program + ".log")
         with open(self.path, "w") as log:
-            self.process = t.popen([os.path.join(os.path.abspath(BIN), program), *arguments], cwd=t.dir, stderr=log)
+            self.process = t.popen(
+                [os.path.join(os.path.abspath(BIN), program), *arguments], cwd=t.dir, stderr=log
+            )
 
     def log(self):
         with open(self.path) as f:
@@ -100,9 +123,11 @@ def check_link_problems(t, identity):
         silent.bind(("127.0.0.1", 0))
         silent.listen()
         closed.bind(("127.0.0.1", 0))
-        for address, words in [("unix:/nonexistent/socket", "the socket does not exist"),
-                               (f"127.0.0.1:{closed.getsockname()[1]}", "Connection refused"),
-                               (f"127.0.0.1:{silent.getsockname()[1]}", "accepts the connection but does not answer")]:
+        for address, words in [
+            ("unix:/nonexistent/socket", "the socket does not exist"),
+            (f"127.0.0.1:{closed.getsockname()[1]}", "Connection refused"),
+            (f"127.0.0.1:{silent.getsockname()[1]}", "accepts the connection but does not answer"),
+        ]:
             write_config(t, identity, address)
             frontend = Daemon(t, f"{FRONTEND} --listen unix:nbd")
             frontend.expect(words)
@@ -111,18 +136,30 @@ def check_link_problems(t, identity):
 
 def check_running_replica(t, identity):
     replica = Daemon(t, f"{REPLICA} --listen 127.0.0.1:0 --threads 4 --spin-us 20")
-    for words in ("--threads 4: using only 1", "running with 1 thread,", "polling up to 20 us", "cluster TLS off", "ready, listening on"):
+    for words in (
+        "--threads 4: using only 1",
+        "running with 1 thread,",
+        "polling up to 20 us",
+        "cluster TLS off",
+        "ready, listening on",
+    ):
         replica.expect(words)
     address = replica.log().split("ready, listening on ")[1].split()[0]
     write_config(t, identity, address)  # the rest works only if the log has the real port
-    require(shell(t, "qbd volume create --cluster conf vol0").returncode == 0, f"the replica does not answer at {address}")
+    require(
+        shell(t, "qbd volume create --cluster conf vol0").returncode == 0,
+        f"the replica does not answer at {address}",
+    )
 
     def status():
         return shell(t, "qbd status --cluster conf --json").stdout
 
     # With this limit the only descriptor that the replica can get is its reserve.
     descriptors = f"/proc/{replica.process.pid}/fd"
-    wait_until("the tool's connections are closed", lambda: sum("socket:" in link for link in links(descriptors).values()) == 1)
+    wait_until(
+        "the tool's connections are closed",
+        lambda: sum("socket:" in link for link in links(descriptors).values()) == 1,
+    )
     used = links(descriptors)
     limit = replica.set_limit(resource.RLIMIT_NOFILE, min(set(range(len(used) + 1)) - set(used)))
     wait_until("the status has the problem", lambda: "cannot_accept" in status())
@@ -132,7 +169,9 @@ def check_running_replica(t, identity):
     frontend.expect("connected to r1")
     wait_until("the problem is gone", lambda: "cannot_accept" not in status())
     for line in ("cannot accept connections", "refused fe"):
-        require(replica.log().count(line) == 1, f"'{line}' is not logged exactly once: {replica.log()}")
+        require(
+            replica.log().count(line) == 1, f"'{line}' is not logged exactly once: {replica.log()}"
+        )
 
     os.mkdir(t.path("data/extents/00001.tmp"))
     port = frontend.log().split("listening on 127.0.0.1:")[1].split()[0]

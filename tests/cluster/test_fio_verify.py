@@ -6,19 +6,40 @@ import os
 from qbdtest import REPLICAS, Failure, fio, main, say, wait_until
 
 SIZE = os.environ.get("QBD_FIO_SIZE", "64M")
-RATE = os.environ.get("QBD_FIO_RATE", "1500")  # writes a second: long enough for every replica to die under it
+RATE = os.environ.get(
+    "QBD_FIO_RATE", "1500"
+)  # writes a second: long enough for every replica to die under it
 
 
 def verified_load(t, c, uri, killed):
     """One fio job; returns how many replicas have died under one by now, each in its turn."""
     with open(t.path("fio.out"), "w+") as out:
-        job = t.popen(fio(uri, "verify", "--rw=randwrite", "--bs=4k", "--iodepth=16", f"--size={SIZE}", f"--rate_iops={RATE}",
-                          "--verify=crc32c", "--do_verify=1", "--verify_fatal=1", "--randrepeat=0", "--group_reporting"), stdout=out, stderr=out, cwd=t.dir)
+        job = t.popen(
+            fio(
+                uri,
+                "verify",
+                "--rw=randwrite",
+                "--bs=4k",
+                "--iodepth=16",
+                f"--size={SIZE}",
+                f"--rate_iops={RATE}",
+                "--verify=crc32c",
+                "--do_verify=1",
+                "--verify_fatal=1",
+                "--randrepeat=0",
+                "--group_reporting",
+            ),
+            stdout=out,
+            stderr=out,
+            cwd=t.dir,
+        )
         while job.poll() is None:
             name = REPLICAS[killed % len(REPLICAS)]
             c.kill(name)
             at = c.status()["commit"]
-            wait_until("writes go on", lambda: job.poll() is not None or c.status()["commit"] > at + 50, 30)
+            wait_until(
+                "writes go on", lambda: job.poll() is not None or c.status()["commit"] > at + 50, 30
+            )
             killed += job.poll() is None
             c.restart(name)
             c.wait_up_to_date()
@@ -26,7 +47,9 @@ def verified_load(t, c, uri, killed):
         text = out.read()
     if job.returncode != 0:
         raise Failure(f"fio ended with {job.returncode}: {text[-3000:]}")
-    say(f"fio verified {SIZE} of 4k random writes; {killed} replicas were killed and restarted by now")
+    say(
+        f"fio verified {SIZE} of 4k random writes; {killed} replicas were killed and restarted by now"
+    )
     return killed
 
 

@@ -51,7 +51,9 @@ def mount(t, name, size):
 
 def unmount(at):
     try:
-        wait_until(f"{at} is unmounted", lambda: run(["umount", at], check=False).returncode == 0, 20, 0.2)
+        wait_until(
+            f"{at} is unmounted", lambda: run(["umount", at], check=False).returncode == 0, 20, 0.2
+        )
     except Failure:
         run(["umount", "-l", at])  # its files go when nobody has them any more
         raise
@@ -76,7 +78,9 @@ def uneven(t, name):
     c = t.cluster(name)
     c.start("--size", "1G", "--wal-size", "64M", "--extent-size", "128M")
     c.qbd("stop")
-    home, data = os.path.join(mount(t, name + "-small", 700 * MIB), "replica-2"), os.path.join(c.dir, "data", "replica-2")
+    home, data = os.path.join(mount(t, name + "-small", 700 * MIB), "replica-2"), os.path.join(
+        c.dir, "data", "replica-2"
+    )
     run(["mv", data, home])
     os.symlink(home, data)
     return c, c.start()
@@ -94,9 +98,14 @@ def one_small_disk_one_dead(t):
 
 def one_small_disk(t):
     c, uri = uneven(t, "behind")
-    require(fill(t, uri, 900 * MIB) == 900 * MIB, "replica-1 and replica-3 have room for all, and are a majority")
+    require(
+        fill(t, uri, 900 * MIB) == 900 * MIB,
+        "replica-1 and replica-3 have room for all, and are a majority",
+    )
     all_run(c, c.names())
-    wait_until("replica-2 says why it falls behind", lambda: "no space is left" in c.log("replica-2"))
+    wait_until(
+        "replica-2 says why it falls behind", lambda: "no space is left" in c.log("replica-2")
+    )
     say("with replica-2 on a small disk: the other two took all, it fell behind")
     c.qbd("kill", "all")
 

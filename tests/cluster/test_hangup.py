@@ -12,11 +12,29 @@ HANGUPS = 150
 def scenario(t):
     c = t.cluster()
     uri = c.small()
-    load = t.load(uri, "--depth", 16, "--connections", CONNECTIONS, "--hangup", 0.06, "--read-percent", "30", "--block-size", 65536)
-    wait_until(f"{HANGUPS} connections more than it began with", lambda: load.alive() and load.connects() >= CONNECTIONS + HANGUPS, 120)
+    load = t.load(
+        uri,
+        "--depth",
+        16,
+        "--connections",
+        CONNECTIONS,
+        "--hangup",
+        0.06,
+        "--read-percent",
+        "30",
+        "--block-size",
+        65536,
+    )
+    wait_until(
+        f"{HANGUPS} connections more than it began with",
+        lambda: load.alive() and load.connects() >= CONNECTIONS + HANGUPS,
+        120,
+    )
     report = load.finish()
     require(report["hangups"] >= HANGUPS, f"it hung up only {report['hangups']} times")
-    say(f"{report['writes']} writes and {report['reads']} checked reads over {load.connects()} connections")
+    say(
+        f"{report['writes']} writes and {report['reads']} checked reads over {load.connects()} connections"
+    )
     verify(uri, t.path("model"))
 
 

@@ -14,20 +14,37 @@ from qbdtest import main, require, socket_path, wait_until
 
 
 def problems(c):
-    return {(p["code"], p["subject"]): p for p in json.loads(c.tool("status", "--json").stdout)["problems"]}
+    return {
+        (p["code"], p["subject"]): p
+        for p in json.loads(c.tool("status", "--json").stdout)["problems"]
+    }
 
 
 def expect(c, exit_status, code, subject):
-    found = wait_until(f"the problem {code} of '{subject}'", lambda: problems(c).get((code, subject)), 60, 0.2)
+    found = wait_until(
+        f"the problem {code} of '{subject}'", lambda: problems(c).get((code, subject)), 60, 0.2
+    )
     check = c.tool("status", "--check", check=False)
-    require(check.returncode == exit_status and "may fail" not in check.stdout.replace("none of them may fail", ""), f"--check: {check}")
-    require(f'code="{code}",subject="{subject}"' in c.tool("metrics", "--once").stdout, f"the metrics lack {code}")
+    require(
+        check.returncode == exit_status
+        and "may fail" not in check.stdout.replace("none of them may fail", ""),
+        f"--check: {check}",
+    )
+    require(
+        f'code="{code}",subject="{subject}"' in c.tool("metrics", "--once").stdout,
+        f"the metrics lack {code}",
+    )
     require(found["advice"] in c.tool("status").stdout, f"the tables lack the advice for {code}")
     return found["message"]
 
 
 def expect_ok(c):
-    wait_until("the status is ok", lambda: c.tool("status", "--check", check=False).returncode == 0, 60, 0.2)
+    wait_until(
+        "the status is ok",
+        lambda: c.tool("status", "--check", check=False).returncode == 0,
+        60,
+        0.2,
+    )
 
 
 def check_refused_clients(c, uri):
@@ -39,7 +56,9 @@ def check_refused_clients(c, uri):
 
     pid = c.pid("nbdserver-1")
     limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
-    resource.prlimit(pid, resource.RLIMIT_NOFILE, (len(os.listdir(f"/proc/{pid}/fd")) + 2, limits[1]))
+    resource.prlimit(
+        pid, resource.RLIMIT_NOFILE, (len(os.listdir(f"/proc/{pid}/fd")) + 2, limits[1])
+    )
     clients = connect(20)
     message = expect(c, 1, "clients_refused", "nbdserver-1")
     require("Too many open files" in message, message)
@@ -55,8 +74,15 @@ def check_cause_beside_a_standby(t):
     expect_ok(c)
     c.kill("replica-1")
     c.kill("replica-2")
-    wait_until("the holder names the cause",
-               lambda: any(code == "frontend_waiting" and "no majority" in p["message"] for (code, _), p in problems(c).items()), 30, 0.2)
+    wait_until(
+        "the holder names the cause",
+        lambda: any(
+            code == "frontend_waiting" and "no majority" in p["message"]
+            for (code, _), p in problems(c).items()
+        ),
+        30,
+        0.2,
+    )
     c.end()
 
 

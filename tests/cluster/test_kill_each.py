@@ -26,7 +26,9 @@ def scenario(t):
     require(c.start() == uri, "the URI changed over a restart")
     load.wait_progress(200)
     report = load.finish()
-    say(f"{report['writes']} writes, {report['reads']} reads checked, {report['lost']} requests lost with their connections, longest wait {report['longest_ms']:.0f} ms")
+    say(
+        f"{report['writes']} writes, {report['reads']} reads checked, {report['lost']} requests lost with their connections, longest wait {report['longest_ms']:.0f} ms"
+    )
     verify(uri, t.path("model"))
     c.kill("all")
     c.start()

@@ -14,7 +14,10 @@ from qbdtest import BIN, SCALE, main, nbd_go, require, run, say, socket_path, wa
 def fails(c, *args):
     r = c.qbd(*args, check=False)
     require(r.returncode == 1, f"qbd local {' '.join(args)}: exit status {r.returncode}, not 1")
-    require(len(r.stderr.strip().splitlines()) == 1, f"qbd local {' '.join(args)}: not one line: {r.stderr}")
+    require(
+        len(r.stderr.strip().splitlines()) == 1,
+        f"qbd local {' '.join(args)}: not one line: {r.stderr}",
+    )
     say(r.stderr.strip())
 
 
@@ -26,7 +29,10 @@ def start_and_look(c):
     fails(c, "start", "--spin-us", "10001")
     uri = c.small("--volume", "db", "--spin-us", "50")
     require(c.qbd("uri").stdout.strip() == uri and "/db?socket=" in uri, f"the URI: {uri}")
-    require(c.names() == ["replica-1", "replica-2", "replica-3", "nbdserver-1"], f"the components' names: {c.names()}")
+    require(
+        c.names() == ["replica-1", "replica-2", "replica-3", "nbdserver-1"],
+        f"the components' names: {c.names()}",
+    )
     for s in c.local_status()["components"]:
         require(s["state"] == "running" and s["pid"] == c.pid(s["name"]), f"{s['name']} runs: {s}")
         require("--spin-us 50" in cmdline(s["pid"]), f"{s['name']} polls")
@@ -56,7 +62,10 @@ def processes(t, c, uri):
     fails(c, "kill", "replica-2")
     fails(c, "pause", "replica-2")
     time.sleep(0.5)
-    require(c.component("replica-2")["state"] == "stopped", "nothing is restarted behind the user's back")
+    require(
+        c.component("replica-2")["state"] == "stopped",
+        "nothing is restarted behind the user's back",
+    )
     # A pid file that names somebody else's process is not believed.
     innocent = t.popen(["sleep", "600"])
     path = os.path.join(c.dir, "run", "replica-2.pid")
@@ -80,15 +89,22 @@ def service_manager(c):
         manager.settimeout(30 * SCALE)
         for name in ("replica-1", "nbdserver-1"):
             c.kill(name)
-            run([os.path.join(BIN, "qbd"), "local", "restart", "--dir", c.dir, name], env={**os.environ, "NOTIFY_SOCKET": f"@qbd-test-{os.getpid()}"})
+            run(
+                [os.path.join(BIN, "qbd"), "local", "restart", "--dir", c.dir, name],
+                env={**os.environ, "NOTIFY_SOCKET": f"@qbd-test-{os.getpid()}"},
+            )
             require(manager.recv(100) == b"READY=1", f"{name} says that it is up")
 
 
 def health_check(c):
     """qbd status --check: a line, and an exit status for whoever reads none."""
+
     def check(status, words):
         r = c.tool("status", "--check", check=False)
-        require(r.returncode == status and words in r.stdout and len(r.stdout.splitlines()) == 1, f"--check, not {status}, {words}: {r.returncode}, {r.stdout}")
+        require(
+            r.returncode == status and words in r.stdout and len(r.stdout.splitlines()) == 1,
+            f"--check, not {status}, {words}: {r.returncode}, {r.stdout}",
+        )
 
     wait_until("the restarted front end serves", lambda: c.status()["health"] == "healthy")
     check(0, "any 1 may fail")
@@ -103,21 +119,39 @@ def health_check(c):
 
 def which_cluster(c):
     """Every command that works on a cluster is told which in one way, and refuses in the same words."""
-    commands = (("status",), ("scrub",), ("rebuild", "--add", "replica-4"), ("recover", "--from", "replica-1"), ("volume", "create", "db"))
+    commands = (
+        ("status",),
+        ("scrub",),
+        ("rebuild", "--add", "replica-4"),
+        ("recover", "--from", "replica-1"),
+        ("volume", "create", "db"),
+    )
     for command in commands:
         for given, words in (
             ((), "say which cluster: --dir DIR or --cluster FILE"),
             (("--dir", ""), "say which cluster: --dir DIR or --cluster FILE"),
-            (("--dir", c.dir, "--cluster", c.config()), "say which cluster: --dir DIR or --cluster FILE"),
+            (
+                ("--dir", c.dir, "--cluster", c.config()),
+                "say which cluster: --dir DIR or --cluster FILE",
+            ),
             (("--cluster", c.dir), "is not a configuration file; say --cluster FILE"),
             (("--cluster", os.path.join(c.dir, "local.json")), "local.json:2: "),
             (("--dir", os.path.join(c.dir, "logs")), "logs holds no local cluster"),
         ):
             r = run([os.path.join(BIN, "qbd"), *command, *given], check=False)
-            require(r.returncode == 1 and words in r.stderr and len(r.stderr.strip().splitlines()) == 1, f"{command} {given}: {r.returncode}, {r.stderr}")
+            require(
+                r.returncode == 1 and words in r.stderr and len(r.stderr.strip().splitlines()) == 1,
+                f"{command} {given}: {r.returncode}, {r.stderr}",
+            )
             require(r.stdout == "", f"{command} {given}: {r.stdout}")
-    by_file, by_dir = (json.loads(run([os.path.join(BIN, "qbd"), "status", "--json", *given]).stdout) for given in (("-c", c.config()), ("-d", c.dir)))
-    require(by_file["volumes"][0]["up_to_date"] == by_dir["volumes"][0]["up_to_date"], "both ways lead to the same cluster")
+    by_file, by_dir = (
+        json.loads(run([os.path.join(BIN, "qbd"), "status", "--json", *given]).stdout)
+        for given in (("-c", c.config()), ("-d", c.dir))
+    )
+    require(
+        by_file["volumes"][0]["up_to_date"] == by_dir["volumes"][0]["up_to_date"],
+        "both ways lead to the same cluster",
+    )
 
 
 def by_hand(c):
@@ -125,11 +159,19 @@ def by_hand(c):
     with open(c.config()) as f:
         text = f.read()
     with open(c.config(), "w") as f:
-        f.write(text.replace("size =", "read_only = yes\nsize =") + "\n[frontend elsewhere]\naddress = 192.0.2.21:10809\n")
+        f.write(
+            text.replace("size =", "read_only = yes\nsize =")
+            + "\n[frontend elsewhere]\naddress = 192.0.2.21:10809\n"
+        )
     require(c.qbd("add", "replica").stdout.strip() == "replica-4", "add prints the name")
     with open(c.config()) as f:
         text = f.read()
-    for words in ("[replica replica-4]", "read_only = yes\n", "[frontend elsewhere]\naddress = 192.0.2.21:10809\n", "[frontend nbdserver-1]\n"):
+    for words in (
+        "[replica replica-4]",
+        "read_only = yes\n",
+        "[frontend elsewhere]\naddress = 192.0.2.21:10809\n",
+        "[frontend nbdserver-1]\n",
+    ):
         require(text.count(words) == 1, f"{words!r} is not in cluster.conf once: {text}")
 
 
@@ -140,7 +182,9 @@ def data_out_of_reach(c):
         before = f.read()
     os.rename(data, data + ".away")
     fails(c, "start")
-    require("mounted" in c.qbd("restart", "replica-1", check=False).stderr, "nor is one replica started")
+    require(
+        "mounted" in c.qbd("restart", "replica-1", check=False).stderr, "nor is one replica started"
+    )
     fails(c, "add", "replica")
     require(not os.path.exists(data), "nothing is made where the data were")
     with open(c.config()) as f:
@@ -159,7 +203,9 @@ def disk_out_of_reach(t, c):
         before = f.read()
     os.rename(disk, disk + ".away")
     said = c.qbd("start", check=False).stderr
-    require("not all of its replicas are there: replica-2 ended with" in said, f"the start said: {said}")
+    require(
+        "not all of its replicas are there: replica-2 ended with" in said, f"the start said: {said}"
+    )
     with open(c.config()) as f:
         require(f.read() == before, "the configuration was changed")
     os.rename(disk + ".away", disk)
@@ -208,15 +254,27 @@ def a_copy(t, c):
     """What is said to a copy of the directory does not reach the original's daemons."""
     copy = t.cluster("copy")
     os.mkdir(copy.dir)
-    run(["cp", "-a", *[os.path.join(c.dir, name) for name in ("local.json", "cluster.conf", "run")], copy.dir])
+    run(
+        [
+            "cp",
+            "-a",
+            *[os.path.join(c.dir, name) for name in ("local.json", "cluster.conf", "run")],
+            copy.dir,
+        ]
+    )
     for command in ("start", "status", "uri", "stop"):
         fails(copy, command)
     fails(copy, "kill", "all")
     for command in (("status",), ("bench", "--workload", "write", "--overwrite", "--runtime", "1")):
         r = copy.tool(*command, check=False)
-        require(r.returncode == 1 and "works only there" in r.stderr, f"qbd {command[0]} on a copy: {r.returncode}, {r.stderr}")
+        require(
+            r.returncode == 1 and "works only there" in r.stderr,
+            f"qbd {command[0]} on a copy: {r.returncode}, {r.stderr}",
+        )
     shutil.rmtree(copy.dir)
-    require(all(s["state"] == "running" for s in c.local_status()["components"]), "the original runs")
+    require(
+        all(s["state"] == "running" for s in c.local_status()["components"]), "the original runs"
+    )
 
 
 def scenario(t):
@@ -233,7 +291,10 @@ def scenario(t):
     require(c.component("replica-4")["state"] == "running", "and it runs")
     fails(c, "add", "volume")
     c.qbd("stop")
-    require(all(s["state"] == "stopped" and s["pid"] is None for s in c.local_status()["components"]), "all is stopped")
+    require(
+        all(s["state"] == "stopped" and s["pid"] is None for s in c.local_status()["components"]),
+        "all is stopped",
+    )
     c.qbd("stop")
     require(c.start() == uri, "the URI stays")
     c.qbd("stop")
@@ -249,14 +310,26 @@ def scenario(t):
         f.seek(0)
         f.write(bytes(len(image)))
     said = c.qbd("start", check=False)
-    require(said.returncode == 1 and "not all of its replicas are there: replica-3 ended with" in said.stderr, f"the start said: {said.stderr}")
-    require(said.stdout == f"ready {uri}\n" and c.component("replica-3")["state"] != "running", "the volume serves without replica-3")
+    require(
+        said.returncode == 1
+        and "not all of its replicas are there: replica-3 ended with" in said.stderr,
+        f"the start said: {said.stderr}",
+    )
+    require(
+        said.stdout == f"ready {uri}\n" and c.component("replica-3")["state"] != "running",
+        "the volume serves without replica-3",
+    )
     with open(superblock, "r+b") as f:
         f.write(image)
     c.start()
-    wait_until("GO", lambda: nbd_go(socket_path(uri).replace("%3B", ";").replace("%20", " "), "db")[0], 20)
+    wait_until(
+        "GO", lambda: nbd_go(socket_path(uri).replace("%3B", ";").replace("%20", " "), "db")[0], 20
+    )
     c.qbd("stop")
-    require(not [p for p in os.listdir("/proc") if p.isdigit() and c.dir in cmdline(p)], "nothing is left running")
+    require(
+        not [p for p in os.listdir("/proc") if p.isdigit() and c.dir in cmdline(p)],
+        "nothing is left running",
+    )
 
 
 def cmdline(pid):

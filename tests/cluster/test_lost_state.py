@@ -21,8 +21,14 @@ def require_lost(c, evidence):
     r = c.qbd("restart", "replica-2", check=False)
     say(r.stderr.strip())
     status = c.component("replica-2")["status"]
-    require(r.returncode == 1 and status["state"] == "failed", f"exit status {r.returncode}, {status}")
-    for where, text in (("qbd local restart", r.stderr), ("the status", status["reason"]), ("the log", c.log("replica-2")[before:])):
+    require(
+        r.returncode == 1 and status["state"] == "failed", f"exit status {r.returncode}, {status}"
+    )
+    for where, text in (
+        ("qbd local restart", r.stderr),
+        ("the status", status["reason"]),
+        ("the log", c.log("replica-2")[before:]),
+    ):
         for words in ("state lost, does not vote", evidence, "qbd rebuild --lost replica-2"):
             require(words in text, f"{where} does not say '{words}': {text}")
 
@@ -33,8 +39,11 @@ def scenario(t):
     write(t, uri)
     c.qbd("stop")
     data, others = (os.path.join(c.dir, "data", name) for name in ("replica-2", "replica-1"))
-    for name, damage, evidence in (("wal", lambda f: os.truncate(f, 1 << 20), "shorter"), ("extents/00000", os.remove, "is missing"),
-                                   ("meta", lambda f: copy(os.path.join(others, "meta"), f), "another replica")):
+    for name, damage, evidence in (
+        ("wal", lambda f: os.truncate(f, 1 << 20), "shorter"),
+        ("extents/00000", os.remove, "is missing"),
+        ("meta", lambda f: copy(os.path.join(others, "meta"), f), "another replica"),
+    ):
         file = os.path.join(data, name)
         copy(file, t.path("saved"))
         damage(file)
@@ -50,7 +59,10 @@ def scenario(t):
     require(c.replica("replica-2")["state"] == "failed", f"{c.replica('replica-2')}")
 
     refusal = c.tool("rebuild", "--lost", "replica-2", check=False).stderr
-    require(refusal.split("`")[1::2] == c.advice("replica_failed").split("`")[1::2], f"the status and the rebuild give different advice: {refusal}")
+    require(
+        refusal.split("`")[1::2] == c.advice("replica_failed").split("`")[1::2],
+        f"the status and the rebuild give different advice: {refusal}",
+    )
     c.follow(refusal)
     c.wait_up_to_date()
     verify(uri, t.path("model"))
@@ -61,7 +73,10 @@ def scenario(t):
             os.truncate(os.path.join(c.dir, "data", name, "wal"), size)
     c.qbd("start", "--timeout", 1, check=False)
     wait_until("both report the loss", lambda: c.status()["lost"] == 2)
-    require("rebuild --lost" not in c.advice("replica_failed"), "a rebuild is advised without a majority")
+    require(
+        "rebuild --lost" not in c.advice("replica_failed"),
+        "a rebuild is advised without a majority",
+    )
     c.follow(c.follow(c.follow(c.advice("majority_lost"))))
     c.wait_up_to_date()
     verify(uri, t.path("model"))

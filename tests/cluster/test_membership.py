@@ -10,7 +10,11 @@ from qbdtest import BIN, REPLICAS, main, nbd_go, require, run, say, socket_path,
 
 
 def begin(t, c, *args):
-    return t.popen([os.path.join(BIN, "qbd"), "rebuild", "--dir", c.dir, *args], stdout=open(t.path("rebuild.out"), "a"), stderr=open(t.path("rebuild.out"), "a"))
+    return t.popen(
+        [os.path.join(BIN, "qbd"), "rebuild", "--dir", c.dir, *args],
+        stdout=open(t.path("rebuild.out"), "a"),
+        stderr=open(t.path("rebuild.out"), "a"),
+    )
 
 
 def finish(t, *commands):
@@ -26,7 +30,10 @@ def with_file(c, file, command, *args):
 
 
 def refused(r, *words):
-    require(r.returncode == 1 and all(w in r.stderr for w in words), f"refused with {words}: {r.returncode} {r.stdout} {r.stderr}")
+    require(
+        r.returncode == 1 and all(w in r.stderr for w in words),
+        f"refused with {words}: {r.returncode} {r.stdout} {r.stderr}",
+    )
     say(f"refused: {r.stderr.strip()}")
 
 
@@ -66,13 +73,25 @@ def wrong_one(t, c):
     before = t.path("before.conf")
     shutil.copy(c.config(), before)
     c.kill("replica-3")
-    refused(c.tool("rebuild", "--lost", "replica-2", check=False), "replica-2 is alive", "replica-3 does not", "--live")
+    refused(
+        c.tool("rebuild", "--lost", "replica-2", check=False),
+        "replica-2 is alive",
+        "replica-3 does not",
+        "--live",
+    )
     c.qbd("wipe", "replica-3")
     c.restart("replica-3")
-    refused(with_file(c, before, "rebuild", "--lost", "replica-3"), "another disk answers", identity(c, "replica-3"))
+    refused(
+        with_file(c, before, "rebuild", "--lost", "replica-3"),
+        "another disk answers",
+        identity(c, "replica-3"),
+    )
     c.tool("rebuild", "--lost", "replica-3")
     said = c.tool("rebuild", "--lost", "replica-3").stdout
-    require("done already: replica-3 votes and holds everything; add --live" in said, f"what is done is done: {said}")
+    require(
+        "done already: replica-3 votes and holds everything; add --live" in said,
+        f"what is done is done: {said}",
+    )
 
 
 def two_are_added(t, c):
@@ -88,12 +107,18 @@ def two_are_added(t, c):
 
 def old_file(t, c, names):
     """replica-2 and replica-3 are replaced by others; who has the old file knows neither."""
-    old, status = t.path("old.conf"), "unix:" + os.path.join(os.path.realpath(os.path.join(c.dir, "run")), "nbdserver-1.status")
+    old, status = t.path("old.conf"), "unix:" + os.path.join(
+        os.path.realpath(os.path.join(c.dir, "run")), "nbdserver-1.status"
+    )
     with open(c.config()) as f:
         text = f.read()
     sections = text.split("\n\n")
     with open(old, "w") as f:
-        f.write("\n\n".join(s for s in sections if not any(s.startswith(f"[replica {n}]") for n in names)))
+        f.write(
+            "\n\n".join(
+                s for s in sections if not any(s.startswith(f"[replica {n}]") for n in names)
+            )
+        )
     for n, onto in zip(REPLICAS[1:], names):
         c.tool("rebuild", "--lost", n, "--onto", onto, "--live")
     c.wait_up_to_date(3)
@@ -101,17 +126,36 @@ def old_file(t, c, names):
     half = t.path("half.conf")
     with open(half, "w") as f:
         f.write("\n\n".join(s for s in sections if not s.startswith(f"[replica {names[1]}]")))
-    refused(with_file(c, half, "rebuild", "--remove", "replica-3", "--frontend", status), "--live", identity(c, names[1]))
-    refused(with_file(c, half, "rebuild", "--lost", "replica-3", "--frontend", status), "--live", identity(c, names[1]))
+    refused(
+        with_file(c, half, "rebuild", "--remove", "replica-3", "--frontend", status),
+        "--live",
+        identity(c, names[1]),
+    )
+    refused(
+        with_file(c, half, "rebuild", "--lost", "replica-3", "--frontend", status),
+        "--live",
+        identity(c, names[1]),
+    )
     c.kill("nbdserver-1")
     time.sleep(3)  # its lease
-    refused(with_file(c, half, "rebuild", "--remove", "replica-3"), "say its identity: " + identity(c, names[1]))
+    refused(
+        with_file(c, half, "rebuild", "--remove", "replica-3"),
+        "say its identity: " + identity(c, names[1]),
+    )
     text = with_file(c, old, "status").stdout
-    require("old" in text and "is lost" not in text, f"of voters that the file does not name it says nothing: {text}")
+    require(
+        "old" in text and "is lost" not in text,
+        f"of voters that the file does not name it says nothing: {text}",
+    )
     r = with_file(c, old, "recover", "--from", "replica-1")
-    require(r.returncode == 0 and "nothing was done" in r.stdout and "old file" in r.stdout, f"the plan: {r.stdout} {r.stderr}")
+    require(
+        r.returncode == 0 and "nothing was done" in r.stdout and "old file" in r.stdout,
+        f"the plan: {r.stdout} {r.stderr}",
+    )
     before = voters(c)
-    refused(with_file(c, old, "recover", "--from", "replica-1", "--i-accept-data-loss"), "--retired")
+    refused(
+        with_file(c, old, "recover", "--from", "replica-1", "--i-accept-data-loss"), "--retired"
+    )
     require(voters(c) == before, "the voters are as before")
     c.restart("nbdserver-1")
     # A replacement under the same name: other machines need its new identity.
@@ -121,7 +165,12 @@ def old_file(t, c, names):
     current = t.path("current.conf")
     shutil.copy(c.config(), current)
     r = with_file(c, current, "rebuild", "--lost", names[0], "--frontend", status)
-    require(r.returncode == 0 and f"[replica {names[0]}]\nidentity = {identity(c, names[0])}\naddress = " in r.stdout and "\nreplicas = " in r.stdout, f"what to write: {r.stdout} {r.stderr}")
+    require(
+        r.returncode == 0
+        and f"[replica {names[0]}]\nidentity = {identity(c, names[0])}\naddress = " in r.stdout
+        and "\nreplicas = " in r.stdout,
+        f"what to write: {r.stdout} {r.stderr}",
+    )
     say("the new identity is told")
 
 
@@ -132,16 +181,43 @@ def old_identity(t, c):
         text = f.read()
     cluster = text.split("\nid = ", 1)[1].splitlines()[0]
     with open(conf, "w") as f:
-        f.write(text + "\n[volume fresh]\ngroup = 9\nsize = 64M\nreplicas = replica-1 replica-2 replica-3\n")
+        f.write(
+            text
+            + "\n[volume fresh]\ngroup = 9\nsize = 64M\nreplicas = replica-1 replica-2 replica-3\n"
+        )
     run([os.path.join(BIN, "qbd"), "volume", "create", "--cluster", conf, "fresh"])
     was = identity(c, "replica-3")
     c.kill("replica-3")
     c.qbd("wipe", "replica-3")
-    run([os.path.join(BIN, "qbd-replica"), "format", "--dir", os.path.join(c.dir, "data", "replica-3"), "--cluster", cluster, "--name", "replica-3", "--identity", was,
-         "--wal-size", "64M", "--extent-size", "64M"])
+    run(
+        [
+            os.path.join(BIN, "qbd-replica"),
+            "format",
+            "--dir",
+            os.path.join(c.dir, "data", "replica-3"),
+            "--cluster",
+            cluster,
+            "--name",
+            "replica-3",
+            "--identity",
+            was,
+            "--wal-size",
+            "64M",
+            "--extent-size",
+            "64M",
+        ]
+    )
     c.restart("replica-3")
-    refused(with_file(c, conf, "volume", "create", "vol0"), "replica-3 has lost", "new identity", "qbd rebuild --lost replica-3")
-    require([g["group"] for g in c.component("replica-3")["status"]["groups"]] == [], "it was given nothing")
+    refused(
+        with_file(c, conf, "volume", "create", "vol0"),
+        "replica-3 has lost",
+        "new identity",
+        "qbd rebuild --lost replica-3",
+    )
+    require(
+        [g["group"] for g in c.component("replica-3")["status"]["groups"]] == [],
+        "it was given nothing",
+    )
     r = with_file(c, conf, "volume", "create", "fresh")
     require(r.returncode == 0, f"a creation that was interrupted is finished: {r.stderr}")
 
@@ -150,7 +226,11 @@ def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "256M", "--wal-size", "64M", "--extent-size", "64M")
     old_identity(t, c)
-    refused(c.tool("rebuild", "--lost", "replica-2", check=False), "replica-2 is alive and holds all", "--live")  # nobody was ever replaced
+    refused(
+        c.tool("rebuild", "--lost", "replica-2", check=False),
+        "replica-2 is alive and holds all",
+        "--live",
+    )  # nobody was ever replaced
     c.kill("replica-3")
     c.qbd("wipe", "replica-3")
     c.restart("replica-3")

@@ -26,7 +26,9 @@ def scenario(t):
     # 100 MiB of the 250 change, more than logs of 64 MiB reach back
     t.write_random(uri, "more", 100)
     run(["dd", f"if={t.path('more')}", f"of={t.path('bulk')}", "bs=1M", "conv=notrunc"])
-    c.edit_config("lease_ms", f"resync_floor = {4 * MIB}\nresync_ceiling = {4 * MIB}\nlease_ms")  # it takes long enough to be looked at
+    c.edit_config(
+        "lease_ms", f"resync_floor = {4 * MIB}\nresync_ceiling = {4 * MIB}\nlease_ms"
+    )  # it takes long enough to be looked at
     c.restart("replica-3")
     wait_until("replica-3 copies", lambda: incomplete(c, "replica-3"), 40, 0.05)
     c.kill("replica-1")
@@ -42,7 +44,9 @@ def scenario(t):
     load.wait_progress(100)
     c.wait_up_to_date(3, 120)
     say(f"replica-3 is complete; it copied {copied(c, 'replica-3') / MIB:.1f} MiB")
-    require(100 * MIB <= copied(c, "replica-3") <= 2 * (100 + 16) * MIB, "more than twice what changed")
+    require(
+        100 * MIB <= copied(c, "replica-3") <= 2 * (100 + 16) * MIB, "more than twice what changed"
+    )
     c.kill("replica-2")
     load.wait_progress(100)
     t.compare(uri, "bulk")

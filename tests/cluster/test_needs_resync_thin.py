@@ -28,7 +28,12 @@ class Pipe:
         return 1
 
     def _room(self, most):
-        wait_until("requests are answered", lambda: self.n <= most or (self.h.poll(100), self.n <= most)[1], 60, 0)
+        wait_until(
+            "requests are answered",
+            lambda: self.n <= most or (self.h.poll(100), self.n <= most)[1],
+            60,
+            0,
+        )
 
     def write(self, data, at):
         self._room(DEPTH)
@@ -66,13 +71,18 @@ def scenario(t):
     c.wait_up_to_date()
     c.kill("replica-3")
     rnd = random.Random(SEED)
-    blocks = [rnd.randrange(full) for _ in range(IN_FULL)] + [rnd.randrange(full, SIZE // BLOCK) for _ in range(WRITES - IN_FULL)]
+    blocks = [rnd.randrange(full) for _ in range(IN_FULL)] + [
+        rnd.randrange(full, SIZE // BLOCK) for _ in range(WRITES - IN_FULL)
+    ]
     p = Pipe(uri)
     for b in blocks:
         p.write(content(b, 1), b * BLOCK)
     p.end()
     changed = set(blocks)
-    held = sum(1 for b in changed if b >= full) * BLOCK + len({b // 256 for b in changed if b < full}) * MIB
+    held = (
+        sum(1 for b in changed if b >= full) * BLOCK
+        + len({b // 256 for b in changed if b < full}) * MIB
+    )
     say(f"{len(changed)} blocks changed; their chunks hold {held / MIB:.1f} MiB")
     c.restart("replica-3")
     c.wait_up_to_date(3, 120)

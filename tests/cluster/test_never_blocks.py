@@ -19,7 +19,13 @@ class StalledDaemon:
         self.reader, writer = os.pipe()
         os.write(writer, b"\n" * fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ))
         self.argv = c.take(name)
-        self.process = t.popen([*self.argv, "--log-level", "debug"], stdout=writer, stderr=writer, cwd=c.dir, env={**os.environ, **env})
+        self.process = t.popen(
+            [*self.argv, "--log-level", "debug"],
+            stdout=writer,
+            stderr=writer,
+            cwd=c.dir,
+            env={**os.environ, **env},
+        )
         os.close(writer)
         os.set_blocking(self.reader, False)
         self.log = ""
@@ -46,7 +52,18 @@ def full_datagram_socket(path):
 def dropped(c, frontend, name):
     """The daemon's metric of dropped lines, or None if it does not answer."""
     status = frontend.argv[frontend.argv.index("--status") + 1]
-    page = run([os.path.join(BIN, "qbd"), "metrics", "--once", "--cluster", c.config(), "--frontend", f"nbdserver-1={status}"], check=False).stdout
+    page = run(
+        [
+            os.path.join(BIN, "qbd"),
+            "metrics",
+            "--once",
+            "--cluster",
+            c.config(),
+            "--frontend",
+            f"nbdserver-1={status}",
+        ],
+        check=False,
+    ).stdout
     found = re.search(rf'^qbd_\w+_log_lines_dropped_total{{.*"{name}".*}} (\d+)', page, re.M)
     return int(found.group(1)) if found else None
 
@@ -68,8 +85,13 @@ def scenario(t):
     c.run_fd = os.open(c.dir + "/run", os.O_RDONLY)
     manager = full_datagram_socket(f"\0qbd-test-{os.getpid()}")
     env = {"NOTIFY_SOCKET": f"@qbd-test-{os.getpid()}"}
-    replica, frontend = StalledDaemon(t, c, "replica-1", env), StalledDaemon(t, c, "nbdserver-1", env)
-    wait_until("both daemons answer", lambda: dropped(c, frontend, "replica-1") == 0 and dropped(c, frontend, "nbdserver-1") == 0)
+    replica, frontend = StalledDaemon(t, c, "replica-1", env), StalledDaemon(
+        t, c, "nbdserver-1", env
+    )
+    wait_until(
+        "both daemons answer",
+        lambda: dropped(c, frontend, "replica-1") == 0 and dropped(c, frontend, "nbdserver-1") == 0,
+    )
     for name, daemon in (("replica-1", replica), ("nbdserver-1", frontend)):
         key = f"{c.dir}/pki/{name}/server-key.pem"
         os.remove(key)
@@ -80,13 +102,19 @@ def scenario(t):
     t.write_random(uri, "data", 1)
     t.compare(uri, "data")
 
-    wait_until("the log reports the dropped lines", lambda: re.search(r"warning: \d+ log lines were dropped", replica.read_log()))
+    wait_until(
+        "the log reports the dropped lines",
+        lambda: re.search(r"warning: \d+ log lines were dropped", replica.read_log()),
+    )
     manager.settimeout(30)
     ready = 0
     while ready < 2:
         ready += manager.recv(100) == b"READY=1"
     frontend.process.terminate()
-    require(frontend.process.wait(60) == 0, "the front end did not exit cleanly while its stderr was stalled")
+    require(
+        frontend.process.wait(60) == 0,
+        "the front end did not exit cleanly while its stderr was stalled",
+    )
 
 
 main(scenario)

@@ -45,11 +45,19 @@ def fake_replica(t, script):
 def resize_without_majority(c):
     c.kill("replica-2")
     c.kill("replica-3")
-    fails(c.tool("volume", "resize", "vol0", "+64M", check=False), "no majority", "replica-2", "replica-3", "nothing was changed")
+    fails(
+        c.tool("volume", "resize", "vol0", "+64M", check=False),
+        "no majority",
+        "replica-2",
+        "replica-3",
+        "nothing was changed",
+    )
     c.restart("replica-2")
     c.restart("replica-3")
     c.wait_up_to_date()
-    wait_until("the volume serves", lambda: run(["nbdinfo", "--size", c.uri], check=False).returncode == 0)
+    wait_until(
+        "the volume serves", lambda: run(["nbdinfo", "--size", c.uri], check=False).returncode == 0
+    )
     require(size_mib(c) == 64, "the refused resize took effect")
 
 
@@ -57,7 +65,12 @@ def resize_with_late_failure(c):
     """The resize succeeds, and the configuration cannot be written."""
     obstacle = c.config() + ".new"
     os.mkdir(obstacle)
-    message = fails(c.tool("volume", "resize", "vol0", "+64M", check=False), "is resized", "Is a directory", f"vol0 {128 * MIB} --dir")
+    message = fails(
+        c.tool("volume", "resize", "vol0", "+64M", check=False),
+        "is resized",
+        "Is a directory",
+        f"vol0 {128 * MIB} --dir",
+    )
     os.rmdir(obstacle)
     run(suggested_command(message))
     require(size_mib(c) == 128, "the suggested command changed the size again")
@@ -68,15 +81,27 @@ def quoted_errors(t, c):
         return c.qbd("restart", "replica-2", "--bin-dir", fake_replica(t, script), check=False)
 
     c.kill("replica-2")
-    message = fails(restart("echo T r error: first; echo T r error: the cause; yes T r info: an error: no | head -500; exit 3"), "exit status 3", '"error: the cause"')
+    message = fails(
+        restart(
+            "echo T r error: first; echo T r error: the cause; yes T r info: an error: no | head -500; exit 3"
+        ),
+        "exit status 3",
+        '"error: the cause"',
+    )
     require("first" not in message, "only the last error is quoted")
     fails(restart("echo T r info: stopped; kill -9 $$"), "signal 9", "no error from this start")
     fails(restart("echo r: bad option; echo Try --help; exit 1"), '"r: bad option"')
-    for obstacle, action in ((os.path.join(c.dir, "run", "replica-2.pid.new"), "write"), (os.path.join(c.dir, "logs", "replica-2.log"), "open")):
+    for obstacle, action in (
+        (os.path.join(c.dir, "run", "replica-2.pid.new"), "write"),
+        (os.path.join(c.dir, "logs", "replica-2.log"), "open"),
+    ):
         if os.path.exists(obstacle):
             os.unlink(obstacle)
         os.mkdir(obstacle)
-        fails(c.qbd("restart", "replica-2", check=False), f"cannot {action} {obstacle.removesuffix('.new')}: Is a directory")
+        fails(
+            c.qbd("restart", "replica-2", check=False),
+            f"cannot {action} {obstacle.removesuffix('.new')}: Is a directory",
+        )
         os.rmdir(obstacle)
     programs = fake_replica(t, "")
     os.chmod(os.path.join(programs, "qbd-replica"), 0o644)
@@ -90,43 +115,96 @@ def unreadable_pid_file(c):
     os.rename(path, path + ".away")
     os.symlink(path, path)
     try:
-        fails(c.qbd("wipe", "replica-1", check=False), "cannot tell whether replica-1 runs", "Too many levels of symbolic links")
+        fails(
+            c.qbd("wipe", "replica-1", check=False),
+            "cannot tell whether replica-1 runs",
+            "Too many levels of symbolic links",
+        )
     finally:
         os.rename(path + ".away", path)
 
 
 def add_that_fails(t, c):
-    fails(c.qbd("add", "replica", "--bin-dir", fake_replica(t, "exit 1"), check=False), "replica-4 was not added")
+    fails(
+        c.qbd("add", "replica", "--bin-dir", fake_replica(t, "exit 1"), check=False),
+        "replica-4 was not added",
+    )
     script = '[ "$1" = format ] || exit 1; echo qbd-replica: warning: a bad disk >&2'
-    message = fails(c.qbd("add", "replica", "--bin-dir", fake_replica(t, script), check=False), "qbd: warning: a bad disk\n", "replica-4 was added")
+    message = fails(
+        c.qbd("add", "replica", "--bin-dir", fake_replica(t, script), check=False),
+        "qbd: warning: a bad disk\n",
+        "replica-4 was added",
+    )
     run(suggested_command(message))
-    require(c.pid("replica-4") and "replica-5" not in c.names(), "the suggested command starts the replica that was added")
+    require(
+        c.pid("replica-4") and "replica-5" not in c.names(),
+        "the suggested command starts the replica that was added",
+    )
 
 
 def interrupted_scrub(t, c):
     """The signal arrives while the command waits for a daemon that has accepted its connection."""
     with socket.create_server(("127.0.0.1", 0)) as server, open(c.config()) as f:
-        lines = [f"address = 127.0.0.1:{server.getsockname()[1]}\n" if line.startswith("address") and "replica-1" in line else line for line in f]
+        lines = [
+            f"address = 127.0.0.1:{server.getsockname()[1]}\n"
+            if line.startswith("address") and "replica-1" in line
+            else line
+            for line in f
+        ]
         with open(t.path("mute.conf"), "w") as out:
             out.writelines(lines)
-        command = t.popen([QBD, "scrub", "--cluster", t.path("mute.conf")], stderr=subprocess.PIPE, text=True)
+        command = t.popen(
+            [QBD, "scrub", "--cluster", t.path("mute.conf")], stderr=subprocess.PIPE, text=True
+        )
         server.settimeout(30 * SCALE)
         with server.accept()[0]:
             command.send_signal(signal.SIGTERM)
             message = command.communicate(timeout=30 * SCALE)[1]
-    require(command.returncode == -signal.SIGTERM and "interrupted; replicas that have begun" in message, f"{command.returncode}: {message}")
+    require(
+        command.returncode == -signal.SIGTERM
+        and "interrupted; replicas that have begun" in message,
+        f"{command.returncode}: {message}",
+    )
 
 
 def lost_output(c):
-    for arguments in (["--version"], ["local", "--help"], ["local", "uri", "--dir", c.dir], ["volume", "resize", "vol0", "192M", "--dir", c.dir]):
-        fails(run(["sh", "-c", 'exec "$@" >/dev/full', "sh", QBD, *arguments], check=False), "standard output: No space left on device")
+    for arguments in (
+        ["--version"],
+        ["local", "--help"],
+        ["local", "uri", "--dir", c.dir],
+        ["volume", "resize", "vol0", "192M", "--dir", c.dir],
+    ):
+        fails(
+            run(["sh", "-c", 'exec "$@" >/dev/full', "sh", QBD, *arguments], check=False),
+            "standard output: No space left on device",
+        )
     require(size_mib(c) == 192, "the resize is in effect, as the message says")
-    fails(run(["sh", "-c", 'exec "$@" >&-', "sh", QBD, "local", "uri", "--dir", c.dir], check=False), "standard output: Bad file descriptor")
+    fails(
+        run(["sh", "-c", 'exec "$@" >&-', "sh", QBD, "local", "uri", "--dir", c.dir], check=False),
+        "standard output: Bad file descriptor",
+    )
 
 
 def format_with_lost_output(t):
-    command = [os.path.join(BIN, "qbd-replica"), "format", "--dir", t.path("disk"), "--cluster", str(uuid.uuid4()), "--name", "r", "--wal-size", "64M", "--extent-size", "64M"]
-    fails(run(["sh", "-c", 'exec "$@" >/dev/full', "sh", *command], check=False), "No space left on device", "is formatted, and its identity is")
+    command = [
+        os.path.join(BIN, "qbd-replica"),
+        "format",
+        "--dir",
+        t.path("disk"),
+        "--cluster",
+        str(uuid.uuid4()),
+        "--name",
+        "r",
+        "--wal-size",
+        "64M",
+        "--extent-size",
+        "64M",
+    ]
+    fails(
+        run(["sh", "-c", 'exec "$@" >/dev/full', "sh", *command], check=False),
+        "No space left on device",
+        "is formatted, and its identity is",
+    )
 
 
 def pki_failures(t):
@@ -135,7 +213,11 @@ def pki_failures(t):
         resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
 
     pki = [QBD, "pki", "--pki", t.path("pki")]
-    fails(run([*pki, "init"], check=False, preexec_fn=forbid_writes), "File too large", "no authority was made")
+    fails(
+        run([*pki, "init"], check=False, preexec_fn=forbid_writes),
+        "File too large",
+        "no authority was made",
+    )
     run([*pki, "init"])
     os.makedirs(t.path("pki/guest/client-cert.pem"))
     fails(run([*pki, "issue", "client", "guest"], check=False), "Is a directory", "may not match")

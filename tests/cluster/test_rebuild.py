@@ -69,9 +69,14 @@ def replace(t, c, lost, blows):
     c.qbd("wipe", lost)
     t.load_now.wait_progress(50)
     c.restart(lost)
-    require(c.replica(lost)["state"] == "not a member: needs rebuild", f"a fresh disk is no member: {c.replica(lost)}")
+    require(
+        c.replica(lost)["state"] == "not a member: needs rebuild",
+        f"a fresh disk is no member: {c.replica(lost)}",
+    )
     plan = c.tool("rebuild", "--lost", lost, "--dry-run").stdout
-    require(old in plan and "voters afterwards" in plan, f"the plan names the lost identity: {plan}")
+    require(
+        old in plan and "voters afterwards" in plan, f"the plan names the lost identity: {plan}"
+    )
     require(c.replica(lost)["state"] == "not a member: needs rebuild", "a dry run changes nothing")
     rebuild = Rebuild(t, c, "--lost", lost)
     others = [n for n in REPLICAS if n != lost]
@@ -83,9 +88,14 @@ def replace(t, c, lost, blows):
         c.wait_up_to_date(2)
     rebuild.finish()
     c.wait_up_to_date(3)
+
     # The last report of a front end that was killed during the rebuild may still name the lost disk as stalled.
     def membership():
-        return [{k: v for k, v in r.get("group", {}).items() if k != "frontends"} for r in c.status()["replicas"]]
+        return [
+            {k: v for k, v in r.get("group", {}).items() if k != "frontends"}
+            for r in c.status()["replicas"]
+        ]
+
     wait_until("no replica names the lost identity", lambda: old not in str(membership()))
     say(f"{lost} was replaced")
 
@@ -94,10 +104,41 @@ def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "512M", "--wal-size", "64M", "--extent-size", "128M")
     t.write_random(uri, "bulk", 192)
-    t.load_now = t.load(uri, "--depth", 4, "--rate", 300, "--offset", 256 * MIB, "--size", 64 * MIB, seconds=600 + 60 * ROUNDS)
-    job = t.popen(fio(uri, "verify", "--rw=randwrite", "--bs=4k", "--iodepth=8", "--offset=384M", "--size=64M",
-                      f"--rate_iops={400 if ROUNDS <= 2 else 40}", "--verify=crc32c", "--do_verify=1", "--verify_fatal=1", "--group_reporting"),
-                  stdout=open(t.path("fio.out"), "w"), stderr=subprocess.STDOUT, cwd=t.dir) if ROUNDS <= 2 else None
+    t.load_now = t.load(
+        uri,
+        "--depth",
+        4,
+        "--rate",
+        300,
+        "--offset",
+        256 * MIB,
+        "--size",
+        64 * MIB,
+        seconds=600 + 60 * ROUNDS,
+    )
+    job = (
+        t.popen(
+            fio(
+                uri,
+                "verify",
+                "--rw=randwrite",
+                "--bs=4k",
+                "--iodepth=8",
+                "--offset=384M",
+                "--size=64M",
+                f"--rate_iops={400 if ROUNDS <= 2 else 40}",
+                "--verify=crc32c",
+                "--do_verify=1",
+                "--verify_fatal=1",
+                "--group_reporting",
+            ),
+            stdout=open(t.path("fio.out"), "w"),
+            stderr=subprocess.STDOUT,
+            cwd=t.dir,
+        )
+        if ROUNDS <= 2
+        else None
+    )
     t.load_now.wait_progress(100)
     for n in range(ROUNDS):
         lost = REPLICAS[n % 3]

@@ -17,8 +17,28 @@ def gone(pid):
 
 
 def begin(t, image):
-    return t.popen(["qemu-img", "bench", "-w", "-c", str(WRITES), "-d", "32", "-s", "4096", "--pattern", "165", "-t", "none", "--image-opts", image],
-                   stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    return t.popen(
+        [
+            "qemu-img",
+            "bench",
+            "-w",
+            "-c",
+            str(WRITES),
+            "-d",
+            "32",
+            "-s",
+            "4096",
+            "--pattern",
+            "165",
+            "-t",
+            "none",
+            "--image-opts",
+            image,
+        ],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
 
 
 def finish(bench, restarts):
@@ -33,7 +53,11 @@ def scenario(t):
     bench, loads, restarts = begin(t, image), 1, 0
     while restarts < RESTARTS:
         before = c.status()["commit"]
-        wait_until("it writes", lambda: bench.poll() is not None or c.status()["commit"] > before + 100, 60 * SCALE)
+        wait_until(
+            "it writes",
+            lambda: bench.poll() is not None or c.status()["commit"] > before + 100,
+            60 * SCALE,
+        )
         if bench.poll() is not None:
             finish(bench, restarts)
             bench, loads = begin(t, image), loads + 1
@@ -48,7 +72,10 @@ def scenario(t):
     run(["qemu-img", "convert", "-O", "raw", "--image-opts", image, copy])
     with open(copy, "rb") as f:
         while piece := f.read(MIB):
-            require(piece == b"\xa5" * len(piece), f"what was written is not there, before byte {f.tell()}")
+            require(
+                piece == b"\xa5" * len(piece),
+                f"what was written is not there, before byte {f.tell()}",
+            )
     say(f"{loads * WRITES} writes over {restarts} restarts, none failed, all there")
 
 

@@ -6,6 +6,7 @@ import time
 
 from qbdtest import MIB, main, require, say, verify
 
+
 def one_disk_of_all_killed(t, c):
     c.kill("all")
     c.qbd("wipe", "replica-3")
@@ -29,15 +30,26 @@ def scenario(t):
     text = c.tool("status").stdout
     require("majority" in text, f"the status says what is missing: {text}")
     r = c.tool("rebuild", "--lost", "replica-2", check=False)
-    require(r.returncode == 1 and "majority" in r.stderr, f"a rebuild without a majority is refused: {r.stderr}")
+    require(
+        r.returncode == 1 and "majority" in r.stderr,
+        f"a rebuild without a majority is refused: {r.stderr}",
+    )
     r = c.tool("recover", "--from", "replica-2", "--i-accept-data-loss", check=False)
     require(r.returncode == 1, f"an empty disk is no survivor: {r.stdout} {r.stderr}")
     r = c.tool("recover", "--from", "replica-1")
     require("nothing was done" in r.stdout, f"without the word nothing happens: {r.stdout}")
     r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", check=False)
-    require(r.returncode == 1 and "--retired" in r.stderr, f"disks that the configuration does not name any more are given up one by one: {r.stderr}")
+    require(
+        r.returncode == 1 and "--retired" in r.stderr,
+        f"disks that the configuration does not name any more are given up one by one: {r.stderr}",
+    )
     survivor = c.component("replica-1")["status"]
-    lost = [x for v in survivor["groups"][0]["voters"] if v != survivor["identity"] for x in ("--retired", v)]
+    lost = [
+        x
+        for v in survivor["groups"][0]["voters"]
+        if v != survivor["identity"]
+        for x in ("--retired", v)
+    ]
     require(len(lost) == 4, f"it says who votes: {survivor}")
     for _ in range(60):
         r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", *lost, check=False)
@@ -49,7 +61,10 @@ def scenario(t):
     t.compare(uri, "first")
     say("what the survivor held is served")
     r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", check=False)
-    require(r.returncode == 1 and "only voter" in r.stderr, f"there is nothing more to recover: {r.stderr}")
+    require(
+        r.returncode == 1 and "only voter" in r.stderr,
+        f"there is nothing more to recover: {r.stderr}",
+    )
     c.tool("rebuild", "--add", "replica-2")
     c.tool("rebuild", "--add", "replica-3")
     c.wait_up_to_date(3)

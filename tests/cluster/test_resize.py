@@ -61,16 +61,24 @@ def scenario(t):
     resize(c, "+128M")
     require(size(uri) == 256, "a new connection sees what was added")
     require("warning" not in c.tool("status").stdout, "the configuration says so, too")
-    beyond = t.load(uri, "--depth", 4, "--rate", 300, "--offset", 160 * MIB, "--size", 64 * MIB, model="beyond")
+    beyond = t.load(
+        uri, "--depth", 4, "--rate", 300, "--offset", 160 * MIB, "--size", 64 * MIB, model="beyond"
+    )
     beyond.wait_progress(200)
     require(load.connects() == connects, "who was connected noticed nothing")
     beyond.finish()
     verify(uri, t.path("beyond"))
 
     r = resize(c, "128M", check=False)
-    require(r.returncode == 1 and "--shrink" in r.stderr and size(uri) == 256, f"nothing shrinks by accident: {r.stderr}")
+    require(
+        r.returncode == 1 and "--shrink" in r.stderr and size(uri) == 256,
+        f"nothing shrinks by accident: {r.stderr}",
+    )
     resize(c, "128M", "--shrink")
-    require(size(uri) == 128 and load.connects() == connects, "it shrank, and who was connected noticed nothing")
+    require(
+        size(uri) == 128 and load.connects() == connects,
+        "it shrank, and who was connected noticed nothing",
+    )
     resize(c, f"{FULL}M")
     is_zero(t, uri, 128, FULL)
     trouble(t, c, uri)

@@ -45,13 +45,24 @@ def scenario(t):
     run(["nbdcopy", "--requests=8", t.path("bulk"), uri])
     for name in REPLICAS:
         # A large write is in its place at once; a scrub reads what a checkpoint has mapped.
-        wait_until(f"{name} wrote it back", lambda name=name: c.component(name)["status"]["store"]["overlay_bytes"] == 0, 60, 0.2)
-        require(all(find(c, name, data[b * BLOCK:(b + 1) * BLOCK]) for b in (0, SIZE // BLOCK - 1)), f"{name} has no such blocks")
+        wait_until(
+            f"{name} wrote it back",
+            lambda name=name: c.component(name)["status"]["store"]["overlay_bytes"] == 0,
+            60,
+            0.2,
+        )
+        require(
+            all(find(c, name, data[b * BLOCK : (b + 1) * BLOCK]) for b in (0, SIZE // BLOCK - 1)),
+            f"{name} has no such blocks",
+        )
     load = t.load(uri, "--depth", 2, "--rate", 100, "--offset", 128 * MIB, "--size", 8 * MIB)
     load.wait_progress(50)
     status, text = scrub(c, "--now")
     require(status == 0, f"a sound cluster: {text}")
-    require(all(last(c, f"replica-{i}")["verified_bytes"] >= SIZE for i in (1, 2, 3)), "not all was read")
+    require(
+        all(last(c, f"replica-{i}")["verified_bytes"] >= SIZE for i in (1, 2, 3)),
+        "not all was read",
+    )
 
     for block in range(100, 2100, 50):
         rot(c, "replica-2", data, block)
@@ -61,7 +72,10 @@ def scenario(t):
         rot(c, name, data, NOWHERE)
     status, text = scrub(c, "--now", "--volume", "vol0")
     require(status == 1, f"a block is lost: {text}")
-    require(text.count(f"at byte {NOWHERE * BLOCK} (block {NOWHERE}): no replica has it intact") == 3, text)
+    require(
+        text.count(f"at byte {NOWHERE * BLOCK} (block {NOWHERE}): no replica has it intact") == 3,
+        text,
+    )
     require(found(c, "replica-2") == (41, 40), text)
     for name in ("replica-1", "replica-3"):
         # the other one may have asked it for block 3000 before its own pass came there: then it was mended already
@@ -72,11 +86,14 @@ def scenario(t):
     h.connect_uri(uri)
     require(read(h, NOWHERE)[0] == errno.EIO, "no EIO for the block that is lost")
     for block in (NOWHERE - 1, NOWHERE + 1, 100, 3000):
-        require(read(h, block) == (0, data[block * BLOCK:(block + 1) * BLOCK]), f"block {block}")
+        require(read(h, block) == (0, data[block * BLOCK : (block + 1) * BLOCK]), f"block {block}")
     with open(t.path("one"), "wb") as f:
-        f.write(data[:(NOWHERE + 1) * BLOCK])
+        f.write(data[: (NOWHERE + 1) * BLOCK])
     run(["nbdcopy", t.path("one"), uri])
-    require(read(h, NOWHERE) == (0, data[NOWHERE * BLOCK:(NOWHERE + 1) * BLOCK]), "written again, and still not there")
+    require(
+        read(h, NOWHERE) == (0, data[NOWHERE * BLOCK : (NOWHERE + 1) * BLOCK]),
+        "written again, and still not there",
+    )
     h.shutdown()
     status, text = scrub(c, "--now")
     require(status == 0, f"all is well again: {text}")

@@ -50,9 +50,15 @@ def scenario(t):
     for name in REPLICAS:
         check_spread(front, name, 2)
         files = sorted(os.listdir(os.path.join(c.dir, "data", name)))
-        require(files == ["extents.0", "extents.1", "meta.0", "meta.1", "superblock", "wal.0", "wal.1"], f"each shard has its own files: {files}")
+        require(
+            files == ["extents.0", "extents.1", "meta.0", "meta.1", "superblock", "wal.0", "wal.1"],
+            f"each shard has its own files: {files}",
+        )
         require(reactor_threads(c.pid(name)) >= 2, f"{name} has two threads")
-    loads = {n: t.load(front.uri(n), "--depth", 4, "--block-size", "65536", "--rate", 200, model=n) for n in VOLUMES}
+    loads = {
+        n: t.load(front.uri(n), "--depth", 4, "--block-size", "65536", "--rate", 200, model=n)
+        for n in VOLUMES
+    }
 
     def progress(n=150):
         for load in loads.values():
@@ -73,7 +79,14 @@ def scenario(t):
     more_shards(c, 3)
     c.restart("replica-3")
     front.configure(c)  # with the new disk's identity
-    addresses = [x for s in (front.status_sock, os.path.join(os.path.dirname(front.sock), "nbdserver-1.status")) for x in ("--frontend", f"unix:{s}")]
+    addresses = [
+        x
+        for s in (
+            front.status_sock,
+            os.path.join(os.path.dirname(front.sock), "nbdserver-1.status"),
+        )
+        for x in ("--frontend", f"unix:{s}")
+    ]
     tool(front, "rebuild", "--lost", "replica-3", *addresses, timeout=300)
     check_spread(front, "replica-3", 3)
     c.kill("replica-1")  # from now on what replica-3 copied counts

@@ -52,7 +52,10 @@ def scenario(t):
 
     burst(uri, stop_all)
     say("so does one during which all replicas stood still")
-    require(GIVEN_UP not in c.log("nbdserver-1"), "the front end gave up connections: the streams were stuck")
+    require(
+        GIVEN_UP not in c.log("nbdserver-1"),
+        "the front end gave up connections: the streams were stuck",
+    )
 
 
 main(scenario)

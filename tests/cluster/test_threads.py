@@ -23,16 +23,42 @@ def scenario(t):
     front = FrontEnd(t, c, VOLUMES)
     front.start()
     require(front.threads() >= 2, "it has two threads")
-    require(len({reclaims(task) for task in os.listdir(f"/proc/{front.process.pid}/task")}) == 1, "all threads, or none, are kept from reclaiming through the device that they serve")
-    listed = json.loads(run(["nbdinfo", "--list", "--json", f"nbd+unix://?socket={front.sock}"]).stdout)["exports"]
-    require([x["export-name"] for x in listed] == VOLUMES, f"every volume is listed, in order: {listed}")
-    loads = {n: t.load(front.uri(n), "--depth", 4, "--block-size", "65536", model=n) for n in VOLUMES}
+    require(
+        len({reclaims(task) for task in os.listdir(f"/proc/{front.process.pid}/task")}) == 1,
+        "all threads, or none, are kept from reclaiming through the device that they serve",
+    )
+    listed = json.loads(
+        run(["nbdinfo", "--list", "--json", f"nbd+unix://?socket={front.sock}"]).stdout
+    )["exports"]
+    require(
+        [x["export-name"] for x in listed] == VOLUMES, f"every volume is listed, in order: {listed}"
+    )
+    loads = {
+        n: t.load(front.uri(n), "--depth", 4, "--block-size", "65536", model=n) for n in VOLUMES
+    }
     for load in loads.values():
         load.wait_progress(300)
 
-    text = run([QBD, "metrics", "--once", "--cluster", front.conf, "--frontend", f"unix:{front.status_sock}"]).stdout
-    told = [line for line in text.splitlines() if line.startswith("qbd_frontend_volume_state{") and 'state="attached"' in line]
-    require(all(any(f'"{n}"' in line and line.endswith(" 1") for line in told) for n in VOLUMES), f"all are attached: {text}")
+    text = run(
+        [
+            QBD,
+            "metrics",
+            "--once",
+            "--cluster",
+            front.conf,
+            "--frontend",
+            f"unix:{front.status_sock}",
+        ]
+    ).stdout
+    told = [
+        line
+        for line in text.splitlines()
+        if line.startswith("qbd_frontend_volume_state{") and 'state="attached"' in line
+    ]
+    require(
+        all(any(f'"{n}"' in line and line.endswith(" 1") for line in told) for n in VOLUMES),
+        f"all are attached: {text}",
+    )
 
     say("a replica dies and returns")
     c.kill("replica-2")

@@ -15,7 +15,19 @@ def renewed(t, c, load):
     """SIGHUP: new certificates for new connections, and those that stand go on."""
     before = load.connects()
     for unit, name in [("replica", n) for n in REPLICAS] + [("frontend", "nbdserver-1")]:
-        run([os.path.join(BIN, "qbd"), "pki", "issue", "--pki", c.dir + "/pki", unit, name, "--host", "127.0.0.1"])
+        run(
+            [
+                os.path.join(BIN, "qbd"),
+                "pki",
+                "issue",
+                "--pki",
+                c.dir + "/pki",
+                unit,
+                name,
+                "--host",
+                "127.0.0.1",
+            ]
+        )
         os.kill(c.pid(name), 1)
         wait_until(f"{name} has read them", lambda: "credentials were read again" in c.log(name))
     load.wait_progress(200)
@@ -83,7 +95,10 @@ def strangers(t, c):
                 pass
         except ConnectionError:
             pass
-    wait_until("replica-1 speaks of a peer without TLS", lambda: "it does not speak TLS" in c.log("replica-1"))
+    wait_until(
+        "replica-1 speaks of a peer without TLS",
+        lambda: "it does not speak TLS" in c.log("replica-1"),
+    )
     run([os.path.join(BIN, "qbd"), "pki", "init", "--pki", t.path("foreign")])
     run([os.path.join(BIN, "qbd"), "pki", "issue", "--pki", t.path("foreign"), "operator", "qbd"])
     for party in None, t.path("foreign/qbd"):
@@ -95,19 +110,38 @@ def strangers(t, c):
     shutil.copytree(c.dir + "/pki/client", t.path("stolen/qbd"))
     with open(c.config()) as f, open(t.path("stolen.conf"), "w") as g:
         g.write(f.read().replace("tls = pki", "tls = stolen"))
-    r = run([os.path.join(BIN, "qbd"), "status", "--cluster", t.path("stolen.conf"), "--json"], check=False)
-    require('"up_to_date": 0' in json.dumps(json.loads(r.stdout)["volumes"][0]) if r.stdout else r.returncode != 0, f"a client's certificate is enough: {r.stdout}")
-    wait_until("replica-1 speaks of it", lambda: "its certificate is not an operator's" in c.log("replica-1"))
+    r = run(
+        [os.path.join(BIN, "qbd"), "status", "--cluster", t.path("stolen.conf"), "--json"],
+        check=False,
+    )
+    require(
+        '"up_to_date": 0' in json.dumps(json.loads(r.stdout)["volumes"][0])
+        if r.stdout
+        else r.returncode != 0,
+        f"a client's certificate is enough: {r.stdout}",
+    )
+    wait_until(
+        "replica-1 speaks of it",
+        lambda: "its certificate is not an operator's" in c.log("replica-1"),
+    )
     # Without TLS the tool hears nothing either.
     with open(c.config()) as f, open(t.path("plain.conf"), "w") as g:
         g.write(f.read().replace("tls = pki\n", ""))
     r = run([os.path.join(BIN, "qbd"), "status", "--cluster", t.path("plain.conf")], check=False)
-    require("not known whether any replica is up to date" in r.stdout and "unreachable" in r.stdout, r.stdout)
+    require(
+        "not known whether any replica is up to date" in r.stdout and "unreachable" in r.stdout,
+        r.stdout,
+    )
 
 
 def passed_on(t, c, uri):
     """A front end that stands by reaches the holder over TLS. Who may use the volume is its clients' affair, not its own."""
-    address = [c.component(c.qbd("add", "nbdserver").stdout.strip() if i else "nbdserver-1")["address"].removeprefix("unix:") for i in range(2)]
+    address = [
+        c.component(c.qbd("add", "nbdserver").stdout.strip() if i else "nbdserver-1")[
+            "address"
+        ].removeprefix("unix:")
+        for i in range(2)
+    ]
     standby = uri.replace(address[0], address[1])
     run([os.path.join(BIN, "qbd"), "pki", "issue", "--pki", c.dir + "/pki", "client", "other"])
     with open(c.config()) as f:
@@ -122,7 +156,9 @@ def passed_on(t, c, uri):
     run(["nbdinfo", "--size", standby])
     other = run(["nbdinfo", "--size", standby.replace("/pki/client", "/pki/other")], check=False)
     require(other.returncode != 0, "a client that is not on the list was let in")
-    wait_until("nbdserver-2 logs the refusal", lambda: "not for CN=other,OU=client" in c.log("nbdserver-2"))
+    wait_until(
+        "nbdserver-2 logs the refusal", lambda: "not for CN=other,OU=client" in c.log("nbdserver-2")
+    )
     load = t.load(standby, "--depth", 8, "--read-percent", 40)
     load.wait_progress(300)
     require(c.status()["holder"] == "nbdserver-1", "nbdserver-2 took the volume")

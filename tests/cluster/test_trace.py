@@ -24,15 +24,25 @@ def check_sums(v, replicas):
         own = sum(r[k] for k in ("receive_us", "wait_us", "disk_us", "answer_us"))
         # The samples of the two ends are the same but for those that one look separates.
         require(own <= r["ack_us"] * 2 + 5000, f"{name}: parts of {own} us in {r['ack_us']} us")
-    require(abs(sum(r["decided"] for r in replicas.values()) - v["writes"]) <= 1, f"every write is decided by one replica: {v}")
+    require(
+        abs(sum(r["decided"] for r in replicas.values()) - v["writes"]) <= 1,
+        f"every write is decided by one replica: {v}",
+    )
 
 
 def tells_all_stages(v):
     """Not every look does: sums are whole microseconds, and a replica may go on by eight samples between the front end's answer and its own."""
     told = [r for r in v["replicas"] if r["fan_out_us"] is not None]
     longest = max(us for s in v["samples"] for us in s[5].values())
-    require(all(r["fan_out_us"] + r["way_back_us"] < longest for r in told), f"both ways lie within an acknowledgement's time: {v}")
-    return v["checksum_us"] and v["receive_us"] and any(r["fan_out_us"] and r["way_back_us"] for r in told)
+    require(
+        all(r["fan_out_us"] + r["way_back_us"] < longest for r in told),
+        f"both ways lie within an acknowledgement's time: {v}",
+    )
+    return (
+        v["checksum_us"]
+        and v["receive_us"]
+        and any(r["fan_out_us"] and r["way_back_us"] for r in told)
+    )
 
 
 def with_slow_log(t, c, name, delay_us):
@@ -50,7 +60,10 @@ def scenario(t):
     load.wait_progress(2000)
     v, replicas = trace(c)
     check_sums(v, replicas)
-    require(len(replicas) == 3 and all(r["acks"] > 0 and r["disk_us"] > 0 for r in replicas.values()), f"three replicas acknowledge: {replicas}")
+    require(
+        len(replicas) == 3 and all(r["acks"] > 0 and r["disk_us"] > 0 for r in replicas.values()),
+        f"three replicas acknowledge: {replicas}",
+    )
     wait_until("a look that tells all stages", lambda: tells_all_stages(trace(c, 500)[0]))
     say(f"{v['writes']} sampled writes, {v['quorum_us']:.0f} us to a majority")
     text = run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "500"]).stdout
@@ -58,17 +71,34 @@ def scenario(t):
 
     # qbd local does not know a daemon that it did not start: asked as any cluster is, by its configuration.
     which = ["--cluster", c.config(), "--frontend", f"unix:{c.dir}/run/nbdserver-1.status"]
-    delay_us = 20000 + 10 * round(max(r["disk_us"] for r in replicas.values()))  # on a slow disk, too, it is the slowest
+    delay_us = 20000 + 10 * round(
+        max(r["disk_us"] for r in replicas.values())
+    )  # on a slow disk, too, it is the slowest
     slow = with_slow_log(t, c, "replica-2", delay_us)
-    wait_until("acknowledgements of the replica that came back", lambda: trace(c, 200, which)[1]["replica-2"]["acks"] > 0)
+    wait_until(
+        "acknowledgements of the replica that came back",
+        lambda: trace(c, 200, which)[1]["replica-2"]["acks"] > 0,
+    )
     load.wait_progress(2000)
     v, replicas = trace(c, which=which)
     check_sums(v, replicas)
     r = replicas["replica-2"]
-    require(r["acks"] > 0 and r["disk_us"] >= delay_us and r["ack_us"] >= delay_us, f"replica-2's log answers late: {r}")
-    require(all(x["fan_out_us"] is None for x in replicas.values()), f"clocks that may be two machines' are not compared: {replicas}")
-    require(max(replicas[n]["disk_us"] for n in ("replica-1", "replica-3")) < r["disk_us"], f"the others' do not: {replicas}")
-    require(r["decided"] * 2 <= v["writes"] and v["quorum_us"] < r["ack_us"], f"nobody waits for it: {v}")
+    require(
+        r["acks"] > 0 and r["disk_us"] >= delay_us and r["ack_us"] >= delay_us,
+        f"replica-2's log answers late: {r}",
+    )
+    require(
+        all(x["fan_out_us"] is None for x in replicas.values()),
+        f"clocks that may be two machines' are not compared: {replicas}",
+    )
+    require(
+        max(replicas[n]["disk_us"] for n in ("replica-1", "replica-3")) < r["disk_us"],
+        f"the others' do not: {replicas}",
+    )
+    require(
+        r["decided"] * 2 <= v["writes"] and v["quorum_us"] < r["ack_us"],
+        f"nobody waits for it: {v}",
+    )
     say(f"slow log: {r['disk_us']:.0f} us there, {v['quorum_us']:.0f} us to a majority")
 
     slow.kill()
@@ -77,16 +107,31 @@ def scenario(t):
     v, replicas = trace(c)
     check_sums(v, replicas)
     r = replicas["replica-2"]
-    require(r["acks"] == 0 and r["decided"] == 0 and r["disk_us"] is None and r["ack_us"] is None, f"it is not there: {r}")
+    require(
+        r["acks"] == 0 and r["decided"] == 0 and r["disk_us"] is None and r["ack_us"] is None,
+        f"it is not there: {r}",
+    )
     text = run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "1500"]).stdout
-    require([line.split()[0] for line in text.splitlines() if "acknowledged none" in line] == ["replica-2"], f"it is named: {text}")
+    require(
+        [line.split()[0] for line in text.splitlines() if "acknowledged none" in line]
+        == ["replica-2"],
+        f"it is named: {text}",
+    )
 
     c.qbd("pause", "replica-3")
-    wait_until("a stall is not told as a volume that is idle", lambda: "wait for a majority" in run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "100"]).stdout)
+    wait_until(
+        "a stall is not told as a volume that is idle",
+        lambda: "wait for a majority"
+        in run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "100"]).stdout,
+    )
     c.qbd("resume", "replica-3")
     load.finish()
 
-    wrong = subprocess.run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "10", "no-such-volume"], capture_output=True, text=True)
+    wrong = subprocess.run(
+        [QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "10", "no-such-volume"],
+        capture_output=True,
+        text=True,
+    )
     require(wrong.returncode == 1, "a volume that is not there is no success")
     for bad in (["--interval", "0"], ["--count", "x"], ["--count", "-1"], ["a", "b"]):
         r = subprocess.run([QBD, "trace", "--dir", c.dir, *bad], capture_output=True, text=True)

@@ -40,7 +40,9 @@ def scenario(t):
     stands_by(path2, "nbdserver-1")
     require(c.status()["holder"] == "nbdserver-1", "the status tells the holder")
 
-    through = t.load(uri2, "--depth", 8, "--read-percent", 40)  # by way of nbdserver-1, and then not any more
+    through = t.load(
+        uri2, "--depth", 8, "--read-percent", 40
+    )  # by way of nbdserver-1, and then not any more
     through.wait_progress(300)
     connects = through.connects()
     c.kill("nbdserver-1")
@@ -64,7 +66,9 @@ def scenario(t):
     load = t.load(uri2, "--depth", 8)
     load.wait_progress(200)
     c.restart("nbdserver-1")
-    wait_until("nbdserver-1 learns who holds the volume", lambda: "nbdserver-2" in holds(path1)[1], 30)
+    wait_until(
+        "nbdserver-1 learns who holds the volume", lambda: "nbdserver-2" in holds(path1)[1], 30
+    )
     stands_by(path1, "nbdserver-2")
     require(c.qbd("uri").stdout.strip() == uri2, "uri tells the front end that serves")
     load.wait_progress(200)

@@ -12,11 +12,21 @@ NOBODY = pwd.getpwnam("nobody")
 
 
 def has_no_privileges(pid):
-    want = {"Uid": [str(NOBODY.pw_uid)] * 4, "Gid": [str(NOBODY.pw_gid)] * 4, "Groups": [str(NOBODY.pw_gid)], "CapPrm": ["0" * 16], "NoNewPrivs": ["1"]}
+    want = {
+        "Uid": [str(NOBODY.pw_uid)] * 4,
+        "Gid": [str(NOBODY.pw_gid)] * 4,
+        "Groups": [str(NOBODY.pw_gid)],
+        "CapPrm": ["0" * 16],
+        "NoNewPrivs": ["1"],
+    }
     for path in [f"/proc/{pid}/status", *glob.glob(f"/proc/{pid}/task/*/status")]:
         try:
             with open(path) as f:
-                got = {key: value.split() for key, value in (line.split(":", 1) for line in f) if key in want}
+                got = {
+                    key: value.split()
+                    for key, value in (line.split(":", 1) for line in f)
+                    if key in want
+                }
         except (FileNotFoundError, ProcessLookupError):
             require("/task/" in path, f"process {pid} has ended")
             continue  # a helper thread that has ended
@@ -45,7 +55,9 @@ def scenario(t):
     if os.geteuid() != 0:
         print("SKIP: only root can become another user")
         raise SystemExit(SKIPPED)
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as reachable:  # the build may be where nobody gets in
+    with tempfile.TemporaryDirectory(
+        dir="/var/tmp"
+    ) as reachable:  # the build may be where nobody gets in
         c = Cluster(reachable)
         try:
             serve(t, c)

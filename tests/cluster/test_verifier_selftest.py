@@ -14,7 +14,9 @@ SPAN = 8 * MIB
 class Server:
     def __init__(self, t):
         self.t, self.disk = t, t.path("disk")
-        self.sock_dir = tempfile.TemporaryDirectory(prefix="qbd-")  # short: qemu-nbd wants an absolute path
+        self.sock_dir = tempfile.TemporaryDirectory(
+            prefix="qbd-"
+        )  # short: qemu-nbd wants an absolute path
         self.sock = os.path.join(self.sock_dir.name, "s")
         with open(self.disk, "wb") as f:
             f.truncate(SPAN)
@@ -22,7 +24,10 @@ class Server:
         self.process = None
 
     def start(self):
-        self.process = self.t.popen(["qemu-nbd", "-f", "raw", "-k", self.sock, "-e", "8", "-t", "-x", "vol0", self.disk], stderr=subprocess.DEVNULL)
+        self.process = self.t.popen(
+            ["qemu-nbd", "-f", "raw", "-k", self.sock, "-e", "8", "-t", "-x", "vol0", self.disk],
+            stderr=subprocess.DEVNULL,
+        )
         wait_until("qemu-nbd listens", lambda: os.path.exists(self.sock), 10)
 
     def stop(self):
@@ -42,7 +47,10 @@ class Server:
 
 def check(server, model):
     server.start()
-    r = run([QBD, "bench", server.uri, "--check", "--journal", model, "--reconnect=10", "--json"], check=False)
+    r = run(
+        [QBD, "bench", server.uri, "--check", "--journal", model, "--reconnect=10", "--json"],
+        check=False,
+    )
     server.stop()
     require(r.returncode in (0, 1) and '"good"' in r.stdout, f"verify itself failed: {r.stderr}")
     return r.returncode == 0
@@ -51,7 +59,9 @@ def check(server, model):
 def scenario(t):
     s = Server(t)
     s.start()
-    load = t.load(s.uri, "--depth", 4, "--size", SPAN, "--block-size", 65536, "--hangup", 0.05, drain=False)
+    load = t.load(
+        s.uri, "--depth", 4, "--size", SPAN, "--block-size", 65536, "--hangup", 0.05, drain=False
+    )
     load.wait_progress(400)
     early = s.bytes()
     load.wait_progress(2000)
@@ -77,12 +87,16 @@ def scenario(t):
     flipped[SPAN // 2 + 77] ^= 1
     require(not again(flipped), "one flipped byte is found")
     require(not again(early), "a disk of long ago is found")
-    stale = [i for i in range(0, SPAN, 512) if early[i:i + 512] != good[i:i + 512] and any(early[i:i + 512])]
+    stale = [
+        i
+        for i in range(0, SPAN, 512)
+        if early[i : i + 512] != good[i : i + 512] and any(early[i : i + 512])
+    ]
     tried = t.random.sample(stale, 16)
     found = 0
     for at in tried:
         lost = bytearray(good)
-        lost[at:at + 512] = early[at:at + 512]
+        lost[at : at + 512] = early[at : at + 512]
         found += not again(lost)
     # where a write was lost with its connection, the older bytes may be right as well
     require(found >= 10, f"one sector of an older write is found, {found} times of {len(tried)}")

@@ -15,7 +15,20 @@ KEPT = 4096
 REQUEST_MAGIC = bytes.fromhex("25609513")
 STARTTLS = b"IHAVEOPT\0\0\0\5"
 HERE = Path(__file__).resolve().parent
-CHECKS = ["nbdinfo", "options", "oldest_client", "read_write_structured", "read_write_simple", "errors", "many_connections", "garbage", "nbdcopy", "qemu_img", "qemu_io", "fio_verify"]
+CHECKS = [
+    "nbdinfo",
+    "options",
+    "oldest_client",
+    "read_write_structured",
+    "read_write_simple",
+    "errors",
+    "many_connections",
+    "garbage",
+    "nbdcopy",
+    "qemu_img",
+    "qemu_io",
+    "fio_verify",
+]
 
 
 def copy(source, to, note):
@@ -37,7 +50,7 @@ def session(client, address, out):
 
     def note(data):
         if len(said) < KEPT:
-            said.extend(data[:KEPT - len(said)])
+            said.extend(data[: KEPT - len(said)])
 
     server = socket.socket(socket.AF_UNIX)
     server.connect(address)
@@ -50,11 +63,14 @@ def session(client, address, out):
     if STARTTLS in said:  # with a key that the fuzzer's server does not have
         keep(out / "tls", b"\0" + said)
         return
-    steps = b"".join(bytes([0, len(part)]) + part for part in (said[i:i + 60] for i in range(4, min(len(said), 900), 60)))
+    steps = b"".join(
+        bytes([0, len(part)]) + part
+        for part in (said[i : i + 60] for i in range(4, min(len(said), 900), 60))
+    )
     for client_with_key in (1, 2, 3):
         keep(out / "tls", bytes([client_with_key]) + steps)
     at = said.find(REQUEST_MAGIC)
-    keep(out / "nbd_handshake", b"\1" + said[:at + 28 if at >= 0 else None])
+    keep(out / "nbd_handshake", b"\1" + said[: at + 28 if at >= 0 else None])
     structured = 1 if b"IHAVEOPT\0\0\0\x08" in said else 0
     if at >= 0:
         keep(out / "nbd_transmit", bytes([structured]) + said[at:])
@@ -67,8 +83,14 @@ def main():
         qbd, pki, keys = Path(server).with_name("qbd"), f"{folder}/pki", Path(folder, "keys")
         keys.write_text(f"fuzz:{'cd' * 16}\n")
         for words in (["init"], ["issue", "frontend", "server"], ["issue", "client", "client"]):
-            subprocess.run([qbd, "pki", *words, "--pki", pki], check=True, stdout=subprocess.DEVNULL)
-        process = subprocess.Popen([server, f"unix:{address}", str((96 << 20) + 512), "300", "on", f"{pki}/server", keys], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+            subprocess.run(
+                [qbd, "pki", *words, "--pki", pki], check=True, stdout=subprocess.DEVNULL
+            )
+        process = subprocess.Popen(
+            [server, f"unix:{address}", str((96 << 20) + 512), "300", "on", f"{pki}/server", keys],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+        )
         process.stdout.readline()  # ready
         listener = socket.socket(socket.AF_UNIX)
         listener.bind(proxy)
@@ -81,9 +103,21 @@ def main():
 
         threading.Thread(target=serve, daemon=True).start()
         try:
-            subprocess.run([sys.executable, HERE.parent / "nbd" / "check_clients.py", "--uri", f"nbd+unix:///memory?socket={proxy}", *CHECKS], check=True)
+            subprocess.run(
+                [
+                    sys.executable,
+                    HERE.parent / "nbd" / "check_clients.py",
+                    "--uri",
+                    f"nbd+unix:///memory?socket={proxy}",
+                    *CHECKS,
+                ],
+                check=True,
+            )
             for credentials in (f"tls-psk-file={keys}", f"tls-certificates={pki}/client"):
-                subprocess.run(["nbdinfo", "--size", f"nbds+unix://fuzz@/memory?socket={proxy}&{credentials}"], check=True)
+                subprocess.run(
+                    ["nbdinfo", "--size", f"nbds+unix://fuzz@/memory?socket={proxy}&{credentials}"],
+                    check=True,
+                )
         finally:
             process.terminate()
             process.wait()

@@ -30,25 +30,54 @@ class Frontends:
         self.test, self.cluster = test, cluster
         self.ports = {name: free_port() for name in ("front-1", "front-2")}
         for name in self.ports if TLS else ():
-            run([os.path.join(BIN, "qbd"), "pki", "issue", "--pki", cluster.dir + "/pki", "frontend", name])
+            run(
+                [
+                    os.path.join(BIN, "qbd"),
+                    "pki",
+                    "issue",
+                    "--pki",
+                    cluster.dir + "/pki",
+                    "frontend",
+                    name,
+                ]
+            )
         self.processes = {name: self.start(name) for name in self.ports}
         self.takeover_ms = 0  # the last one's
 
     def start(self, name):
         with open(self.test.path(name + ".log"), "a") as log:
-            return self.test.popen([os.path.join(BIN, "qbd-nbdserver"), "--config", self.cluster.config(), "--volume", "vol0", "--name", name,
-                                    "--listen", f"127.0.0.1:{self.ports[name]}", *(["--tls", "required"] if TLS else [])], stderr=log)
+            return self.test.popen(
+                [
+                    os.path.join(BIN, "qbd-nbdserver"),
+                    "--config",
+                    self.cluster.config(),
+                    "--volume",
+                    "vol0",
+                    "--name",
+                    name,
+                    "--listen",
+                    f"127.0.0.1:{self.ports[name]}",
+                    *(["--tls", "required"] if TLS else []),
+                ],
+                stderr=log,
+            )
 
     def holder(self):
         return self.cluster.status()["holder"]
 
     def end_holder(self, signo):
         """Until the other one has taken over."""
-        name = wait_until("a front end holds the volume", lambda: self.holder() if self.holder() in self.ports else None)
+        name = wait_until(
+            "a front end holds the volume",
+            lambda: self.holder() if self.holder() in self.ports else None,
+        )
         say(f"{signo.name} {name}")
         began = time.monotonic()
         self.processes[name].send_signal(signo)
-        wait_until("the other one takes over", lambda: self.holder() in self.ports and self.holder() != name)
+        wait_until(
+            "the other one takes over",
+            lambda: self.holder() in self.ports and self.holder() != name,
+        )
         self.takeover_ms = (time.monotonic() - began) * 1000
         return name
 
@@ -61,7 +90,13 @@ class Frontends:
         """The cluster's configuration as the guest sees it, and the credentials that it names."""
         with open(self.cluster.config()) as f:
             text = f.read().split("[frontend ")[0]
-        files = {"cluster.conf": text + "".join(f"[frontend {name}]\naddress = 10.0.2.2:{port}\n" for name, port in self.ports.items())}
+        files = {
+            "cluster.conf": text
+            + "".join(
+                f"[frontend {name}]\naddress = 10.0.2.2:{port}\n"
+                for name, port in self.ports.items()
+            )
+        }
         for name in ("ca-cert", "client-cert", "client-key") if TLS else ():
             with open(f"{self.cluster.dir}/pki/qbd/{name}.pem") as f:
                 files[f"pki/qbd/{name}.pem"] = f.read()
@@ -70,13 +105,21 @@ class Frontends:
 
 def scenario(t):
     cluster = t.cluster()
-    cluster.start("--size", "256M", "--wal-size", "256M", "--extent-size", "128M", *(["--tls"] if TLS else []))
+    cluster.start(
+        "--size", "256M", "--wal-size", "256M", "--extent-size", "128M", *(["--tls"] if TLS else [])
+    )
     cluster.qbd("kill", "nbdserver-1")
     frontends = Frontends(t, cluster)
     kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", os.path.join(os.getcwd(), "kernel")))
     run(["strip", "-o", t.path("qbd"), os.path.join(BIN, "qbd")])
-    initramfs(t.path("initrd"), kernel, os.path.join(HERE, "test_attach.sh"), ["fio", t.path("qbd"), os.path.join(BIN, "rewrite")], {"FIO": f"'{FIO}'"},
-              frontends.files())
+    initramfs(
+        t.path("initrd"),
+        kernel,
+        os.path.join(HERE, "test_attach.sh"),
+        ["fio", t.path("qbd"), os.path.join(BIN, "rewrite")],
+        {"FIO": f"'{FIO}'"},
+        frontends.files(),
+    )
     vm = VM(t, kernel, t.path("initrd"), "1G")
     stopped = []
 
@@ -89,9 +132,16 @@ def scenario(t):
         elif word == "wake":
             stopped.pop().send_signal(signal.SIGCONT)
         elif word == "pause":
-            most = max(LEASE_MS, frontends.takeover_ms) + RESENT_MS * max(SCALE, vm.boot_seconds / BOOT_SECONDS)  # an emulated machine among busy neighbours is slow in everything
-            say(f"the longest write took {rest} ms, the other front end {frontends.takeover_ms:.0f} to take over")
-            require(LEASE_MS / 2 < int(rest) < most, f"the longest write took {rest} ms, not {LEASE_MS // 2} to {most:.0f}")
+            most = max(LEASE_MS, frontends.takeover_ms) + RESENT_MS * max(
+                SCALE, vm.boot_seconds / BOOT_SECONDS
+            )  # an emulated machine among busy neighbours is slow in everything
+            say(
+                f"the longest write took {rest} ms, the other front end {frontends.takeover_ms:.0f} to take over"
+            )
+            require(
+                LEASE_MS / 2 < int(rest) < most,
+                f"the longest write took {rest} ms, not {LEASE_MS // 2} to {most:.0f}",
+            )
 
     vm.run(on_request, 240)
 

@@ -16,7 +16,11 @@ from vm import VM, Kernel, free_port, initramfs  # noqa: E402
 
 PROGRAMS = ["mkfs.ext4", "e2fsck", "nbd-client"]
 TLS = "--tls" in sys.argv
-CREDENTIALS = {"-cacertfile": "ca-cert.pem", "-certfile": "client-cert.pem", "-keyfile": "client-key.pem"}
+CREDENTIALS = {
+    "-cacertfile": "ca-cert.pem",
+    "-certfile": "client-cert.pem",
+    "-keyfile": "client-key.pem",
+}
 
 
 def scenario(t):
@@ -25,16 +29,41 @@ def scenario(t):
     if not port:
         port = free_port()
         cluster = t.cluster()
-        say(cluster.start("--size", "512M", "--wal-size", "256M", "--extent-size", "128M", "--listen", f"127.0.0.1:{port}", *(["--tls"] if TLS else [])))
+        say(
+            cluster.start(
+                "--size",
+                "512M",
+                "--wal-size",
+                "256M",
+                "--extent-size",
+                "128M",
+                "--listen",
+                f"127.0.0.1:{port}",
+                *(["--tls"] if TLS else []),
+            )
+        )
     kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", os.path.join(os.getcwd(), "kernel")))
     options, files = "", {}
     if TLS:
-        options = "-tlshostname localhost " + " ".join(f"{option} /{name}" for option, name in CREDENTIALS.items())
+        options = "-tlshostname localhost " + " ".join(
+            f"{option} /{name}" for option, name in CREDENTIALS.items()
+        )
         for name in CREDENTIALS.values():
             with open(os.path.join(cluster.dir, "pki/client", name)) as f:
                 files[name] = f.read()
-    initramfs(t.path("initrd"), kernel, os.path.join(HERE, "test_ext4.sh"), PROGRAMS,
-              {"PORT": port, "EXPORT": "vol0", "FILES": os.environ.get("QBD_KERNEL_FILES", "15" if TLS else "40"), "OPTIONS": f"'{options}'"}, files)
+    initramfs(
+        t.path("initrd"),
+        kernel,
+        os.path.join(HERE, "test_ext4.sh"),
+        PROGRAMS,
+        {
+            "PORT": port,
+            "EXPORT": "vol0",
+            "FILES": os.environ.get("QBD_KERNEL_FILES", "15" if TLS else "40"),
+            "OPTIONS": f"'{options}'",
+        },
+        files,
+    )
     vm = VM(t, kernel, t.path("initrd"))
 
     def on_request(line):
@@ -47,7 +76,9 @@ def scenario(t):
             cluster.restart(name)
         elif word == "progress":
             at = cluster.status()["commit"]
-            wait_until("the guest's writes go on", lambda: cluster.status()["commit"] > at + 10, 30, 0.1)
+            wait_until(
+                "the guest's writes go on", lambda: cluster.status()["commit"] > at + 10, 30, 0.1
+            )
 
     vm.run(on_request, 360)
     if cluster:

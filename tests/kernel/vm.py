@@ -14,7 +14,18 @@ import time
 
 from qbdtest import SCALE, SKIPPED, Failure, require, say
 
-MODULES = ["virtio_pci", "virtio_net", "virtio_console", "crc32c-intel", "nbd", "tls", "aesni-intel", "chacha-x86_64", "poly1305-x86_64", "chacha20poly1305"]
+MODULES = [
+    "virtio_pci",
+    "virtio_net",
+    "virtio_console",
+    "crc32c-intel",
+    "nbd",
+    "tls",
+    "aesni-intel",
+    "chacha-x86_64",
+    "poly1305-x86_64",
+    "chacha20poly1305",
+]
 BOOT_SECONDS = 60
 LZ4_LEGACY_MAGIC = b"\x02\x21\x4c\x18"
 
@@ -27,7 +38,9 @@ def free_port():
 
 def attempt(argv, otherwise, **kw):
     """What it prints; where it fails there is no kernel to test with."""
-    r = subprocess.run(argv, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True, **kw)
+    r = subprocess.run(
+        argv, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True, **kw
+    )
     if r.returncode:
         print(f"SKIP: {otherwise}: {r.stderr.strip()[-500:]}")
         raise SystemExit(SKIPPED)
@@ -44,17 +57,26 @@ class Kernel:
         self.vmlinux = found[0] if found else self.fetch()
         self.version = os.path.basename(self.vmlinux).removeprefix("vmlinux-")
         self.modules = {}
-        for path in glob.glob(os.path.join(cache, "root/lib/modules", self.version, "**/*.ko"), recursive=True):
+        for path in glob.glob(
+            os.path.join(cache, "root/lib/modules", self.version, "**/*.ko"), recursive=True
+        ):
             self.modules[os.path.basename(path)[:-3].replace("-", "_")] = path
 
     def fetch(self):
-        depends = attempt(["apt-cache", "depends", "linux-image-cloud-amd64"], "apt does not know linux-image-cloud-amd64 (apt-get update)")
+        depends = attempt(
+            ["apt-cache", "depends", "linux-image-cloud-amd64"],
+            "apt does not know linux-image-cloud-amd64 (apt-get update)",
+        )
         package = re.search(r"Depends: (linux-image-\S+)", depends)
         require(package, f"linux-image-cloud-amd64 depends on no kernel: {depends}")
         say(f"downloading {package[1]}")
         root = os.path.join(self.cache, "root")
         shutil.rmtree(root, ignore_errors=True)
-        attempt(["apt-get", "-q", "download", package[1]], f"{package[1]} cannot be downloaded", cwd=self.cache)
+        attempt(
+            ["apt-get", "-q", "download", package[1]],
+            f"{package[1]} cannot be downloaded",
+            cwd=self.cache,
+        )
         deb = glob.glob(os.path.join(self.cache, package[1] + "_*.deb"))[0]
         subprocess.run(["dpkg-deb", "-x", deb, root], check=True)
         os.unlink(deb)
@@ -67,9 +89,17 @@ class Kernel:
             image = f.read()
         at = image.find(LZ4_LEGACY_MAGIC)
         require(at > 0, f"{vmlinuz} is not compressed with lz4")
-        to = os.path.join(self.cache, "vmlinux-" + os.path.basename(vmlinuz).removeprefix("vmlinuz-"))
+        to = os.path.join(
+            self.cache, "vmlinux-" + os.path.basename(vmlinuz).removeprefix("vmlinuz-")
+        )
         # Something follows the stream; lz4 complains about it after it has written everything.
-        r = subprocess.run(["lz4", "-dc"], input=image[at:], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=False)
+        r = subprocess.run(
+            ["lz4", "-dc"],
+            input=image[at:],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            check=False,
+        )
         require(r.stdout.startswith(b"\x7fELF"), "the kernel did not unpack")
         with open(to + ".new", "wb") as f:
             f.write(r.stdout)
@@ -86,9 +116,10 @@ class Kernel:
                 return
             with open(path, "rb") as f:
                 found = re.search(rb"\0depends=([^\0]*)\0", f.read())
-            for d in (found[1].decode().split(",") if found and found[1] else []):
+            for d in found[1].decode().split(",") if found and found[1] else []:
                 add(d)
             done.append(path)
+
         for n in names:
             add(n)
         return done
@@ -108,7 +139,9 @@ class Initramfs:
         if parent:
             self._add(parent, 0o040755)
         ino = len(self.entries) + 1
-        head = "070701" + "".join(f"{v:08X}" for v in (ino, mode, 0, 0, 1, 0, len(data), 0, 0, 0, 0, len(name) + 1, 0))
+        head = "070701" + "".join(
+            f"{v:08X}" for v in (ino, mode, 0, 0, 1, 0, len(data), 0, 0, 0, 0, len(name) + 1, 0)
+        )
         raw = head.encode() + name.encode() + b"\0"
         raw += b"\0" * (-len(raw) % 4) + data
         self.entries.append(raw + b"\0" * (-len(raw) % 4))
@@ -128,9 +161,13 @@ class Initramfs:
 
     def program(self, path):
         """With the libraries that it needs, each where the program looks for it."""
-        real = os.path.realpath(shutil.which(path, path=os.environ.get("PATH", "") + ":/usr/sbin:/sbin") or path)
+        real = os.path.realpath(
+            shutil.which(path, path=os.environ.get("PATH", "") + ":/usr/sbin:/sbin") or path
+        )
         self.file("bin/" + os.path.basename(path), real)
-        r = subprocess.run(["ldd", real], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, check=False)
+        r = subprocess.run(
+            ["ldd", real], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, check=False
+        )
         for lib in re.findall(r"(/\S+) \(0x", r.stdout):
             self.file(lib.lstrip("/"), os.path.realpath(lib))
 
@@ -189,7 +226,10 @@ class VM:
             try:
                 began = time.monotonic()
                 self._start()
-                require(self.request(BOOT_SECONDS * SCALE) == "booted", "the guest's first word is unexpected")
+                require(
+                    self.request(BOOT_SECONDS * SCALE) == "booted",
+                    "the guest's first word is unexpected",
+                )
                 self.answer()
                 self.boot_seconds = time.monotonic() - began
                 say(f"the guest booted in {self.boot_seconds:.1f} s")
@@ -197,7 +237,9 @@ class VM:
             except (Failure, OSError) as e:
                 self.end()
                 if attempt == 2:
-                    raise Failure(f"the guest does not boot: {e}; console: {self.console()[-1500:]}") from e
+                    raise Failure(
+                        f"the guest does not boot: {e}; console: {self.console()[-1500:]}"
+                    ) from e
                 say(f"booting once more: {e}")
 
     def console(self):
@@ -216,16 +258,49 @@ class VM:
 
     def _start(self):
         ours, theirs = socket.socketpair()
-        argv = ["qemu-system-x86_64", "-M", "q35", *self._accel(), "-smp", "2", "-m", self.memory, "-nodefaults", "-no-reboot", "-display", "none",
-                "-kernel", self.kernel.vmlinux, "-initrd", self.initrd,
-                "-append", "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on",
-                "-serial", "file:" + self.test.path("console"),
-                "-netdev", "user,id=n", "-device", "virtio-net-pci,netdev=n,romfile=",
-                "-device", "virtio-serial-pci",
-                "-chardev", f"file,id=log,path={self.test.path('guest.log')}", "-device", "virtserialport,chardev=log,name=log",
-                # The control channel is an inherited socket pair: no path, nothing to clean up.
-                "-chardev", f"socket,id=control,fd={theirs.fileno()}", "-device", "virtserialport,chardev=control,name=control"]
-        self.process = self.test.popen(argv, pass_fds=[theirs.fileno()], stdout=subprocess.DEVNULL, stderr=open(self.test.path("qemu.err"), "w"))
+        argv = [
+            "qemu-system-x86_64",
+            "-M",
+            "q35",
+            *self._accel(),
+            "-smp",
+            "2",
+            "-m",
+            self.memory,
+            "-nodefaults",
+            "-no-reboot",
+            "-display",
+            "none",
+            "-kernel",
+            self.kernel.vmlinux,
+            "-initrd",
+            self.initrd,
+            "-append",
+            "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on",
+            "-serial",
+            "file:" + self.test.path("console"),
+            "-netdev",
+            "user,id=n",
+            "-device",
+            "virtio-net-pci,netdev=n,romfile=",
+            "-device",
+            "virtio-serial-pci",
+            "-chardev",
+            f"file,id=log,path={self.test.path('guest.log')}",
+            "-device",
+            "virtserialport,chardev=log,name=log",
+            # The control channel is an inherited socket pair: no path, nothing to clean up.
+            "-chardev",
+            f"socket,id=control,fd={theirs.fileno()}",
+            "-device",
+            "virtserialport,chardev=control,name=control",
+        ]
+        self.process = self.test.popen(
+            argv,
+            pass_fds=[theirs.fileno()],
+            stdout=subprocess.DEVNULL,
+            stderr=open(self.test.path("qemu.err"), "w"),
+        )
         theirs.close()
         self.control, self.pending = ours, b""
 
@@ -234,7 +309,10 @@ class VM:
         until = time.monotonic() + timeout
         while b"\n" not in self.pending:
             left = until - time.monotonic()
-            require(left > 0, f"the guest said nothing for {timeout:.0f} s; its log ends: {self.log()[-1500:]}")
+            require(
+                left > 0,
+                f"the guest said nothing for {timeout:.0f} s; its log ends: {self.log()[-1500:]}",
+            )
             self.control.settimeout(left)
             try:
                 more = self.control.recv(4096)
@@ -254,7 +332,10 @@ class VM:
             line = self.request(max(1.0, until - time.monotonic()))
             if line == "done":
                 return
-            require(not line.startswith("failed"), f"in the guest: {line}; its log ends:\n{self.log()[-3000:]}")
+            require(
+                not line.startswith("failed"),
+                f"in the guest: {line}; its log ends:\n{self.log()[-3000:]}",
+            )
             say(f"guest: {line}")
             on_request(line)
             self.answer()
@@ -280,7 +361,11 @@ def initramfs(path, kernel, script, programs, variables, files=None):
     with open(script) as f:
         a.text("test.sh", "".join(f"{k}={v}\n" for k, v in variables.items()) + f.read())
     busybox = shutil.which("busybox")
-    require("not a dynamic" in subprocess.run(["ldd", busybox], capture_output=True, text=True, check=False).stderr, "busybox must be the static one (package busybox-static)")
+    require(
+        "not a dynamic"
+        in subprocess.run(["ldd", busybox], capture_output=True, text=True, check=False).stderr,
+        "busybox must be the static one (package busybox-static)",
+    )
     a.file("bin/busybox", busybox)
     for p in programs:
         a.program(p)

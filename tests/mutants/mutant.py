@@ -14,7 +14,9 @@ TOKEN = re.compile(
     rf"""(?P<ignored> /\*.*?\*/ | //[^\n]* | ^[ \t]*\#(?:\\\n|[^\n])* )
        | (?P<string> {STRING} (?:\s*{STRING})* )
        | '(?:\\.|[^'\\])*' | \w+ | -> | \+\+ | -- | && | \|\| | <<=? | >>=? | [-+*/%&|^!=<>]= | \S
-    """, re.S | re.M | re.X)
+    """,
+    re.S | re.M | re.X,
+)
 
 
 class Stale(Exception):
@@ -81,7 +83,7 @@ def record(m, key, value):
     while not lines[at].startswith((key + ":", "in ")):
         at += 1
     replaced = 1 if lines[at].startswith(key + ":") else 0
-    lines[at:at + replaced] = [f"{key}: {value}\n"]
+    lines[at : at + replaced] = [f"{key}: {value}\n"]
     m.file.write_text("".join(lines))
 
 
@@ -139,7 +141,9 @@ def find(scope, wanted):
     places = []
     for path in files:
         tokens, _, scopes = parse(path)
-        places += [(path, i) for i in range(*scopes[scope]) if tokens[i:i + len(wanted)] == wanted]
+        places += [
+            (path, i) for i in range(*scopes[scope]) if tokens[i : i + len(wanted)] == wanted
+        ]
     return places
 
 
@@ -159,8 +163,8 @@ def locate(edit):
     # Unchanged tokens at both ends keep their source text, which matters for string literals.
     head = common_prefix(old, new)
     tail = common_prefix(old[head:][::-1], new[head:][::-1])
-    changed = new_offsets[head:len(new) - tail]
-    text = edit.new[changed[0][0]:changed[-1][1]] if changed else ""
+    changed = new_offsets[head : len(new) - tail]
+    text = edit.new[changed[0][0] : changed[-1][1]] if changed else ""
     return path, offsets[at + head - 1][1], offsets[at + len(old) - tail][0], f" {text} "
 
 

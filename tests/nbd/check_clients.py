@@ -24,7 +24,9 @@ import tempfile
 import time
 import traceback
 
-os.environ["LC_ALL"] = "C.UTF-8"  # export names are UTF-8; a machine with no locale set shows and reads them as bytes
+os.environ[
+    "LC_ALL"
+] = "C.UTF-8"  # export names are UTF-8; a machine with no locale set shows and reads them as bytes
 
 MIB = 1 << 20
 CHECKS = []
@@ -66,7 +68,9 @@ def connect(c, structured=True, strict=True):
     if not structured:
         h.set_request_structured_replies(False)
     if not strict:
-        h.set_strict_mode(h.get_strict_mode() & 0x40)  # AUTO_FLAG stays: from 1.18 on, writes would lack PAYLOAD_LEN
+        h.set_strict_mode(
+            h.get_strict_mode() & 0x40
+        )  # AUTO_FLAG stays: from 1.18 on, writes would lack PAYLOAD_LEN
     h.connect_uri(c.uri)
     return h
 
@@ -86,6 +90,7 @@ class Context:
     def address(self):
         """(family, address, export name) of the URI, for a socket of our own."""
         from urllib.parse import urlparse, parse_qs, unquote
+
         u = urlparse(self.uri)
         name = unquote(u.path.lstrip("/"))
         if "unix" in u.scheme:
@@ -102,15 +107,27 @@ def nbdinfo(c):
     need("nbdinfo")
     e = json.loads(run("nbdinfo", "--json", c.uri))["exports"][0]
     want = {
-        "can_cache": True, "can_df": True, "can_fast_zero": True, "can_flush": True, "can_fua": True, "can_multi_conn": True,
-        "can_trim": True, "can_zero": True, "is_read_only": False, "is_rotational": False,
-        "block_size_minimum": 1, "block_size_preferred": 4096, "block_size_maximum": 32 * MIB,
+        "can_cache": True,
+        "can_df": True,
+        "can_fast_zero": True,
+        "can_flush": True,
+        "can_fua": True,
+        "can_multi_conn": True,
+        "can_trim": True,
+        "can_zero": True,
+        "is_read_only": False,
+        "is_rotational": False,
+        "block_size_minimum": 1,
+        "block_size_preferred": 4096,
+        "block_size_maximum": 32 * MIB,
     }
     for key, value in want.items():
         assert e.get(key) == value, f"{key} is {e.get(key)}, not {value}"
     assert e["export-size"] >= 64 * MIB, "the export is too small for these checks"
     all_exports = json.loads(run("nbdinfo", "--list", "--json", c.uri))["exports"]
-    assert c.address()[2] in [x["export-name"] for x in all_exports] + [""], "the export is not listed"
+    assert c.address()[2] in [x["export-name"] for x in all_exports] + [
+        ""
+    ], "the export is not listed"
     assert run("nbdinfo", "--size", c.uri).strip() == str(e["export-size"])
 
 
@@ -126,7 +143,9 @@ def options(c):
     def handle():
         h = nbd.NBD()
         h.set_opt_mode(True)
-        h.connect_unix(address) if family == socket.AF_UNIX else h.connect_tcp(address[0], str(address[1]))
+        h.connect_unix(address) if family == socket.AF_UNIX else h.connect_tcp(
+            address[0], str(address[1])
+        )
         return h
 
     h = handle()
@@ -177,7 +196,12 @@ def oldest_client(c):
     """client flags 0, EXPORT_NAME, simple replies: what a client of 2011 does"""
     s, take, name = raw_connection(c)
     assert take(18) == b"NBDMAGICIHAVEOPT\0\3"
-    s.sendall(struct.pack(">I", 0) + b"IHAVEOPT" + struct.pack(">II", 1, len(name.encode())) + name.encode())
+    s.sendall(
+        struct.pack(">I", 0)
+        + b"IHAVEOPT"
+        + struct.pack(">II", 1, len(name.encode()))
+        + name.encode()
+    )
     size, flags = struct.unpack(">QH", take(10))
     assert size >= 64 * MIB and flags & 1 and not flags & 0x80
     assert take(124) == bytes(124)
@@ -202,7 +226,7 @@ def extended_headers(c):
         replies = []
         while not replies or replies[-1][0] not in (1,) and replies[-1][0] < 1 << 31:
             magic, echoed, kind, n = struct.unpack(">QIII", take(20))
-            assert (magic, echoed) == (0x3e889045565a9, number)
+            assert (magic, echoed) == (0x3E889045565A9, number)
             replies.append((kind, take(n)))
         return replies
 
@@ -218,27 +242,34 @@ def extended_headers(c):
 
     def ask(kind, offset, length, data=b"", flags=0):
         """[(type, payload)] of the chunks"""
-        s.sendall(struct.pack(">IHHQQQ", 0x21e41c71, flags | (32 if data else 0), kind, 7, offset, length) + data)
+        s.sendall(
+            struct.pack(">IHHQQQ", 0x21E41C71, flags | (32 if data else 0), kind, 7, offset, length)
+            + data
+        )
         chunks, last = [], 0
         while not last:
             magic, last, what, cookie, at, n = struct.unpack(">IHHQQQ", take(32))
-            assert (magic, cookie, at) == (0x6e8a278c, 7, offset)
+            assert (magic, cookie, at) == (0x6E8A278C, 7, offset)
             chunks.append((what, take(n)))
         return chunks
 
     assert ask(6, 0, size) == [(0, b"")], "zeroing all of it"
     assert ask(1, 5 * MIB, 4096, b"q" * 4096) == [(0, b"")]
-    (what, status), = ask(7, 0, size)
+    ((what, status),) = ask(7, 0, size)
     entries = struct.unpack(f">II{(len(status) - 8) // 8}Q", status)
     assert what == 6 and entries[1] == (len(entries) - 2) // 2
-    assert [n for n, flags in zip(entries[2::2], entries[3::2]) if not flags & ZERO] == [4096], entries
-    assert ask(7, 5 * MIB, 12, struct.pack(">Q", 100) + context[0][1][:4]) == [(6, context[0][1][:4] + struct.pack(">IQQ", 1, 100, 0))]
+    assert [n for n, flags in zip(entries[2::2], entries[3::2]) if not flags & ZERO] == [
+        4096
+    ], entries
+    assert ask(7, 5 * MIB, 12, struct.pack(">Q", 100) + context[0][1][:4]) == [
+        (6, context[0][1][:4] + struct.pack(">IQQ", 1, 100, 0))
+    ]
     assert ask(0, 5 * MIB, 3) == [(1, struct.pack(">Q", 5 * MIB) + b"qqq")]
     assert ask(4, 0, size) == [(0, b"")], "trimming all of it"
     assert ask(5, 0, size) == [(0, b"")], "caching all of it"
-    (what, error), = ask(4, 1, size)
+    ((what, error),) = ask(4, 1, size)
     assert what == 0x8001 and error[:4] == struct.pack(">I", errno.EINVAL)
-    s.sendall(struct.pack(">IHHQQQ", 0x21e41c71, 0, 2, 8, 0, 0))
+    s.sendall(struct.pack(">IHHQQQ", 0x21E41C71, 0, 2, 8, 0, 0))
     assert s.recv(1) == b"", "something was answered to DISC"
 
 
@@ -257,19 +288,27 @@ def read_write(c, structured):
         if what == "write":
             data = c.rng.randbytes(n)
             h.pwrite(data, off, fua)
-            model[off:off + n] = data
+            model[off : off + n] = data
         elif what == "zero":
-            h.zero(n, off, fua | c.rng.choice([0, nbd.CMD_FLAG_NO_HOLE]) | c.rng.choice([0, nbd.CMD_FLAG_FAST_ZERO]))
-            model[off:off + n] = bytes(n)
+            h.zero(
+                n,
+                off,
+                fua
+                | c.rng.choice([0, nbd.CMD_FLAG_NO_HOLE])
+                | c.rng.choice([0, nbd.CMD_FLAG_FAST_ZERO]),
+            )
+            model[off : off + n] = bytes(n)
         else:
             flags = nbd.CMD_FLAG_DF if structured and c.rng.random() < 0.5 else 0
-            assert h.pread_structured(n, off, lambda *a: None, flags) == model[off:off + n], f"read of {n} at {off} differs"
+            assert (
+                h.pread_structured(n, off, lambda *a: None, flags) == model[off : off + n]
+            ), f"read of {n} at {off} differs"
     h.flush()
     for off in range(0, 48 * MIB, 16 * MIB):
-        assert h.pread(16 * MIB, off) == model[off:off + 16 * MIB], f"the 16 MiB at {off} differ"
+        assert h.pread(16 * MIB, off) == model[off : off + 16 * MIB], f"the 16 MiB at {off} differ"
     h.shutdown()
     h = connect(c, structured)
-    assert h.pread(32 * MIB, 0) == model[:32 * MIB], "after reconnecting it differs"
+    assert h.pread(32 * MIB, 0) == model[: 32 * MIB], "after reconnecting it differs"
     h.shutdown()
 
 
@@ -315,7 +354,9 @@ def errors(c):
             try:
                 f()
             except nbd.Error as e:
-                assert e.errnum == want, f"{name}: {errno.errorcode.get(e.errnum, e.errnum)} instead of {errno.errorcode[want]}"
+                assert (
+                    e.errnum == want
+                ), f"{name}: {errno.errorcode.get(e.errnum, e.errnum)} instead of {errno.errorcode[want]}"
             else:
                 raise AssertionError(f"{name} succeeded")
             h.pread(1, 0)
@@ -326,11 +367,21 @@ def errors(c):
         fails("zero beyond the end", errno.ENOSPC, lambda: h.zero(2, size - 1))
         fails("cache beyond the end", errno.EINVAL, lambda: h.cache(2, size - 1))
         fails("unknown flag on cache", errno.EINVAL, lambda: h.cache(512, 0, nbd.CMD_FLAG_DF))
-        fails("block status without a context", errno.EINVAL, lambda: h.block_status(512, 0, lambda *a: 0))
-        fails("unknown flag on write", errno.EINVAL, lambda: h.pwrite(b"abc", 0, nbd.CMD_FLAG_NO_HOLE))
+        fails(
+            "block status without a context",
+            errno.EINVAL,
+            lambda: h.block_status(512, 0, lambda *a: 0),
+        )
+        fails(
+            "unknown flag on write", errno.EINVAL, lambda: h.pwrite(b"abc", 0, nbd.CMD_FLAG_NO_HOLE)
+        )
         fails("unknown flag on trim", errno.EINVAL, lambda: h.trim(512, 0, nbd.CMD_FLAG_FAST_ZERO))
         if not structured:
-            fails("DF without structured replies", errno.EINVAL, lambda: h.pread_structured(512, 0, lambda *a: None, nbd.CMD_FLAG_DF))
+            fails(
+                "DF without structured replies",
+                errno.EINVAL,
+                lambda: h.pread_structured(512, 0, lambda *a: None, nbd.CMD_FLAG_DF),
+            )
         h.pread(0, 0)
         h.pwrite(b"", 0)
         h.trim(0, 0)
@@ -388,8 +439,12 @@ def block_status(c):
     h.pwrite(b"x" * MIB, 4 * MIB)
     h.zero(256 * 1024, 4 * MIB, nbd.CMD_FLAG_NO_HOLE)
     h.trim(256 * 1024, 5 * MIB - 256 * 1024)
-    want = [(0, 4 * MIB, HOLE | ZERO), (4 * MIB, 256 * 1024, ZERO), (4 * MIB + 256 * 1024, 512 * 1024, 0),
-            (5 * MIB - 256 * 1024, 11 * MIB + 256 * 1024, HOLE | ZERO)]
+    want = [
+        (0, 4 * MIB, HOLE | ZERO),
+        (4 * MIB, 256 * 1024, ZERO),
+        (4 * MIB + 256 * 1024, 512 * 1024, 0),
+        (5 * MIB - 256 * 1024, 11 * MIB + 256 * 1024, HOLE | ZERO),
+    ]
     assert map_of(h, 0, 16 * MIB) == want, map_of(h, 0, 16 * MIB)
     assert allocation(h, 1, 16 * MIB - 1, nbd.CMD_FLAG_REQ_ONE) == [(4 * MIB - 1, HOLE | ZERO)]
     assert allocation(h, 4 * MIB + 300 * 1024, 10, nbd.CMD_FLAG_REQ_ONE) == [(10, 0)]
@@ -408,10 +463,19 @@ def chunks(c):
 
     def read(flags):
         got = []
-        assert h.pread_structured(3 * MIB, 0, lambda data, at, kind, error: got.append((at, len(data), kind)), flags) == b"x" * MIB + bytes(MIB) + b"x" * MIB
+        assert (
+            h.pread_structured(
+                3 * MIB, 0, lambda data, at, kind, error: got.append((at, len(data), kind)), flags
+            )
+            == b"x" * MIB + bytes(MIB) + b"x" * MIB
+        )
         return sorted(got)
 
-    assert read(0) == [(0, MIB, nbd.READ_DATA), (MIB, MIB, nbd.READ_HOLE), (2 * MIB, MIB, nbd.READ_DATA)], read(0)
+    assert read(0) == [
+        (0, MIB, nbd.READ_DATA),
+        (MIB, MIB, nbd.READ_HOLE),
+        (2 * MIB, MIB, nbd.READ_DATA),
+    ], read(0)
     assert read(nbd.CMD_FLAG_DF) == [(0, 3 * MIB, nbd.READ_DATA)]
     h.shutdown()
 
@@ -497,7 +561,9 @@ def vanishing_clients(c):
     for i in range(30):
         h = connect(c)
         bufs = [nbd.Buffer.from_bytearray(bytearray(c.rng.randbytes(MIB))) for _ in range(4)]
-        cookies = [h.aio_pwrite(b, 32 * MIB + k * MIB) for k, b in enumerate(bufs)] + [h.aio_pread(nbd.Buffer(MIB), 0) for _ in range(8)]
+        cookies = [h.aio_pwrite(b, 32 * MIB + k * MIB) for k, b in enumerate(bufs)] + [
+            h.aio_pread(nbd.Buffer(MIB), 0) for _ in range(8)
+        ]
         for _ in range(c.rng.randrange(6)):
             h.poll(0)
         s = socket.socket(fileno=os.dup(h.aio_get_fd()))
@@ -579,7 +645,9 @@ def maps(c):
     data = [(8 * MIB, 3 * MIB), (40 * MIB, 3 * MIB)]
     told = json.loads(run("nbdinfo", "--map", "--json", c.uri))
     assert [(e["offset"], e["length"]) for e in told if e["type"] == 0] == data, told
-    assert sum(e["length"] for e in told) == size and all(e["type"] in (0, 2, 3) for e in told), told
+    assert sum(e["length"] for e in told) == size and all(
+        e["type"] in (0, 2, 3) for e in told
+    ), told
     told = json.loads(run("qemu-img", "map", "--output=json", "-f", "raw", c.uri))
     assert [(e["start"], e["length"]) for e in told if not e["zero"]] == data, told
     run("nbdcopy", c.uri, c.path("sparse"))
@@ -592,7 +660,9 @@ def qemu_img(c):
     need("qemu-img")
     size = export_size(c)
     src = image(c, size)
-    assert json.loads(run("qemu-img", "info", "--output=json", c.uri))["virtual-size"] in range(size, size + 512)
+    assert json.loads(run("qemu-img", "info", "--output=json", c.uri))["virtual-size"] in range(
+        size, size + 512
+    )
     size512 = size & ~511
     os.truncate(src, size512)
     run("qemu-img", "convert", "-n", "-f", "raw", "-O", "raw", "-W", "-m", "16", src, c.uri)
@@ -606,11 +676,42 @@ def qemu_img(c):
 def qemu_io(c):
     """qemu-io: patterns, zeroes, discard, flush, queued requests"""
     need("qemu-io")
-    run("qemu-io", "-f", "raw", "-t", "none", c.uri, *sum([["-c", x] for x in (
-        "write -P 0xaa 0 8M", "write -P 0xbb 4095 2", "write -f -P 0xcc 1M 64k", "write -z 2M 1M", "write -z -u 3M 1M", "flush", "discard 4M 1M",
-        "read -P 0xaa 0 4095", "read -P 0xbb 4095 2", "read -P 0xaa 4097 1044479", "read -P 0xcc 1M 64k", "read -P 0 2M 2M", "read -P 0xaa 5M 3M",
-        "aio_write -P 0x11 16M 1M", "aio_write -P 0x22 17M 1M", "aio_write -z 18M 1M", "aio_flush",
-        "read -P 0x11 16M 1M", "read -P 0x22 17M 1M", "read -P 0 18M 1M")], []))
+    run(
+        "qemu-io",
+        "-f",
+        "raw",
+        "-t",
+        "none",
+        c.uri,
+        *sum(
+            [
+                ["-c", x]
+                for x in (
+                    "write -P 0xaa 0 8M",
+                    "write -P 0xbb 4095 2",
+                    "write -f -P 0xcc 1M 64k",
+                    "write -z 2M 1M",
+                    "write -z -u 3M 1M",
+                    "flush",
+                    "discard 4M 1M",
+                    "read -P 0xaa 0 4095",
+                    "read -P 0xbb 4095 2",
+                    "read -P 0xaa 4097 1044479",
+                    "read -P 0xcc 1M 64k",
+                    "read -P 0 2M 2M",
+                    "read -P 0xaa 5M 3M",
+                    "aio_write -P 0x11 16M 1M",
+                    "aio_write -P 0x22 17M 1M",
+                    "aio_write -z 18M 1M",
+                    "aio_flush",
+                    "read -P 0x11 16M 1M",
+                    "read -P 0x22 17M 1M",
+                    "read -P 0 18M 1M",
+                )
+            ],
+            [],
+        ),
+    )
 
 
 @check
@@ -620,8 +721,23 @@ def fio_verify(c):
     if "nbd" not in run("fio", "--enghelp"):
         raise Skip("fio has no nbd engine")
     for rw, bs in (("randwrite", "4k"), ("randrw", "512-96k"), ("write", "1m")):
-        run("fio", "--name=verify", "--ioengine=nbd", f"--uri={c.uri}", "--size=24m", f"--rw={rw}", *(["--bs=" + bs] if "-" not in bs else ["--bsrange=" + bs, "--bs_unaligned=1"]),
-            "--iodepth=32", "--verify=crc32c", "--verify_fatal=1", "--verify_state_save=0", "--do_verify=1", "--randseed=7", "--verify_backlog=64", "--group_reporting")
+        run(
+            "fio",
+            "--name=verify",
+            "--ioengine=nbd",
+            f"--uri={c.uri}",
+            "--size=24m",
+            f"--rw={rw}",
+            *(["--bs=" + bs] if "-" not in bs else ["--bsrange=" + bs, "--bs_unaligned=1"]),
+            "--iodepth=32",
+            "--verify=crc32c",
+            "--verify_fatal=1",
+            "--verify_state_save=0",
+            "--do_verify=1",
+            "--randseed=7",
+            "--verify_backlog=64",
+            "--group_reporting",
+        )
 
 
 # ---- the memory server ----
@@ -631,13 +747,22 @@ class MemoryServer:
     def __init__(self, binary, tmp, tcp, tls=()):
         listen = "127.0.0.1:0" if tcp else "unix:" + os.path.join(tmp, "nbd.sock")
         self.log = open(os.path.join(tmp, "server.log"), "w+")
-        self.p = subprocess.Popen([binary, listen, str(96 * MIB + 512), "300", *tls], stdout=subprocess.PIPE, stderr=self.log, text=True)
+        self.p = subprocess.Popen(
+            [binary, listen, str(96 * MIB + 512), "300", *tls],
+            stdout=subprocess.PIPE,
+            stderr=self.log,
+            text=True,
+        )
         line = self.p.stdout.readline().split()
         if len(line) != 2 or line[0] != "ready":
             self.p.wait()
             self.log.seek(0)
             raise RuntimeError("the server did not start: " + self.log.read())
-        self.uri = f"nbd://{line[1]}/memory" if tcp else f"nbd+unix:///memory?socket={line[1].removeprefix('unix:')}"
+        self.uri = (
+            f"nbd://{line[1]}/memory"
+            if tcp
+            else f"nbd+unix:///memory?socket={line[1].removeprefix('unix:')}"
+        )
 
     def stop(self):
         """Its own exit status says whether anything leaked."""
@@ -662,12 +787,17 @@ def run_checks(selected, c):
         except Exception as e:
             what, why = "FAIL", f": {type(e).__name__}: {e}\n{traceback.format_exc()}"
         counts[what] += 1
-        print(f"{what:4} {f.__name__:22} {time.monotonic() - before:6.2f} s  {f.__doc__}{why}", flush=True)
+        print(
+            f"{what:4} {f.__name__:22} {time.monotonic() - before:6.2f} s  {f.__doc__}{why}",
+            flush=True,
+        )
     return counts
 
 
 def main():
-    ap = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    ap = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     ap.add_argument("--uri")
     ap.add_argument("--server")
     ap.add_argument("--tcp", action="store_true")

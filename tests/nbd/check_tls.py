@@ -24,7 +24,15 @@ CHECKS = []
 KEY = "5a" * 32
 OPTION, REPLY = 0x49484156454F5054, 0x3E889045565A9
 GO, LIST, STARTTLS, STRUCTURED, EXPORT_NAME, ABORT, SET_CONTEXT, EXTENDED = 7, 3, 5, 8, 1, 2, 10, 11
-ACK, INFO, SERVER, CONTEXT, POLICY, INVALID, TLS_REQD = 1, 3, 2, 4, 2**31 + 2, 2**31 + 3, 2**31 + 5
+ACK, INFO, SERVER, CONTEXT, POLICY, INVALID, TLS_REQD = (
+    1,
+    3,
+    2,
+    4,
+    2**31 + 2,
+    2**31 + 3,
+    2**31 + 5,
+)
 
 
 def check(f):
@@ -36,7 +44,19 @@ class Context:
     def __init__(self, qbd, server, tmp):
         self.qbd, self.binary, self.tmp = qbd, server, tmp
         run(qbd, "pki", "init", "--pki", self.path("pki"))
-        run(qbd, "pki", "issue", "--pki", self.path("pki"), "frontend", "server", "--host", "localhost", "--host", "127.0.0.1")
+        run(
+            qbd,
+            "pki",
+            "issue",
+            "--pki",
+            self.path("pki"),
+            "frontend",
+            "server",
+            "--host",
+            "localhost",
+            "--host",
+            "127.0.0.1",
+        )
         for name in "app-1", "app-2":
             run(qbd, "pki", "issue", "--pki", self.path("pki"), "client", name)
         run(qbd, "pki", "init", "--pki", self.path("foreign"))
@@ -54,7 +74,11 @@ class Context:
 
     def uri(self, server, party="app-1", export="memory"):
         """With the client's certificate, or with a key."""
-        how = f"tls-psk-file={self.path('psk/keys.psk')}" if party == "psk" else f"tls-certificates={self.path('pki/' + party)}"
+        how = (
+            f"tls-psk-file={self.path('psk/keys.psk')}"
+            if party == "psk"
+            else f"tls-certificates={self.path('pki/' + party)}"
+        )
         user = "backup@" if party == "psk" else ""
         if server.path:
             return f"nbds+unix://{user}/{export}?socket={server.path}&{how}"
@@ -90,7 +114,12 @@ def nbdinfo(c):
                 e = json.loads(run("nbdinfo", "--json", c.uri(s, party)))
                 assert e["TLS"] is True, e
                 assert e["exports"][0]["export-size"] == 96 * MIB + 512
-                names = [x["export-name"] for x in json.loads(run("nbdinfo", "--list", "--json", c.uri(s, party)))["exports"]]
+                names = [
+                    x["export-name"]
+                    for x in json.loads(run("nbdinfo", "--list", "--json", c.uri(s, party)))[
+                        "exports"
+                    ]
+                ]
                 assert names == ["memory", "other", "readonly"], names
 
 
@@ -127,12 +156,36 @@ def qemu_img(c):
         with open(c.path("image"), "wb") as f:
             f.write(os.urandom(96 * MIB + 512))
         target = f"driver=nbd,host=127.0.0.1,port={s.port},export=memory,tls-creds=t"
-        run("qemu-img", "convert", "--object", x509, "-n", "-f", "raw", "--target-image-opts", c.path("image"), target)
-        run("qemu-img", "compare", "--object", x509, "--image-opts", f"driver=raw,file.driver=file,file.filename={c.path('image')}", target)
+        run(
+            "qemu-img",
+            "convert",
+            "--object",
+            x509,
+            "-n",
+            "-f",
+            "raw",
+            "--target-image-opts",
+            c.path("image"),
+            target,
+        )
+        run(
+            "qemu-img",
+            "compare",
+            "--object",
+            x509,
+            "--image-opts",
+            f"driver=raw,file.driver=file,file.filename={c.path('image')}",
+            target,
+        )
         os.mkdir(c.path("qemu-psk"))
         with open(c.path("qemu-psk/keys.psk"), "w") as f:
             f.write(keys)
-        assert "96 MiB" in qemu(c, s, f"tls-creds-psk,id=t,endpoint=client,username=backup,dir={c.path('qemu-psk')}", "info")
+        assert "96 MiB" in qemu(
+            c,
+            s,
+            f"tls-creds-psk,id=t,endpoint=client,username=backup,dir={c.path('qemu-psk')}",
+            "info",
+        )
 
 
 @check
@@ -141,7 +194,20 @@ def nbd_client(c):
     need("nbd-client")
     with c.serve() as s:
         party = c.path("pki/app-1")
-        out = run("nbd-client", "-l", "localhost", str(s.port), "-certfile", f"{party}/client-cert.pem", "-keyfile", f"{party}/client-key.pem", "-cacertfile", f"{party}/ca-cert.pem", "-tlshostname", "localhost")
+        out = run(
+            "nbd-client",
+            "-l",
+            "localhost",
+            str(s.port),
+            "-certfile",
+            f"{party}/client-cert.pem",
+            "-keyfile",
+            f"{party}/client-key.pem",
+            "-cacertfile",
+            f"{party}/ca-cert.pem",
+            "-tlshostname",
+            "localhost",
+        )
         assert "memory" in out and "readonly" in out, out
 
 
@@ -155,8 +221,18 @@ def versions(c):
     with c.serve() as s:
         for party in "app-1", "psk":
             run("nbdinfo", "--size", c.uri(s, party))
-            run("nbdinfo", "--size", c.uri(s, party), env=dict(os.environ, GNUTLS_SYSTEM_PRIORITY_FILE=config))
-    for how in "CN=app-1,OU=client (TLSv1.3", "the key backup (TLSv1.3", "CN=app-1,OU=client (TLSv1.2", "the key backup (TLSv1.2":
+            run(
+                "nbdinfo",
+                "--size",
+                c.uri(s, party),
+                env=dict(os.environ, GNUTLS_SYSTEM_PRIORITY_FILE=config),
+            )
+    for how in (
+        "CN=app-1,OU=client (TLSv1.3",
+        "the key backup (TLSv1.3",
+        "CN=app-1,OU=client (TLSv1.2",
+        "the key backup (TLSv1.2",
+    ):
         assert how in s.said, f"{how}: {s.said}"
 
 
@@ -175,7 +251,11 @@ def who_may_use_what(c):
         return h.get_size()
 
     with c.serve() as s:
-        assert size(s, "app-1", "readonly") > 0 and size(s, "psk", "readonly") > 0 and size(s, "app-2", "memory") > 0
+        assert (
+            size(s, "app-1", "readonly") > 0
+            and size(s, "psk", "readonly") > 0
+            and size(s, "app-2", "memory") > 0
+        )
         try:
             size(s, "app-2", "readonly")
         except nbd.Error as e:
@@ -259,7 +339,9 @@ def starttls_forgets(c):
         for number in STRUCTURED, EXTENDED:
             k.sendall(option(number))
             assert answer(k)[1] == ACK
-        k.sendall(option(SET_CONTEXT, struct.pack(">I6sII15s", 6, b"memory", 1, 15, b"base:allocation")))
+        k.sendall(
+            option(SET_CONTEXT, struct.pack(">I6sII15s", 6, b"memory", 1, 15, b"base:allocation"))
+        )
         assert (answer(k)[1], answer(k)[1]) == (CONTEXT, ACK)
         t = secure(c, k)
         t.sendall(option(STARTTLS) + option(LIST))
@@ -274,7 +356,9 @@ def starttls_forgets(c):
         t.sendall(struct.pack(">IHHQQI", 0x25609513, 0, 0, 77, 0, 4096))  # READ: a simple reply
         assert struct.unpack(">IIQ", exactly(t, 16)) == (0x67446698, 0, 77)
         exactly(t, 4096)
-        t.sendall(struct.pack(">IHHQQI", 0x25609513, 0, 7, 78, 0, 4096))  # BLOCK_STATUS: no context is selected
+        t.sendall(
+            struct.pack(">IHHQQI", 0x25609513, 0, 7, 78, 0, 4096)
+        )  # BLOCK_STATUS: no context is selected
         assert struct.unpack(">IIQ", exactly(t, 16)) == (0x67446698, errno.EINVAL, 78)
         t.close()
     with c.serve("required") as s:
@@ -349,7 +433,9 @@ def an_eager_handshake(c):
 
 
 def main():
-    ap = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    ap = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     ap.add_argument("--server")
     ap.add_argument("--qbd")
     ap.add_argument("--list", action="store_true")
