@@ -93,11 +93,11 @@ static const char *read_superblock(struct dev *dev, struct superblock *ret, bool
 {
     static _Thread_local char unreadable[100];
     struct buf *b = buf_alloc_must(dev->reactor->arena, SUPERBLOCK_BYTES);
-    const char *why = "it is too short";
+    const char *why = "the file is too short";
     if (dev->size_bytes >= SUPERBLOCK_BYTES) {
         int err = read_at(dev, 0, b, SUPERBLOCK_BYTES);
         if (err) {
-            snprintf(unreadable, sizeof unreadable, "it can't be read: %s", strerror(-err));
+            snprintf(unreadable, sizeof unreadable, "the file cannot be read: %s", strerror(-err));
             why = unreadable;
         } else {
             why = superblock_pick(b->data, ret);
@@ -171,7 +171,7 @@ static void on_formatted(void *user, int err)
         return;
     }
     f->err = err;
-    snprintf(f->what, sizeof f->what, "its first checkpoint");
+    snprintf(f->what, sizeof f->what, "the first checkpoint");
     f->reactor->stopping = true;
 }
 
@@ -248,30 +248,30 @@ static int check_geometry(const struct datadir_geometry *g, char why[256])
 {
     const uint64_t mib = 1 << 20, min = 64 * mib, max = 65536 * mib;
     if (g->wal_bytes < min || g->wal_bytes > max || g->wal_bytes % mib) {
-        snprintf(why, 256, "the WAL's size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
+        snprintf(why, 256, "--wal-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
         return -EINVAL;
     }
     if (g->extent_bytes < min || g->extent_bytes > max || g->extent_bytes % mib) {
-        snprintf(why, 256, "the extents' size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
+        snprintf(why, 256, "--extent-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
         return -EINVAL;
     }
     if (g->shards > SHARDS_MAX) {
-        snprintf(why, 256, "a replica has at most %u shards", SHARDS_MAX);
+        snprintf(why, 256, "--shards must be at most %u", SHARDS_MAX);
         return -EINVAL;
     }
     if (g->capacity_bytes && g->capacity_bytes / (g->shards ? g->shards : 1) < g->extent_bytes) {
-        snprintf(why, 256, "the capacity must be at least one extent%s",
+        snprintf(why, 256, "--capacity must be at least one extent%s",
                  g->shards > 1 ? " for each shard" : "");
         return -EINVAL;
     }
     if (g->capacity_bytes / (g->shards ? g->shards : 1) > SHARD_BYTES_MAX) {
         uint64_t shards = (g->capacity_bytes + SHARD_BYTES_MAX - 1) / SHARD_BYTES_MAX;
         if (shards > SHARDS_MAX)
-            snprintf(why, 256, "the capacity must be at most %u TiB: %u shards of %u TiB",
+            snprintf(why, 256, "--capacity must be at most %u TiB (%u shards of %u TiB)",
                      (unsigned)(SHARDS_MAX * (SHARD_BYTES_MAX >> 40)), SHARDS_MAX,
                      (unsigned)(SHARD_BYTES_MAX >> 40));
         else
-            snprintf(why, 256, "a shard holds at most %u TiB: this capacity takes --shards %u",
+            snprintf(why, 256, "a shard holds at most %u TiB; use --shards %u for this capacity",
                      (unsigned)(SHARD_BYTES_MAX >> 40), (unsigned)shards);
         return -EINVAL;
     }
@@ -281,7 +281,9 @@ static int check_geometry(const struct datadir_geometry *g, char why[256])
 static int held(const char *path, int err, char why[256])
 {
     snprintf(why, 256, "%s: %s", path,
-             err == -EWOULDBLOCK ? "a running daemon holds it" : error_text_dev_open(err));
+             err == -EWOULDBLOCK
+                 ? "the directory is in use by a running daemon; stop that daemon first"
+                 : error_text_dev_open(err));
     return err;
 }
 
@@ -291,7 +293,7 @@ static int check_vacant(struct dir *dir, const char *path, char why[256])
 {
     struct dev *dev;
     struct superblock sb;
-    const char *text = "it is missing";
+    const char *text = "the file is missing";
     bool foreign = false;
     int err = uring_dev_open(dir, "superblock", 0, &dev);
     if (err && err != -ENOENT)
@@ -302,10 +304,10 @@ static int check_vacant(struct dir *dir, const char *path, char why[256])
     }
     if (!text) {
         char id[37];
-        snprintf(
-            why, 256,
-            "%s holds the data of %s (identity %s) already; remove the directory to destroy them",
-            path, sb.name, uuid_format(&sb.identity, id));
+        snprintf(why, 256,
+                 "%s already holds the data of %s (identity %s); to destroy that data, remove the "
+                 "directory",
+                 path, sb.name, uuid_format(&sb.identity, id));
         return -EEXIST;
     }
     int blank = is_blank(dir);
@@ -313,8 +315,8 @@ static int check_vacant(struct dir *dir, const char *path, char why[256])
         return held(path, blank, why);
     if (!blank || foreign) {
         snprintf(why, 256,
-                 "%s holds data, though not by its superblock (%s); remove the directory to "
-                 "destroy them",
+                 "%s holds data but has no usable superblock (%s); to destroy that data, remove "
+                 "the directory",
                  path, text);
         return -EEXIST;
     }
@@ -328,7 +330,7 @@ static int remove_file(const char *path, const char *name, char why[256])
     if (unlink(file) == 0 || errno == ENOENT)
         return 0;
     int err = -errno;
-    snprintf(why, 256, "can't remove %s/%s, which an interrupted format left: %s", path, name,
+    snprintf(why, 256, "cannot remove %s/%s, left by an interrupted format: %s", path, name,
              error_text(err));
     return err;
 }
@@ -406,14 +408,14 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
         return err;
     if (mkdir(path, 0700) < 0 && errno != EEXIST) {
         err = -errno;
-        snprintf(why, 256, "can't make %s: %s", path, error_text(err));
+        snprintf(why, 256, "cannot create %s: %s", path, error_text(err));
         return err;
     }
     struct format f = {.reactor = r, .sb = {.cluster = *cluster, .identity = *identity}};
     strncpy(f.sb.name, name, sizeof f.sb.name - 1);
     err = uring_dir_open(r, path, &f.dir);
     if (err) {
-        snprintf(why, 256, "can't open %s: %s", path, error_text(err));
+        snprintf(why, 256, "cannot open %s: %s", path, error_text(err));
         return err;
     }
     /* Two concurrent formats would remove each other's files. */
@@ -421,7 +423,8 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
     if (lock < 0 || flock(lock, LOCK_EX | LOCK_NB) < 0) {
         err = -errno;
         snprintf(why, 256, "%s: %s", path,
-                 err == -EWOULDBLOCK ? "it is being formatted already" : error_text(err));
+                 err == -EWOULDBLOCK ? "another process is formatting this directory"
+                                     : error_text(err));
     } else {
         err = format_locked(&f, path, g, why);
     }
@@ -440,16 +443,20 @@ static int open_dev(struct dir *d, const char *path, const char *name, struct de
 {
     int err = uring_dev_open(d, name, 0, ret);
     if (err == -EWOULDBLOCK) {
-        log_info("waiting up to %u s for the lock of %s: another daemon, or its last I/O, holds it",
+        log_info("waiting up to %u s for the lock on %s: another daemon is running, or its last "
+                 "I/O has not finished",
                  LOCK_WAIT_MS / 1000, path);
         err = uring_dev_open(d, name, LOCK_WAIT_MS, ret);
     }
     if (err == -EWOULDBLOCK)
-        snprintf(why, 256, "%s: a running daemon holds it (%s is locked)", path, name);
+        snprintf(why, 256,
+                 "%s: the directory is in use by a running daemon (%s is locked); stop that daemon "
+                 "first",
+                 path, name);
     else if (err == -ENOENT)
         snprintf(why, 256, "%s/%s is missing", path, name);
     else if (err)
-        snprintf(why, 256, "can't open %s/%s: %s", path, name, error_text_dev_open(err));
+        snprintf(why, 256, "cannot open %s/%s: %s", path, name, error_text_dev_open(err));
     return err;
 }
 
@@ -458,13 +465,13 @@ static int check_owner(const struct superblock *sb, const char *path, const stru
 {
     char id[37];
     if (!uuid_equal(&sb->cluster, cluster)) {
-        snprintf(why, 256, "%s belongs to another cluster (%s)", path,
+        snprintf(why, 256, "%s belongs to another cluster (%s); check --dir and --config", path,
                  uuid_format(&sb->cluster, id));
         return -EPERM;
     }
     if (strcmp(sb->name, name) != 0) {
-        snprintf(why, 256, "%s belongs to another replica: it is %s's, not %s's", path, sb->name,
-                 name);
+        snprintf(why, 256, "%s belongs to another replica (%s, not %s); check --dir and --name",
+                 path, sb->name, name);
         return -EPERM;
     }
     return 0;
@@ -475,7 +482,8 @@ static int open_extents(struct store_devices *d, const struct superblock *sb, co
 {
     char name[32];
     if (sb->n_extents == 0 || sb->n_extents > EXTENTS_MAX) {
-        snprintf(why, 256, "%s: the superblock counts %u extents", path, sb->n_extents);
+        snprintf(why, 256, "%s: the superblock has an invalid number of extents (%u)", path,
+                 sb->n_extents);
         return -EBADMSG;
     }
     d->extents = calloc(sb->n_extents, sizeof *d->extents);
@@ -489,7 +497,7 @@ static int open_extents(struct store_devices *d, const struct superblock *sb, co
             return err;
         d->n_extents = i + 1;
         if (d->extents[i]->size_bytes < sb->extent_bytes) {
-            snprintf(why, 256, "%s/%s is shorter than the superblock says", path, name);
+            snprintf(why, 256, "%s/%s is shorter than the size in the superblock", path, name);
             return -EBADMSG;
         }
     }
@@ -512,7 +520,8 @@ static int open_shard(struct datadir *data, unsigned shard, const char *path, ch
         return err;
     if (d->wal->size_bytes < sb.wal_bytes ||
         d->meta->size_bytes < (2 + 2 * (uint64_t)sb.meta_pages) * BLOCK_SIZE) {
-        snprintf(why, 256, "%s: %s or %s is shorter than the superblock says", path, wal, meta);
+        snprintf(why, 256, "%s: %s or %s is shorter than the size in the superblock", path, wal,
+                 meta);
         return -EBADMSG;
     }
     return open_extents(d, &sb, path, why);
@@ -525,8 +534,8 @@ static void open_cached(struct datadir *d, const char *path)
     for (unsigned k = 0; k < d->superblock.shard_count; k++)
         for (uint32_t i = 0; i < d->shard[k].n_extents; i++)
             if (!uring_dev_open_cached(d->shard[k].dir, d->shard[k].extents[i])) {
-                log_warning("%s: too few file descriptors: reads bypass the page cache from %s on "
-                            "(raise LimitNOFILE=)",
+                log_warning("%s: too few file descriptors, so reads of %s and later extents bypass "
+                            "the page cache; raise LimitNOFILE= in the unit",
                             path, d->shard[k].extents[i]->name);
                 return;
             }
@@ -549,9 +558,9 @@ static int open_superblock(struct datadir *d, const char *path, char why[256])
     int blank = foreign ? -1 : is_blank(first->dir);
     if (blank == 1)
         snprintf(why, 256,
-                 "%s is not formatted (%s): mount its file system if that is missing, else run "
-                 "qbd-replica format",
-                 path, text ? text : "or that was interrupted");
+                 "%s is not formatted (%s): if its file system is not mounted, mount it; otherwise "
+                 "run qbd-replica format",
+                 path, text ? text : "it has no superblock");
     if (blank == 0)
         snprintf(why + strlen(why), 256 - strlen(why),
                  "; state lost, does not vote: replace the disk (qbd rebuild --lost)");
@@ -563,7 +572,7 @@ static int open_dir(struct datadir *d, unsigned shard, struct reactor *r, const 
 {
     int err = uring_dir_open(r, path, &d->shard[shard].dir);
     if (err)
-        snprintf(why, 256, "can't open %s: %s", path, error_text(err));
+        snprintf(why, 256, "cannot open %s: %s", path, error_text(err));
     return err;
 }
 

@@ -79,10 +79,10 @@ static const char *root_problem(const struct store *s, const struct root *r)
     if (r->bitmap_page0 < GROUPS_MAX || r->n_bitmap_pages == 0 || r->n_region_pages == 0 ||
         r->regions_page0 != r->bitmap_page0 + r->n_bitmap_pages ||
         (uint64_t)r->regions_page0 + r->n_region_pages > pages || r->n_groups > GROUPS_MAX)
-        return "its layout is impossible";
+        return "its layout is invalid";
     if (r->tail_lsn > r->redo_lsn || r->tail_lsn % BLOCK_SIZE || r->redo_lsn % BLOCK_SIZE ||
         r->tail_seq == 0)
-        return "its WAL positions are impossible";
+        return "its WAL positions are invalid";
     if (!uuid_is_zero(&r->identity) && !uuid_equal(&r->identity, &s->sb.identity))
         return "the file belongs to another replica";
     if (!uuid_is_zero(&r->identity) && r->shard != s->shard)
@@ -129,7 +129,7 @@ static const char *take_group(struct store *s, uint32_t page, const struct group
         p->floor.slot > p->applied.slot || p->n_tail > GROUP_TAIL_RUNS ||
         p->resync_start > p->applied.slot || no_slot || !log_history_is_valid(&p->history) ||
         p->divergence.n_peers > MEMBERS_MAX)
-        return "holds impossible values";
+        return "has invalid values";
     struct wal_group wg = {
         .group = p->group, .size_blocks = p->size_blocks, .membership = p->committed};
     struct group *g = store_group_new(s, &wg, page);
@@ -165,17 +165,17 @@ static const char *take_regions(struct store *s, uint32_t index, const struct re
             continue;
         }
         if (!g)
-            return "names a group that is not there";
+            return "refers to a group that does not exist";
         for (unsigned k = 0; k < ARRAY_LEN(from->leaf_slab); k++) {
             uint32_t slab = from->leaf_slab[k],
                      leaves = from->present >> (k * LEAVES_PER_SLAB) & 0xff;
             if (slab == SLAB_NONE ? leaves != 0 : slab >= s->slabs_total || !bit_get(s->used, slab))
-                return "names a slab that is not in use";
+                return "refers to a slab that is not in use";
         }
         s->regions[at] = *from;
         s->regions_used = at + 1;
         if (!region_adopt(s, g, &s->regions[at]))
-            return "names a region twice";
+            return "lists a region twice";
         g->n_stale += (unsigned)__builtin_popcount(from->stale);
     }
     return NULL;
@@ -227,8 +227,8 @@ static void on_pages(struct salvage *v)
     struct store *s = o->store;
     if (v->err) {
         opening_done(s, v->err,
-                     "meta: the checkpoint can't be read: %s; if this lasts, replace the disk (qbd "
-                     "rebuild --lost)",
+                     "meta: cannot read the checkpoint: %s; if the error persists, replace the "
+                     "disk (qbd rebuild --lost)",
                      strerror(-v->err));
         return;
     }
@@ -254,7 +254,7 @@ static void read_pages(struct opening *o)
     if (o->page >= s->n_meta_pages) {
         if (crc32c(s->meta_crc, s->n_meta_pages * sizeof s->meta_crc[0]) != s->root->meta_crc)
             opening_done(s, -EBADMSG,
-                         "meta: a page of checkpoint %llu was never written to its place",
+                         "meta: a page of checkpoint %llu is out of date, because a write was lost",
                          (unsigned long long)s->root->checkpoint);
         else if (o->n_groups != s->root->n_groups)
             opening_done(s, -EBADMSG, "meta: checkpoint %llu has %u groups instead of %u",
@@ -279,7 +279,7 @@ static void on_roots(struct salvage *v)
     struct opening *o = container_of(v, struct opening, salvage);
     struct store *s = o->store;
     if (v->err) {
-        opening_done(s, v->err, "meta: the roots can't be read: %s", strerror(-v->err));
+        opening_done(s, v->err, "meta: cannot read the checkpoint roots: %s", strerror(-v->err));
         return;
     }
     const struct root *best = NULL;
@@ -288,7 +288,7 @@ static void on_roots(struct salvage *v)
         if (root_ok(r, place) && (!best || r->checkpoint > best->checkpoint))
             best = r;
     }
-    const char *why = best ? root_problem(s, best) : "both roots are damaged";
+    const char *why = best ? root_problem(s, best) : "both checkpoint roots are damaged";
     if (why) {
         opening_done(s, -EBADMSG, "meta: no usable checkpoint (%s)", why);
         return;
@@ -309,7 +309,7 @@ static void on_meta_flushed(struct io_op *op)
 {
     struct opening *o = container_of(op, struct opening, op);
     if (op->result < 0)
-        opening_done(o->store, (int)op->result, "meta: flushing it failed: %s",
+        opening_done(o->store, (int)op->result, "meta: cannot flush the file: %s",
                      strerror((int)-op->result));
     else
         read_at(o, 0, 2 * BLOCK_SIZE, on_roots);
@@ -319,7 +319,7 @@ static void on_superblock_flushed(struct superblock_writer_request *q)
 {
     struct opening *o = container_of(q, struct opening, flush);
     if (q->err) {
-        opening_done(o->store, q->err, "superblock: flushing it failed: %s", strerror(-q->err));
+        opening_done(o->store, q->err, "superblock: cannot flush the file: %s", strerror(-q->err));
         return;
     }
     o->op.fn = on_meta_flushed;

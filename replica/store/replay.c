@@ -305,9 +305,9 @@ static const char *settle_log(struct group *g)
     for (uint64_t slot = g->log.base.slot + 1; slot <= g->last; slot++) {
         const struct slot_info *i = log_slot(g, slot);
         if (i->state == SLOT_NONE)
-            return "has a hole";
+            return "has a gap";
         if (g->log.n == RUNS_MAX && (!before || before->ballot != i->ballot))
-            return "has too many runs";
+            return "has too many ballot changes";
         runs_append(&g->log, slot, &g->ballots[i->ballot]);
         before = i;
         if (slot <= g->applied || !i->entry || i->entry->kind != ENTRY_MEMBER)
@@ -321,8 +321,8 @@ static const char *settle_log(struct group *g)
         log_slot(g, m->slot)->state == SLOT_LOST)
         g->uncommitted = *m;
     if (g->n_lost > LOST_MAX)
-        return "has lost more values than can be named";
-    return g->last < g->applied ? "ends before what was applied" : NULL;
+        return "has too many lost entries";
+    return g->last < g->applied ? "ends before the last applied slot" : NULL;
 }
 
 /* P9: a membership is proposed only after the previous membership is committed. A later membership
@@ -415,7 +415,7 @@ static void settle(struct store *s)
     }
     if (s->replay_misrefers || !claim_refs(s)) {
         MARK("replay: refused, a slab has two owners");
-        opening_done(s, -EBADMSG, "wal: it refers to a slab that is another's");
+        opening_done(s, -EBADMSG, "wal: an entry refers to a slab that is already in use");
         return;
     }
     s->ready = true;
@@ -486,7 +486,8 @@ static void on_done(void *user, int err, const char *why)
         return;
     if (s->replay_unknown) {
         MARK("replay: refused, creation of a group lost");
-        opening_done(s, -EBADMSG, "wal: it has entries of group %llu, whose creation is lost",
+        opening_done(s, -EBADMSG,
+                     "wal: group %llu has entries, but the record of its creation is lost",
                      (unsigned long long)s->replay_unknown);
         return;
     }

@@ -163,7 +163,7 @@ void store_wal_error(void *user, int err)
 {
     /* The batch of these writes will never be closed, and closing the store waits for them. */
     large_submit(user);
-    store_fatal(user, err, "the WAL can't be written");
+    store_fatal(user, err, "cannot write the WAL");
 }
 
 /* ---- persistence ---- */

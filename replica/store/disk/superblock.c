@@ -71,22 +71,23 @@ static const char *refusal(const struct superblock *s)
     static _Thread_local char why[128];
     if (s->version != DISK_VERSION)
         snprintf(why, sizeof why,
-                 "format version %" PRIu32 " is not known to this version of qbd (it knows %u)",
+                 "format version %" PRIu32
+                 " is not supported; this version of qbd supports only format %u",
                  s->version, DISK_VERSION);
     else if (s->features_incompat & ~FEATURES_INCOMPAT)
         snprintf(why, sizeof why,
                  "unknown incompatible features 0x%" PRIx64
-                 ": use the version of qbd that made them",
+                 "; use the version of qbd that wrote this disk",
                  s->features_incompat & ~FEATURES_INCOMPAT);
     else if (s->features_ro_compat)
         snprintf(why, sizeof why,
                  "unknown features 0x%" PRIx64
-                 " forbid writing: use the version of qbd that made them",
+                 " do not allow writing; use the version of qbd that wrote this disk",
                  s->features_ro_compat);
     else if (s->complete != 1)
         return "formatting was interrupted; format it again";
     else if (!values_are_sane(s))
-        return "the superblock holds impossible values";
+        return "the superblock has invalid values";
     else
         return NULL;
     return why;

@@ -571,7 +571,7 @@ static void on_counted(struct superblock_writer_request *q)
     struct store *s = container_of(q, struct store, count);
     s->growing = false;
     if (q->err) {
-        store_fatal(s, q->err, "the superblock can't be written");
+        store_fatal(s, q->err, "cannot write the superblock");
         return;
     }
     /* Only now the new extent counts: recovery would not open it before. */
@@ -604,7 +604,7 @@ static void note_create_result(struct store *s, const struct dev_create_op *c)
     if (text[0])
         log_warning("%s; trying again every %u s", text, (unsigned)(GROW_RETRY_NS / NS_PER_S));
     else
-        log_info("extent files can be created again");
+        log_info("extent files can be created again; no action needed");
     memcpy(s->grow_error, text, sizeof text);
 }
 

@@ -293,7 +293,8 @@ void overlay_apply(struct store *s, struct group *g, const struct entry *e,
             e->kind == ENTRY_WRITE ? region_make(s, g, number) : region_find(s, g, number);
         if (!r && e->kind == ENTRY_WRITE) {
             store_fatal(s, -ENOSPC,
-                        "the region table is full: make the replica anew with more meta pages");
+                        "the map's region table is full (replace this replica with one that has "
+                        "more --shards)");
             return;
         }
         if (!r)

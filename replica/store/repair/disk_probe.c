@@ -67,7 +67,7 @@ static void on_read(struct io_op *op)
         return;
     }
     MARK("store: the disk gives nothing");
-    store_fatal(s, err, "the disk can't be read");
+    store_fatal(s, err, "cannot read from the disk");
 }
 
 void disk_probe_start(struct store *s, void (*fn)(void *user), void *user)

@@ -303,7 +303,7 @@ static void on_superblock_checked(struct superblock_writer_request *q)
     struct store *s = container_of(q, struct store, check);
     struct store_scrub_meta *m = s->superblock_check;
     if (q->err)
-        store_fatal(s, q->err, "the superblock can't be written");
+        store_fatal(s, q->err, "cannot write the superblock");
     m->n_bad = q->n_damaged;
     m->page++;
     meta_over(m, 0);

@@ -158,8 +158,9 @@ static void refuse_stale_root(struct wal_recovery *r, uint64_t lsn)
 {
     MARK("recovery: refused, stale root");
     refuse(r, -EBADMSG,
-           "the batch at LSN %" PRIu64 " was written after a later checkpoint than meta has: the "
-           "newest root is damaged, or meta is an older copy",
+           "the batch at LSN %" PRIu64
+           " belongs to a checkpoint that meta does not have: the newest checkpoint root is "
+           "damaged, or meta is an older copy",
            lsn);
 }
 
@@ -275,9 +276,7 @@ static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, str
      * free any of them. */
     int err = entry_decode_must(a, wal_record_body(rec), rec->body_bytes, &e, &used);
     if (err) {
-        refuse(r, -EBADMSG,
-               "an entry in the WAL at LSN %" PRIu64 " cannot be taken: it is malformed",
-               place.desc_lsn);
+        refuse(r, -EBADMSG, "the WAL entry at LSN %" PRIu64 " is malformed", place.desc_lsn);
         return false;
     }
     if (payload) {
@@ -421,7 +420,7 @@ static void refs_next(struct wal_recovery *r)
     uint32_t i = r->refs.slab, k = 1;
     if (!r->replay.slab_place || !r->replay.slab_place(r->replay.user, slab[i], &dev, &off)) {
         refuse(r, -EBADMSG,
-               "the WAL batch at LSN %" PRIu64 " refers to slab %" PRIu32 ", which is not there",
+               "the WAL batch at LSN %" PRIu64 " refers to slab %" PRIu32 ", which does not exist",
                r->refs.batch->lsn, slab[i]);
         return;
     }
@@ -535,8 +534,7 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
         if (rec->flags & WAL_ECHO)
             continue;
         if (!wal_front_note(w->open_front, rec)) {
-            refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " breaks the rules of its format",
-                   b->lsn);
+            refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " is malformed", b->lsn);
             return false;
         }
         wal_states_note(&w->states, rec);
@@ -629,7 +627,7 @@ static void walk_end(struct wal_recovery *r)
                    BLOCK_SIZE);
     if (w->head.lsn + (pages + 1) * (uint64_t)BLOCK_SIZE > r->limit_lsn) {
         MARK("recovery: refused, WAL full to its last page");
-        refuse(r, -ENOSPC, "the WAL is full to its last page: no batch fits at LSN %" PRIu64,
+        refuse(r, -ENOSPC, "the WAL is completely full: no batch fits at LSN %" PRIu64,
                w->head.lsn);
         return;
     }
@@ -641,7 +639,7 @@ static void flushed(struct io_op *op)
 {
     struct wal_recovery *r = container_of(op, struct wal_recovery, op);
     if (op->result < 0) {
-        refuse(r, (int)op->result, "flushing the WAL and what it refers to failed: %s",
+        refuse(r, (int)op->result, "cannot flush the WAL and the extents: %s",
                strerror((int)-op->result));
         return;
     }
@@ -678,7 +676,8 @@ static bool skip_rotten(struct wal_recovery *r)
         /* It is better for this replica not to serve than to forget its promises. */
         refuse(r, -EBADMSG,
                "WAL batch %" PRIu64 " at byte %" PRIu64
-               " was durable and is damaged beyond what its neighbours tell",
+               " was durable but is damaged, and the adjacent batches do not show which entries it "
+               "held",
                r->next.seq, r->next.lsn % r->w->wal_bytes);
         return false;
     }
@@ -732,8 +731,8 @@ static bool refuse_lost_end(struct wal_recovery *r, bool confirmed)
         MARK("recovery: refused, batches of the checkpoint are missing");
         refuse(r, -EBADMSG,
                "batches %" PRIu64 " to %" PRIu64
-               " were durable at the last checkpoint and are missing: the file was zeroed, or "
-               "replaced by an older or foreign one",
+               " were durable at the last checkpoint but are missing: the file was zeroed, or "
+               "replaced by an older copy or by another replica's file",
                r->next.seq, r->confirmed.seq);
         return true;
     }
@@ -741,8 +740,8 @@ static bool refuse_lost_end(struct wal_recovery *r, bool confirmed)
     if (r->next.lsn == 0 && r->saw_header) {
         MARK("recovery: refused, batches without a first one");
         refuse(r, -EBADMSG,
-               "it holds batches, but the first one is not valid: the file is damaged, or belongs "
-               "to another replica or shard");
+               "the file holds batches, but the first one is not valid: the file is damaged, or "
+               "belongs to another replica or shard");
         return true;
     }
     if (r->blank_lsn <= r->next.lsn + r->w->batch_max_bytes) {

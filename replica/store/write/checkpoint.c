@@ -401,12 +401,12 @@ static void step_done(struct io_op *op, const char *what)
 
 static void on_flushed(struct io_op *op)
 {
-    step_done(op, "an extent can't be flushed");
+    step_done(op, "cannot flush an extent file");
 }
 
 static void on_meta(struct io_op *op)
 {
-    step_done(op, "the checkpoint can't be written");
+    step_done(op, "cannot write the checkpoint");
 }
 
 struct write_op *checkpoint_op(struct store *s, unsigned depth, void (*fn)(struct io_op *op))

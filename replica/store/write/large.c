@@ -145,7 +145,7 @@ static void fail(struct store *s, struct large_write *w)
     if (!w->cut)
         s->hold_bytes += entry_payload_bytes(w->e) + WAL_ENTRY_OVERHEAD;
     if (s->hold_bytes > s->wal_dev->size_bytes / 16) { /* of what wal_room() leaves out for such */
-        store_fatal(s, w->err, "the extents can't be written");
+        store_fatal(s, w->err, "cannot write to an extent file");
         return;
     }
     if (s->hold_from == 0)

@@ -142,7 +142,7 @@ static bool map_slab(struct store *s, struct region *r, unsigned l, struct leaf 
 {
     uint32_t slab = slab_alloc(s);
     if (slab == SLAB_NONE) {
-        store_fatal(s, -ENOSPC, "no slab is left for write-back");
+        store_fatal(s, -ENOSPC, "no free slab is left for write-back");
         return false;
     }
     p->slab[i] = slab;
@@ -241,7 +241,7 @@ static bool prepare_leaf(struct store *s, uint32_t index)
     if (*leaf_slab == SLAB_NONE) {
         *leaf_slab = slab_alloc(s);
         if (*leaf_slab == SLAB_NONE) {
-            store_fatal(s, -ENOSPC, "no slab is left for leaves");
+            store_fatal(s, -ENOSPC, "no free slab is left for the map's leaves");
             return false;
         }
         slabs_take_leaf_reservation(s, r, b->number);
@@ -452,7 +452,7 @@ static void on_relocated(struct io_op *op)
     struct store *s = container_of(c, struct store, checkpoint);
     if (op->result < 0) {
         if (++m->tries == RELOCATE_TRIES) {
-            store_fatal(s, (int)op->result, "the extents can't be written");
+            store_fatal(s, (int)op->result, "cannot write to an extent file");
             return;
         }
         relocate_write(s);
@@ -471,7 +471,7 @@ static void relocate_write(struct store *s)
     struct relocation *m = &s->checkpoint.relocation;
     m->target = slab_alloc(s);
     if (m->target == SLAB_NONE) {
-        store_fatal(s, -ENOSPC, "a slab can't be written, and no other is free");
+        store_fatal(s, -ENOSPC, "cannot write a slab, and no other slab is free");
         return;
     }
     if (m->of_leaves)

@@ -158,14 +158,14 @@ static void format_makes_what_open_takes(void **state)
         close(fd);
     }
     assert_int_equal(format(&geometry), -EWOULDBLOCK);
-    says("a running daemon holds it");
+    says("in use by a running daemon");
     datadir_close(&d);
     datadir_close(&d); /* a second time is nothing */
 
     save();
     assert_int_equal(format(&geometry), -EEXIST);
     says("holds the data of replica-1 (identity d1020000-");
-    says("remove the directory to destroy them");
+    says("to destroy that data, remove the directory");
     uint8_t now[SUPERBLOCK_BYTES];
     get("superblock", 0, now, sizeof now);
     assert_memory_equal(now, saved, sizeof now);
@@ -178,18 +178,18 @@ static void impossible_geometries_are_refused(void **state)
         struct datadir_geometry g;
         const char *text;
     } bad[] = {
-        {{63 * MIB, 64 * MIB, 0, 0}, "the WAL's size must be"},
-        {{65537 * MIB, 64 * MIB, 0, 0}, "the WAL's size must be"},
-        {{64 * MIB + 4096, 64 * MIB, 0, 0}, "the WAL's size must be a multiple of 1 MiB"},
-        {{64 * MIB, 0, 0, 0}, "the extents' size must be"},
-        {{64 * MIB, 65537 * MIB, 0, 0}, "the extents' size must be"},
-        {{64 * MIB, 64 * MIB + 512, 0, 0}, "the extents' size must be a multiple of 1 MiB"},
-        {{64 * MIB, 64 * MIB, 63 * MIB, 0}, "the capacity must be at least one extent"},
+        {{63 * MIB, 64 * MIB, 0, 0}, "--wal-size must be"},
+        {{65537 * MIB, 64 * MIB, 0, 0}, "--wal-size must be"},
+        {{64 * MIB + 4096, 64 * MIB, 0, 0}, "--wal-size must be a multiple of 1 MiB"},
+        {{64 * MIB, 0, 0, 0}, "--extent-size must be"},
+        {{64 * MIB, 65537 * MIB, 0, 0}, "--extent-size must be"},
+        {{64 * MIB, 64 * MIB + 512, 0, 0}, "--extent-size must be a multiple of 1 MiB"},
+        {{64 * MIB, 64 * MIB, 63 * MIB, 0}, "--capacity must be at least one extent"},
         {{64 * MIB, 64 * MIB, 127 * MIB, 2},
-         "the capacity must be at least one extent for each shard"},
-        {{64 * MIB, 64 * MIB, 9 * 1024 * 1024 * MIB, 2}, "this capacity takes --shards 3"},
-        {{64 * MIB, 64 * MIB, 65 * 1024 * 1024 * MIB, 16}, "the capacity must be at most 64 TiB"},
-        {{64 * MIB, 64 * MIB, 0, SHARDS_MAX + 1}, "a replica has at most 16 shards"},
+         "--capacity must be at least one extent for each shard"},
+        {{64 * MIB, 64 * MIB, 9 * 1024 * 1024 * MIB, 2}, "use --shards 3 for this capacity"},
+        {{64 * MIB, 64 * MIB, 65 * 1024 * 1024 * MIB, 16}, "--capacity must be at most 64 TiB"},
+        {{64 * MIB, 64 * MIB, 0, SHARDS_MAX + 1}, "--shards must be at most 16"},
     };
     fresh("geometry");
     for (unsigned i = 0; i < ARRAY_LEN(bad); i++) {
@@ -357,7 +357,7 @@ static void each_shard_has_files_of_its_own(void **state)
     put("wal.2", 100, &byte, 1);
     put("superblock", 0, nothing, sizeof nothing);
     assert_int_equal(format(&geometry), -EEXIST);
-    says("holds data, though not by its superblock");
+    says("holds data but has no usable superblock");
     byte = 0;
     put("wal.2", 100, &byte, 1);
     format_ok(); /* of one shard: what the other format left is gone */
@@ -398,11 +398,11 @@ static void two_formats_do_not_meet(void **state)
     format_cut(3, false);
     pid_t pid = holder(data);
     assert_int_equal(format(&geometry), -EWOULDBLOCK);
-    says("being formatted already");
+    says("another process is formatting");
     release(pid);
     pid = holder(file("wal")); /* a daemon's last I/O may still be landing there */
     assert_int_equal(format(&geometry), -EWOULDBLOCK);
-    says("a running daemon holds it");
+    says("in use by a running daemon");
     assert_int_equal(access(file("meta"), F_OK), 0);
     release(pid);
     format_ok();
@@ -419,24 +419,24 @@ static void a_format_that_fails_says_where(void **state)
 {
     snprintf(data, sizeof data, "%s", in_dir("no/such"));
     assert_int_equal(format(&geometry), -ENOENT);
-    says("can't make ");
+    says("cannot create ");
     says("No such file or directory");
 
     fresh("a-file");
     close(open(data, O_CREAT | O_WRONLY, 0600));
     assert_int_equal(format(&geometry), -ENOTDIR);
-    says("can't open ");
+    says("cannot open ");
 
     fresh("blocked");
     assert_int_equal(mkdir(data, 0700), 0);
     close(open(file("extents"), O_CREAT | O_WRONLY, 0600));
     assert_int_equal(format(&geometry), -ENOTDIR);
-    says("can't remove ");
+    says("cannot remove ");
     says("/extents/00000");
     unlink(file("extents"));
     assert_int_equal(mkdir(file("meta"), 0700), 0);
     assert_int_equal(format(&geometry), -EISDIR);
-    says("/meta, which an interrupted format left: Is a directory");
+    says("/meta, left by an interrupted format: Is a directory");
     assert_int_equal(rmdir(file("meta")), 0);
     assert_int_equal(mkdir(file("wal.tmp"), 0700), 0);
     assert_int_equal(format(&geometry), -EISDIR);
@@ -448,7 +448,7 @@ static void a_format_that_fails_says_where(void **state)
     cut.io.dev_write = fail_write;
     reactor->io = &cut.io;
     assert_int_not_equal(format(&geometry), 0);
-    says("failed at its first checkpoint: ");
+    says("failed at the first checkpoint: ");
     reactor->io = cut.real;
     refused(-EBADMSG, "run qbd-replica format");
     format_ok(); /* nothing of it is held any more */
@@ -496,7 +496,7 @@ static void data_without_a_superblock_are_kept(void **state)
 
     /* Lost, all copies rotten, all zero, cut off: never formatted over, nor is anybody told to. */
     static const char *const now[] = {"is missing", "all copies of the superblock are damaged",
-                                      "not a qbd data directory", "it is too short"};
+                                      "not a qbd data directory", "the file is too short"};
     for (unsigned i = 0; i < ARRAY_LEN(now); i++) {
         uint8_t image[SUPERBLOCK_BYTES];
         memcpy(image, saved, sizeof image);
@@ -515,7 +515,7 @@ static void data_without_a_superblock_are_kept(void **state)
         assert_null(strstr(why, "run qbd-replica format"));
         assert_int_equal(format(&geometry), -EEXIST);
         says(now[i]);
-        says("remove the directory to destroy them");
+        says("to destroy that data, remove the directory");
         char c;
         get("wal", 100, &c, 1);
         assert_int_equal(c, 'x');
@@ -530,7 +530,7 @@ static void data_without_a_superblock_are_kept(void **state)
     cut.io = *reactor->io;
     cut.io.dev_read = unreadable;
     reactor->io = &cut.io;
-    refused(-EBADMSG, "superblock: it can't be read");
+    refused(-EBADMSG, "superblock: the file cannot be read");
     assert_null(strstr(why, "run qbd-replica format"));
     assert_int_equal(format(&geometry), -EIO);
     reactor->io = cut.real;
@@ -575,9 +575,9 @@ static void another_versions_data_are_refused_and_kept(void **state)
     for (unsigned blank = 0; blank < 2; blank++) { /* even where nothing was written yet */
         write_to_wal(blank ? zero : 'x');
         for (unsigned i = 0; i < 3; i++) {
-            static const char *const text[] = {"format version 99 is not known",
+            static const char *const text[] = {"format version 99 is not supported",
                                                "unknown incompatible features 0x10",
-                                               "unknown features 0x20 forbid writing"};
+                                               "unknown features 0x20 do not allow writing"};
             memcpy(&s, saved, sizeof s);
             if (i == 0)
                 s.version = 99;
@@ -603,9 +603,9 @@ static void other_owners_are_named(void **state)
     assert_int_equal(datadir_open(&reactor, 1, data, &other, "replica-1", &d, why), -EPERM);
     says("belongs to another cluster (c1010000-");
     assert_int_equal(datadir_open(&reactor, 1, data, &cluster, "replica-2", &d, why), -EPERM);
-    says("it is replica-1's, not replica-2's");
+    says("belongs to another replica (replica-1, not replica-2)");
     snprintf(data, sizeof data, "%s", in_dir("nothing"));
-    refused(-ENOENT, "can't open ");
+    refused(-ENOENT, "cannot open ");
     fresh("empty");
     assert_int_equal(mkdir(data, 0700), 0);
     refused(-ENOENT, "is not formatted");
@@ -626,13 +626,13 @@ static void missing_and_short_files_are_named(void **state)
         says("is missing");
         assert_int_equal(format(&geometry), -EEXIST);
         assert_int_equal(mkdir(file(names[i]), 0700), 0);
-        refused(-EISDIR, "can't open ");
+        refused(-EISDIR, "cannot open ");
         assert_int_equal(rmdir(file(names[i])), 0);
         assert_int_equal(rename(file("away"), file(names[i])), 0);
 
         assert_int_equal(stat(file(names[i]), &st), 0);
         assert_int_equal(truncate(file(names[i]), st.st_size - 1), 0);
-        refused(-EBADMSG, "shorter than the superblock says");
+        refused(-EBADMSG, "shorter than the size in the superblock");
         assert_int_equal(truncate(file(names[i]), st.st_size), 0);
         opens();
     }
@@ -642,7 +642,7 @@ static void missing_and_short_files_are_named(void **state)
         memcpy(&s, saved, sizeof s);
         s.n_extents = counts[i];
         put_superblock(&s);
-        refused(-EBADMSG, i ? "counts 65537 extents" : "counts 0 extents");
+        refused(-EBADMSG, i ? "number of extents (65537)" : "number of extents (0)");
     }
     s.n_extents = 2; /* the second one is gone: the first is let go of in order */
     put_superblock(&s);
@@ -667,7 +667,7 @@ static void a_held_directory_is_waited_for(void **state)
     waitpid(killer, NULL, 0);
     waitpid(pid, NULL, 0);
     pid = holder(file("wal"));
-    refused(-EWOULDBLOCK, "a running daemon holds it (wal is locked)");
+    refused(-EWOULDBLOCK, "in use by a running daemon (wal is locked)");
     release(pid);
     opens();
 }

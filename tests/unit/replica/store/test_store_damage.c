@@ -392,7 +392,7 @@ static void test_rotten_meta_is_refused(void **state)
     sim_disk_flip(t.meta, 1000, 1);
     sim_disk_flip(t.meta, BLOCK_SIZE + 1000, 1);
     assert_int_equal(t_start(&t), -EBADMSG);
-    assert_non_null(strstr(t.why, "both roots"));
+    assert_non_null(strstr(t.why, "both checkpoint roots"));
     t_crash(&t, SIM_KILL);
     sim_disk_poke(t.meta, 0, roots, sizeof roots);
     t_start_ok(&t);
@@ -441,7 +441,7 @@ static void test_unreadable_root(void **state)
         t_crash(&t, SIM_POWER);
         sim_disk_spoil(t.meta, 0, 2 * BLOCK_SIZE);
         assert_int_equal(t_start(&t), -EBADMSG);
-        assert_non_null(strstr(t.why, "both roots"));
+        assert_non_null(strstr(t.why, "both checkpoint roots"));
         t_free(&t);
     }
 }

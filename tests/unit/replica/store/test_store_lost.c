@@ -60,7 +60,7 @@ static void test_wal_zeroed_from_any_page_before_the_checkpoint(void **state)
         write_some(&t, 2);
         t_crash(&t, SIM_POWER);
         zero_wal(&t, from, t.wal_bytes);
-        assert_lost(&t, "were durable at the last checkpoint and are missing");
+        assert_lost(&t, "were durable at the last checkpoint but are missing");
         if (from == last)
             break;
     }

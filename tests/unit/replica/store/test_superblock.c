@@ -157,7 +157,7 @@ static void refusals_are_sentences(void **state)
             break;
         }
         superblock_seal(&s);
-        refused(&s, "impossible values");
+        refused(&s, "invalid values");
     }
 }
 
@@ -169,7 +169,7 @@ static void an_unknown_version_is_named(void **state)
     s.crc = 0;
     uint32_t crc = crc32c(&s, sizeof s);
     s.crc = crc;
-    refused(&s, "format version 77 is not known");
+    refused(&s, "format version 77 is not supported");
     uint8_t *image = image_of(&old, &s, &old, &old);
     assert_non_null(superblock_pick(image, &got));
     free(image);

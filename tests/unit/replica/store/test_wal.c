@@ -541,8 +541,9 @@ static void errors_in_recovery_are_told_with_a_sentence(void **state)
     static const struct {
         enum sim_io kind;
         const char *says;
-    } fault[] = {
-        {SIM_READ, "reading the WAL"}, {SIM_FLUSH, "flushing the WAL"}, {SIM_WRITE, "START batch"}};
+    } fault[] = {{SIM_READ, "reading the WAL"},
+                 {SIM_FLUSH, "cannot flush the WAL"},
+                 {SIM_WRITE, "START batch"}};
     for (unsigned i = 0; i < 3; i++) {
         struct wal_test t;
         t_init(&t, 16, 1024 * KIB);

@@ -198,7 +198,7 @@ static void two_in_a_row(void **state)
             if (desc1 && desc2) {
                 /* Nothing names what the first one held. */
                 assert_int_equal(t_start(&f), -EBADMSG);
-                assert_non_null(strstr(f.why, "was durable and is damaged"));
+                assert_non_null(strstr(f.why, "was durable but is damaged"));
                 refused++;
             } else {
                 rot_is_told(&x, &f, 2);
