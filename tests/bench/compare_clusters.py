@@ -1,8 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Other replicated systems for tests/bench/compare, each with three copies on this machine and reached through qemu-nbd, where Debian's packages for them are installed:
-GlusterFS (glusterfs-server, qemu-block-extra) and Ceph RBD (ceph-mon, ceph-osd, ceph-common, qemu-block-extra).
+"""Other replicated systems for tests/bench/compare.
 
-All that they write lies under the benchmark's directory, but for GlusterFS's logs. What runs already on this machine is not touched: a glusterd or a monitor at its usual port makes them stay away."""
+Each system keeps three copies on this machine and is reached through qemu-nbd. It runs only if its
+Debian packages are installed:
+
+  GlusterFS  glusterfs-server, qemu-block-extra
+  Ceph RBD   ceph-mon, ceph-osd, ceph-common, qemu-block-extra
+
+All files except the GlusterFS logs are in the benchmark's directory. A system is left out if a
+glusterd or a Ceph monitor already listens on its usual port.
+"""
 import os
 import re
 import shutil
@@ -75,8 +82,11 @@ class Gluster(ThroughQemu):
         conf = os.path.join(self.dir, "glusterd.vol")
         with open(conf, "w") as f:
             f.write(
-                f"volume management\n  type mgmt/glusterd\n  option working-directory {self.dir}/work\n  option run-directory {self.dir}/run\n"
-                f"  option glusterd-sockfile {self.sockets}/glusterd\n  option transport-type socket\nend-volume\n"
+                "volume management\n  type mgmt/glusterd\n"
+                f"  option working-directory {self.dir}/work\n"
+                f"  option run-directory {self.dir}/run\n"
+                f"  option glusterd-sockfile {self.sockets}/glusterd\n"
+                "  option transport-type socket\nend-volume\n"
             )
         self.glusterd = self.popen(
             [
@@ -113,7 +123,7 @@ class Gluster(ThroughQemu):
         retry(lambda: super(Gluster, self).make(name, size), "the volume takes a file")
 
     def bricks(self):
-        """The daemons that glusterd started, by their command lines, which name our directory or our socket's."""
+        """Finds the daemons that glusterd started: their command lines name our directories."""
         got = {}
         for pid in filter(str.isdigit, os.listdir("/proc")):
             try:
@@ -149,11 +159,16 @@ class Gluster(ThroughQemu):
 
 
 class Ceph(ThroughQemu):
-    """One monitor, three OSDs (BlueStore on files), RBD images; no manager: nothing here asks for statistics."""
+    """One monitor, three OSDs (BlueStore on files) and RBD images.
+
+    There is no manager, because the benchmark needs no Ceph statistics.
+    """
 
     key, name = "ceph", "Ceph RBD, 3 copies"
     copies, stoppable = 3, False
-    flush = False  # an OSD answers when its journal has it, and librbd caches nothing under --cache=none
+    # An OSD acknowledges a write once it is in its journal, and --cache=none turns off librbd's
+    # cache.
+    flush = False
     OSD_GIB = 8
     PORT = 6789
 
@@ -172,7 +187,10 @@ class Ceph(ThroughQemu):
         )
 
     def ceph(self, *args):
-        """Again where it fails: like an OSD (all_up) it is refused now and then while the cluster is new. No command here minds being repeated."""
+        """Runs a command, and retries it because a new cluster sometimes refuses it.
+
+        All commands used here are safe to repeat.
+        """
         return retry(
             lambda: call(["ceph", "--conf", self.conf, "--connect-timeout", "10", *args]),
             f"the monitor answers to {' '.join(args)}",
@@ -183,10 +201,17 @@ class Ceph(ThroughQemu):
         fsid = str(uuid.uuid4())
         with open(self.conf, "w") as f:
             f.write(
-                f"[global]\nfsid = {fsid}\nmon host = v1:127.0.0.1:{self.PORT}\npublic addr = 127.0.0.1\ncluster addr = 127.0.0.1\nauth cluster required = none\nauth service required = none\n"
-                f"auth client required = none\nosd pool default size = 3\nosd pool default min size = 2\nosd crush chooseleaf type = 0\nrun dir = {self.sockets}\nadmin socket = {self.sockets}/$name.asok\n"
-                f"log file = {self.dir}/$name.log\npid file = {self.dir}/$name.pid\nmon data = {self.dir}/mon\nosd data = {self.dir}/osd$id\nbluestore block create = true\n"
-                f"bluestore block size = {self.OSD_GIB << 30}\nosd objectstore = bluestore\nkeyring = {self.dir}/keyring\nmon data avail crit = 1\n"
+                f"[global]\nfsid = {fsid}\nmon host = v1:127.0.0.1:{self.PORT}\n"
+                "public addr = 127.0.0.1\ncluster addr = 127.0.0.1\n"
+                "auth cluster required = none\nauth service required = none\n"
+                "auth client required = none\nosd pool default size = 3\n"
+                "osd pool default min size = 2\nosd crush chooseleaf type = 0\n"
+                f"run dir = {self.sockets}\nadmin socket = {self.sockets}/$name.asok\n"
+                f"log file = {self.dir}/$name.log\npid file = {self.dir}/$name.pid\n"
+                f"mon data = {self.dir}/mon\nosd data = {self.dir}/osd$id\n"
+                "bluestore block create = true\n"
+                f"bluestore block size = {self.OSD_GIB << 30}\nosd objectstore = bluestore\n"
+                f"keyring = {self.dir}/keyring\nmon data avail crit = 1\n"
                 "auth allow insecure global id reclaim = true\nmon allow pool delete = true\n"
             )
         monmap = os.path.join(self.dir, "monmap")
@@ -218,7 +243,10 @@ class Ceph(ThroughQemu):
         self.popen(["ceph-osd", "--conf", self.conf, "-f", "-i", i])
 
     def all_up(self):
-        """An OSD that asks before it was told the monitor's fsid is refused ("wrong fsid") and ends: it is started again."""
+        """Restarts OSDs that exit with "wrong fsid".
+
+        An OSD does that if it sends a request before it has learned the monitor's fsid.
+        """
         for i, p in enumerate(self.processes):
             if p.poll() is None:
                 continue

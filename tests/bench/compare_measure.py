@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One measurement: fio (or qbd bench) against one server, and what the server's processes and the disk did meanwhile."""
+"""Runs fio or qbd bench against one server, and measures its processes and the disk."""
 import json
 import os
 import platform
@@ -16,9 +16,12 @@ PERCENTILES = {"p50": "50.000000", "p99": "99.000000", "p99.9": "99.900000"}
 
 
 class Row:
-    """One row of the table. `flushed`: what fio is told for servers whose answer alone is not durable; `tool`: connections and depth of the run of qbd bench that measures write and flush together.
+    """One row of the table.
 
-    The rate of the mixed row is that run's, too: among reads fio (3.33) flushes after each request, not after each write.
+    `flushed` holds the fio options for servers that need a flush to make a write durable. `tool`
+    gives the connections and depth for qbd bench, which times a write and its flush together.
+
+    The rate of the mixed row also comes from qbd bench, because fio 3.33 flushes after reads too.
     """
 
     def __init__(
@@ -51,7 +54,9 @@ class Row:
             tool,
             volumes,
         )
-        self.again = again  # within --volume-size, all of which was read before; else nothing is in the page cache
+        # If set, the row stays within --volume-size, which was read before. Otherwise the page
+        # cache starts empty.
+        self.again = again
         self.small = kib == 4
         self.mixed = rw == "randrw"
         self.writes, self.reads = "write" in rw or self.mixed, "read" in rw or self.mixed
@@ -195,7 +200,7 @@ def disk_cost(disk):
 
 
 def stolen_s():
-    """For so long, on average, each processor of this virtual machine had work to do and its host did not let it (steal time, proc(5))."""
+    """Returns the average steal time per processor, in seconds (see proc(5))."""
     with open("/proc/stat") as f:
         return int(f.readline().split()[8]) / TICKS / os.cpu_count()
 
@@ -239,8 +244,11 @@ class Meter:
 
 
 class Rest:
-    """A disk with a cache in front of it (a virtual machine's host, an SSD's fast cells) takes a burst at once, and stalls whoever writes when that is full. No short
-    probe shows how full it is. So what was written is counted, and is given time to drain: nobody is to pay for those who were measured before.
+    """Pauses between rounds, so that one server's writes do not slow down the next server.
+
+    A disk with a cache (a virtual machine's host, an SSD's fast cells) absorbs a burst and stalls
+    writers when the cache is full. A short probe cannot show how full the cache is. So this class
+    counts the written bytes and gives them time to drain.
     """
 
     CACHE_MIB = 10 << 10  # more than this is not thought to wait there
@@ -254,7 +262,10 @@ class Rest:
         return disk_cost(self.disk).get("disk_write_bytes", 0) / 2**20
 
     def count(self):
-        """What was written since the last call may have been draining all that time: so call it before a burst that follows a pause."""
+        """Counts the bytes written since the last call, and assumes that they drained since then.
+
+        So call it before a burst that follows a pause.
+        """
         written, now = self.written(), time.monotonic()
         backlog = self.backlog_mib + written - self.written_mib - (now - self.at) * self.drain_mib_s
         self.backlog_mib, self.written_mib, self.at = (
@@ -339,7 +350,11 @@ def fio(server, row, runtime, size):
 
 
 def bench_argv(server, row, uri, runtime, qbd):
-    """A row for qbd bench. A small write is counted until it is durable: with its flush where one is needed. A large one is flushed only out of a page cache."""
+    """Returns the qbd bench command for a row.
+
+    A small write is timed until it is durable, including its flush if it needs one. A large write
+    is flushed only if the server writes to the page cache.
+    """
     flush = row.writes and (server.flush if row.small else server.buffered)
     connections, depth = row.tool if flush and row.tool else (row.jobs, row.depth)
     workload = "mixed" if row.mixed else "write" if row.writes else "read"
@@ -385,7 +400,10 @@ def mixed(server, row, runtime, qbd):
 
 
 def read_before(server, size):
-    """Three times, one request after the other: one that finds its replica slow goes to another, and each replica has a cache of its own."""
+    """Reads the data three times, one request at a time, to fill the caches.
+
+    Each replica has its own cache, and a read goes to another replica if the first one is slow.
+    """
     call(
         [
             "fio",
@@ -403,7 +421,10 @@ def read_before(server, size):
 
 
 def warm_up(server, load):
-    """A log takes the first small writes faster than it can go on: they are measured when write-back has begun. Returns the runs that this took."""
+    """Writes until write-back has begun, and returns the runs that this took.
+
+    An empty log accepts small writes faster than the server can sustain.
+    """
     before, runs = server.written_back(), [load()]
     while len(runs) < WARM_UP_RUNS and any(
         now == was for now, was in zip(server.written_back(), before)

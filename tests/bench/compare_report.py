@@ -16,7 +16,8 @@ FIGURES = {
     "p99_us": "p99",
     "cpu_us_per_op": "server CPU a request",
 }
-# A figure of a row, as a ratio to that of another server. The limit is a least for rates and a most for all else.
+# A target for the ratio of a row's figure to that of another server. The limit is a minimum for
+# rates and a maximum for all other figures.
 Aim = collections.namedtuple("Aim", "target row figure of limit")
 AIMS = (
     Aim("1", "w1", "mean_us", QEMU, 1.0),
@@ -132,7 +133,8 @@ def disk_targets(results, who):
     first = max(r["write_bytes_per_payload_byte"] for r in results["first_fill"][who].values())
     yield target(
         "5",
-        "the new volume, filled by writes of 1 MiB: bytes to disk per byte of payload, the worst replica",
+        "the new volume, filled by writes of 1 MiB: bytes to disk per byte of payload, the worst "
+        "replica",
         1.1,
         first,
     )
@@ -160,7 +162,10 @@ def slow_replica_targets(results):
             ("p99", "p99", 1.2),
             ("iops", "rate", 1 / 1.2),
         ):
-            rounds = f"half of {len(e['rounds']['after'])} rounds of {e['seconds']:g} s: {span(e['quartiles'][figure])}"
+            rounds = (
+                f"half of {len(e['rounds']['after'])} rounds of {e['seconds']:g} s: "
+                f"{span(e['quartiles'][figure])}"
+            )
             yield target(
                 "6",
                 f"{name}: {what} of writes, of before ({rounds})",
@@ -186,7 +191,7 @@ def targets_of(results, who):
 
 
 def targets(results):
-    """{one of qbd's deployments: what docs/guide/performance.md wants of it, as far as it was measured}"""
+    """Maps each qbd deployment to its measured targets of docs/guide/performance.md."""
     return {
         who: [t for t in targets_of(results, who) if t["long_rounds"] or t["short_rounds"]]
         for who in results["servers"]
@@ -203,19 +208,24 @@ def verdict_cell(v):
 
 def target_text(results):
     parts = [
-        "*Long rounds*: the ratio of medians. *Short rounds*: of all their requests, and in brackets where it lies in 19 of 20 samples of them; a p99 has no such interval, "
-        f"nor has anything in less than {ROUNDS_LEAST} rounds. A verdict without one is of a single figure, which the next run may overturn. What was not measured in this run is not listed."
+        "*Long rounds*: the ratio of medians. *Short rounds*: of all their requests, and in "
+        "brackets where it lies in 19 of 20 samples of them; a p99 has no such interval, "
+        f"nor has anything in less than {ROUNDS_LEAST} rounds. A verdict without one is of a "
+        "single figure, which the next run may overturn. What was not measured in this run is "
+        "not listed."
     ]
     for who, found in results["targets"].items():
         lines = [
-            f"| {t['target']} | {t['what']} | {t['wanted']} | {verdict_cell(t['long_rounds'])} | {verdict_cell(t['short_rounds'])} |"
+            f"| {t['target']} | {t['what']} | {t['wanted']} | {verdict_cell(t['long_rounds'])} | "
+            f"{verdict_cell(t['short_rounds'])} |"
             for t in found
         ]
         if lines:
             parts.append(
                 "\n".join(
                     [
-                        f"| {results['servers'][who]} | what | wanted | long rounds | short rounds |",
+                        f"| {results['servers'][who]} | what | wanted | long rounds | short "
+                        "rounds |",
                         "|---|---|---:|---|---|",
                         *lines,
                     ]
@@ -229,7 +239,8 @@ def target_text(results):
 
 def short_table(results):
     lines = [
-        "| | server | requests a second | mean, µs | p50 | p99 | CPU, µs a request | disk reads a request | disk writes a request | stolen, % |",
+        "| | server | requests a second | mean, µs | p50 | p99 | CPU, µs a request | disk reads "
+        "a request | disk writes a request | stolen, % |",
         "|---|---|" + "---:|" * 8,
     ]
     for key, servers in results["short"].items():
@@ -250,9 +261,13 @@ def short_table(results):
 
 def short_text(results):
     return (
-        f"{results['conditions']['short_rounds']} rounds of a quarter second for each, by `qbd bench`; a server is stopped but for its own rounds, so that all meet the same minutes of the machine. Small writes are measured when write-back has begun. Large requests begin at the volume's start in each round; of large writes nbdkit's alone are flushed, each. There is no rest between these rounds. "
-        "Figures are of all requests together. An interval is what the rounds' own spread allows; another hour may give another.\n\n"
-        + short_table(results)
+        f"{results['conditions']['short_rounds']} rounds of a quarter second for each, by `qbd "
+        "bench`; a server is stopped but for its own rounds, so that all meet the same minutes "
+        "of the machine. Small writes are measured when write-back has begun. Large requests "
+        "begin at the volume's start in each round; of large writes nbdkit's alone are flushed, "
+        "each. There is no rest between these rounds. "
+        "Figures are of all requests together. An interval is what the rounds' own spread "
+        "allows; another hour may give another.\n\n" + short_table(results)
     )
 
 
@@ -281,7 +296,10 @@ def rate_table(results):
 
 
 def latencies_of(results, key, server):
-    """(what, its latencies) of one cell; a durable write's are those of qbd bench, which counts the flush, and fio's beside it."""
+    """Gives the (label, latencies) pairs of one cell.
+
+    A durable write has the latencies of qbd bench, which include the flush, and those of fio.
+    """
     row, flush = ROWS[key], pick(results, key, server, "flush_latency_us")
     by = " (fio)" if row.tool and not row.mixed else ""
     if row.tool:
@@ -312,7 +330,9 @@ def latency_table(results):
 
 def cost_table(results):
     lines = [
-        "| | server | CPU, µs a request | context switches a request | disk reads a request | disk writes a request | disk flushes a request | bytes to disk per byte written | stolen, % |",
+        "| | server | CPU, µs a request | context switches a request | disk reads a request | "
+        "disk writes a request | disk flushes a request | bytes to disk per byte written | "
+        "stolen, % |",
         "|---|---|" + "---:|" * 7,
     ]
     for key in results["rows"]:
@@ -325,15 +345,19 @@ def cost_table(results):
                 else results["rows"][key][server].get("bytes_per_payload_byte")
             )
             lines.append(
-                f"| {ROWS[key].title} | {name} | {number(m['cpu_us_per_op'], 1)} | {number(switches, 2)} | {number(m.get('disk_reads_per_op'), 2)} | "
-                f"{number(m.get('disk_writes_per_op'), 2)} | {number(m.get('disk_flushes_per_op'), 2)} | {number(amplification, 2)} | {number(100 * m['stolen'])} |"
+                f"| {ROWS[key].title} | {name} | {number(m['cpu_us_per_op'], 1)} | "
+                f"{number(switches, 2)} | {number(m.get('disk_reads_per_op'), 2)} | "
+                f"{number(m.get('disk_writes_per_op'), 2)} | "
+                f"{number(m.get('disk_flushes_per_op'), 2)} | {number(amplification, 2)} | "
+                f"{number(100 * m['stolen'])} |"
             )
     return "\n".join(lines)
 
 
 def replica_table(results):
     lines = [
-        "| | replica | bytes to disk per byte written | of it log | of it write-back | new extent files, which get zeroes for small writes | log writes a write |",
+        "| | replica | bytes to disk per byte written | of it log | of it write-back | new "
+        "extent files, which get zeroes for small writes | log writes a write |",
         "|---|---|---:|---:|---:|---:|---:|",
     ]
     for key in results["rows"]:
@@ -341,8 +365,10 @@ def replica_table(results):
         for name, r in sorted(results["rows"][key].get(QBD, {}).get("replicas", {}).items()):
             writes = r["log_writes"] / n
             lines.append(
-                f"| {ROWS[key].title} | {name} | {number(r['write_bytes_per_payload_byte'], 2)} | {number(r['log_bytes_per_payload_byte'], 2)} | "
-                f"{number(r['write_back_bytes_per_payload_byte'], 2)} | {number(r['new_extent_bytes_per_payload_byte'], 2)} | {number(writes, 3)} |"
+                f"| {ROWS[key].title} | {name} | {number(r['write_bytes_per_payload_byte'], 2)} | "
+                f"{number(r['log_bytes_per_payload_byte'], 2)} | "
+                f"{number(r['write_back_bytes_per_payload_byte'], 2)} | "
+                f"{number(r['new_extent_bytes_per_payload_byte'], 2)} | {number(writes, 3)} |"
             )
     return "\n".join(lines) if lines[2:] else "Nothing was written to qbd in this run."
 
@@ -353,7 +379,8 @@ def memory_table(results):
     for server in results["servers"]:
         for name, p in results["rows"][last][server]["rounds"][-1]["cost"]["processes"].items():
             lines.append(
-                f"| {server}: {name} | {p['rss_bytes'] / MIB:.0f} | {p['rss_peak_bytes'] / MIB:.0f} |"
+                f"| {server}: {name} | {p['rss_bytes'] / MIB:.0f} | "
+                f"{p['rss_peak_bytes'] / MIB:.0f} |"
             )
     return "\n".join(lines)
 
@@ -366,8 +393,14 @@ def conditions_text(c):
         else "no disk of its own"
     )
     return (
-        f"`{c['command']}`\n\n{c['date']}, commit {c['commit'][:12]}{' with changes' if c['changed_since'] else ''}. {c['cpus']} CPUs ({c['cpu']}), {c['memory_bytes'] / 2**30:.0f} GiB, Linux {c['kernel']}, {c['file_system']} "
-        f"on ONE {where}: all replicas, all other servers' files and the load share them. {', '.join(str(v) for v in c['versions'].values() if v)}. Volume {c['size']}, {c['rounds']} rounds of {c['runtime_s']:g} s each, in rounds; medians. Rests as for a drain of {c['drain_mib_s']:g} MiB/s (0: none). "
+        f"`{c['command']}`\n\n"
+        f"{c['date']}, commit {c['commit'][:12]}{' with changes' if c['changed_since'] else ''}. "
+        f"{c['cpus']} CPUs ({c['cpu']}), {c['memory_bytes'] / 2**30:.0f} GiB, Linux "
+        f"{c['kernel']}, {c['file_system']} "
+        f"on ONE {where}: all replicas, all other servers' files and the load share them. "
+        f"{', '.join(str(v) for v in c['versions'].values() if v)}. Volume {c['size']}, "
+        f"{c['rounds']} rounds of {c['runtime_s']:g} s each, in rounds; medians. Rests as for a "
+        f"drain of {c['drain_mib_s']:g} MiB/s (0: none). "
         f"Not measured: {'; '.join(c['not_measured']) or 'nothing'}."
     )
 
@@ -376,27 +409,46 @@ def text(results):
     parts = [
         (
             "Conditions",
-            conditions_text(results["conditions"])
-            + "\n\nClients come over unix sockets, and so does qbd's front end to its replicas; with qbd-tcp and qbd-tls both come over TCP. GlusterFS (with its default options) and Ceph replicate over TCP, and wait for all three copies. Every write that qbd answers is durable on two disks' logs of three, and one that Ceph answers on three OSDs. The others (qemu-nbd with `--cache=none --aio=io_uring`) make 4 KiB writes durable by a flush after each (fio `--fsync=1`; "
-            "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is measured by `qbd bench --flush`, as fio flushes after reads, too). Large writes of qemu-nbd and GlusterFS are not flushed at all, nbdkit's after every 8. Small writes are measured behind a warm-up, which goes on until write-back has begun. After each round of writes a server writes back what it put off before the next one's round, which waits until what was written can have left the disk's cache (`--drain`; `rest_before_s` in results.json). Before a round with reads a server's files leave the page cache (Ceph's own cache stays), but in the rows of what was read before: there nbdkit and qbd's replicas read from it, and qemu-nbd from its disk as ever.",
+            conditions_text(results["conditions"]) + "\n\n"
+            "Clients come over unix sockets, and so does qbd's front end to its replicas; with "
+            "qbd-tcp and qbd-tls both come over TCP. GlusterFS (with its default options) and "
+            "Ceph replicate over TCP, and wait for all three copies. Every write that qbd "
+            "answers is durable on two disks' logs of three, and one that Ceph answers on three "
+            "OSDs. The others (qemu-nbd with `--cache=none --aio=io_uring`) make 4 KiB writes "
+            "durable by a flush after each (fio `--fsync=1`; "
+            "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is "
+            "measured by `qbd bench --flush`, as fio flushes after reads, too). Large writes of "
+            "qemu-nbd and GlusterFS are not flushed at all, nbdkit's after every 8. Small writes "
+            "are measured behind a warm-up, which goes on until write-back has begun. After each "
+            "round of writes a server writes back what it put off before the next one's round, "
+            "which waits until what was written can have left the disk's cache (`--drain`; "
+            "`rest_before_s` in results.json). Before a round with reads a server's files leave "
+            "the page cache (Ceph's own cache stays), but in the rows of what was read before: "
+            "there nbdkit and qbd's replicas read from it, and qemu-nbd from its disk as ever.",
         ),
         ("Targets", target_text(results)),
         *([("In short rounds", short_text(results))] if results["short"] else []),
         ("Rates", rate_table(results)),
         (
             "Latency, µs",
-            "*durable write*: as `qbd bench` measures it, from the write's start until its flush is answered (of qbd and Ceph: until the write is). All else is fio's, write and flush apart, but for the reads of the 70/30 row, which is a run of `qbd bench`.\n\n"
+            "*durable write*: as `qbd bench` measures it, from the write's start until its flush "
+            "is answered (of qbd and Ceph: until the write is). All else is fio's, write and "
+            "flush apart, but for the reads of the 70/30 row, which is a run of `qbd bench`.\n\n"
             + latency_table(results),
         ),
         (
             "What it costs the servers",
-            "All processes of a server together; disk reads, writes and flushes are the whole disk's meanwhile. Bytes to disk: /proc/PID/io over the whole row, write-back afterwards included. nbdkit's threads end with their connections and take their context switches along, and what it writes is counted by pages of the cache and not by bytes: neither is told. *Stolen*: the part of the processors' time that a virtual machine's host kept from it.\n\n"
-            + cost_table(results),
+            "All processes of a server together; disk reads, writes and flushes are the whole "
+            "disk's meanwhile. Bytes to disk: /proc/PID/io over the whole row, write-back "
+            "afterwards included. nbdkit's threads end with their connections and take their "
+            "context switches along, and what it writes is counted by pages of the cache and not "
+            "by bytes: neither is told. *Stolen*: the part of the processors' time that a "
+            "virtual machine's host kept from it.\n\n" + cost_table(results),
         ),
         (
             "Each replica",
-            "Per byte and per write of the client's, over the whole row until nothing was left to write back.\n\n"
-            + replica_table(results),
+            "Per byte and per write of the client's, over the whole row until nothing was left "
+            "to write back.\n\n" + replica_table(results),
         ),
         ("Memory", "At the end of the last row.\n\n" + memory_table(results)),
     ]

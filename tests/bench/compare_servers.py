@@ -1,7 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The servers that tests/bench/compare measures: each starts what it needs under a directory, names its export's URIs and its processes, and ends what it started.
+"""The servers that tests/bench/compare measures.
 
-What a server's writes need to be durable when fio counts them is its `flush`: nothing for qbd, whose answer says so; a flush after each write for the others."""
+Each server starts its processes in one directory, reports its URIs and processes, and stops the
+processes that it started.
+
+A server's `flush` attribute says whether a write needs a flush to be durable. qbd needs none.
+"""
 import contextlib
 import json
 import os
@@ -84,7 +88,10 @@ class Server:
         raise NotImplementedError
 
     def popen(self, argv):
-        """In a session of its own: a process group with a stopped member gets SIGHUP when the shell that started it goes."""
+        """Starts a process in its own session.
+
+        A process group with a stopped member gets SIGHUP when the shell that started it exits.
+        """
         p = subprocess.Popen(argv, stdin=subprocess.DEVNULL, start_new_session=True)
         self.processes.append(p)
         return p
@@ -101,7 +108,7 @@ class Server:
         return {f"{self.key}-{i}": p.pid for i, p in enumerate(self.processes)}
 
     def settle(self):
-        """Until what was written is where it will stay: it must not be written while another server is measured."""
+        """Waits until write-back is complete, so that it does not disturb the next server."""
         os.sync()
 
     def evict(self):
@@ -133,7 +140,7 @@ class Qbd(Server):
     many = None
 
     def __init__(self, base, size, volume_size, bin_dir, threads=1, first=True):
-        """Of several that differ in their threads the first is the one that others are compared with."""
+        """If several instances differ in their threads, the first is the baseline."""
         if not first:
             self.key = f"qbd-{threads}"
         if not first or threads > 1:
@@ -176,7 +183,8 @@ class Qbd(Server):
             f.write(
                 text
                 + "".join(
-                    f"\n[volume {n}]\ngroup = {100 + i}\nsize = {self.volume_size}\nreplicas = {replicas}\n"
+                    f"\n[volume {n}]\ngroup = {100 + i}\nsize = {self.volume_size}\n"
+                    f"replicas = {replicas}\n"
                     for i, n in enumerate(names)
                 )
             )
@@ -251,7 +259,10 @@ class Qbd(Server):
         return got
 
     def settle(self):
-        """Until no replica has anything left to write back: its checkpoint comes five seconds after the last write."""
+        """Waits until all replicas have finished write-back.
+
+        A replica writes a checkpoint five seconds after the last write.
+        """
         for _ in range(300):
             if all(
                 c["overlay_bytes"] == 0 and c["checkpoint_running"] == 0
@@ -273,13 +284,16 @@ class QbdSpin(Qbd):
 
 
 class QbdTcp(Qbd):
-    """TCP everywhere, as between hosts: from the client, and to the replicas. (The front end of several volumes listens on a unix socket.)"""
+    """Uses TCP from the client and to the replicas, as between hosts.
+
+    The front end that serves several volumes still listens on a unix socket.
+    """
 
     key, name = "qbd-tcp", "qbd over TCP, 3 copies"
     address = "127.0.0.1:0"
 
     def start(self):
-        """qbd local gives replicas unix sockets, and starts them again wherever its configuration says."""
+        """qbd local first assigns unix sockets, but restarts replicas at the configured address."""
         super().start()
         call([self.qbd, "local", "stop", "--dir", self.cluster])
         conf, ports = os.path.join(self.cluster, "cluster.conf"), free_ports(self.copies)

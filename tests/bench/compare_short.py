@@ -1,12 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Rows in rounds of a quarter second: for ratios that a machine with slow minutes cannot give in a few long rounds.
+"""Measures rows in rounds of a quarter second.
 
-All servers are stopped (SIGSTOP) but the one whose round it is, and that one runs only while its load does. So what a server has put off, its write-back, waits for its own
-next round. The load is `qbd bench`; no request is under way across a stop.
+A few long rounds give unreliable ratios on a machine whose speed changes from minute to minute.
 
-What this leaves: a stopped server's clock goes on, so what qbd paces by it comes in fewer rounds, and after a stop of seconds it has a lease to renew. Connecting is in no round's
-time, but in its CPU. The disk gets no rest between rounds. Large requests begin at the volume's start in each round, so they go over the same few hundred MiB: a cache below
-the file system takes them all, where long rounds may fill it."""
+A server runs only while its own load runs, and is stopped with SIGSTOP otherwise. So its deferred
+work, such as write-back, waits for its own next round. The load is `qbd bench`. No request is in
+flight during a stop.
+
+The method has limits. A stopped server's clock keeps running, so qbd's timed work falls into fewer
+rounds, and qbd must renew its lease after a stop of some seconds. Connecting counts toward a
+round's CPU time, but not toward its duration. The disk gets no rest between rounds. Large requests
+begin at the start of the volume in each round, so they cover the same few hundred MiB. A cache
+below the file system can absorb them all, whereas long rounds may fill it.
+"""
 import collections
 import contextlib
 import json
@@ -22,7 +28,9 @@ ROWS = ("w1", "w32", "r1", "r32", "sw", "sr", "w4v")  # those that a target is a
 ROUND_S = 0.25
 START_S = 0.02  # the load is started so long before its server goes on, and waits for it
 WARM_UP_ROUNDS = 80  # at most
-STRETCHES = 10  # an interval is drawn from tenths of a run: neighbours are not independent, and write-back has its cycles
+# The bootstrap samples tenths of a run, because neighboring rounds are not independent and
+# write-back runs in cycles.
+STRETCHES = 10
 ROUNDS_LEAST = 40  # for an interval
 DRAWS = 1000
 
@@ -111,7 +119,11 @@ def figures(rounds):
 
 
 def interval(rounds, others, figure):
-    """Where the ratio of two servers' figure lies in 19 of 20 samples of their rounds (the circular block bootstrap: Politis and Romano, 1992). None: there are too few."""
+    """Returns the 95% confidence interval for the ratio of two servers' figures.
+
+    The method is the circular block bootstrap (Politis and Romano, 1992). Returns None if there are
+    too few rounds.
+    """
     if len(rounds) < ROUNDS_LEAST:
         return None
     stretch, rng, ratios = len(rounds) // STRETCHES, random.Random(0), []
@@ -130,7 +142,7 @@ def interval(rounds, others, figure):
 
 
 def warm_up(servers, pids, row, a):
-    """Until write-back has begun everywhere, as for long rounds; but for no more rounds than are to be measured."""
+    """Writes until write-back has begun on all servers, for at most the measured round count."""
 
     def written_back(s):
         with running(pids[s.key]):
@@ -145,7 +157,10 @@ def warm_up(servers, pids, row, a):
 
 
 def measure_row(servers, row, a, disk, rest, say):
-    """{server: {"all": figures, "rounds": [...]}}, in rounds of another order each: nobody always follows the same one."""
+    """Returns {server: {"all": figures, "rounds": [...]}}.
+
+    The order changes in each round, so that no server always follows the same server.
+    """
     pids = {s.key: list(s.pids().values()) for s in servers}
     everybody = [pid for own in pids.values() for pid in own]
     rounds, histograms = ({s.key: [] for s in servers} for _ in range(2))
@@ -168,6 +183,7 @@ def measure_row(servers, row, a, disk, rest, say):
         tails = {f"p{p}_us": percentile(histograms[s.key], p) for p in (50, 99)}
         got[s.key] = {"all": {**figures(rounds[s.key]), **tails}, "rounds": rounds[s.key]}
         say(
-            f"  {row.title}: {a.short_rounds} short rounds, {s.name}: {got[s.key]['all']['iops']:.0f} /s"
+            f"  {row.title}: {a.short_rounds} short rounds, {s.name}: "
+            f"{got[s.key]['all']['iops']:.0f} /s"
         )
     return got

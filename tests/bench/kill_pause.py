@@ -1,8 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Killing any one replica under a QD1 write load: how much longer than before does a client wait? (Aim: not 50 ms more.)
+"""Measures the extra write latency at QD1 when any one replica is killed. The target is 50 ms.
 
-Prints the figures for each replica, and a JSON line. As a test it only fails on a stall (2 s): how busy the machine is must not decide it."""
+Prints the figures for each replica, and a JSON line. As a test it fails only on a stall of 2 s, so
+that the result does not depend on how busy the machine is.
+"""
 import json
 import os
 import sys
@@ -18,7 +20,10 @@ ROUNDS = int(os.environ.get("QBD_ROUNDS", "1"))
 
 
 def window(load):
-    """Some time in which writes complete: a write that stalls is waited for, however long it takes. Returns its end."""
+    """Lets writes complete for some time, and returns the end of that time.
+
+    It waits for a stalled write, however long that takes.
+    """
     time.sleep(WINDOW_S)
     load.wait_progress(50)
     return time.time()

@@ -1,11 +1,21 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""All daemons' memory through QBD_MINUTES (60) of mixed load: 4 KiB 70/30 at depth 32 all the time, large writes (whole slabs, and not) and reads in sequence for some seconds every now and then, connections that come and go. Aims: a front end within 64 MiB
-and its payload window (128 MiB unless told otherwise), a replica within 128 MiB and its caches (overlay and leaves), flat.
+"""Measures the memory of all daemons during QBD_MINUTES (default 60) of mixed load.
 
-Peaks are high-water marks, the kernel's of the process and the replica's of its overlay: none falls between two samples.
-Flat: the median of the last quarter's samples is not more than 3 % (or 4 MiB) above that of the second quarter's; the first one is the caches' to fill. Prints the figures and a JSON line; QBD_OUT: a directory for memory.json and memory.svg (gnuplot).
-The limits are always enforced. Flatness is enforced only in runs of 10 minutes or more, because the caches are still filling before that."""
+A 70/30 mix of 4 KiB reads and writes runs all the time at depth 32. From time to time the script
+adds large writes (whole and partial slabs), sequential reads and short-lived connections.
+
+A front end may use 64 MiB plus its payload window (128 MiB by default). A replica may use 128 MiB
+plus its caches (overlay and leaves). The peaks are high-water marks, so a peak between two samples
+is not missed. These limits are always enforced.
+
+Memory use must also be flat: the median of the last quarter of the samples may exceed that of the
+second quarter by at most 3% or 4 MiB. The caches fill during the first quarter. Flatness is
+enforced only in runs of 10 minutes or more, because the caches are still filling before that.
+
+Prints the figures and a JSON line. QBD_OUT names a directory for memory.json and memory.svg, which
+needs gnuplot.
+"""
 import json
 import os
 import shutil
@@ -169,8 +179,11 @@ def plot(samples, names, path):
         f"$d using 1:{i + 2} with lines lw 2 title '{n}'" for i, n in enumerate(names)
     )
     script = (
-        f"set terminal svg size 900,420 font 'sans-serif,12' background '#ffffff'\nset output '{path}'\nset title 'Resident memory through mixed load'\nset xlabel 'minutes'\nset ylabel 'MiB'\n"
-        f"set yrange [0:*]\nset grid\nset key outside top center horizontal\n$d << END\n{data}END\nplot {lines}\n"
+        "set terminal svg size 900,420 font 'sans-serif,12' background '#ffffff'\n"
+        f"set output '{path}'\nset title 'Resident memory through mixed load'\n"
+        "set xlabel 'minutes'\nset ylabel 'MiB'\n"
+        "set yrange [0:*]\nset grid\nset key outside top center horizontal\n$d << END\n"
+        f"{data}END\nplot {lines}\n"
     )
     subprocess.run(["gnuplot"], input=script, text=True, check=True)
 
@@ -183,8 +196,11 @@ def scenario(t):
     figures = {n: judge(samples, n) for n in names}
     for n, f in figures.items():
         say(
-            f"{n}: {f['first_mib']:.0f} MiB at first, {f['second_quarter_mib']:.0f} in the second quarter, {f['last_quarter_mib']:.0f} in the last, at most {f['most_mib']:.0f} of {f['limit_mib']:.0f}"
-            f"{' (its caches held ' + format(f['caches_mib'], '.0f') + ')' if f['caches_mib'] else ''}: {'within' if f['within'] else 'TOO MUCH'}, {'flat' if f['flat'] else 'GROWS'}"
+            f"{n}: {f['first_mib']:.0f} MiB at first, {f['second_quarter_mib']:.0f} in the second "
+            f"quarter, {f['last_quarter_mib']:.0f} in the last, at most {f['most_mib']:.0f} of "
+            f"{f['limit_mib']:.0f}"
+            + (f" (its caches held {f['caches_mib']:.0f})" if f["caches_mib"] else "")
+            + f": {'within' if f['within'] else 'TOO MUCH'}, {'flat' if f['flat'] else 'GROWS'}"
         )
     result = {
         "minutes": MINUTES,

@@ -1,9 +1,19 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""What writes notice of ONE slow replica of three: stopped by SIGSTOP, or with a log that takes 50 times as long (qbd-replica --inject wal-slow=50). Aim: p50, p99 and throughput within 1.2 times of before.
+"""Measures how one slow replica of three affects writes.
 
-Before and after alternate, QBD_ROUNDS (20) times QBD_SECONDS (1) each behind a warm-up; a stop lasts four times as long, since what waits for the replica grows, in a quarter as many rounds. A ratio is the median of the rounds' own. QD1 and QD32 of 4 KiB random writes by qbd bench. The stopped replica is let go on and is up to date again before the next round begins. Prints the figures and
-a JSON line. As a test it only fails when requests are lost, or not answered while the replica is stopped: how busy the machine is must not decide it."""
+The replica is stopped with SIGSTOP, or its log takes 50 times as long (--inject wal-slow=50). The
+target is that p50, p99 and throughput stay within a factor of 1.2. The load is qbd bench with
+random 4 KiB writes at QD1 and QD32.
+
+After a warm-up, healthy and slow phases alternate QBD_ROUNDS times (default 20), each for
+QBD_SECONDS (default 1). A stop lasts four times as long, because the replica's backlog grows, and
+has a quarter as many rounds. The stopped replica resumes and catches up before the next round. Each
+reported ratio is the median of the rounds' ratios.
+
+Prints the figures and a JSON line. As a test it fails only if requests are lost, or are not
+answered while the replica is stopped. So the result does not depend on how busy the machine is.
+"""
 import json
 import os
 import signal
@@ -143,8 +153,10 @@ def measure(c, uri, trouble, depth):
         for k in b
     }
     say(
-        f"{trouble.name}, QD{depth}: p50 {b['p50']:.0f} -> {a['p50']:.0f} us ({ratios['p50']:.2f}), p99 {b['p99']:.0f} -> {a['p99']:.0f} us ({ratios['p99']:.2f}), "
-        f"{b['iops']:.0f} -> {a['iops']:.0f} /s ({ratios['iops']:.2f}), longest {b['max'] / 1000:.1f} -> {a['max'] / 1000:.1f} ms"
+        f"{trouble.name}, QD{depth}: p50 {b['p50']:.0f} -> {a['p50']:.0f} us "
+        f"({ratios['p50']:.2f}), p99 {b['p99']:.0f} -> {a['p99']:.0f} us ({ratios['p99']:.2f}), "
+        f"{b['iops']:.0f} -> {a['iops']:.0f} /s ({ratios['iops']:.2f}), longest "
+        f"{b['max'] / 1000:.1f} -> {a['max'] / 1000:.1f} ms"
     )
     return {
         "seconds": trouble.seconds,

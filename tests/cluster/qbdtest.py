@@ -1,10 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A local cluster of real daemons for a test, a write load on it, and waiting for events with a limit.
+"""Test helpers: a local cluster of real daemons, a write load, and waits with a time limit.
 
-Every test starts what it needs under a directory of its own, and ends what it started by pid, whatever happens. Environment:
-  QBD_BIN       where qbd, qbd-replica, qbd-nbdserver are (the release build's, unless told otherwise)
-  QBD_ROUNDS    how often tests that repeat something do it      QBD_KEEP=1    leave the directory of a failed test
-  QBD_SCALE     stretches time limits (sanitizer builds)         QBD_SEED      of what is random
+Every test works in its own directory and always stops, by pid, the processes that it started.
+
+Environment:
+
+  QBD_BIN     the directory of qbd, qbd-replica and qbd-nbdserver (default: the release build)
+  QBD_KEEP=1  keeps the directory of a failed test
+  QBD_ROUNDS  the number of rounds in tests that repeat a step
+  QBD_SCALE   multiplies time limits, for sanitizer builds
+  QBD_SEED    the seed for random choices
 """
 import json
 import mmap
@@ -83,7 +88,10 @@ def reactor_threads(pid):
 
 
 def fio(uri, name, *args):
-    """Its command line. With --thread, as its job would be a process in a session of its own, which outlives it when it is killed."""
+    """Returns the command line of fio.
+
+    Without --thread, the job would run in its own session and survive when fio is killed.
+    """
     return ["fio", f"--name={name}", "--thread", "--ioengine=nbd", f"--uri={uri}", *args]
 
 
@@ -108,7 +116,7 @@ class Cluster:
         )
 
     def follow(self, advice):
-        """Runs the quoted commands of a message as they are printed. Returns the output of the last command."""
+        """Runs the commands that a message quotes, and returns the output of the last one."""
         commands = advice.split("`")[1::2]
         require(commands, f"there is no command in: {advice}")
         for command in commands:
@@ -143,7 +151,10 @@ class Cluster:
         return self.uri
 
     def small(self, *args):
-        """A cluster whose disks hold little. Its logs reach back about 128 MiB: a load that a replica is to catch up with needs a --rate."""
+        """A cluster with small disks.
+
+        Its logs hold about 128 MiB, so a load needs --rate if a replica has to catch up with it.
+        """
         return self.start("--size", "256M", "--wal-size", "256M", "--extent-size", "64M", *args)
 
     def pid(self, name):
@@ -200,7 +211,10 @@ class Cluster:
             return f.read()
 
     def end(self):
-        """By pid, through the pid files and their checks; a start that is still forking cannot be, for run() waits."""
+        """Stops the daemons that the pid files name.
+
+        No daemon can still be forking, because run() waits for the start to finish.
+        """
         if os.path.exists(os.path.join(self.dir, "local.json")):
             self.qbd("kill", "all", check=False)
             self.qbd(
@@ -305,10 +319,13 @@ class FrontEnd:
 
 
 class Load:
-    """A verifying `qbd bench` in the background. A journal that exists is continued; otherwise the range must be all zeroes.
+    """A verifying `qbd bench` in the background.
 
-    args are pairs of option and value for `qbd bench`, and override the defaults here. Note that --depth is per connection.
-    With drain=False, finish() does not wait for requests in flight."""
+    It continues an existing journal. Without a journal, the range must be all zeroes.
+
+    args are pairs of option and value for `qbd bench`, and override the defaults here. Note that
+    --depth is per connection. With drain=False, finish() does not wait for requests in flight.
+    """
 
     def __init__(self, test, uri, model, *args, seconds=600, drain=True, timeline=False):
         self.model, self.drain = model, drain
@@ -419,7 +436,8 @@ def verify(uri, model, timeout=120.0):
     require(r.returncode == 0, f"verification failed ({r.returncode}): {r.stderr.strip()[-3000:]}")
     report = json.loads(r.stdout)
     say(
-        f"verified {report['blocks_read'] * BLOCK // MIB} MiB after {report['acknowledged_writes']} acknowledged writes"
+        f"verified {report['blocks_read'] * BLOCK // MIB} MiB after "
+        f"{report['acknowledged_writes']} acknowledged writes"
     )
     return report
 
@@ -499,7 +517,7 @@ class Test:
         self.name = name
         self.random = random.Random(SEED)
         self.clusters, self.loads, self.processes = [], [], []
-        # A path as long as this one also shows that long paths are fine (unix sockets have room for 107 bytes).
+        # This path also tests long paths: a unix socket address has room for only 107 bytes.
         self.dir = tempfile.mkdtemp(
             prefix=f"qbd-{name}-", dir=os.environ.get("QBD_TEST_DIR", os.getcwd())
         )

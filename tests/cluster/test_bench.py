@@ -1,6 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""qbd bench against real daemons: what it refuses, what it reports, and its proof: everything is killed in the middle of a load and every acknowledged write is there; what is not there, it finds."""
+"""Tests the refusals, reports and verification of qbd bench against real daemons.
+
+After all processes are killed during a load, every acknowledged write must be present. The
+verification must also detect missing writes.
+"""
 import json
 import os
 import pty
@@ -323,7 +327,7 @@ def kill_everything(t, c, uri):
 
 
 def survive(t, c, uri):
-    """The replicas die alone (requests wait), then everything (it reconnects), then the load itself is killed."""
+    """Kills the replicas (requests wait), then all daemons (the load reconnects), then the load."""
     journal = t.path("journal-2")
     p = verifying(
         t,
@@ -380,7 +384,11 @@ def survive(t, c, uri):
 
 
 def ends_by_itself(t, c, uri):
-    """With --reconnect, too: when every place has a write that nobody answered, and when a server takes connections and says nothing."""
+    """The load ends by itself, even with --reconnect.
+
+    In one case every location has an unanswered write. In the other, the server accepts connections
+    but sends nothing.
+    """
     p = verifying(
         t,
         uri,

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A replica that was down during 100 MiB of writes catches up from its peers, and then serves with another one down."""
+"""A replica that missed 100 MiB of writes catches up, and then serves while another is down."""
 from qbdtest import MIB, main, require, say, verify
 
 BULK = 100 * MIB

@@ -1,7 +1,9 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""All that tests/nbd/check_clients.py asks of the NBD side, of a real volume: at the front end that holds it, and through one that stands by. And what only a real one
-can show: a name of any UTF-8, what CACHE does, and a volume that is only read."""
+"""Runs tests/nbd/check_clients.py on a real volume, through the holder and through a standby.
+
+It also tests features that need a real volume: UTF-8 names, CACHE and read-only access.
+"""
 import errno
 import os
 import sys
@@ -74,7 +76,10 @@ def is_only_read(h):
 
 
 def who_comes_early_is_served(c, uris):
-    """After a restart of all, replicas grant a lease to nobody for a while. Clients wait for its end, and are not told that somebody holds the volume."""
+    """After all daemons restart, the replicas grant no lease for a while.
+
+    Clients wait during that time. They must not be told that another front end holds the volume.
+    """
     for _ in range(5):
         c.qbd("stop")
         c.start()

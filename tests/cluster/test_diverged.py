@@ -1,7 +1,11 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A replica's directory is restored from an older copy and votes, so acknowledged writes are undone. When the replica that still has those writes
-returns, the contradiction is reported and neither side is overwritten. Both documented ways out are tried: keep the majority, and keep the outvoted replica."""
+"""A replica is restored from an older copy and votes, which undoes acknowledged writes.
+
+When the replica that still has those writes returns, the contradiction is reported and neither side
+is overwritten. The test tries both documented remedies: keeping the majority, and keeping the
+outvoted replica.
+"""
 import json
 import os
 import shutil

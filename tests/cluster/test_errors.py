@@ -1,6 +1,9 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Real daemons name the true cause of a failure: each row of a table provokes one, and gives the words that the operator must see."""
+"""Real daemons name the true cause of a failure.
+
+Each table row provokes a failure and gives the words that the operator must see.
+"""
 import os
 import resource
 import shlex
@@ -73,7 +76,8 @@ def check_file_systems(t):
     prefix = ["unshare", "--mount", "--net"]
     if shell(t, "mount -t tmpfs none mnt && ip link set lo up", prefix).returncode != 0:
         say(
-            "SKIP the failures of file systems and addresses: they need root, namespaces and iproute2"
+            "SKIP the failures of file systems and addresses: "
+            "they need root, namespaces and iproute2"
         )
         return
     check_failures(t, PRIVATE_COMMANDS, prefix)
@@ -87,7 +91,8 @@ def check_file_systems(t):
 def write_config(t, identity, address):
     with open(t.path("conf"), "w") as f:
         f.write(
-            f"[cluster]\nid = {CLUSTER}\n[replica r1]\nidentity = {identity}\naddress = {address}\n[volume vol0]\ngroup = 1\nsize = 1G\nreplicas = r1\n"
+            f"[cluster]\nid = {CLUSTER}\n[replica r1]\nidentity = {identity}\n"
+            f"address = {address}\n[volume vol0]\ngroup = 1\nsize = 1G\nreplicas = r1\n"
         )
 
 

@@ -1,6 +1,9 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""fio over NBD with verification (4k random writes, crc32c) passes while every replica is killed and restarted in turn. QBD_FIO_SIZE: how much it writes (64M)."""
+"""fio verifies random 4 KiB writes (crc32c) while each replica is killed and restarted in turn.
+
+QBD_FIO_SIZE sets the amount to write (default 64M).
+"""
 import os
 
 from qbdtest import REPLICAS, Failure, fio, main, say, wait_until
@@ -48,7 +51,8 @@ def verified_load(t, c, uri, killed):
     if job.returncode != 0:
         raise Failure(f"fio ended with {job.returncode}: {text[-3000:]}")
     say(
-        f"fio verified {SIZE} of 4k random writes; {killed} replicas were killed and restarted by now"
+        f"fio verified {SIZE} of 4k random writes; {killed} replicas were killed and restarted by "
+        "now"
     )
     return killed
 

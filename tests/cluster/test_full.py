@@ -1,9 +1,12 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Full disks, for real: on a small file system writes end with ENOSPC (P10) and nobody dies or hangs; what was there stays readable, and TRIM makes room again.
+"""On a full file system, writes fail with ENOSPC (P10) and no daemon dies or hangs.
 
-One replica's disk smaller than the others': it falls behind and says so; with another replica dead its lack of room is ENOSPC, and the dead one's room of yesterday
-does not count."""
+Existing data stays readable, and TRIM frees space.
+
+A replica with a smaller disk than the others falls behind and reports that. If another replica then
+dies, writes fail with ENOSPC: the free space that the dead replica last reported does not count.
+"""
 import contextlib
 import os
 import subprocess
@@ -131,7 +134,8 @@ def scenario(t):
         one_small_disk_one_dead(t)
         one_small_disk(t)
     finally:
-        with contextlib.ExitStack() as ending:  # from the last to the first, whatever becomes of the others
+        # Clean up in reverse order, and continue if a step fails.
+        with contextlib.ExitStack() as ending:
             for at in MOUNTS:
                 ending.callback(unmount, at)
             for c in t.clusters:

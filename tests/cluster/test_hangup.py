@@ -1,8 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Clients that hang up with requests in flight, and send them again or something else instead, over another connection.
+"""Clients disconnect with requests in flight, then send requests over a new connection.
 
-Once the old connection's requests have settled, none of them may take effect any more: not one that waited for a lock, for space or for its turn when its client went (protocol.md P11)."""
+Once the requests of the old connection have settled, none of them may take effect (protocol.md
+P11). This includes requests that were waiting for a lock, for space or in a queue.
+"""
 from qbdtest import main, require, say, verify, wait_until
 
 CONNECTIONS = 8
@@ -33,7 +35,8 @@ def scenario(t):
     report = load.finish()
     require(report["hangups"] >= HANGUPS, f"it hung up only {report['hangups']} times")
     say(
-        f"{report['writes']} writes and {report['reads']} checked reads over {load.connects()} connections"
+        f"{report['writes']} writes and {report['reads']} checked reads over {load.connects()} "
+        "connections"
     )
     verify(uri, t.path("model"))
 

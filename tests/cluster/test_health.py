@@ -1,8 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""qbd status, --check and the metrics tell the same truth about real daemons.
+"""qbd status, --check and the metrics give the same verdict about real daemons.
 
-The simulator checks the verdict under broken links and disks. This test checks that the reports reach the three commands."""
+The simulator checks the verdict under broken links and disks. This test checks that the reports
+reach the three commands.
+"""
 import json
 import os
 import resource

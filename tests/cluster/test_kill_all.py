@@ -1,8 +1,13 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""kill -9 of all four processes at once under write load, `qbd local start` again: every acknowledged write is there. QBD_ROUNDS times in a row (5; the acceptance run takes 50).
+"""Every acknowledged write survives when all four daemons get SIGKILL during a write load.
 
-In every other round the load survives and goes on by itself against the restarted cluster; in the others it ends with its requests unanswered."""
+`qbd local start` restarts them. The test repeats this QBD_ROUNDS times (default 5; the acceptance
+run uses 50).
+
+In every second round the load reconnects to the restarted cluster. In the other rounds it exits
+with its requests unanswered.
+"""
 import os
 
 from qbdtest import main, say, verify

@@ -1,8 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Each daemon in turn, then all together, is killed with SIGKILL during a write load and restarted at once; every acknowledged byte is there.
+"""Every acknowledged write survives SIGKILL of each daemon in turn, and then of all together.
 
-A replica's death must not be seen by the client at all: no connection lost, no error."""
+The daemons are killed during a write load and restarted at once. The death of a replica must not
+cause a lost connection or an error for the client.
+"""
 from qbdtest import REPLICAS, main, require, say, verify
 
 
@@ -27,7 +29,8 @@ def scenario(t):
     load.wait_progress(200)
     report = load.finish()
     say(
-        f"{report['writes']} writes, {report['reads']} reads checked, {report['lost']} requests lost with their connections, longest wait {report['longest_ms']:.0f} ms"
+        f"{report['writes']} writes, {report['reads']} reads checked, {report['lost']} requests "
+        f"lost with their connections, longest wait {report['longest_ms']:.0f} ms"
     )
     verify(uri, t.path("model"))
     c.kill("all")

@@ -118,7 +118,7 @@ def health_check(c):
 
 
 def which_cluster(c):
-    """Every command that works on a cluster is told which in one way, and refuses in the same words."""
+    """All commands select a cluster in the same way, and refuse with the same message."""
     commands = (
         ("status",),
         ("scrub",),
@@ -195,7 +195,10 @@ def data_out_of_reach(c):
 
 
 def disk_out_of_reach(t, c):
-    """A replica's directory is a link to a disk that is not mounted: it keeps its identity, and its data are there again with the disk."""
+    """A replica's directory is a link to a disk that is not mounted.
+
+    The replica keeps its identity, and has its data again when the disk returns.
+    """
     data, disk = os.path.join(c.dir, "data", "replica-2"), t.path("disk")
     os.rename(data, disk)
     os.symlink(disk, data)

@@ -1,6 +1,9 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A replica whose files show a loss of durable state stays up without voting, gives the reason, and can be replaced as the reason says."""
+"""A replica whose files show a loss of durable state keeps running but does not vote.
+
+It reports the reason, and can be replaced as that report describes.
+"""
 import os
 
 from qbdtest import main, require, run, say, verify, wait_until

@@ -1,7 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""What people do to a volume's voters at the wrong moment or with the wrong file: the front end restarts while a disk is rebuilt, two replicas are added at once, commands are given with an old
-configuration, a lost disk comes back under its old identity."""
+"""Changes a volume's voters at a bad moment or with the wrong file.
+
+The front end restarts during a rebuild, two replicas are added at once, commands use an old
+configuration, and a lost disk returns with its old identity.
+"""
 import os
 import shutil
 import time

@@ -1,6 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""qbd metrics, with real daemons and over real HTTP: what it says when all is well and when replicas are killed, frozen, wiped, rebuilt and rot; that every page is valid; that nothing a daemon does holds it up."""
+"""Tests qbd metrics over HTTP with real daemons.
+
+It checks the metrics of a healthy cluster, and of replicas that are killed, frozen, wiped, rebuilt
+or corrupted. Every page must be valid, and no daemon may block the exporter.
+"""
 import http.client
 import json
 import os
@@ -309,7 +313,7 @@ def killed(c, e):
 
 
 class Tormentor(threading.Thread):
-    """Takes connections and gives a byte of nonsense, or of a frame's beginning, now and then, or all at once."""
+    """Accepts connections and sends garbage or the start of a frame, slowly or all at once."""
 
     def __init__(self, data, pause):
         super().__init__(daemon=True)
@@ -334,7 +338,10 @@ class Tormentor(threading.Thread):
 
 
 def frozen(t, c):
-    """The exporter does not know of processes here: the daemon takes connections and never answers. Front ends that trickle, spew and refuse."""
+    """A daemon accepts connections but never answers, and the exporter cannot see its process.
+
+    Front ends also send slowly, send too much, or refuse connections.
+    """
     silent = socket.create_server(("127.0.0.1", 0))
     greeting = bytes.fromhex("31444251") + bytes(28)
     torments = {
@@ -391,7 +398,8 @@ def frozen(t, c):
         th.join()
     require(len(pages) == 40, f"{len(pages)} of 40 scrapes at once: {failures[:3]}")
     say(
-        f"40 scrapes at once of a cluster that does not answer took {time.monotonic() - began:.1f} s"
+        "40 scrapes at once of a cluster that does not answer took "
+        f"{time.monotonic() - began:.1f} s"
     )
     # Ended while a round is under way: the one who waits gets its page.
     th = threading.Thread(target=scrape)
@@ -519,7 +527,8 @@ def leaks_nothing(e):
         0.1,
     )
     say(
-        f"500 scrapes: memory {before[0] // 1024} to {after[0] // 1024} KiB, descriptors {before[1]} to {after[1]}"
+        f"500 scrapes: memory {before[0] // 1024} to {after[0] // 1024} KiB, descriptors "
+        f"{before[1]} to {after[1]}"
     )
     if SCALE == 1:  # a sanitizer keeps what is freed for a while
         require(after[0] - before[0] < 4 * MIB, f"memory grew from {before[0]} to {after[0]}")

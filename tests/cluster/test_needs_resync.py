@@ -1,7 +1,11 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A replica that was away longer than its peers' logs reach back copies what changed from them by itself, while the volume serves; until it holds everything it counts for nothing. Then it stands in for a
-replica that dies. It transfers no more than twice what changed, counted in chunks of 1 MiB."""
+"""A replica resyncs by itself if its peers' logs no longer hold the writes that it missed.
+
+The volume keeps serving, and the replica does not count toward a majority until it is complete. It
+transfers at most twice the changed data, counted in chunks of 1 MiB. Afterwards the volume survives
+the death of another replica.
+"""
 import time
 
 from qbdtest import MIB, main, require, run, say, verify, wait_until

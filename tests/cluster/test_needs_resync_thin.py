@@ -1,7 +1,11 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A replica misses 100 MiB of random 4 KiB writes to a 100 GiB thin volume, some of them to chunks full of data. What it copies when it is back depends on what changed, not on the volume: at most twice what the changed
-chunks of 1 MiB hold. Afterwards it holds what its peers hold: the scrub compares them, and it stands in for one that dies."""
+"""The cost of a resync depends on the amount of changed data, not on the volume's size.
+
+A replica misses 100 MiB of random 4 KiB writes to a thin volume of 100 GiB. Some writes hit chunks
+that are full of data. The replica may copy at most twice the data in the changed 1 MiB chunks.
+Afterwards a scrub compares it with its peers, and the volume survives the death of another replica.
+"""
 import random
 
 import nbd

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Daemons keep serving while their stderr, their TLS credentials and the service manager's socket all block."""
+"""Daemons keep serving while stderr, the TLS files and the service manager's socket all block."""
 import fcntl
 import os
 import re

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A command that fails names the true cause, says whether anything was changed, and gives a command that is safe to repeat."""
+"""A failed command names the cause, says what it changed, and suggests a safe way to retry."""
 import os
 import resource
 import shlex
@@ -33,7 +33,7 @@ def suggested_command(message):
 
 
 def fake_replica(t, script):
-    """Returns a --bin-dir whose qbd-replica runs the shell script first, and then the real program."""
+    """Returns a --bin-dir whose qbd-replica runs the shell script before the real program."""
     directory = tempfile.mkdtemp(dir=t.dir)
     path = os.path.join(directory, "qbd-replica")
     with open(path, "w") as f:
@@ -83,7 +83,8 @@ def quoted_errors(t, c):
     c.kill("replica-2")
     message = fails(
         restart(
-            "echo T r error: first; echo T r error: the cause; yes T r info: an error: no | head -500; exit 3"
+            "echo T r error: first; echo T r error: the cause; yes T r info: an error: no | "
+            "head -500; exit 3"
         ),
         "exit status 3",
         '"error: the cause"',

@@ -1,8 +1,12 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""SIGSTOP of any one replica stalls nobody; of two makes requests wait, and they complete when one resumes; nothing is lost.
+"""Stopping one replica with SIGSTOP stalls no request, and stopping two loses no request.
 
-A stopped process is the worst case of a slow one: its sockets stay open and take what is sent until they are full."""
+With two replicas stopped, requests wait until one of them resumes.
+
+A stopped process is the worst case of a slow process: its sockets stay open and accept data until
+they are full.
+"""
 import time
 
 from qbdtest import REPLICAS, main, require, say, verify
@@ -28,7 +32,8 @@ def scenario(t):
     say("SIGSTOP replica-1 and replica-3")
     c.qbd("pause", "replica-1")
     c.qbd("pause", "replica-3")
-    # What the two had durable before they stopped may still be answered; then nothing may be. More than a lease's time, so that this is crossed too.
+    # Writes that were durable before the stop may still be acknowledged, but no later write may.
+    # The wait also outlasts a lease.
     time.sleep(1)
     at = load.acked()
     time.sleep(3.5)

@@ -1,9 +1,13 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A lost disk is replaced while the volume serves a verified load: wipe a replica, `qbd rebuild` onto a fresh one, then lose another original one; nothing is lost.
+"""Replaces a lost disk while the volume serves a verified load.
 
-QBD_ROUNDS rounds on one cluster (2). In every round but the first the target, its donors, the front end and the command itself are killed at random moments and
-started again."""
+The test wipes a replica, runs `qbd rebuild` onto a new one, and then loses another original
+replica. No data may be lost.
+
+It runs QBD_ROUNDS rounds (default 2) on one cluster. In every round except the first, the target,
+its sources, the front end and the command are killed at random moments and restarted.
+"""
 import os
 import subprocess
 import time
@@ -14,7 +18,7 @@ ROUNDS = int(os.environ.get("QBD_ROUNDS", "2"))
 
 
 class Rebuild:
-    """qbd rebuild in the background; given again when it was killed or gave up while parts of the cluster were down."""
+    """Runs qbd rebuild in the background, and repeats it if it is killed or gives up."""
 
     def __init__(self, t, c, *args):
         self.t, self.args = t, [os.path.join(BIN, "qbd"), "rebuild", "--dir", c.dir, *args]
@@ -89,7 +93,8 @@ def replace(t, c, lost, blows):
     rebuild.finish()
     c.wait_up_to_date(3)
 
-    # The last report of a front end that was killed during the rebuild may still name the lost disk as stalled.
+    # The last report of a front end that was killed during the rebuild may still name the lost disk
+    # as stalled.
     def membership():
         return [
             {k: v for k, v in r.get("group", {}).items() if k != "frontends"}

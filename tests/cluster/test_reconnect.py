@@ -1,6 +1,9 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A guest's disk while its front end is stopped in order and started again, as for an upgrade: qemu connects again, and no request ends with an error or is lost."""
+"""qemu reconnects when the front end is stopped cleanly and restarted, as in an upgrade.
+
+No request may fail or be lost.
+"""
 import os
 import signal
 import subprocess
@@ -49,7 +52,10 @@ def finish(bench, restarts):
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "64M")
-    image = f"driver=raw,file.driver=nbd,file.server.type=unix,file.server.path={socket_path(uri)},file.export=vol0,file.reconnect-delay=60"
+    image = (
+        f"driver=raw,file.driver=nbd,file.server.type=unix,file.server.path={socket_path(uri)},"
+        "file.export=vol0,file.reconnect-delay=60"
+    )
     bench, loads, restarts = begin(t, image), 1, 0
     while restarts < RESTARTS:
         before = c.status()["commit"]

@@ -1,7 +1,14 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Two of three disks are lost: the volume refuses to serve and says why, nothing on the survivor is touched; `qbd recover` makes what it holds the volume, only when told so in so many words; then
-it gets company again. And all replicas killed, one disk lost: what the others hold is served, and the lost one rebuilt."""
+"""Recovers a volume that has lost two of its three disks.
+
+The volume refuses to serve, gives the reason, and leaves the surviving disk unchanged. After
+explicit confirmation, `qbd recover` makes the survivor's data the volume. Then new replicas are
+added.
+
+In a second case all replicas are killed and one disk is lost. The other two serve the volume, and
+the lost disk is rebuilt.
+"""
 import time
 
 from qbdtest import MIB, main, require, say, verify

@@ -1,6 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A volume grows and shrinks under a verified load, with daemons and the command itself killed in the middle. New connections see its size, old ones go on, and what was cut off is zero when it comes back."""
+"""A volume grows and shrinks under a verified load, while daemons and the command are killed.
+
+New connections see the new size, and old connections keep working. A range that was cut off reads
+as zeroes after the volume grows again.
+"""
 import os
 import subprocess
 import time
@@ -29,7 +33,7 @@ def is_zero(t, uri, first, end):
 
 
 def trouble(t, c, uri):
-    """Resizes while parts of the cluster are killed, again and again; the command is repeated until it says that it is done."""
+    """Repeats the resize command until it succeeds, while daemons are killed again and again."""
     for n in range(6):
         to = t.random.randrange(160, FULL)
         say(f"resize to {to} MiB, and a blow")

@@ -1,7 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Blocks rot on disks while the volume is written to. qbd scrub finds all of them, by address; what another replica has comes back, what none has is an error of reads of that block alone until it is written again; replicas that scrub by
-themselves find the same."""
+"""qbd scrub reports the address of every block that is corrupted during a write load.
+
+A block is repaired if another replica has a good copy. Otherwise only reads of that block fail,
+until it is written again. The background scrub finds the same blocks.
+"""
 import errno
 import os
 
@@ -78,7 +81,8 @@ def scenario(t):
     )
     require(found(c, "replica-2") == (41, 40), text)
     for name in ("replica-1", "replica-3"):
-        # the other one may have asked it for block 3000 before its own pass came there: then it was mended already
+        # Block 3000 is already repaired if the other replica requested it before this scrub reached
+        # it.
         require(found(c, name) in ((2, 1), (1, 0)), text)
     require("could not be repaired" in c.tool("status").stdout, "status does not say so")
 

@@ -1,7 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Replicas of two shards on two threads, with volumes in both: under load of all volumes a replica is killed and catches up, another one loses its disk and is rebuilt
-onto one of three shards, everything dies at once; every byte is verified."""
+"""Tests replicas with two shards on two threads, under load on volumes in both shards.
+
+One replica is killed and catches up. Another loses its disk and is rebuilt onto a replica with
+three shards. Then all daemons are killed at once. Every byte is verified.
+"""
 import json
 import os
 import signal

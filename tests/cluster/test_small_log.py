@@ -1,8 +1,12 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""The smallest log that format takes, and more in flight than fits: a log full of entries whose commit has not been announced must not hold back the announcement.
+"""Sends more writes than fit into the smallest possible log.
 
-A deep queue of large writes, once as it comes and once with all replicas stopped for a moment while it is full. Nobody may give up a connection over it, and it must all complete."""
+A log full of entries whose commit has not been announced must not block that announcement.
+
+A deep queue of large writes runs twice. In the second run all replicas are briefly stopped while
+the queue is full. All writes must complete, and no connection may be dropped.
+"""
 import time
 
 import nbd

@@ -1,6 +1,9 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""The storage of running replicas disappears. They stop voting and say so, and the manual's rescue of two deleted directories loses nothing."""
+"""Running replicas whose storage disappears stop voting and report it.
+
+The documented rescue of two deleted directories loses no data.
+"""
 import json
 import os
 import re
@@ -66,7 +69,7 @@ def renamed_and_back(t, c, uri):
 
 
 def mounts(t, c):
-    """Moves replica-3 onto an ext4 file system of its own, which is then covered, detached, frozen and shut down."""
+    """Moves replica-3 onto its own ext4, which is then covered, detached, frozen and shut down."""
     data, image = f"{c.dir}/data/replica-3", t.path("image")
     c.kill("replica-3")
     os.rename(data, t.path("files"))
@@ -106,7 +109,8 @@ def mounts(t, c):
             [
                 sys.executable,
                 "-c",
-                "import fcntl, os, sys; fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, bytes(4))",
+                "import fcntl, os, sys; fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), "
+                "0x8004587d, bytes(4))",
                 data,
             ]
         )  # FS_IOC_SHUTDOWN

@@ -1,6 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A front end of two threads with volumes on both: clients of all of them write while replicas and the front end itself are killed, and the status is of all."""
+"""Tests a front end with two threads and volumes on both.
+
+Clients write to all volumes while replicas and the front end are killed. The status must cover all
+volumes.
+"""
 import json
 import os
 import signal

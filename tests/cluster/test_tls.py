@@ -1,7 +1,11 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A cluster that says everything over TLS: replicas and a front end are killed under a write load, certificates are renewed meanwhile, every command of
-qbd works, and nobody is answered whom the cluster's authority did not sign for what he says he is."""
+"""Tests a cluster that uses TLS for all connections.
+
+Replicas and a front end are killed and certificates are renewed during a write load. Every qbd
+command must work. A peer is refused unless the cluster's authority signed a certificate for the
+role that the peer claims.
+"""
 import json
 import os
 import shutil
@@ -56,7 +60,7 @@ def every_command(t, c, uri):
 
 
 def detached_rebuild(t, c):
-    """Nobody holds the volume: qbd rebuild does it itself, as a front end with an operator's certificate."""
+    """If no front end holds the volume, qbd rebuild acts as one, with an operator's certificate."""
     c.kill("nbdserver-1")
     c.kill("replica-2")
     c.qbd("wipe", "replica-2")
@@ -135,7 +139,10 @@ def strangers(t, c):
 
 
 def passed_on(t, c, uri):
-    """A front end that stands by reaches the holder over TLS. Who may use the volume is its clients' affair, not its own."""
+    """A standby front end reaches the holder over TLS.
+
+    Access to the volume depends on the client's identity, not on the standby's.
+    """
     address = [
         c.component(c.qbd("add", "nbdserver").stdout.strip() if i else "nbdserver-1")[
             "address"

@@ -1,6 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""qbd trace, with real daemons: it adds up, it names the member whose disk is slow and the one that does not answer, and it needs a reply from nobody but the front end."""
+"""Tests qbd trace with real daemons.
+
+The stage times must add up. The output must name a replica with a slow disk and a replica that does
+not answer. The command needs a reply only from the front end.
+"""
 import json
 import os
 import subprocess
@@ -31,7 +35,11 @@ def check_sums(v, replicas):
 
 
 def tells_all_stages(v):
-    """Not every look does: sums are whole microseconds, and a replica may go on by eight samples between the front end's answer and its own."""
+    """Not every trace shows all stages.
+
+    Sums are whole microseconds, and a replica may take eight more samples between the front end's
+    reply and its own.
+    """
     told = [r for r in v["replicas"] if r["fan_out_us"] is not None]
     longest = max(us for s in v["samples"] for us in s[5].values())
     require(
@@ -69,7 +77,7 @@ def scenario(t):
     text = run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "500"]).stdout
     require("replica-2" in text and "sampled writes" in text, f"for people: {text}")
 
-    # qbd local does not know a daemon that it did not start: asked as any cluster is, by its configuration.
+    # qbd local does not know a daemon that it did not start, so use the configuration file.
     which = ["--cluster", c.config(), "--frontend", f"unix:{c.dir}/run/nbdserver-1.status"]
     delay_us = 20000 + 10 * round(
         max(r["disk_us"] for r in replicas.values())

@@ -1,9 +1,12 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""One writer at a time: a second front end does not hold the volume while the first lives, takes over when it is killed, and also when it merely stops. Meanwhile it serves
-clients through the first.
+"""Only one front end holds a volume at a time.
 
-A front end that was replaced and wakes up again must not get a single one of its old requests through."""
+A second front end forwards its clients to the first. It takes over when the first is killed or
+stopped.
+
+When a replaced front end resumes, none of its old requests may take effect.
+"""
 import os
 import time
 

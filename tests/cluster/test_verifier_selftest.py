@@ -1,6 +1,10 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""The load generator itself can fail: against qemu-nbd on a plain file it accepts a faithful server, and finds one flipped byte, a lost write, a stale sector (which is also what a ghost looks like)."""
+"""Checks that the verifier of qbd bench can fail, using qemu-nbd on a plain file.
+
+It must accept a correct server, and detect a flipped byte, a lost write and a stale sector. A ghost
+write also appears as a stale sector.
+"""
 import os
 import subprocess
 import tempfile

@@ -1,6 +1,9 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A lost disk is a new identity: a wiped replica comes up under its old name, and does not vote. Data directories of others, held ones and unknown ones are refused with the reason."""
+"""A wiped replica starts under its old name with a new identity, and does not vote.
+
+A daemon refuses a data directory that is foreign, locked or unknown, and gives the reason.
+"""
 import os
 import time
 
@@ -8,7 +11,10 @@ from qbdtest import BIN, main, require, run, say, verify
 
 
 def refusal(c, data, name, *words):
-    """A daemon started by hand on that directory ends with status 1 and one line (besides that it waits for a lock)."""
+    """A daemon started on that directory exits with status 1 and prints one line.
+
+    It may also report that it waits for a lock.
+    """
     r = run(
         [
             os.path.join(BIN, "qbd-replica"),

@@ -1,7 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What real NBD clients say to a server, as inputs for fuzz_nbd_handshake, fuzz_nbd_transmit and fuzz_tls:   record_nbd.py SERVER DIR
+"""Records real NBD clients as inputs for fuzz_nbd_handshake, fuzz_nbd_transmit and fuzz_tls.
 
-A proxy stands between tests/nbd/check_clients.py and the server. Of each connection the first bytes are kept; a session's requests begin where the first request's magic stands."""
+    record_nbd.py SERVER DIR
+
+A proxy between tests/nbd/check_clients.py and the server keeps the first bytes of each connection.
+The transmission phase begins at the magic number of the first request.
+"""
 
 import hashlib
 import socket

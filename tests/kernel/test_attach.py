@@ -1,9 +1,13 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""qbd attach with a real Linux kernel: of two front ends the one that holds the volume is killed under a verifying fio load on /dev/nbd0. No error reaches fio, the
-pause is about the lease, nothing is lost. A holder that merely stops and wakes up again does none of the requests that the kernel has sent elsewhere meanwhile.
+"""Tests qbd attach with a real Linux kernel and two front ends.
 
---tls: the same with front ends that require TLS, which the kernel speaks then."""
+The holder of the volume is killed during a verifying fio load on /dev/nbd0. fio must see no error
+and no data loss, and the pause must be about one lease. A holder that is stopped and resumed must
+not execute requests that the kernel has resent to the other front end.
+
+With --tls, the front ends require TLS, and the kernel encrypts the connections.
+"""
 import os
 import shutil
 import signal
@@ -16,7 +20,9 @@ sys.path.insert(0, os.path.join(HERE, "..", "cluster"))
 from qbdtest import BIN, SCALE, SKIPPED, main, require, run, say, wait_until  # noqa: E402
 from vm import VM, Kernel, free_port, initramfs  # noqa: E402
 
-LEASE_MS = 2000  # what was under way is sent again after that; a pause of less than half of it says that nothing was
+# Requests in flight are resent after this time. A pause of less than half of it means that no
+# request was in flight.
+LEASE_MS = 2000
 RESENT_MS = 3000  # at most, from then on, or from when the other front end has taken over
 BOOT_SECONDS = 15  # at most, on a machine that has time
 TLS = "--tls" in sys.argv
@@ -24,7 +30,7 @@ FIO = os.environ.get("QBD_KERNEL_FIO", "--size=16M --rate_iops=1500")
 
 
 class Frontends:
-    """Two of one volume, reached over TCP; the one that is killed comes back as the one that waits."""
+    """Two front ends of one volume, reached over TCP. A killed one restarts as the standby."""
 
     def __init__(self, test, cluster):
         self.test, self.cluster = test, cluster
@@ -136,7 +142,8 @@ def scenario(t):
                 SCALE, vm.boot_seconds / BOOT_SECONDS
             )  # an emulated machine among busy neighbours is slow in everything
             say(
-                f"the longest write took {rest} ms, the other front end {frontends.takeover_ms:.0f} to take over"
+                f"the longest write took {rest} ms, the other front end "
+                f"{frontends.takeover_ms:.0f} to take over"
             )
             require(
                 LEASE_MS / 2 < int(rest) < most,

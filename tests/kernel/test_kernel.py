@@ -1,9 +1,16 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A real Linux kernel's nbd driver attaches the volume over TCP: mkfs.ext4, mount, files with checksums, kill -9 of replicas while writing, umount, fsck clean, attach again, compare.
+"""Tests ext4 on a volume that a real Linux kernel attaches over TCP.
 
---tls: the same with a front end and a cluster that want TLS (nbd-client passes the kernel's bytes through a process of its own).
-With QBD_KERNEL_PORT set, it attaches what already listens there (to develop the test itself against another server) and kills nothing."""
+The guest writes files with checksums while replicas get SIGKILL. Then it unmounts, runs fsck,
+attaches the volume again and compares the files.
+
+With --tls, the front end and the cluster require TLS. nbd-client then relays the kernel's traffic
+through a separate process.
+
+If QBD_KERNEL_PORT is set, the test attaches the server on that port and kills nothing. Use this to
+develop the test against another server.
+"""
 import os
 import shutil
 import sys

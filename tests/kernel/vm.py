@@ -1,8 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A throw-away virtual machine with a real Linux kernel and its nbd driver, for machines whose own kernel has none.
+"""A temporary virtual machine with a Linux kernel and its nbd driver, which the host may lack.
 
-The kernel is Debian's cloud image, downloaded and unpacked (nothing is installed) into a cache directory; the root file system is an initramfs of busybox, the nbd driver and
-the few programs that a test names. Two virtio-serial ports lead out: "log" for the guest's words, "control" on which it asks the host for things and waits for the answer."""
+The kernel is Debian's cloud image. It is downloaded and unpacked into a cache directory, and is not
+installed. The root file system is an initramfs with busybox, the nbd driver and the programs that a
+test names.
+
+The guest has two virtio-serial ports. It writes its output to "log". On "control" it sends requests
+to the host and waits for the replies.
+"""
 import glob
 import gzip
 import os
@@ -84,7 +89,7 @@ class Kernel:
         return self.uncompress(vmlinuz)
 
     def uncompress(self, vmlinuz):
-        """qemu starts an uncompressed kernel at once; emulating the decompressor takes longer than booting."""
+        """Uncompresses the kernel, because emulating its decompressor takes longer than booting."""
         with open(vmlinuz, "rb") as f:
             image = f.read()
         at = image.find(LZ4_LEGACY_MAGIC)
@@ -183,8 +188,14 @@ INIT = """#!/bin/busybox sh
 export PATH=/bin
 mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
 for m in $(cat /modules.order); do insmod $m; done
-ip link set lo up; ip link set eth0 up; ip addr add 10.0.2.15/24 dev eth0; ip route add default via 10.0.2.2
-for i in 1 2 3 4 5 6 7 8 9 10; do [ -e /sys/class/virtio-ports/vport1p2 ] && break; for p in /sys/class/virtio-ports/*; do [ -e $p/name ] && ok=1; done; [ "$ok" ] && break; usleep 100000; done
+ip link set lo up; ip link set eth0 up
+ip addr add 10.0.2.15/24 dev eth0; ip route add default via 10.0.2.2
+for i in 1 2 3 4 5 6 7 8 9 10; do
+    [ -e /sys/class/virtio-ports/vport1p2 ] && break
+    for p in /sys/class/virtio-ports/*; do [ -e $p/name ] && ok=1; done
+    [ "$ok" ] && break
+    usleep 100000
+done
 for p in /sys/class/virtio-ports/*; do ln -s /dev/${p##*/} /dev/port-$(cat $p/name); done
 exec 3<>/dev/port-control >/dev/port-log 2>&1
 ask() { echo "$*" >&3; read answer <&3; [ "$answer" = ok ] || fail "the host says $answer to: $*"; }
@@ -212,7 +223,7 @@ class VM:
         return ["-accel", "tcg,thread=multi", "-cpu", "Westmere,+rdrand"]
 
     def run(self, on_request, timeout):
-        """Boots the guest, and serves its requests until it is done. Whatever happens, it is ended and its log is printed."""
+        """Boots the guest and serves its requests. Always stops the guest and prints its log."""
         try:
             self._boot()
             self._serve(on_request, timeout)

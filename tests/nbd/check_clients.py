@@ -1,13 +1,15 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Real NBD clients against an export: libnbd, nbdinfo, nbdcopy, qemu-img, qemu-io, fio.
+"""Runs real NBD clients against an export: libnbd, nbdinfo, nbdcopy, qemu-img, qemu-io and fio.
 
-    check_clients.py --uri URI [CHECK ...]             against whatever serves URI (its contents are destroyed)
-    check_clients.py --server BINARY [--tcp] [CHECK ...]  against a nbd_memory_server that is started here
+    check_clients.py --uri URI [CHECK ...]                uses URI and destroys its contents
+    check_clients.py --server BINARY [--tcp] [CHECK ...]  starts an nbd_memory_server
     check_clients.py --list
 
-The export must be at least 64 MiB large and writable. Each check prints one line: ok, SKIP with the reason, or FAIL with what differed. Exit status: 0 all
-that ran passed, 1 something failed, 77 nothing ran (a client that is asked for is missing)."""
+The export must be writable and at least 64 MiB large. Each check prints one line: ok, SKIP with the
+reason, or FAIL with the difference. The exit status is 0 if all checks that ran passed, 1 if a
+check failed, and 77 if no check ran because a client is missing.
+"""
 
 import argparse
 import errno
@@ -216,7 +218,7 @@ def oldest_client(c):
 
 @check
 def extended_headers(c):
-    """64-bit lengths, every reply extended: what a client of 2024 does (written out here, as libnbd has it from 1.18 on)"""
+    """64-bit lengths and extended replies (encoded by hand, because libnbd needs 1.18 for them)"""
     s, take, name = raw_connection(c)
     take(18)
     s.sendall(struct.pack(">I", 3))
@@ -354,9 +356,10 @@ def errors(c):
             try:
                 f()
             except nbd.Error as e:
-                assert (
-                    e.errnum == want
-                ), f"{name}: {errno.errorcode.get(e.errnum, e.errnum)} instead of {errno.errorcode[want]}"
+                assert e.errnum == want, (
+                    f"{name}: {errno.errorcode.get(e.errnum, e.errnum)} instead of "
+                    f"{errno.errorcode[want]}"
+                )
             else:
                 raise AssertionError(f"{name} succeeded")
             h.pread(1, 0)
@@ -408,7 +411,7 @@ def allocation(h, offset, length, flags=0):
 
 
 def map_of(h, offset, length):
-    """[(offset, length, status)] of a range, asked for until all of it is told, neighbours merged"""
+    """Returns [(offset, length, status)] for a whole range, with equal neighbors merged."""
     extents, at = [], offset
     while at < offset + length:
         for n, status in allocation(h, at, offset + length - at):
@@ -431,7 +434,7 @@ def connect_with_allocation(c):
 
 @check
 def block_status(c):
-    """base:allocation: what was written is data, what was trimmed is a hole, what was zeroed keeps its room; REQ_ONE"""
+    """base:allocation: writes are data, trims are holes, zeroed ranges stay allocated; REQ_ONE"""
     nbd = libnbd()
     h = connect_with_allocation(c)
     h.trim(16 * MIB, 0)
@@ -538,7 +541,7 @@ def in_flight(c):
 
 @check
 def many_connections(c):
-    """CAN_MULTI_CONN: what was answered on one connection is what any other reads, FUA and FLUSH included"""
+    """CAN_MULTI_CONN: every connection reads the writes of the others, also with FUA and FLUSH"""
     nbd = libnbd()
     hs = [connect(c) for _ in range(8)]
     for i in range(200):

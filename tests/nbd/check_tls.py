@@ -1,11 +1,14 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Real NBD clients over TLS: libnbd, nbdinfo, nbdcopy, qemu-img, and Python's ssl module for what no client does.
+"""Runs real NBD clients over TLS: libnbd, nbdinfo, nbdcopy and qemu-img.
+
+Python's ssl module covers the cases that no client produces.
 
     check_tls.py --server NBD_MEMORY_SERVER --qbd QBD [CHECK ...]
     check_tls.py --list
 
-As check_clients.py: each check prints ok, SKIP or FAIL; 77 when nothing ran."""
+The output and the exit status are as in check_clients.py.
+"""
 
 import argparse
 import errno
@@ -61,7 +64,8 @@ class Context:
             run(qbd, "pki", "issue", "--pki", self.path("pki"), "client", name)
         run(qbd, "pki", "init", "--pki", self.path("foreign"))
         run(qbd, "pki", "issue", "--pki", self.path("foreign"), "client", "app-1")
-        # qemu wants a directory with keys.psk for a server, and one line of a name's key for a client
+        # qemu needs a directory with keys.psk. A server has all keys there, and a client has one
+        # line with its own key.
         os.mkdir(self.path("psk"))
         with open(self.path("psk/keys.psk"), "w") as f:
             f.write(f"backup:{KEY}\nother:{KEY[2:]}00\n")
