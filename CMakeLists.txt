@@ -17,15 +17,17 @@ foreach(type RELEASE RELWITHDEBINFO MINSIZEREL)
   string(REPLACE "-DNDEBUG" "" CMAKE_C_FLAGS_${type} "${CMAKE_C_FLAGS_${type}}")
 endforeach()
 
-add_compile_options(-Wall -Wextra -Werror -Wshadow -Wstrict-prototypes -Wmissing-prototypes -Wpointer-arith
-  -Wwrite-strings -Wundef -Wvla -Wno-unused-parameter -fno-strict-aliasing -fno-common -fstack-protector-strong)
+add_compile_options(-Wall -Wextra -Werror -Wshadow -Wstrict-prototypes -Wmissing-prototypes
+  -Wpointer-arith -Wwrite-strings -Wundef -Wvla -Wno-unused-parameter -fno-strict-aliasing
+  -fno-common -fstack-protector-strong)
 add_compile_definitions(_GNU_SOURCE QBD_VERSION="${PROJECT_VERSION}")
 include_directories(${CMAKE_SOURCE_DIR})
 if(QBD_SANITIZE)
   add_compile_options(-fsanitize=${QBD_SANITIZE} -fno-omit-frame-pointer -fno-sanitize-recover=all)
   add_link_options(-fsanitize=${QBD_SANITIZE})
   string(APPEND CMAKE_C_FLAGS_DEBUG " -O1") # or each use of a local variable is checked, too
-  add_compile_options($<$<C_COMPILER_ID:GNU>:-Wno-maybe-uninitialized>) # the checks mislead it; the release build has that warning
+  # The sanitizers cause false warnings of this kind. The release build keeps the warning.
+  add_compile_options($<$<C_COMPILER_ID:GNU>:-Wno-maybe-uninitialized>)
 endif()
 # Hardening. The fortified functions need optimization, and they hide accesses from the sanitizers.
 add_compile_options(-fstack-clash-protection)

@@ -1,7 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-# python_test(NAME SECONDS SCRIPT [ARGUMENT ...]): one that starts daemons. On SIGTERM it ends them, wherever they are; ctest's own limit is a SIGKILL, so it must never come first.
+# python_test(NAME SECONDS SCRIPT [ARGUMENT ...]) adds a test that starts daemons. The script stops
+# its daemons on SIGTERM. ctest's own timeout sends SIGKILL, so it must expire later.
 function(python_test name limit script)
-  add_test(NAME ${name} COMMAND timeout --foreground --kill-after=60 ${limit} /usr/bin/python3 ${CMAKE_CURRENT_SOURCE_DIR}/${script} ${ARGN} WORKING_DIRECTORY ${CMAKE_CURRENT_BINARY_DIR})
+  add_test(NAME ${name}
+    COMMAND timeout --foreground --kill-after=60 ${limit}
+      /usr/bin/python3 ${CMAKE_CURRENT_SOURCE_DIR}/${script} ${ARGN}
+    WORKING_DIRECTORY ${CMAKE_CURRENT_BINARY_DIR})
   math(EXPR last "${limit} + 90")
   set_tests_properties(${name} PROPERTIES TIMEOUT ${last} SKIP_RETURN_CODE 77)
 endfunction()

@@ -2,14 +2,17 @@
 pkg_check_modules(SMARTCOLS REQUIRED IMPORTED_TARGET smartcols)
 pkg_check_modules(MICROHTTPD IMPORTED_TARGET libmicrohttpd>=0.9.71)
 if(NOT MICROHTTPD_FOUND)
-  message(FATAL_ERROR "libmicrohttpd (0.9.71 or newer) is missing, which qbd metrics serves with: tools/install-packages build installs it (Debian: libmicrohttpd-dev)")
+  message(FATAL_ERROR "qbd metrics needs libmicrohttpd 0.9.71 or newer, which is missing. "
+    "Run 'tools/install-packages build' (Debian package: libmicrohttpd-dev).")
 endif()
 if(NOT LIBNBD_FOUND)
-  message(FATAL_ERROR "libnbd is missing, which qbd bench loads volumes with: tools/install-packages build installs it (Debian: libnbd-dev)")
+  message(FATAL_ERROR "qbd bench needs libnbd, which is missing. "
+    "Run 'tools/install-packages build' (Debian package: libnbd-dev).")
 endif()
 pkg_check_modules(MNL IMPORTED_TARGET libmnl)
 if(NOT MNL_FOUND)
-  message(FATAL_ERROR "libmnl is missing, which qbd attach drives the kernel with: tools/install-packages build installs it (Debian: libmnl-dev)")
+  message(FATAL_ERROR "qbd attach needs libmnl, which is missing. "
+    "Run 'tools/install-packages build' (Debian package: libmnl-dev).")
 endif()
 find_package(Threads REQUIRED)
 
@@ -25,6 +28,7 @@ add_library(qbd_tools STATIC
   metrics/collect.c metrics/http.c metrics/metrics.c metrics/table.c metrics/text.c
   qbd/attach.c qbd/bench.c qbd/metrics.c qbd/pki.c qbd/rebuild.c qbd/recover.c qbd/scrub.c
   qbd/status.c qbd/trace.c qbd/volume.c)
-target_link_libraries(qbd_tools PUBLIC qbd_base PkgConfig::JANSSON PkgConfig::SMARTCOLS PkgConfig::MICROHTTPD PkgConfig::LIBNBD PkgConfig::MNL Threads::Threads m)
+target_link_libraries(qbd_tools PUBLIC qbd_base PkgConfig::JANSSON PkgConfig::SMARTCOLS
+  PkgConfig::MICROHTTPD PkgConfig::LIBNBD PkgConfig::MNL Threads::Threads m)
 add_executable(qbd qbd/main.c)
 target_link_libraries(qbd PRIVATE qbd_tools)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# Real daemons on this machine. Each test has its own directory and ports, so tests run side by side.
+# Tests of real daemons. Each test has its own directory and ports, so tests can run in parallel.
 if(NOT LIBNBD_FOUND)
   message(STATUS "libnbd is missing: no cluster tests")
   return()
@@ -10,13 +10,15 @@ if(QBD_SANITIZE)
   set(QBD_TEST_SCALE 4 CACHE INTERNAL "how much longer tests may take")
 endif()
 
-# cluster_test(NAME SECONDS): test_NAME.py. Three times as long is no failure yet: some disks need minutes to take a few GiB of deleted files back.
+# cluster_test(NAME SECONDS) adds test_NAME.py. The time limit is three times SECONDS, because some
+# disks need minutes to free a few GiB of deleted files.
 function(cluster_test name timeout)
   math(EXPR limit "3 * ${timeout} * ${QBD_TEST_SCALE}")
   python_test(cluster/${name} ${limit} test_${name}.py)
-  set_tests_properties(cluster/${name} PROPERTIES LABELS cluster
-    # A daemon that ends leaves its memory to the kernel: what is still allocated then is no leak.
-    ENVIRONMENT "ASAN_OPTIONS=detect_leaks=0;QBD_BIN=${CMAKE_BINARY_DIR}/bin;QBD_SCALE=${QBD_TEST_SCALE};PYTHONDONTWRITEBYTECODE=1")
+  # Leak detection is off, because a daemon does not free its memory before it exits.
+  set(environment ASAN_OPTIONS=detect_leaks=0 QBD_BIN=${CMAKE_BINARY_DIR}/bin
+    QBD_SCALE=${QBD_TEST_SCALE} PYTHONDONTWRITEBYTECODE=1)
+  set_tests_properties(cluster/${name} PROPERTIES LABELS cluster ENVIRONMENT "${environment}")
 endfunction()
 
 cluster_test(verifier_selftest 60)

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-# One program a fuzzer. With the preset `fuzz` libFuzzer runs it; otherwise replay.c does: its corpus, and some inputs made from that. docs/internals/testing.md "Fuzzers".
+# Each fuzzer is one program. With the preset `fuzz`, libFuzzer drives it. Otherwise replay.c runs
+# its corpus and some inputs derived from it. See "Fuzzers" in docs/internals/testing.md.
 if(NOT TARGET nbd_harness)
   return() # without cmocka: they use the unit tests' harnesses
 endif()
@@ -21,7 +22,8 @@ function(fuzzer name mutants)
     target_sources(fuzz_${name} PRIVATE replay.c)
     add_test(NAME fuzz/${name} COMMAND fuzz_${name} --mutants ${mutants} ${corpus})
   endif()
-  set_tests_properties(fuzz/${name} PROPERTIES LABELS fuzz TIMEOUT 300 ENVIRONMENT CMOCKA_TEST_ABORT=1)
+  set_tests_properties(fuzz/${name} PROPERTIES LABELS fuzz TIMEOUT 300
+    ENVIRONMENT CMOCKA_TEST_ABORT=1)
 endfunction()
 
 fuzzer(wire 20000 fuzz_frames)

@@ -4,7 +4,8 @@
 function(kernel_test name script)
   python_test(kernel/${name} 600 ${script} ${ARGN})
   # One virtual machine at a time: they share the cache of the downloaded kernel.
-  set_tests_properties(kernel/${name} PROPERTIES LABELS kernel RESOURCE_LOCK vm ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;PYTHONDONTWRITEBYTECODE=1")
+  set_tests_properties(kernel/${name} PROPERTIES LABELS kernel RESOURCE_LOCK vm
+    ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;PYTHONDONTWRITEBYTECODE=1")
 endfunction()
 
 find_package(Threads REQUIRED)
@@ -16,5 +17,5 @@ kernel_test(ext4_tls test_kernel.py --tls)
 kernel_test(attach test_attach.py)
 kernel_test(attach_tls test_attach.py --tls)
 
-# These tests bound the duration of a failover inside an emulated guest, which other tests slow down.
+# These tests limit the duration of a failover in an emulated guest, which other tests slow down.
 set_tests_properties(kernel/attach kernel/attach_tls PROPERTIES RUN_SERIAL ON)

@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=sh
-# Runs in the guest: qbd attach keeps a block device alive while the host kills the front ends that serve it. FIO comes from the host.
+# Runs in the guest. qbd attach keeps a block device working while the host kills its front ends.
+# The host sets FIO.
 start_agent() {
     qbd attach vol0 /dev/nbd0 --cluster /cluster.conf 2>>/tmp/agent &
     agent=$!
     i=0
     while [ "$(cat /sys/block/nbd0/size)" = 0 ]; do
-        i=$((i + 1)); [ $i -lt 300 ] && [ -d /proc/$agent ] || { cat /tmp/agent; fail "the device is not attached"; }
+        i=$((i + 1))
+        [ $i -lt 300 ] && [ -d /proc/$agent ] ||
+            { cat /tmp/agent; fail "the device is not attached"; }
         usleep 100000
     done
 }
@@ -17,15 +20,18 @@ end_agent() { # as its process ends when the device is detached
 }
 load() { # load NAME OPTION...: its report is /tmp/NAME
     name=$1; shift
-    fio --name=$name --filename=/dev/nbd0 --direct=1 --ioengine=libaio --bs=4k --iodepth=32 --thread $FIO --rw=randwrite \
-        --verify=crc32c --verify_fatal=1 --output-format=json --output=/tmp/$name "$@" 2>/tmp/errors || { cat /tmp/errors /tmp/agent; fail "fio $name"; }
+    fio --name=$name --filename=/dev/nbd0 --direct=1 --ioengine=libaio --bs=4k --iodepth=32 \
+        --thread $FIO --rw=randwrite --verify=crc32c --verify_fatal=1 --output-format=json \
+        --output=/tmp/$name "$@" 2>/tmp/errors || { cat /tmp/errors /tmp/agent; fail "fio $name"; }
 }
 wait_for_load() { # until this many more writes are done
     from=$(awk '{ print $5 }' /sys/block/nbd0/stat)
     while [ $(($(awk '{ print $5 }' /sys/block/nbd0/stat) - from)) -lt $1 ]; do usleep 10000; done
 }
 longest_write_ms() {
-    awk '/"write" :/ { w = 1 } w && /"clat_ns"/ { c = 1 } c && /"max"/ { gsub(/[^0-9]/, ""); print int($0 / 1000000); exit }' /tmp/$1
+    awk '/"write" :/ { w = 1 }
+        w && /"clat_ns"/ { c = 1 }
+        c && /"max"/ { gsub(/[^0-9]/, ""); print int($0 / 1000000); exit }' /tmp/$1
 }
 
 refused() { # refused WORDS COMMAND...: it fails, and says so
@@ -43,7 +49,9 @@ exec 9<>/dev/nbd0 # as a virtual machine does, without claiming it for itself
 refused "in use: .* (pid [0-9]*) has it open" qbd detach /dev/nbd0
 exec 9>&-
 load large --bs=1m --iodepth=1 --rw=write --offset=4k --do_verify=0
-[ "$(awk '{ print $5 }' /sys/block/nbd0/stat)" = "$(awk '{ print $7 / 2048 }' /sys/block/nbd0/stat)" ] || fail "writes of 1 MiB are cut: $(cat /sys/block/nbd0/stat)"
+[ "$(awk '{ print $5 }' /sys/block/nbd0/stat)" = \
+    "$(awk '{ print $7 / 2048 }' /sys/block/nbd0/stat)" ] ||
+    fail "writes of 1 MiB are cut: $(cat /sys/block/nbd0/stat)"
 load first &
 loading=$!
 wait_for_load 500
@@ -52,7 +60,8 @@ wait $loading || fail "the first load"
 say "the first load is verified"
 ask "pause $(longest_write_ms first)"
 
-# An agent that was killed takes nothing with it, and its successor goes on where it was, also when there is no connection left by then.
+# The device survives when the agent is killed. A new agent takes over, even if no connection is
+# left.
 kill -9 $agent
 load second &
 loading=$!
@@ -63,7 +72,8 @@ start_agent
 wait $loading || fail "the second load"
 ask "pause $(longest_write_ms second)"
 
-# The holder stops, and the kernel sends again what it had sent there. When it wakes up the old requests are still in its sockets.
+# The holder stops, and the kernel resends its requests elsewhere. When the holder resumes, the old
+# requests are still in its sockets.
 rewrite /dev/nbd0 &
 writing=$!
 wait_for_load 500
@@ -84,7 +94,9 @@ qbd detach /dev/nbd0 2>/tmp/said &
 detaching=$!
 i=0
 until grep -q "start qbd attach again" /tmp/said; do
-    i=$((i + 1)); [ $i -lt 300 ] && [ -d /proc/$detaching ] || fail "qbd detach without a front end says: $(cat /tmp/said)"
+    i=$((i + 1))
+    [ $i -lt 300 ] && [ -d /proc/$detaching ] ||
+        fail "qbd detach without a front end says: $(cat /tmp/said)"
     usleep 100000
 done
 start_agent
@@ -99,10 +111,12 @@ start_agent
 exec 9<>/dev/nbd0
 qbd detach --force /dev/nbd0 2>/tmp/said || fail "qbd detach --force: $(cat /tmp/said)"
 grep -q "errors from now on" /tmp/said || fail "it says: $(cat /tmp/said)"
-grep -q "systemctl disable qbd-attach@nbd0" /tmp/said || fail "it says nothing of the next boot: $(cat /tmp/said)"
+grep -q "systemctl disable qbd-attach@nbd0" /tmp/said ||
+    fail "it says nothing of the next boot: $(cat /tmp/said)"
 wait $agent || fail "the agent ended with $?"
 refused "detached by force" qbd attach vol0 /dev/nbd0 --cluster /cluster.conf
-dd if=/dev/zero of=/dev/nbd0 bs=4096 count=1 seek=1000 conv=fsync,notrunc 2>/tmp/said && fail "it can be written to still"
+dd if=/dev/zero of=/dev/nbd0 bs=4096 count=1 seek=1000 conv=fsync,notrunc 2>/tmp/said &&
+    fail "it can be written to still"
 exec 9>&-
 usleep 200000
 [ ! -e /sys/block/nbd0/pid ] || fail "the device is still attached"

@@ -1,19 +1,23 @@
-/* The protocol's core as a model for spin: rules A1-A7 and P2-P5, P7 of the protocol (docs/internals/consistency.md), N = 3
- * acceptors, one group, ballots 1..3, slots 1..S. tests/model/run checks it; docs/internals/testing.md, "The model", says what is
- * in it, what is not, and how far it was searched.
+/* A spin model of the protocol's core: rules A1-A7, P2-P5 and P7 (docs/internals/consistency.md)
+ * with N = 3 acceptors, one group, ballots 1..3 and slots 1..S. tests/model/run checks it. "The
+ * model" in docs/internals/testing.md describes its scope and the bounds of the search.
  *
- * Nothing is queued. A message that was sent may arrive late, twice or never, on whatever connection; here that is:
- * what a ballot's proposer has once sent may be taken by an acceptor at any later time, any number of times. So
- *  - a proposer that dies is one that takes no further step (its messages stay), a lost message one that nobody takes;
- *  - a step that takes a message and answers it is one step, and the answer counts at once: whoever would hear it
- *    later could have waited (every other step of a proposer is a choice, too);
- *  - every ballot asks for promises from the start, and no lease keeps it from getting them;
- *  - catch-up brings what is chosen, as if some peer had always heard that it is.
- * A disk write and the answer that waits for it are one step as well: what a crash in between would leave is what the
- * acceptor was before the message. What is volatile (commit, match) is lost in a crash, what is durable stays.
+ * The model has no message queues. A message may arrive late, twice or never, on any connection. So
+ * an acceptor may take any message that a proposer has sent, at any later time and any number of
+ * times. This has the following consequences:
+ *  - A dead proposer takes no further step, but its messages remain. A lost message is never taken.
+ *  - Taking a message and answering it is one step, and the answer counts at once. A proposer that
+ *    would receive it later could have waited, because all of its steps are optional.
+ *  - Every ballot asks for promises from the start, and no lease delays them.
+ *  - Catch-up delivers chosen entries, as if some peer always knew that they are chosen.
  *
- * What always holds is asserted where it could first fail (chosen, choose, commit_next, and sane after every step).
- * With MUTATION_x, one of the protocol's wrong rules is planted and only what a client could notice is asserted. */
+ * A disk write and the answer that waits for it are also one step, because a crash between them
+ * would leave the acceptor as it was before the message. A crash loses the volatile state (commit,
+ * match) and keeps the durable state.
+ *
+ * Each invariant is asserted where it could first fail: in chosen, choose and commit_next, and in
+ * sane after every step. MUTATION_x plants a wrong rule, and then only failures that a client could
+ * notice are asserted. */
 
 #ifndef S
 #define S 4
@@ -25,8 +29,9 @@
 #define MAJORITY 2
 #define NONE 7 /* no match: no stream was opened under the promised ballot */
 
-/* An entry: the ballot of first proposal (e), its value, and whether the value is lost to rot here. A value is named by
- * the ballot and the slot that it was first given: without a mutation or a second try (P7) it follows from e. */
+/* An entry holds the ballot of its first proposal (e), its value, and whether corruption destroyed
+ * the value on this acceptor. A value is named by its first ballot and slot. Without a mutation or
+ * a retry (P7), the value follows from e. */
 #if B <= 3
 #define LOST 128
 #define entry(e, vb, vs) ((e) + 4 * (vb) + 16 * (vs))
@@ -62,8 +67,8 @@ typedef acceptor {
     byte log[S + 1];
     byte commit;
     byte match;      /* match[promised], or NONE */
-    byte ack[B + 1]; /* the most that was ever acknowledged to ballot b's proposer, where it may still count (P5); in
-                        [0]: bit b: it holds our promise and has not yet chosen a log */
+    byte ack[B + 1]; /* the highest slot acknowledged to ballot b's proposer that may still count
+                        (P5); bit b of [0]: b holds our promise and has not yet chosen a log */
 #ifdef MUTATION_1A
     byte contact;    /* the ballot of the last Open or Accept */
 #endif
@@ -72,7 +77,7 @@ typedef acceptor {
 #endif
 }
 typedef proposer {
-    byte start;      /* the session start's slot; 0: it collects promises, and log is the best one so far */
+    byte start;      /* slot of the session start; 0 during promises, when log is the best so far */
     byte last;
     byte log[S + 1];
     byte w;          /* the highest commit among the promises */
@@ -122,8 +127,8 @@ byte i, j, x, y, top, second; /* 0 between steps */
 #define CANONICAL c_code { canonical(); }
 c_code {
 extern int readtrail; /* of pan: it replays a counter-example */
-/* What can make no difference any more is cleared: a ballot above which every acceptor has promised, promises to a ballot
- * that can't get a majority of them, the one acknowledgement that no other can join. */
+/* Clears state that can no longer matter: a ballot that every acceptor has overtaken, promises to a
+ * ballot that cannot get a majority, and a single acknowledgement that no other can join. */
 static void settle(int b)
 {
     struct proposer *p = &now.pro[b - 1];
@@ -146,8 +151,8 @@ static void settle(int b)
 #endif
 }
 
-/* Acceptors are alike: they are kept in one order. Where a counter-example is replayed, `names` follows them: two bits
- * for each place, 0 in all is "nobody has moved". */
+/* Acceptors are symmetric, so they are kept sorted. During the replay of a counterexample, `names`
+ * tracks them with two bits for each position. 0 means that no acceptor has moved. */
 static void in_order(int a, int b)
 {
     struct acceptor t;
@@ -201,7 +206,7 @@ inline sane()
     matching(A(1), A(2));
     matching(A(0), A(2));
     for (j : 0 .. N - 1) {
-        /* Commit never goes beyond what is chosen, nor is what stands there another entry, or cut. */
+        /* Commit never passes the chosen slots, and no committed entry is replaced or cut. */
         assert(A(j).commit <= A(j).last);
         assert(A(j).match == NONE || A(j).match <= A(j).last);
         for (i : 1 .. A(j).commit) {
@@ -230,8 +235,10 @@ inline chosen_at(b, at)
     :: else ->
         if
         :: VALUE(chosen_log[at]) != VALUE(P(b).log[at]) ->
-            printf("LOST WRITE: in slot %d the entry first proposed by proposer %d in slot %d was chosen, now proposer %d's of slot %d is\n",
-                at, VB(chosen_log[at]), VS(chosen_log[at]), VB(P(b).log[at]), VS(P(b).log[at]));
+            printf("LOST WRITE: in slot %d the entry first proposed by proposer %d in slot %d ",
+                at, VB(chosen_log[at]), VS(chosen_log[at]));
+            printf("was chosen, now proposer %d's of slot %d is\n",
+                VB(P(b).log[at]), VS(P(b).log[at]));
             assert(false)
         :: else
         fi;
@@ -240,9 +247,11 @@ inline chosen_at(b, at)
     /* No ghost: nothing comes after the entries of a later session of another process. */
     for (j : 1 .. at - 1) {
         if
-        :: VB(chosen_log[j]) > VB(chosen_log[at]) && PROCESS(VB(chosen_log[j])) != PROCESS(VB(chosen_log[at])) ->
-            printf("GHOST: the write of proposer %d is chosen in slot %d, after proposer %d's session in slot %d\n",
-                VB(chosen_log[at]), at, VB(chosen_log[j]), j);
+        :: VB(chosen_log[j]) > VB(chosen_log[at]) &&
+           PROCESS(VB(chosen_log[j])) != PROCESS(VB(chosen_log[at])) ->
+            printf("GHOST: the write of proposer %d is chosen in slot %d, ",
+                VB(chosen_log[at]), at);
+            printf("after proposer %d's session in slot %d\n", VB(chosen_log[j]), j);
             assert(false)
         :: else
         fi;
@@ -256,8 +265,9 @@ inline chosen_at(b, at)
     }
 }
 
-/* P5: n is chosen iff n >= the own session start and a majority acknowledged >= n under the own ballot; then everything
- * <= n is. The proposer knows it as soon as it is so: that it could learn it later adds nothing that it could do. */
+/* P5: slot n is chosen iff n >= the proposer's session start and a majority acknowledged >= n under
+ * its ballot. Then all slots <= n are chosen. The proposer learns this at once, because learning it
+ * later would allow no additional step. */
 inline count_acks(b)
 {
     top = 0; second = 0;
@@ -281,7 +291,8 @@ inline count_acks(b)
             :: else
             fi;
         }
-        printf("    a majority has acknowledged it: slots <= %d are chosen under ballot %d\n", second, BALLOT(b));
+        printf("    a majority has acknowledged it: slots <= %d are chosen under ballot %d\n",
+            second, BALLOT(b));
         for (i : 1 .. second) {
             chosen_at(b, i);
         }
@@ -313,12 +324,13 @@ inline raise(a, b)
     fi;
 }
 
-/* A1 and P2: a promises b and lists its log; the best log by (e of the last entry, length) is kept, and the highest
- * commit. Only the first promise of each acceptor counts. */
+/* A1 and P2: a promises b and lists its log. The proposer keeps the best log, ordered by (e of the
+ * last entry, length), and the highest commit. Only an acceptor's first promise counts. */
 inline promise(a, b)
 {
-    printf("acceptor %d promises ballot %d to proposer %d: its log has %d entries, the last of ballot %d; commit %d\n",
-        NAME(a), BALLOT(b), b, A(a).last, E(A(a).log[A(a).last]), A(a).commit);
+    printf("acceptor %d promises ballot %d to proposer %d: ", NAME(a), BALLOT(b), b);
+    printf("its log has %d entries, the last of ballot %d; commit %d\n",
+        A(a).last, E(A(a).log[A(a).last]), A(a).commit);
 #ifndef MUTATION_9
     raise(a, b);
 #endif
@@ -350,17 +362,20 @@ inline promise(a, b)
 
 /* Nothing is LOST up to slot m. */
 #ifdef ROT
-#define no_lost(a, m) (!((m) >= 1 && A(a).log[1] >= LOST) && !((m) >= 2 && A(a).log[2] >= LOST) && \
-    !((m) >= 3 && A(a).log[(S >= 3 -> 3 : 0)] >= LOST) && !((m) >= 4 && A(a).log[(S >= 4 -> 4 : 0)] >= LOST) && \
+#define no_lost(a, m) ( \
+    !((m) >= 1 && A(a).log[1] >= LOST) && !((m) >= 2 && A(a).log[2] >= LOST) && \
+    !((m) >= 3 && A(a).log[(S >= 3 -> 3 : 0)] >= LOST) && \
+    !((m) >= 4 && A(a).log[(S >= 4 -> 4 : 0)] >= LOST) && \
     !((m) >= 5 && A(a).log[(S >= 5 -> 5 : 0)] >= LOST))
 #else
 #define no_lost(a, m) true
 #endif
 
-/* A3: Open at m is fine iff the own entry there has the same ballot, nothing is LOST up to it, and m >= commit; P4: m
- * >= W, and the proposer asks at the highest such m. With OLD_OPENS it may be any, at any time: an old connection's Open
- * comes late. */
-#define eq(a, b, n) ((n) <= A(a).last && (n) <= P(b).last && E(A(a).log[n]) == E(P(b).log[n]) && no_lost(a, n))
+/* A3: Open at m succeeds iff the acceptor's entry there has the same ballot, no entry up to m is
+ * LOST, and m >= commit. P4: m >= W, and the proposer asks at the highest such m. With OLD_OPENS it
+ * may ask at any m and at any time, which models a late Open from an old connection. */
+#define eq(a, b, n) ((n) <= A(a).last && (n) <= P(b).last && E(A(a).log[n]) == E(P(b).log[n]) && \
+    no_lost(a, n))
 #define eq1(a, b) (eq(a, b, 1) -> 1 : 0)
 #define eq2(a, b) (eq(a, b, 2) -> 2 : eq1(a, b))
 #if S == 2
@@ -393,7 +408,8 @@ inline promise(a, b)
 #define may_open(a, b) (P(b).start != 0 && A(a).promised <= BALLOT(b))
 #define can_open(a, b) (may_open(a, b) && (A(a).promised < BALLOT(b) || A(a).match == NONE) && \
     place(a, b) >= P(b).w && may_stand(a, place(a, b)))
-#define can_open_at(a, b, m) (may_open(a, b) && (A(a).promised < BALLOT(b) || A(a).match != (m) FRESHEN(a)) && \
+#define can_open_at(a, b, m) (may_open(a, b) && \
+    (A(a).promised < BALLOT(b) || A(a).match != (m) FRESHEN(a)) && \
     (m) >= P(b).w && (m) <= P(b).last && fine(a, b, m) && may_stand(a, m))
 
 inline acknowledge(a, b)
@@ -413,8 +429,8 @@ inline acknowledge(a, b)
 inline open(a, b, m)
 {
     y = m;
-    printf("proposer %d opens acceptor %d at slot %d (entry of ballot %d), which acknowledges through %d\n", b, NAME(a), y,
-        E(P(b).log[y]), y);
+    printf("proposer %d opens acceptor %d at slot %d ", b, NAME(a), y);
+    printf("(entry of ballot %d), which acknowledges through %d\n", E(P(b).log[y]), y);
     raise(a, b);
     A(a).match = y;
 #ifdef MUTATION_1A
@@ -434,14 +450,16 @@ inline cut_above(a, n)
     A(a).last = n;
 }
 
-/* A4: the slot behind the match; the same e is kept (a LOST one is filled), another is replaced, with everything above,
- * unless it is committed. Duplicates and gaps change nothing: they are not steps. A5: the answer. */
+/* A4: accepts the slot after the match. An entry with the same e is kept, and filled if it is LOST.
+ * Any other entry is replaced, with all entries above it, unless it is committed. Duplicates and
+ * gaps change nothing, so they are not steps. A5: the acknowledgement. */
 #ifdef MUTATION_4
 #define may_replace(a, n) true
 #else
 #define may_replace(a, n) ((n) > A(a).commit)
 #endif
-/* Serving: the session start is chosen (P6). Of the retry's process, the first ballot is not used any more. */
+/* A proposer serves once its session start is chosen (P6). The process that retries no longer uses
+ * its first ballot. */
 #define serving(b) (P(b).start != 0 && P(b).chosen >= P(b).start)
 #ifdef RETRY
 #define stopped(b) ((b) == 1 && (P(3).start != 0 || has_promise(3)))
@@ -449,9 +467,11 @@ inline cut_above(a, n)
 #else
 #define stopped(b) false
 #endif
-/* A write that nobody has taken changes nothing: it is proposed when the first acceptor takes it. */
-#define has_next(a, b) (A(a).match < P(b).last || A(a).match == P(b).last && P(b).last < S && serving(b) && !stopped(b))
-#define can_accept(a, b) (P(b).start != 0 && A(a).promised == BALLOT(b) && A(a).match < S && has_next(a, b) && \
+/* A write has no effect until an acceptor takes it, so it is proposed in that same step. */
+#define has_next(a, b) (A(a).match < P(b).last || \
+    A(a).match == P(b).last && P(b).last < S && serving(b) && !stopped(b))
+#define can_accept(a, b) (P(b).start != 0 && A(a).promised == BALLOT(b) && A(a).match < S && \
+    has_next(a, b) && \
     (E(A(a).log[A(a).match + 1]) == E(P(b).log[A(a).match + 1]) || may_replace(a, A(a).match + 1)))
 
 inline accept(a, b)
@@ -466,13 +486,13 @@ inline accept(a, b)
     fi;
     if
     :: E(A(a).log[y]) == E(P(b).log[y]) ->
-        printf("acceptor %d takes slot %d from proposer %d: it has the entry of ballot %d already\n", NAME(a), y, b,
-            E(P(b).log[y]));
+        printf("acceptor %d takes slot %d from proposer %d: ", NAME(a), y, b);
+        printf("it has the entry of ballot %d already\n", E(P(b).log[y]));
 #ifdef MUTATION_5
         if
         :: A(a).fresh && A(a).last > y ->
-            printf("    and cuts what follows (slots %d to %d), for this is the first Accept of the stream\n", y + 1,
-                A(a).last);
+            printf("    and cuts what follows (slots %d to %d), ", y + 1, A(a).last);
+            printf("for this is the first Accept of the stream\n");
             cut_above(a, y)
         :: else
         fi;
@@ -481,10 +501,12 @@ inline accept(a, b)
     :: else ->
         if
         :: A(a).last >= y ->
-            printf("acceptor %d takes slot %d from proposer %d: an entry of ballot %d, for which it cuts slots %d to %d\n",
-                NAME(a), y, b, E(P(b).log[y]), y, A(a).last)
+            printf("acceptor %d takes slot %d from proposer %d: ", NAME(a), y, b);
+            printf("an entry of ballot %d, for which it cuts slots %d to %d\n",
+                E(P(b).log[y]), y, A(a).last)
         :: else ->
-            printf("acceptor %d takes slot %d from proposer %d: an entry of ballot %d\n", NAME(a), y, b, E(P(b).log[y]))
+            printf("acceptor %d takes slot %d from proposer %d: an entry of ballot %d\n",
+                NAME(a), y, b, E(P(b).log[y]))
         fi;
         cut_above(a, y);
         A(a).log[y] = P(b).log[y]
@@ -503,7 +525,8 @@ inline accept(a, b)
 inline committed(a)
 {
     if
-    :: chosen_log[A(a).commit] == 0 || VALUE(chosen_log[A(a).commit]) != VALUE(A(a).log[A(a).commit]) ->
+    :: chosen_log[A(a).commit] == 0 ||
+       VALUE(chosen_log[A(a).commit]) != VALUE(A(a).log[A(a).commit]) ->
         printf("WRONG COMMIT: acceptor %d applies proposer %d's entry in slot %d; ", NAME(a),
             VB(A(a).log[A(a).commit]), A(a).commit);
         if
@@ -515,27 +538,28 @@ inline committed(a)
     fi;
 }
 
-/* A6: an announced commit counts up to the match under its ballot. Only W and chosen slots are announced (P5). One slot
- * at a time: the announcement may have been an older one. */
+/* A6: an announced commit counts up to the match under its ballot. Only W and chosen slots are
+ * announced (P5). Commit advances one slot per step, because the announcement may be an old one. */
 #define announced(b) (P(b).chosen > P(b).w -> P(b).chosen : P(b).w)
 #ifdef MUTATION_3
 #define vouched(a) A(a).last
 #else
 #define vouched(a) (A(a).match == NONE -> 0 : A(a).match)
 #endif
-#define can_commit(a, b) (P(b).start != 0 && A(a).promised == BALLOT(b) && A(a).commit < announced(b) && \
-    A(a).commit < vouched(a))
+#define can_commit(a, b) (P(b).start != 0 && A(a).promised == BALLOT(b) && \
+    A(a).commit < announced(b) && A(a).commit < vouched(a))
 
 inline commit_next(a, b)
 {
     A(a).commit++;
-    printf("acceptor %d hears from proposer %d that slot %d is committed\n", NAME(a), b, A(a).commit);
+    printf("acceptor %d hears from proposer %d that slot %d is committed\n",
+        NAME(a), b, A(a).commit);
     committed(a);
 }
 
-/* A7, a slot at a time (its pieces may come late and stop anywhere): what some peer knows, or knew, as committed; here
- * whatever is chosen. The same e: the
- * own tail stays, a LOST value is filled; else the log becomes the peer's, the rest is dropped. */
+/* A7: catch-up takes one chosen slot per step, because its messages may arrive late and stop
+ * anywhere. If the entry has the same e, the acceptor keeps its tail and fills a LOST value.
+ * Otherwise it takes the peer's entry and drops the rest of its log. */
 inline catch_up(a)
 {
     y = A(a).commit + 1;
@@ -544,8 +568,9 @@ inline catch_up(a)
         printf("acceptor %d learns from a peer that slot %d is committed\n", NAME(a), y);
         A(a).log[y] = A(a).log[y] & (LOST - 1)
     :: else ->
-        printf("acceptor %d learns from a peer the committed entry of ballot %d in slot %d, and drops what it had from there on\n",
+        printf("acceptor %d learns from a peer the committed entry of ballot %d in slot %d, ",
             NAME(a), E(chosen_log[y]), y);
+        printf("and drops what it had from there on\n");
         cut_above(a, y);
         A(a).log[y] = chosen_log[y];
         if
@@ -557,7 +582,7 @@ inline catch_up(a)
     committed(a);
 }
 
-/* A crash: commit is gone. So is match; but the same Open may come again, and does so in the same step. */
+/* A crash loses commit and match. The same Open may arrive again, and does so in this step. */
 inline crash(a)
 {
     printf("acceptor %d crashes and comes back\n", NAME(a));
@@ -576,7 +601,8 @@ inline crash(a)
 #ifdef MUTATION_A5
     if
     :: A(a).last > 0 ->
-        printf("    and has lost the entry in slot %d, which it had acknowledged before it was durable\n", A(a).last);
+        printf("    and has lost the entry in slot %d, ", A(a).last);
+        printf("which it had acknowledged before it was durable\n");
         cut_above(a, A(a).last - 1);
         A(a).match = NONE
     :: else
@@ -592,7 +618,8 @@ inline rot(a, n)
     A(a).commit = 0;
     A(a).match = NONE;
 #ifdef MUTATION_11
-    printf("    it takes that for the torn end of its log, and has forgotten it and what followed\n");
+    printf("    it takes that for the torn end of its log, ");
+    printf("and has forgotten it and what followed\n");
     cut_above(a, n - 1)
 #else
     A(a).log[n] = A(a).log[n] | LOST
@@ -605,23 +632,27 @@ inline rot(a, n)
 #define bit(a, b) ((A(a).ack[0] >> (b)) & 1)
 #define has_majority(b) (bit(0, b) + bit(1, b) + bit(2, b) >= MAJORITY)
 
-/* P3, with what the promises showed: somebody gave, or still gives, the value of the best log's slot n. */
+/* P3: the promises show that an acceptor gave or can give the value of slot n of the best log. */
 #ifdef ROT
 #define same(a, b, n) (bit(a, b) && E(snap[(b) - 1].from[a].log[n]) == E(P(b).log[n]))
 #define gives(a, b, n) (same(a, b, n) && snap[(b) - 1].from[a].log[n] < LOST)
 #define keeps(a, b, n) (gives(a, b, n) && E(A(a).log[n]) == E(P(b).log[n]) && A(a).log[n] < LOST)
-#define value_given(b, n) ((n) > P(b).last || (n) <= P(b).w || gives(0, b, n) || gives(1, b, n) || gives(2, b, n))
+#define value_given(b, n) ((n) > P(b).last || (n) <= P(b).w || \
+    gives(0, b, n) || gives(1, b, n) || gives(2, b, n))
 #define value_gone(b, n) (!keeps(0, b, n) && !keeps(1, b, n) && !keeps(2, b, n))
 #define maybe_held(a, b, n) (!bit(a, b) || same(a, b, n))
 #ifdef MUTATION_12
 #define may_be_chosen(b, n) false
 #else
-#define may_be_chosen(b, n) (maybe_held(0, b, n) + maybe_held(1, b, n) + maybe_held(2, b, n) >= MAJORITY)
+#define may_be_chosen(b, n) \
+    (maybe_held(0, b, n) + maybe_held(1, b, n) + maybe_held(2, b, n) >= MAJORITY)
 #endif
-#define can_cut(b, n) (P(b).start == 0 && has_majority(b) && (n) > P(b).w && (n) <= P(b).last && value_gone(b, n) && \
+#define can_cut(b, n) (P(b).start == 0 && has_majority(b) && (n) > P(b).w && (n) <= P(b).last && \
+    value_gone(b, n) && \
     !may_be_chosen(b, n) && ((n) <= 1 || value_given(b, 1)) && ((n) <= 2 || value_given(b, 2)) && \
     ((n) <= 3 || value_given(b, (S >= 3 -> 3 : 0))))
-#define all_given(b) (value_given(b, 1) && value_given(b, 2) && value_given(b, (S >= 3 -> 3 : 2)) && \
+#define all_given(b) (value_given(b, 1) && value_given(b, 2) && \
+    value_given(b, (S >= 3 -> 3 : 2)) && \
     value_given(b, (S >= 4 -> 4 : 2)) && value_given(b, (S >= 5 -> 5 : 2)))
 #else
 #define all_given(b) true
@@ -634,15 +665,16 @@ inline rot(a, n)
 #define promises_durable(b) true
 #endif
 
-#define can_choose(b) (P(b).start == 0 && has_majority(b) && P(b).last < S && all_given(b) && promises_durable(b))
+#define can_choose(b) (P(b).start == 0 && has_majority(b) && P(b).last < S && all_given(b) && \
+    promises_durable(b))
 
 /* P2, P4: the choice of a log, once per ballot, and the own session start behind it. */
 inline choose(b)
 {
     P(b).start = P(b).last + 1;
     P(b).last = P(b).start;
-    printf("proposer %d chooses a log of %d entries (W = %d) and puts its session start in slot %d\n", b,
-        P(b).start - 1, P(b).w, P(b).start);
+    printf("proposer %d chooses a log of %d entries (W = %d) ", b, P(b).start - 1, P(b).w);
+    printf("and puts its session start in slot %d\n", P(b).start);
     for (i : 1 .. P(b).start - 1) {
         P(b).log[i] = P(b).log[i] & (LOST - 1);
 #ifdef MUTATION_1B
@@ -665,7 +697,7 @@ inline choose(b)
     P(b).contact = 0;
 #endif
 #ifndef MUTATION
-    /* Chosen is never lost: whatever was chosen is in it, unless a higher ballot has left this one no majority. */
+    /* The log holds every chosen entry, unless a higher ballot has left this one no majority. */
     if
     :: (A(0).promised > b) + (A(1).promised > b) + (A(2).promised > b) < MAJORITY ->
         for (i : 1 .. S) {
@@ -686,7 +718,8 @@ inline choose(b)
 #ifdef ROT
 inline cut_and_choose(b, n)
 {
-    printf("proposer %d finds nobody who can give the value of slot %d: never chosen, cut there\n", b, n);
+    printf("proposer %d finds nobody who can give the value of slot %d: never chosen, cut there\n",
+        b, n);
     i = n;
     do
     :: i <= S -> P(b).log[i] = 0; i++
@@ -697,8 +730,8 @@ inline cut_and_choose(b, n)
 }
 #endif
 
-/* P7: a write of the process's first ballot (slot n there) that the new log does not have; only if no foreign session
- * start is in that log after the own one. */
+/* P7: the process retries a write of its first ballot (slot n) that the new log lacks. It does so
+ * only if that log has no foreign session start after its own. */
 #ifdef RETRY
 #define holds_own(n, at) (VALUE(P(3).log[at]) == VALUE(entry(0, 1, n)))
 #define not_found(n) (!holds_own(n, 1) && !holds_own(n, 2) && !holds_own(n, (S >= 3 -> 3 : 0)) && \
@@ -710,13 +743,14 @@ inline cut_and_choose(b, n)
 #define no_foreign_session (!foreign(1) && !foreign(2) && !foreign((S >= 3 -> 3 : 0)) && \
     !foreign((S >= 4 -> 4 : 0)) && !foreign((S >= 5 -> 5 : 0)))
 #endif
-#define can_retry(n) (serving(3) && P(3).last < S && P(1).start != 0 && P(1).start < (n) && (n) <= P(1).last && \
-    not_found(n) && no_foreign_session)
+#define can_retry(n) (serving(3) && P(3).last < S && P(1).start != 0 && P(1).start < (n) && \
+    (n) <= P(1).last && not_found(n) && no_foreign_session)
 inline retry(n)
 {
     P(3).last++;
     P(3).log[P(3).last] = entry(3, 1, n);
-    printf("proposer 3, the same process as proposer 1, proposes its write of slot %d again in slot %d\n", n, P(3).last);
+    printf("proposer 3, the same process as proposer 1, ");
+    printf("proposes its write of slot %d again in slot %d\n", n, P(3).last);
 }
 #endif
 
@@ -733,18 +767,21 @@ inline retry(n)
 #define OPENS(a, b) :: d_step { can_open(a, b) -> open(a, b, place(a, b)); DONE }
 #endif
 
-/* A2: a message of a higher ballot that leads to nothing else (a Promise that is lost, an Open refused) raises promised,
- * too. That only forbids other steps, so a run in which it is taken later, or never, does the same: it is no step here. */
+/* A2: a message of a higher ballot raises promised even if it has no other effect, as with a lost
+ * Promise or a refused Open. That only forbids other steps, so a run that takes the message later
+ * or never behaves the same. The model therefore has no such step. */
 #ifdef MUTATION_9
 #define LATE_PROMISE(a, b) \
     :: d_step { bit(a, b) && A(a).promised < (b) -> \
-        printf("acceptor %d's promise of ballot %d becomes durable\n", NAME(a), b); raise(a, b); DONE }
+        printf("acceptor %d's promise of ballot %d becomes durable\n", NAME(a), b); \
+        raise(a, b); DONE }
 #else
 #define LATE_PROMISE(a, b)
 #endif
 #define STEPS_AB(a, b) \
     LATE_PROMISE(a, b) \
-    :: d_step { P(b).start == 0 && !bit(a, b) && A(a).promised <= BALLOT(b) -> promise(a, b); DONE } \
+    :: d_step { P(b).start == 0 && !bit(a, b) && A(a).promised <= BALLOT(b) -> \
+        promise(a, b); DONE } \
     OPENS(a, b) \
     :: d_step { can_accept(a, b) -> accept(a, b); DONE } \
     :: d_step { can_commit(a, b) -> commit_next(a, b); DONE }
@@ -771,7 +808,8 @@ inline retry(n)
 #endif
 #define STEPS_A(a) \
     STEPS_AB(a, 1) STEPS_AB(a, 2) STEPS_AB34(a) \
-    :: d_step { A(a).commit < S && chosen_log[(A(a).commit < S -> A(a).commit + 1 : 0)] != 0 -> catch_up(a); DONE } \
+    :: d_step { A(a).commit < S && chosen_log[(A(a).commit < S -> A(a).commit + 1 : 0)] != 0 -> \
+        catch_up(a); DONE } \
     :: d_step { A(a).commit > 0 CRASH_MORE(a) -> crash(a); DONE } \
     ROTS(a)
 #if defined(MUTATION_8) || defined(MUTATION_18) || defined(MUTATION_A5)

@@ -18,7 +18,8 @@ add_executable(qbd-sim main.c ${tool_sources}
   workload/cells.c workload/members.c workload/nbd_client.c workload/operators.c
   workload/rebuild_tool.c workload/requests.c workload/resizes.c workload/workload.c)
 target_link_libraries(qbd-sim PRIVATE qbd_sim qbd_replica qbd_nbdserver PkgConfig::JANSSON)
-# The same seeds for ever, then seeds of this commit alone. A sanitizer's build takes ten times as long.
+# The campaign runs fixed seeds, and sim/fresh runs seeds derived from the commit. A sanitizer build
+# is ten times slower.
 set(campaign 1..300)
 set(fresh 100) # percent of QBD_FRESH_SEEDS
 set(some 1..120)
@@ -28,7 +29,8 @@ if(QBD_SANITIZE)
   set(some 1..12)
 endif()
 add_test(NAME sim/campaign COMMAND qbd-sim --seeds ${campaign} --jobs 2)
-add_test(NAME sim/fresh COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR} ${fresh} --jobs 2 --stats)
+add_test(NAME sim/fresh COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim>
+  ${CMAKE_SOURCE_DIR} ${fresh} --jobs 2 --stats)
 add_test(NAME sim/beyond COMMAND qbd-sim --beyond --seeds ${campaign} --jobs 2)
 add_test(NAME sim/members COMMAND qbd-sim --scenario members --seeds ${some} --jobs 2)
 add_test(NAME sim/resize COMMAND qbd-sim --scenario resize --seeds ${some} --jobs 2)
@@ -37,14 +39,19 @@ add_test(NAME sim/lost COMMAND qbd-sim --scenario lost --seeds ${some} --jobs 2)
 add_test(NAME sim/status COMMAND qbd-sim --scenario status --seeds ${some} --jobs 2)
 add_test(NAME sim/threads COMMAND qbd-sim --threads --seeds ${some} --jobs 2)
 add_test(NAME sim/beyond_resync COMMAND qbd-sim --beyond --scenario resync --seeds ${some} --jobs 2)
-set_tests_properties(sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore sim/status sim/threads sim/beyond_resync PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
+set_tests_properties(sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
+  sim/status sim/threads sim/beyond_resync PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
 set_tests_properties(sim/fresh PROPERTIES TIMEOUT 86400) # its length depends on QBD_FRESH_SEEDS
 if(QBD_SANITIZE)
-  add_test(NAME sim/same_history COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..30)
-  add_test(NAME sim/same_history_members COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..10 --scenario members)
-  set_tests_properties(sim/same_history sim/same_history_members PROPERTIES LABELS sim TIMEOUT 600 SKIP_RETURN_CODE 77)
+  add_test(NAME sim/same_history COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history
+    $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..30)
+  add_test(NAME sim/same_history_members COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history
+    $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..10 --scenario members)
+  set_tests_properties(sim/same_history sim/same_history_members PROPERTIES
+    LABELS sim TIMEOUT 600 SKIP_RETURN_CODE 77)
 endif()
-set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/regressions)
+set_property(DIRECTORY APPEND PROPERTY
+  CMAKE_CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/regressions)
 file(STRINGS regressions regressions REGEX "^[^#]")
 foreach(line ${regressions})
   string(REGEX REPLACE " *#.*" "" line "${line}")

@@ -785,7 +785,8 @@ static void test_garbage(void **state)
 }
 
 /* clang-format off */
-#define BOTH(f) {#f " (byte by byte)", f, set_up_bytes, tear_down, NULL}, {#f " (in pieces)", f, set_up_pieces, tear_down, NULL}
+#define BOTH(f) {#f " (byte by byte)", f, set_up_bytes, tear_down, NULL}, \
+                {#f " (in pieces)", f, set_up_pieces, tear_down, NULL}
 /* clang-format on */
 
 int main(void)

@@ -309,7 +309,9 @@ static void test_32_cache(void **state)
 }
 
 /* clang-format off */
-#define EACH(f) {#f " (byte by byte)", f, set_up_bytes, tear_down, NULL}, {#f " (in pieces)", f, set_up_pieces, tear_down, NULL}, {#f " (extended headers)", f, set_up_extended, tear_down, NULL}
+#define EACH(f) {#f " (byte by byte)", f, set_up_bytes, tear_down, NULL}, \
+                {#f " (in pieces)", f, set_up_pieces, tear_down, NULL}, \
+                {#f " (extended headers)", f, set_up_extended, tear_down, NULL}
 #define ONCE(f) {#f, f, set_up_pieces, tear_down, NULL}
 /* clang-format on */
 
