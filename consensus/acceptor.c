@@ -69,7 +69,8 @@ static struct lease current_lease(const struct acceptor *a, uint64_t now_ns)
     return (struct lease){0};
 }
 
-static bool held_against(const struct acceptor *a, uint64_t now_ns, const struct uuid *proposer)
+static bool leased_to_another(const struct acceptor *a, uint64_t now_ns,
+                              const struct uuid *proposer)
 {
     struct lease h = current_lease(a, now_ns);
     MARK_IF(h.holder == &a->force_proposer, "acceptor: held by a force");
@@ -193,7 +194,7 @@ static void on_prepare(struct acceptor *a, struct acceptor_effects *fx,
 {
     const struct msg *m = ev->msg;
     int c = ballot_compare(&m->ballot, &a->promised);
-    if (c < 0 || held_against(a, ev->now_ns, &m->ballot.proposer)) {
+    if (c < 0 || leased_to_another(a, ev->now_ns, &m->ballot.proposer)) {
         MARK_IF(c < 0, "acceptor: prepare below promised");
         MARK_IF(c >= 0, "acceptor: prepare refused, lease of another");
         nack(a, fx, ev); /* A1 */
@@ -346,7 +347,7 @@ static void on_accept(struct acceptor *a, struct acceptor_effects *fx,
 
 /* The commit number counts at once, because the entry may have to wait until committed entries
  * have left the log. */
-static void on_held(struct acceptor *a, const struct acceptor_event *ev)
+static void on_backlogged(struct acceptor *a, const struct acceptor_event *ev)
 {
     if (a->stream == ev->link && ballot_equal(&ev->msg->ballot, &a->promised))
         announced(a, ev->msg->u.accept.commit);
@@ -462,8 +463,8 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
     case ACCEPTOR_MSG:
         on_msg(a, effects, ev);
         break;
-    case ACCEPTOR_HELD:
-        on_held(a, ev);
+    case ACCEPTOR_BACKLOGGED:
+        on_backlogged(a, ev);
         break;
     case ACCEPTOR_DURABLE:
         acceptor_on_durable(a, ev->durable_seq);
@@ -505,8 +506,8 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
         acceptor_check(a);
 }
 
-enum acceptor_read_verdict acceptor_read(struct acceptor *a, uint64_t now_ns, uint32_t link,
-                                         const struct msg *read, struct acceptor_effects *effects)
+enum acceptor_read_decision acceptor_read(struct acceptor *a, uint64_t now_ns, uint32_t link,
+                                          const struct msg *read, struct acceptor_effects *effects)
 {
     effects->n = 0;
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .now_ns = now_ns, .link = link, .msg = read};

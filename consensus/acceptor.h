@@ -116,7 +116,7 @@ enum acceptor_event_type {
     ACCEPTOR_MSG,
     /* An ACCEPT from `link` waits in the backlog and will be stepped later. Its commit number
      * counts now. */
-    ACCEPTOR_HELD,
+    ACCEPTOR_BACKLOGGED,
     ACCEPTOR_DURABLE,   /* All persist effects with seq <= durable_seq are durable. */
     ACCEPTOR_LINK_DOWN, /* The link closed, which also ends its stream. */
     /* A7: `entries` are the slots from.slot + 1 to through.slot, all committed at a peer.
@@ -224,7 +224,7 @@ bool acceptor_holds(const struct acceptor *a, const struct entry *e);
  * until the next ACCEPTOR_DURABLE. */
 bool acceptor_has_room(const struct acceptor *a);
 
-enum acceptor_read_verdict {
+enum acceptor_read_decision {
     ACCEPTOR_READ_OK, /* Serve the read when applied >= watermark. That needs no further message. */
     ACCEPTOR_READ_BEHIND, /* The watermark is neither committed nor matched under this ballot. */
     /* The ballot is below `promised`, or needs_resync is set. The effects contain the NACK. */
@@ -232,8 +232,8 @@ enum acceptor_read_verdict {
 };
 /* Decides whether a read may be served (P8). The read's watermark also announces a commit (A6),
  * so `effects` may contain a COMMIT. */
-enum acceptor_read_verdict acceptor_read(struct acceptor *a, uint64_t now_ns, uint32_t link,
-                                         const struct msg *read, struct acceptor_effects *effects);
+enum acceptor_read_decision acceptor_read(struct acceptor *a, uint64_t now_ns, uint32_t link,
+                                          const struct msg *read, struct acceptor_effects *effects);
 
 /* Checks all invariants and aborts with a message on a violation. Debug builds call it after
  * every step. */

@@ -218,7 +218,7 @@ enum proposer_effect_type {
     PROPOSER_DISCONNECT,
     PROPOSER_CHOSEN, /* All slots <= `slot` are chosen. */
     PROPOSER_STATE,  /* proposer.state has changed. */
-    PROPOSER_HOLD,   /* The proposer keeps the entry of a VALUE message. Take a reference. */
+    PROPOSER_RETAIN, /* The proposer keeps the entry of a VALUE message. Take a reference. */
     PROPOSER_FORGET, /* The proposer no longer needs `entry`. Drop its reference. */
     /* P7: an entry of this proposer is not in the log of the new ballot. Its reference returns
      * to the driver, which may submit such entries again after this step, in the order of the

@@ -12,8 +12,8 @@
 
 #define BACKOFF_MIN_NS (10 * NS_PER_MS)
 #define BACKOFF_DOUBLINGS 7u
-#define HELD_POLL_NS (1000 * NS_PER_MS) /* a holder may release early */
-#define HELD_JITTER_NS (20 * NS_PER_MS)
+#define LEASED_POLL_NS (1000 * NS_PER_MS) /* a holder may release early */
+#define LEASED_JITTER_NS (20 * NS_PER_MS)
 
 /* ---- P1: query, back off ---- */
 
@@ -67,12 +67,12 @@ uint64_t proposer_backoff(struct step *x)
 }
 
 /* Returns the time to wait while another proposer has the lease. */
-static uint64_t held_wait(struct step *x)
+static uint64_t lease_wait(struct step *x)
 {
     uint64_t ns = x->p->holder_until_ns > x->now_ns ? x->p->holder_until_ns - x->now_ns : 0;
-    if (ns > HELD_POLL_NS)
-        ns = HELD_POLL_NS;
-    return ns + x->random % HELD_JITTER_NS;
+    if (ns > LEASED_POLL_NS)
+        ns = LEASED_POLL_NS;
+    return ns + x->random % LEASED_JITTER_NS;
 }
 
 static void prepare(struct step *x)
@@ -129,10 +129,10 @@ void proposer_judge_query(struct step *x, bool late)
     }
     if (!late && (linked & ~answered))
         return;
-    bool held = (answered & ~free_mask) != 0;
-    if (held && (late || is_enough(p, answered))) {
+    bool leased = (answered & ~free_mask) != 0;
+    if (leased && (late || is_enough(p, answered))) {
         MARK("proposer: held by another");
-        p->retry_at_ns = x->now_ns + held_wait(x);
+        p->retry_at_ns = x->now_ns + lease_wait(x);
         proposer_set_state(x, PROPOSER_WAITING);
     } else if (late) {
         MARK("proposer: too few answered the query");
@@ -188,7 +188,7 @@ void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m)
         possible |= (uint32_t)!p->replica[k].refused << k;
     if (!proposer_is_quorum(p, possible)) {
         MARK("proposer: refused by a quorum");
-        proposer_abandon(x, x->now_ns + held_wait(x) + proposer_backoff(x));
+        proposer_abandon(x, x->now_ns + lease_wait(x) + proposer_backoff(x));
     }
 }
 

@@ -492,7 +492,7 @@ void proposer_on_value(struct step *x, uint32_t i, const struct msg *m)
         s->asked = PROPOSER_NOBODY;
         p->n_fetching--;
     }
-    proposer_emit_entry(x, PROPOSER_HOLD, at->slot, e);
+    proposer_emit_entry(x, PROPOSER_RETAIN, at->slot, e);
     s->entry = e;
     p->n_missing--;
     p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;

@@ -36,7 +36,7 @@ struct operator_connection {
  * unsent. MEMBERS does not pause it, because MEMBERS may take long and the client may send other
  * requests meanwhile.
  */
-static void hold_back(struct operator_connection *c)
+static void update_pause(struct operator_connection *c)
 {
     struct operator_server *s = c->server;
     bool slow = c->peer.conn && conn_unsent(c->peer.conn) > WIRE_BODY_MAX;
@@ -48,7 +48,7 @@ static void hold_back(struct operator_connection *c)
 static void on_timer(struct timer *t)
 {
     list_for_each(p, &container_of(t, struct operator_server, timer)->connections)
-        hold_back(container_of(p, struct operator_connection, link));
+        update_pause(container_of(p, struct operator_connection, link));
 }
 
 static void on_hello(struct operator_connection *c, const struct msg *m)
@@ -157,7 +157,7 @@ void operator_server_status(struct operator_server *s, struct operator_caller wh
         return;
     wire_peer_send(&c->peer, &answer);
     c->gathering = false;
-    hold_back(c);
+    update_pause(c);
 }
 
 void operator_server_address(struct operator_server *s, struct operator_caller who, int error)
@@ -167,7 +167,7 @@ void operator_server_address(struct operator_server *s, struct operator_caller w
         return;
     answer_address(c, who.cookie, error);
     c->gathering = false;
-    hold_back(c);
+    update_pause(c);
 }
 
 void operator_server_done(struct operator_server *s, uint64_t request, int error, const char *text)
@@ -199,7 +199,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     else
         wire_peer_refuse(p, "%s: STATUS, ADDRESS and MEMBERS are answered here, nothing else",
                          c->server->name);
-    hold_back(c);
+    update_pause(c);
 }
 
 static void on_closed(struct wire_peer *p, int err, const char *reason)

@@ -114,7 +114,7 @@ void service_add_sums(const struct service *s, struct service_sums *to)
     to->errors += s->nbd.errors;
     to->payload_bytes += s->nbd.payload_bytes;
     to->memory_bytes += arena_used_bytes(s->reactor->arena);
-    to->memory_held_bytes += arena_held_bytes(s->reactor->arena);
+    to->memory_held_bytes += arena_reserved_bytes(s->reactor->arena);
 }
 
 #define STATUS_HEAD_BYTES 1024u

@@ -28,12 +28,12 @@ static void on_back(struct reactor_msg *m)
     c->back(c);
 }
 
-static void call(struct thread_pool *t, struct pool_call *c, unsigned member,
+static void call(struct thread_pool *t, struct pool_call *c, unsigned worker,
                  void (*there)(struct pool_call *), void (*back)(struct pool_call *))
 {
-    assert(member > 0 && member < t->n);
+    assert(worker > 0 && worker < t->n);
     *c = (struct pool_call){
-        .msg.fn = on_there, .pool = t, .to = t->service[member], .there = there, .back = back};
+        .msg.fn = on_there, .pool = t, .to = t->service[worker], .there = there, .back = back};
     t->n_calls++;
     reactor_post(first(t)->reactor, c->to->reactor, &c->msg);
 }
@@ -179,11 +179,11 @@ bool pool_status(struct thread_pool *t, struct operator_caller who)
 
 struct address_call {
     struct pool_call call;
-    struct address_order *order;
+    struct address_command *command;
     int err;
 };
 
-struct address_order {
+struct address_command {
     struct operator_caller who;
     struct uuid identity;
     char name[NAME_MAX_BYTES], address[ADDRESS_MAX_BYTES];
@@ -195,14 +195,15 @@ struct address_order {
 static void on_learn(struct pool_call *c)
 {
     struct address_call *a = container_of(c, struct address_call, call);
-    a->err = service_learn_address(c->to, &a->order->identity, a->order->name, a->order->address);
+    a->err =
+        service_learn_address(c->to, &a->command->identity, a->command->name, a->command->address);
     pool_return(c);
 }
 
 static void on_learned(struct pool_call *c)
 {
     struct address_call *a = container_of(c, struct address_call, call);
-    struct address_order *o = a->order;
+    struct address_command *o = a->command;
     if (a->err)
         o->err = a->err;
     if (--o->left > 0)
@@ -214,7 +215,7 @@ static void on_learned(struct pool_call *c)
 int pool_learn_address(struct thread_pool *t, struct operator_caller who,
                        const struct uuid *identity, const char *name, const char *address)
 {
-    struct address_order *o = must(calloc(1, sizeof *o));
+    struct address_command *o = must(calloc(1, sizeof *o));
     o->who = who;
     o->identity = *identity;
     snprintf(o->name, sizeof o->name, "%s", name);
@@ -222,7 +223,7 @@ int pool_learn_address(struct thread_pool *t, struct operator_caller who,
     o->left = t->n - 1;
     o->err = service_learn_address(first(t), identity, name, address);
     for (unsigned i = 1; i < t->n; i++) {
-        o->to[i].order = o;
+        o->to[i].command = o;
         call(t, &o->to[i].call, i, on_learn, on_learned);
     }
     return -EINPROGRESS;

@@ -174,7 +174,7 @@ void replica_step(struct replica_group *g, struct acceptor_event *ev)
  * Logs why streams are paused. The rate is limited, because a WAL that is slightly too small fills
  * many times a second.
  */
-static void say_held(struct replica *r)
+static void log_streams_paused(struct replica *r)
 {
     MARK("replica: streams held back, no room");
     struct store_stats st;
@@ -218,9 +218,9 @@ void replica_update_pause(struct replica *r)
     }
     backlog_release(r);
     r->no_room = !replica_has_room(r);
-    if (r->held_bytes > 0)
-        say_held(r);
-    if (r->held_bytes == 0 && !r->sessions_paused)
+    if (r->backlog_bytes > 0)
+        log_streams_paused(r);
+    if (r->backlog_bytes == 0 && !r->n_paused_connections)
         return;
     list_for_each_safe(p, &r->connections) {
         struct connection *s = container_of(p, struct connection, link);
@@ -229,7 +229,7 @@ void replica_update_pause(struct replica *r)
             continue;
         MARK_IF(pause, "replica: a front end is not read from, it holds too much");
         s->paused = pause;
-        r->sessions_paused += pause ? 1 : -1u;
+        r->n_paused_connections += pause ? 1 : -1u;
         connection_pause(s);
     }
 }
@@ -604,13 +604,13 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     r->cb = *cb;
     r->pid = o->pid;
     r->started_ns = io_now(reactor);
-    r->next_session = 1;
+    r->next_connection_id = 1;
     r->next_cookie = 1;
     r->tls = o->tls;
     strncpy(r->listen_address, o->listen_address, sizeof r->listen_address - 1);
     list_init(&r->connections);
     pending_conns_init(&r->pending_conns, reactor);
-    answers_init(r);
+    reply_budget_init(r);
     serve_log_init(r);
     list_init(&r->groups);
     list_init(&r->spare_reads);
@@ -674,7 +674,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
         listener_close(r->listener);
     r->listener = NULL;
     timer_cancel(r->reactor, &r->repair_timer);
-    timer_cancel(r->reactor, &r->answers_timer);
+    timer_cancel(r->reactor, &r->reply_budget_timer);
     serve_log_stop(r);
     scrub_stop(r);
     storage_watch_stop(r);

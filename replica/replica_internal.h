@@ -77,7 +77,7 @@ struct connection {
     /* While in replica.reply_backlog: the last time that no partial message was outstanding. */
     uint64_t brought_ns;
     struct list backlog; /* ACCEPTs that wait for space (accept_backlog.c). */
-    uint64_t held_bytes;
+    uint64_t backlog_bytes;
     bool takes_log; /* A piece of the log is being sent (catchup_source.c). */
     enum node_role role;
     struct uuid identity;
@@ -138,7 +138,7 @@ struct catchup {
         CATCHUP_RECEIVING,
         CATCHUP_BLOCKED,
         CATCHUP_PAUSING,
-        CATCHUP_HELD
+        CATCHUP_SUSPENDED
     } state;
     struct peer *peer;
     unsigned next_peer;    /* The index of the peer to try next. */
@@ -278,16 +278,16 @@ struct replica {
     struct error_filter connection_log_filter;
     /* The connections whose unsent replies are being monitored. */
     struct list reply_backlog;
-    struct timer answers_timer;
+    struct timer reply_budget_timer;
     struct list transfers; /* Log transfers that wait to start (catchup_source.c). */
     struct timer transfers_timer;
     struct list groups;
     struct list spare_reads; /* struct pending_read */
     unsigned n_spare_reads;
-    uint32_t next_session;
-    uint32_t sessions_paused;
+    uint32_t next_connection_id;
+    uint32_t n_paused_connections;
     bool no_room;                          /* The last check found no space for entries. */
-    uint64_t held_bytes;                   /* The size of the accept backlogs of all connections. */
+    uint64_t backlog_bytes;                /* The size of the accept backlogs of all connections. */
     uint64_t said_paused_ns, said_full_ns; /* When each of these two conditions was last logged. */
     uint64_t next_cookie;
     uint64_t started_ns;
@@ -310,8 +310,8 @@ struct replica {
     /* Counters for the status. */
     uint64_t n_accepts, n_reads, n_behind, n_catchup_entries, n_served_entries, n_repaired,
         n_refused, n_blocks_served, n_lost_blocks;
-    uint64_t n_bytes_copied; /* The bytes of data blocks that resyncs have received. */
-    char last_error[128];    /* The last disk error. */
+    uint64_t n_bytes_resynced; /* The bytes of data blocks that resyncs have received. */
+    char last_error[128];      /* The last disk error. */
     uint64_t last_error_ns;
 };
 
@@ -367,18 +367,18 @@ void connection_hello(const struct replica *r, struct msg *m);
 void connection_pause(struct connection *s);
 
 /* replica/server/reply_budget.c */
-void answers_init(struct replica *r);
+void reply_budget_init(struct replica *r);
 /* Call it after each message. Pauses reading if the reply backlog is too large. */
-void answers_look(struct connection *s);
+void reply_budget_check(struct connection *s);
 /*
  * Call it before a connection moves to another shard. The move restarts the connection's timeout,
  * and copies its unsent data if the shard is on another thread. Returns true if the move must wait
  * because the reply backlog is too large. Reading then pauses until the backlog is sent.
  */
-bool answers_come_first(struct connection *s);
+bool reply_budget_delays_move(struct connection *s);
 /* These add and remove the blocks of a disk read to and from the connection's reply backlog. */
-void answers_begin(struct connection *s, uint32_t nblocks);
-void answers_end(struct connection *s, uint32_t nblocks);
+void reply_budget_add(struct connection *s, uint32_t nblocks);
+void reply_budget_remove(struct connection *s, uint32_t nblocks);
 
 /* replica/server/read.c */
 void serve_read(struct connection *s, struct replica_group *g, const struct msg *m);
@@ -469,7 +469,7 @@ void catchup_on_msg(struct replica_group *g, struct peer *p, const struct msg *m
 void catchup_continue(struct replica_group *g);
 void catchup_stop(struct replica_group *g);
 /* Suspends catch-up while a resync begins. No request is sent until catchup_release(). */
-void catchup_hold(struct replica_group *g);
+void catchup_suspend(struct replica_group *g);
 /*
  * Restarts a suspended catch-up after in_ns, to find out whether entries are missing and which peer
  * has them.
@@ -518,7 +518,7 @@ void resync_wanted(struct replica_group *g);
 /* Catch-up calls this when the local log connects to the peers' logs. */
 void resync_log_suffices(struct replica_group *g);
 /* Returns true if the message was queued until the start of a resync is durable. */
-bool resync_holds(struct connection *s, struct replica_group *g, const struct msg *m);
+bool resync_defers_open(struct connection *s, struct replica_group *g, const struct msg *m);
 void resync_peer_changed(struct replica_group *g, struct peer *p);
 /* Handles a peer's reply if it belongs to the resync. */
 void resync_on_msg(struct replica_group *g, struct peer *p, const struct msg *m,
@@ -574,7 +574,7 @@ void scrub_stop(struct replica *r);
 bool scrub_is_busy(const struct replica *r);
 void scrub_on_request(struct connection *s, const struct msg *m);
 /* Requests the pass number `id` over the metadata and one group, or all groups if `group` is 0. */
-void scrub_order(struct replica *r, uint64_t id, uint64_t group, bool full_rate);
+void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rate);
 /* Replies with the pass number `id`. An id of 0 means that the group does not exist. */
 void scrub_answer_request(struct connection *s, const struct msg *m, uint64_t id);
 /* replica/scrub/compare.c */

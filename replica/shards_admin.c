@@ -144,15 +144,15 @@ void shards_status(struct connection *s, const struct msg *m)
 
 /* ---- replica addresses ---- */
 
-struct address_order;
+struct address_command;
 
 struct address_call {
     struct shard_call call;
-    struct address_order *order;
+    struct address_command *command;
     int err;
 };
 
-struct address_order {
+struct address_command {
     uint32_t connection;
     uint64_t cookie;
     struct uuid identity;
@@ -165,14 +165,14 @@ struct address_order {
 static void on_learn(struct shard_call *c)
 {
     struct address_call *a = container_of(c, struct address_call, call);
-    a->err = peers_learn(c->to, &a->order->identity, a->order->name, a->order->address);
+    a->err = peers_learn(c->to, &a->command->identity, a->command->name, a->command->address);
     shard_return(c);
 }
 
 static void on_learned(struct shard_call *c)
 {
     struct address_call *a = container_of(c, struct address_call, call);
-    struct address_order *o = a->order;
+    struct address_command *o = a->command;
     if (a->err)
         o->err = a->err;
     if (--o->left > 0)
@@ -186,7 +186,7 @@ static void on_learned(struct shard_call *c)
 void shards_address(struct connection *s, const struct msg *m)
 {
     struct shards *sh = s->replica->shards;
-    struct address_order *o = must(calloc(1, sizeof *o));
+    struct address_command *o = must(calloc(1, sizeof *o));
     o->connection = s->id;
     o->cookie = m->cookie;
     o->identity = m->u.address.identity;
@@ -194,7 +194,7 @@ void shards_address(struct connection *s, const struct msg *m)
     snprintf(o->address, sizeof o->address, "%s", m->u.address.address);
     o->left = sh->n;
     for (unsigned i = 0; i < sh->n; i++)
-        o->to[i].order = o;
+        o->to[i].command = o;
     begin_asking(s);
     for (unsigned i = sh->n; i-- > 0;)
         shard_call(sh, &o->to[i].call, i, on_learn, on_learned);
@@ -213,7 +213,7 @@ static void on_scrub(struct shard_call *c)
 {
     struct scrub_call *o = container_of(c, struct scrub_call, call);
     if (!c->to->closing)
-        scrub_order(c->to, o->id, o->group, o->full_rate);
+        scrub_command(c->to, o->id, o->group, o->full_rate);
     shard_return(c);
 }
 

@@ -86,7 +86,7 @@ static int carry_out(struct worker *m, enum command command)
     return 0;
 }
 
-static void *member_thread(void *arg)
+static void *worker_thread(void *arg)
 {
     struct worker *m = arg;
     struct uring_pool *t = m->pool;
@@ -144,7 +144,7 @@ static int start_thread(struct worker *m)
     sigset_t all, before;
     sigfillset(&all);
     pthread_sigmask(SIG_BLOCK, &all, &before);
-    int err = -pthread_create(&m->thread, NULL, member_thread, m);
+    int err = -pthread_create(&m->thread, NULL, worker_thread, m);
     pthread_sigmask(SIG_SETMASK, &before, NULL);
     return err;
 }

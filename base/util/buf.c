@@ -80,8 +80,8 @@ struct buf_slab {
 
 struct arena {
     uint64_t limit_bytes;
-    uint64_t used_bytes; /* capacities of buffers in use */
-    uint64_t held_bytes; /* total size of all chunks and small slabs */
+    uint64_t used_bytes;     /* capacities of buffers in use */
+    uint64_t reserved_bytes; /* total size of all chunks and small slabs */
     /* The peak of used_bytes in the current [0] and the previous [1] period of SETTLE_CALLS
      * calls. */
     uint64_t most_bytes[2];
@@ -130,7 +130,7 @@ struct arena *arena_new(uint64_t limit_bytes)
 
 void arena_use_huge_pages(struct arena *a)
 {
-    assert(a->held_bytes == 0);
+    assert(a->reserved_bytes == 0);
     a->huge_pages = true;
 }
 
@@ -175,7 +175,7 @@ static void chunk_free(struct arena *a, struct buf_chunk *k)
         munmap(k->mem, bytes);
     else
         free(k->mem);
-    a->held_bytes -= bytes;
+    a->reserved_bytes -= bytes;
     list_remove(&k->link);
     free(k);
 }
@@ -193,7 +193,7 @@ static struct buf_chunk *chunk_new(struct arena *a, uint32_t units)
         return NULL;
     }
     POISON(k->mem, chunk_bytes(k));
-    a->held_bytes += chunk_bytes(k);
+    a->reserved_bytes += chunk_bytes(k);
     chunk_set_free(a, k, (1u << k->units) - 1);
     return k;
 }
@@ -242,7 +242,7 @@ static void slab_free(struct arena *a, struct buf_slab *s)
         k->slab[first_unit(s)] = NULL;
         chunk_set_free(a, k, k->free | ((1u << s->bytes / UNIT_BYTES) - 1) << first_unit(s));
     } else {
-        a->held_bytes -= s->bytes;
+        a->reserved_bytes -= s->bytes;
         UNPOISON(s->mem, s->bytes);
         free(s->mem);
     }
@@ -262,7 +262,7 @@ static void chunks_trim(struct arena *a, uint64_t keep, uint32_t n)
     for (uint32_t i = DRAINING; i >= 1; i--) {
         list_for_each_safe(l, &a->chunks[i]) {
             struct buf_chunk *k = container_of(l, struct buf_chunk, link);
-            if (a->held_bytes <= keep || n == 0)
+            if (a->reserved_bytes <= keep || n == 0)
                 return;
             if (k->free == (1u << k->units) - 1) {
                 chunk_free(a, k);
@@ -317,7 +317,7 @@ static struct buf_chunk *emptiest_chunk(struct arena *a)
 /* Starts to drain more chunks, as long as at least `keep` bytes remain without them. */
 static void chunks_drain(struct arena *a, uint64_t keep)
 {
-    uint64_t staying = a->held_bytes;
+    uint64_t staying = a->reserved_bytes;
     list_for_each(l, &a->chunks[DRAINING])
         staying -= chunk_bytes(container_of(l, struct buf_chunk, link));
     for (uint32_t n = 0; n < SETTLE_CHUNKS; n++) {
@@ -338,7 +338,7 @@ void arena_settle(struct arena *a)
         a->most_bytes[0] = a->used_bytes;
     }
     keep += keep / 16; /* Without this margin, every peak would need new system memory. */
-    if (a->held_bytes <= keep)
+    if (a->reserved_bytes <= keep)
         return;
     uint32_t n = 0;
     list_for_each_safe(l, &a->idle) {
@@ -357,7 +357,7 @@ void arena_drop(struct arena *a)
     list_for_each_safe(l, &a->slabs)
         slab_free(a, container_of(l, struct buf_slab, all));
     chunks_trim(a, 0, UINT32_MAX);
-    assert(a->held_bytes == 0);
+    assert(a->reserved_bytes == 0);
     free(a);
 }
 
@@ -372,9 +372,9 @@ uint64_t arena_used_bytes(const struct arena *a)
     return a->used_bytes;
 }
 
-uint64_t arena_held_bytes(const struct arena *a)
+uint64_t arena_reserved_bytes(const struct arena *a)
 {
-    return a->held_bytes;
+    return a->reserved_bytes;
 }
 
 uint64_t arena_limit_bytes(const struct arena *a)
@@ -396,7 +396,7 @@ static uint8_t *slab_memory(struct arena *a, uint32_t bytes, struct buf_chunk **
     }
     if (mem || !list_empty(&a->chunks[DRAINING]))
         return mem;
-    if (a->held_bytes + bytes > a->limit_bytes) {
+    if (a->reserved_bytes + bytes > a->limit_bytes) {
         slabs_trim(a);
         chunks_trim(a, 0, UINT32_MAX);
     }
@@ -410,7 +410,7 @@ static uint8_t *small_slab_memory(struct arena *a)
     if (posix_memalign(&mem, BLOCK_SIZE, SMALL_SLAB_BYTES))
         return NULL;
     POISON(mem, SMALL_SLAB_BYTES);
-    a->held_bytes += SMALL_SLAB_BYTES;
+    a->reserved_bytes += SMALL_SLAB_BYTES;
     return mem;
 }
 

@@ -48,7 +48,7 @@ void arena_drop(struct arena *a);
 void arena_settle(struct arena *a);
 uint64_t arena_used_bytes(const struct arena *a);
 /* Returns the bytes allocated from the system, including the memory that is kept for reuse. */
-uint64_t arena_held_bytes(const struct arena *a);
+uint64_t arena_reserved_bytes(const struct arena *a);
 uint64_t arena_limit_bytes(const struct arena *a);
 
 /* Returns a buffer with one reference, cap >= len and undefined contents. len must not exceed

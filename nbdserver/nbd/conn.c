@@ -271,7 +271,7 @@ void nbd_wait_for_memory(struct nbd_conn *c)
     if (!s->stall_timer.heap_index)
         timer_set(s->reactor, &s->stall_timer, io_now(s->reactor) + NBD_STALL_CHECK_NS);
     list_push_back(&s->memory_waiters, &c->memory_link);
-    nbd_volume_of(c->export)->held_up = true;
+    nbd_volume_of(c->export)->waits_for_memory = true;
 }
 
 /*
@@ -285,12 +285,12 @@ static void serve_memory_waiters(struct nbd_server *s)
     list_for_each_safe(n, &s->connections)
         count_unsent(container_of(n, struct nbd_conn, link));
     for (uint32_t i = 0; i < s->exports.n; i++)
-        nbd_volume_of(s->exports.export[i])->held_up = false;
+        nbd_volume_of(s->exports.export[i])->waits_for_memory = false;
     for (struct list *n = s->memory_waiters.next; n != &s->memory_waiters;) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, memory_link);
         struct export *volume = nbd_volume_of(c->export);
         if (!nbd_admit(c)) {
-            volume->held_up = true;
+            volume->waits_for_memory = true;
             n = n->next;
             continue;
         }
@@ -303,7 +303,7 @@ static void serve_memory_waiters(struct nbd_server *s)
 }
 
 /* Returns true if a payload is outstanding and only the client delays it. */
-static bool owes_payload(const struct nbd_conn *c)
+static bool awaits_payload(const struct nbd_conn *c)
 {
     return c->payload && c->paused == 0;
 }
@@ -314,7 +314,7 @@ static bool owes_payload(const struct nbd_conn *c)
  */
 static uint64_t progress_of(const struct nbd_conn *c)
 {
-    if (owes_payload(c))
+    if (awaits_payload(c))
         return 1 + c->submitted_ns;
     return c->unsent_charge ? 1 + (c->conn->queued_bytes - c->unsent_charge) / NBD_STALL_BYTES : 0;
 }
@@ -334,7 +334,7 @@ static void on_stall_timer(struct timer *t)
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (c->state == NBD_CLOSED)
             continue;
-        if (!waited_for || !c->export || !nbd_volume_of(c->export)->held_up) {
+        if (!waited_for || !c->export || !nbd_volume_of(c->export)->waits_for_memory) {
             c->stall_mark = 0;
             continue;
         }
@@ -346,8 +346,8 @@ static void on_stall_timer(struct timer *t)
         } else if (now - c->stall_since_ns >= NBD_STALL_NS) {
             nbd_fail(c, "no progress for %llu s (%s) while others wait for the memory it holds",
                      (unsigned long long)(NBD_STALL_NS / NS_PER_S),
-                     owes_payload(c) ? "a write's payload is outstanding"
-                                     : "it does not take its replies");
+                     awaits_payload(c) ? "a write's payload is outstanding"
+                                       : "it does not take its replies");
         }
     }
     if (waited_for)
@@ -449,7 +449,7 @@ void nbd_finish(struct nbd_conn *c)
     timer_set(c->server->reactor, &c->timer, io_now(c->server->reactor) + NBD_LINGER_NS);
 }
 
-void nbd_give_up(struct nbd_conn *c, const char *why)
+void nbd_abandon(struct nbd_conn *c, const char *why)
 {
     log_warning("NBD client %s: %s; connection closed", c->conn->peer, why);
     let_go_of_requests(c);

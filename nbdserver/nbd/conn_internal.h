@@ -211,7 +211,7 @@ void nbd_fail(struct nbd_conn *c, const char *fmt, ...) PRINTF_LIKE(2, 3);
 void nbd_close(struct nbd_conn *c);  /* Closes at once, without logging. */
 void nbd_finish(struct nbd_conn *c); /* Sends the queued replies, then closes. */
 /* Like nbd_finish(), but leaves the requests in flight unanswered and logs `why`. */
-void nbd_give_up(struct nbd_conn *c, const char *why);
+void nbd_abandon(struct nbd_conn *c, const char *why);
 /* Reads no more requests, and finishes when the requests in flight are answered. */
 void nbd_end_when_idle(struct nbd_conn *c);
 /*

@@ -128,7 +128,7 @@ struct export
     /* The NBD server maintains the next five fields. */
     uint32_t n_busy;        /* The number of connections that are busy with this export. */
     uint64_t payload_bytes; /* This export's part of the server's payload_bytes. */
-    bool held_up;           /* Some of its clients wait for memory, or did in the last iteration. */
+    bool waits_for_memory;  /* Some of its clients wait for memory, or did in the last iteration. */
     uint64_t failed_ns;     /* The time when a valid request last failed, or 0. */
     int failed_error;       /* The errno of that failure. */
     /*

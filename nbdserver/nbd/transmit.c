@@ -129,7 +129,7 @@ static void on_done(struct export_request *x)
             note_failure(c, r);
         if (x->error == EXPORT_IN_DOUBT)
             /* The write may or may not have happened. */
-            nbd_give_up(c, "its front end lost the volume's holder while it wrote");
+            nbd_abandon(c, "its front end lost the volume's holder while it wrote");
         else
             nbd_reply_done(c, r);
     }
@@ -272,7 +272,7 @@ static bool has_room(const struct nbd_conn *c, const struct export *volume, uint
     const struct nbd_server *s = c->server;
     if (!c->parting && c->in_flight == 0 && c->unsent_charge == 0 && bytes <= nbd_own_bytes(s))
         return true;
-    if (!c->parting && volume->held_up)
+    if (!c->parting && volume->waits_for_memory)
         return false;
     /* Do not wait for the memory of small requests, because they bypass the queue. */
     return volume->payload_bytes <= s->n_connections * nbd_own_bytes(s) ||

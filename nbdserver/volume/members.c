@@ -10,7 +10,7 @@
  * - A link that is being removed is in `removing` until its connection is gone. No proposer knows
  *   it during that time.
  * - At most one change is pending. While it waits for the entries in flight to be chosen, no write
- *   gets a slot. CHANGE_HOLD_NS limits this wait.
+ *   gets a slot. CHANGE_BLOCKS_WRITES_NS limits this wait.
  * - A request to change the voters must name the slot of the current membership. Otherwise the
  *   later of two commands would undo the earlier.
  * - A request's `done` is called once, and never from inside the call that made the request.
@@ -21,7 +21,9 @@
 
 #include "base/util/mark.h"
 
-#define CHANGE_HOLD_NS (1000 * NS_PER_MS) /* writes wait at most this long for a change */
+#define CHANGE_BLOCKS_WRITES_NS                                      \
+    (1000 * NS_PER_MS) /* writes wait at most this long for a change \
+                        */
 /* After this time, the caller is told that the outcome is unknown. */
 #define CHANGE_TIMEOUT_NS (30 * NS_PER_S)
 
@@ -433,19 +435,19 @@ void members_pump(struct volume *v)
     if (rc == 0) {
         propose(v);
     } else if (rc == -EAGAIN) {
-        if (c->held_ns == 0)
-            c->held_ns = now;
+        if (c->blocking_since_ns == 0)
+            c->blocking_since_ns = now;
         MARK("volume: writes wait for a change of the voters");
-        if (now - c->held_ns > CHANGE_HOLD_NS)
+        if (now - c->blocking_since_ns > CHANGE_BLOCKS_WRITES_NS)
             change_end(v, -EAGAIN, why);
     } else if (rc != -ENOTCONN) { /* While the volume is not served, the change waits. */
         change_end(v, rc, why);
     }
 }
 
-bool members_hold(const struct volume *v)
+bool members_block_writes(const struct volume *v)
 {
-    return v->change.state == CHANGE_WAITING && v->change.held_ns != 0;
+    return v->change.state == CHANGE_WAITING && v->change.blocking_since_ns != 0;
 }
 
 /* P7: the change that this session proposed is not in the log of its new ballot. */

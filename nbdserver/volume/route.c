@@ -63,7 +63,7 @@ void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns)
 }
 
 /* Returns the age of the replica's oldest unanswered read, or 0. */
-static uint64_t owing_ns(const struct read_replica *rr, uint64_t now)
+static uint64_t oldest_read_age_ns(const struct read_replica *rr, uint64_t now)
 {
     return list_empty(&rr->outstanding)
                ? 0
@@ -79,7 +79,8 @@ static uint64_t expected_ns(const struct read_replica *rr, enum read_class class
 {
     const struct read_latency *l = &rr->latency[class];
     uint64_t idle_s = (now - l->sampled_ns) / NS_PER_S;
-    return max_u64(max_u64(l->mean_ns >> (idle_s < 16 ? idle_s : 16), owing_ns(rr, now) / 2), 1000);
+    return max_u64(
+        max_u64(l->mean_ns >> (idle_s < 16 ? idle_s : 16), oldest_read_age_ns(rr, now) / 2), 1000);
 }
 
 /*
@@ -150,7 +151,7 @@ static uint32_t home(const struct volume_group *g, uint32_t among, uint64_t bloc
     for (; among; among &= among - 1) {
         uint32_t i = (uint32_t)__builtin_ctz(among);
         if ((g->replica[i].latency[READ_SMALL].steady_ns > slow_ns && !probe) ||
-            owing_ns(&g->replica[i], now) > stuck_ns)
+            oldest_read_age_ns(&g->replica[i], now) > stuck_ns)
             continue;
         if (best == VOLUME_LINKS_MAX || weight(g, i, block) > weight(g, best, block))
             best = i;

@@ -241,7 +241,7 @@ static void put_volume(struct json *j, const struct volume *v)
     const struct volume_group *g = &v->group[0];
     const struct proposer *p = g->proposer;
     uint64_t now = io_now(v->reactor);
-    bool held = v->held_since_ns != 0;
+    bool leased = v->leased_since_ns != 0;
     char id[37];
     put(j, "{");
     put_key_string(j, "name", v->name);
@@ -255,9 +255,12 @@ static void put_volume(struct json *j, const struct volume *v)
     put_key_string(j, "proposer_state", proposer_state_name(p->state));
     put_key_string(j, "proposer", uuid_format(&v->proposer_id, id));
     put_u64(j, "round", p->ballot.round);
-    put_key_string(j, "holder", v->export.attached ? v->frontend_name : held ? v->held_by : "");
+    put_key_string(j, "holder",
+                   v->export.attached ? v->frontend_name
+                   : leased           ? v->holder_name
+                                      : "");
     put_u64(j, "holder_ms",
-            held && v->held_until_ns > now ? (v->held_until_ns - now) / NS_PER_MS : 0);
+            leased && v->leased_until_ns > now ? (v->leased_until_ns - now) / NS_PER_MS : 0);
     put_u64(j, "session_slot", p->session_slot);
     put_u64(j, "chosen", p->chosen);
     put_u64(j, "in_flight", p->next > p->chosen ? p->next - 1 - p->chosen : 0);

@@ -23,7 +23,7 @@
  * The replicas are asked about the holder again at about the end of its lease. Their answer may
  * take this long.
  */
-#define HELD_GRACE_NS (200 * NS_PER_MS)
+#define LEASED_GRACE_NS (200 * NS_PER_MS)
 #define LINK_SILENT_LEASES 5u
 /* The limit while the volume is not served, when replicas are asked only every second or two. */
 #define LINK_SILENT_STANDBY_NS (10 * NS_PER_S)
@@ -60,7 +60,7 @@ static void on_effect(struct proposer_sink *sink, const struct proposer_effect *
     case PROPOSER_STATE:
         g->state_changed = true;
         break;
-    case PROPOSER_HOLD:
+    case PROPOSER_RETAIN:
         entry_ref(e->entry);
         break;
     case PROPOSER_FORGET:
@@ -295,14 +295,14 @@ PRINTF_LIKE(2, 3) static void say(struct volume *v, const char *fmt, ...)
 static void volume_note_holder(struct volume *v, const struct proposer *p, uint64_t now)
 {
     bool asking = p && (p->state == PROPOSER_WAITING || p->state == PROPOSER_QUERYING);
-    if (!asking || now > v->held_until_ns + HELD_GRACE_NS)
-        v->held_since_ns = 0;
+    if (!asking || now > v->leased_until_ns + LEASED_GRACE_NS)
+        v->leased_since_ns = 0;
     if (!asking || uuid_is_zero(&p->holder) || p->holder_until_ns <= now)
         return;
-    if (v->held_since_ns == 0)
-        v->held_since_ns = now;
-    v->held_until_ns = p->holder_until_ns;
-    snprintf(v->held_by, sizeof v->held_by, "%.*s", (int)sizeof p->holder_name - 1,
+    if (v->leased_since_ns == 0)
+        v->leased_since_ns = now;
+    v->leased_until_ns = p->holder_until_ns;
+    snprintf(v->holder_name, sizeof v->holder_name, "%.*s", (int)sizeof p->holder_name - 1,
              p->holder_name[0] ? p->holder_name : "another front end");
 }
 
@@ -323,16 +323,17 @@ static bool volume_say(struct volume *v, const struct proposer *p)
         say(v, "volume %s: no majority of replicas answers; requests wait", v->name);
     } else if (!p) {
         say(v, "volume %s serves", v->name);
-    } else if (v->held_since_ns != 0) {
-        uint64_t tenths = v->held_until_ns > now ? (v->held_until_ns - now) / (NS_PER_S / 10) : 0;
-        say(v, "volume %s is held by %s; its lease ends in %llu.%llu s", v->name, v->held_by,
+    } else if (v->leased_since_ns != 0) {
+        uint64_t tenths =
+            v->leased_until_ns > now ? (v->leased_until_ns - now) / (NS_PER_S / 10) : 0;
+        say(v, "volume %s is held by %s; its lease ends in %llu.%llu s", v->name, v->holder_name,
             (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
         /*
          * Restarted replicas do not know the holder's name. Until the lease is seen to be renewed,
          * it may belong to an earlier run of this front end.
          */
-        return p->holder_name[0] ? strcmp(v->held_by, v->frontend_name) != 0
-                                 : v->held_until_ns - v->held_since_ns > 2 * v->lease_ns;
+        return p->holder_name[0] ? strcmp(v->holder_name, v->frontend_name) != 0
+                                 : v->leased_until_ns - v->leased_since_ns > 2 * v->lease_ns;
     } else if ((unsigned)__builtin_popcount(v->unknown_at & ((1u << v->n_configured) - 1)) >=
                v->n_configured / 2 + 1) {
         v->absent = true;
@@ -404,9 +405,9 @@ static void volume_update_state(struct volume *v)
         volume_serves(v);
     if (!v->closing)
         volume_note_majority(v, laggard);
-    bool news = refused && strcmp(v->warned_of, v->held_by) != 0;
+    bool news = refused && strcmp(v->warned_of, v->holder_name) != 0;
     if (news)
-        memcpy(v->warned_of, v->held_by, sizeof v->warned_of);
+        memcpy(v->warned_of, v->holder_name, sizeof v->warned_of);
     if (news || (v->absent && !was_absent))
         log_warning("%s", v->export.state);
     if ((v->export.attached != was_attached || refused != was_refused) && v->cb.on_state)
@@ -439,7 +440,7 @@ static void volume_fence(struct volume *v)
     MARK("volume: fenced");
     log_error("volume %s: another front end%s%s has taken it over; requests under way fail, "
               "connections are closed, and this one waits to attach anew",
-              v->name, v->held_since_ns ? ", " : "", v->held_since_ns ? v->held_by : "");
+              v->name, v->leased_since_ns ? ", " : "", v->leased_since_ns ? v->holder_name : "");
     v->fencing = true;
     v->export.attached = false;
     members_fail(v, "another front end has taken the volume over: ask that one");
@@ -463,8 +464,8 @@ static void volume_fence(struct volume *v)
  */
 static bool volume_is_taken_over(const struct volume *v)
 {
-    return v->served && v->held_since_ns != 0 &&
-           io_now(v->reactor) - v->held_since_ns > v->lease_ns + v->beat_ns;
+    return v->served && v->leased_since_ns != 0 &&
+           io_now(v->reactor) - v->leased_since_ns > v->lease_ns + v->beat_ns;
 }
 
 static bool volume_is_fenced(const struct volume *v)
@@ -511,7 +512,7 @@ static void group_pump(struct volume_group *g)
         return;
     write_chosen(g);
     members_pump(v);
-    if (!members_hold(v))
+    if (!members_block_writes(v))
         write_pump(g);
     read_pump(g);
 }
@@ -749,7 +750,7 @@ static void session_begin(struct volume *v)
     while (uuid_is_zero(&v->proposer_id));
     v->served = v->has_majority = false;
     v->majority_lost_ns = 0;
-    v->held_since_ns = v->held_until_ns = 0;
+    v->leased_since_ns = v->leased_until_ns = 0;
     for (uint32_t i = 0; i < v->n_links && !first; i++)
         if (v->link[i].replica && !(v->removing >> i & 1))
             replica_link_rename(&v->link[i], &v->proposer_id);
@@ -861,7 +862,7 @@ struct export *volume_export(struct volume *v)
 
 const char *volume_holder(const struct volume *v)
 {
-    return v->export.refused ? v->held_by : NULL;
+    return v->export.refused ? v->holder_name : NULL;
 }
 
 void volume_close(struct volume *v, void (*done)(void *user), void *user)

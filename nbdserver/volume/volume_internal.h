@@ -272,8 +272,8 @@ struct member_change {
     struct membership membership;
     /* In CHANGE_EMPTYING, trim.done is set once the TRIM was submitted. */
     struct export_request trim;
-    /* held_ns is the time since which writes wait for the change, or 0. */
-    uint64_t since_ns, held_ns;
+    /* blocking_since_ns is the time since which writes wait for the change, or 0. */
+    uint64_t since_ns, blocking_since_ns;
     const char *why; /* In CHANGE_WAITING: the reason for waiting. */
     int err;
     char text[160];
@@ -345,9 +345,9 @@ struct volume {
     uint32_t links_open; /* While closing: the number of links that have not stopped. */
     void (*close_done)(void *user);
     void *close_user;
-    /* The other front end that holds the volume, while held_since_ns != 0. */
-    char held_by[NAME_MAX_BYTES];
-    uint64_t held_since_ns, held_until_ns;
+    /* The other front end that holds the volume, while leased_since_ns != 0. */
+    char holder_name[NAME_MAX_BYTES];
+    uint64_t leased_since_ns, leased_until_ns;
     char warned_of[NAME_MAX_BYTES]; /* The holder that was already logged. */
     /* A bit mask of the links whose replica says that it does not have the volume. */
     uint32_t unknown_at;
@@ -396,7 +396,7 @@ void members_begin(struct volume *v, struct volume_group *g);
 /* Advances the requested change. */
 void members_pump(struct volume *v);
 /* Returns true while a change keeps writes from getting slots. */
-bool members_hold(const struct volume *v);
+bool members_block_writes(const struct volume *v);
 void members_unplaced(struct volume *v);
 /*
  * Returns the size that is enforced for clients (S3 and S4 in docs/guide/resize.md#how-it-works).

@@ -131,7 +131,7 @@ static bool looks_around(const struct replica_group *g)
     return g->catchup.asked == 0 && is_cut_off(g);
 }
 
-static void pause_or_give_up(struct replica_group *g)
+static void pause_or_finish(struct replica_group *g)
 {
     struct catchup *c = &g->catchup;
     /*
@@ -166,7 +166,7 @@ static void pause_or_give_up(struct replica_group *g)
                   "resync",
                   (unsigned long long)g->id, (unsigned long long)g->acceptor.commit);
         resync_wanted(g);
-        if (c->state == CATCHUP_HELD)
+        if (c->state == CATCHUP_SUSPENDED)
             return;
     }
     MARK_IF(!c->anybody, "catchup: no voter that it knows of could help");
@@ -215,7 +215,7 @@ static void try_next_peer(struct replica_group *g)
     drop_piece(c);
     c->cookie = 0;
     if (n == 0 || c->failed_peers >= n) {
-        pause_or_give_up(g);
+        pause_or_finish(g);
         return;
     }
     try_peer(g, peer_of_group(g, c->next_peer++ % n));
@@ -501,16 +501,16 @@ void catchup_stop(struct replica_group *g)
     become_idle(g);
 }
 
-void catchup_hold(struct replica_group *g)
+void catchup_suspend(struct replica_group *g)
 {
     become_idle(g);
-    g->catchup.state = CATCHUP_HELD;
+    g->catchup.state = CATCHUP_SUSPENDED;
 }
 
 void catchup_release(struct replica_group *g, uint64_t in_ns)
 {
     struct catchup *c = &g->catchup;
-    if (c->state != CATCHUP_HELD || g->replica->closing)
+    if (c->state != CATCHUP_SUSPENDED || g->replica->closing)
         return;
     forget_round(c);
     c->state = CATCHUP_PAUSING;

@@ -190,7 +190,7 @@ static void settle(struct resync_request *rq)
     memset(c->zero, 0, sizeof c->zero);
     memset(c->bad, 0, sizeof c->bad);
     memset(c->lost, 0, sizeof c->lost);
-    memset(c->give_up, 0, sizeof c->give_up);
+    memset(c->unrecoverable, 0, sizeof c->unrecoverable);
     for (uint32_t i = 0; i < c->nblocks; i++) {
         uint32_t at = (uint32_t)(c->block - rq->chunk) + i;
         bool lost = get(rq->want, at) && all_voters_said(rq, at);
@@ -198,7 +198,7 @@ static void settle(struct resync_request *rq)
             set(c->bad, i);
             continue;
         }
-        set(lost ? c->lost : c->give_up, i);
+        set(lost ? c->lost : c->unrecoverable, i);
         n_lost += lost;
         n++;
     }
@@ -344,12 +344,12 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
     memcpy(c->crc, m->u.blocks_reply.crc, c->nblocks * sizeof c->crc[0]);
     memcpy(c->zero, m->u.blocks_reply.zero, sizeof c->zero);
     memset(c->lost, 0, sizeof c->lost);
-    memset(c->give_up, 0, sizeof c->give_up);
+    memset(c->unrecoverable, 0, sizeof c->unrecoverable);
     /* A block that is lost at the source counts as bad. Other peers confirm that or have it. */
     for (unsigned i = 0; i < CHUNK_BLOCKS / 64; i++)
         c->bad[i] = m->u.blocks_reply.bad[i] | m->u.blocks_reply.lost[i];
     for (uint32_t i = 0; i < c->nblocks; i++)
-        g->replica->n_bytes_copied += get(c->bad, i) || get(c->zero, i) ? 0 : BLOCK_SIZE;
+        g->replica->n_bytes_resynced += get(c->bad, i) || get(c->zero, i) ? 0 : BLOCK_SIZE;
     MARK_IF(any(c->bad), "resync: damaged at a source");
     g->resync.asked_bytes[rq->peer->index] -= (uint64_t)c->nblocks * BLOCK_SIZE;
     rq->cookie = 0;

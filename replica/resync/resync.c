@@ -23,7 +23,7 @@
 #define DRAIN_LOOK_NS (100 * NS_PER_MS)
 
 /* An OPEN that arrived while the start of a resync was being made durable. */
-struct held_open {
+struct deferred_open {
     struct list link;
     uint32_t connection;
     struct msg msg;
@@ -43,41 +43,41 @@ void resync_set_timer(struct replica_group *g, uint64_t in_ns)
 
 /* ---- queued OPENs ---- */
 
-bool resync_holds(struct connection *s, struct replica_group *g, const struct msg *m)
+bool resync_defers_open(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     if (g->resync.phase != RESYNC_BEGINNING || m->type != MSG_OPEN)
         return false;
     MARK("resync: an open is held back during the resync start");
-    list_for_each(l, &g->resync.held) {
-        struct held_open *h = container_of(l, struct held_open, link);
+    list_for_each(l, &g->resync.deferred_opens) {
+        struct deferred_open *h = container_of(l, struct deferred_open, link);
         if (h->connection == s->id) {
             h->msg = *m;
             return true;
         }
     }
-    struct held_open *h = calloc(1, sizeof *h);
+    struct deferred_open *h = calloc(1, sizeof *h);
     if (!h) {
         log_error("out of memory for what a front end asks; exiting");
         abort();
     }
     h->connection = s->id;
     h->msg = *m;
-    list_push_back(&g->resync.held, &h->link);
+    list_push_back(&g->resync.deferred_opens, &h->link);
     return true;
 }
 
-static void drop_held(struct replica_group *g)
+static void drop_deferred_opens(struct replica_group *g)
 {
     struct list *l;
-    while ((l = list_pop_front(&g->resync.held)))
-        free(container_of(l, struct held_open, link));
+    while ((l = list_pop_front(&g->resync.deferred_opens)))
+        free(container_of(l, struct deferred_open, link));
 }
 
-static void let_in_held(struct replica_group *g)
+static void process_deferred_opens(struct replica_group *g)
 {
     struct list *l;
-    while ((l = list_pop_front(&g->resync.held))) {
-        struct held_open *h = container_of(l, struct held_open, link);
+    while ((l = list_pop_front(&g->resync.deferred_opens))) {
+        struct deferred_open *h = container_of(l, struct deferred_open, link);
         if (replica_find_connection(g->replica, h->connection)) {
             struct acceptor_event ev = {
                 .type = ACCEPTOR_MSG, .link = h->connection, .msg = &h->msg};
@@ -109,7 +109,7 @@ void resync_wanted(struct replica_group *g)
     }
     if (c->phase != RESYNC_NONE && c->phase != RESYNC_WAITING && c->phase != RESYNC_FILLING)
         return; /* A resync is already beginning. */
-    catchup_hold(g);
+    catchup_suspend(g);
     if (c->phase == RESYNC_NONE) {
         MARK("resync: needs resync");
         c->since_ns = io_now(r->reactor);
@@ -186,7 +186,7 @@ static void on_resync_started(void *user)
     log_info("group %llu: continues at slot %llu, what changed before it is resynced from peers",
              id_of(g), (unsigned long long)g->acceptor.commit);
     resync_fill_begin(g);
-    let_in_held(g);
+    process_deferred_opens(g);
     catchup_release(g, 0);
 }
 
@@ -327,7 +327,7 @@ void resync_init(struct replica_group *g)
 {
     struct resync *c = &g->resync;
     c->timer.fn = on_timer;
-    list_init(&c->held);
+    list_init(&c->deferred_opens);
     list_init(&c->requests);
     if (g->acceptor.needs_resync) {
         c->phase = RESYNC_WAITING;
@@ -375,7 +375,7 @@ void resync_stop(struct replica_group *g)
     struct resync *c = &g->resync;
     resync_fill_stop(g);
     resync_list_drop(g);
-    drop_held(g);
+    drop_deferred_opens(g);
     if (c->phase == RESYNC_DRAINING || c->phase == RESYNC_LISTING || c->phase == RESYNC_REDRAINING)
         store_resync_start_cancel(g->replica->store, g->id);
     timer_cancel(g->replica->reactor, &c->timer);

@@ -92,7 +92,7 @@ struct resync {
     struct log_pos at;
     struct membership membership;
     /* The OPENs that arrived in RESYNC_BEGINNING. They are answered once the start is durable. */
-    struct list held; /* struct held_open */
+    struct list deferred_opens; /* struct deferred_open */
     /* The deltas, and the walk over the stale chunks. */
     enum { RESYNC_DELTAS, RESYNC_BLOCKS } pass;
     uint64_t cursor, next_cursor;

@@ -210,7 +210,7 @@ static void on_blocks_read(struct store_read *r)
     struct connection *s = replica_find_connection(d->replica, d->connection);
     struct replica_group *g = replica_find_group(d->replica, d->group);
     if (s)
-        answers_end(s, r->nblocks);
+        reply_budget_remove(s, r->nblocks);
     if (s && g && r->buf)
         send_blocks(s, g, d);
     else if (s)
@@ -237,6 +237,6 @@ void serve_blocks(struct connection *s, struct replica_group *g, const struct ms
         .connection = s->id,
         .cookie = m->cookie,
         .read = {.group = g->id, .block = block, .nblocks = nblocks, .fn = on_blocks_read}};
-    answers_begin(s, nblocks);
+    reply_budget_add(s, nblocks);
     store_read(r->store, &d->read);
 }

@@ -162,17 +162,17 @@ static void on_own_digest(struct store_digest *d)
 
 /* ---- checksums ---- */
 
-struct verdict {
+struct tally {
     unsigned votes, differing;
     uint32_t crc;
     bool decided;
 };
 
-static struct verdict judge(const struct scrub *sc, const struct replica_group *g, uint32_t i)
+static struct tally judge(const struct scrub *sc, const struct replica_group *g, uint32_t i)
 {
     uint32_t value[MEMBERS_MAX + 1] = {0};
     unsigned n = 0, votes[MEMBERS_MAX + 1] = {0};
-    struct verdict v = {0};
+    struct tally v = {0};
     value[n] = sc->crcs.crc[i];
     votes[n++] = membership_has_voter(&g->acceptor.committed, &sc->replica->superblock.identity);
     for (unsigned k = 0; k < sc->n_answers; k++) {
@@ -188,19 +188,19 @@ static struct verdict judge(const struct scrub *sc, const struct replica_group *
     v.differing = n - 1;
     for (unsigned k = 0; k < n; k++)
         if (2 * votes[k] > g->acceptor.committed.n_voters)
-            v = (struct verdict){
+            v = (struct tally){
                 .votes = votes[k], .differing = n - 1, .crc = value[k], .decided = true};
     return v;
 }
 
 static void judge_block(struct scrub *sc, const struct replica_group *g, uint32_t i)
 {
-    struct verdict v = judge(sc, g, i);
+    struct tally v = judge(sc, g, i);
     uint64_t block = sc->crcs.block + i;
     if (v.differing == 0)
         return;
     if (v.decided && v.crc == sc->crcs.crc[i]) {
-        sc->now.odd_peer_blocks++;
+        sc->now.divergent_peer_blocks++;
         log_warning("group %llu: block %llu: another replica holds other data than the majority; "
                     "its own scrub repairs it",
                     (unsigned long long)sc->group, (unsigned long long)block);

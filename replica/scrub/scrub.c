@@ -448,7 +448,7 @@ bool scrub_is_busy(const struct replica *r)
     return r->scrub->busy;
 }
 
-void scrub_order(struct replica *r, uint64_t id, uint64_t group, bool full_rate)
+void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rate)
 {
     struct scrub *sc = r->scrub;
     if (sc->asked.id == 0) {
@@ -482,7 +482,7 @@ void scrub_on_request(struct connection *s, const struct msg *m)
     uint64_t id = 0;
     if (!m->group || replica_find_group(s->replica, m->group)) {
         id = sc->asked.id ? sc->asked.id : next_id(sc);
-        scrub_order(s->replica, id, m->group, m->u.scrub.flags & SCRUB_AT_FULL_RATE);
+        scrub_command(s->replica, id, m->group, m->u.scrub.flags & SCRUB_AT_FULL_RATE);
     }
     scrub_answer_request(s, m, id);
 }

@@ -45,7 +45,7 @@ struct scrub_report {
     uint64_t only; /* The group to scrub, or 0 for all groups. */
     uint64_t total_bytes, done_bytes, verified_bytes;
     uint64_t bad_blocks, lost_blocks, rewritten_pages;
-    uint64_t divergent_blocks, odd_peer_blocks;
+    uint64_t divergent_blocks, divergent_peer_blocks;
     uint64_t compared_chunks, skipped_chunks;
     uint64_t finished_at; /* In seconds since 1970. */
     /* The bad, lost or divergent blocks. After the pass, only those that remain unrepaired. */

@@ -36,8 +36,8 @@ static void forget(struct connection *s, struct backlog_entry *h)
 {
     uint64_t bytes = bytes_of(&h->msg);
     list_remove(&h->link);
-    s->held_bytes -= bytes;
-    s->replica->held_bytes -= bytes;
+    s->backlog_bytes -= bytes;
+    s->replica->backlog_bytes -= bytes;
     entry_unref(h->msg.u.accept.entry);
     free(h);
 }
@@ -49,8 +49,8 @@ static void forget(struct connection *s, struct backlog_entry *h)
 bool backlog_is_full(const struct connection *s)
 {
     uint64_t most = arena_limit_bytes(s->replica->reactor->arena) / 8;
-    return s->held_bytes > 0 && (s->held_bytes >= CONNECTION_BACKLOG_MAX ||
-                                 s->held_bytes + s->replica->held_bytes >= most);
+    return s->backlog_bytes > 0 && (s->backlog_bytes >= CONNECTION_BACKLOG_MAX ||
+                                    s->backlog_bytes + s->replica->backlog_bytes >= most);
 }
 
 /*
@@ -83,10 +83,10 @@ bool backlog_accept(struct connection *s, struct replica_group *g, const struct 
     MARK("replica: an entry is in the backlog until there is room");
     h->msg = *m;
     entry_ref(e);
-    s->held_bytes += bytes_of(m);
-    s->replica->held_bytes += bytes_of(m);
+    s->backlog_bytes += bytes_of(m);
+    s->replica->backlog_bytes += bytes_of(m);
     list_push_back(&s->backlog, &h->link);
-    struct acceptor_event ev = {.type = ACCEPTOR_HELD, .link = s->id, .msg = m};
+    struct acceptor_event ev = {.type = ACCEPTOR_BACKLOGGED, .link = s->id, .msg = m};
     replica_step(g, &ev);
     return true;
 }
@@ -123,7 +123,7 @@ static bool release_one(struct connection *s)
  */
 void backlog_release(struct replica *r)
 {
-    for (uint32_t idle = 0; r->held_bytes > 0 && idle < r->n_connections; idle++) {
+    for (uint32_t idle = 0; r->backlog_bytes > 0 && idle < r->n_connections; idle++) {
         struct list *l = list_pop_front(&r->connections);
         list_push_back(&r->connections, l);
         if (release_one(container_of(l, struct connection, link)))

@@ -24,7 +24,7 @@ static void leave(struct connection *s)
     struct replica *r = s->replica;
     uint32_t id = s->id;
     if (s->paused)
-        r->sessions_paused--;
+        r->n_paused_connections--;
     backlog_drop(s, NULL);
     pending_conn_left(&r->pending_conns, &s->pending_conn);
     list_remove(&s->reply_backlog);
@@ -44,7 +44,7 @@ static void leave(struct connection *s)
 static void enter(struct connection *s, struct replica *r)
 {
     s->replica = r;
-    s->id = r->next_session++;
+    s->id = r->next_connection_id++;
     s->group = 0;
     s->paused = s->slow = s->takes_log = false;
     /* Reads that are still running in another shard will not find this connection. */
@@ -327,7 +327,7 @@ static void on_consensus(struct connection *s, struct replica_group *g, const st
     }
     if (refuse_full(s, g, m))
         return;
-    if (resync_holds(s, g, m))
+    if (resync_defers_open(s, g, m))
         return;
     if (m->type == MSG_OPEN)
         backlog_drop(s, g);
@@ -512,7 +512,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     /* The other end may never read the refusal, so apply the timeout of pending connections. */
     if (p->refusing && !s->pending_conn.peer)
         pending_conn_came(&s->replica->pending_conns, &s->pending_conn, p);
-    answers_look(s);
+    reply_budget_check(s);
 }
 
 static void on_closed(struct wire_peer *p, int err, const char *reason)
@@ -576,7 +576,7 @@ static bool on_header(struct wire_peer *p, const struct wire_header *h)
     struct replica *home;
     /* This may take several moves, because the first shard decides where a new group goes. */
     while ((home = shards_home(r, h)) != r) {
-        if (answers_come_first(s))
+        if (reply_budget_delays_move(s))
             return false;
         MARK("connection: goes to another shard");
         leave(s);

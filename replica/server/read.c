@@ -140,7 +140,7 @@ static void on_read(struct store_read *r)
     struct pending_read *p = container_of(r, struct pending_read, read);
     struct connection *s = replica_find_connection(p->group->replica, p->connection);
     if (s) {
-        answers_end(s, r->nblocks);
+        reply_budget_remove(s, r->nblocks);
         bool damaged = any_bit(r->bad) || any_bit(r->lost);
         MARK_IF(damaged, "read: damaged here");
         MARK_IF(r->err && !damaged, "read: not possible now");
@@ -276,7 +276,7 @@ void serve_read(struct connection *s, struct replica_group *g, const struct msg 
 {
     struct replica *r = g->replica;
     assert(r->effects.n == 0);
-    enum acceptor_read_verdict v =
+    enum acceptor_read_decision v =
         acceptor_read(&g->acceptor, io_iteration_now(r->reactor), s->id, m, &r->effects);
     replica_run_effects(g);
     if (v == ACCEPTOR_READ_NACK)
@@ -291,7 +291,7 @@ void serve_read(struct connection *s, struct replica_group *g, const struct msg 
         refuse_status(s, g, m, DATA_BEHIND);
         return;
     }
-    answers_begin(s, cost(p));
+    reply_budget_add(s, cost(p));
     if (store_applied(r->store, g->id) >= p->watermark) {
         start(p);
         return;
@@ -316,7 +316,7 @@ void serve_waiting_reads(struct replica_group *g)
         }
         struct connection *s = replica_find_connection(g->replica, p->connection);
         if (s) {
-            answers_end(s, cost(p));
+            reply_budget_remove(s, cost(p));
             answer_status(s, p, DATA_BEHIND);
         }
         MARK("read: superseded while it waited");

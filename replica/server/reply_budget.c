@@ -6,7 +6,7 @@
  * Invariants:
  * - A connection's reply backlog is its unsent replies plus the blocks that are being read for it.
  * - Reading stops while a connection's backlog exceeds its share.
- * - A monitored connection that reads nothing for ANSWERS_PATIENCE_NS is closed.
+ * - A monitored connection that reads nothing for REPLY_TIMEOUT_NS is closed.
  * - Small backlogs are ignored while there is enough memory. When memory is short, they are
  *   monitored too, because many small backlogs add up. So is a connection that stalls in the middle
  *   of sending an entry.
@@ -19,8 +19,8 @@
 #define REPLY_BACKLOG_HIGH_WATERMARK (UINT64_C(8) << 20)
 /* A smaller backlog is ignored even when memory is short. */
 #define REPLY_BACKLOG_LOW_WATERMARK (UINT64_C(64) << 10)
-#define ANSWERS_PATIENCE_NS (30 * NS_PER_S)
-#define ANSWERS_CHECK_NS (100 * NS_PER_MS)
+#define REPLY_TIMEOUT_NS (30 * NS_PER_S)
+#define REPLY_CHECK_NS (100 * NS_PER_MS)
 
 static uint64_t reply_backlog_bytes(const struct connection *s)
 {
@@ -64,8 +64,8 @@ static void pause_when_slow(struct connection *s, uint64_t most)
 
 static void look_soon(struct replica *r)
 {
-    if (!r->answers_timer.heap_index)
-        timer_set(r->reactor, &r->answers_timer, io_now(r->reactor) + ANSWERS_CHECK_NS);
+    if (!r->reply_budget_timer.heap_index)
+        timer_set(r->reactor, &r->reply_budget_timer, io_now(r->reactor) + REPLY_CHECK_NS);
 }
 
 static void watch(struct connection *s)
@@ -78,7 +78,7 @@ static void watch(struct connection *s)
     look_soon(s->replica);
 }
 
-void answers_look(struct connection *s)
+void reply_budget_check(struct connection *s)
 {
     struct replica *r = s->replica;
     s->brought_ns = io_iteration_now(r->reactor);
@@ -90,7 +90,7 @@ void answers_look(struct connection *s)
     pause_when_slow(s, share(r));
 }
 
-bool answers_come_first(struct connection *s)
+bool reply_budget_delays_move(struct connection *s)
 {
     s->leaving = reply_backlog_bytes(s) > REPLY_BACKLOG_LOW_WATERMARK;
     if (!s->leaving)
@@ -112,7 +112,7 @@ static bool moves(struct connection *s, uint64_t now)
         s->taken_bytes = bytes;
         s->took_ns = now;
     }
-    return now - s->took_ns < ANSWERS_PATIENCE_NS;
+    return now - s->took_ns < REPLY_TIMEOUT_NS;
 }
 
 /* Like moves(), but for receiving an entry's payload, whose buffer is allocated in advance. */
@@ -120,7 +120,7 @@ static bool brings(struct connection *s, uint64_t now)
 {
     if (!wire_peer_awaits_payload(&s->peer))
         s->brought_ns = now;
-    return now - s->brought_ns < ANSWERS_PATIENCE_NS;
+    return now - s->brought_ns < REPLY_TIMEOUT_NS;
 }
 
 static void watch_many(struct replica *r)
@@ -144,7 +144,7 @@ static const char *had_its_time(struct connection *s, uint64_t now, bool is_shor
 
 static void on_timer(struct timer *t)
 {
-    struct replica *r = container_of(t, struct replica, answers_timer);
+    struct replica *r = container_of(t, struct replica, reply_budget_timer);
     uint64_t now = io_now(r->reactor);
     bool is_short = memory_is_short(r);
     if (is_short)
@@ -155,7 +155,7 @@ static void on_timer(struct timer *t)
         const char *why = had_its_time(s, now, is_short);
         if (why) {
             log_warning("%s %s for %llu s, %llu KiB of answers wait for it: connection closed",
-                        s->name, why, (unsigned long long)(ANSWERS_PATIENCE_NS / NS_PER_S),
+                        s->name, why, (unsigned long long)(REPLY_TIMEOUT_NS / NS_PER_S),
                         (unsigned long long)reply_backlog_bytes(s) >> 10);
             list_remove(l);
             wire_peer_close(&s->peer);
@@ -169,18 +169,18 @@ static void on_timer(struct timer *t)
         look_soon(r);
 }
 
-void answers_init(struct replica *r)
+void reply_budget_init(struct replica *r)
 {
     list_init(&r->reply_backlog);
-    r->answers_timer.fn = on_timer;
+    r->reply_budget_timer.fn = on_timer;
 }
 
-void answers_begin(struct connection *s, uint32_t nblocks)
+void reply_budget_add(struct connection *s, uint32_t nblocks)
 {
     s->reading_bytes += (uint64_t)nblocks * BLOCK_SIZE;
 }
 
-void answers_end(struct connection *s, uint32_t nblocks)
+void reply_budget_remove(struct connection *s, uint32_t nblocks)
 {
     assert(s->reading_bytes >= (uint64_t)nblocks * BLOCK_SIZE);
     s->reading_bytes -= (uint64_t)nblocks * BLOCK_SIZE;

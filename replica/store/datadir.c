@@ -278,7 +278,7 @@ static int check_geometry(const struct datadir_geometry *g, char why[256])
     return 0;
 }
 
-static int held(const char *path, int err, char why[256])
+static int report_in_use(const char *path, int err, char why[256])
 {
     snprintf(why, 256, "%s: %s", path,
              err == -EWOULDBLOCK
@@ -297,7 +297,7 @@ static int check_vacant(struct dir *dir, const char *path, char why[256])
     bool foreign = false;
     int err = uring_dev_open(dir, "superblock", 0, &dev);
     if (err && err != -ENOENT)
-        return held(path, err, why);
+        return report_in_use(path, err, why);
     if (!err) {
         text = read_superblock(dev, &sb, &foreign);
         uring_dev_close(dev);
@@ -312,7 +312,7 @@ static int check_vacant(struct dir *dir, const char *path, char why[256])
     }
     int blank = is_blank(dir);
     if (blank < 0)
-        return held(path, blank, why);
+        return report_in_use(path, blank, why);
     if (!blank || foreign) {
         snprintf(why, 256,
                  "%s holds data but has no usable superblock (%s); to destroy that data, remove "

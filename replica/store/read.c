@@ -289,9 +289,9 @@ static void take_from_leaf(struct reading *rd, const struct part *pt, const stru
     unsigned b = (r->block + i) % LEAF_BLOCKS;
     uint32_t slab = leaf->slab[b / SLAB_BLOCKS];
     const struct bad_leaf *found = bad_leaf(pt->region, pt->leaf);
-    bool copied = leaf_stale(pt->region, pt->leaf) && !(found && bit_get(found->bits, b));
+    bool from_resync = leaf_stale(pt->region, pt->leaf) && !(found && bit_get(found->bits, b));
     if (chunk_stale(pt->region, pt->leaf, b / CHUNK_BLOCKS, leaf) ||
-        (copied && bit_get(leaf->bad, b))) {
+        (from_resync && bit_get(leaf->bad, b))) {
         take_stale(rd, i);
     } else if (bit_get(leaf->lost, b)) {
         bit_set(r->lost, i);

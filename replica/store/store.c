@@ -620,7 +620,7 @@ static void try_close(struct store *s)
     }
 }
 
-static void turn(struct iteration_hook *h)
+static void on_iteration(struct iteration_hook *h)
 {
     struct store *s = container_of(h, struct store, hook);
     if (s->growing)
@@ -743,7 +743,7 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
         error_out_of_memory();
     if (s->options.wal_small_in_flight)
         wal_set_small_in_flight(s->wal, s->options.wal_small_in_flight);
-    s->hook.fn = turn;
+    s->hook.fn = on_iteration;
     reactor_add_hook(r, &s->hook);
     *ret = s;
     opening_begin(s);

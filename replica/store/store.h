@@ -398,7 +398,7 @@ struct store_resync {
     /* Set by the caller before store_resync_install(). */
     uint64_t blocks_slot; /* D: the source's applied slot at the time of its read. */
     uint64_t changed_at;  /* The source's changed_at for the chunk. */
-    /* The data of the blocks that are not in `zero`, `bad`, `lost` or `give_up`, packed from
+    /* The data of the blocks that are not in `zero`, `bad`, `lost` or `unrecoverable`, packed from
      * buf_off on. NULL if there are no such blocks. The store takes its own reference. */
     struct buf *buf;
     uint32_t buf_off; /* In bytes. A multiple of 8 is sufficient. */
@@ -412,7 +412,7 @@ struct store_resync {
     uint64_t lost[CHUNK_BLOCKS / 64];
     /* The block is bad at all peers that can be asked. It becomes an explicit bad block, which does
      * not delay the end of the resync. */
-    uint64_t give_up[CHUNK_BLOCKS / 64];
+    uint64_t unrecoverable[CHUNK_BLOCKS / 64];
     /* The results, valid when fn is called. */
     /* 0; -ERANGE if the blocks are older than `resync_start` (request them again); -ECANCELED if
      * the resync began again in the meantime. */

@@ -136,7 +136,7 @@ struct slot_info {
 /* A jump is in force for good when both roots have it: a newest root that rots may not lead back
  * before it. */
 enum resync_start_state { RESYNC_START_NONE, RESYNC_START_FIRST_ROOT, RESYNC_START_SECOND_ROOT };
-enum complete_state { COMPLETE_NONE, COMPLETE_WANTED, COMPLETE_IN_IMAGE };
+enum complete_state { COMPLETE_NONE, COMPLETE_WANTED, COMPLETE_IN_GROUP_PAGE };
 
 struct group {
     struct store *store;
@@ -163,14 +163,14 @@ struct group {
     uint64_t written_until_ns;       /* until then it counts as one that is written to */
     uint64_t commit_logged;          /* by the last COMMIT record among appends */
     unsigned n_repairs;              /* waiting for `applied` */
-    unsigned n_copies;               /* images waiting for it */
+    unsigned n_resync_ranges;        /* images waiting for it */
     /* a copy */
     uint64_t since, resync_start; /* as in the group page */
     uint64_t n_stale;             /* leaves */
     uint64_t blocks_floor;        /* images for bad bits of an earlier life must be no older */
     uint64_t resynced_blocks, unchanged_blocks;
     uint64_t clean_blocks[2]; /* installed images in an overlay generation, zeroes included */
-    bool held;                /* from the drain until the jump is over: nothing is installed */
+    bool installs_paused;     /* from the drain until the jump is over: nothing is installed */
     enum resync_start_state resync_starting;
     enum complete_state completing;
     uint64_t needs_resync_token;
@@ -366,7 +366,7 @@ struct relocation {
     uint32_t leaf, slab, block;
     uint32_t target;
     unsigned tries;
-    bool witnessed; /* that the disk gives something, but not `block` */
+    bool disk_probed; /* that the disk gives something, but not `block` */
     bool busy;
     bool of_leaves; /* the slab that `leaf` itself stands in */
     unsigned loads;
@@ -517,10 +517,10 @@ struct store {
     uint32_t n_dropped[2], cap_dropped[2];
     unsigned
         n_failed; /* large writes that came to nothing, and whose values are not in the WAL yet */
-    uint64_t hold_from, hold_until; /* tokens: records from `from` on (0: none) count as durable
-                                       only when `until` is, and nothing has failed */
-    uint64_t hold_bytes;
-    bool hold_ends; /* `until` is that of the second page that vouches for what is held */
+    uint64_t barrier_from, barrier_until; /* tokens: records from `from` on (0: none) count as
+                                       durable only when `until` is, and nothing has failed */
+    uint64_t barrier_bytes;
+    bool barrier_ends; /* `until` is that of the second page that vouches for what is held */
 
     /* reads */
     uint64_t read_epoch;
@@ -714,8 +714,8 @@ void kept_add(struct store *s, const struct group *g, uint64_t slot, const struc
 void kept_remove(struct store *s, const struct group *g, uint64_t slot, const struct slot_ref *ref);
 /* It is about to hold something else. */
 void kept_forget(struct store *s, uint32_t slab);
-bool kept_holds(const struct store *s, const struct group *g, uint64_t slot,
-                const struct slot_ref *ref);
+bool kept_contains(const struct store *s, const struct group *g, uint64_t slot,
+                   const struct slot_ref *ref);
 
 /* map.c */
 struct region *region_find(struct store *s, const struct group *g, uint64_t number);

@@ -11,7 +11,7 @@ import time
 from qbdtest import MIB, main, require, run, say, verify, wait_until
 
 
-def copied(c, name):
+def resynced_bytes(c, name):
     return c.component(name)["status"]["counters"]["bytes_copied"]
 
 
@@ -47,9 +47,10 @@ def scenario(t):
     c.restart("replica-1")
     load.wait_progress(100)
     c.wait_up_to_date(3, 120)
-    say(f"replica-3 is complete; it copied {copied(c, 'replica-3') / MIB:.1f} MiB")
+    say(f"replica-3 is complete; it resynced {resynced_bytes(c, 'replica-3') / MIB:.1f} MiB")
     require(
-        100 * MIB <= copied(c, "replica-3") <= 2 * (100 + 16) * MIB, "more than twice what changed"
+        100 * MIB <= resynced_bytes(c, "replica-3") <= 2 * (100 + 16) * MIB,
+        "more than twice what changed",
     )
     c.kill("replica-2")
     load.wait_progress(100)

@@ -90,9 +90,9 @@ def scenario(t):
     say(f"{len(changed)} blocks changed; their chunks hold {held / MIB:.1f} MiB")
     c.restart("replica-3")
     c.wait_up_to_date(3, 120)
-    copied = c.component("replica-3")["status"]["counters"]["bytes_copied"]
-    say(f"replica-3 is complete; it copied {copied / MIB:.1f} MiB")
-    require(held // 2 <= copied <= 2 * held, "not what changed")
+    resynced = c.component("replica-3")["status"]["counters"]["bytes_copied"]
+    say(f"replica-3 is complete; it resynced {resynced / MIB:.1f} MiB")
+    require(held // 2 <= resynced <= 2 * held, "not what changed")
     c.tool("scrub", "--now", timeout=300)
     c.kill("replica-1")
     p = Pipe(uri)

@@ -13,7 +13,7 @@ import nbd
 from qbdtest import MIB, REPLICAS, main, require, say, wait_until
 
 WRITES = 300
-GIVEN_UP = "no sign of life"
+TIMED_OUT = "no sign of life"
 
 
 def burst(uri, meanwhile):
@@ -57,7 +57,7 @@ def scenario(t):
     burst(uri, stop_all)
     say("so does one during which all replicas stood still")
     require(
-        GIVEN_UP not in c.log("nbdserver-1"),
+        TIMED_OUT not in c.log("nbdserver-1"),
         "the front end gave up connections: the streams were stuck",
     )
 

@@ -70,7 +70,7 @@ def detached_rebuild(t, c):
     c.wait_up_to_date()
 
 
-def strangers(t, c):
+def clients_without_a_key(t, c):
     """Whoever has no certificate, one of another authority, or one for something else."""
     address = c.dir + "/run/replica-1.sock"
 
@@ -198,7 +198,7 @@ def scenario(t):
     verify(uri, t.path("model"))
     every_command(t, c, uri)
     detached_rebuild(t, c)
-    strangers(t, c)
+    clients_without_a_key(t, c)
     verify(uri, t.path("model"))
     passed_on(t, c, uri)
 

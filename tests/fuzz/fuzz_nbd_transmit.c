@@ -4,7 +4,7 @@
  * the writes before it left; a plain request within the export succeeds. */
 #include "tests/fuzz/nbd.h"
 
-struct session {
+struct connection {
     struct harness h;
     struct client c;
     struct memory_export *disk;
@@ -49,7 +49,7 @@ static bool parse_extended(const uint8_t *p, size_t len, struct request *ret)
 }
 
 /* The length of the request that begins at p; 0: it is not whole; SIZE_MAX: it is none. */
-static size_t request_bytes(const struct session *s, const uint8_t *p, size_t len,
+static size_t request_bytes(const struct connection *s, const uint8_t *p, size_t len,
                             struct request *ret)
 {
     if (len <
@@ -60,7 +60,7 @@ static size_t request_bytes(const struct session *s, const uint8_t *p, size_t le
     return len - ret->header_len < ret->payload ? 0 : ret->header_len + ret->payload;
 }
 
-static void check_reply(struct session *s, const struct request *q, const uint8_t *payload)
+static void check_reply(struct connection *s, const struct request *q, const uint8_t *payload)
 {
     static uint8_t got[SMALL_BYTES];
     bool inside = q->length <= SMALL_BYTES && q->offset <= SMALL_BYTES - q->length;
@@ -87,7 +87,7 @@ static void check_reply(struct session *s, const struct request *q, const uint8_
 }
 
 /* Sends the requests that are whole, then takes their replies. Returns how many bytes they were. */
-static size_t whole_requests(struct session *s, const uint8_t *p, size_t len, bool *ret_disc)
+static size_t whole_requests(struct connection *s, const uint8_t *p, size_t len, bool *ret_disc)
 {
     struct request q;
     size_t end = 0, n;
@@ -105,7 +105,7 @@ static size_t whole_requests(struct session *s, const uint8_t *p, size_t len, bo
     return end;
 }
 
-static void enter(struct session *s)
+static void enter(struct connection *s)
 {
     if (s->structured)
         client_greet_structured(&s->c, &s->h);
@@ -120,7 +120,7 @@ static void enter(struct session *s)
  * extended headers (8), block status (16). */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    static struct session s;
+    static struct connection s;
     bool disc;
     if (size < 1)
         return 0;

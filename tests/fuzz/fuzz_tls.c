@@ -24,7 +24,7 @@
 
 #define QUIET_ITERATIONS 6 /* after so many in which nothing moved, nothing will */
 
-enum client { STRANGER, KEY_AES, KEY_CHACHA, KEY_TLS_1_2, CLIENTS };
+enum client { NO_KEY, KEY_AES, KEY_CHACHA, KEY_TLS_1_2, CLIENTS };
 enum step {
     STEP_DATA,
     STEP_PADDED_DATA,
@@ -42,7 +42,7 @@ static struct nbd_server server;
 static struct memory_export disk;
 static SSL_CTX *context;
 
-struct session {
+struct connection {
     struct conn *conn; /* NULL: closed */
     size_t piece;
     SSL *ssl;
@@ -51,14 +51,14 @@ struct session {
 
 static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
 {
-    const struct session *s = c->user;
+    const struct connection *s = c->user;
     BIO_write(SSL_get_rbio(s->ssl), data, (int)len);
     return len;
 }
 
 static void on_closed(struct conn *c, int err)
 {
-    ((struct session *)c->user)->conn = NULL;
+    ((struct connection *)c->user)->conn = NULL;
 }
 
 static void on_accept(struct listener *l, struct conn *c)
@@ -116,7 +116,7 @@ static void poll_reactor(void)
     MUST(uring_reactor_run(reactor) == 0);
 }
 
-static void settle(struct session *s)
+static void settle(struct connection *s)
 {
     for (uint64_t quiet = 0, before = 0; quiet < QUIET_ITERATIONS;) {
         poll_reactor();
@@ -126,7 +126,7 @@ static void settle(struct session *s)
     }
 }
 
-static void say(struct session *s, const uint8_t *bytes, size_t len)
+static void say(struct connection *s, const uint8_t *bytes, size_t len)
 {
     size_t piece = s->piece + len / 64;
     for (size_t at = 0; at < len && s->conn; at += piece) {
@@ -139,7 +139,7 @@ static void say(struct session *s, const uint8_t *bytes, size_t len)
     settle(s);
 }
 
-static void say_what_openssl_wrote(struct session *s)
+static void say_what_openssl_wrote(struct connection *s)
 {
     char *bytes;
     long len = BIO_get_mem_data(SSL_get_wbio(s->ssl), &bytes);
@@ -148,7 +148,7 @@ static void say_what_openssl_wrote(struct session *s)
 }
 
 /* Its first words of TLS stand right behind the option. */
-static void shake_hands(struct session *s, enum client who)
+static void shake_hands(struct connection *s, enum client who)
 {
     static const char starttls[] = "\0\0\0\3IHAVEOPT\0\0\0\5\0\0\0\0";
     uint8_t greeting[sizeof(struct nbd_greeting)], plain[sizeof(struct nbd_option_reply)];
@@ -166,14 +166,14 @@ static void shake_hands(struct session *s, enum client who)
 }
 
 /* Encrypts `content` (at least one byte of it) and returns the length of the records. */
-static size_t seal(struct session *s, uint8_t *record, size_t room, const uint8_t *content,
+static size_t seal(struct connection *s, uint8_t *record, size_t room, const uint8_t *content,
                    size_t len)
 {
     MUST(SSL_write(s->ssl, content, len ? (int)len : 1) > 0);
     return (size_t)BIO_read(SSL_get_wbio(s->ssl), record, (int)room);
 }
 
-static void take_step(struct session *s, struct input *in)
+static void take_step(struct connection *s, struct input *in)
 {
     uint8_t content[TLS_CONTENT_MAX] = {0}, record[TLS_CONTENT_MAX + 64];
     uint8_t what = input_byte(in), how = what / STEPS;
@@ -210,7 +210,7 @@ static void take_step(struct session *s, struct input *in)
     MUST(!s->forged || disk.submitted == submitted);
 }
 
-static void open_all_that_came(struct session *s)
+static void open_all_that_came(struct connection *s)
 {
     uint8_t content[TLS_CONTENT_MAX];
     ERR_clear_error();
@@ -221,7 +221,7 @@ static void open_all_that_came(struct session *s)
     MUST(e == 0 || ERR_GET_REASON(e) >= SSL_AD_REASON_OFFSET); /* an alert */
 }
 
-static bool is_released(const struct session *s)
+static bool is_released(const struct connection *s)
 {
     return !s->conn && server.n_connections == 0 && server.requests_out == 0 &&
            arena_used_bytes(reactor->arena) == 0;
@@ -234,14 +234,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         set_up();
     struct input in = {data, size};
     uint8_t first = input_byte(&in);
-    struct session s = {.piece = first / CLIENTS ? first / CLIENTS : 1u << 20,
-                        .ssl = SSL_new(context)};
+    struct connection s = {.piece = first / CLIENTS ? first / CLIENTS : 1u << 20,
+                           .ssl = SSL_new(context)};
     SSL_set_bio(s.ssl, BIO_new(BIO_s_mem()), BIO_new(BIO_s_mem()));
     memory_export_init(&disk, reactor, "memory", 200000);
     MUST(io_connect(reactor, listener->address, &handler, &s, &s.conn) == 0);
     while (s.conn && BIO_number_written(SSL_get_rbio(s.ssl)) == 0)
         poll_reactor(); /* until the greeting has arrived */
-    if (first % CLIENTS == STRANGER) {
+    if (first % CLIENTS == NO_KEY) {
         say(&s, in.p, in.left);
         MUST(disk.submitted == 0);
     } else {

@@ -542,12 +542,12 @@ inline committed(a)
  * announced (P5). Commit advances one slot per step, because the announcement may be an old one. */
 #define announced(b) (P(b).chosen > P(b).w -> P(b).chosen : P(b).w)
 #ifdef MUTATION_3
-#define vouched(a) A(a).last
+#define matched_through(a) A(a).last
 #else
-#define vouched(a) (A(a).match == NONE -> 0 : A(a).match)
+#define matched_through(a) (A(a).match == NONE -> 0 : A(a).match)
 #endif
 #define can_commit(a, b) (P(b).start != 0 && A(a).promised == BALLOT(b) && \
-    A(a).commit < announced(b) && A(a).commit < vouched(a))
+    A(a).commit < announced(b) && A(a).commit < matched_through(a))
 
 inline commit_next(a, b)
 {

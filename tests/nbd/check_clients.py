@@ -560,7 +560,7 @@ def vanishing_clients(c):
     """clients that die with requests and half a payload under way; the server goes on"""
     nbd = libnbd()
     family, address, name = c.address()
-    witness = connect(c)
+    bystander = connect(c)
     for i in range(30):
         h = connect(c)
         bufs = [nbd.Buffer.from_bytearray(bytearray(c.rng.randbytes(MIB))) for _ in range(4)]
@@ -573,16 +573,16 @@ def vanishing_clients(c):
         s.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         s.close()
         del h, cookies, s
-        witness.pwrite(struct.pack(">I", i), 0)
-        assert witness.pread(4, 0) == struct.pack(">I", i)
-    witness.shutdown()
+        bystander.pwrite(struct.pack(">I", i), 0)
+        assert bystander.pread(4, 0) == struct.pack(">I", i)
+    bystander.shutdown()
 
 
 @check
 def garbage(c):
     """random bytes end that connection alone"""
     family, address, name = c.address()
-    witness = connect(c)
+    bystander = connect(c)
     for i in range(60):
         s = socket.socket(family)
         s.connect(address)
@@ -597,8 +597,8 @@ def garbage(c):
         except OSError as e:
             assert e.errno in (errno.EPIPE, errno.ECONNRESET, errno.ENOTCONN), e
         s.close()
-        witness.pread(512, 0)
-    witness.shutdown()
+        bystander.pread(512, 0)
+    bystander.shutdown()
 
 
 # ---- copying tools ----

@@ -721,7 +721,7 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
     }
     c->founders = c->members;
     create_group(c);
-    for (unsigned i = 0; i < SIM_SESSIONS && !c->broken; i++) {
+    for (unsigned i = 0; i < SIM_PROPOSERS && !c->broken; i++) {
         struct frontend *f = &c->frontend[i];
         f->cluster = c;
         f->index = i;
@@ -740,7 +740,7 @@ void cluster_free(struct cluster *c)
         cluster_crash_node(&c->node[i], SIM_KILL);
     c->on_session_ended = NULL;
     c->on_frontend_stopped = NULL;
-    for (unsigned i = 0; i < SIM_SESSIONS; i++)
+    for (unsigned i = 0; i < SIM_PROPOSERS; i++)
         cluster_crash_frontend(&c->frontend[i], SIM_KILL);
     free(c);
 }
@@ -849,31 +849,31 @@ void cluster_describe(struct cluster *c, char *to, size_t cap)
     }
 }
 
-struct image {
+struct range_read {
     struct store_read read;
     bool done;
 };
 
 static void on_blocks(struct store_read *r)
 {
-    container_of(r, struct image, read)->done = true;
+    container_of(r, struct range_read, read)->done = true;
 }
 
-static bool image_done(void *user)
+static bool range_is_read(void *user)
 {
-    return ((struct image *)user)->done;
+    return ((struct range_read *)user)->done;
 }
 
 /* What rotted is repaired from peers once it is read, within a minute. */
-static const char *read_image(struct cluster *c, struct node *n, uint64_t block, uint32_t nblocks,
-                              struct image *im)
+static const char *read_range(struct cluster *c, struct node *n, uint64_t block, uint32_t nblocks,
+                              struct range_read *im)
 {
     static char text[160];
     for (unsigned tries = 0; tries < 60; tries++) {
-        *im = (struct image){
+        *im = (struct range_read){
             .read = {.group = SIM_GROUP, .block = block, .nblocks = nblocks, .fn = on_blocks}};
         store_read(n->replica->store, &im->read);
-        if (!sim_run_until(c->world, image_done, im, 60 * NS_PER_S))
+        if (!sim_run_until(c->world, range_is_read, im, 60 * NS_PER_S))
             return "a store did not answer a read within a minute";
         if (im->read.err != -EBADMSG)
             break;
@@ -903,13 +903,13 @@ static bool differs(const struct store_read *a, const struct store_read *b, uint
 static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, bool *ret_moved)
 {
     static char text[160];
-    static struct image im[SIM_NODES];
+    static struct range_read im[SIM_NODES];
     const char *wrong = NULL;
     int first = -1;
     for (unsigned i = 0; i < c->n_nodes && !wrong; i++) {
         if (!takes_part(&c->node[i]))
             continue;
-        wrong = read_image(c, &c->node[i], block, n, &im[i]);
+        wrong = read_range(c, &c->node[i], block, n, &im[i]);
         if (wrong)
             break;
         if (first < 0) {

@@ -16,7 +16,7 @@
 #define SIM_REPLICAS 3 /* found the group */
 #define SIM_NODES 5    /* with spares */
 #define SIM_FRONTENDS 2
-#define SIM_SESSIONS \
+#define SIM_PROPOSERS \
     3 /* with the one that an operator's tool starts for a volume that nobody has */
 #define SIM_GROUP 1
 #define STORAGE_NOTICED_NS \
@@ -97,7 +97,7 @@ struct cluster {
     struct cluster_config config; /* the file */
     struct node node[SIM_NODES];
     unsigned n_nodes;
-    struct frontend frontend[SIM_SESSIONS];
+    struct frontend frontend[SIM_PROPOSERS];
     struct membership members; /* as the chosen log has it: the checkers keep it */
     struct membership founders;
     uint64_t said_done; /* the slot of the voters of whom `qbd rebuild` said last that they are in

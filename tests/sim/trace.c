@@ -41,13 +41,13 @@ struct trace {
     bool raw;
     struct arena *arena; /* for decoding */
     struct replica_seen replica[SIM_NODES];
-    struct frontend_seen frontend[SIM_SESSIONS];
+    struct frontend_seen frontend[SIM_PROPOSERS];
     struct {
         struct uuid id;
         char name[24];
     } proposer[PROPOSERS_MAX];
     uint32_t n_proposers;
-    unsigned lives[SIM_SESSIONS]; /* proposers that each front end was */
+    unsigned lives[SIM_PROPOSERS]; /* proposers that each front end was */
 };
 
 PRINTF_LIKE(2, 3) static void say(const struct trace *t, const char *fmt, ...)
@@ -66,13 +66,13 @@ PRINTF_LIKE(2, 3) static void say(const struct trace *t, const char *fmt, ...)
 static const char *proposer_name(const struct trace *t, const struct uuid *id)
 {
     static char hex[4][12];
-    static unsigned turn;
+    static unsigned next_buffer;
     if (uuid_is_zero(id))
         return "nobody";
     for (uint32_t i = 0; i < t->n_proposers; i++)
         if (uuid_equal(&t->proposer[i].id, id))
             return t->proposer[i].name;
-    char *to = hex[turn++ % 4];
+    char *to = hex[next_buffer++ % 4];
     snprintf(to, sizeof hex[0], "?%02x%02x%02x", id->b[0], id->b[1], id->b[2]);
     return to;
 }
@@ -80,8 +80,8 @@ static const char *proposer_name(const struct trace *t, const struct uuid *id)
 static const char *ballot_text(const struct trace *t, const struct ballot *b)
 {
     static char text[4][48];
-    static unsigned turn;
-    char *to = text[turn++ % 4];
+    static unsigned next_buffer;
+    char *to = text[next_buffer++ % 4];
     if (b->round == 0)
         return "none";
     snprintf(to, sizeof text[0], "%llu.%s", LLU(b->round), proposer_name(t, &b->proposer));
@@ -122,8 +122,8 @@ static const char *entry_text(const struct trace *t, const struct entry *e)
 static const char *pos_text(const struct trace *t, const struct log_pos *at)
 {
     static char text[2][80];
-    static unsigned turn;
-    char *to = text[turn++ % 2];
+    static unsigned next_buffer;
+    char *to = text[next_buffer++ % 2];
     if (at->e.round == 0)
         snprintf(to, sizeof text[0], "slot %llu", LLU(at->slot));
     else
@@ -468,7 +468,7 @@ void trace_look(struct trace *t)
 {
     if (!t || !t->run->cluster)
         return;
-    for (unsigned i = 0; i < SIM_SESSIONS; i++)
+    for (unsigned i = 0; i < SIM_PROPOSERS; i++)
         look_at_frontend(t, i);
     for (unsigned i = 0; i < t->run->cluster->n_nodes; i++)
         look_at_replica(t, i);

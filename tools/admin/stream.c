@@ -25,7 +25,7 @@
 
 static volatile sig_atomic_t interrupted;
 
-void stream_give_up(void)
+void stream_cancel_all(void)
 {
     interrupted = 1;
 }

@@ -50,6 +50,6 @@ MUST_USE int stream_send(struct stream *s, const void *p, size_t n, uint64_t unt
 MUST_USE int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct why *why);
 void stream_close(struct stream *s);
 /* Makes all current and future waits of streams fail at once. Safe in a signal handler. */
-void stream_give_up(void);
+void stream_cancel_all(void);
 
 #endif

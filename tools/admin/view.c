@@ -227,7 +227,7 @@ static void see_group(struct volume_view *v, const struct replica_view *r)
  * A replica that is not a voter may still have a group with this number, created by mistake in
  * addition to the real group.
  */
-static bool is_stranger(const struct volume_view *v, const struct replica_view *r)
+static bool is_not_a_voter(const struct volume_view *v, const struct replica_view *r)
 {
     return v->voters && !lists(v->voters, &r->config->identity);
 }
@@ -339,7 +339,7 @@ json_t *frontend_stall(json_t *report, const struct replica_view *r)
  */
 bool volume_view_counts(const struct volume_view *v, const struct replica_view *r)
 {
-    if (!replica_view_up_to_date(r) || is_stranger(v, r))
+    if (!replica_view_up_to_date(r) || is_not_a_voter(v, r))
         return false;
     if (frontend_stall(v->serving, r) || replica_view_has_problem(r, "disk_hung"))
         return false;
@@ -379,7 +379,7 @@ void volume_view_take(struct volume_view *v, const struct volume_config *config,
         v->n_up_to_date += volume_view_counts(v, r);
         bool empty = replica_view_is_fresh(r) || replica_view_lost_state(r);
         n_fresh += empty;
-        n_named += !empty && !is_stranger(v, r);
+        n_named += !empty && !is_not_a_voter(v, r);
         v->n_full += replica_view_has_problem(r, "disk_full");
     }
     uint32_t n_missing = v->n_voters > n_named ? v->n_voters - n_named : 0;
@@ -391,7 +391,7 @@ void volume_view_take(struct volume_view *v, const struct volume_config *config,
 
 const char *volume_view_state(const struct volume_view *v, const struct replica_view *r)
 {
-    if (replica_view_up_to_date(r) && is_stranger(v, r))
+    if (replica_view_up_to_date(r) && is_not_a_voter(v, r))
         return "not a member";
     if (replica_view_has_problem(r, "disk_hung"))
         return "disk hangs";

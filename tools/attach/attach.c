@@ -73,7 +73,7 @@ static void on_signal(int signo)
     }
     stop_asked = signo;
     /* A front end may have up to 30 s to answer, but the agent must stop promptly. */
-    stream_give_up();
+    stream_cancel_all();
 }
 
 /* ---- front ends ---- */

@@ -172,7 +172,7 @@ static void find_sessions(struct page *p)
 static bool volume_fact(const struct volume_view *v, const struct health *h, enum volume_fact fact,
                         double *ret)
 {
-    bool held = *v->holder != '\0';
+    bool leased = *v->holder != '\0';
     switch (fact) {
     case V_HEALTH:
         *ret = h->level;
@@ -208,11 +208,11 @@ static bool volume_fact(const struct volume_view *v, const struct health *h, enu
         *ret = v->streams;
         return v->n_answering > 0;
     case V_LEASE_HELD:
-        *ret = held;
+        *ret = leased;
         return v->n_answering > 0;
     case V_LEASE:
         *ret = (double)v->lease_ms / 1000;
-        return held;
+        return leased;
     case V_COMMIT:
         *ret = (double)v->commit;
         return v->exists;

@@ -256,7 +256,7 @@ static void advise_accepting(struct rebuild *b, const struct recover_arguments *
     printf("%s: nothing was done; %s\n", b->volume->name, advice.text);
 }
 
-static void advise_more_copies(const struct rebuild *b, const char *survivor)
+static void advise_more_replicas(const struct rebuild *b, const char *survivor)
 {
     struct why advice = {"Start the front ends, and add replicas on newly formatted disks with qbd "
                          "rebuild --add REPLICA"};
@@ -309,7 +309,7 @@ static int finish(struct rebuild *b, const struct replica_config *survivor, stru
     if (rebuild_record(b, why) < 0)
         return why_append(why, "the volume is recovered, but the configuration is not updated. "
                                "Give the same command again to finish");
-    advise_more_copies(b, survivor->name);
+    advise_more_replicas(b, survivor->name);
     return 0;
 }
 

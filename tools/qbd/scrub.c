@@ -146,7 +146,7 @@ static void begin(const struct cluster_config *conf, struct target *t, uint64_t 
     client_close(&c);
 }
 
-static void give_up(struct target *t)
+static void mark_failed(struct target *t)
 {
     t->failed = true;
     t->now = NULL;
@@ -161,7 +161,7 @@ static void look(const struct cluster_config *conf, struct target *t)
         if (now_ms() - t->answered_ms >= GONE_MS) {
             because(&t->why, "it went away: %s", why.text);
             t->may_continue = true;
-            give_up(t);
+            mark_failed(t);
         }
         return;
     }
@@ -176,7 +176,7 @@ static void look(const struct cluster_config *conf, struct target *t)
         t->now = NULL; /* an earlier pass is still running */
     if (uptime < t->uptime_ms) {
         because(&t->why, "it was restarted meanwhile: run this again");
-        give_up(t);
+        mark_failed(t);
     }
     t->uptime_ms = uptime;
     t->over = json_number_or(t->last, "pass", 0) >= t->pass;

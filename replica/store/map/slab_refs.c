@@ -94,8 +94,8 @@ void kept_add(struct store *s, const struct group *g, uint64_t slot, const struc
     }
 }
 
-bool kept_holds(const struct store *s, const struct group *g, uint64_t slot,
-                const struct slot_ref *ref)
+bool kept_contains(const struct store *s, const struct group *g, uint64_t slot,
+                   const struct slot_ref *ref)
 {
     for (uint32_t i = 0; i < ref->n; i++) {
         const struct kept_slab *k = find(s, ref->slab[i]);

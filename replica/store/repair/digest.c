@@ -239,7 +239,7 @@ bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t blocks
     struct region *r = g ? region_find(s, g, block / REGION_BLOCKS) : NULL;
     unsigned l = block % REGION_BLOCKS / LEAF_BLOCKS, i = block % LEAF_BLOCKS;
     const struct bad_leaf *b = r ? bad_leaf(r, l) : NULL;
-    if (s->dead || g->held || g->needs_resync || !b || !bit_get(b->bits, i) ||
+    if (s->dead || g->installs_paused || g->needs_resync || !b || !bit_get(b->bits, i) ||
         blocks_slot < b->since || blocks_slot < g->resync_start)
         return false;
     MARK("repair: no replica has the block");

@@ -112,7 +112,7 @@ void bad_unrecoverable(struct store *s, struct region *r, unsigned l, unsigned i
 static int try_install(struct store *s, struct repair_wait *w)
 {
     struct group *g = w->group;
-    if (g->held)
+    if (g->installs_paused)
         return -EAGAIN;
     struct region *r = region_find(s, g, w->block / REGION_BLOCKS);
     unsigned l = w->block % REGION_BLOCKS / LEAF_BLOCKS, i = w->block % LEAF_BLOCKS;
@@ -187,7 +187,7 @@ void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t bloc
 
 void repairs_on_applied(struct store *s, struct group *g)
 {
-    if (g->n_repairs == 0 || g->held)
+    if (g->n_repairs == 0 || g->installs_paused)
         return;
     struct list ready;
     list_init(&ready); /* Use a separate list, because done() may submit the next repair. */

@@ -28,7 +28,7 @@ void store_drain(struct store *s, uint64_t group, void (*fn)(void *user), void *
 {
     struct group *g = store_group(s, group);
     assert(g && g->resync_starting == RESYNC_START_NONE);
-    g->held = true;
+    g->installs_paused = true;
     g->drain_fn = fn;
     g->drain_user = user;
     store_schedule_kick(s);
@@ -38,7 +38,7 @@ void store_resync_start_cancel(struct store *s, uint64_t group)
 {
     struct group *g = store_group(s, group);
     assert(g && g->resync_starting == RESYNC_START_NONE);
-    g->held = false;
+    g->installs_paused = false;
     g->drain_fn = NULL;
     if (s->dead)
         return;
@@ -97,7 +97,7 @@ int store_resync_start_check(const struct store *s, uint64_t group,
                              const struct store_resync_start *j)
 {
     const struct group *g = store_group(s, group);
-    if (!g || !g->needs_resync || !g->held || g->resync_starting != RESYNC_START_NONE ||
+    if (!g || !g->needs_resync || !g->installs_paused || g->resync_starting != RESYNC_START_NONE ||
         j->to.slot <= g->applied)
         return -EINVAL;
     if (s->dead || s->closing || s->checkpoint.state != CHECKPOINT_IDLE ||
@@ -217,7 +217,7 @@ void resync_start_on_root(struct store *s, struct group *g)
     }
     MARK("resync start: durable in both roots");
     g->resync_starting = RESYNC_START_NONE;
-    g->held = false;
+    g->installs_paused = false;
     repairs_on_applied(s, g); /* For damage that was found in the meantime. */
     if (g->resync_start_fn)
         g->resync_start_fn(g->resync_start_user);

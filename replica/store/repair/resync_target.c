@@ -86,7 +86,7 @@ static void scan_over(struct scan *sc, int err)
     struct store_stale *u = sc->u;
     u->err = err;
     /* All missing blocks are in the overlay. */
-    if (err == -ENOENT && u->from == 0 && sc->group->n_stale > 0 && !sc->group->held)
+    if (err == -ENOENT && u->from == 0 && sc->group->n_stale > 0 && !sc->group->installs_paused)
         write_back_soon(sc->store);
     free(sc);
     u->fn(u);
@@ -221,7 +221,7 @@ static bool may_take(const struct delta *v, unsigned c, const struct leaf *p)
 static void judge_leaf(struct delta *v, const struct leaf *p)
 {
     struct group *g = v->group;
-    if (g->held || v->blocks_slot < g->resync_start || v->since > g->since)
+    if (g->installs_paused || v->blocks_slot < g->resync_start || v->since > g->since)
         return;
     for (unsigned c = 0; c < LEAF_CHUNKS; c++) {
         uint64_t bit = UINT64_C(1) << (v->leaf * LEAF_CHUNKS + c);
@@ -339,7 +339,7 @@ bool store_resync_begin(struct store *s, struct store_resync *c)
 {
     struct group *g = store_group(s, c->group);
     assert(c->nblocks >= 1 && c->block % CHUNK_BLOCKS + c->nblocks <= CHUNK_BLOCKS);
-    if (!g || s->dead || s->closing || g->held)
+    if (!g || s->dead || s->closing || g->installs_paused)
         return false;
     uint64_t under_way = s->resync_bytes + s->clean_bytes[0] + s->clean_bytes[1];
     if (under_way > 0 &&
@@ -373,7 +373,7 @@ static void let_go(struct store *s, struct store_resync *c)
 {
     struct pending *p = c->pending;
     s->resync_bytes -= resync_bytes(c);
-    p->group->n_copies -= p->have;
+    p->group->n_resync_ranges -= p->have;
     buf_unref(p->buf);
     p->buf = NULL;
     c->pending = NULL;
@@ -430,13 +430,14 @@ static void put(struct store *s, struct region *r, struct store_resync *c, uint3
 static void install(struct store *s, struct region *r, struct store_resync *c, const struct leaf *p)
 {
     struct group *g = r->group;
-    const struct pending *image = c->pending;
+    const struct pending *received = c->pending;
     unsigned l = leaf_of(c->block);
-    uint32_t off = image->buf_off;
+    uint32_t off = received->buf_off;
     for (uint32_t k = 0; k < c->nblocks; k++) {
         const struct opage *page;
         unsigned i = (unsigned)((c->block + k) % LEAF_BLOCKS);
-        bool unrecoverable = bit_get(c->give_up, k), bad = bit_get(c->bad, k) && !unrecoverable,
+        bool unrecoverable = bit_get(c->unrecoverable, k),
+             bad = bit_get(c->bad, k) && !unrecoverable,
              data = !unrecoverable && !bad && !bit_get(c->zero, k) && !bit_get(c->lost, k);
         uint32_t at = off;
         off += data ? BLOCK_SIZE : 0;
@@ -454,7 +455,7 @@ static void install(struct store *s, struct region *r, struct store_resync *c, c
             continue;
         }
         if (bad || !is_new_enough(g, r, l, i, p, c->blocks_slot) ||
-            (data && crc32c(image->buf->data + at, BLOCK_SIZE) != c->crc[k]))
+            (data && crc32c(received->buf->data + at, BLOCK_SIZE) != c->crc[k]))
             bit_set(c->left, k);
         else
             put(s, r, c, k, at);
@@ -473,7 +474,7 @@ static void try_resync(struct store *s, struct store_resync *c)
 {
     struct pending *p = c->pending;
     struct group *g = p->group;
-    if (!p->have || p->loading || g->held || g->applied < c->blocks_slot)
+    if (!p->have || p->loading || g->installs_paused || g->applied < c->blocks_slot)
         return;
     struct region *r = region_of(s, g, c->block);
     unsigned l = leaf_of(c->block);
@@ -516,7 +517,7 @@ static void take_buf(struct store *s, struct pending *p, const struct store_resy
     uint32_t n = 0;
     for (uint32_t k = 0; k < c->nblocks; k++)
         n += !bit_get(c->zero, k) && !bit_get(c->bad, k) && !bit_get(c->lost, k) &&
-             !bit_get(c->give_up, k);
+             !bit_get(c->unrecoverable, k);
     if (n == 0)
         return;
     if (c->buf_off % BLOCK_SIZE == 0) {
@@ -534,7 +535,7 @@ void store_resync_install(struct store *s, struct store_resync *c)
     assert(p && !p->have);
     take_buf(s, p, c);
     p->have = true;
-    p->group->n_copies++;
+    p->group->n_resync_ranges++;
     memset(c->left, 0, sizeof c->left);
     c->installed = 0;
     MARK_IF(p->group->applied < c->blocks_slot, "resync: block range waits until applied");
@@ -563,11 +564,11 @@ void resync_on_applied(struct store *s, struct group *g)
 {
     struct store_resync *c;
     /* Afterwards it has ended or its leaf is being read. */
-    while (g->n_copies > 0 && !g->held && !s->dead && (c = ready_resync(s, g)))
+    while (g->n_resync_ranges > 0 && !g->installs_paused && !s->dead && (c = ready_resync(s, g)))
         try_resync(s, c);
 }
 
-static struct store_resync *copy_of(struct store *s, const struct group *g)
+static struct store_resync *find_resync(struct store *s, const struct group *g)
 {
     list_for_each(n, &s->resyncs) {
         const struct pending *p = container_of(n, struct pending, link);
@@ -582,7 +583,7 @@ static struct store_resync *copy_of(struct store *s, const struct group *g)
 void resync_drop_all(struct store *s, struct group *g)
 {
     struct store_resync *c;
-    while ((c = copy_of(s, g)))
+    while ((c = find_resync(s, g)))
         over(s, c, -ECANCELED);
 }
 
@@ -629,7 +630,7 @@ void resync_on_root(struct store *s, struct group *g)
     /* The completion was requested while that checkpoint was running. */
     if (g->completing == COMPLETE_WANTED)
         s->checkpoint.again = true;
-    if (g->completing != COMPLETE_IN_IMAGE)
+    if (g->completing != COMPLETE_IN_GROUP_PAGE)
         return;
     MARK("resync: complete");
     g->completing = COMPLETE_NONE;

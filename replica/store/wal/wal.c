@@ -69,7 +69,7 @@ static struct wal_write *write_get(struct wal *w)
     b->desc_bytes = b->n_records = b->payload_pages = b->flags = 0;
     b->lsn = b->bytes = b->seq = b->token = 0;
     b->has_token = b->done = false;
-    b->holds = 0;
+    b->barriers = 0;
     b->n_entries = 0;
     b->n_iov = 1; /* iov[0] is for the descriptors. */
     return b;
@@ -355,7 +355,7 @@ struct wal_write *wal_barrier(struct wal *w)
 {
     assert(w->open || w->state == WAL_DEAD);
     if (w->open)
-        w->open->holds++;
+        w->open->barriers++;
     return w->open;
 }
 
@@ -363,8 +363,8 @@ void wal_release(struct wal *w, struct wal_write *b)
 {
     if (w->state == WAL_DEAD)
         return;
-    assert(b && b->holds > 0);
-    if (--b->holds == 0 && b->done)
+    assert(b && b->barriers > 0);
+    if (--b->barriers == 0 && b->done)
         count_durable(w);
 }
 
@@ -380,7 +380,7 @@ static void count_durable(struct wal *w)
             MARK("wal: batch done before an earlier one");
             break;
         }
-        if (b->holds > 0) {
+        if (b->barriers > 0) {
             MARK("wal: batch done before the slabs that it refers to");
             break;
         }

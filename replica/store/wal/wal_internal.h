@@ -181,7 +181,7 @@ struct wal_write {
     uint64_t lsn, bytes, seq;
     uint64_t token;
     bool has_token, done;
-    uint32_t holds;
+    uint32_t barriers;
     uint64_t submitted_ns;
     uint32_t n_entries, n_iov;
     struct wal_placed placed[WAL_BATCH_ENTRIES_MAX];

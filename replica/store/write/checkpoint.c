@@ -339,7 +339,7 @@ static void take_group_image(struct group *g)
     p->scrub_done_at = g->scrub.done_at;
     if (g->completing == COMPLETE_WANTED && g->resync_starting == RESYNC_START_NONE) {
         assert(g->needs_resync && g->n_stale == 0);
-        g->completing = COMPLETE_IN_IMAGE;
+        g->completing = COMPLETE_IN_GROUP_PAGE;
         p->needs_resync = 0;
         p->since = GROUP_SINCE_NONE;
     }
@@ -495,9 +495,9 @@ static void fix_positions(struct store *s)
         keep = spare;
     }
     uint64_t tail = c->redo.lsn > keep ? c->redo.lsn - keep : 0;
-    uint64_t hold = c->barrier_lsn == UINT64_MAX ? UINT64_MAX : batch_of(s, c->barrier_lsn).lsn;
-    if (hold < tail)
-        tail = hold;
+    uint64_t barrier = c->barrier_lsn == UINT64_MAX ? UINT64_MAX : batch_of(s, c->barrier_lsn).lsn;
+    if (barrier < tail)
+        tail = barrier;
     c->tail = wal_position_at(s->wal, tail > s->root->tail_lsn ? tail : s->root->tail_lsn);
     assert(c->tail.lsn <= c->redo.lsn && c->redo.lsn <= c->cut.lsn);
     struct root *r = c->root;

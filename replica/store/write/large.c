@@ -140,16 +140,17 @@ static void fail(struct store *s, struct large_write *w)
 {
     MARK_IF(!w->cut, "large: a slab can't be written, the value goes to the WAL");
     MARK_IF(w->cut, "large: a slab can't be written, and its entry is cut");
-    if (s->hold_from == 0)
-        s->hold_bytes = 0;
+    if (s->barrier_from == 0)
+        s->barrier_bytes = 0;
     if (!w->cut)
-        s->hold_bytes += entry_payload_bytes(w->e) + WAL_ENTRY_OVERHEAD;
-    if (s->hold_bytes > s->wal_dev->size_bytes / 16) { /* of what wal_room() leaves out for such */
+        s->barrier_bytes += entry_payload_bytes(w->e) + WAL_ENTRY_OVERHEAD;
+    if (s->barrier_bytes >
+        s->wal_dev->size_bytes / 16) { /* of what wal_room() leaves out for such */
         store_fatal(s, w->err, "cannot write to an extent file");
         return;
     }
-    if (s->hold_from == 0)
-        s->hold_from =
+    if (s->barrier_from == 0)
+        s->barrier_from =
             s->durable_token +
             1; /* all of its batch: a restart would cut it, as long as nobody vouches for it */
     s->n_failed++;
@@ -166,17 +167,17 @@ static void write_free(struct large_write *w)
 static void write_again(struct store *s, struct large_write *w)
 {
     struct group *g = w->group;
-    s->hold_until = store_next_token(s);
-    s->hold_ends = false;
+    s->barrier_until = store_next_token(s);
+    s->barrier_ends = false;
     if (w->cut) {
-        wal_confirm(s->wal, s->hold_until);
+        wal_confirm(s->wal, s->barrier_until);
     } else {
         struct slot_info *i = log_slot(g, w->e->slot);
         assert(i->entry == w->e && i->ref && i->ref->owned);
         kept_remove(s, g, w->e->slot, i->ref);
         free(i->ref);
         i->ref = NULL;
-        wal_append_entry(s->wal, s->hold_until, w->e, true);
+        wal_append_entry(s->wal, s->barrier_until, w->e, true);
         slabs_reserve_entry(s, g, w->e, NULL);
     }
     give_back(s, w);
@@ -188,22 +189,22 @@ static void write_again(struct store *s, struct large_write *w)
 
 uint64_t large_on_durable(struct store *s, uint64_t token)
 {
-    if (s->hold_from == 0)
+    if (s->barrier_from == 0)
         return token;
     list_for_each_safe(n, &s->large_writes) {
         struct large_write *w = container_of(n, struct large_write, link);
         if (w->err && w->pending == 0 && w->token <= token)
             write_again(s, w);
     }
-    if (s->n_failed > 0 || s->hold_until > token)
-        return token < s->hold_from ? token : s->hold_from - 1;
-    if (!s->hold_ends) { /* one page may rot */
-        s->hold_ends = true;
-        s->hold_until = store_next_token(s);
-        wal_confirm(s->wal, s->hold_until);
-        return token < s->hold_from ? token : s->hold_from - 1;
+    if (s->n_failed > 0 || s->barrier_until > token)
+        return token < s->barrier_from ? token : s->barrier_from - 1;
+    if (!s->barrier_ends) { /* one page may rot */
+        s->barrier_ends = true;
+        s->barrier_until = store_next_token(s);
+        wal_confirm(s->wal, s->barrier_until);
+        return token < s->barrier_from ? token : s->barrier_from - 1;
     }
-    s->hold_from = s->hold_until = 0;
+    s->barrier_from = s->barrier_until = 0;
     return token;
 }
 

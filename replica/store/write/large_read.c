@@ -179,7 +179,7 @@ static void on_record(void *user, struct entry *e, int err)
     else if (e->slot != v->slot || !ballot_equal(&e->e, &v->e) ||
              ref_slabs(e->block, e->nblocks) != v->ref.n)
         err = -EIO;
-    else if (i->ref->gone || !kept_holds(v->store, v->group, v->slot, &v->ref) ||
+    else if (i->ref->gone || !kept_contains(v->store, v->group, v->slot, &v->ref) ||
              !can_afford(v->store, &v->ref))
         err = -ESTALE;
     if (err)

@@ -505,8 +505,8 @@ static void on_old_block(struct io_op *op)
     struct relocation *m = container_of(op, struct relocation, op);
     struct checkpoint *c = container_of(m, struct checkpoint, relocation);
     struct store *s = container_of(c, struct store, checkpoint);
-    if (op->result < 0 && !m->witnessed) {
-        m->witnessed = true;
+    if (op->result < 0 && !m->disk_probed) {
+        m->disk_probed = true;
         disk_probe_start(s, read_again, s);
         return;
     }
@@ -514,7 +514,7 @@ static void on_old_block(struct io_op *op)
     uint32_t crc = p->crc[m->slab * SLAB_BLOCKS + m->block];
     if (op->result < 0 || crc32c(m->buf->data + m->block * BLOCK_SIZE, BLOCK_SIZE) != crc)
         relocate_bad(s, m);
-    m->witnessed = false;
+    m->disk_probed = false;
     m->block++;
     relocate_next(s);
 }

@@ -168,11 +168,11 @@ static void all_durable(struct rig *r)
     durable(r, r->a.seq);
 }
 
-static enum acceptor_read_verdict read_at(struct rig *r, struct ballot b, uint64_t watermark)
+static enum acceptor_read_decision read_at(struct rig *r, struct ballot b, uint64_t watermark)
 {
     struct msg m = {.type = MSG_READ, .ballot = b, .group = GROUP, .target = r->identity};
     m.u.read.watermark = watermark;
-    enum acceptor_read_verdict v = acceptor_read(&r->a, r->now, 1, &m, &r->fx);
+    enum acceptor_read_decision v = acceptor_read(&r->a, r->now, 1, &m, &r->fx);
     acceptor_check(&r->a);
     return v;
 }

@@ -107,7 +107,7 @@ static void on_effect(struct proposer_sink *sink, const struct proposer_effect *
     struct rig *r = container_of(sink, struct rig, sink);
     assert_true(r->n < ARRAY_LEN(r->effect));
     r->effect[r->n++] = *e;
-    if (e->type == PROPOSER_HOLD)
+    if (e->type == PROPOSER_RETAIN)
         ++*refs_of(r, e->entry);
     if (e->type == PROPOSER_FORGET || e->type == PROPOSER_UNPLACED) {
         assert_true(*refs_of(r, e->entry) > 0);

@@ -129,8 +129,8 @@ void px_on_effect(struct proposer_sink *sink, const struct proposer_effect *e)
                     c->op[i].state = PX_OP_FAILED;
         }
         break;
-    case PROPOSER_HOLD:
-        px_hold(e->entry);
+    case PROPOSER_RETAIN:
+        px_retain(e->entry);
         f->n_held++;
         break;
     case PROPOSER_FORGET:

@@ -32,7 +32,7 @@
 /* ---- px_message.c ---- */
 
 struct entry *px_entry_new(struct px_cluster *c, enum entry_kind kind, uint64_t id);
-struct entry *px_hold(struct entry *e);
+struct entry *px_retain(struct entry *e);
 void px_drop(struct entry *e);
 struct px_msg *px_msg_copy(const struct msg *m);
 void px_msg_free(struct px_msg *x);

@@ -26,7 +26,7 @@ struct entry *px_entry_new(struct px_cluster *c, enum entry_kind kind, uint64_t 
     return &x->e;
 }
 
-struct entry *px_hold(struct entry *e)
+struct entry *px_retain(struct entry *e)
 {
     return e ? entry_ref(e) : NULL;
 }
@@ -82,7 +82,7 @@ struct px_msg *px_msg_copy(const struct msg *m)
             copy_of(m->u.mismatch.lost, m->u.mismatch.n_lost * sizeof(uint64_t));
     }
     if (entry_of(&x->m))
-        px_hold(*entry_of(&x->m));
+        px_retain(*entry_of(&x->m));
     return x;
 }
 
@@ -124,7 +124,7 @@ static void node_read(struct px_cluster *c, struct px_conn *k, const struct msg 
 {
     struct px_node *d = &c->node[k->node];
     uint64_t watermark = m->u.read.watermark;
-    enum acceptor_read_verdict v =
+    enum acceptor_read_decision v =
         acceptor_read(&d->a, px_clock_of(c, d->skew_ppm), k->id, m, &c->fx);
     px_run_effects(c, k->node);
     if (v != ACCEPTOR_READ_OK)

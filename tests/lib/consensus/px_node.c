@@ -64,7 +64,7 @@ static void keep_record(struct px_cluster *c, struct px_node *d, const struct ac
 {
     struct px_record *r = px_record_new(d, (int)e->type, e->seq);
     r->slot = e->slot;
-    r->entry = px_hold(e->entry);
+    r->entry = px_retain(e->entry);
     if (e->type == ACCEPTOR_PROMISE) {
         r->promised = d->a.promised;
         r->max_lease_ns = d->a.max_lease_ns;
@@ -83,7 +83,7 @@ static void keep_record(struct px_cluster *c, struct px_node *d, const struct ac
         c->n_refills += e->type == ACCEPTOR_REFILL;
         CHECK(c, e->slot < PX_SLOTS_MAX, "slot %" PRIu64, e->slot);
         CHECK(c, !d->value[e->slot], "slot %" PRIu64 " is filled twice", e->slot);
-        d->value[e->slot] = px_hold(e->entry);
+        d->value[e->slot] = px_retain(e->entry);
     }
 }
 
@@ -348,7 +348,7 @@ static void replay_log(struct replay *x, struct px_cluster *c, struct px_node *d
         if (!e)
             continue;
         if (!x->is_lost[k] || k <= x->base.slot)
-            d->value[k] = px_hold(e);
+            d->value[k] = px_retain(e);
         s->retired |= membership_has_voter(&s->committed, &d->identity);
         if (e->kind == ENTRY_MEMBER && !x->is_lost[k] && k > x->known.slot)
             replay_membership(x, e, k <= commit);

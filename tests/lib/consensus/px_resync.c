@@ -230,7 +230,7 @@ void px_catchup_answer(struct px_cluster *c, struct px_catchup *u, uint32_t max)
     }
     for (uint64_t s = u->from.slot + 1; s <= d->a.told && u->n < max && u->n < 8 && d->value[s];
          s++) {
-        u->entry[u->n++] = px_hold(d->value[s]);
+        u->entry[u->n++] = px_retain(d->value[s]);
         u->through = (struct log_pos){.slot = s, .e = d->value[s]->e};
     }
 }

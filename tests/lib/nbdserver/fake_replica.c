@@ -8,7 +8,7 @@
 
 #include "base/util/crc32c.h"
 
-struct fake_session {
+struct fake_connection {
     struct list link;
     struct wire_peer peer;
     struct fake_replica *fake;
@@ -29,15 +29,15 @@ struct held_send {
 
 struct fake_read {
     struct list link;
-    uint32_t session;
+    uint32_t connection;
     uint64_t due_ns;
     struct msg msg;
 };
 
-static struct fake_session *find_session(struct fake_replica *f, uint32_t id)
+static struct fake_connection *find_connection(struct fake_replica *f, uint32_t id)
 {
-    list_for_each(p, &f->sessions) {
-        struct fake_session *s = container_of(p, struct fake_session, link);
+    list_for_each(p, &f->connections) {
+        struct fake_connection *s = container_of(p, struct fake_connection, link);
         if (s->id == id)
             return s;
     }
@@ -46,7 +46,7 @@ static struct fake_session *find_session(struct fake_replica *f, uint32_t id)
 
 static void send_to(struct fake_replica *f, uint32_t id, const struct msg *m)
 {
-    struct fake_session *s = find_session(f, id);
+    struct fake_connection *s = find_connection(f, id);
     if (s)
         wire_peer_send(&s->peer, m);
 }
@@ -251,7 +251,7 @@ static void on_catchup(struct timer *t)
 
 /* ---- reads ---- */
 
-static void answer_status(struct fake_replica *f, struct fake_session *s, const struct msg *read,
+static void answer_status(struct fake_replica *f, struct fake_connection *s, const struct msg *read,
                           enum data_status status)
 {
     if (read->type == MSG_BLOCK_STATUS) {
@@ -270,7 +270,7 @@ static void answer_status(struct fake_replica *f, struct fake_session *s, const 
 }
 
 /* Never more than three at a time, so that clients have to ask on. */
-static void answer_block_status(struct fake_replica *f, struct fake_session *s,
+static void answer_block_status(struct fake_replica *f, struct fake_connection *s,
                                 const struct msg *read)
 {
     struct status_extent extent[3];
@@ -291,7 +291,7 @@ static void answer_block_status(struct fake_replica *f, struct fake_session *s,
     f->n_status_extents++;
 }
 
-static void answer_read(struct fake_replica *f, struct fake_session *s, const struct msg *read)
+static void answer_read(struct fake_replica *f, struct fake_connection *s, const struct msg *read)
 {
     if (read->type == MSG_BLOCK_STATUS) {
         answer_block_status(f, s, read);
@@ -347,7 +347,7 @@ static void serve_reads(struct fake_replica *f)
                 next = r->due_ns;
             continue;
         }
-        struct fake_session *s = find_session(f, r->session);
+        struct fake_connection *s = find_connection(f, r->connection);
         if (s && ballot_compare(&r->msg.ballot, &f->acceptor->promised) < 0)
             answer_status(f, s, &r->msg, DATA_BEHIND);
         else if (s)
@@ -364,14 +364,14 @@ static void on_read_timer(struct timer *t)
     serve_reads(container_of(t, struct fake_replica, read_timer));
 }
 
-static void on_read(struct fake_replica *f, struct fake_session *s, const struct msg *m)
+static void on_read(struct fake_replica *f, struct fake_connection *s, const struct msg *m)
 {
     f->n_reads++;
     assert(m->u.read.block + m->u.read.nblocks <= FAKE_BLOCKS);
     if (f->mute_reads)
         return;
     uint32_t id = s->id;
-    enum acceptor_read_verdict v =
+    enum acceptor_read_decision v =
         acceptor_read(f->acceptor, io_now(f->reactor), id, m, &f->effects);
     run_effects(f);
     if (v == ACCEPTOR_READ_NACK)
@@ -383,7 +383,7 @@ static void on_read(struct fake_replica *f, struct fake_session *s, const struct
     }
     struct fake_read *r = calloc(1, sizeof *r);
     assert(r);
-    r->session = id;
+    r->connection = id;
     r->msg = *m;
     r->due_ns = io_now(f->reactor) + sim_draw(f->world, f->read_ns);
     list_push_back(&f->reads, &r->link);
@@ -392,7 +392,7 @@ static void on_read(struct fake_replica *f, struct fake_session *s, const struct
 
 /* ---- sessions ---- */
 
-static void on_fetch(struct fake_replica *f, struct fake_session *s, const struct msg *m)
+static void on_fetch(struct fake_replica *f, struct fake_connection *s, const struct msg *m)
 {
     struct msg answer = {
         .type = MSG_VALUE, .cookie = m->cookie, .group = m->group, .ballot = m->ballot};
@@ -405,7 +405,7 @@ static void on_fetch(struct fake_replica *f, struct fake_session *s, const struc
 
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
 {
-    struct fake_session *s = p->user;
+    struct fake_connection *s = p->user;
     struct fake_replica *f = s->fake;
     if (!s->greeted) {
         assert(m->type == MSG_HELLO);
@@ -454,7 +454,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
 
 static void on_closed(struct wire_peer *p, int err, const char *reason)
 {
-    struct fake_session *s = p->user;
+    struct fake_connection *s = p->user;
     struct fake_replica *f = s->fake;
     assert(!reason); /* the front end keeps to the protocol */
     list_remove(&s->link);
@@ -467,12 +467,12 @@ static const struct wire_handler fake_wire = {.on_msg = on_msg, .on_closed = on_
 static void on_accept(struct listener *l, struct conn *c)
 {
     struct fake_replica *f = l->user;
-    struct fake_session *s = calloc(1, sizeof *s);
+    struct fake_connection *s = calloc(1, sizeof *s);
     assert(s);
     s->fake = f;
     s->id = f->next_link++;
     s->peer.verify_payload = true;
-    list_push_back(&f->sessions, &s->link);
+    list_push_back(&f->connections, &s->link);
     wire_peer_accept(&s->peer, c, &fake_wire, s);
 }
 
@@ -499,7 +499,7 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
         f->zero[i] = true;
         f->crc[i] = CRC32C_ZERO_BLOCK;
     }
-    list_init(&f->sessions);
+    list_init(&f->connections);
     list_init(&f->held);
     list_init(&f->reads);
     f->durable_timer.fn = on_durable;
@@ -527,10 +527,10 @@ void fake_replica_set_credits(struct fake_replica *f, uint64_t slabs, bool growi
         (struct credits){.slabs = slabs, .slot_limit = UINT64_MAX / 2, .growing = growing};
 }
 
-void fake_replica_drop_sessions(struct fake_replica *f)
+void fake_replica_drop_connections(struct fake_replica *f)
 {
-    list_for_each(p, &f->sessions)
-        wire_peer_close(&container_of(p, struct fake_session, link)->peer);
+    list_for_each(p, &f->connections)
+        wire_peer_close(&container_of(p, struct fake_connection, link)->peer);
 }
 
 void fake_replica_close(struct fake_replica *f)
@@ -543,11 +543,11 @@ void fake_replica_close(struct fake_replica *f)
         free(container_of(l, struct fake_read, link));
     struct list gone;
     list_init(&gone);
-    for (struct list *l; (l = list_pop_front(&f->sessions));)
+    for (struct list *l; (l = list_pop_front(&f->connections));)
         list_push_back(&gone, l);
     sim_reactor_crash(f->sim, SIM_KILL);
     for (struct list *l; (l = list_pop_front(&gone));)
-        free(container_of(l, struct fake_session, link));
+        free(container_of(l, struct fake_connection, link));
     free(f->acceptor);
     free(f->effects.effect);
     free(f->block);

@@ -30,7 +30,7 @@ struct fake_replica {
     uint8_t (*block)[BLOCK_SIZE];
     bool zero[FAKE_BLOCKS];
     uint32_t crc[FAKE_BLOCKS];
-    struct list sessions, held, reads;
+    struct list connections, held, reads;
     uint32_t next_link;
     uint64_t seq, durable_target;
     struct timer durable_timer, read_timer, catchup_timer;
@@ -58,6 +58,6 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
 void fake_replica_close(struct fake_replica *f);
 void fake_replica_set_credits(struct fake_replica *f, uint64_t slabs, bool growing);
 /* Cuts every connection to it. */
-void fake_replica_drop_sessions(struct fake_replica *f);
+void fake_replica_drop_connections(struct fake_replica *f);
 
 #endif

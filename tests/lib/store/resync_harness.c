@@ -194,7 +194,7 @@ void x_resync_start(struct resync_test *x, bool keep)
 
 /* ---- images ---- */
 
-static void on_copied(struct store_resync *c)
+static void on_installed(struct store_resync *c)
 {
     struct resync_flight *f = container_of(c, struct resync_flight, c);
     f->done = true;
@@ -217,7 +217,7 @@ bool x_request(struct resync_test *x, unsigned flight, uint64_t block, uint32_t 
     if (gone(x))
         return false;
     buf_unref(f->c.buf);
-    f->c = (struct store_resync){.group = 1, .block = block, .nblocks = n, .fn = on_copied};
+    f->c = (struct store_resync){.group = 1, .block = block, .nblocks = n, .fn = on_installed};
     f->done = false;
     f->begun = store_resync_begin(x->t.store, &f->c);
     return f->begun;

@@ -76,16 +76,16 @@ static void model_do(struct t_group *g, const struct t_op *o)
             log_set(g, o->slot - o->n + 1 + i, o->spec + i);
 }
 
-static void image_to(struct t_group *g, uint64_t slot)
+static void content_to(struct t_group *g, uint64_t slot)
 {
     if (slot < g->blocks_slot) {
-        memset(g->image, 0, g->size_blocks * sizeof *g->image);
+        memset(g->content, 0, g->size_blocks * sizeof *g->content);
         g->blocks_slot = 0;
     }
     while (g->blocks_slot < slot) {
         const struct t_spec *s = &g->spec[g->log[++g->blocks_slot]];
         for (uint32_t i = 0; i < s->nblocks; i++)
-            g->image[s->block + i] = s->kind == ENTRY_WRITE ? s->id * 1024 + i + 1 : 0;
+            g->content[s->block + i] = s->kind == ENTRY_WRITE ? s->id * 1024 + i + 1 : 0;
     }
 }
 
@@ -481,7 +481,7 @@ void t_free(struct store_test *t)
         free(t->group[i].spec);
         free(t->group[i].op);
         free(t->group[i].log);
-        free(t->group[i].image);
+        free(t->group[i].content);
         free(t->group[i].lost);
     }
     sim_world_free(t->world);
@@ -545,7 +545,7 @@ unsigned t_create(struct store_test *t, uint64_t size_blocks)
     assert_true(t->n_groups < T_GROUPS);
     struct t_group *g = &t->group[t->n_groups++];
     *g = (struct t_group){.id = t->n_groups, .size_blocks = size_blocks, .e = 1};
-    g->image = calloc(size_blocks, sizeof *g->image);
+    g->content = calloc(size_blocks, sizeof *g->content);
     add_op(g, T_CREATE);
     struct wal_group wg = {
         .group = g->id, .size_blocks = size_blocks, .membership = membership(g->id)};
@@ -635,7 +635,7 @@ void t_note_resync_start(struct store_test *t, unsigned gi, uint64_t slot,
     o->spec = first;
     o->n = n;
     model_do(g, o);
-    memset(g->image, 0, g->size_blocks * sizeof *g->image);
+    memset(g->content, 0, g->size_blocks * sizeof *g->content);
     g->blocks_slot = 0;
     g->committed = g->floor = slot;
     if (n > 0 || g->durable_last < slot)
@@ -802,7 +802,7 @@ void t_check_image(struct store_test *t, unsigned gi)
     static uint8_t want[BLOCK_SIZE];
     if (t->crashed)
         return;
-    image_to(g, store_applied(t->store, g->id));
+    content_to(g, store_applied(t->store, g->id));
     for (uint64_t block = 0; block < g->size_blocks; block += ENTRY_MAX_BLOCKS) {
         struct store_read r;
         uint32_t n = g->size_blocks - block < ENTRY_MAX_BLOCKS ? (uint32_t)(g->size_blocks - block)
@@ -812,7 +812,7 @@ void t_check_image(struct store_test *t, unsigned gi)
             fail_msg("reading group %d at %d: %d", (int)g->id, (int)block, r.err);
         assert_int_equal(r.applied, g->blocks_slot);
         for (uint32_t i = 0; i < n; i++) {
-            uint64_t c = g->image[block + i];
+            uint64_t c = g->content[block + i];
             if ((c == 0 && bit_get(r.zero, i)) || bit_get(r.bad, i))
                 continue;
             memset(want, 0, sizeof want);

@@ -46,7 +46,7 @@ struct t_group {
     uint64_t last, cap_log;
     uint64_t e, promised, committed, durable_last;
     uint64_t floor, saved_applied; /* of the last finished checkpoint */
-    uint64_t *image;               /* content of each block at blocks_slot; 0: zero */
+    uint64_t *content;             /* content of each block at blocks_slot; 0: zero */
     uint64_t blocks_slot;
     /* recovery's word */
     bool found;

@@ -61,7 +61,7 @@ uint64_t checks_durable_commit(struct checks *ck, unsigned node);
 void checks_audit(struct checks *ck);
 
 struct checks_stats {
-    uint64_t resync_starts, memberships, image_blocks;
+    uint64_t resync_starts, memberships, resync_blocks;
     uint64_t messages, accepts, acknowledged, chosen, durable_batches, data_blocks, read_sessions,
         extent_blocks, roots, audited_blocks, answered_blocks, resyncs;
 };

@@ -105,8 +105,8 @@ static bool bit_of(const uint8_t *map, uint32_t i)
 
 /* What a jump made unknown is nothing to be judged; once it was copied, it is as good as anything.
  */
-static bool is_unknown(const struct group_page *g, const struct region_entry *e,
-                       const struct leaf *l, uint32_t i)
+static bool is_stale(const struct group_page *g, const struct region_entry *e, const struct leaf *l,
+                     uint32_t i)
 {
     return e->stale >> (l->header.number % REGION_LEAVES) & 1 &&
            l->version[i / CHUNK_BLOCKS] != g->resync_start;
@@ -120,7 +120,7 @@ static void slab_is_durable(struct ck_view *v, const struct root *r, const struc
     uint32_t page = (uint32_t)(r->checkpoint * 7 + s) % SLAB_BLOCKS, i = s * SLAB_BLOCKS + page;
     uint64_t block = l->header.number * LEAF_BLOCKS + i;
     if (s % 4 != r->checkpoint % 4 || block >= v->ck->n_blocks || bit_of(l->zero, i) ||
-        bit_of(l->lost, i) || bit_of(l->bad, i) || !g || is_unknown(g, e, l, i))
+        bit_of(l->lost, i) || bit_of(l->bad, i) || !g || is_stale(g, e, l, i))
         return;
     uint64_t applied = g->applied.slot;
     const struct ck_block *b = &v->ck->block[block];
@@ -376,7 +376,7 @@ static void audit_block(struct audit *a, const struct region_entry *e, const str
     struct checks *ck = a->v->ck;
     uint64_t block = l->header.number * LEAF_BLOCKS + i;
     if (block >= ck->n_blocks || bit_of(l->lost, i) || bit_of(l->bad, i) ||
-        is_unknown(a->group, e, l, i))
+        is_stale(a->group, e, l, i))
         return;
     if (!ck->blocks_stale && !a->v->damaged)
         audit_changed(a, e, l, i);

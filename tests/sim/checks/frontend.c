@@ -40,7 +40,7 @@ static uint64_t slabs_sent(struct checks *ck, const struct ck_ballot *b, uint64_
 
 static const struct proposer *proposer_at(const struct checks *ck, const char *host)
 {
-    for (unsigned i = 0; i < SIM_SESSIONS; i++) {
+    for (unsigned i = 0; i < SIM_PROPOSERS; i++) {
         const struct frontend *f = &ck->cluster->frontend[i];
         if (strcmp(f->host, host) == 0 && f->reactor && f->volume)
             return f->volume->group[0].proposer;

@@ -25,13 +25,14 @@ static void sample_scrub(struct checks *ck, const struct node *n)
     const struct scrub *sc = n->replica->scrub;
     const struct scrub_report *report[] = {&sc->now, &sc->last};
     for (unsigned i = 0; i < ARRAY_LEN(report) && !ck->cluster->beyond; i++)
-        if (report[i]->divergent_blocks + report[i]->odd_peer_blocks + report[i]->undecided.blocks >
+        if (report[i]->divergent_blocks + report[i]->divergent_peer_blocks +
+                report[i]->undecided.blocks >
             0)
             CK_FAIL(ck,
                     "scrub: %s takes an intact block for one that replicas hold differently (%llu "
                     "own, %llu others', %llu undecided)",
-                    n->host, LLU(report[i]->divergent_blocks), LLU(report[i]->odd_peer_blocks),
-                    LLU(report[i]->undecided.blocks));
+                    n->host, LLU(report[i]->divergent_blocks),
+                    LLU(report[i]->divergent_peer_blocks), LLU(report[i]->undecided.blocks));
     /* A replica to whose disks nothing happened finds nothing; but what its donors could not give
      * to a copy. */
     const struct group *g = store_group(n->replica->store, SIM_GROUP);
@@ -137,7 +138,7 @@ void ck_sample_memory(struct checks *ck)
     for (unsigned i = 0; i < c->n_nodes; i++)
         if (c->node[i].reactor)
             sample_node(ck, &c->node[i]);
-    for (unsigned i = 0; i < SIM_SESSIONS; i++)
+    for (unsigned i = 0; i < SIM_PROPOSERS; i++)
         if (c->frontend[i].reactor)
             sample_frontend(ck, &c->frontend[i]);
 }
@@ -217,7 +218,7 @@ void ck_sample_leases(struct checks *ck)
 {
     if (sim_now(ck->cluster->world) < ck->forced_until_ns)
         return;
-    for (unsigned i = 0; i < SIM_SESSIONS; i++)
+    for (unsigned i = 0; i < SIM_PROPOSERS; i++)
         if (ck->cluster->frontend[i].reactor && ck->cluster->frontend[i].volume)
             sample_lease(ck, &ck->cluster->frontend[i]);
 }

@@ -23,7 +23,7 @@ static void session_begins(struct checks *ck, struct ck_ballot *b)
     ck->stats.read_sessions++;
     if (sim_now(c->world) < ck->forced_until_ns)
         return;
-    for (unsigned i = 0; i < SIM_SESSIONS; i++) {
+    for (unsigned i = 0; i < SIM_PROPOSERS; i++) {
         const struct frontend *f = &c->frontend[i];
         if (!f->reactor || !f->volume)
             continue;
@@ -355,10 +355,10 @@ static void on_data(struct ck_view *v, uint32_t conn, const struct wire_header *
 {
     struct checks *ck = v->ck;
     const struct wire_data *d = (const void *)body;
-    bool copied =
+    bool resynced =
         v->resync_start > 0 && any_damaged(ck); /* what all donors had lost is bad here, too */
     if (h->body_len >= sizeof *d && d->status == DATA_BAD && !v->damaged && !v->node->io_failed &&
-        !copied)
+        !resynced)
         VIEW_FAIL(v,
                   "false damage: it says that blocks %llu+%u are damaged, and nothing ever "
                   "happened to its disks",

@@ -59,7 +59,7 @@ static void gives_blocks(struct ck_view *v, const struct wire_header *h,
         if ((r->bad[i / 64] | r->lost[i / 64]) >> (i % 64) & 1)
             continue;
         uint32_t is = r->zero[i / 64] >> (i % 64) & 1 ? CRC32C_ZERO_BLOCK : crc[i];
-        ck->stats.image_blocks++;
+        ck->stats.resync_blocks++;
         if (ck_block_at(ck, r->block + i, r->at.slot, &want) == CK_KNOWN && is != want)
             VIEW_FAIL(v,
                       "resync: its data of block %llu has checksum %08x at slot %llu, and the "

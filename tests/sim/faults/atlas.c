@@ -38,7 +38,7 @@ static bool holds_all(struct checks *ck, const struct node *n, uint64_t *commit)
     return checks_durable_commit(ck, n->index) >= c->members.slot;
 }
 
-bool atlas_may_give_up(const struct atlas *a, struct checks *ck, const struct node *n)
+bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct node *n)
 {
     struct cluster *c = a->cluster;
     uint64_t commit = 0;

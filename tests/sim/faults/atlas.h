@@ -48,7 +48,7 @@ bool atlas_may_lose(const struct atlas *a, const struct node *n);
 /* Voters change: may this disk be given up for good? Every membership that may be in force must
  * have a majority without it that holds everything, and the one that is must be known as such to a
  * majority of its voters, durably (protocol.md "Forgetting a retired replica"). */
-bool atlas_may_give_up(const struct atlas *a, struct checks *ck, const struct node *n);
+bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct node *n);
 /* Its disk was lost, and with it all damage. */
 void atlas_new_disk(struct atlas *a, const struct node *n);
 /* Finds a place of a kind. False: there is none now. */

@@ -468,7 +468,7 @@ static void lose_disk(struct faults *f, struct fault_rng *g)
 
 bool faults_may_lose(struct faults *f, const struct node *n)
 {
-    return atlas_may_give_up(&f->disk->atlas, f->run->checks, n);
+    return atlas_may_retire(&f->disk->atlas, f->run->checks, n);
 }
 
 void faults_new_disk(struct faults *f, const struct node *n)

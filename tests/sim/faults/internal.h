@@ -7,7 +7,7 @@
 #include "base/util/list.h"
 #include "tests/sim/trial.h"
 
-#define FAULT_HOSTS (SIM_NODES + SIM_SESSIONS) /* at most: replicas, then front ends */
+#define FAULT_HOSTS (SIM_NODES + SIM_PROPOSERS) /* at most: replicas, then front ends */
 
 /* Each fault draws from a stream of its own, so that leaving one out does not change what the
  * others are. */

@@ -12,7 +12,7 @@
 #include "tests/sim/workload/rebuild_tool.h"
 
 #define WATCH_NS (20 * NS_PER_MS)
-#define STRANGER_NS (2 * NS_PER_S)
+#define FOUNDER_STAYS_NS (2 * NS_PER_S)
 #define BEHIND_NS (NS_PER_MS / 50)
 #define BEHIND_SLOTS 8 /* a disk may be given up while its peers lack less than 32 (atlas.c) */
 
@@ -199,7 +199,7 @@ static void found_again(struct fault_action *a)
     x->reactor = sim_reactor_new(m->run->world, name, 4 * SIM_MIB);
     int err = wire_peer_connect(&x->peer, sim_reactor_io(x->reactor), address, &founder_handler, x);
     assert(err == 0);
-    sim_at(m->run->world, now(m) + STRANGER_NS, founder_leaves, x);
+    sim_at(m->run->world, now(m) + FOUNDER_STAYS_NS, founder_leaves, x);
 }
 
 /* ---- the front ends of a volume that is detached meanwhile ---- */
@@ -243,7 +243,7 @@ static void at_the_change(void *user)
     struct frontend *fe = NULL;
     if (m->over || c->broken)
         return;
-    for (unsigned i = 0; i < SIM_SESSIONS; i++)
+    for (unsigned i = 0; i < SIM_PROPOSERS; i++)
         if (strcmp(c->frontend[i].host, m->proposer) == 0)
             fe = &c->frontend[i];
     if (!fe || !fe->reactor)
@@ -292,7 +292,7 @@ static void leave_behind(void *user)
         uint64_t ns = fault_draw_log(&m->g, 500 * NS_PER_MS, 5 * NS_PER_S);
         MARK("operator: a voter does not hear that the voters changed");
         tell(m, "the change is not heard of by", n);
-        for (unsigned i = 0; i < c->n_nodes + SIM_SESSIONS; i++)
+        for (unsigned i = 0; i < c->n_nodes + SIM_PROPOSERS; i++)
             if (i != n->index)
                 faults_late(m->run->faults, i, n->index, ns, 0, ns);
     } else if (now(m) < m->behind_until_ns) {
@@ -397,7 +397,7 @@ static bool lose_at_once(struct members *m)
         if (&c->node[i] != n)
             faults_crash_node(m->run->faults, &c->node[i], SIM_POWER,
                               fault_draw_log(&m->g, NS_PER_MS, 200 * NS_PER_MS));
-    for (unsigned i = 0; worst && i < SIM_SESSIONS; i++) /* they know it, too */
+    for (unsigned i = 0; worst && i < SIM_PROPOSERS; i++) /* they know it, too */
         if (c->frontend[i].reactor)
             faults_crash_frontend(m->run->faults, &c->frontend[i], SIM_POWER,
                                   fault_draw_log(&m->g, NS_PER_MS, 200 * NS_PER_MS));
@@ -502,7 +502,7 @@ static bool change_is_open(const struct members *m)
         if (g && g->acceptor.has_uncommitted)
             return true;
     }
-    for (unsigned i = 0; i < SIM_SESSIONS; i++)
+    for (unsigned i = 0; i < SIM_PROPOSERS; i++)
         if (c->frontend[i].volume && c->frontend[i].volume->group[0].proposer &&
             c->frontend[i].volume->group[0].proposer->has_uncommitted)
             return true;
@@ -813,7 +813,7 @@ void members_stop(struct trial *r)
 bool members_are_idle(const struct trial *r)
 {
     const struct members *m = r->members;
-    return !m || (m->job == JOB_NONE && !r->cluster->frontend[SIM_SESSIONS - 1].reactor);
+    return !m || (m->job == JOB_NONE && !r->cluster->frontend[SIM_PROPOSERS - 1].reactor);
 }
 
 const char *members_describe(const struct trial *r)

@@ -159,7 +159,7 @@ static void force(struct workload *w)
 {
     struct cluster *c = w->run->cluster;
     struct frontend *f = &c->frontend[draw(w->run, 0, SIM_FRONTENDS - 1)];
-    for (unsigned i = 0; i < SIM_SESSIONS; i++)
+    for (unsigned i = 0; i < SIM_PROPOSERS; i++)
         if (&c->frontend[i] != f && c->frontend[i].reactor)
             return;
     for (unsigned i = 0; i < c->n_nodes; i++)
@@ -238,13 +238,13 @@ static void reset_client(struct workload *w, struct host *h)
 
 /* ---- strangers ---- */
 
-struct stranger {
+struct intruder {
     struct workload *workload;
     struct sim_reactor *reactor;
     uint64_t how;
 };
 
-static void say_random(struct stranger *s, struct conn *c, uint32_t max)
+static void say_random(struct intruder *s, struct conn *c, uint32_t max)
 {
     uint8_t bytes[600];
     uint32_t n = (uint32_t)draw(s->workload->run, 1, max);
@@ -268,7 +268,7 @@ static void say_option(struct conn *c, uint32_t option, uint32_t length)
 
 /* Into transmission without waiting for anything, then what is no request, or a WRITE whose payload
  * never comes. */
-static void say_go(struct stranger *s, struct conn *c)
+static void say_go(struct intruder *s, struct conn *c)
 {
     static const uint8_t nothing[6]; /* the default export, no information */
     say_flags(c, NBD_FLAG_C_FIXED_NEWSTYLE | NBD_FLAG_C_NO_ZEROES);
@@ -286,9 +286,9 @@ static void say_go(struct stranger *s, struct conn *c)
     say_random(s, c, 600);
 }
 
-static void stranger_open(struct conn *c)
+static void intruder_open(struct conn *c)
 {
-    struct stranger *s = c->user;
+    struct intruder *s = c->user;
     static const char http[] = "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n";
     switch (s->how) {
     case 0:
@@ -323,32 +323,32 @@ static void stranger_open(struct conn *c)
     }
 }
 
-static size_t stranger_data(struct conn *c, const uint8_t *data, size_t len)
+static size_t intruder_data(struct conn *c, const uint8_t *data, size_t len)
 {
     (void)c;
     (void)data;
     return len;
 }
 
-static void stranger_closed(struct conn *c, int err)
+static void intruder_closed(struct conn *c, int err)
 {
     (void)c;
     (void)err;
 }
 
-static const struct conn_handler stranger_handler = {
-    .on_open = stranger_open, .on_data = stranger_data, .on_closed = stranger_closed};
+static const struct conn_handler intruder_handler = {
+    .on_open = intruder_open, .on_data = intruder_data, .on_closed = intruder_closed};
 
-static void stranger_leaves(void *user)
+static void intruder_leaves(void *user)
 {
-    struct stranger *s = user;
+    struct intruder *s = user;
     sim_reactor_crash(s->reactor, SIM_KILL);
 }
 
-static void stranger_comes(struct workload *w)
+static void intruder_comes(struct workload *w)
 {
     struct trial *r = w->run;
-    struct stranger *s = calloc(1, sizeof *s);
+    struct intruder *s = calloc(1, sizeof *s);
     char name[24];
     struct conn *c;
     assert(s);
@@ -360,9 +360,9 @@ static void stranger_comes(struct workload *w)
     sim_bury(s);
     int err = io_connect(sim_reactor_io(s->reactor),
                          r->cluster->frontend[draw(r, 0, SIM_FRONTENDS - 1)].nbd_address,
-                         &stranger_handler, s, &c);
+                         &intruder_handler, s, &c);
     assert(err == 0);
-    sim_at(r->world, sim_now(r->world) + draw(r, 10, 3000) * NS_PER_MS, stranger_leaves, s);
+    sim_at(r->world, sim_now(r->world) + draw(r, 10, 3000) * NS_PER_MS, intruder_leaves, s);
 }
 
 /* ---- when ---- */
@@ -390,7 +390,7 @@ static void act(struct workload *w, unsigned kind)
         reset_client(w, h);
         break;
     default:
-        stranger_comes(w);
+        intruder_comes(w);
     }
 }
 

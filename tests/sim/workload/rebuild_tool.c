@@ -258,7 +258,7 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 
 static struct frontend *session_of(const struct rebuild_tool *t)
 {
-    return &t->run->cluster->frontend[SIM_SESSIONS - 1];
+    return &t->run->cluster->frontend[SIM_PROPOSERS - 1];
 }
 
 int rebuild_session_start(struct rebuild *b, char ret_status[CONFIG_ADDRESS_MAX], struct why *why)

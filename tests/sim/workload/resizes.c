@@ -12,7 +12,7 @@
 #define AGAIN_NS (50 * NS_PER_MS)
 
 /* What one front end was asked. It may die, or answer late. */
-struct order {
+struct command {
     struct resizes *of;
     uint64_t bytes;
     uint32_t zeroed; /* what it cuts off, in the history; 0: nothing */
@@ -23,7 +23,7 @@ struct resizes {
     struct fault_rng g;
     unsigned shrinks; /* left */
     bool over, full;
-    struct order *order; /* the last one; NULL: it was answered */
+    struct command *command; /* the last one; NULL: it was answered */
     struct frontend *asked;
     unsigned starts, fenced; /* its, then */
     /* The volume may be as small as that from then on. */
@@ -54,13 +54,13 @@ static void again(struct resizes *z, uint64_t ns)
 
 static void on_done(void *user, int err, const char *text)
 {
-    struct order *o = user;
+    struct command *o = user;
     struct resizes *z = o->of;
     struct trial *r = z->run;
-    if (z->order != o)
+    if (z->command != o)
         return; /* it was thought dead */
     fault_tell(r, "resize to %llu: %s", (unsigned long long)o->bytes, text);
-    z->order = NULL;
+    z->command = NULL;
     if (err)
         return;
     MARK_IF(o->zeroed, "operator: the volume shrank");
@@ -72,7 +72,7 @@ static void on_done(void *user, int err, const char *text)
 }
 
 /* It is about to be asked: from now on clients may be refused, and cells be zero. */
-static void expect(struct resizes *z, struct order *o, const struct frontend *f)
+static void expect(struct resizes *z, struct command *o, const struct frontend *f)
 {
     struct trial *r = z->run;
     uint32_t first, n = cells_in_whole_blocks(&r->workload->cells, o->bytes,
@@ -87,12 +87,12 @@ static void expect(struct resizes *z, struct order *o, const struct frontend *f)
 static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
 {
     bool shrink = bytes < volume_export(f->volume)->size_bytes;
-    struct order *o = calloc(1, sizeof *o);
+    struct command *o = calloc(1, sizeof *o);
     struct membership m = {.size_blocks = bytes / BLOCK_SIZE};
     const char *text;
     assert(o);
     sim_bury(o);
-    *o = (struct order){.of = z, .bytes = bytes};
+    *o = (struct command){.of = z, .bytes = bytes};
     int rc =
         volume_members(f->volume, shrink ? MEMBERS_SHRINK : MEMBERS_GROW, &m, on_done, o, &text);
     if (rc != -EINPROGRESS) {
@@ -103,7 +103,7 @@ static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
     if (shrink)
         expect(z, o, f);
     z->shrinks -= shrink;
-    z->order = o;
+    z->command = o;
     z->asked = f;
     z->starts = f->starts;
     z->fenced = f->fenced;
@@ -124,16 +124,16 @@ static void step(struct fault_action *a)
     if (r->cluster->broken || (z->over && z->full))
         return;
     struct frontend *f = z->asked;
-    if (z->order && (!f->reactor || f->starts != z->starts || f->fenced != z->fenced)) {
+    if (z->command && (!f->reactor || f->starts != z->starts || f->fenced != z->fenced)) {
         MARK("operator: a front end ends while it resizes");
-        z->order = NULL; /* nobody knows how it ended */
+        z->command = NULL; /* nobody knows how it ended */
     }
-    f = z->order ? NULL : cluster_serving(r->cluster, fault_draw(&z->g, 0, SIM_FRONTENDS - 1));
+    f = z->command ? NULL : cluster_serving(r->cluster, fault_draw(&z->g, 0, SIM_FRONTENDS - 1));
     uint64_t bytes = choose_size(z);
     if (f && !f->paused && !(z->full && bytes == r->cluster->sizes.volume_bytes))
         ask(z, f, bytes);
-    again(z,
-          z->order || z->over ? AGAIN_NS : fault_draw_log(&z->g, NS_PER_MS, r->scale.fault_ns / 4));
+    again(z, z->command || z->over ? AGAIN_NS
+                                   : fault_draw_log(&z->g, NS_PER_MS, r->scale.fault_ns / 4));
 }
 
 /* ---- the run ---- */

@@ -122,7 +122,7 @@ static void sock_want_kick(struct sim_sock *s)
 {
     if (list_empty(&s->kick_node))
         list_push_back(&s->reactor->kick, &s->kick_node);
-    if (!s->reactor->in_turn)
+    if (!s->reactor->in_iteration)
         sim_wake(s->reactor);
 }
 

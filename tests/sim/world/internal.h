@@ -59,14 +59,14 @@ struct sim_reactor {
     struct list node;
     uint32_t id;
     uint64_t rng[4];
-    struct sim_event turn;
+    struct sim_event iteration;
     struct sim_event reap;
     uint64_t busy_until_ns;
     bool wake; /* a turn is wanted although nothing is ready */
     bool paused;
     bool startled; /* it was stopped in its sleep: the next turn comes before the kernel has given
                       it anything */
-    bool in_turn;
+    bool in_iteration;
     bool in_call; /* inside of a call whose hook may end the process */
     bool gone;    /* crashed: its calls are void */
     bool reaped;  /* and nothing of it is left */

@@ -106,7 +106,7 @@ static void fire_timers(struct sim_reactor *r)
 
 void sim_reactor_arm(struct sim_reactor *r)
 {
-    if (r->gone || r->in_turn || r->paused || r->r.stopping)
+    if (r->gone || r->in_iteration || r->paused || r->r.stopping)
         return;
     uint64_t at;
     if (r->wake || !list_empty(&r->ready))
@@ -119,8 +119,8 @@ void sim_reactor_arm(struct sim_reactor *r)
         at = r->busy_until_ns;
     if (at < r->world->now_ns)
         at = r->world->now_ns;
-    if (!r->turn.index || r->turn.at_ns > at)
-        sim_event_set(r->world, &r->turn, at);
+    if (!r->iteration.index || r->iteration.at_ns > at)
+        sim_event_set(r->world, &r->iteration, at);
 }
 
 void sim_ready_add(struct sim_reactor *r, struct sim_ready *s)
@@ -133,12 +133,12 @@ void sim_ready_add(struct sim_reactor *r, struct sim_ready *s)
 
 static void reap(struct sim_reactor *r);
 
-static void turn(struct sim_event *e)
+static void iteration(struct sim_event *e)
 {
-    struct sim_reactor *r = container_of(e, struct sim_reactor, turn);
+    struct sim_reactor *r = container_of(e, struct sim_reactor, iteration);
     assert(!r->gone && !r->paused);
     sim_note(r->world, r, 3, 0, "turn");
-    r->in_turn = true;
+    r->in_iteration = true;
     r->wake = false;
     r->r.iteration_ns = reactor_now(&r->r);
     /* What becomes ready from here on is the next turn's. */
@@ -158,7 +158,7 @@ static void turn(struct sim_event *e)
         h->fn(h);
     if (!r->gone)
         sim_net_kick(r);
-    r->in_turn = false;
+    r->in_iteration = false;
     if (r->gone) {
         reap(r);
         return;
@@ -189,9 +189,9 @@ static struct sim_reactor *next_sibling(const struct sim_reactor *r, struct sim_
 void sim_pause(struct sim_reactor *r)
 {
     for (struct sim_reactor *x = r->first; x; x = next_sibling(r, x)) {
-        assert(!x->in_turn && "a process is paused from outside");
+        assert(!x->in_iteration && "a process is paused from outside");
         x->paused = true;
-        sim_event_cancel(x->world, &x->turn);
+        sim_event_cancel(x->world, &x->iteration);
     }
 }
 
@@ -206,9 +206,9 @@ void sim_resume(struct sim_reactor *r)
 
 void sim_stall(struct sim_reactor *r, uint64_t ns)
 {
-    assert(!r->in_turn);
+    assert(!r->in_iteration);
     r->busy_until_ns = r->world->now_ns + ns;
-    sim_event_cancel(r->world, &r->turn);
+    sim_event_cancel(r->world, &r->iteration);
     sim_reactor_arm(r);
 }
 
@@ -226,7 +226,7 @@ void sim_set_drift(struct sim_reactor *r, int32_t ppm)
         struct sim_reactor *other = container_of(l, struct sim_reactor, node);
         if (other->host != h || other->gone)
             continue;
-        sim_event_cancel(r->world, &other->turn);
+        sim_event_cancel(r->world, &other->iteration);
         sim_reactor_arm(other);
     }
 }
@@ -236,7 +236,7 @@ void sim_set_drift(struct sim_reactor *r, int32_t ppm)
 /* Nothing of the process's own is on the stack any more: what it held goes. */
 static void reap(struct sim_reactor *r)
 {
-    assert(r->gone && !r->reaped && !r->in_turn);
+    assert(r->gone && !r->reaped && !r->in_iteration);
     r->reaped = true;
     sim_event_cancel(r->world, &r->reap);
     if (r->on_crash)
@@ -263,17 +263,17 @@ static void crash_one(struct sim_reactor *r, enum sim_crash how)
     sim_net_crash(r, how);
     r->gone = true;
     r->timers.n = 0; /* if they are firing just now, no more of them do */
-    sim_event_cancel(r->world, &r->turn);
-    if (r->in_call && !r->in_turn)
+    sim_event_cancel(r->world, &r->iteration);
+    if (r->in_call && !r->in_iteration)
         sim_event_set(r->world, &r->reap, r->world->now_ns);
-    else if (!r->in_turn)
+    else if (!r->in_iteration)
         reap(r);
 }
 
 void sim_reactor_crash(struct sim_reactor *r, enum sim_crash how)
 {
     if (r->gone) {
-        if (!r->reaped && !r->in_turn && !r->in_call)
+        if (!r->reaped && !r->in_iteration && !r->in_call)
             reap(r);
         return;
     }
@@ -305,7 +305,7 @@ void sim_reactor_free(struct sim_reactor *r)
 {
     if (!r || r->gone)
         return;
-    assert(!r->in_turn && list_empty(&r->ops) && list_empty(&r->creates));
+    assert(!r->in_iteration && list_empty(&r->ops) && list_empty(&r->creates));
     r->on_crash = NULL;
     /* Connections give their buffers back first, so that the arena can tell what logic has kept. */
     sim_net_crash(r, SIM_KILL);
@@ -356,7 +356,7 @@ struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host,
     r->id = ++w->n_reactors;
     sim_rng_seed(r->rng, sim_rand(w));
     timer_heap_init(&r->timers);
-    r->turn.fn = turn;
+    r->iteration.fn = iteration;
     r->reap.fn = reap_event;
     list_init(&r->ready);
     list_init(&r->batch);

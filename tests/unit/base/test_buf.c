@@ -196,7 +196,7 @@ static void test_memory_comes_back(void **state)
 /* Much was needed once. Some is needed now and then, and that stays. */
 static void test_what_is_not_needed_is_given_back(void **state)
 {
-    uint64_t before = allocated(), held;
+    uint64_t before = allocated(), reserved;
     struct arena *a = arena_new(256 * MIB);
     static struct buf *b[128 * MIB / 4096];
     for (size_t i = 0; i < ARRAY_LEN(b); i++)
@@ -208,11 +208,11 @@ static void test_what_is_not_needed_is_given_back(void **state)
             assert_non_null(b[i] = buf_alloc(a, 4096));
         for (size_t i = 0; i < 16 * MIB / 4096; i++)
             buf_unref(b[i]);
-        held = allocated() - before;
-        assert_true(held > (s < 10 ? 100 : 16) * MIB);
+        reserved = allocated() - before;
+        assert_true(reserved > (s < 10 ? 100 : 16) * MIB);
         arena_settle(a);
     }
-    assert_true(held < 24 * MIB);
+    assert_true(reserved < 24 * MIB);
     arena_free(a);
 }
 #else
@@ -257,8 +257,8 @@ static void test_few_buffers_do_not_hold_much_memory(void **state)
         }
         arena_settle(a);
     }
-    assert_true(arena_held_bytes(a) >= arena_used_bytes(a));
-    assert_true(arena_held_bytes(a) < 54 * MIB);
+    assert_true(arena_reserved_bytes(a) >= arena_used_bytes(a));
+    assert_true(arena_reserved_bytes(a) < 54 * MIB);
     for (size_t i = 0; i < N; i++)
         buf_unref(b[i]);
     arena_free(a);
@@ -309,15 +309,15 @@ static void test_chunks_drain(void **state)
     c.arena = arena_new(256 * MIB);
     arena_use_huge_pages(c.arena);
     churn_burst(&c);
-    uint64_t most = arena_held_bytes(c.arena);
+    uint64_t most = arena_reserved_bytes(c.arena);
     assert_int_equal(most, 128 * MIB);
     for (unsigned second = 0; second < 63; second++)
         churn_second(&c);
     churn_burst(&c);
-    assert_int_equal(arena_held_bytes(c.arena), most);
+    assert_int_equal(arena_reserved_bytes(c.arena), most);
     for (unsigned second = 0; second < 80; second++)
         churn_second(&c);
-    assert_in_range(arena_held_bytes(c.arena), 32 * MIB, 38 * MIB);
+    assert_in_range(arena_reserved_bytes(c.arena), 32 * MIB, 38 * MIB);
     for (size_t i = 0; i < ARRAY_LEN(c.buf); i++)
         buf_unref(c.buf[i]);
     arena_free(c.arena);

@@ -273,7 +273,7 @@ static void every_cut_and_every_changed_byte_is_survived(void **state)
     }
 }
 
-static void limits_are_held(void **state)
+static void limits_are_enforced(void **state)
 {
     static char text[64 << 10];
     for (unsigned count = CONFIG_REPLICAS_MAX; count <= CONFIG_REPLICAS_MAX + 1; count++) {
@@ -348,7 +348,7 @@ int main(void)
         cmocka_unit_test(refuses_each_mistake_with_its_line),
         cmocka_unit_test(refuses_what_is_no_text),
         cmocka_unit_test(every_cut_and_every_changed_byte_is_survived),
-        cmocka_unit_test(limits_are_held),
+        cmocka_unit_test(limits_are_enforced),
         cmocka_unit_test(sizes),
     };
     return cmocka_run_group_tests(tests, setup, teardown);

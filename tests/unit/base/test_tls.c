@@ -345,7 +345,7 @@ static void garbage_of_any_kind_ends_it(void **state)
 }
 
 /* One that says nothing more costs nobody else anything. */
-static void a_handshake_that_stops_holds_nobody_up(void **state)
+static void a_stalled_handshake_delays_no_other_connection(void **state)
 {
     static const uint8_t half[] = {22, 3, 1, 1, 0, 1, 0, 0, 0xfc, 3, 3, 1, 2, 3};
     struct caller quiet = {.raw = (const char *)half, .raw_len = sizeof half, .hangs = true},
@@ -558,7 +558,7 @@ int main(void)
         TEST(a_cluster_takes_only_its_own),
         TEST(what_is_no_handshake_ends_it),
         TEST(garbage_of_any_kind_ends_it),
-        TEST(a_handshake_that_stops_holds_nobody_up),
+        TEST(a_stalled_handshake_delays_no_other_connection),
         TEST(who_takes_nothing_does_not_outlive_a_failure),
         TEST(new_files_count_for_new_connections),
         TEST(one_authority_takes_over_from_another),

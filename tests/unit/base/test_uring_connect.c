@@ -53,7 +53,7 @@ static unsigned tcp_sockets(unsigned *ret_waiting)
 
 /* "Both the client and server SHOULD disable Nagle's algorithm", says NBD, and all that is spoken
  * here is of its kind. */
-static void small_messages_are_not_held_back(void **state)
+static void small_messages_are_not_delayed(void **state)
 {
     unsigned waiting;
     for (unsigned where = 1; where < 3; where++) {
@@ -146,7 +146,7 @@ int getaddrinfo(const char *restrict name, const char *restrict service,
     return EAI_NONAME;
 }
 
-static void a_name_server_that_is_silent_holds_nobody_up(void **state)
+static void a_silent_name_server_delays_no_other_connection(void **state)
 {
     struct peer left = {0}, stayed = {0}, next = {0};
     atomic_store(&stuck, true);
@@ -288,12 +288,12 @@ static void listeners_wait_for_one_that_is_dying(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(small_messages_are_not_held_back),
+        TEST(small_messages_are_not_delayed),
         TEST(connecting_to_nobody_is_told),
         TEST(a_connection_that_is_not_there_yet_may_be_closed),
         TEST(names_are_looked_up),
         TEST(a_silent_address_makes_way_for_the_next),
-        TEST(a_name_server_that_is_silent_holds_nobody_up),
+        TEST(a_silent_name_server_delays_no_other_connection),
         TEST(listeners_replace_stale_sockets_and_no_others),
         TEST(listeners_wait_for_one_that_is_dying),
     };

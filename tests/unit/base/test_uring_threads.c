@@ -26,11 +26,11 @@
         }                                                           \
     } while (0)
 
-#define MEMBERS 3u
+#define WORKERS 3u
 
 static struct uring_pool *pool;
 
-static struct reactor *member(unsigned i)
+static struct reactor *worker(unsigned i)
 {
     return uring_pool_reactor(pool, i);
 }
@@ -39,7 +39,7 @@ static int setup_pool(void **state)
 {
     struct uring_options opt = {.arena_limit_bytes = 256 << 20, .spin_us = spin_us};
     const char *why = "";
-    int err = uring_pool_new(MEMBERS, &opt, &pool, &why);
+    int err = uring_pool_new(WORKERS, &opt, &pool, &why);
     if (err < 0)
         fprintf(stderr, "%s\n", why);
     return err;
@@ -61,16 +61,16 @@ static void run_pool(void);
 static struct numbered {
     struct reactor_msg msg;
     unsigned number, from, to;
-} numbered[MEMBERS][MEMBERS][MESSAGES];
+} numbered[WORKERS][WORKERS][MESSAGES];
 
-static unsigned next_number[MEMBERS][MEMBERS]; /* the receiver's */
+static unsigned next_number[WORKERS][WORKERS]; /* the receiver's */
 static unsigned done_pairs;                    /* the first's */
-static struct reactor_msg pair_done[MEMBERS][MEMBERS];
+static struct reactor_msg pair_done[WORKERS][WORKERS];
 
 static void on_pair_done(struct reactor_msg *m)
 {
-    if (++done_pairs == MEMBERS * (MEMBERS - 1))
-        member(0)->stopping = true;
+    if (++done_pairs == WORKERS * (WORKERS - 1))
+        worker(0)->stopping = true;
 }
 
 static void on_numbered(struct reactor_msg *m)
@@ -85,18 +85,18 @@ static void on_numbered(struct reactor_msg *m)
     if (n->to == 0)
         on_pair_done(done);
     else
-        reactor_post(member(n->to), member(0), done);
+        reactor_post(worker(n->to), worker(0), done);
 }
 
 /* All of them at once: many more than a queue holds. */
 static int post_all(void *user, unsigned from)
 {
     for (unsigned k = 0; k < MESSAGES; k++)
-        for (unsigned to = 0; to < MEMBERS; to++) {
+        for (unsigned to = 0; to < WORKERS; to++) {
             struct numbered *n = &numbered[from][to][k];
             *n = (struct numbered){.msg.fn = on_numbered, .number = k, .from = from, .to = to};
             if (to != from)
-                reactor_post(member(from), member(to), &n->msg);
+                reactor_post(worker(from), worker(to), &n->msg);
         }
     return 0;
 }
@@ -107,8 +107,8 @@ static void messages_arrive_once_and_in_order(void **state)
     done_pairs = 0;
     assert_int_equal(uring_pool_each(pool, post_all, NULL), 0);
     run_pool();
-    for (unsigned from = 0; from < MEMBERS; from++)
-        for (unsigned to = 0; to < MEMBERS; to++)
+    for (unsigned from = 0; from < WORKERS; from++)
+        for (unsigned to = 0; to < WORKERS; to++)
             assert_int_equal(next_number[from][to], from == to ? 0 : MESSAGES);
 }
 
@@ -122,12 +122,12 @@ static void on_ball(struct reactor_msg *m)
 {
     if (++ball.throws == 3001) {
         CHECK(ball.at == 0);
-        member(0)->stopping = true;
+        worker(0)->stopping = true;
         return;
     }
     unsigned from = ball.at;
-    ball.at = (from + 1) % MEMBERS;
-    reactor_post(member(from), member(ball.at), &ball.msg);
+    ball.at = (from + 1) % WORKERS;
+    reactor_post(worker(from), worker(ball.at), &ball.msg);
 }
 
 static void sleepers_are_woken(void **state)
@@ -152,16 +152,16 @@ static void on_last_iteration(struct timer *t)
 {
     for (unsigned i = 0; i < ARRAY_LEN(last_words); i++) {
         last_words[i].fn = on_last_word;
-        reactor_post(member(0), member(1), &last_words[i]);
+        reactor_post(worker(0), worker(1), &last_words[i]);
     }
-    member(0)->stopping = true;
+    worker(0)->stopping = true;
 }
 
 static void the_first_may_stop_with_a_queue_that_is_full(void **state)
 {
     struct timer last = {.fn = on_last_iteration};
     heard = 0;
-    timer_set(member(0), &last, io_now(member(0)) + 50 * NS_PER_MS);
+    timer_set(worker(0), &last, io_now(worker(0)) + 50 * NS_PER_MS);
     alarm(30); /* no loop runs any more that could tell that this one does not end */
     run_pool();
     alarm(0);
@@ -235,7 +235,7 @@ static void maybe_finish(struct end *e)
 static void on_end_told(struct reactor_msg *m)
 {
     if (--open_ends == 0)
-        member(0)->stopping = true;
+        worker(0)->stopping = true;
 }
 
 static void end_closed(struct conn *c, int err)
@@ -249,7 +249,7 @@ static void end_closed(struct conn *c, int err)
     if (c->reactor->index == 0)
         on_end_told(&e->told);
     else
-        reactor_post(c->reactor, member(0), &e->told);
+        reactor_post(c->reactor, worker(0), &e->told);
 }
 
 static size_t end_data(struct conn *c, const uint8_t *data, size_t len);
@@ -293,8 +293,8 @@ static size_t end_data(struct conn *c, const uint8_t *data, size_t len)
     left -= take;
     if (e->moves < e->moves_max && draw(e) % 2) {
         e->moves++;
-        unsigned to = (c->reactor->index + 1 + (unsigned)(draw(e) % (MEMBERS - 1))) % MEMBERS;
-        conn_move(c, member(to), end_moved);
+        unsigned to = (c->reactor->index + 1 + (unsigned)(draw(e) % (WORKERS - 1))) % WORKERS;
+        conn_move(c, worker(to), end_moved);
         return take;
     }
     if (left && draw(e) % 4 == 0) {
@@ -337,10 +337,10 @@ static void on_long(struct timer *t)
 static void run_pool(void)
 {
     struct timer watchdog = {.fn = on_long};
-    timer_set(member(0), &watchdog, io_now(member(0)) + 60 * NS_PER_S);
-    member(0)->stopping = false;
+    timer_set(worker(0), &watchdog, io_now(worker(0)) + 60 * NS_PER_S);
+    worker(0)->stopping = false;
     assert_int_equal(uring_pool_run(pool), 0);
-    timer_cancel(member(0), &watchdog);
+    timer_cancel(worker(0), &watchdog);
 }
 
 static void begin_stream(uint64_t bytes, unsigned moves, unsigned close_after)
@@ -362,8 +362,8 @@ static void begin_stream(uint64_t bytes, unsigned moves, unsigned close_after)
                               .moves_max = moves};
     break_after = close_after;
     open_ends = 2;
-    assert_int_equal(io_listen(member(0), address, on_accept, NULL, &the_listener), 0);
-    assert_int_equal(io_connect(member(0), address, &end_handler, &client_end, &client_end.conn),
+    assert_int_equal(io_listen(worker(0), address, on_accept, NULL, &the_listener), 0);
+    assert_int_equal(io_connect(worker(0), address, &end_handler, &client_end, &client_end.conn),
                      0);
     if (secret)
         conn_start_tls(client_end.conn, secret);
@@ -375,11 +375,11 @@ static void begin_stream(uint64_t bytes, unsigned moves, unsigned close_after)
 static void end_stream(void)
 {
     listener_close(the_listener);
-    member(0)->stopping = true;
+    worker(0)->stopping = true;
     assert_int_equal(uring_pool_run(pool), 0);
     uint64_t used = 0;
-    for (unsigned i = 0; i < MEMBERS; i++)
-        used += arena_used_bytes(member(i)->arena);
+    for (unsigned i = 0; i < WORKERS; i++)
+        used += arena_used_bytes(worker(i)->arena);
     assert_int_equal(used, 0);
 }
 
@@ -431,16 +431,16 @@ static void connections_may_break_on_their_way(void **state)
  * something of it was lost. */
 static void on_enough(struct timer *t)
 {
-    member(0)->stopping = true;
+    worker(0)->stopping = true;
 }
 
 static void a_pool_may_end_with_connections_under_way(void **state)
 {
     struct timer enough = {.fn = on_enough};
     begin_stream(UINT64_C(1) << 40, 1000000, 0);
-    timer_set(member(0), &enough, io_now(member(0)) + 20 * NS_PER_MS);
+    timer_set(worker(0), &enough, io_now(worker(0)) + 20 * NS_PER_MS);
     run_pool();
-    timer_cancel(member(0), &enough);
+    timer_cancel(worker(0), &enough);
     assert_int_equal(open_ends, 2);
 }
 

@@ -186,7 +186,7 @@ static void test_opened_says_what_is_durable_of_the_match(void **state)
     assert_int_equal(sent(r, MSG_ACCEPTED)->link, 2);
 }
 
-static void test_pending_table_holds_back(void **state)
+static void test_full_pending_table_delays_acknowledgements(void **state)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
@@ -240,26 +240,27 @@ static void test_commit_needs_an_open_stream_of_the_ballot(void **state)
     assert_non_null(sent(r, MSG_NACK));
 }
 
-static void hold_on(struct rig *r, uint32_t link, struct ballot b, uint64_t slot, uint64_t commit)
+static void backlog_on(struct rig *r, uint32_t link, struct ballot b, uint64_t slot,
+                       uint64_t commit)
 {
     struct msg m = {.type = MSG_ACCEPT,
                     .ballot = b,
                     .u.accept = {.entry = entry(r, slot, b), .commit = commit}};
-    step(r, (struct acceptor_event){.type = ACCEPTOR_HELD, .link = link, .msg = &m});
+    step(r, (struct acceptor_event){.type = ACCEPTOR_BACKLOGGED, .link = link, .msg = &m});
 }
 
-static void test_a_held_accept_says_what_is_committed(void **state)
+static void test_a_backlogged_accept_advances_the_commit(void **state)
 {
     struct rig *r = *state;
     stream(r, A(2), pos(0, A(0)));
     fill(r, A(2), 1, 5, A(2));
-    hold_on(r, 1, A(1), 6, 4);
-    hold_on(r, 2, A(2), 6, 4);
+    backlog_on(r, 1, A(1), 6, 4);
+    backlog_on(r, 2, A(2), 6, 4);
     assert_int_equal(r->a.commit, 0);
-    hold_on(r, 1, A(2), 6, 4);
+    backlog_on(r, 1, A(2), 6, 4);
     assert_int_equal(r->a.commit, 4);
     assert_int_equal(find(r, ACCEPTOR_COMMIT)->slot, 4);
-    hold_on(r, 1, A(2), 9, 8);
+    backlog_on(r, 1, A(2), 9, 8);
     assert_int_equal(r->a.commit, 5);
     assert_int_equal(r->a.match, 5);
 }
@@ -442,10 +443,10 @@ int main(void)
         T(test_accepted_only_what_is_durable),
         T(test_a_cut_takes_what_was_pending_with_it),
         T(test_opened_says_what_is_durable_of_the_match),
-        T(test_pending_table_holds_back),
+        T(test_full_pending_table_delays_acknowledgements),
         T(test_commit_only_what_was_matched_under_the_ballot),
         T(test_commit_needs_an_open_stream_of_the_ballot),
-        T(test_a_held_accept_says_what_is_committed),
+        T(test_a_backlogged_accept_advances_the_commit),
         T(test_match_survives_its_link),
         T(test_commit_effect_waits_for_durability),
         T(test_reads),

@@ -116,14 +116,14 @@ static void test_histories_conflict_where_ballots_differ(void **state)
 
 static void test_a_gap_proves_only_a_falling_ballot(void **state)
 {
-    struct log_history copied = {0}, lower = {0}, higher = {0};
-    add(&copied, 1, 5, A(1));
-    add(&copied, 50, 60, B(3));
+    struct log_history resynced = {0}, lower = {0}, higher = {0};
+    add(&resynced, 1, 5, A(1));
+    add(&resynced, 50, 60, B(3));
     add(&lower, 1, 20, A(1));
-    assert_conflict(&copied, &lower, 0);
+    assert_conflict(&resynced, &lower, 0);
     add(&higher, 1, 5, A(1));
     add(&higher, 6, 20, A(4));
-    assert_conflict(&copied, &higher, 6);
+    assert_conflict(&resynced, &higher, 6);
 }
 
 static void test_a_full_history_drops_its_oldest_run(void **state)

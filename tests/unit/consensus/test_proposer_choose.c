@@ -25,7 +25,7 @@ static void test_best_log_by_ballot_then_length(void **state)
     assert_non_null(f);
     assert_int_equal(f->msg.u.fetch.at.slot, 5);
     value(r, 1, 5, other(2), ENTRY_WRITE);
-    assert_non_null(find(r, PROPOSER_HOLD));
+    assert_non_null(find(r, PROPOSER_RETAIN));
     session_entry(r);
     assert_int_equal(r->p.session_slot, 6);
     /* P4: where each is opened; m = the highest slot of equal e. */
@@ -308,7 +308,7 @@ static void test_a_holder_that_cannot_give_it_is_not_the_last(void **state)
     up(r, asked);
     assert_non_null(sent(r, asked, MSG_FETCH));
     value(r, asked, 2, other(2), ENTRY_WRITE); /* another entry */
-    assert_null(find(r, PROPOSER_HOLD));
+    assert_null(find(r, PROPOSER_RETAIN));
     value(r, asked, 2, other(1), ENTRY_WRITE);
     assert_non_null(find(r, PROPOSER_WANT_SESSION_ENTRY));
 }

@@ -584,13 +584,13 @@ static void values_that_are_not_what_was_asked_for_are_asked_elsewhere(void **st
         else
             e->group++;
         say(r, asked, m);
-        assert_null(find(r, PROPOSER_HOLD));
+        assert_null(find(r, PROPOSER_RETAIN));
         assert_non_null(sent(r, !asked, MSG_FETCH));
         value(r, !asked, 1, other(1), ENTRY_WRITE); /* below the ring */
         value(r, !asked, 9, other(1), ENTRY_WRITE); /* above it */
-        assert_null(find(r, PROPOSER_HOLD));
+        assert_null(find(r, PROPOSER_RETAIN));
         value(r, !asked, 2, other(1), ENTRY_WRITE);
-        assert_non_null(find(r, PROPOSER_HOLD));
+        assert_non_null(find(r, PROPOSER_RETAIN));
         assert_non_null(find(r, PROPOSER_WANT_SESSION_ENTRY));
         step(r, (struct proposer_event){.type = PROPOSER_DETACH});
     }

@@ -101,7 +101,7 @@ static void test_an_incomplete_replica_gives_no_credit(void **state)
 }
 
 /* P9: it may hold every entry; what it lacks is below them. */
-static void test_an_incomplete_replica_is_no_holder_for_a_membership(void **state)
+static void test_an_incomplete_replica_does_not_count_for_a_membership(void **state)
 {
     struct rig *r = *state;
     begin(r, 4);
@@ -682,7 +682,7 @@ int main(void)
         T(test_what_was_acknowledged_before_needing_a_resync_does_not_count),
         T(test_the_lease_of_an_incomplete_replica_does_not_count),
         T(test_an_incomplete_replica_gives_no_credit),
-        T(test_an_incomplete_replica_is_no_holder_for_a_membership),
+        T(test_an_incomplete_replica_does_not_count_for_a_membership),
         T(test_a_voter_that_is_not_configured_is_asked_for),
         T(test_a_query_tells_whom_to_ask),
         T(test_a_missing_link_is_asked_for_again),

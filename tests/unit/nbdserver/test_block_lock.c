@@ -115,7 +115,7 @@ static void test_downgrade_lets_shared_follow_but_not_exclusive(void **state)
     assert_true(c.held);
 }
 
-static void test_giving_up_while_waiting(void **state)
+static void test_cancel_while_waiting(void **state)
 {
     struct block_locks t;
     struct owner a, x, b;
@@ -207,7 +207,7 @@ int main(void)
         cmocka_unit_test(test_neighbours_do_not_wait),
         cmocka_unit_test(test_fifo_fair),
         cmocka_unit_test(test_downgrade_lets_shared_follow_but_not_exclusive),
-        cmocka_unit_test(test_giving_up_while_waiting),
+        cmocka_unit_test(test_cancel_while_waiting),
         cmocka_unit_test(test_random_against_model),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -753,8 +753,8 @@ static void test_truncation_everywhere(void **state)
 /* Random options, lengths and data: the server answers or closes, and others never notice. */
 static void test_garbage(void **state)
 {
-    struct client witness;
-    client_greet(&witness, &h, 3);
+    struct client bystander;
+    client_greet(&bystander, &h, 3);
     for (int round = 0; round < 300; round++) {
         uint8_t junk[600];
         client_open(&c, &h);
@@ -778,10 +778,10 @@ static void test_garbage(void **state)
             run_ms(&h, 1);
     }
     h.server.handshake_timeout_ns = 30 * NS_PER_S;
-    assert_int_equal(h.server.n_connections, witness.gone ? 0 : 1);
-    if (!witness.gone)
-        expect_in_step(&witness);
-    client_close(&witness);
+    assert_int_equal(h.server.n_connections, bystander.gone ? 0 : 1);
+    if (!bystander.gone)
+        expect_in_step(&bystander);
+    client_close(&bystander);
 }
 
 /* clang-format off */

@@ -476,7 +476,7 @@ static void test_replies_by_driblets(void **state)
 
 /* A client gives up, and writes over another connection. What had to wait in the socket of the old
  * one is older. */
-static void test_held_back_and_given_up(void **state)
+static void test_throttled_and_abandoned(void **state)
 {
     struct client old;
     h.server.in_flight_max = 1;
@@ -501,7 +501,7 @@ static void test_held_back_and_given_up(void **state)
 
 /* More waits behind it than the network takes, so the old connection's end is not seen. The server
  * is slow, or was stopped. */
-static void test_given_up_behind_a_backlog(void **state)
+static void test_abandoned_behind_a_backlog(void **state)
 {
     struct client old;
     h.server.in_flight_max = 1;
@@ -536,7 +536,7 @@ static void test_given_up_behind_a_backlog(void **state)
 
 /* Another front end, which may have been stopped, is to say that its client lives. That must not
  * have taken it long. */
-static void test_held_back_for_another_front_end(void **state)
+static void test_throttled_for_another_front_end(void **state)
 {
     h.server.in_flight_max = 1;
     h.disk.mode = MEMORY_HOLD;
@@ -563,7 +563,7 @@ static void test_held_back_for_another_front_end(void **state)
 }
 
 /* The same, and one had waited for memory, which it does not keep for ever. */
-static void test_held_back_for_another_front_end_by_memory(void **state)
+static void test_throttled_for_another_front_end_by_memory(void **state)
 {
     h.server.payload_limit_bytes = 4096;
     h.disk.mode = MEMORY_HOLD;
@@ -591,7 +591,7 @@ static void test_held_back_for_another_front_end_by_memory(void **state)
 }
 
 /* The same, and the payload comes when nobody waits for it any more. */
-static void test_held_back_for_another_front_end_in_a_payload(void **state)
+static void test_throttled_for_another_front_end_in_a_payload(void **state)
 {
     h.server.payload_limit_bytes = 12 * MIB;
     h.disk.mode = MEMORY_HOLD;
@@ -615,7 +615,7 @@ static void test_held_back_for_another_front_end_in_a_payload(void **state)
 
 /* What it had asked for may be waiting at another front end, and ends with it: soon, also where
  * nothing else happens. */
-static void test_held_back_and_gone(void **state)
+static void test_throttled_and_gone(void **state)
 {
     h.server.in_flight_max = 1;
     h.disk.mode = MEMORY_HOLD;
@@ -648,7 +648,7 @@ static void test_gone_during_a_shutdown(void **state)
 }
 
 /* 33: who says DISC is done with, and may hang up at once, however long it is held back. */
-static void test_held_back_and_done_with(void **state)
+static void test_throttled_and_done_with(void **state)
 {
     h.server.in_flight_max = 1;
     h.server.payload_limit_bytes = 4096;
@@ -697,7 +697,7 @@ static void test_reads_of_one_who_hung_up_are_bounded(void **state)
 
 /* They come again and again, and say nothing, or not what they want. Who is served stays, and who
  * comes is served. */
-static void test_strangers_keep_nobody_out(void **state)
+static void test_pending_connections_keep_no_client_out(void **state)
 {
     struct client silent[8], other;
     h.server.connections_max = 8;
@@ -884,16 +884,16 @@ int main(void)
         WITH(set_up, test_replies_by_driblets),
         WITH(set_up, test_shares_of_a_holder),
         WITH(set_up, test_flush_needs_no_memory),
-        WITH(set_up, test_held_back_and_given_up),
-        WITH(set_up, test_given_up_behind_a_backlog),
-        WITH(set_up, test_held_back_for_another_front_end),
-        WITH(set_up, test_held_back_for_another_front_end_by_memory),
-        WITH(set_up, test_held_back_for_another_front_end_in_a_payload),
-        WITH(set_up, test_held_back_and_gone),
+        WITH(set_up, test_throttled_and_abandoned),
+        WITH(set_up, test_abandoned_behind_a_backlog),
+        WITH(set_up, test_throttled_for_another_front_end),
+        WITH(set_up, test_throttled_for_another_front_end_by_memory),
+        WITH(set_up, test_throttled_for_another_front_end_in_a_payload),
+        WITH(set_up, test_throttled_and_gone),
         WITH(set_up, test_gone_during_a_shutdown),
-        WITH(set_up, test_held_back_and_done_with),
+        WITH(set_up, test_throttled_and_done_with),
         WITH(set_up, test_reads_of_one_who_hung_up_are_bounded),
-        WITH(set_up, test_strangers_keep_nobody_out),
+        WITH(set_up, test_pending_connections_keep_no_client_out),
         WITH(set_up, test_those_who_left_keep_nobody_out),
         WITH(set_up, test_drop),
         WITH(set_up, test_drop_inside_submit),

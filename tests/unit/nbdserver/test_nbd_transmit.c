@@ -575,8 +575,8 @@ static void test_truncation_everywhere(void **state)
 
 static void test_wrong_magic(void **state)
 {
-    struct client witness;
-    client_enter(&witness, &h, "disk", false);
+    struct client bystander;
+    client_enter(&bystander, &h, "disk", false);
     for (int i = 0; i < 4; i++) {
         struct nbd_request_header r = {
             htobe32(NBD_REQUEST_MAGIC), 0, htobe16(NBD_CMD_FLUSH), 1, 0, 0};
@@ -588,13 +588,13 @@ static void test_wrong_magic(void **state)
         assert_int_equal(log_warning_count(), i + 1);
     }
     assert_true(logged("wrong magic 0x05609513 where a request begins; connection closed"));
-    expect_alive(&witness, false);
-    client_close(&witness);
+    expect_alive(&bystander, false);
+    client_close(&bystander);
 }
 
 /* ---- random sessions against a model ---- */
 
-#define SESSIONS 3
+#define CONNECTIONS 3
 #define SLOTS 16u
 #define AREA                                                                                      \
     (64u << 10) /* each slot of each client has its own bytes, so that any order gives one result \
@@ -607,7 +607,7 @@ struct operation {
     uint8_t model[AREA];
 };
 
-static struct operation operations[SESSIONS][SLOTS];
+static struct operation operations[CONNECTIONS][SLOTS];
 
 static void start_operation(struct client *k, uint32_t s, uint32_t slot)
 {
@@ -646,9 +646,9 @@ static uint32_t peek_slot(struct client *k)
     return (uint32_t)cookie;
 }
 
-static void test_random_sessions(void **state)
+static void test_random_connections(void **state)
 {
-    struct client k[SESSIONS];
+    struct client k[CONNECTIONS];
     for (uint64_t seed = 10; seed < 16; seed++) {
         harness_open(&h, seed, seed % 2 ? 1u << 16 : 700, 0);
         h.extended = seed % 4 > 1;
@@ -656,13 +656,13 @@ static void test_random_sessions(void **state)
         h.disk.mode = MEMORY_RANDOM;
         h.server.payload_limit_bytes = seed % 3 ? 256 * MIB : 256u << 10;
         h.server.in_flight_max = seed % 2 ? 5 : 1024;
-        for (uint32_t s = 0; s < SESSIONS; s++) {
+        for (uint32_t s = 0; s < CONNECTIONS; s++) {
             client_enter(&k[s], &h, "disk", s & 1);
             for (uint32_t i = 0; i < SLOTS; i++)
                 operations[s][i].structured = s & 1;
         }
         for (uint32_t n = 0; n < 900; n++) {
-            uint32_t s = (uint32_t)(sim_rand(h.w) % SESSIONS),
+            uint32_t s = (uint32_t)(sim_rand(h.w) % CONNECTIONS),
                      slot = (uint32_t)(sim_rand(h.w) % SLOTS);
             struct operation *o = &operations[s][slot];
             if (!o->busy) {
@@ -681,10 +681,10 @@ static void test_random_sessions(void **state)
             o->busy = false;
         }
         run_ms(&h, 500);
-        for (uint32_t s = 0; s < SESSIONS; s++)
+        for (uint32_t s = 0; s < CONNECTIONS; s++)
             client_close(&k[s]);
         run_ms(&h, 100);
-        for (uint32_t i = 0; i < SESSIONS * SLOTS; i++)
+        for (uint32_t i = 0; i < CONNECTIONS * SLOTS; i++)
             assert_memory_equal(h.disk.bytes + (size_t)i * AREA,
                                 operations[i / SLOTS][i % SLOTS].model, AREA);
         assert_int_equal(log_warning_count(), 0);
@@ -695,8 +695,8 @@ static void test_random_sessions(void **state)
 /* Random headers: each is answered or ends that connection alone; nothing leaks. */
 static void test_garbage(void **state)
 {
-    struct client witness;
-    client_enter(&witness, &h, "disk", true);
+    struct client bystander;
+    client_enter(&bystander, &h, "disk", true);
     h.big.mode = MEMORY_RANDOM;
     for (int round = 0; round < 150; round++) {
         client_enter(&c, &h, round % 2 ? "big" : h.ro.x.name, round % 3);
@@ -718,8 +718,8 @@ static void test_garbage(void **state)
         run_ms(&h, 3);
         client_close(&c);
     }
-    expect_alive(&witness, true);
-    client_close(&witness);
+    expect_alive(&bystander, true);
+    client_close(&bystander);
 }
 
 /* clang-format off */
@@ -770,7 +770,7 @@ int main(void)
         WITH(set_up, test_truncation_everywhere),
         WITH(set_up, test_wrong_magic),
         WITH(set_up_bytes, test_wrong_magic),
-        cmocka_unit_test(test_random_sessions),
+        cmocka_unit_test(test_random_connections),
         WITH(set_up, test_garbage),
     };
     return cmocka_run_group_tests_name("nbd transmission", tests, harness_buffers_make,

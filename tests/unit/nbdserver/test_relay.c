@@ -508,15 +508,15 @@ static void a_standby_that_is_turned_away_asks_now_and_then(void **state)
     kill_front(h, 0);
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(h->rig, 1, i);
-    struct sim_reactor *stranger = sim_reactor_new(h->rig->world, "frontend-1", UINT64_C(1) << 20);
-    assert_int_equal(io_listen(sim_reactor_io(stranger), h->rig->config.frontends[0].address,
+    struct sim_reactor *impostor = sim_reactor_new(h->rig->world, "frontend-1", UINT64_C(1) << 20);
+    assert_int_equal(io_listen(sim_reactor_io(impostor), h->rig->config.frontends[0].address,
                                turn_away, &asked, &l),
                      0);
     sim_run_for(h->rig->world, NS_PER_S);
     assert_in_range(asked, 8, 12);
     listener_close(l);
     sim_run_for(h->rig->world, 100 * NS_PER_MS);
-    sim_reactor_free(stranger);
+    sim_reactor_free(impostor);
     for (unsigned i = 0; i < REPLICAS; i++)
         heal(h->rig, 1, i);
     house_free(h);
@@ -548,7 +548,7 @@ static void a_holder_that_wakes_up_undoes_nothing(void **state)
 
 /* R4, as the kernel's nbd client gives up and repeats: what a stopped front end finds of it when it
  * wakes up is not done any more. */
-static void give_up_and_repeat(uint64_t seed, unsigned stopped, uint64_t ns)
+static void abandon_and_repeat(uint64_t seed, unsigned stopped, uint64_t ns)
 {
     struct house *h = house_new(seed);
     struct client old, new;
@@ -559,13 +559,13 @@ static void give_up_and_repeat(uint64_t seed, unsigned stopped, uint64_t ns)
     h->front[stopped].service->nbd.in_flight_max =
         1; /* it does not get to the connection's end in one go */
     sim_pause(h->front[stopped].sim);
-    struct asked *given_up[2];
+    struct asked *abandoned[2];
     for (unsigned i = 0; i < 2; i++)
-        given_up[i] = ask(&old, EXPORT_WRITE, 100, 9000, 3);
+        abandoned[i] = ask(&old, EXPORT_WRITE, 100, 9000, 3);
     sim_run_for(h->rig->world, ns / 2);
     client_close(&old);
     for (unsigned i = 0; i < 2; i++)
-        assert_int_equal(await_answer(given_up[i], NULL), EXPORT_IN_DOUBT);
+        assert_int_equal(await_answer(abandoned[i], NULL), EXPORT_IN_DOUBT);
     struct asked *newer = ask(&new, EXPORT_WRITE, 100, 9000, 4);
     sim_run_for(h->rig->world, ns / 2);
     sim_resume(h->front[stopped].sim);
@@ -576,16 +576,16 @@ static void give_up_and_repeat(uint64_t seed, unsigned stopped, uint64_t ns)
     house_free(h);
 }
 
-static void a_front_end_that_wakes_up_does_nothing_for_who_gave_up(void **state)
+static void a_resumed_front_end_drops_abandoned_requests(void **state)
 {
     for (uint64_t seed = 40; seed < 45; seed++) {
-        give_up_and_repeat(seed, 1, 4 * NS_PER_S);    /* the standby */
-        give_up_and_repeat(seed, 0, 700 * NS_PER_MS); /* the holder, whose lease has not ended */
+        abandon_and_repeat(seed, 1, 4 * NS_PER_S);    /* the standby */
+        abandon_and_repeat(seed, 0, 700 * NS_PER_MS); /* the holder, whose lease has not ended */
     }
 }
 
 /* The same with front ends that are slow, and hold back what is more than they can do. */
-static void give_up_when_held_back(uint64_t seed, unsigned at)
+static void abandon_while_throttled(uint64_t seed, unsigned at)
 {
     struct house *h = house_new(seed);
     struct client old, new;
@@ -597,13 +597,13 @@ static void give_up_when_held_back(uint64_t seed, unsigned at)
     for (unsigned i = 0; i < FRONTS; i++)
         h->front[i].service->nbd.in_flight_max =
             1 + i; /* one waits in the holder's socket, one in the standby's */
-    struct asked *given_up[3];
+    struct asked *abandoned[3];
     for (unsigned i = 0; i < 3; i++)
-        given_up[i] = ask(&old, EXPORT_WRITE, 4096, 8192, 2);
+        abandoned[i] = ask(&old, EXPORT_WRITE, 4096, 8192, 2);
     sim_run_for(h->rig->world, NS_PER_S);
     client_close(&old);
     for (unsigned i = 0; i < 3; i++)
-        assert_int_equal(await_answer(given_up[i], NULL), EXPORT_IN_DOUBT);
+        assert_int_equal(await_answer(abandoned[i], NULL), EXPORT_IN_DOUBT);
     sim_run_for(h->rig->world, 300 * NS_PER_MS);
     put(&new, 3);
     sim_run_for(h->rig->world, 5 * NS_PER_S);
@@ -612,11 +612,11 @@ static void give_up_when_held_back(uint64_t seed, unsigned at)
     house_free(h);
 }
 
-static void who_was_held_back_and_gave_up_undoes_nothing(void **state)
+static void a_throttled_and_abandoned_write_undoes_nothing(void **state)
 {
     for (uint64_t seed = 50; seed < 58; seed++) {
-        give_up_when_held_back(seed, 0);
-        give_up_when_held_back(seed, 1);
+        abandon_while_throttled(seed, 0);
+        abandon_while_throttled(seed, 1);
     }
 }
 
@@ -633,7 +633,7 @@ static void hold_back(struct house *h, uint64_t durable_ns, bool memory)
 
 /* The holder finds an old write in its socket, and the standby that sent it can't say that its
  * client gave it up. */
-static void give_up_behind_a_stopped_standby(uint64_t seed, bool memory, bool lost)
+static void abandon_behind_a_stopped_standby(uint64_t seed, bool memory, bool lost)
 {
     struct house *h = house_new(seed);
     struct client old, new;
@@ -641,16 +641,16 @@ static void give_up_behind_a_stopped_standby(uint64_t seed, bool memory, bool lo
     client_open(&new, h, 0);
     put(&old, 1);
     hold_back(h, 2 * NS_PER_S, memory);
-    struct asked *given_up[3];
+    struct asked *abandoned[3];
     for (unsigned i = 0; i < 3; i++)
-        given_up[i] = ask(&old, EXPORT_WRITE, 4096, 8192, 2);
+        abandoned[i] = ask(&old, EXPORT_WRITE, 4096, 8192, 2);
     sim_run_for(h->rig->world, NS_PER_S);
     if (lost)
         sim_cut(h->rig->world, "frontend-1", "frontend-2");
     sim_pause(h->front[1].sim);
     client_close(&old);
     for (unsigned i = 0; i < 3; i++)
-        assert_int_equal(await_answer(given_up[i], NULL), EXPORT_IN_DOUBT);
+        assert_int_equal(await_answer(abandoned[i], NULL), EXPORT_IN_DOUBT);
     put(&new, 3);
     sim_run_for(h->rig->world, 5 * NS_PER_S);
     expect(&new, 3);
@@ -665,7 +665,7 @@ static void give_up_behind_a_stopped_standby(uint64_t seed, bool memory, bool lo
 static void a_standby_that_stopped_undoes_nothing(void **state)
 {
     for (uint64_t seed = 60; seed < 68; seed++)
-        give_up_behind_a_stopped_standby(seed, seed & 1, seed & 2);
+        abandon_behind_a_stopped_standby(seed, seed & 1, seed & 2);
 }
 
 /* A standby that is being stopped still waits for the holder's answers, but not for clients that
@@ -679,16 +679,16 @@ static void a_standby_that_ends_undoes_nothing(void **state)
     client_open(&new, h, 0);
     put(&old, 1);
     hold_back(h, NS_PER_S, false);
-    struct asked *given_up[2], *wanted[2];
+    struct asked *abandoned[2], *wanted[2];
     for (unsigned i = 0; i < 2; i++) {
-        given_up[i] = ask(&old, EXPORT_WRITE, 4096, 8192, 2);
+        abandoned[i] = ask(&old, EXPORT_WRITE, 4096, 8192, 2);
         wanted[i] = ask(&patient, EXPORT_WRITE, 65536, 8192, 2);
     }
     sim_run_for(h->rig->world, 100 * NS_PER_MS);
     service_stop(h->front[1].service);
     client_close(&old);
     for (unsigned i = 0; i < 2; i++)
-        assert_int_equal(await_answer(given_up[i], NULL), EXPORT_IN_DOUBT);
+        assert_int_equal(await_answer(abandoned[i], NULL), EXPORT_IN_DOUBT);
     put(&new, 3);
     for (unsigned i = 0; i < 2; i++)
         assert_int_equal(await_answer(wanted[i], NULL), 0);
@@ -747,7 +747,7 @@ static void who_is_gone_asks_for_nothing(void **state)
     house_free(h);
 }
 
-enum leaving { LEAVES_IN_PEACE, LEAVES_WHILE_CUT, LEAVES_WHEN_GIVEN_UP, LEAVES_WHILE_STOPPED };
+enum leaving { LEAVES_IN_PEACE, LEAVES_WHILE_CUT, LEAVES_AFTER_TIMEOUT, LEAVES_WHILE_STOPPED };
 
 /* A client of the standby leaves with writes under way, and goes to the holder. */
 static void leave_a_standby(uint64_t seed, enum leaving how)
@@ -763,7 +763,7 @@ static void leave_a_standby(uint64_t seed, enum leaving how)
         sim_pause(h->front[1].sim);
     else if (how != LEAVES_IN_PEACE)
         sim_cut(h->rig->world, "frontend-1", "frontend-2");
-    if (how == LEAVES_WHEN_GIVEN_UP)
+    if (how == LEAVES_AFTER_TIMEOUT)
         sim_run_for(h->rig->world, 7 * NS_PER_S);
     struct asked *left[3];
     for (unsigned i = 0; i < ARRAY_LEN(left); i++)
@@ -961,8 +961,8 @@ int main(void)
         cmocka_unit_test(a_holder_ends_in_order),
         cmocka_unit_test(a_standby_that_is_turned_away_asks_now_and_then),
         cmocka_unit_test(a_holder_that_wakes_up_undoes_nothing),
-        cmocka_unit_test(a_front_end_that_wakes_up_does_nothing_for_who_gave_up),
-        cmocka_unit_test(who_was_held_back_and_gave_up_undoes_nothing),
+        cmocka_unit_test(a_resumed_front_end_drops_abandoned_requests),
+        cmocka_unit_test(a_throttled_and_abandoned_write_undoes_nothing),
         cmocka_unit_test(a_standby_that_stopped_undoes_nothing),
         cmocka_unit_test(a_standby_that_ends_undoes_nothing),
         cmocka_unit_test(who_is_patient_behind_a_slow_holder_is_served),

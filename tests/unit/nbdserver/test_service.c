@@ -224,7 +224,7 @@ static void the_status_is_readable_whatever_replicas_say(void **state)
     struct front f;
     begin(&f, 10);
     f.rig->replica[2].refuses = "\xff \"gr\xc3\xbc\xc3\x9f dich\" \\ \xed\xa0\x80 \xe2\x82";
-    fake_replica_drop_sessions(&f.rig->replica[2]);
+    fake_replica_drop_connections(&f.rig->replica[2]);
     sim_run_for(f.rig->world, 5 * NS_PER_S);
     json_t *o = status(&f), *v = json_array_get(json_object_get(o, "volumes"), 0);
     check_string(json_array_get(json_object_get(v, "replicas"), 2), "problem",
@@ -344,7 +344,7 @@ static bool has_answered_5000(void *user)
 }
 
 /* Who asks without end and takes no answer is not read from, and gets all of them later. */
-static void answers_that_nobody_takes_are_not_piled_up(void **state)
+static void unread_replies_do_not_pile_up(void **state)
 {
     struct front f;
     struct asker a;
@@ -505,7 +505,7 @@ int main(void)
         cmocka_unit_test(the_operators_socket_takes_nothing_else),
         cmocka_unit_test(one_operator_too_many_is_dropped),
         cmocka_unit_test(silent_operators_make_room),
-        cmocka_unit_test(answers_that_nobody_takes_are_not_piled_up),
+        cmocka_unit_test(unread_replies_do_not_pile_up),
         cmocka_unit_test(the_status_names_all_volumes),
         cmocka_unit_test(what_cannot_be_served_is_an_error),
         cmocka_unit_test(stopping_completes_what_is_under_way_and_lets_the_volume_go),

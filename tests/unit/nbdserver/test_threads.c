@@ -407,7 +407,7 @@ static void a_thread_that_does_not_answer_is_named(void **state)
     end(&f);
 }
 
-static void orders_go_to_the_thread_that_has_the_volume(void **state)
+static void commands_go_to_the_thread_that_has_the_volume(void **state)
 {
     struct front f;
     struct asker a;
@@ -448,7 +448,7 @@ int main(void)
         cmocka_unit_test(the_status_names_as_many_volumes_as_there_may_be),
         cmocka_unit_test(the_status_is_of_all_threads),
         cmocka_unit_test(a_thread_that_does_not_answer_is_named),
-        cmocka_unit_test(orders_go_to_the_thread_that_has_the_volume),
+        cmocka_unit_test(commands_go_to_the_thread_that_has_the_volume),
     };
     return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
 }

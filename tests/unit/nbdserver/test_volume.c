@@ -194,7 +194,7 @@ static uint64_t longest_write_ns(struct rig *rig, struct fake_replica *victim, b
             sim_run_for(rig->world, 20000);
             assert_false(w->done);
             if (killed)
-                fake_replica_drop_sessions(victim);
+                fake_replica_drop_connections(victim);
             sim_pause(victim->sim);
         }
         assert_int_equal(await(rig, w), 0);

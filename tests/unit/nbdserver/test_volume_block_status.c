@@ -82,7 +82,7 @@ static void test_block_status_are_asked_elsewhere(void **state)
         expect_block_status(rig, ask_block_status(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1), data,
                             1);
     struct request *q = ask_block_status(&rig->frontend[0], 2 * BLOCK_SIZE, MIB, 1);
-    fake_replica_drop_sessions(&rig->replica[0]);
+    fake_replica_drop_connections(&rig->replica[0]);
     expect_block_status(rig, q, data, 1);
     rig->replica[1].mute_reads = false;
     rig_free(rig);

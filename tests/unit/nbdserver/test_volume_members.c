@@ -261,7 +261,7 @@ static void a_missing_voter_may_be_pointed_out(void **state)
 
 /* The new voter is in the stream and acknowledges nothing: writes wait for the change no longer
  * than a second. */
-static void a_change_that_does_not_come_off_holds_writes_back_for_a_moment(void **state)
+static void a_failed_change_blocks_writes_only_briefly(void **state)
 {
     struct test *t = *state;
     start(t);
@@ -369,7 +369,7 @@ int main(void)
         T(who_does_not_know_the_voters_changes_none),
         T(a_new_front_end_finds_a_voter_that_its_volume_does_not_name),
         T(a_missing_voter_may_be_pointed_out),
-        T(a_change_that_does_not_come_off_holds_writes_back_for_a_moment),
+        T(a_failed_change_blocks_writes_only_briefly),
         T(learners_come_and_go),
         T(a_disk_may_be_replaced_any_number_of_times),
         T(impossible_requests_are_refused),

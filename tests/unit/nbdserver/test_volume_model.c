@@ -176,7 +176,7 @@ static void lose_and_return(struct load *l)
     l->faults++;
     switch (draw(l, 3)) {
     case 0: /* the connection breaks */
-        fake_replica_drop_sessions(&l->rig->replica[i]);
+        fake_replica_drop_connections(&l->rig->replica[i]);
         break;
     case 1: /* the network does, one replica at a time */
         for (unsigned k = 0; k < REPLICAS; k++)
@@ -204,7 +204,7 @@ static void lose_all(struct load *l)
     l->faults++;
     for (unsigned i = 0; i < REPLICAS; i++)
         if (draw(l, 4) != 0)
-            fake_replica_drop_sessions(&l->rig->replica[i]);
+            fake_replica_drop_connections(&l->rig->replica[i]);
 }
 
 static void test_model_all_links_break(void **state)

@@ -72,7 +72,7 @@ static void lose_block(struct rig *rig)
     sim_run_for(rig->world, NS_PER_S);
     rig->replica[0].bad[2] = rig->replica[1].bad[2] = true;
     cut(rig, 0, 2);
-    fake_replica_drop_sessions(&rig->replica[2]);
+    fake_replica_drop_connections(&rig->replica[2]);
     sim_run_for(rig->world, NS_PER_S);
 }
 
@@ -90,7 +90,7 @@ static void test_bad_waits_for_the_replica_that_is_away(void **state)
 }
 
 /* Nobody waits for what a client wanted that is gone, however long that could last. */
-static void test_bad_and_given_up(void **state)
+static void test_bad_and_unrecoverable(void **state)
 {
     struct rig *rig = rig_attached(931);
     lose_block(rig);
@@ -237,7 +237,7 @@ static void test_each_mib_has_a_home(void **state)
     }
     assert_true(__builtin_popcount(homes) > 1);
     cut(rig, 0, home[0]);
-    fake_replica_drop_sessions(&rig->replica[home[0]]);
+    fake_replica_drop_connections(&rig->replica[home[0]]);
     for (unsigned mib = 0; mib < MIBS; mib++) /* the others keep theirs */
         assert_int_equal(home_of(rig, mib) == home[mib], home[mib] != home[0]);
     heal(rig, 0, home[0]);
@@ -364,7 +364,7 @@ int main(void)
         cmocka_unit_test(test_bad_everywhere_is_eio),
         cmocka_unit_test(test_bad_in_different_places),
         cmocka_unit_test(test_bad_waits_for_the_replica_that_is_away),
-        cmocka_unit_test(test_bad_and_given_up),
+        cmocka_unit_test(test_bad_and_unrecoverable),
         cmocka_unit_test(test_bad_fails_after_the_operators_bound),
         cmocka_unit_test(test_slow_read_is_hedged),
         cmocka_unit_test(test_mute_replica),

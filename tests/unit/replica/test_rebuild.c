@@ -438,12 +438,12 @@ static void on_members(void *user, int err, const char *text)
 }
 
 /* Each step as often as it takes, whatever was forgotten meanwhile. */
-static void operator_turn(void *user)
+static void operator_step(void *user)
 {
     struct bench *b = user;
     if (b->done)
         return;
-    sim_at(b->world, sim_now(b->world) + 200 * NS_PER_MS, operator_turn, b);
+    sim_at(b->world, sim_now(b->world) + 200 * NS_PER_MS, operator_step, b);
     if (!b->front || !volume_export(b->volume)->attached || b->asked)
         return;
     const char *text;
@@ -587,7 +587,7 @@ static void run(uint64_t seed, uint64_t *kills)
     add_box(b, 3, &members);
     if (seed % 4)
         faults(b);
-    operator_turn(b);
+    operator_step(b);
     CHECK(b, sim_run_until(b->world, is_replaced, b, 300 * NS_PER_S),
           "not replaced; %u refusals, %" PRIu64 " kills", b->refusals, b->n_kills);
     /* Whatever the faults took down comes back; then one more of the old ones goes, and the new one

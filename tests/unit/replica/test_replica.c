@@ -49,7 +49,7 @@ static json_t *group_status(struct rr *rr, json_t **ret_all)
 
 /* ---- who is let in ---- */
 
-static void strangers_say_hello_first(void **state)
+static void pending_connections_must_send_hello_first(void **state)
 {
     struct rr *rr = begin(1);
     static const enum msg_type types[] = {MSG_STATUS, MSG_QUERY, MSG_RELEASE};
@@ -318,7 +318,7 @@ static void the_group_has_no_end_for_a_replica(void **state)
     rr_free(rr);
 }
 
-static void reads_give_the_image_with_its_checksums(void **state)
+static void reads_return_the_blocks_with_their_checksums(void **state)
 {
     struct rr *rr = begin(7);
     struct rr_probe *p = written(rr);
@@ -530,7 +530,7 @@ static void accept_session(struct rr *rr, struct rr_probe *p, uint64_t slot, uin
 
 /* No checkpoint ends, so the log fills: what is held back are entries, not what else comes on their
  * connection, nor a take-over with what it has to bring of the session before. */
-static void a_full_log_holds_back_entries_alone(void **state)
+static void a_full_log_delays_only_entries(void **state)
 {
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(16, 1000 * NS_PER_S, &p);
@@ -541,23 +541,23 @@ static void a_full_log_holds_back_entries_alone(void **state)
     rr_prepare(other, 3, 600 * NS_PER_S);
     rr_open(other, 3, (struct log_pos){0});
     rr_accept(other, 3, rr_entry(rr, 1, 3, 0, 1, 77), 0);
-    while (rr->replica->held_bytes < 256u << 10) {
+    while (rr->replica->backlog_bytes < 256u << 10) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 4, (uint8_t)slot), slot - 1);
         rr_beat(p, 3, slot - 1);
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(slot < 1000);
     }
-    assert_true(rr->replica->no_room && rr->replica->sessions_paused == 0);
+    assert_true(rr->replica->no_room && rr->replica->n_paused_connections == 0);
     uint64_t applied = store_applied(rr->replica->store, RR_GROUP),
-             held = rr_group(rr)->acceptor.match + 1;
-    assert_true(applied > 4 && held < slot);
+             backlogged = rr_group(rr)->acceptor.match + 1;
+    assert_true(applied > 4 && backlogged < slot);
     say_read(p, 3, 70, applied % 8 * 64, 1, applied);
     assert_int_equal(take_data(p, 70, DATA_OK)->data[0], (uint8_t)applied);
 
     /* Who brings more than may be held is not read from any more. The other volume has its lease
      * and its reads. */
-    for (uint64_t i = 1; rr->replica->sessions_paused == 0; i++) {
+    for (uint64_t i = 1; rr->replica->n_paused_connections == 0; i++) {
         rr_accept(p, 3, rr_entry(rr, slot + i, 3, 0, 256, 1), slot);
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(i < 100);
@@ -569,23 +569,23 @@ static void a_full_log_holds_back_entries_alone(void **state)
     rr_accept(other, 3, rr_entry(rr, 2, 3, 0, 1, 78), 1); /* held: */
     rr_beat(other, 3, 1);
     rr_take(other, MSG_BEAT_ACK);
-    assert_int_equal(rr->replica->sessions_paused, 1);
+    assert_int_equal(rr->replica->n_paused_connections, 1);
 
     /* Another one takes over: what the first one's connection brought is of no use any more. */
     rr_run(rr, 2 * NS_PER_S);
     struct rr_probe *q = rr_greet(rr, ROLE_FRONTEND);
     rr_prepare(q, 5, NS_PER_S);
-    rr_open(q, 5, (struct log_pos){.slot = held - 1, .e = rr_ballot(3)});
-    rr_accept(q, 5, rr_entry(rr, held, 3, 0, 1, 77), held - 1);
-    held++;
-    accept_session(rr, q, held, 5);
-    while (rr_take(q, MSG_ACCEPTED)->m.u.accepted.through < held)
+    rr_open(q, 5, (struct log_pos){.slot = backlogged - 1, .e = rr_ballot(3)});
+    rr_accept(q, 5, rr_entry(rr, backlogged, 3, 0, 1, 77), backlogged - 1);
+    backlogged++;
+    accept_session(rr, q, backlogged, 5);
+    while (rr_take(q, MSG_ACCEPTED)->m.u.accepted.through < backlogged)
         ;
     assert_true(rr->replica->no_room);
-    for (slot = held + 1; slot < held + 6; slot++)
+    for (slot = backlogged + 1; slot < backlogged + 6; slot++)
         rr_accept(q, 5, rr_entry(rr, slot, 5, slot % 8 * 64, 4, (uint8_t)(100 + slot)), slot - 1);
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr_group(rr)->acceptor.match, held);
+    assert_int_equal(rr_group(rr)->acceptor.match, backlogged);
     rr_crash(rr, SIM_KILL); /* the disk would keep it for too long */
     rr_free(rr);
 }
@@ -598,7 +598,7 @@ static void a_successor_frees_the_log(void **state)
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(33, NS_PER_MS, &p);
     uint64_t slot = 0;
-    while (rr->replica->held_bytes == 0) {
+    while (rr->replica->backlog_bytes == 0) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 4, (uint8_t)slot), 0);
         rr_run(rr, 10 * NS_PER_MS);
@@ -649,43 +649,44 @@ static void starts_that_fail_do_not_fill_the_log(void **state)
 }
 
 /* The log is full of entries that are chosen, and it is held ones that say so. */
-static void what_held_entries_say_is_committed_makes_room(void **state)
+static void commit_numbers_in_the_backlog_make_room(void **state)
 {
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(33, NS_PER_MS, &p);
     uint64_t slot = 0;
-    while (rr->replica->held_bytes == 0) {
+    while (rr->replica->backlog_bytes == 0) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 64, (uint8_t)slot), 0);
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(slot < 100);
     }
     rr_run(rr, 10 * NS_PER_S);
-    assert_true(rr->replica->held_bytes > 0);
+    assert_true(rr->replica->backlog_bytes > 0);
     rr_accept(p, 3, rr_entry(rr, slot + 1, 3, 0, 1, 9), slot);
     while (rr_take(p, MSG_ACCEPTED)->m.u.accepted.through <= slot)
         ;
-    assert_int_equal(rr->replica->held_bytes, 0);
+    assert_int_equal(rr->replica->backlog_bytes, 0);
     rr_free(rr);
 }
 
-static void what_was_held_comes_in_order_when_there_is_room(void **state)
+static void the_backlog_is_accepted_in_order_when_there_is_room(void **state)
 {
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(17, 3 * NS_PER_S, &p);
     uint64_t slot = 0;
-    for (bool held = false; !held || slot % 20; held |= rr->replica->held_bytes > 0) {
+    for (bool backlogged = false; !backlogged || slot % 20;
+         backlogged |= rr->replica->backlog_bytes > 0) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 64, (uint8_t)slot), slot - 1);
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(slot < 100);
     }
     rr_beat(p, 3, slot);
-    for (unsigned i = 0; i < 100 && rr->replica->held_bytes > 0; i++) {
+    for (unsigned i = 0; i < 100 && rr->replica->backlog_bytes > 0; i++) {
         rr_run(rr, NS_PER_S);
         rr_beat(p, 3, slot);
     }
-    assert_int_equal(rr->replica->held_bytes, 0);
+    assert_int_equal(rr->replica->backlog_bytes, 0);
     rr_applied(rr, slot);
     for (uint64_t k = slot - 7; k <= slot; k++) {
         say_read(p, 3, 100 + k, k % 8 * 64, 1, slot);
@@ -725,7 +726,7 @@ static void a_full_replica_takes_trims(void **state)
         ;
     rr_accept(p, 3, rr_entry(rr, slot + 1, 3, 0, 1, 1), slot - 1); /* the trim is not chosen yet */
     rr_run(rr, 2 * NS_PER_S);
-    assert_true(rr->replica->held_bytes > 0 && rr_group(rr)->acceptor.match == slot);
+    assert_true(rr->replica->backlog_bytes > 0 && rr_group(rr)->acceptor.match == slot);
 
     struct log_pos last = {.slot = slot, .e = rr_ballot(3)};
     rr_say(p, (struct msg){.type = MSG_OPEN,
@@ -853,9 +854,9 @@ static void a_failed_replica_answers_status_and_nothing_else(void **state)
     assert_int_equal(json_array_size(json_object_get(o, "groups")), 0);
     json_decref(o);
 
-    struct rr_probe *stranger = rr_connect(rr);
-    rr_say(stranger, (struct msg){.type = MSG_STATUS});
-    rr_refused(stranger, "replica-1 has failed: writing the log failed");
+    struct rr_probe *pending = rr_connect(rr);
+    rr_say(pending, (struct msg){.type = MSG_STATUS});
+    rr_refused(pending, "replica-1 has failed: writing the log failed");
     /* A front end hears why, and is never answered as by an empty log. */
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_REPLICA; role++) {
         struct rr_probe *p = rr_connect(rr);
@@ -887,25 +888,25 @@ static void a_failed_replica_answers_status_and_nothing_else(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(strangers_say_hello_first),
+        cmocka_unit_test(pending_connections_must_send_hello_first),
         cmocka_unit_test(a_tool_of_another_cluster_gets_the_status_only),
         cmocka_unit_test(messages_for_another_disk_or_role_end_the_connection),
         cmocka_unit_test(the_group_has_no_end_for_a_replica),
         cmocka_unit_test(groups_are_created_once_and_stay),
         cmocka_unit_test(a_learners_membership_says_the_size),
         cmocka_unit_test(the_status_says_who_holds_the_volume_and_how_far_it_is),
-        cmocka_unit_test(reads_give_the_image_with_its_checksums),
+        cmocka_unit_test(reads_return_the_blocks_with_their_checksums),
         cmocka_unit_test(block_status_are_told_as_reads_are_answered),
         cmocka_unit_test(caching_answers_without_data),
         cmocka_unit_test(blocks_are_given_to_other_replicas),
         cmocka_unit_test(reads_wait_for_what_was_chosen_or_are_sent_elsewhere),
         cmocka_unit_test(a_read_that_finds_no_memory_is_sent_elsewhere),
-        cmocka_unit_test(a_full_log_holds_back_entries_alone),
+        cmocka_unit_test(a_full_log_delays_only_entries),
         cmocka_unit_test(a_successor_frees_the_log),
         cmocka_unit_test(starts_that_fail_do_not_fill_the_log),
-        cmocka_unit_test(what_held_entries_say_is_committed_makes_room),
+        cmocka_unit_test(commit_numbers_in_the_backlog_make_room),
         cmocka_unit_test(a_full_replica_takes_trims),
-        cmocka_unit_test(what_was_held_comes_in_order_when_there_is_room),
+        cmocka_unit_test(the_backlog_is_accepted_in_order_when_there_is_room),
         cmocka_unit_test(unanswered_reads_are_forgotten),
         cmocka_unit_test(fetch_gives_the_entry_that_was_named_only),
         cmocka_unit_test(one_that_cannot_serve_says_why),

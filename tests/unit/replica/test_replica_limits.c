@@ -114,7 +114,7 @@ static void ask_for_data(struct rr_probe *p, unsigned times)
                                .u.read = {.nblocks = READ_BLOCKS}});
 }
 
-static void takes_no_answers(uint64_t seed, unsigned nth)
+static void reads_no_replies(uint64_t seed, unsigned nth)
 {
     struct rr *rr = begin(seed);
     struct rr_probe *p = writer(rr, nth);
@@ -135,15 +135,15 @@ static void takes_no_answers(uint64_t seed, unsigned nth)
     rr_free(rr);
 }
 
-static void one_that_takes_no_answers_is_held_back_then_closed(void **state)
+static void a_peer_that_reads_no_replies_is_paused_then_closed(void **state)
 {
-    takes_no_answers(5, 1);
+    reads_no_replies(5, 1);
 }
 
 /* Each answer is of a buffer of 1 MiB, and sends four blocks of it. */
 static void nor_does_a_thin_volume_cost_more_than_it_sends(void **state)
 {
-    takes_no_answers(6, 64);
+    reads_no_replies(6, 64);
 }
 
 /* What has no data is answered with next to nothing: that it is answered does not mean that
@@ -304,7 +304,7 @@ int main(void)
         cmocka_unit_test(a_flood_of_silent_connections_keeps_nobody_out),
         cmocka_unit_test(a_refused_one_is_gone_even_if_it_does_not_read),
         cmocka_unit_test(no_memory_is_taken_for_a_pending_conn),
-        cmocka_unit_test(one_that_takes_no_answers_is_held_back_then_closed),
+        cmocka_unit_test(a_peer_that_reads_no_replies_is_paused_then_closed),
         cmocka_unit_test(nor_does_a_thin_volume_cost_more_than_it_sends),
         cmocka_unit_test(nor_does_who_goes_on_asking_buy_time),
         cmocka_unit_test(one_that_takes_answers_slowly_gets_them_all),

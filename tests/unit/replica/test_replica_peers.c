@@ -34,7 +34,7 @@ static struct {
         BLOCKS_OTHER_RANGE,
         BLOCKS_NACK,
         BLOCKS_NONE
-    } image;
+    } blocks_reply;
     unsigned wrong_blocks, blocks_asked;
     uint8_t fill;
     bool zero;
@@ -85,10 +85,10 @@ static void give(struct rr_probe *p, const struct msg *m, bool wrong)
 static void give_blocks(struct rr_probe *p, const struct msg *m)
 {
     bool wrong = source.blocks_asked++ < source.wrong_blocks;
-    int image = wrong ? (int)source.image : BLOCKS_GOOD;
-    if (image == BLOCKS_NONE)
+    int blocks_reply = wrong ? (int)source.blocks_reply : BLOCKS_GOOD;
+    if (blocks_reply == BLOCKS_NONE)
         return;
-    if (image == BLOCKS_NACK) {
+    if (blocks_reply == BLOCKS_NACK) {
         struct msg nack = {
             .type = MSG_NACK, .cookie = m->cookie, .group = m->group, .u.holder.unknown = 1};
         wire_peer_send(&p->peer, &nack);
@@ -104,10 +104,10 @@ static void give_blocks(struct rr_probe *p, const struct msg *m)
         if (source.zero)
             zero[i / 64] |= UINT64_C(1) << (i % 64);
     }
-    if (image == BLOCKS_ROTTEN)
+    if (blocks_reply == BLOCKS_ROTTEN)
         crc[0] ^= 1;
     uint32_t bytes = n * BLOCK_SIZE;
-    if (image == BLOCKS_BAD) { /* damaged there as well, all of it */
+    if (blocks_reply == BLOCKS_BAD) { /* damaged there as well, all of it */
         for (uint32_t i = 0; i < n; i++) {
             bad[i / 64] |= UINT64_C(1) << (i % 64);
             crc[i] = 0;
@@ -118,11 +118,11 @@ static void give_blocks(struct rr_probe *p, const struct msg *m)
         .type = MSG_BLOCKS_REPLY,
         .cookie = m->cookie,
         .group = m->group,
-        .u.blocks_reply = {.status = image == BLOCKS_BEHIND ? SOURCE_BEHIND : SOURCE_OK,
+        .u.blocks_reply = {.status = blocks_reply == BLOCKS_BEHIND ? SOURCE_BEHIND : SOURCE_OK,
                            .nblocks = n,
-                           .block = m->u.blocks.block + (image == BLOCKS_OTHER_RANGE),
-                           .at = image == BLOCKS_OLD ? (struct log_pos){0}
-                                 : image == BLOCKS_AHEAD
+                           .block = m->u.blocks.block + (blocks_reply == BLOCKS_OTHER_RANGE),
+                           .at = blocks_reply == BLOCKS_OLD ? (struct log_pos){0}
+                                 : blocks_reply == BLOCKS_AHEAD
                                      ? (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)}
                                      : m->u.blocks.at,
                            .crc = crc,
@@ -793,13 +793,13 @@ static void check_repaired(struct rr *rr, uint8_t fill)
  * the last word. */
 static void damaged_blocks_come_back_from_a_peer(void **state)
 {
-    static const int images[] = {BLOCKS_GOOD, BLOCKS_OLD,         BLOCKS_BEHIND,
-                                 BLOCKS_BAD,  BLOCKS_OTHER_RANGE, BLOCKS_NACK};
-    for (unsigned i = 0; i < ARRAY_LEN(images); i++) {
+    static const int blocks_replies[] = {BLOCKS_GOOD, BLOCKS_OLD,         BLOCKS_BEHIND,
+                                         BLOCKS_BAD,  BLOCKS_OTHER_RANGE, BLOCKS_NACK};
+    for (unsigned i = 0; i < ARRAY_LEN(blocks_replies); i++) {
         uint8_t fill, got;
         struct rr *rr = rotten(300 + i, &fill);
-        source.image = images[i];
-        source.wrong_blocks = images[i] == BLOCKS_GOOD ? 0 : 3;
+        source.blocks_reply = blocks_replies[i];
+        source.wrong_blocks = blocks_replies[i] == BLOCKS_GOOD ? 0 : 3;
         source.fill = fill;
         rr_source(rr, 1, serve);
         rr_source(rr, 2, serve);
@@ -820,7 +820,7 @@ static void a_stalled_repair_names_each_peer_and_its_cause(void **state)
 {
     uint8_t fill, got;
     struct rr *rr = rotten(410, &fill);
-    source.image = BLOCKS_BEHIND;
+    source.blocks_reply = BLOCKS_BEHIND;
     source.wrong_blocks = UINT32_MAX;
     source.fill = fill;
     rr_source(rr, 1, serve);
@@ -844,7 +844,7 @@ static void a_peer_that_goes_silent_is_not_waited_for(void **state)
     for (unsigned dies = 0; dies < 2; dies++) {
         uint8_t fill, got;
         struct rr *rr = rotten(9, &fill);
-        source.image = BLOCKS_NONE;
+        source.blocks_reply = BLOCKS_NONE;
         source.wrong_blocks = 1;
         source.fill = fill;
         rr_source(rr, 1, serve);
@@ -862,7 +862,7 @@ static void a_peer_that_goes_silent_is_not_waited_for(void **state)
 
 /* The front end died while this replica lagged, and nobody comes to tell it of the rest: it fetches
  * what the peers' images need. */
-static void an_image_from_ahead_is_caught_up_to(void **state)
+static void blocks_from_a_later_slot_start_a_catch_up(void **state)
 {
     struct rr *rr = behind(13);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -875,7 +875,7 @@ static void an_image_from_ahead_is_caught_up_to(void **state)
     write_back(rr);
     wire_peer_close(&p->peer);
     rr_rot(rr, fill_of(10));
-    source.image = BLOCKS_AHEAD;
+    source.blocks_reply = BLOCKS_AHEAD;
     source.wrong_blocks = UINT32_MAX;
     source.fill = fill_of(10);
     rr_source(rr, 1, serve);
@@ -1047,7 +1047,7 @@ int main(void)
         cmocka_unit_test(one_piece_at_a_time),
         cmocka_unit_test(damaged_blocks_come_back_from_a_peer),
         cmocka_unit_test(a_peer_that_goes_silent_is_not_waited_for),
-        cmocka_unit_test(an_image_from_ahead_is_caught_up_to),
+        cmocka_unit_test(blocks_from_a_later_slot_start_a_catch_up),
         cmocka_unit_test(a_write_heals_as_well),
         cmocka_unit_test(one_volume_does_not_take_all_repairs),
         cmocka_unit_test(a_replica_that_both_peers_contradict_stops_voting),

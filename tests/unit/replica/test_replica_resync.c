@@ -21,7 +21,7 @@ static struct {
         int how;
         unsigned wrong;            /* so many images are given that way, then rightly */
         uint64_t bad_from, bad_to; /* blocks that are damaged there */
-        unsigned images, listings, deltas;
+        unsigned block_requests, listings, deltas;
     } source[RR_REPLICAS];
     bool clients;                        /* they have clients */
     unsigned most_blocks, most_requests; /* that an image was of, that were under way then */
@@ -207,7 +207,7 @@ static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
 static void on_blocks(struct rr_probe *p, const struct msg *m)
 {
     typeof(model.source[0]) *d = &model.source[p->index];
-    int how = d->images++ < d->wrong ? d->how : GOOD;
+    int how = d->block_requests++ < d->wrong ? d->how : GOOD;
     struct replica_group *g =
         p->rr->replica ? rr_group(p->rr) : NULL; /* it may have ended since it asked */
     unsigned requests = g ? g->resync.n_requests : 0;
@@ -337,7 +337,7 @@ static void check_content(struct rr *rr)
     check_blocks(rr, 0, 0, false);
 }
 
-static struct store_resync_state copied(struct rr *rr)
+static struct store_resync_state await_resync(struct rr *rr)
 {
     struct store_resync_state st;
     store_resync_state(rr->replica->store, RR_GROUP, &st);
@@ -346,7 +346,7 @@ static struct store_resync_state copied(struct rr *rr)
 
 /* ---- the course of a copy ---- */
 
-static void what_changed_is_copied_and_nothing_else(void **state)
+static void only_changed_blocks_are_fetched(void **state)
 {
     struct rr *rr = left_behind(1);
     rr_run(rr, 2 * CLIENTS_NS);
@@ -354,13 +354,13 @@ static void what_changed_is_copied_and_nothing_else(void **state)
     tell_target(rr);
     wait_complete(rr);
     check_content(rr);
-    struct store_resync_state st = copied(rr);
+    struct store_resync_state st = await_resync(rr);
     /* Two chunks changed; chunks 8 to 15 are nowhere, neither here nor there. */
     assert_int_equal(st.resynced_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
     assert_int_equal(st.unchanged_bytes, 6 * CHUNK_BLOCKS * BLOCK_SIZE);
     assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
     assert_int_equal(model.source[1].deltas + model.source[2].deltas, 1);
-    assert_int_equal(model.source[1].images + model.source[2].images, 2);
+    assert_int_equal(model.source[1].block_requests + model.source[2].block_requests, 2);
     assert_int_equal(rr_group(rr)->acceptor.log.base.slot, POS);
 
     rr_crash(rr, SIM_POWER); /* all of it is durable */
@@ -381,10 +381,10 @@ static void clients_are_not_disturbed(void **state)
     store_note_client(rr->replica->store); /* as of the turn that was last: now */
     wait_complete(rr);
     check_content(rr);
-    assert_int_equal(copied(rr).resynced_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
+    assert_int_equal(await_resync(rr).resynced_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
     assert_int_equal(model.most_blocks, RESYNC_GENTLE_BLOCKS);
     assert_in_range(model.most_requests, 1, RESYNC_GENTLE_REQUESTS);
-    assert_int_equal(model.source[1].images + model.source[2].images,
+    assert_int_equal(model.source[1].block_requests + model.source[2].block_requests,
                      2 * CHUNK_BLOCKS / RESYNC_GENTLE_BLOCKS);
     assert_int_equal(rr->replica->pace.rate, rr->replica->pace.floor); /* their logs are slow */
     assert_true(store_has_clients(rr->replica->store));
@@ -417,7 +417,7 @@ static void a_log_that_is_waited_for_is_given_way_to(void **state)
     rr_free(rr);
 }
 
-static void one_that_has_nothing_copies_all(void **state)
+static void an_empty_replica_fetches_all_blocks(void **state)
 {
     struct rr *rr = rr_new(2);
     memset(&model, 0, sizeof model);
@@ -433,9 +433,9 @@ static void one_that_has_nothing_copies_all(void **state)
     tell_target(rr);
     wait_complete(rr);
     check_content(rr);
-    assert_int_equal(copied(rr).unchanged_bytes, 0);
+    assert_int_equal(await_resync(rr).unchanged_bytes, 0);
     /* Several at a time, of both. */
-    assert_true(model.source[1].images > 0 && model.source[2].images > 0);
+    assert_true(model.source[1].block_requests > 0 && model.source[2].block_requests > 0);
     rr_free(rr);
 }
 
@@ -681,7 +681,7 @@ static void sources_may_come_and_go(void **state)
     rr_free(rr);
 }
 
-static void one_that_is_retired_is_not_copied_to(void **state)
+static void a_retired_replica_is_not_resynced(void **state)
 {
     struct rr *rr = left_behind(214);
     model.drop_member = true;
@@ -693,7 +693,7 @@ static void one_that_is_retired_is_not_copied_to(void **state)
     char *json = rr_status(rr);
     assert_non_null(strstr(json, "\"state\":\"not a member\""));
     free(json);
-    assert_int_equal(model.source[1].images + model.source[2].images, 0);
+    assert_int_equal(model.source[1].block_requests + model.source[2].block_requests, 0);
     rr_free(rr);
 }
 
@@ -821,10 +821,10 @@ static void while_clients_are_there_nothing_comes_in_bursts(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(what_changed_is_copied_and_nothing_else),
+        cmocka_unit_test(only_changed_blocks_are_fetched),
         cmocka_unit_test(clients_are_not_disturbed),
         cmocka_unit_test(a_log_that_is_waited_for_is_given_way_to),
-        cmocka_unit_test(one_that_has_nothing_copies_all),
+        cmocka_unit_test(an_empty_replica_fetches_all_blocks),
         cmocka_unit_test(who_has_nobody_to_ask_takes_no_room),
         cmocka_unit_test(the_others_go_on_meanwhile),
         cmocka_unit_test(a_listing_may_come_in_parts_but_of_one_position),
@@ -838,7 +838,7 @@ int main(void)
         cmocka_unit_test(who_cannot_say_is_not_waited_for),
         cmocka_unit_test(one_source_is_enough_after_a_while),
         cmocka_unit_test(sources_may_come_and_go),
-        cmocka_unit_test(one_that_is_retired_is_not_copied_to),
+        cmocka_unit_test(a_retired_replica_is_not_resynced),
         cmocka_unit_test(it_goes_on_from_wherever_it_ended),
         cmocka_unit_test(it_ends_in_order_at_any_point),
         cmocka_unit_test(the_pace_gives_way_and_comes_back),

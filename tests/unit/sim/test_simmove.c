@@ -13,7 +13,7 @@
 
 #define MIB (1u << 20)
 #define ADDRESS "127.0.0.1:7000"
-#define MEMBERS 3
+#define WORKERS 3
 
 struct world;
 
@@ -28,7 +28,7 @@ struct end {
 
 struct world {
     struct sim_world *w;
-    struct sim_reactor *a, *b[MEMBERS]; /* a connects; b's process listens with its first */
+    struct sim_reactor *a, *b[WORKERS]; /* a connects; b's process listens with its first */
     struct listener *listener;
     struct end client, server;
     unsigned crash_one_in; /* b's process ends in a callback */
@@ -58,13 +58,13 @@ static size_t end_data(struct conn *c, const uint8_t *data, size_t len)
     e->received += take;
     if (sim_chance(x->w, e->move_one_in)) {
         unsigned to =
-            (c->reactor->index + 1 + (unsigned)(sim_rand(x->w) % (MEMBERS - 1))) % MEMBERS;
+            (c->reactor->index + 1 + (unsigned)(sim_rand(x->w) % (WORKERS - 1))) % WORKERS;
         e->moves++;
         e->on_its_way = true;
         conn_move(c, sim_reactor_io(x->b[to]), end_moved);
     } else if (sim_chance(x->w, x->crash_one_in)) {
         x->crashed = true;
-        sim_reactor_crash(x->b[sim_rand(x->w) % MEMBERS],
+        sim_reactor_crash(x->b[sim_rand(x->w) % WORKERS],
                           sim_chance(x->w, 2) ? SIM_POWER : SIM_KILL);
     }
     return take;
@@ -125,7 +125,7 @@ static struct world *world_new(uint64_t seed)
     x->w = sim_world_new(seed);
     x->a = sim_reactor_new(x->w, "a", 64 * MIB);
     x->b[0] = sim_reactor_new(x->w, "b", 64 * MIB);
-    for (unsigned i = 1; i < MEMBERS; i++) {
+    for (unsigned i = 1; i < WORKERS; i++) {
         x->b[i] = sim_reactor_another(x->b[0], 64 * MIB);
         assert_int_equal(sim_reactor_io(x->b[i])->index, i);
     }
@@ -160,9 +160,9 @@ static void streams_survive_moves(void **state)
         assert_true(x->server.moves > 0 && !x->server.closed && !x->client.closed);
         assert_true(x->client.sent - x->server.received < 30 &&
                     x->server.sent - x->client.received < 30);
-        for (unsigned i = 0; i < MEMBERS; i++)
+        for (unsigned i = 0; i < WORKERS; i++)
             assert_int_equal(arena_used_bytes(sim_reactor_io(x->b[i])->arena), 0);
-        for (unsigned i = 0; i < MEMBERS; i++)
+        for (unsigned i = 0; i < WORKERS; i++)
             sim_reactor_free(x->b[i]);
         world_free(x);
     }
@@ -206,7 +206,7 @@ static void a_process_dies_as_a_whole(void **state)
             sim_run_for(x->w, 30 * NS_PER_S);
         } else {
             assert_true(sim_run_until(x->w, is_on_its_way, x, 10 * NS_PER_S));
-            sim_reactor_crash(x->b[seed % MEMBERS], SIM_KILL);
+            sim_reactor_crash(x->b[seed % WORKERS], SIM_KILL);
             x->crashed = true;
         }
         if (x->crashed) {

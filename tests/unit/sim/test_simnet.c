@@ -450,7 +450,7 @@ static void test_old_bytes_after_new(void **state)
 
 /* What was sent waits; its sender loses the connection and makes a new one, which is not held; then
  * the old bytes arrive, all and in order, and that end hears of its peer's loss last. */
-static void test_held_bytes_arrive_behind_a_new_connection(void **state)
+static void test_delayed_bytes_arrive_behind_a_new_connection(void **state)
 {
     struct net *n = net_new(12);
     struct end old = n->client, *server_old = malloc(sizeof *server_old);
@@ -702,7 +702,7 @@ int main(void)
         cmocka_unit_test(test_power_cut_leaves_connections_half_open),
         cmocka_unit_test(test_paused_process),
         cmocka_unit_test(test_old_bytes_after_new),
-        cmocka_unit_test(test_held_bytes_arrive_behind_a_new_connection),
+        cmocka_unit_test(test_delayed_bytes_arrive_behind_a_new_connection),
         cmocka_unit_test(test_speed),
         cmocka_unit_test(test_chaos),
         cmocka_unit_test(test_one_seed_one_history),

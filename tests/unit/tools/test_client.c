@@ -113,7 +113,7 @@ static void with_credentials_nothing_is_said_in_plain_text(void **state)
 static void on_alarm(int signo)
 {
     (void)signo;
-    stream_give_up();
+    stream_cancel_all();
 }
 
 /* The last test: nothing is waited for after it. */

@@ -375,7 +375,7 @@ static void who_does_not_answer_has_up_0_and_nothing_else(void **state)
 
 /* A learner is not in the configuration before it votes, and its copy is what an operator wants to
  * see. */
-static void who_copies_for_a_rebuild_is_there(void **state)
+static void a_replica_that_resyncs_for_a_rebuild_is_listed(void **state)
 {
     struct sheet s;
     (void)state;
@@ -488,7 +488,7 @@ int main(void)
         cmocka_unit_test(says_what_the_statuses_say),
         cmocka_unit_test(states_are_one_hot),
         cmocka_unit_test(who_does_not_answer_has_up_0_and_nothing_else),
-        cmocka_unit_test(who_copies_for_a_rebuild_is_there),
+        cmocka_unit_test(a_replica_that_resyncs_for_a_rebuild_is_listed),
         cmocka_unit_test(a_volume_that_was_never_created_is_no_lost_one),
         cmocka_unit_test(nonsense_makes_a_valid_page),
         cmocka_unit_test(all_are_on_the_page_and_in_the_docs),

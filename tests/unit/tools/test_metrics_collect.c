@@ -87,7 +87,7 @@ static void check_page(struct metrics_source *s)
     free(text);
 }
 
-static void a_resolver_that_hangs_holds_up_no_page(void **state)
+static void a_hanging_resolver_delays_no_page(void **state)
 {
     static struct metrics_source s;
     char path[] = "/tmp/test_metrics_collect.XXXXXX";
@@ -125,7 +125,7 @@ static void a_resolver_that_hangs_holds_up_no_page(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_resolver_that_hangs_holds_up_no_page),
+        cmocka_unit_test(a_hanging_resolver_delays_no_page),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -30,7 +30,7 @@ struct part {
     struct membership knows; /* its own committed membership */
     int log;                 /* it ends there, and all of it is committed */
     int durable;             /* the membership that its disk has; 0: this one */
-    unsigned copies_at;      /* it turns out at this look that it needs a resync; 0: never */
+    unsigned resyncs_at;     /* it turns out at this look that it needs a resync; 0: never */
 };
 
 static struct {
@@ -90,7 +90,7 @@ static json_t *ids(const struct membership *m)
 
 static bool is_resyncing(const struct part *p)
 {
-    return p->copies_at && w.looks >= p->copies_at && w.looks < p->copies_at + RESYNC_LOOKS;
+    return p->resyncs_at && w.looks >= p->resyncs_at && w.looks < p->resyncs_at + RESYNC_LOOKS;
 }
 
 static json_t *replica_says(unsigned i)
@@ -357,7 +357,7 @@ static void refused(struct rebuild_arguments a, const char *for_what)
 
 /* It believes that it votes: after a recovery from replica 1 its blocks may be of another history,
  * under good checksums. */
-static void who_was_given_up_is_formatted_anew(void **state)
+static void a_retired_disk_is_formatted_anew(void **state)
 {
     (void)state;
     begin(1, 3);
@@ -537,7 +537,7 @@ static void a_joiner_that_turns_out_to_lack_much_is_waited_for(void **state)
     (void)state;
     begin(1, 4);
     w.part[0][3] = w.part[0][0];
-    w.part[0][3].copies_at = 4;
+    w.part[0][3].resyncs_at = 4;
     assert_int_equal(rebuild((struct rebuild_arguments){.add = "replica-4"}, &why), 0);
     assert_int_equal(w.part[0][0].knows.n_voters, 4);
     assert_true(w.looks > 4 + RESYNC_LOOKS);
@@ -545,7 +545,7 @@ static void a_joiner_that_turns_out_to_lack_much_is_waited_for(void **state)
 }
 
 /* The first volume lacks a majority, and the third is in the file alone. */
-static void a_volume_in_trouble_holds_up_no_other(void **state)
+static void a_volume_in_trouble_delays_no_other_volume(void **state)
 {
     struct why why;
     (void)state;
@@ -685,7 +685,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_lost_identity_is_replaced_where_it_votes),
-        cmocka_unit_test(who_was_given_up_is_formatted_anew),
+        cmocka_unit_test(a_retired_disk_is_formatted_anew),
         cmocka_unit_test(who_knows_that_it_was_voted_out_may_vote_again),
         cmocka_unit_test(a_learner_that_knew_more_is_formatted_anew),
         cmocka_unit_test(who_knows_most_is_recovered_from_if_it_only_learns),
@@ -694,7 +694,7 @@ int main(void)
         cmocka_unit_test(a_former_voter_is_taken_only_by_its_name),
         cmocka_unit_test(the_second_successor_of_a_lost_disk_is_not_added),
         cmocka_unit_test(a_joiner_that_turns_out_to_lack_much_is_waited_for),
-        cmocka_unit_test(a_volume_in_trouble_holds_up_no_other),
+        cmocka_unit_test(a_volume_in_trouble_delays_no_other_volume),
         cmocka_unit_test(a_resize_without_a_majority_sends_nothing),
         cmocka_unit_test(a_resize_without_an_answer_is_safe_to_repeat),
         cmocka_unit_test(a_relative_resize_is_refused_while_a_change_is_pending),

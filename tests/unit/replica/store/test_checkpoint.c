@@ -671,7 +671,7 @@ static void test_a_batch_across_the_old_position(void **state)
 
 /* A value that was lost is given up by the operator, and what stood behind it with it: that so much
  * had been chosen once is no word about what comes in its place. */
-static void test_a_commit_that_was_given_up(void **state)
+static void test_a_commit_that_was_discarded(void **state)
 {
     struct store_test t;
     begin(&t, 9700);
@@ -802,7 +802,7 @@ static void test_root_is_durable_before_the_wal_is_overwritten(void **state)
 
 /* A slow read from before the freeze, of blocks that the checkpoint overwrites in place: it is over
  * before they are written (the simulated disk asserts it), and sees one image. */
-static void test_slow_reads_hold_up_write_back(void **state)
+static void test_slow_reads_delay_write_back(void **state)
 {
     struct store_test t;
     begin(&t, 9900);
@@ -991,13 +991,13 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_rot_behind_a_cut),
         cmocka_unit_test(test_rot_of_newest_batches_at_random),
         cmocka_unit_test(test_a_batch_across_the_old_position),
-        cmocka_unit_test(test_a_commit_that_was_given_up),
+        cmocka_unit_test(test_a_commit_that_was_discarded),
         cmocka_unit_test(test_rot_of_newest_root),
         cmocka_unit_test(test_root_is_durable_before_the_wal_is_overwritten),
         cmocka_unit_test(test_lost_copy),
         cmocka_unit_test(test_lost_copy_behind_a_root),
         cmocka_unit_test(test_only_what_is_durable_counts),
-        cmocka_unit_test(test_slow_reads_hold_up_write_back),
+        cmocka_unit_test(test_slow_reads_delay_write_back),
         cmocka_unit_test(test_pending_free),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -651,7 +651,7 @@ static void missing_and_short_files_are_named(void **state)
     opens();
 }
 
-static void a_held_directory_is_waited_for(void **state)
+static void a_locked_directory_is_waited_for(void **state)
 {
     fresh("keep");
     pid_t pid = holder(file("meta"));
@@ -690,7 +690,7 @@ int main(void)
         TEST(another_versions_data_are_refused_and_kept),
         TEST(other_owners_are_named),
         TEST(missing_and_short_files_are_named),
-        TEST(a_held_directory_is_waited_for),
+        TEST(a_locked_directory_is_waited_for),
     };
     return cmocka_run_group_tests(tests, make_dir, remove_dir);
 }

@@ -46,7 +46,7 @@ static void test_lag_and_resync(void **state)
 }
 
 /* All of a chunk's blocks are data: nothing but the image says when it changed. */
-static void test_copied_chunk_is_as_old_as_it_is(void **state)
+static void test_resynced_chunk_keeps_its_age(void **state)
 {
     struct resync_test x;
     x_begin(&x, 10, SIZE);
@@ -740,7 +740,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         T(test_lag_and_resync),
-        T(test_copied_chunk_is_as_old_as_it_is),
+        T(test_resynced_chunk_keeps_its_age),
         T(test_from_nothing),
         T(test_created_as_a_learner),
         T(test_retired_is_remembered),

@@ -8,7 +8,7 @@
 
 /* ---- unknown leaves ---- */
 
-static void test_trim_of_an_unknown_leaf_that_is_nowhere(void **state)
+static void test_trim_of_a_stale_leaf_that_is_nowhere(void **state)
 {
     struct resync_test x;
     x_begin_resync_started(&x, 90, SIZE);
@@ -344,7 +344,7 @@ static void on_repaired(void *user, int err)
 
 /* From the drain to the jump nothing is installed and no verdict taken: it would be a state from
  * before. */
-static void test_held_between_drain_and_resync_start(void **state)
+static void test_installs_pause_between_drain_and_resync_start(void **state)
 {
     struct resync_test x;
     x_begin(&x, 165, SIZE);
@@ -413,7 +413,7 @@ static void test_waiting_repair_is_dropped(void **state)
 
 /* A leaf that rots while it is half copied: all of it is to be fetched, and nothing older than
  * that. */
-static void test_leaf_rots_while_it_is_copied(void **state)
+static void test_leaf_rots_during_its_resync(void **state)
 {
     struct resync_test x;
     x_begin_resync_started(&x, 180, SIZE);
@@ -517,7 +517,7 @@ static void test_blocks_that_nobody_has(void **state)
     assert_true(x_request(&x, 0, 1110, 3));
     x_blocks(&x, 0);
     c->bad[0] = 7;
-    c->give_up[0] = 5;
+    c->unrecoverable[0] = 5;
     c->lost[0] = 2;
     c->bad[0] = 0;
     x_install(&x, 0);
@@ -547,7 +547,7 @@ static void test_blocks_that_nobody_has(void **state)
 
 /* All of a chunk is given up. Whoever copies from here later must not hear that nothing ever
  * happened there: he would take it for zeroes. */
-static void test_what_was_given_up_is_not_unchanged(void **state)
+static void test_unrecoverable_blocks_are_not_unchanged(void **state)
 {
     struct resync_test x;
     struct store_chunks told;
@@ -558,7 +558,7 @@ static void test_what_was_given_up_is_not_unchanged(void **state)
     assert_true(x_request(&x, 0, 4096, 256));
     x_blocks(&x, 0);
     struct store_resync *c = &x.flight[0].c;
-    memset(c->give_up, 0xff, sizeof c->give_up);
+    memset(c->unrecoverable, 0xff, sizeof c->unrecoverable);
     c->changed_at = x_state(&x).resync_start;
     x_install(&x, 0);
     x_wait(&x, 0);
@@ -573,7 +573,7 @@ static void test_what_was_given_up_is_not_unchanged(void **state)
 }
 
 /* What nobody could give before a further jump, somebody may have by then. */
-static void test_another_resync_start_asks_for_what_was_given_up(void **state)
+static void test_another_resync_asks_for_unrecoverable_blocks(void **state)
 {
     struct resync_test x;
     x_begin(&x, 196, SIZE);
@@ -582,7 +582,7 @@ static void test_another_resync_start_asks_for_what_was_given_up(void **state)
     x_resync_start(&x, false);
     assert_true(x_request(&x, 0, 4096, 256));
     x_blocks(&x, 0);
-    memset(x.flight[0].c.give_up, 0xff, sizeof x.flight[0].c.give_up);
+    memset(x.flight[0].c.unrecoverable, 0xff, sizeof x.flight[0].c.unrecoverable);
     x_install(&x, 0);
     x_wait(&x, 0);
     assert_int_equal(x_bad(&x, 4096, 256), 256);
@@ -712,7 +712,7 @@ static void test_clients_do_not_stop_it(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        T(test_trim_of_an_unknown_leaf_that_is_nowhere),
+        T(test_trim_of_a_stale_leaf_that_is_nowhere),
         T(test_one_chunk_is_not_the_leaf),
         T(test_deltas_clear_no_bad_bits),
         T(test_deltas_of_another_age),
@@ -721,13 +721,13 @@ int main(int argc, char **argv)
         T(test_changed_at),
         T(test_blocks_of_before_a_resync_start),
         T(test_blocks_waits_and_yields),
-        T(test_held_between_drain_and_resync_start),
+        T(test_installs_pause_between_drain_and_resync_start),
         T(test_waiting_repair_is_dropped),
-        T(test_leaf_rots_while_it_is_copied),
+        T(test_leaf_rots_during_its_resync),
         T(test_old_blocks_after_rot_and_restart),
         T(test_blocks_that_nobody_has),
-        T(test_what_was_given_up_is_not_unchanged),
-        T(test_another_resync_start_asks_for_what_was_given_up),
+        T(test_unrecoverable_blocks_are_not_unchanged),
+        T(test_another_resync_asks_for_unrecoverable_blocks),
         T(test_nothing_of_another_history_is_kept),
         T(test_bounds),
         T(test_clients_do_not_stop_it),

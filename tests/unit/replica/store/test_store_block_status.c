@@ -135,9 +135,9 @@ static void check_against_model(struct store_test *t, unsigned gi)
     t_check_image(t, gi); /* leaves the model's image at the committed slot */
     flags_of(t, gi, 7, before);
     for (uint64_t i = 0; i < g->size_blocks; i++)
-        if ((g->image[i] == 0) != !!(before[i] & STATUS_EXTENT_ZERO))
+        if ((g->content[i] == 0) != !!(before[i] & STATUS_EXTENT_ZERO))
             fail_msg("block %llu is told as %u and %s", (unsigned long long)i, before[i],
-                     g->image[i] ? "has data" : "is zero");
+                     g->content[i] ? "has data" : "is zero");
     t_checkpoint(t);
     flags_of(t, gi, STATUS_EXTENTS_PER_MESSAGE, after);
     assert_memory_equal(before, after, g->size_blocks);

@@ -146,7 +146,7 @@ static void test_slabs_used_again_and_the_root_rots(void **state)
 
 /* The root vouches for what a recovery cut, and what follows must not be taken for that: its slabs
  * are looked at. */
-static void test_numbers_that_the_root_confirms_for_are_given_again(void **state)
+static void test_numbers_that_the_root_confirms_are_reused(void **state)
 {
     struct store_test t;
     uint64_t lsn[3];
@@ -348,7 +348,7 @@ static void test_failed_slab_is_whole(void **state)
     sim_disk_fail(extent, SIM_WRITE, 0, 1, EIO);
     t_append(&t, 0, ENTRY_WRITE, 0, 48);
     t_run(&t, 80 * NS_PER_MS); /* the first record is durable, the second is on its way */
-    assert_true(t.store->n_failed == 0 && t.store->hold_from > 0 && !large_slot(&t, 1)->ref);
+    assert_true(t.store->n_failed == 0 && t.store->barrier_from > 0 && !large_slot(&t, 1)->ref);
     uint64_t page = t.store->wal->head.prev_lsn % t.wal_bytes / BLOCK_SIZE;
     sim_disk_set_landing(t.wal, lands_in_part, &page);
     t_crash(&t, SIM_KILL);
@@ -373,7 +373,7 @@ static void test_page_that_confirms_for_a_failed_slab_rots(void **state)
     t_append(&t, 0, ENTRY_WRITE, 500, 1);
     t_append(&t, 0, ENTRY_WRITE, 0, 48);
     t_settle(&t);
-    assert_true(t.store->hold_from == 0 && !large_slot(&t, 2)->ref);
+    assert_true(t.store->barrier_from == 0 && !large_slot(&t, 2)->ref);
     uint64_t again = large_slot(&t, 2)->place.desc_lsn;
     t_crash(&t, SIM_POWER);
     flip_wal(&t, again);
@@ -405,11 +405,11 @@ static void test_failed_slab_is_whole_and_a_root_comes_first(void **state)
     sim_disk_timing(t.wal)->durable_ns =
         (struct sim_range){100 * NS_PER_S, 100 * NS_PER_S}; /* of what is written from now on */
     t_run(&t, 20 * NS_PER_MS);
-    assert_true(t.store->n_failed == 0 && t.store->hold_from > 0 && !large_slot(&t, 2)->ref);
+    assert_true(t.store->n_failed == 0 && t.store->barrier_from > 0 && !large_slot(&t, 2)->ref);
     uint64_t page = t.store->wal->head.prev_lsn % t.wal_bytes / BLOCK_SIZE;
     t_run(&t, 400 * NS_PER_MS);
     assert_int_equal(t.store->checkpoints_done, done + 1);
-    assert_true(t.store->hold_from > 0);
+    assert_true(t.store->barrier_from > 0);
     sim_disk_set_landing(t.wal, lands_in_part, &page);
     t_crash(&t, SIM_KILL);
     sim_disk_set_landing(t.wal, NULL, NULL);
@@ -500,7 +500,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_slabs_used_again),
         cmocka_unit_test(test_written_over_in_place_and_the_newest_batch_rots),
         cmocka_unit_test(test_slabs_used_again_and_the_root_rots),
-        cmocka_unit_test(test_numbers_that_the_root_confirms_for_are_given_again),
+        cmocka_unit_test(test_numbers_that_the_root_confirms_are_reused),
         cmocka_unit_test(test_transient_error_while_a_value_is_read_back),
         cmocka_unit_test(test_newest_slab_cannot_be_read),
         cmocka_unit_test(test_value_for_a_peer_after_an_error),

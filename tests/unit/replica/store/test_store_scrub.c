@@ -598,7 +598,7 @@ static void a_divergent_block_is_repaired_with_what_the_majority_has(void **stat
     t_free(&t);
 }
 
-static void what_the_majority_disowns_is_not_served(void **state)
+static void a_divergent_block_is_not_served(void **state)
 {
     int err;
     struct store_test t;
@@ -748,7 +748,7 @@ int main(void)
         cmocka_unit_test(equal_contents_have_equal_digests),
         cmocka_unit_test(one_bit_under_a_good_checksum_is_seen),
         cmocka_unit_test(only_equal_slots_are_compared),
-        cmocka_unit_test(what_the_majority_disowns_is_not_served),
+        cmocka_unit_test(a_divergent_block_is_not_served),
         cmocka_unit_test(a_divergent_block_is_repaired_with_what_the_majority_has),
         cmocka_unit_test(what_was_divergent_is_found_again_after_a_restart),
         cmocka_unit_test(what_nobody_has_is_lost_alone),

@@ -46,7 +46,7 @@ static void begins_empty_and_comes_back(void **state)
     t_free(&t);
 }
 
-static void an_entry_is_written_in_its_turn(void **state)
+static void an_entry_is_written_in_its_iteration(void **state)
 {
     struct wal_test t;
     t_init(&t, 2, 1024 * KIB);
@@ -566,7 +566,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(begins_empty_and_comes_back),
-        cmocka_unit_test(an_entry_is_written_in_its_turn),
+        cmocka_unit_test(an_entry_is_written_in_its_iteration),
         cmocka_unit_test(no_more_than_four_in_flight_and_the_rest_in_one_batch),
         cmocka_unit_test(small_batches_wait_for_each_other_and_large_ones_do_not),
         cmocka_unit_test(durable_means_on_media_in_order),

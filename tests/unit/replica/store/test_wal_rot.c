@@ -338,7 +338,7 @@ static void rot_and_a_torn_tail_at_once(void **state)
 
 /* The witness of a rotten batch is cut itself, its payload being torn: what it said must stand in
  * the START batch at its place, which the recovery after this one needs. */
-static void a_torn_witness_is_heard_and_replaced(void **state)
+static void a_torn_confirming_batch_counts_and_is_replaced(void **state)
 {
     struct wal_test t;
     t_init(&t, 10, RING);
@@ -352,12 +352,12 @@ static void a_torn_witness_is_heard_and_replaced(void **state)
     t.last[1] = 2;
     t.e[1] = 3;
     t_settle(&t);
-    uint64_t witness = wal_head_lsn(t.wal);
+    uint64_t confirming_lsn = wal_head_lsn(t.wal);
     t_entry(&t, 1, 3);
     t_settle(&t);
     t_crash(&t, SIM_POWER);
     sim_disk_flip(t.disk, rot + 40, 1);
-    sim_disk_flip(t.disk, witness + 2 * BLOCK_SIZE, 1);
+    sim_disk_flip(t.disk, confirming_lsn + 2 * BLOCK_SIZE, 1);
     for (int life = 0; life < 3; life++) {
         assert_int_equal(t_start(&t), 0);
         struct model *m = model_of(t.got, t.n_got);
@@ -538,7 +538,7 @@ int main(void)
         cmocka_unit_test(a_rotten_stretch_is_refused),
         cmocka_unit_test(the_newest_is_torn_until_confirmed_for),
         cmocka_unit_test(rot_and_a_torn_tail_at_once),
-        cmocka_unit_test(a_torn_witness_is_heard_and_replaced),
+        cmocka_unit_test(a_torn_confirming_batch_counts_and_is_replaced),
         cmocka_unit_test(rot_around_a_pad),
         cmocka_unit_test(an_unreadable_page_is_as_a_rotten_one),
         cmocka_unit_test(errors_that_pass_are_no_damage),

@@ -31,7 +31,7 @@ static void what_was_cut_stays_cut(void **state)
 
 /* A START that rotted, whose stale former successor says it follows the same place: it must not
  * speak for it. */
-static void a_stale_batch_is_no_witness(void **state)
+static void a_stale_batch_confirms_nothing(void **state)
 {
     struct flight x;
     fly(&x, 12);
@@ -276,7 +276,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(what_was_cut_stays_cut),
-        cmocka_unit_test(a_stale_batch_is_no_witness),
+        cmocka_unit_test(a_stale_batch_confirms_nothing),
         cmocka_unit_test(the_last_lap_is_over),
         cmocka_unit_test(a_batch_that_reaches_beyond_the_lap_tells_of_a_newer_root),
         cmocka_unit_test(forged_batches_are_only_data),

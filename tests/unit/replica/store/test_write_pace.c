@@ -191,7 +191,7 @@ static void note(void *user)
     *(bool *)user = true;
 }
 
-static void test_a_drain_is_not_held_up(void **state)
+static void test_a_drain_is_not_throttled(void **state)
 {
     struct store_test t;
     uint64_t most;
@@ -207,7 +207,7 @@ static void test_a_drain_is_not_held_up(void **state)
     end(&t);
 }
 
-static void test_an_end_is_not_held_up(void **state)
+static void test_an_end_is_not_throttled(void **state)
 {
     struct store_test t;
     uint64_t most;
@@ -246,8 +246,8 @@ int main(void)
         cmocka_unit_test(test_never_too_late),
         cmocka_unit_test(test_as_evenly_as_writes_come),
         cmocka_unit_test(test_a_slow_disk_gets_a_queue_only_for_room),
-        cmocka_unit_test(test_a_drain_is_not_held_up),
-        cmocka_unit_test(test_an_end_is_not_held_up),
+        cmocka_unit_test(test_a_drain_is_not_throttled),
+        cmocka_unit_test(test_an_end_is_not_throttled),
         cmocka_unit_test(test_a_crash_on_the_way),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
