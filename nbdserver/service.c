@@ -114,7 +114,7 @@ void service_add_sums(const struct service *s, struct service_sums *to)
     to->errors += s->nbd.errors;
     to->payload_bytes += s->nbd.payload_bytes;
     to->memory_bytes += arena_used_bytes(s->reactor->arena);
-    to->memory_held_bytes += arena_reserved_bytes(s->reactor->arena);
+    to->memory_reserved_bytes += arena_reserved_bytes(s->reactor->arena);
 }
 
 #define STATUS_HEAD_BYTES 1024u
@@ -131,13 +131,13 @@ size_t service_status_head(const struct service *s, const struct service_sums *s
         "{\"name\":\"%s\",\"role\":\"nbdserver\",\"version\":\"%s\",\"pid\":%d,\"state\":\"%s\","
         "\"uptime_ms\":%llu,"
         "%s\"clients\":%llu,\"requests\":%llu,\"errors\":%llu,\"payload_bytes\":%llu,\"memory_"
-        "bytes\":%llu,\"memory_held_bytes\":%llu,"
+        "bytes\":%llu,\"memory_reserved_bytes\":%llu,"
         "\"log_lines_dropped\":%llu,\"volumes\":[",
         s->options.name, QBD_VERSION, s->options.pid, s->stopping ? "stopping" : "up",
         (unsigned long long)((io_now(s->reactor) - s->started_ns) / NS_PER_MS), members,
         (unsigned long long)sums->clients, (unsigned long long)sums->requests,
         (unsigned long long)sums->errors, (unsigned long long)sums->payload_bytes,
-        (unsigned long long)sums->memory_bytes, (unsigned long long)sums->memory_held_bytes,
+        (unsigned long long)sums->memory_bytes, (unsigned long long)sums->memory_reserved_bytes,
         (unsigned long long)log_dropped_lines());
     assert(rc > 0 && (size_t)rc + 2 < STATUS_HEAD_BYTES); /* with room for the closing "]}" */
     return (size_t)rc;

@@ -108,7 +108,7 @@ bool service_is_idle(const struct service *s); /* Returns true if service_free()
 /* ---- for nbdserver/threads.c ---- */
 
 struct service_sums {
-    uint64_t clients, requests, errors, payload_bytes, memory_bytes, memory_held_bytes;
+    uint64_t clients, requests, errors, payload_bytes, memory_bytes, memory_reserved_bytes;
 };
 void service_add_sums(const struct service *s, struct service_sums *to);
 /*

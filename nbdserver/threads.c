@@ -103,7 +103,7 @@ static size_t compose(const struct gathering *g, char *buf)
         sums.errors += p->sums.errors;
         sums.payload_bytes += p->sums.payload_bytes;
         sums.memory_bytes += p->sums.memory_bytes;
-        sums.memory_held_bytes += p->sums.memory_held_bytes;
+        sums.memory_reserved_bytes += p->sums.memory_reserved_bytes;
     }
     size_t n = service_status_head(first(t), &sums, t->n, missing, buf), begin = n;
     for (uint32_t v = 0; v < t->directory.n; v++) {

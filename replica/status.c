@@ -294,11 +294,11 @@ json_t *replica_status(struct replica *r)
                   "served_entries", (json_int_t)r->n_served_entries, "repairs_open",
                   (json_int_t)r->n_repairs, "refused", (json_int_t)r->n_refused);
     json_object_set_new(counters, "blocks_served", json_integer((json_int_t)r->n_blocks_served));
-    json_object_set_new(counters, "bytes_copied", json_integer((json_int_t)r->n_bytes_resynced));
+    json_object_set_new(counters, "bytes_resynced", json_integer((json_int_t)r->n_bytes_resynced));
     json_object_set_new(counters, "bytes_unchanged", json_integer((json_int_t)unchanged));
     json_object_set_new(counters, "memory_bytes",
                         json_integer((json_int_t)arena_used_bytes(r->reactor->arena)));
-    json_object_set_new(counters, "memory_held_bytes",
+    json_object_set_new(counters, "memory_reserved_bytes",
                         json_integer((json_int_t)arena_reserved_bytes(r->reactor->arena)));
     /* The process has one log, and the shards' counters are summed, so report it once. */
     if (r->shard == 0)

@@ -23,7 +23,7 @@ static json_t *report_json(const struct scrub_report *rep)
         "asked", rep->asked, "total_bytes", (json_int_t)rep->total_bytes, "done_bytes",
         (json_int_t)rep->done_bytes, "verified_bytes", (json_int_t)rep->verified_bytes,
         "bad_blocks", (json_int_t)(rep->bad_blocks + rep->divergent_blocks), "lost_blocks",
-        (json_int_t)rep->lost_blocks, "odd_blocks", (json_int_t)rep->divergent_blocks,
+        (json_int_t)rep->lost_blocks, "divergent_blocks", (json_int_t)rep->divergent_blocks,
         "rewritten_pages", (json_int_t)rep->rewritten_pages, "undecided_blocks",
         (json_int_t)rep->undecided.blocks, "compared_chunks", (json_int_t)rep->compared_chunks,
         "skipped_chunks", (json_int_t)rep->skipped_chunks);

@@ -82,7 +82,7 @@ def sample(c, pids, began):
             "caches": overlay + leaves,
             "caches_peak": peak + leaves,
             "buffers": m[f"qbd_{role}_memory_bytes", name],
-            "buffers_held": m[f"qbd_{role}_memory_held_bytes", name],
+            "buffers_reserved": m[f"qbd_{role}_memory_reserved_bytes", name],
         }
     return {"s": round(time.monotonic() - began, 1), "daemons": got}
 

@@ -12,7 +12,7 @@ from qbdtest import MIB, main, require, run, say, verify, wait_until
 
 
 def resynced_bytes(c, name):
-    return c.component(name)["status"]["counters"]["bytes_copied"]
+    return c.component(name)["status"]["counters"]["bytes_resynced"]
 
 
 def incomplete(c, name):

@@ -90,7 +90,7 @@ def scenario(t):
     say(f"{len(changed)} blocks changed; their chunks hold {held / MIB:.1f} MiB")
     c.restart("replica-3")
     c.wait_up_to_date(3, 120)
-    resynced = c.component("replica-3")["status"]["counters"]["bytes_copied"]
+    resynced = c.component("replica-3")["status"]["counters"]["bytes_resynced"]
     say(f"replica-3 is complete; it resynced {resynced / MIB:.1f} MiB")
     require(held // 2 <= resynced <= 2 * held, "not what changed")
     c.tool("scrub", "--now", timeout=300)

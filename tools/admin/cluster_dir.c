@@ -35,7 +35,7 @@ struct cluster_path cluster_path(const struct cluster_dir *d, const char *folder
 struct cluster_path cluster_retired_path(const struct cluster_dir *d, const struct uuid *identity)
 {
     char id[37];
-    return cluster_path(d, "", uuid_format(identity, id), ".given-up");
+    return cluster_path(d, "", uuid_format(identity, id), ".retired");
 }
 
 int cluster_dir_locate(struct cluster_dir *d, const char *dir, bool *ret_exists, struct why *why)

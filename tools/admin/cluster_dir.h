@@ -9,7 +9,7 @@
  *   DIR/pki/             with TLS: the CA and each component's credentials (tools/admin/pki.h)
  *   DIR/data/NAME/       a replica's data; missing if it is lost or not formatted yet
  *   DIR/data/NAME.wiped  the data is missing because qbd local wipe removed it
- *   DIR/UUID.given-up    qbd recover retired the disk with this identity, so it is never started
+ *   DIR/UUID.retired     qbd recover retired the disk with this identity, so it is never started
  *
  * Changes to several files are ordered. If a command is killed between any two of them, the next
  * command still understands the directory.

@@ -28,14 +28,14 @@ struct attach_arguments {
     const char *volume, *device;
     const char *server[CONFIG_FRONTENDS_MAX];
     unsigned n_servers;
-    uint32_t links, timeout_s, give_up_s, block_bytes;
+    uint32_t links, timeout_s, fail_after_s, block_bytes;
 };
 
 enum {
     OPTION_SERVER = 256,
     OPTION_LINKS,
     OPTION_TIMEOUT,
-    OPTION_GIVE_UP,
+    OPTION_FAIL_AFTER,
     OPTION_BLOCK_SIZE,
     OPTION_FORCE
 };
@@ -50,7 +50,7 @@ static const struct argp_option attach_options[] = {
      "Resend a request on another connection after SECONDS. The timeout grows automatically while "
      "requests are slow (default: the cluster's lease duration)",
      1},
-    {"give-up", OPTION_GIVE_UP, "SECONDS", 0,
+    {"fail-after", OPTION_FAIL_AFTER, "SECONDS", 0,
      "Fail requests after SECONDS without any front end (default: wait indefinitely)", 1},
     {"block-size", OPTION_BLOCK_SIZE, "BYTES", 0,
      "Set the device's sector size: 512, 1024, 2048 or 4096 bytes (default: 4096, which is "
@@ -94,8 +94,8 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
     case OPTION_TIMEOUT:
         a->timeout_s = parse_number(state, "timeout", arg, 1, 3600);
         return 0;
-    case OPTION_GIVE_UP:
-        a->give_up_s = parse_number(state, "give-up", arg, 1, UINT32_MAX);
+    case OPTION_FAIL_AFTER:
+        a->fail_after_s = parse_number(state, "fail-after", arg, 1, UINT32_MAX);
         return 0;
     case OPTION_BLOCK_SIZE:
         a->block_bytes = parse_number(state, "block-size", arg, 512, 4096);
@@ -173,7 +173,7 @@ static int prepare(struct agent *a, const struct attach_arguments *from, struct 
     /* The timeout defaults to the lease duration. Another front end can take over only after the
      * lease expires, so resending a request earlier would not help. */
     a->setup.timeout_s = from->timeout_s ? from->timeout_s : (d.conf.lease_ms + 999) / 1000;
-    a->setup.patience_s = from->give_up_s ? from->give_up_s : WAIT_FOR_EVER_S;
+    a->setup.patience_s = from->fail_after_s ? from->fail_after_s : WAIT_FOR_EVER_S;
     snprintf(a->setup.backend, sizeof a->setup.backend, "qbd %s %s", uuid_format(&d.conf.id, id),
              from->volume);
     return take_frontends(a, from, &d, why);

@@ -391,7 +391,7 @@ static void the_majority_is_right(void **state)
     alter(&fake[1], 41, 0x66);
     alter(&fake[2], 41, 0x66);
     json_t *last = scrub(rr, 1);
-    assert_field(last, "odd_blocks", 1);
+    assert_field(last, "divergent_blocks", 1);
     assert_field(last, "bad_blocks", 1);
     assert_field(last, "repaired_blocks", 1);
     assert_field(last, "undecided_blocks", 0);
@@ -417,7 +417,7 @@ static void no_majority_against_it_changes_nothing(void **state)
         if (how == 2)
             alter(&fake[2], 41, 0x67);
         json_t *last = scrub(rr, 1);
-        assert_field(last, "odd_blocks", 0);
+        assert_field(last, "divergent_blocks", 0);
         assert_field(last, "bad_blocks", 0);
         assert_field(last, "undecided_blocks", how > 0);
         if (how > 0)
@@ -452,7 +452,7 @@ static void unequal_slots_are_not_compared(void **state)
             }
         }
         json_t *last = scrub(rr, 1);
-        assert_field(last, "odd_blocks", 0);
+        assert_field(last, "divergent_blocks", 0);
         assert_field(last, "undecided_blocks", 0);
         assert_field(last, "skipped_chunks", how < 2);
         json_decref(last);

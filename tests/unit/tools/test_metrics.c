@@ -38,12 +38,13 @@ static const char full_replica[] =
     "bytes\":99,\"bad_blocks\":5,\"repaired_blocks\":4,\"checkpointing\":true,"
     "\"growing\":false},\"counters\":{\"accepts\":1,\"reads\":2,\"catchup_entries\":3,"
     "\"served_entries\":4,\"repairs_open\":5,\"refused\":6,\"blocks_served\":7,"
-    "\"bytes_copied\":8,\"bytes_unchanged\":9,\"memory_bytes\":10,\"memory_held_bytes\":11,\"log_"
+    "\"bytes_resynced\":8,\"bytes_unchanged\":9,\"memory_bytes\":10,\"memory_reserved_bytes\":11,"
+    "\"log_"
     "lines_dropped\":12},\"last_disk_error\":{\"text\":\"EIO\","
     "\"ago_ms\":60000},\"scrub\":{\"state\":\"running\",\"now\":{\"pass\":2,"
     "\"total_bytes\":1000,\"done_bytes\":250,\"rate_bytes_per_s\":8388608},\"last\":{"
     "\"pass\":1,\"verified_bytes\":5000,\"bad_blocks\":3,\"lost_blocks\":1,"
-    "\"odd_blocks\":1,\"rewritten_pages\":2,\"undecided_blocks\":6,\"skipped_chunks\":7,"
+    "\"divergent_blocks\":1,\"rewritten_pages\":2,\"undecided_blocks\":6,\"skipped_chunks\":7,"
     "\"repaired_blocks\":2,\"unrepaired_blocks\":1,\"finished_at\":1700000000},"
     "\"groups\":[{\"group\":7,\"passes\":9,\"last_done_at\":1700000001}]}}";
 
@@ -58,7 +59,7 @@ static const char good_replica[] =
 static const char full_frontend[] =
     "{\"name\":\"fe-1\",\"version\":\"0.1.0\",\"uptime_ms\":4000,\"clients\":2,\"requests\":300,"
     "\"errors\":1,\"payload_"
-    "bytes\":4096,\"memory_bytes\":8192,\"memory_held_bytes\":16384,\"log_lines_dropped\":13,"
+    "bytes\":4096,\"memory_bytes\":8192,\"memory_reserved_bytes\":16384,\"log_lines_dropped\":13,"
     "\"volumes\":["
     "{\"name\":\"vol "
     "\\\"0\\\"\",\"state\":\"attached\",\"requests\":3,\"requests_failed\":1,\"sessions\":2,"
@@ -262,8 +263,8 @@ static void says_what_the_statuses_say(void **state)
         {"qbd_replica_store_growing", "replica=\"replica-2\"", "0"},
         {"qbd_replica_last_disk_error_age_seconds", "", "60"},
         {"qbd_replica_memory_bytes", "replica=\"replica-2\"", "10"},
-        {"qbd_replica_memory_held_bytes", "replica=\"replica-2\"", "11"},
-        {"qbd_frontend_memory_held_bytes", "", "16384"},
+        {"qbd_replica_memory_reserved_bytes", "replica=\"replica-2\"", "11"},
+        {"qbd_frontend_memory_reserved_bytes", "", "16384"},
         {"qbd_replica_log_lines_dropped_total", "replica=\"replica-2\"", "12"},
         {"qbd_frontend_log_lines_dropped_total", "", "13"},
         {"qbd_replica_scrub_running", "replica=\"replica-2\"", "1"},
