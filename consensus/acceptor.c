@@ -73,8 +73,8 @@ static bool leased_to_another(const struct acceptor *a, uint64_t now_ns,
                               const struct uuid *proposer)
 {
     struct lease h = current_lease(a, now_ns);
-    MARK_IF(h.holder == &a->force_proposer, "acceptor: held by a force");
-    MARK_IF(h.holder == &a->promised.proposer, "acceptor: held since a restart");
+    MARK_IF(h.holder == &a->force_proposer, "acceptor: a FORCE has the lease");
+    MARK_IF(h.holder == &a->promised.proposer, "acceptor: a lease is assumed after a restart");
     return h.holder && !uuid_equal(h.holder, proposer);
 }
 

@@ -131,7 +131,7 @@ void proposer_judge_query(struct step *x, bool late)
         return;
     bool leased = (answered & ~free_mask) != 0;
     if (leased && (late || is_enough(p, answered))) {
-        MARK("proposer: held by another");
+        MARK("proposer: another proposer has the lease");
         p->retry_at_ns = x->now_ns + lease_wait(x);
         proposer_set_state(x, PROPOSER_WAITING);
     } else if (late) {
@@ -258,7 +258,7 @@ void proposer_abandon(struct step *x, uint64_t retry_at_ns)
 {
     struct proposer *p = x->p;
     proposer_release(x);
-    MARK_IF(p->state == PROPOSER_STARTING, "proposer: ballot given up while starting");
+    MARK_IF(p->state == PROPOSER_STARTING, "proposer: ballot abandoned while starting");
     if (p->state == PROPOSER_SERVING) {
         MARK("proposer: ballot lost while serving");
         remember_chosen(p);

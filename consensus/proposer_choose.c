@@ -169,7 +169,7 @@ static uint64_t below_w(const struct proposer *p, const struct paxos_log *best, 
             sources = p->replica[i].promise_commit.slot;
     if (sources >= w || sources < best->base.slot || quorum_match(p, best, mask) >= w)
         return w;
-    MARK("proposer: ring begins below W, nobody can donate it");
+    MARK("proposer: ring begins below W, no replica can be the source");
     return sources;
 }
 

@@ -344,7 +344,7 @@ void relay_update(struct relay *r)
         r->awake_ns = now;
     r->looked_ns = now;
     if (session->attached && !r->own) {
-        MARK("relay: the volume is held here now");
+        MARK("relay: this front end has become the holder");
         r->own = true;
         r->holder = NULL;
         nbd_link_close(&r->scout);

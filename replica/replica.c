@@ -176,7 +176,7 @@ void replica_step(struct replica_group *g, struct acceptor_event *ev)
  */
 static void log_streams_paused(struct replica *r)
 {
-    MARK("replica: streams held back, no room");
+    MARK("replica: streams are paused for lack of space");
     struct store_stats st;
     store_get_stats(r->store, &st);
     bool no_regions = store_is_out_of_regions(r->store), out = store_is_full(r->store),
@@ -227,7 +227,7 @@ void replica_update_pause(struct replica *r)
         bool pause = backlog_is_full(s);
         if (pause == s->paused || !s->peer.conn)
             continue;
-        MARK_IF(pause, "replica: a front end is not read from, it holds too much");
+        MARK_IF(pause, "replica: a front end is paused because its backlog is full");
         s->paused = pause;
         r->n_paused_connections += pause ? 1 : -1u;
         connection_pause(s);

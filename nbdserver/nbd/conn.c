@@ -194,7 +194,7 @@ void nbd_resume(struct nbd_conn *c, enum nbd_pause why)
             nbd_ask_standby(c);
         return;
     }
-    MARK("nbd: a client was held back for so long that it may have given up");
+    MARK("nbd: a client was throttled for so long that it may have timed out");
     c->paused = NBD_PAUSE_IN_DOUBT;
     if (c->asked_ns == 0)
         /*

@@ -351,7 +351,7 @@ static uint32_t fitting(const struct replica_group *g)
     uint32_t n = 0;
     while (n < c->n_entries && acceptor_holds(&g->acceptor, c->entries[n]))
         n++;
-    MARK_IF(n > 0, "catchup: without room, what is held already");
+    MARK_IF(n > 0, "catchup: without space, entries that the log already has");
     return n > 0 ? n : has_tail(g) && store_has_reserve(store, c->entries[0]);
 }
 

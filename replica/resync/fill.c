@@ -352,7 +352,7 @@ void resync_fill_tick(struct replica_group *g)
          */
         if (rq->state == RESYNC_INSTALLING && rq->c.blocks_slot > store_applied(r->store, g->id) &&
             now - rq->asked_ns >= RESYNC_AHEAD_NS) {
-            MARK("resync: a block range from too far ahead is given up");
+            MARK("resync: a block range from too far ahead is discarded");
             resync_blocks_abandon(rq);
             continue;
         }

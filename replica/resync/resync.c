@@ -47,7 +47,7 @@ bool resync_defers_open(struct connection *s, struct replica_group *g, const str
 {
     if (g->resync.phase != RESYNC_BEGINNING || m->type != MSG_OPEN)
         return false;
-    MARK("resync: an open is held back during the resync start");
+    MARK("resync: an OPEN is deferred during the resync start");
     list_for_each(l, &g->resync.deferred_opens) {
         struct deferred_open *h = container_of(l, struct deferred_open, link);
         if (h->connection == s->id) {
@@ -236,7 +236,7 @@ static void resync_start(struct replica_group *g)
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;
     }
-    MARK_IF(j.keep_log, "resync: starts to a position that the own log holds");
+    MARK_IF(j.keep_log, "resync: begins at a position within the local log");
     MARK_IF(!j.keep_log, "resync: starts, the log is emptied");
     c->refused = NULL;
     c->phase = RESYNC_BEGINNING;

@@ -293,7 +293,7 @@ static struct wal_position redo_position(struct store *s)
         }
     }
     MARK_IF(s->checkpoint.barrier_lsn < low,
-            "checkpoint: an entry before the redo position holds the tail");
+            "checkpoint: an entry before the redo position pins the tail");
     MARK_IF(low < s->checkpoint.cut.lsn, "checkpoint: redo before the cut");
     return low == s->checkpoint.cut.lsn ? s->checkpoint.cut : batch_of(s, low);
 }
