@@ -55,17 +55,19 @@ static void on_hello(struct operator_connection *c, const struct msg *m)
 {
     struct operator_server *s = c->server;
     if (m->type != MSG_HELLO) {
-        wire_peer_refuse(&c->peer, "%s: HELLO comes first", s->name);
+        wire_peer_refuse(&c->peer, "%s: the first message must be HELLO", s->name);
         return;
     }
     if (m->u.hello.version != WIRE_VERSION) {
-        wire_peer_refuse(&c->peer, "%s: protocol version %u, not %u", s->name, WIRE_VERSION,
-                         m->u.hello.version);
+        wire_peer_refuse(&c->peer,
+                         "%s: this front end uses protocol version %u, not %u; use the same "
+                         "version of qbd on all hosts",
+                         s->name, WIRE_VERSION, m->u.hello.version);
         return;
     }
     const char *wrong = wire_check_identity(c->peer.conn->identity, m);
     if (s->tls && !wrong && m->u.hello.role != ROLE_TOOL)
-        wrong = "only operators are answered here";
+        wrong = "this address accepts only operators' commands";
     if (wrong) {
         log_warning("refused an operator's connection (%s): %s", c->peer.conn->peer, wrong);
         wire_peer_refuse(&c->peer, "%s: %s", s->name, wrong);
@@ -108,7 +110,7 @@ static void answer_address(struct operator_connection *c, uint64_t cookie, int e
 {
     answer_done(c, cookie, err,
                 err == 0        ? ""
-                : err == ENOSPC ? "it knows too many replicas already"
+                : err == ENOSPC ? "the front end has reached its limit of replica addresses"
                                 : strerror(err));
 }
 
@@ -127,7 +129,8 @@ static void on_members(struct operator_connection *c, const struct msg *m)
 {
     struct operator_server *s = c->server;
     if (c->request) {
-        answer_done(c, m->cookie, EBUSY, "the request before this one is not answered yet");
+        answer_done(c, m->cookie, EBUSY,
+                    "the previous request on this connection is still in progress");
         return;
     }
     c->request = ++s->n_requests;
@@ -190,14 +193,16 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     else if (m->type == MSG_STATUS)
         on_status(c, m);
     else if (c->foreign)
-        wire_peer_refuse(p, "%s: it serves another cluster than this configuration describes",
+        wire_peer_refuse(p,
+                         "%s: this front end belongs to another cluster; check the address and the "
+                         "configuration",
                          c->server->name);
     else if (m->type == MSG_ADDRESS)
         on_address(c, m);
     else if (m->type == MSG_MEMBERS)
         on_members(c, m);
     else
-        wire_peer_refuse(p, "%s: STATUS, ADDRESS and MEMBERS are answered here, nothing else",
+        wire_peer_refuse(p, "%s: this address accepts only STATUS, ADDRESS and MEMBERS requests",
                          c->server->name);
     update_pause(c);
 }

@@ -114,8 +114,8 @@ static uint64_t parse_number(struct argp_state *state, const char *option, const
     errno = 0;
     unsigned long long n = strtoull(arg, &end, 10);
     if (errno || end == arg || *end || n > max || arg[0] == '-')
-        argp_error(state, "%s: '%s' is not a number from 0 to %llu", option, arg,
-                   (unsigned long long)max);
+        argp_error(state, "%s must be a number from 0 to %llu, not '%s'", option,
+                   (unsigned long long)max, arg);
     return n;
 }
 
@@ -125,7 +125,7 @@ static void take_tls_mode(struct frontend_arguments *a, const char *arg, struct 
     a->tls_required = strcmp(arg, "required") == 0;
     a->tls = a->tls_required || strcmp(arg, "on") == 0;
     if (!a->tls && strcmp(arg, "off") != 0)
-        argp_error(state, "--tls: '%s' is none of off, on, required", arg);
+        argp_error(state, "--tls must be off, on or required, not '%s'", arg);
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)
@@ -137,7 +137,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case 'v':
         if (a->n_volumes == ARRAY_LEN(a->volume))
-            argp_error(state, "--volume: at most %zu", ARRAY_LEN(a->volume));
+            argp_error(state, "--volume can be given at most %zu times", ARRAY_LEN(a->volume));
         daemon_take_name(state, "--volume", arg, &a->volume[a->n_volumes++]);
         return 0;
     case 'n':
@@ -145,7 +145,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case 'l':
         if (a->n_listen == SERVICE_LISTENERS_MAX)
-            argp_error(state, "--listen: at most %d", SERVICE_LISTENERS_MAX);
+            argp_error(state, "--listen can be given at most %d times", SERVICE_LISTENERS_MAX);
         a->listen[a->n_listen++] = arg;
         return 0;
     case OPT_STATUS:
@@ -163,12 +163,12 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case OPT_THREADS:
         a->threads = (unsigned)parse_number(state, "--threads", arg, REACTORS_MAX);
         if (a->threads == 0)
-            argp_error(state, "--threads: at least 1");
+            argp_error(state, "--threads must be at least 1");
         return 0;
     case OPT_PAYLOAD:
         if (config_parse_size(arg, &a->payload_limit) < 0 || a->payload_limit < PAYLOAD_LIMIT_MIN)
-            argp_error(state, "--payload-limit: '%s' is not a size of at least %lluM", arg,
-                       (unsigned long long)PAYLOAD_LIMIT_MIN >> 20);
+            argp_error(state, "--payload-limit must be a size of at least %lluM, not '%s'",
+                       (unsigned long long)PAYLOAD_LIMIT_MIN >> 20, arg);
         return 0;
     case OPT_FAIL:
         a->fail_after_ms = parse_number(state, "--fail-after", arg, UINT32_MAX);
@@ -190,14 +190,13 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case ARGP_KEY_END:
         if (!a->config)
-            argp_error(state, "--config is needed");
+            argp_error(state, "--config is required");
         if (!a->tls && (a->certificates || a->psk || a->any_client))
-            argp_error(
-                state,
-                "--tls-certificates, --tls-psk and --tls-any-client are for --tls on or required");
+            argp_error(state, "--tls-certificates, --tls-psk and --tls-any-client need --tls on or "
+                              "--tls required");
         if (a->n_listen == 0 && !a->status)
-            argp_error(state, "--listen is needed: where do clients connect? (With --status alone "
-                              "it serves nobody, and only holds the volume for an operator.)");
+            argp_error(state, "specify the address for NBD clients with --listen, or use --status "
+                              "alone to serve only operators' commands");
         return 0;
     default:
         return ARGP_ERR_UNKNOWN;
@@ -236,14 +235,14 @@ static int choose_volumes(struct frontend *f)
     unsigned n = 0;
     if (a->n_volumes == 0) {
         if (f->config.n_volumes == 0)
-            log_error("%s has no volume", a->config);
+            log_error("%s defines no volume; add a [volume NAME] section", a->config);
         for (uint32_t i = 0; i < f->config.n_volumes; i++)
             a->volume[a->n_volumes++] = f->config.volumes[i].name;
     }
     for (unsigned i = 0; i < a->n_volumes; i++) {
         /* Check the name now, before this front end becomes the holder of any other volume. */
         if (!config_find_volume(&f->config, a->volume[i])) {
-            log_error("volume %s: the configuration does not have it", a->volume[i]);
+            log_error("volume %s is not in the configuration; check --volume", a->volume[i]);
             return -1;
         }
         bool again = false;
@@ -264,7 +263,8 @@ static int check_clients(const struct frontend *f)
     for (unsigned i = 0; i < a->n_volumes && a->n_listen > 0 && !a->tls; i++) {
         if (config_client_may(&f->config, a->volume[i], "", ""))
             continue;
-        log_error("%s names the clients that may use %s, which takes --tls on or --tls required",
+        log_error("%s restricts the clients of volume %s, which needs TLS; use --tls on or --tls "
+                  "required",
                   a->config, a->volume[i]);
         return -1;
     }
@@ -287,7 +287,7 @@ static int open_client_tls(struct frontend *f)
         log_error("--tls needs --tls-certificates or --tls-psk, or `tls` in %s", a->config);
         return -1;
     }
-    f->client_tls.what = "the NBD side's";
+    f->client_tls.what = "the NBD listener's";
     if (tls_new(&o, &f->client_tls.tls, why) == 0)
         return 0;
     log_error("%s", why);
@@ -323,7 +323,7 @@ static int frontend_load(struct frontend *f, struct frontend_arguments *a)
         return -1;
     f->n = a->threads < a->n_volumes ? a->threads : a->n_volumes;
     if (f->n < a->threads)
-        log_warning("--threads %u: using only %u, because a volume is served by one thread",
+        log_warning("--threads %u: using only %u, because each volume uses only one thread",
                     a->threads, f->n);
     return 0;
 }
@@ -420,7 +420,7 @@ static int run(struct frontend_arguments *a)
     int rc = uring_on_signals(uring_pool_reactor(frontend.threads, 0), signals, ARRAY_LEN(signals),
                               on_signal, &frontend);
     if (rc < 0) {
-        log_error("can't receive signals: %s", error_text(rc));
+        log_error("cannot set up signal handling: %s", error_text(rc));
         return 1;
     }
     if (frontend_start(&frontend) < 0)

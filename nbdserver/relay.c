@@ -78,8 +78,8 @@ static void client_connect(struct relay_client *k)
     k->next_open_ns = now + LOOK_NS; /* the holder may have no room for more clients */
     if (!nbd_link_open(&k->to_holder, r->holder->address, r->holder_export) &&
         error_filter_admits(&r->log_filter, now, k->to_holder.problem))
-        log_warning("volume %s: cannot connect to %s: %s", r->export.name, r->holder->name,
-                    k->to_holder.problem);
+        log_warning("volume %s: cannot connect to the holder %s: %s", r->export.name,
+                    r->holder->name, k->to_holder.problem);
 }
 
 static void client_step(struct relay_client *k)
@@ -230,7 +230,7 @@ static void scout_up(struct nbd_link *l)
 {
     struct relay *r = l->user;
     r->asked_ns = io_now(r->reactor);
-    log_info("volume %s: held by %s; clients of this front end are served through it (%s)",
+    log_info("volume %s: this front end is a standby and forwards requests to the holder %s (%s)",
              r->export.name, r->holder->name, r->holder->address);
     relay_update(r);
 }
@@ -261,8 +261,8 @@ static void ping(struct relay *r, uint64_t now)
 {
     if (r->pinged_ns && now - r->pinged_ns > SILENT_NS) {
         MARK("relay: the holder is silent");
-        log_warning("volume %s: %s (%s) does not answer any more", r->export.name, r->holder->name,
-                    r->holder->address);
+        log_warning("volume %s: the holder %s (%s) has stopped answering", r->export.name,
+                    r->holder->name, r->holder->address);
         leave_holder(r);
     } else if (!r->pinged_ns && now >= r->next_ping_ns) {
         r->ping = (struct export_request){.op = EXPORT_FLUSH, .done = on_ping};
@@ -328,7 +328,7 @@ static void say(struct relay *r, const struct export *session, bool served)
                  r->export.name, r->holder->name);
     else
         snprintf(r->export.state, sizeof r->export.state,
-                 "volume %.30s is held by %.30s, which is not reached: %.50s", r->export.name,
+                 "volume %.30s is held by %.30s, which is unreachable: %.50s", r->export.name,
                  r->holder->name, r->scout.problem[0] ? r->scout.problem : "no answer yet");
 }
 

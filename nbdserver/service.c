@@ -89,7 +89,7 @@ static void on_fenced(void *user, struct volume *v)
 {
     struct served_volume *sv = user;
     struct service *s = sv->service;
-    const char *why = "another front end has taken the volume over";
+    const char *why = "another front end has taken over the volume";
     nbd_server_drop(&s->nbd, volume_export(v), why);
     if (sv->has_relay) {
         nbd_server_drop(&s->nbd, &sv->relay.export, why);
@@ -270,14 +270,14 @@ static void on_drained(struct nbd_server *nbd)
 static void on_drain_timeout(struct timer *t)
 {
     struct service *s = container_of(t, struct service, drain_timer);
-    log_warning("requests are still under way after %u s (no majority of replicas?); their "
-                "clients' connections end now",
+    log_warning("requests are still in flight after %u s, so their clients' connections are "
+                "closed; check that a majority of the replicas is running",
                 (unsigned)(SERVICE_DRAIN_TIMEOUT_NS / NS_PER_S));
     /*
      * Close the connections instead of failing the requests. An error would reach the file system,
      * while after a lost connection the kernel continues at another front end.
      */
-    nbd_server_drop(&s->nbd, NULL, "the front end ends while requests wait");
+    nbd_server_drop(&s->nbd, NULL, "the front end is stopping, and requests have not completed");
     close_volumes(s);
 }
 
@@ -386,7 +386,7 @@ int service_add_volume(struct service *s, const char *name)
     int rc = volume_open(s->reactor, &o, &cb, &sv->volume);
     if (rc < 0) {
         log_error("volume %s: %s", name,
-                  rc == -ENOENT ? "the configuration does not have it" : error_text(rc));
+                  rc == -ENOENT ? "it is not in the configuration" : error_text(rc));
         return rc;
     }
     s->export[s->n_volumes++] = open_relay(sv) ? &sv->relay.export : volume_export(sv->volume);
@@ -403,7 +403,7 @@ int service_listen(struct service *s, const char *address)
     assert(s->n_listeners < SERVICE_LISTENERS_MAX);
     int rc = io_listen(s->reactor, address, on_accept, s, &s->listener[s->n_listeners]);
     if (rc < 0) {
-        log_error("can't listen on %s: %s", address, error_text_listen(rc));
+        log_error("cannot listen on %s: %s", address, error_text_listen(rc));
         return rc;
     }
     const char *tls = !s->nbd.tls ? "off" : s->nbd.tls_required ? "required" : "optional";
@@ -424,7 +424,7 @@ int service_listen_status(struct service *s, const char *address)
     s->operators.tls = s->options.cluster_tls;
     int rc = operator_server_open(&s->operators, s->reactor, address);
     if (rc < 0)
-        log_error("can't listen on %s: %s", address, error_text_listen(rc));
+        log_error("cannot listen on %s: %s", address, error_text_listen(rc));
     else
         log_info("listening on %s for status requests", s->operators.listener->address);
     s->has_status = rc == 0;

@@ -27,7 +27,7 @@
 
 void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input)
 {
-    argp_err_exit_status = 1;
+    argp_err_exit_status = 2;
     argp_program_version = VERSION_TEXT;
     argp_parse(argp, argc, argv, 0, NULL, input);
 }

@@ -11,7 +11,7 @@
 #include "base/tls/tls.h"
 
 /* These functions parse the command line, including --version and the options that both daemons
- * have. On an invalid argument, they print a message and exit with status 1. */
+ * have. On an invalid argument, they print a message and exit with status 2. */
 void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input);
 void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret);
 void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us);

@@ -115,7 +115,7 @@ static size_t on_greeting(struct nbd_link *l, const uint8_t *data, size_t len)
     memcpy(&g, data, sizeof g);
     if (be64toh(g.magic) != NBD_MAGIC || be64toh(g.option_magic) != NBD_OPTION_MAGIC ||
         !(be16toh(g.flags) & NBD_FLAG_FIXED_NEWSTYLE)) {
-        fail(l, "what answers there is no front end");
+        fail(l, "the server at that address is not a front end");
         return sizeof g;
     }
     conn_send(l->conn, &(struct segment){NULL, &flags, sizeof flags}, 1);
@@ -137,7 +137,7 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
 {
     struct nbd_info_export e;
     if (type & NBD_REP_ERR(0)) {
-        refused(l, l->state == NBD_LINK_STARTTLS ? "no TLS: " : "", data, len);
+        refused(l, l->state == NBD_LINK_STARTTLS ? "cannot start TLS: " : "", data, len);
     } else if (l->state == NBD_LINK_STARTTLS) {
         conn_start_tls(l->conn, l->tls);
         send_option(l, NBD_OPT_STRUCTURED_REPLY, NBD_LINK_STRUCTURED);
@@ -158,7 +158,7 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
         l->problem[0] = '\0';
         l->handler->up(l);
     } else if (type == NBD_REP_ACK) {
-        fail(l, "it does not say how large the volume is");
+        fail(l, "it did not report the volume's size");
     }
 }
 
@@ -167,7 +167,7 @@ static bool is_secure(struct nbd_link *l)
 {
     const struct tls_identity *who = l->conn->identity;
     if (who && strcmp(who->unit, "frontend") != 0)
-        fail(l, "its certificate is not a front end's");
+        fail(l, "its certificate is not a front end certificate");
     return who && l->state != NBD_LINK_CLOSING;
 }
 
@@ -179,7 +179,7 @@ static size_t on_reply_to_option(struct nbd_link *l, const uint8_t *data, size_t
     memcpy(&h, data, sizeof h);
     uint32_t more = be32toh(h.length);
     if (be64toh(h.magic) != NBD_REPLY_MAGIC || more > REPLY_TEXT_MAX) {
-        fail(l, "its answer is malformed");
+        fail(l, "its reply is malformed");
         return sizeof h;
     }
     if (len < sizeof h + more)
@@ -397,7 +397,7 @@ static size_t on_chunk(struct nbd_link *l, const uint8_t *data, size_t len)
         return 0;
     if (body <= CHUNK_BODY_MAX && take_chunk(l, &h, data + sizeof h, body))
         return sizeof h + body;
-    fail(l, "it answers what nobody asked");
+    fail(l, "it sent a reply that matches no request");
     return sizeof h;
 }
 
@@ -410,7 +410,7 @@ static size_t on_reply(struct nbd_link *l, const uint8_t *data, size_t len)
     if (be32toh(h.magic) == NBD_STRUCTURED_REPLY_MAGIC)
         return on_chunk(l, data, len);
     if (be32toh(h.magic) != NBD_SIMPLE_REPLY_MAGIC || !take_result(l, h.cookie, be32toh(h.error)))
-        fail(l, "it answers what nobody asked");
+        fail(l, "it sent a reply that matches no request");
     return sizeof h;
 }
 
@@ -483,7 +483,7 @@ static void on_timer(struct timer *t)
     MARK("standby: the holder does not greet");
     fail(l, "%s",
          l->state == NBD_LINK_CONNECTING ? error_text_timeout(l->conn, false, false)
-                                         : "no answer in time");
+                                         : "timed out waiting for a reply");
 }
 
 void nbd_link_init(struct nbd_link *l, struct reactor *r, const struct nbd_link_handler *h,

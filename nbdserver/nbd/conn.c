@@ -264,7 +264,7 @@ void nbd_wait_for_memory(struct nbd_conn *c)
 {
     struct nbd_server *s = c->server;
     if (c->parting) {
-        nbd_fail(c, "no memory for what it said before it hung up");
+        nbd_fail(c, "out of memory for the requests that it sent before it disconnected");
         return;
     }
     nbd_pause(c, NBD_PAUSE_MEMORY);
@@ -344,10 +344,12 @@ static void on_stall_timer(struct timer *t)
             c->stall_mark = mark;
             c->stall_since_ns = now;
         } else if (now - c->stall_since_ns >= NBD_STALL_NS) {
-            nbd_fail(c, "no progress for %llu s (%s) while others wait for the memory it holds",
-                     (unsigned long long)(NBD_STALL_NS / NS_PER_S),
-                     awaits_payload(c) ? "a write's payload is outstanding"
-                                       : "it does not take its replies");
+            nbd_fail(
+                c,
+                "no progress for %llu s (%s) while other clients wait for the memory that it uses",
+                (unsigned long long)(NBD_STALL_NS / NS_PER_S),
+                awaits_payload(c) ? "it has not sent all data of a write"
+                                  : "it does not read its replies");
         }
     }
     if (waited_for)
@@ -542,12 +544,12 @@ static void on_closed(struct conn *conn, int err)
         if (conn->why)
             log_warning("NBD client %s: %s; connection closed", conn->peer, conn->why);
         else if (c->in_flight > 0 && !c->said_disc)
-            log_info("NBD client %s went away with %u requests under way", conn->peer,
+            log_info("NBD client %s disconnected with %u requests in flight", conn->peer,
                      c->in_flight);
         else if (nbd_in_transmission(c))
-            log_info("NBD client %s left %s", conn->peer, c->export->name);
+            log_info("NBD client %s disconnected from %s", conn->peer, c->export->name);
         else
-            log_debug("NBD client %s left during the handshake", conn->peer);
+            log_debug("NBD client %s disconnected during the handshake", conn->peer);
         detach(c);
     }
     if (c->payload)
@@ -610,7 +612,7 @@ static bool make_room(struct nbd_server *s)
             return true;
         }
         if (!nbd_in_transmission(c) && c->state != NBD_ATTACHING && c->state != NBD_CLOSED) {
-            nbd_fail(c, "there are too many connections, and it uses no export");
+            nbd_fail(c, "there are too many connections, and it has not selected an export");
             return true;
         }
     }

@@ -45,7 +45,7 @@ void option_reply_2(struct nbd_conn *c, uint32_t option, uint32_t type, struct b
      * never reads is not a valid client.
      */
     if (c->state != NBD_CLOSED && conn_unsent(c->conn) > NBD_HANDSHAKE_UNSENT_MAX)
-        nbd_fail(c, "sends options without reading the replies");
+        nbd_fail(c, "it sends options without reading the replies");
 }
 
 void option_reply(struct nbd_conn *c, uint32_t option, uint32_t type, const void *p, size_t len)
@@ -78,7 +78,7 @@ const char *option_check_string(struct bytes s)
     for (size_t i = 0; i < s.len;) {
         size_t n = s.at[i] == 0 ? 0 : utf8_sequence(s.at + i, s.len - i);
         if (n == 0)
-            return s.at[i] == 0 ? "a string contains a NUL" : "a string is not UTF-8";
+            return s.at[i] == 0 ? "a string contains a NUL byte" : "a string is not UTF-8";
         i += n;
     }
     return NULL;
@@ -331,7 +331,7 @@ void nbd_attach_check(struct nbd_conn *c)
     timer_set(s->reactor, &c->timer, c->handshake_deadline_ns);
     char why[NBD_MESSAGE_MAX];
     snprintf(why, sizeof why, "%.64s is not available: %s", x->name,
-             x->state[0] ? x->state : "it is not attached");
+             x->state[0] ? x->state : "the front end has not attached it yet");
     if (s->shutting_down)
         go_refuse(c, c->go.option, NBD_REP_ERR_SHUTDOWN, "the server is shutting down");
     else if (x->attached)
@@ -388,7 +388,7 @@ static void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
     size_t n = take_be16(name.at + name.len);
     if (d.len != fixed + name.len + 2 * n) {
         option_error(c, option, NBD_REP_ERR_INVALID,
-                     "the number of information requests does not fit the option's data");
+                     "the number of information requests does not match the option's data");
         return;
     }
     const char *wrong = option_check_string(name);
@@ -457,7 +457,8 @@ static void on_list(struct nbd_conn *c, uint32_t option, struct bytes data)
 static void on_structured_reply(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
     if (c->agreed.extended_headers) {
-        option_error(c, option, NBD_REP_ERR_EXT_HEADER_REQD, "extended headers take precedence");
+        option_error(c, option, NBD_REP_ERR_EXT_HEADER_REQD,
+                     "extended headers are already negotiated");
         return;
     }
     c->agreed.structured_replies = true;
@@ -477,7 +478,7 @@ static void on_extended_headers(struct nbd_conn *c, uint32_t option, struct byte
 static void on_starttls(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
     if (c->conn->identity) {
-        option_error(c, option, NBD_REP_ERR_INVALID, "this is TLS already");
+        option_error(c, option, NBD_REP_ERR_INVALID, "TLS is already active");
         return;
     }
     option_ack(c, option);
@@ -564,7 +565,7 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
         return 0;
     memcpy(&h, data, sizeof h);
     if (be64toh(h.magic) != NBD_OPTION_MAGIC) {
-        nbd_fail(c, "wrong magic 0x%016llx where an option begins",
+        nbd_fail(c, "wrong magic number 0x%016llx in an option header",
                  (unsigned long long)be64toh(h.magic));
         return sizeof h;
     }
@@ -574,9 +575,9 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
         /* FORCEDTLS: "any other option, including ... unsupported options"; EXPORT_NAME "MUST
          * terminate the session". */
         if (number == NBD_OPT_EXPORT_NAME || !c->fixed_newstyle)
-            nbd_fail(c, "it does not begin with STARTTLS, and TLS is required");
+            nbd_fail(c, "TLS is required, but the client did not start with STARTTLS");
         else
-            skip_option(c, number, length, NBD_REP_ERR_TLS_REQD, "TLS is required here");
+            skip_option(c, number, length, NBD_REP_ERR_TLS_REQD, "this server requires TLS");
         return sizeof h;
     }
     if (number == NBD_OPT_SET_META_CONTEXT) /* "replaces all previously-set metadata contexts

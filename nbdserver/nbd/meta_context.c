@@ -45,7 +45,7 @@ static const char *parse(struct bytes d, struct queries *q)
         if (wrong)
             return wrong;
     }
-    return rest.at == q->end ? NULL : "the queries are shorter than the option's data";
+    return rest.at == q->end ? NULL : "the option has extra data after its queries";
 }
 
 static bool is(struct bytes s, const char *text)

@@ -302,19 +302,19 @@ static const char *error_text(uint32_t error)
 {
     switch (error) {
     case NBD_EPERM:
-        return "not permitted";
+        return "operation not permitted";
     case NBD_ENOSPC:
         return "the volume's replicas have no space left";
     case NBD_ESHUTDOWN:
-        return "the server is shutting down or lost the volume";
+        return "the front end is shutting down or no longer holds the volume";
     case NBD_ENOTSUP:
-        return "not faster than writing";
+        return "zeroing would not be faster than writing";
     case NBD_ENOMEM:
         return "out of memory";
     case NBD_EINVAL:
         return "invalid request";
     default:
-        return "the volume could not do it";
+        return "the volume could not complete the request; see the front end's log";
     }
 }
 

@@ -27,8 +27,8 @@ bool nbd_needs_tls(const struct nbd_conn *c)
 void nbd_tls_is_up(struct nbd_conn *c)
 {
     char who[TLS_SUBJECT_MAX];
-    log_info("NBD client %s is %s (%s)", c->conn->peer, tls_identity_text(c->conn->identity, who),
-             c->conn->identity->how);
+    log_info("NBD client %s authenticated as %s (%s)", c->conn->peer,
+             tls_identity_text(c->conn->identity, who), c->conn->identity->how);
 }
 
 /*
@@ -61,7 +61,7 @@ uint32_t nbd_forbids(struct nbd_conn *c, const struct export *x, char why[NBD_FO
     char text[TLS_SUBJECT_MAX];
     if (nbd_may_use(c, x->name))
         return 0;
-    snprintf(why, NBD_FORBIDDEN_MAX, "%s is for certain clients only, not for %s", x->name,
+    snprintf(why, NBD_FORBIDDEN_MAX, "access to volume %s is denied for %s", x->name,
              tls_identity_text(identity_of(c), text));
     if (c->conn->identity || !nbd_offers_tls(c)) {
         if (!c->said_forbidden)
@@ -69,6 +69,6 @@ uint32_t nbd_forbids(struct nbd_conn *c, const struct export *x, char why[NBD_FO
         c->said_forbidden = true;
         return NBD_REP_ERR_POLICY;
     }
-    snprintf(why, NBD_FORBIDDEN_MAX, "%s needs TLS", x->name);
+    snprintf(why, NBD_FORBIDDEN_MAX, "volume %s requires TLS", x->name);
     return NBD_REP_ERR_TLS_REQD;
 }

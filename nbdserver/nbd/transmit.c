@@ -61,7 +61,7 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
         allowed &= (uint16_t)~NBD_CMD_FLAG_DF;
     if (may_have_payload(c, h->type))
         allowed |= NBD_CMD_FLAG_PAYLOAD_LEN;
-    *why = "flag that this command does not have";
+    *why = "a flag is not valid for this command";
     if (h->flags & ~allowed)
         return NBD_EINVAL;
     /* "Servers SHOULD reply with NBD_EINVAL to clients sending NBD_CMD_BLOCK_STATUS without
@@ -72,14 +72,14 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     /* "For NBD_CMD_WRITE, the flag MUST be set". "If the server ... detects duplicate or unknown
      * metacontext ids in the client's payload, the server MUST gracefully consume the client's
      * payload before failing with NBD_EINVAL". */
-    *why = "a write without its payload";
+    *why = "the write request has no payload";
     if (h->type == NBD_CMD_WRITE && c->agreed.extended_headers &&
         !(h->flags & NBD_CMD_FLAG_PAYLOAD_LEN))
         return NBD_EINVAL;
-    *why = "not the context that was selected, once";
+    *why = "the payload must name the selected metadata context exactly once";
     if (h->type == NBD_CMD_BLOCK_STATUS && h->payload > 0)
         return NBD_EINVAL;
-    *why = "the status of nothing";
+    *why = "a block status request must have a nonzero length";
     if (h->type == NBD_CMD_BLOCK_STATUS && h->length == 0)
         return NBD_EINVAL;
     /* "If this flag [READ_ONLY] is set, the server MUST error subsequent write operations", "SHOULD
@@ -87,13 +87,13 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     *why = "the export is read-only";
     if (k->writes && x->read_only)
         return NBD_EPERM;
-    *why = "a flush has neither offset nor length";
+    *why = "a flush must have offset 0 and length 0";
     if (h->type == NBD_CMD_FLUSH)
         return h->offset || h->length ? NBD_EINVAL : 0;
-    *why = "beyond the end of the export";
+    *why = "the request extends beyond the end of the export";
     if (h->length > x->size_bytes || h->offset > x->size_bytes - h->length)
         return k->beyond_end;
-    *why = "longer than the maximum payload";
+    *why = "the request is longer than the maximum payload";
     if (h->type == NBD_CMD_WRITE && h->length > NBD_PAYLOAD_MAX)
         return NBD_EINVAL;
     /* "The server is also permitted to reject large read requests up front with NBD_EOVERFLOW"
@@ -129,7 +129,8 @@ static void on_done(struct export_request *x)
             note_failure(c, r);
         if (x->error == EXPORT_IN_DOUBT)
             /* The write may or may not have happened. */
-            nbd_abandon(c, "its front end lost the volume's holder while it wrote");
+            nbd_abandon(c, "the connection to the volume's holder was lost during a write, so its "
+                           "outcome is unknown");
         else
             nbd_reply_done(c, r);
     }
@@ -165,7 +166,7 @@ static void on_whole(struct nbd_conn *c, struct nbd_request *r)
     if (!c->parting)
         timer_set(c->server->reactor, &c->timer, io_now(c->server->reactor) + NBD_DOUBT_NS);
     if (++c->n_parted > NBD_PARTING_MAX)
-        nbd_fail(c, "it hung up with more than %u requests unread", NBD_PARTING_MAX);
+        nbd_fail(c, "it disconnected with more than %u unread requests", NBD_PARTING_MAX);
 }
 
 static void submit_parted(struct nbd_conn *c)
@@ -300,8 +301,9 @@ bool nbd_admit(struct nbd_conn *c)
              */
             c->state = NBD_REQUEST;
             s->requests++;
-            nbd_reply_error(c, h, NBD_ENOMEM,
-                            "no memory for what was asked before the client hung up");
+            nbd_reply_error(
+                c, h, NBD_ENOMEM,
+                "out of memory for a request that the client sent before it disconnected");
             return true;
         }
     }
@@ -402,7 +404,8 @@ static void refuse(struct nbd_conn *c, const struct nbd_header *h, uint32_t erro
 static void on_doubted(struct nbd_conn *c, const struct nbd_header *h)
 {
     if (h->type != NBD_CMD_FLUSH || h->cookie != NBD_LIFE_COOKIE) {
-        refuse(c, h, NBD_EAGAIN, "not done: it may have been given up");
+        refuse(c, h, NBD_EAGAIN,
+               "not executed, because the standby may have abandoned this request");
     } else if (io_iteration_now(c->server->reactor) - c->doubted_ns > NBD_STALE_NS) {
         nbd_ask_standby(c);
     } else {
@@ -451,7 +454,7 @@ static size_t on_compact_header(struct nbd_conn *c, const uint8_t *data, size_t 
         return 0;
     memcpy(&w, data, sizeof w);
     if (be32toh(w.magic) != NBD_REQUEST_MAGIC) {
-        nbd_fail(c, "wrong magic 0x%08x where a request begins", be32toh(w.magic));
+        nbd_fail(c, "wrong magic number 0x%08x in a request header", be32toh(w.magic));
         return sizeof w;
     }
     struct nbd_header h = {
@@ -490,7 +493,7 @@ static size_t on_extended_header(struct nbd_conn *c, const uint8_t *data, size_t
         return 0;
     memcpy(&w, data, sizeof w);
     if (be32toh(w.magic) != NBD_EXTENDED_REQUEST_MAGIC) {
-        nbd_fail(c, "wrong magic 0x%08x where an extended request begins", be32toh(w.magic));
+        nbd_fail(c, "wrong magic number 0x%08x in an extended request header", be32toh(w.magic));
         return sizeof w;
     }
     struct nbd_header h = {
@@ -506,8 +509,8 @@ static size_t on_extended_header(struct nbd_conn *c, const uint8_t *data, size_t
          * flag and uses a length larger than a server's advertised or default maximum payload
          * length". */
         if (h.length > NBD_PAYLOAD_MAX) {
-            nbd_fail(c, "a payload of %llu bytes, the maximum is %u", (unsigned long long)h.length,
-                     NBD_PAYLOAD_MAX);
+            nbd_fail(c, "a payload of %llu bytes exceeds the maximum of %u",
+                     (unsigned long long)h.length, NBD_PAYLOAD_MAX);
             return sizeof w;
         }
         h.payload = (uint32_t)h.length;

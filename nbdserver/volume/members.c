@@ -138,8 +138,8 @@ void members_link_wanted(struct volume *v)
             continue;
         }
         if (!uuid_equal(&v->said_missing, &wanted[i]))
-            log_warning("volume %s: replica %s votes and nobody knows where it is: add a [replica] "
-                        "section with this identity to the configuration",
+            log_warning("volume %s: the address of voter %s is unknown; add a [replica] section "
+                        "with this identity to the configuration",
                         v->name, uuid_format(&wanted[i], text));
         v->said_missing = wanted[i];
     }
@@ -188,7 +188,7 @@ int volume_learn_address(struct volume *v, const struct uuid *identity, const ch
     uint32_t k = volume_find_link(v, identity);
     if (k < VOLUME_LINKS_MAX && strcmp(v->peer[k].address, address) != 0) {
         memcpy(v->peer[k].address, c->address, sizeof c->address);
-        replica_link_drop(&v->link[k], "it has another address now");
+        replica_link_drop(&v->link[k], "its address has changed");
     }
     if (k == VOLUME_LINKS_MAX && is_voter(v, identity))
         members_wanted(v, identity);
@@ -321,7 +321,8 @@ static void on_trimmed(struct export_request *r)
         return; /* members_fail() has already ended the change. */
     if (r->error) {
         change_end(v, -r->error,
-                   "what lies beyond its new end could not be trimmed; some of it may be");
+                   "trimming the data beyond the new end failed; part of that data may already be "
+                   "discarded");
         return;
     }
     v->change.state = CHANGE_WAITING;
@@ -348,7 +349,7 @@ static void empty_the_rest(struct volume *v)
             continue;
         MARK("volume: shrinking waits for requests beyond its new end");
         if (io_now(v->reactor) - c->since_ns > CHANGE_TIMEOUT_NS)
-            change_end(v, -ETIMEDOUT, "writes beyond its new end are still waiting for replicas");
+            change_end(v, -ETIMEDOUT, "writes beyond the new end are still waiting for replicas");
         return;
     }
     c->trim = (struct export_request){
@@ -363,13 +364,13 @@ static int check_size(const struct volume *v, enum members_verb verb, struct mem
     *text = "the volume is not being served";
     if (p->state != PROPOSER_SERVING)
         return -ENOTCONN;
-    *text = "another change is proposed and not committed yet";
+    *text = "another change is proposed and not yet committed";
     if (p->has_uncommitted)
         return -EBUSY;
     uint64_t now = membership_size(&p->committed, p->size_blocks);
     *text = verb == MEMBERS_GROW
-                ? "it is larger than that; to shrink it has to be asked for (--shrink)"
-                : "it is smaller than that already";
+                ? "the volume is larger than the requested size; use --shrink to make it smaller"
+                : "the volume is already smaller than the requested size";
     if (verb == MEMBERS_GROW ? c->membership.size_blocks < now : c->membership.size_blocks > now)
         return -EINVAL;
     if (c->membership.size_blocks < now)
@@ -379,7 +380,7 @@ static int check_size(const struct volume *v, enum members_verb verb, struct mem
 
 static int check_voters(const struct membership *m, const char **text)
 {
-    *text = "no group can have these voters";
+    *text = "the list of voters is invalid";
     return membership_is_valid(m) ? 0 : -EINVAL;
 }
 
@@ -404,16 +405,16 @@ void members_pump(struct volume *v)
         return;
     if (is_done(v)) {
         static const char *const done[2][2] = {
-            {"it has this size already", "it is resized"},
-            {"the voters are these already", "the voters are changed"}};
+            {"the volume already has this size", "the size has changed"},
+            {"the volume already has these voters", "the voters have changed"}};
         change_end(v, 0, done[c->membership.n_voters > 0][c->state == CHANGE_PROPOSED]);
         return;
     }
     if (now - c->since_ns > CHANGE_TIMEOUT_NS) {
         change_end(v, -ETIMEDOUT,
                    c->state == CHANGE_PROPOSED
-                       ? "the change is proposed and not committed yet: no majority of the old or "
-                         "of the new voters answers; it goes on"
+                       ? "the change is not yet committed, because no majority of the old or of "
+                         "the new voters answers; it may still take effect"
                        : "the volume is not being served");
         return;
     }
@@ -424,9 +425,9 @@ void members_pump(struct volume *v)
     const struct proposer *p = v->group[0].proposer;
     if (c->membership.n_voters && p->has_membership && p->committed.slot != c->membership.slot) {
         MARK("volume: voters are to be changed by one who does not know those in force");
-        change_end(
-            v, -ESTALE,
-            "the volume's voters or its size have changed since they were looked at: look again");
+        change_end(v, -ESTALE,
+                   "the volume's voters or size changed after the command read them; run the "
+                   "command again");
         return;
     }
     struct membership m = wanted(v);
@@ -454,9 +455,9 @@ bool members_block_writes(const struct volume *v)
 void members_unplaced(struct volume *v)
 {
     if (v->change.state == CHANGE_PROPOSED)
-        change_end(
-            v, -ECANCELED,
-            "the front end had to attach anew, and the change was lost; nothing has changed");
+        change_end(v, -ECANCELED,
+                   "the front end had to start a new session, which cancelled the change; nothing "
+                   "was changed");
 }
 
 void members_fail(struct volume *v, const char *text)
@@ -476,32 +477,33 @@ static const struct uuid *learner_of(const struct membership *m)
 
 static int stream_to(struct volume *v, const struct uuid *identity, const char **text)
 {
-    *text = "exactly one learner is to be named";
+    *text = "the request must name exactly one learner";
     if (!identity)
         return -EINVAL;
-    *text = "its address is not known here, or there are too many replicas";
+    *text = "the front end does not know the replica's address, or has too many replicas";
     uint32_t before = v->learners;
     uint32_t i = make_link(v, identity, true);
     if (i == VOLUME_LINKS_MAX)
         return -EHOSTUNREACH;
-    *text = "it is a learner";
+    *text = "the replica is a learner";
     if (v->learners != before)
-        log_info("volume %s: %s (%s) learns", v->name, v->peer[i].name, v->peer[i].address);
+        log_info("volume %s: %s (%s) is now a learner", v->name, v->peer[i].name,
+                 v->peer[i].address);
     return 0;
 }
 
 static int stop_streaming(struct volume *v, const struct uuid *identity, const char **text)
 {
-    *text = "exactly one learner is to be named";
+    *text = "the request must name exactly one learner";
     if (!identity)
         return -EINVAL;
     uint32_t i = volume_find_link(v, identity);
-    *text = "it is no learner";
+    *text = "the replica is not a learner";
     if (i == VOLUME_LINKS_MAX)
         return 0;
     v->learners &= ~(1u << i);
     if (i >= v->n_configured && !is_voter(v, identity)) {
-        *text = "it is no learner any more";
+        *text = "the replica is no longer a learner";
         remove_link(v, i);
         return 0;
     }
@@ -517,7 +519,7 @@ int volume_members(struct volume *v, enum members_verb verb, const struct member
                    const char **text)
 {
     int rc = -EINVAL;
-    *text = "no such request";
+    *text = "unknown request";
     if (v->closing) {
         *text = "the volume is being released";
         return -ESHUTDOWN;
@@ -535,9 +537,10 @@ int volume_members(struct volume *v, enum members_verb verb, const struct member
                                   .user = user};
         c.membership.n_learners = 0;
         memset(c.membership.learner, 0, sizeof c.membership.learner);
-        *text = v->change.state == CHANGE_EMPTYING
-                    ? "it is being made smaller, and what lies beyond its new end is trimmed first"
-                    : "another change is under way";
+        *text =
+            v->change.state == CHANGE_EMPTYING
+                ? "the volume is shrinking, and the data beyond its new end is still being trimmed"
+                : "another change is in progress";
         if (v->change.state != CHANGE_NONE)
             return -EBUSY;
         rc = verb == MEMBERS_CHANGE ? check_voters(&c.membership, text)

@@ -375,8 +375,9 @@ static bool read_bad(struct volume_group *g, struct volume_read *r, uint32_t rep
     }
     if (r->by_block || r->nblocks == 1) {
         MARK("volume: block damaged on every replica");
-        log_error("volume %s: block %llu is damaged on every replica: read error", g->volume->name,
-                  (unsigned long long)range_block(r));
+        log_error("volume %s: block %llu is damaged on every replica, so the read fails; overwrite "
+                  "the block or restore it from a backup",
+                  g->volume->name, (unsigned long long)range_block(r));
         read_end(r, EIO);
         return true;
     }
@@ -404,10 +405,10 @@ static void data_ok(struct volume_group *g, struct volume_read *r, uint32_t repl
     int bad = data_verify(m, payload);
     if (bad >= 0) {
         MARK("volume: block does not match its checksum");
-        log_warning(
-            "volume %s: block %llu from %s does not match its checksum; asking another replica",
-            g->volume->name, (unsigned long long)(m->u.data.block + (unsigned)bad),
-            g->volume->link[replica].replica->name);
+        log_warning("volume %s: block %llu from %s does not match its checksum; reading it from "
+                    "another replica",
+                    g->volume->name, (unsigned long long)(m->u.data.block + (unsigned)bad),
+                    g->volume->link[replica].replica->name);
         if (!read_bad(g, r, replica))
             read_try(g, r, io_now(g->volume->reactor));
         return;
@@ -431,13 +432,13 @@ static const char *check_answer(const struct volume_read *r, const struct msg *m
         return n > 0 && n <= r->nblocks && m->u.block_status.n <= r->most &&
                        m->u.block_status.block == r->block
                    ? NULL
-                   : "block status of another range than was asked for";
+                   : "it sent block status for a range that was not requested";
     }
     if (m->type != MSG_DATA || m->u.data.status != (r->ask == MSG_CACHE ? DATA_CACHED : DATA_OK))
-        return "an answer to another question";
+        return "its reply does not match the type of the request";
     return m->u.data.block == range_block(r) && m->u.data.nblocks == range_nblocks(r)
                ? NULL
-               : "DATA for another range than was asked for";
+               : "it sent DATA for a range that was not requested";
 }
 
 static void answer_ok(struct volume_group *g, struct volume_read *r, uint32_t replica,
@@ -459,7 +460,7 @@ static bool answer_bad(struct volume_group *g, struct volume_read *r, uint32_t r
 {
     MARK("volume: replica says that a block is damaged");
     if (r->retry_delay_ns == 0) /* Log only the first round of attempts. */
-        log_warning("volume %s: %s has a damaged block in %llu..%llu; asking another replica",
+        log_warning("volume %s: %s has a damaged block in %llu..%llu; reading from another replica",
                     g->volume->name, g->volume->link[replica].replica->name,
                     (unsigned long long)range_block(r),
                     (unsigned long long)(range_block(r) + range_nblocks(r) - 1));

@@ -73,24 +73,27 @@ static bool link_check_hello(struct replica_link *l, const struct msg *m)
 {
     char have[37], want[37];
     if (m->type != MSG_HELLO)
-        link_problem(l, "it began with message %u instead of HELLO", m->type);
+        link_problem(l, "its first message has type %u instead of HELLO", m->type);
     else if (m->u.hello.version != WIRE_VERSION)
-        link_problem(l, "it speaks protocol version %u, this front end speaks %u",
+        link_problem(l,
+                     "it uses protocol version %u, but this front end uses %u; run the same "
+                     "version of qbd on all hosts",
                      m->u.hello.version, WIRE_VERSION);
     else if (!uuid_equal(&m->u.hello.cluster, &l->cluster))
         link_problem(l,
                      "it belongs to cluster %s, not to %s; check the address in the configuration",
                      uuid_format(&m->u.hello.cluster, have), uuid_format(&l->cluster, want));
     else if (m->u.hello.role != ROLE_REPLICA)
-        link_problem(l, "it is no replica; check the address in the configuration");
+        link_problem(l, "it is not a replica; check the address in the configuration");
     else if (wire_check_identity(l->peer.conn->identity, m))
         link_problem(l, "%s", wire_check_identity(l->peer.conn->identity, m));
     else if (l->tls && strcmp(m->u.hello.name, l->replica->name) != 0)
-        link_problem(l, "it is %.63s; check the address in the configuration", m->u.hello.name);
+        link_problem(l, "its name is %.63s; check the address in the configuration",
+                     m->u.hello.name);
     else if (!uuid_equal(&m->u.hello.identity, &l->replica->identity))
         link_problem(l,
-                     "its identity is %s, the configuration says %s: another replica or a new disk "
-                     "stands there; it is not used",
+                     "its identity is %s, but the configuration says %s, so it is not used; check "
+                     "the address, or run qbd rebuild if the disk is new",
                      uuid_format(&m->u.hello.identity, have),
                      uuid_format(&l->replica->identity, want));
     else
@@ -147,8 +150,9 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
         else if (was_up)
             link_problem(l, "connection lost: %s", err ? strerror(-err) : "closed by the replica");
         else if (l->state == LINK_HELLO)
-            link_problem(l, "it ended the connection without a greeting (%s); its log says why",
-                         err ? strerror(-err) : "end of stream");
+            link_problem(
+                l, "it closed the connection before sending HELLO (%s); see its log for the reason",
+                err ? strerror(-err) : "end of stream");
         else
             link_problem(l, "cannot connect: %s", error_text_connect(err));
     }

@@ -94,7 +94,7 @@ static bool describe_stall(const struct volume *v, uint32_t i, uint64_t now,
     else if (!replica_link_is_up(l))
         reason = l->problem[0] ? l->problem : "it is not connected";
     else if (silent)
-        reason = "it is connected and does not answer";
+        reason = "it is connected but does not answer";
     ret->replica = l->replica->identity;
     ret->for_ns = now - (silent ? p->unanswered_since_ns : p->lagging_since_ns);
     snprintf(ret->reason, sizeof ret->reason, "%.*s", (int)sizeof ret->reason - 1, reason);
@@ -131,9 +131,8 @@ static const char *wait_cause(const struct volume *v, const struct volume_client
 {
     const struct volume_group *g = &v->group[0];
     if (list_empty(&v->requests))
-        return c->waits_for_memory
-                   ? "the front end's memory for requests is in use by other clients"
-                   : "the front end is busy";
+        return c->waits_for_memory ? "other clients are using all of the front end's request memory"
+                                   : "the front end is busy";
     struct export_request *oldest = container_of(v->requests.next, struct export_request, link);
     if (request_reads_in_vain(oldest))
         return "no reachable replica has an intact copy of a requested block";

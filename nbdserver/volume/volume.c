@@ -320,9 +320,9 @@ static bool volume_say(struct volume *v, const struct proposer *p)
     if (v->closing) {
         say(v, "volume %s is being released", v->name);
     } else if (!p && v->majority_lost_ns != 0) {
-        say(v, "volume %s: no majority of replicas answers; requests wait", v->name);
+        say(v, "volume %s: no majority of the replicas answers; requests wait", v->name);
     } else if (!p) {
-        say(v, "volume %s serves", v->name);
+        say(v, "volume %s is being served", v->name);
     } else if (v->leased_since_ns != 0) {
         uint64_t tenths =
             v->leased_until_ns > now ? (v->leased_until_ns - now) / (NS_PER_S / 10) : 0;
@@ -338,8 +338,8 @@ static bool volume_say(struct volume *v, const struct proposer *p)
                v->n_configured / 2 + 1) {
         v->absent = true;
         say(v,
-            "volume %s does not exist on its replicas, or most have lost it: see qbd status. If it "
-            "is new: qbd volume create --cluster FILE %s",
+            "volume %s does not exist on a majority of its replicas: see qbd status. If it is new, "
+            "run qbd volume create --cluster FILE %s",
             v->name, v->name);
     } else if (links_up(v) < v->n_configured / 2 + 1) {
         problem = first_problem(v, &name);
@@ -356,11 +356,12 @@ static void volume_serves(struct volume *v)
 {
     v->export.size_bytes = members_size_bytes(v);
     if (v->export.size_bytes != v->config->size_bytes)
-        log_warning("volume %s: its size is %llu bytes, not %llu as the configuration says",
+        log_warning("volume %s: its size is %llu bytes, but the configuration says %llu; update "
+                    "the configuration",
                     v->name, (unsigned long long)v->export.size_bytes,
                     (unsigned long long)v->config->size_bytes);
-    log_info("volume %s: %s (session start at slot %llu)", v->name,
-             v->served ? "serves again" : "attached",
+    log_info("volume %s: %s (the session starts at slot %llu)", v->name,
+             v->served ? "attached again" : "attached",
              (unsigned long long)v->group[0].proposer->session_slot);
     v->served = true;
     v->warned_of[0] = 0;
@@ -381,11 +382,11 @@ static void volume_note_majority(struct volume *v, const struct proposer *laggar
         if (laggard)
             log_warning("%s; requests wait", v->export.state);
         else
-            log_warning("volume %s: no majority of replicas answers; requests wait", v->name);
+            log_warning("volume %s: no majority of the replicas answers; requests wait", v->name);
     } else if (has && v->majority_lost_ns != 0) {
         uint64_t tenths = (now - v->majority_lost_ns) / (NS_PER_S / 10);
         v->majority_lost_ns = 0;
-        log_info("volume %s serves again after %llu.%llu s", v->name,
+        log_info("volume %s is available again after %llu.%llu s", v->name,
                  (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
     }
 }
@@ -426,7 +427,7 @@ static void volume_update_size(struct volume *v)
     if (size == v->export.size_bytes)
         return;
     v->export.size_bytes = size;
-    log_info("volume %s: its size is %llu bytes now", v->name,
+    log_info("volume %s: its size is now %llu bytes", v->name,
              (unsigned long long)v->export.size_bytes);
     v->pump_again = true; /* Work that waits for the new size can continue. */
     if (v->cb.on_state)
@@ -438,12 +439,14 @@ static void volume_update_size(struct volume *v)
 static void volume_fence(struct volume *v)
 {
     MARK("volume: fenced");
-    log_error("volume %s: another front end%s%s has taken it over; requests under way fail, "
-              "connections are closed, and this one waits to attach anew",
-              v->name, v->leased_since_ns ? ", " : "", v->leased_since_ns ? v->holder_name : "");
+    log_error(
+        "volume %s: another front end%s%s has taken it over; this front end fails its requests in "
+        "flight, closes its clients' connections and waits to attach the volume again",
+        v->name, v->leased_since_ns ? ", " : "", v->leased_since_ns ? v->holder_name : "");
     v->fencing = true;
     v->export.attached = false;
-    members_fail(v, "another front end has taken the volume over: ask that one");
+    members_fail(v,
+                 "another front end has taken over the volume; send the request to that front end");
     say(v, "volume %s was taken over by another front end", v->name);
     fail_all(v, ESHUTDOWN);
     if (v->cb.on_fenced)
@@ -585,7 +588,7 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
     struct volume_group *g = group_find(v, m->group);
     const char *wrong = NULL;
     if (!g) {
-        replica_link_drop(l, "it sent a message of a group that this volume does not have");
+        replica_link_drop(l, "it sent a message for a group that does not belong to this volume");
         return;
     }
     report_heard(v, l->index, m);
@@ -624,7 +627,7 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
             g, (struct proposer_event){.type = PROPOSER_MSG, .link = l->index, .msg = m});
         break;
     default:
-        wrong = "it sent a message that no replica sends to a front end";
+        wrong = "it sent a message type that a front end does not accept";
     }
     if (wrong)
         replica_link_drop(l, wrong);
@@ -675,7 +678,7 @@ static void drop_silent_links(struct volume *v, bool serving)
             MARK("volume: silent link dropped");
             replica_link_drop(
                 &v->link[i],
-                "no sign of life (its host or daemon hangs, or the network drops packets)");
+                "it stopped answering (its host or daemon hangs, or the network drops packets)");
         }
 }
 
@@ -871,7 +874,7 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
     v->closing = true;
     v->close_done = done;
     v->close_user = user;
-    members_fail(v, "the front end ends; ask the one that serves the volume");
+    members_fail(v, "this front end is stopping; send the request to the volume's next holder");
     fail_all(v, ESHUTDOWN);
     timer_cancel(v->reactor, &v->tick);
     for (uint32_t i = 0; i < v->n_groups; i++) {

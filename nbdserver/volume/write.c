@@ -348,8 +348,8 @@ static bool op_place(struct volume_group *g, struct volume_op *op)
     case -ENOSPC: /* P10: answered before a slot is assigned */
         MARK("volume: no space");
         if (!g->no_space)
-            log_error("volume %s: no space: fewer than a majority of its replicas have room; "
-                      "writes fail until space is given back (TRIM) or added",
+            log_error("volume %s: no space: fewer than a majority of its replicas have free space; "
+                      "writes fail until you trim the volume or add space",
                       v->name);
         g->no_space = true;
         request_refuse(v, r, ENOSPC);

@@ -31,15 +31,19 @@ def report(*args):
     return json.loads(bench("--json", "--quiet", *args).stdout)
 
 
-def refused(words, *args):
+def refused(words, *args, status=1):
     r = bench(*args, check=False)
     require(
-        r.returncode == 1
+        r.returncode == status
         and words in r.stderr
         and len(r.stderr.strip().splitlines()) == 1
         and not r.stdout,
         f"{args}: {r.returncode} {r.stdout} {r.stderr}",
     )
+
+
+def wrong_usage(words, *args):
+    refused(words, *args, status=2)
 
 
 def acked(journal):
@@ -53,28 +57,28 @@ def acked(journal):
 
 
 def wrong_command_lines(t, c, uri):
-    refused("say what to load")
-    refused("not both", uri, "--dir", c.dir)
-    refused("a URI names its export", uri, "--volume", "vol0")
+    wrong_usage("specify the volume")
+    wrong_usage("not both", uri, "--dir", c.dir)
+    wrong_usage("a URI already names its export", uri, "--volume", "vol0")
     refused("no volume nix", "--dir", c.dir, "--volume", "nix")
-    refused("holds no local cluster", "--dir", t.dir)
+    refused("contains no local cluster", "--dir", t.dir)
     refused("cannot connect", "nbd+unix:///vol0?socket=/nowhere")
     refused("cannot connect", "nonsense://x")
-    refused("--workload is", uri, "--workload", "nonsense")
-    refused("--block-size", uri, "--block-size", "33M")
-    refused("is a number", uri, "--depth", "0")
-    refused("is a number", uri, "--runtime", "0")
-    refused("is not in it", uri, "--offset", "1G")
-    refused("is not in it", uri, "--offset", "255M", "--size", "2M")
-    refused("needs --journal", uri, "--workload", "write", "--verify")
-    refused("needs --journal", uri, "--check")
-    refused("makes no load", uri, "--check", "--journal", "j", "--depth", "3")
-    refused("writes nothing", uri, "--fua")
-    refused("is about writes", uri, "--verify", "--journal", "j")
-    refused("for --workload mixed", uri, "--read-percent", "5")
-    refused("one of them", uri, "--workload", "write", "--flush", "--fua")
+    wrong_usage("--workload must be", uri, "--workload", "nonsense")
+    wrong_usage("--block-size", uri, "--block-size", "33M")
+    wrong_usage("must be a number", uri, "--depth", "0")
+    wrong_usage("must be a number", uri, "--runtime", "0")
+    refused("reduce --offset or --size", uri, "--offset", "1G")
+    refused("reduce --offset or --size", uri, "--offset", "255M", "--size", "2M")
+    wrong_usage("needs --journal", uri, "--workload", "write", "--verify")
+    wrong_usage("needs --journal", uri, "--check")
+    wrong_usage("runs no workload", uri, "--check", "--journal", "j", "--depth", "3")
+    wrong_usage("does not write", uri, "--fua")
+    wrong_usage("needs a workload that writes", uri, "--verify", "--journal", "j")
+    wrong_usage("needs --workload mixed", uri, "--read-percent", "5")
+    wrong_usage("--flush or --fua, not both", uri, "--workload", "write", "--flush", "--fua")
     refused(
-        "multiples of it",
+        "must be multiples of 4 KiB",
         uri,
         "--workload",
         "write",
@@ -97,8 +101,8 @@ def wrong_command_lines(t, c, uri):
         "--size",
         "64K",
     )
-    refused("needs --verify", uri, "--workload", "unaligned")
-    refused("needs --reconnect", uri, "--hangup", 1)
+    wrong_usage("needs --verify", uri, "--workload", "unaligned")
+    wrong_usage("needs --reconnect", uri, "--hangup", 1)
     refused(
         "cannot open",
         uri,
@@ -112,13 +116,13 @@ def wrong_command_lines(t, c, uri):
     )
     require(not os.path.exists(t.path("x")), "a refused run left a journal")
     refused("cannot open", "--check", "--journal", t.path("x"))
-    refused("is no journal", "--check", "--journal", c.config())
+    refused("is not a journal", "--check", "--journal", c.config())
 
 
 def consent(uri):
     """Nothing is written without it, and it is said what there is."""
     zeroes = [uri, "--workload", "write", "--runtime", 1]
-    refused("of 64 blocks looked at there 0 hold data", *zeroes)
+    refused("64 blocks were sampled, and 0 of them contain data", *zeroes)
     run(["qemu-io", "-f", "raw", "-c", "write -P 0x53 1080 1", "-c", "write -P 0xef 1081 1", uri])
     refused("an ext2/3/4 file system", *zeroes)
     refused("16 MiB of", *zeroes, "--offset", "32M", "--size", "16M")
@@ -207,7 +211,7 @@ def reports(t, c, uri):
         r.stdout,
     )
     require(
-        re.search(r"^ +1 s +\d+ /s .*under way$", r.stderr, re.M)
+        re.search(r"^ +1 s +\d+ /s .*in flight$", r.stderr, re.M)
         and "\033" not in r.stderr
         and "\r" not in r.stderr,
         repr(r.stderr),
@@ -299,8 +303,8 @@ def kill_everything(t, c, uri):
     r = json.loads(out)
     require(
         p.returncode == 1
-        and "connection is lost" in err
-        and "connection is lost" in r["error"]
+        and "connection was lost" in err
+        and "connection was lost" in r["error"]
         and r["lost"] > 0,
         f"{p.returncode} {err} {out[-500:]}",
     )
@@ -412,7 +416,7 @@ def ends_by_itself(t, c, uri):
             c.restart(n)
     _, err = p.communicate(timeout=60 * SCALE)
     require(
-        p.returncode == 1 and "take a larger --size" in err,
+        p.returncode == 1 and "use a larger --size" in err,
         f"no place is left: {p.returncode} {err}",
     )
     p = verifying(t, uri, t.path("journal-5"), "--workload", "write", "--reconnect", 2)
@@ -424,7 +428,10 @@ def ends_by_itself(t, c, uri):
         silent.bind(path)
         silent.listen()
         _, err = p.communicate(timeout=60 * SCALE)
-    require(p.returncode == 1 and "says nothing" in err, f"a silent server: {p.returncode} {err}")
+    require(
+        p.returncode == 1 and "did not complete the handshake" in err,
+        f"a silent server: {p.returncode} {err}",
+    )
     os.unlink(path)
     c.restart("nbdserver-1")
 
@@ -442,8 +449,8 @@ def finds_what_is_wrong(t, uri, journal):
     h.connect_uri(uri)
     block = bytes(h.pread(BLOCK, at))
     for data, words in (
-        (bytes(BLOCK), "it holds zeroes"),
-        (b"x" * BLOCK, "no write of this run"),
+        (bytes(BLOCK), "the volume contains zeroes"),
+        (b"x" * BLOCK, "this run did not write"),
         (block[:512] + bytes(BLOCK - 512), "damaged"),
         (block[:-1] + bytes([block[-1] ^ 1]), "damaged"),
     ):
@@ -464,7 +471,7 @@ def finds_what_is_wrong(t, uri, journal):
         f.seek(4096 + 32 * (at // BLOCK))
         f.write(struct.pack("<QQ", 10**6, 0))
     _, err = proof(journal, uri, good=False)
-    require(f"write 1000000 was acknowledged, and it holds write {last}" in err, err)
+    require(f"write 1000000 was acknowledged, but the volume contains write {last}" in err, err)
     h.shutdown()
 
 

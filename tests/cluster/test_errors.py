@@ -29,12 +29,35 @@ COMMANDS = [
         "neither a regular file nor a block device",
     ),
     ("qbd-replica --config data --dir data --name r1", "Is a directory"),
-    (f"{REPLICA} --listen unix:{'x' * 120}", "too long for a unix socket"),
     (f"{FRONTEND} --listen unix:{'x' * 120}", "too long for a unix socket"),
     (f"{FRONTEND} --listen unix:missing/socket", "directory does not exist"),
     (f"{FRONTEND} --listen unix:conf", "a file that is not a socket"),
     (f"{FRONTEND} --listen unix:twice --status unix:twice", "in use"),
     (f"{FRONTEND} --listen no-port", "not a valid address"),
+]
+
+# Wrong command lines, which exit with status 2.
+WRONG_USAGE = [
+    ("qbd", "Usage: qbd COMMAND"),
+    ("qbd nonsense", "unknown command"),
+    ("qbd-replica --dir data", "--name"),
+    (f"{REPLICA} --listen unix:{'x' * 120}", "too long for a unix socket"),
+    ("qbd-replica format --nonsense", "--nonsense"),
+    (f"{FRONTEND} --nonsense", "--nonsense"),
+    (f"{FRONTEND} --payload-limit 1K", "at least 34M, not '1K'"),
+    ("qbd attach --cluster conf vol0 /dev/sda", "not an NBD device"),
+    ("qbd detach /dev/sda", "not an NBD device"),
+    ("qbd local start --dir new --log-level loud", "--log-level must be"),
+    ("qbd volume resize --cluster conf vol0 1000", "multiple of 4K"),
+] + [
+    (f"qbd {command} --nonsense", "--nonsense")
+    for command in "attach bench detach local metrics pki rebuild recover scrub status trace volume".split()
+]
+
+# For qbd status --check, 2 means a warning. A check that cannot run must report an error instead.
+WRONG_CHECKS = [
+    ("qbd status --check", "specify the cluster"),
+    ("qbd status --nonsense --cluster conf --check", "--nonsense"),
 ]
 
 # These run in mount and network namespaces of their own.
@@ -62,11 +85,11 @@ def shell(t, command, prefix=()):
     )
 
 
-def check_failures(t, rows, prefix=()):
+def check_failures(t, rows, prefix=(), status=1):
     for command, *words in rows:
         r = shell(t, command, prefix)
         require(
-            r.returncode == 1 and all(w in r.stderr for w in words),
+            r.returncode == status and all(w in r.stderr for w in words),
             f"{command}: wanted {words}, got exit status {r.returncode} and: {r.stderr}",
         )
     say(f"{len(rows)} failures name their cause")
@@ -205,6 +228,8 @@ def scenario(t):
     identity = r.stdout.strip()
     write_config(t, identity, "127.0.0.1:1")
     check_failures(t, COMMANDS)
+    check_failures(t, WRONG_USAGE, status=2)
+    check_failures(t, WRONG_CHECKS)
     check_file_systems(t)
     check_link_problems(t, identity)
     check_running_replica(t, identity)

@@ -11,9 +11,12 @@ import time
 from qbdtest import BIN, SCALE, main, nbd_go, require, run, say, socket_path, wait_until
 
 
-def fails(c, *args):
+def fails(c, *args, status=1):
     r = c.qbd(*args, check=False)
-    require(r.returncode == 1, f"qbd local {' '.join(args)}: exit status {r.returncode}, not 1")
+    require(
+        r.returncode == status,
+        f"qbd local {' '.join(args)}: exit status {r.returncode}, not {status}",
+    )
     require(
         len(r.stderr.strip().splitlines()) == 1,
         f"qbd local {' '.join(args)}: not one line: {r.stderr}",
@@ -23,10 +26,10 @@ def fails(c, *args):
 
 def start_and_look(c):
     fails(c, "status")
-    fails(c, "start", "--size", "4097")
-    fails(c, "start", "--replicas", "0")
+    fails(c, "start", "--size", "4097", status=2)
+    fails(c, "start", "--replicas", "0", status=2)
     require(not os.path.exists(c.dir), "a refused start leaves nothing")
-    fails(c, "start", "--spin-us", "10001")
+    fails(c, "start", "--spin-us", "10001", status=2)
     uri = c.small("--volume", "db", "--spin-us", "50")
     require(c.qbd("uri").stdout.strip() == uri and "/db?socket=" in uri, f"the URI: {uri}")
     require(
@@ -127,20 +130,23 @@ def which_cluster(c):
         ("volume", "create", "db"),
     )
     for command in commands:
-        for given, words in (
-            ((), "say which cluster: --dir DIR or --cluster FILE"),
-            (("--dir", ""), "say which cluster: --dir DIR or --cluster FILE"),
+        for given, status, words in (
+            ((), 2, "specify the cluster with --dir DIR or --cluster FILE"),
+            (("--dir", ""), 2, "specify the cluster with --dir DIR or --cluster FILE"),
             (
                 ("--dir", c.dir, "--cluster", c.config()),
-                "say which cluster: --dir DIR or --cluster FILE",
+                2,
+                "specify the cluster with --dir DIR or --cluster FILE",
             ),
-            (("--cluster", c.dir), "is not a configuration file; say --cluster FILE"),
-            (("--cluster", os.path.join(c.dir, "local.json")), "local.json:2: "),
-            (("--dir", os.path.join(c.dir, "logs")), "logs holds no local cluster"),
+            (("--cluster", c.dir), 1, "is a directory; specify the configuration with --cluster"),
+            (("--cluster", os.path.join(c.dir, "local.json")), 1, "local.json:2: "),
+            (("--dir", os.path.join(c.dir, "logs")), 1, "logs contains no local cluster"),
         ):
             r = run([os.path.join(BIN, "qbd"), *command, *given], check=False)
             require(
-                r.returncode == 1 and words in r.stderr and len(r.stderr.strip().splitlines()) == 1,
+                r.returncode == status
+                and words in r.stderr
+                and len(r.stderr.strip().splitlines()) == 1,
                 f"{command} {given}: {r.returncode}, {r.stderr}",
             )
             require(r.stdout == "", f"{command} {given}: {r.stdout}")
@@ -207,7 +213,8 @@ def disk_out_of_reach(t, c):
     os.rename(disk, disk + ".away")
     said = c.qbd("start", check=False).stderr
     require(
-        "not all of its replicas are there: replica-2 ended with" in said, f"the start said: {said}"
+        "not all of its replicas have started: replica-2 exited with" in said,
+        f"the start said: {said}",
     )
     with open(c.config()) as f:
         require(f.read() == before, "the configuration was changed")
@@ -271,7 +278,7 @@ def a_copy(t, c):
     for command in (("status",), ("bench", "--workload", "write", "--overwrite", "--runtime", "1")):
         r = copy.tool(*command, check=False)
         require(
-            r.returncode == 1 and "works only there" in r.stderr,
+            r.returncode == 1 and "works only in its original directory" in r.stderr,
             f"qbd {command[0]} on a copy: {r.returncode}, {r.stderr}",
         )
     shutil.rmtree(copy.dir)
@@ -292,7 +299,7 @@ def scenario(t):
     by_hand(c)
     a_copy(t, c)
     require(c.component("replica-4")["state"] == "running", "and it runs")
-    fails(c, "add", "volume")
+    fails(c, "add", "volume", status=2)
     c.qbd("stop")
     require(
         all(s["state"] == "stopped" and s["pid"] is None for s in c.local_status()["components"]),
@@ -315,7 +322,7 @@ def scenario(t):
     said = c.qbd("start", check=False)
     require(
         said.returncode == 1
-        and "not all of its replicas are there: replica-3 ended with" in said.stderr,
+        and "not all of its replicas have started: replica-3 exited with" in said.stderr,
         f"the start said: {said.stderr}",
     )
     require(

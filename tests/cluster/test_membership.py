@@ -78,7 +78,7 @@ def wrong_one(t, c):
     c.kill("replica-3")
     refused(
         c.tool("rebuild", "--lost", "replica-2", check=False),
-        "replica-2 is alive",
+        "replica-2 is running",
         "replica-3 does not",
         "--live",
     )
@@ -86,13 +86,13 @@ def wrong_one(t, c):
     c.restart("replica-3")
     refused(
         with_file(c, before, "rebuild", "--lost", "replica-3"),
-        "another disk answers",
+        "is not the disk that the configuration names",
         identity(c, "replica-3"),
     )
     c.tool("rebuild", "--lost", "replica-3")
     said = c.tool("rebuild", "--lost", "replica-3").stdout
     require(
-        "done already: replica-3 votes and holds everything; add --live" in said,
+        "already done: replica-3 is a voter and has all data; add --live" in said,
         f"what is done is done: {said}",
     )
 
@@ -143,16 +143,18 @@ def old_file(t, c, names):
     time.sleep(3)  # its lease
     refused(
         with_file(c, half, "rebuild", "--remove", "replica-3"),
-        "say its identity: " + identity(c, names[1]),
+        "specify its identity: " + identity(c, names[1]),
     )
     text = with_file(c, old, "status").stdout
     require(
-        "old" in text and "is lost" not in text,
+        "may be outdated" in text and "is lost" not in text,
         f"of voters that the file does not name it says nothing: {text}",
     )
     r = with_file(c, old, "recover", "--from", "replica-1")
     require(
-        r.returncode == 0 and "nothing was done" in r.stdout and "old file" in r.stdout,
+        r.returncode == 0
+        and "nothing was changed" in r.stdout
+        and "check that this file is current" in r.stdout,
         f"the plan: {r.stdout} {r.stderr}",
     )
     before = voters(c)
@@ -231,7 +233,7 @@ def scenario(t):
     old_identity(t, c)
     refused(
         c.tool("rebuild", "--lost", "replica-2", check=False),
-        "replica-2 is alive and holds all",
+        "replica-2 is running and has all data",
         "--live",
     )  # nobody was ever replaced
     c.kill("replica-3")

@@ -163,10 +163,10 @@ class Exporter:
         say(f"{signal.Signals(how).name} ends it in {time.monotonic() - began:.1f} s")
 
 
-def refused(words, *args):
+def refused(words, *args, status=1):
     r = run([QBD, "metrics", *args], check=False)
     require(
-        r.returncode == 1
+        r.returncode == status
         and words in r.stderr
         and len(r.stderr.strip().splitlines()) == 1
         and not r.stdout,
@@ -174,9 +174,13 @@ def refused(words, *args):
     )
 
 
+def wrong_usage(words, *args):
+    refused(words, *args, status=2)
+
+
 def wrong_command_lines(c, e):
-    refused("say which cluster: --dir DIR or --cluster FILE")
-    refused("--once serves nothing", "--dir", c.dir, "--once", "--listen", "127.0.0.1:0")
+    wrong_usage("specify the cluster with --dir DIR or --cluster FILE")
+    wrong_usage("--once or --listen, not both", "--dir", c.dir, "--once", "--listen", "127.0.0.1:0")
     refused("Address already in use", "--dir", c.dir, "--listen", f"127.0.0.1:{e.port}")
     for address in (
         "nonsense",
@@ -187,10 +191,10 @@ def wrong_command_lines(c, e):
         "127.0.0.1:-1",
         "::1:80",
     ):
-        refused(f"--listen: {address} is no address", "--dir", c.dir, "--listen", address)
+        wrong_usage(f'or :PORT, not "{address}"', "--dir", c.dir, "--listen", address)
     refused("cannot listen on 192.0.2.1:0", "--dir", c.dir, "--listen", "192.0.2.1:0")
-    refused("is there twice", "--dir", c.dir, "--frontend", "a=h:1", "--frontend", "a=h:2")
-    refused("is no address", "--dir", c.dir, "--frontend", "a=h")
+    wrong_usage("is given twice", "--dir", c.dir, "--frontend", "a=h:1", "--frontend", "a=h:2")
+    wrong_usage("--frontend must be", "--dir", c.dir, "--frontend", "a=h")
 
 
 def the_server(e):

@@ -86,7 +86,7 @@ def quoted_errors(t, c):
             "echo T r error: first; echo T r error: the cause; yes T r info: an error: no | "
             "head -500; exit 3"
         ),
-        "exit status 3",
+        "exited with status 3",
         '"error: the cause"',
     )
     require("first" not in message, "only the last error is quoted")
@@ -118,7 +118,7 @@ def unreadable_pid_file(c):
     try:
         fails(
             c.qbd("wipe", "replica-1", check=False),
-            "cannot tell whether replica-1 runs",
+            "cannot determine whether replica-1 is running",
             "Too many levels of symbolic links",
         )
     finally:
@@ -217,7 +217,7 @@ def pki_failures(t):
     fails(
         run([*pki, "init"], check=False, preexec_fn=forbid_writes),
         "File too large",
-        "no authority was made",
+        "no certificate authority was created",
     )
     run([*pki, "init"])
     os.makedirs(t.path("pki/guest/client-cert.pem"))

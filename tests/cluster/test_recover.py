@@ -44,7 +44,7 @@ def scenario(t):
     r = c.tool("recover", "--from", "replica-2", "--i-accept-data-loss", check=False)
     require(r.returncode == 1, f"an empty disk is no survivor: {r.stdout} {r.stderr}")
     r = c.tool("recover", "--from", "replica-1")
-    require("nothing was done" in r.stdout, f"without the word nothing happens: {r.stdout}")
+    require("nothing was changed" in r.stdout, f"without the word nothing happens: {r.stdout}")
     r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", check=False)
     require(
         r.returncode == 1 and "--retired" in r.stderr,

@@ -13,7 +13,7 @@ import nbd
 from qbdtest import MIB, REPLICAS, main, require, say, wait_until
 
 WRITES = 300
-TIMED_OUT = "no sign of life"
+TIMED_OUT = "it stopped answering"
 
 
 def burst(uri, meanwhile):

@@ -133,7 +133,7 @@ def clients_without_a_key(t, c):
         g.write(f.read().replace("tls = pki\n", ""))
     r = run([os.path.join(BIN, "qbd"), "status", "--cluster", t.path("plain.conf")], check=False)
     require(
-        "not known whether any replica is up to date" in r.stdout and "unreachable" in r.stdout,
+        "the state is unknown: no replica answers" in r.stdout and "unreachable" in r.stdout,
         r.stdout,
     )
 
@@ -164,7 +164,8 @@ def passed_on(t, c, uri):
     other = run(["nbdinfo", "--size", standby.replace("/pki/client", "/pki/other")], check=False)
     require(other.returncode != 0, "a client that is not on the list was let in")
     wait_until(
-        "nbdserver-2 logs the refusal", lambda: "not for CN=other,OU=client" in c.log("nbdserver-2")
+        "nbdserver-2 logs the refusal",
+        lambda: "denied for CN=other,OU=client" in c.log("nbdserver-2"),
     )
     load = t.load(standby, "--depth", 8, "--read-percent", 40)
     load.wait_progress(300)

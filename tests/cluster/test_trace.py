@@ -121,7 +121,7 @@ def scenario(t):
     )
     text = run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "1500"]).stdout
     require(
-        [line.split()[0] for line in text.splitlines() if "acknowledged none" in line]
+        [line.split()[0] for line in text.splitlines() if "no acknowledgements" in line]
         == ["replica-2"],
         f"it is named: {text}",
     )
@@ -143,7 +143,7 @@ def scenario(t):
     require(wrong.returncode == 1, "a volume that is not there is no success")
     for bad in (["--interval", "0"], ["--count", "x"], ["--count", "-1"], ["a", "b"]):
         r = subprocess.run([QBD, "trace", "--dir", c.dir, *bad], capture_output=True, text=True)
-        require(r.returncode == 1 and r.stderr, f"{bad}: {r}")
+        require(r.returncode == 2 and r.stderr, f"{bad}: {r}")
 
 
 main(scenario)

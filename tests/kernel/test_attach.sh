@@ -93,7 +93,7 @@ ask "kill the holder"
 qbd detach /dev/nbd0 2>/tmp/said &
 detaching=$!
 i=0
-until grep -q "start qbd attach again" /tmp/said; do
+until grep -q "run qbd attach again" /tmp/said; do
     i=$((i + 1))
     [ $i -lt 300 ] && [ -d /proc/$detaching ] ||
         fail "qbd detach without a front end says: $(cat /tmp/said)"
@@ -110,7 +110,7 @@ mkdir -p $wants && : >$wants/qbd-attach@nbd0.service
 start_agent
 exec 9<>/dev/nbd0
 qbd detach --force /dev/nbd0 2>/tmp/said || fail "qbd detach --force: $(cat /tmp/said)"
-grep -q "errors from now on" /tmp/said || fail "it says: $(cat /tmp/said)"
+grep -q "now get I/O errors" /tmp/said || fail "it says: $(cat /tmp/said)"
 grep -q "systemctl disable qbd-attach@nbd0" /tmp/said ||
     fail "it says nothing of the next boot: $(cat /tmp/said)"
 wait $agent || fail "the agent ended with $?"

@@ -256,6 +256,7 @@ int main(int argc, char **argv)
     static struct arguments a = {.campaign = {.jobs = 1, .n = 2000}};
     static char buffer[1 << 16]; /* stdio's own would be a run's memory */
     setvbuf(stdout, buffer, _IOFBF, sizeof buffer);
+    argp_err_exit_status = 2;
     argp_parse(&argp, argc, argv, 0, NULL, &a);
     if (a.shrink)
         return !shrink(&a.campaign.run);

@@ -43,14 +43,14 @@ static int client_recv(struct client *c, struct msg *ret, struct why *why)
         return -1;
     const char *wrong = wire_check_header(&h);
     if (!wrong && h.payload_len)
-        wrong = "a payload where none belongs";
+        wrong = "unexpected payload";
     if (wrong)
-        return because(why, "not understood: %s", wrong);
+        return because(why, "invalid reply: %s", wrong);
     if (stream_recv(&c->stream, c->body, h.body_len, c->until_ms, why) < 0)
         return -1;
     wrong = wire_decode(c->arena, &h, c->body, ret);
     if (wrong)
-        return because(why, "not understood: %s", wrong);
+        return because(why, "invalid reply: %s", wrong);
     if (ret->type == MSG_REFUSED)
         return because(why, "refused: %.255s", ret->u.refused.reason);
     return 0;
@@ -81,13 +81,14 @@ int client_open(struct client *c, const char *address, const struct uuid *cluste
     if (!err)
         err = client_recv(c, &answer, why);
     if (!err && answer.type != MSG_HELLO)
-        err = because(why, "the daemon did not greet");
+        err = because(why, "the daemon did not reply with HELLO");
     const char *wrong = err ? NULL : wire_check_identity(stream_has_tls() ? &who : NULL, &answer);
     if (wrong)
-        err = because(why, "who answers at %s is not to be believed: %s", address, wrong);
+        err = because(why, "cannot authenticate the daemon at %s: %s", address, wrong);
     if (!err && !uuid_is_zero(target) && !uuid_equal(&answer.u.hello.identity, target))
         err = because(why,
-                      "another disk answers at %s than the configuration says (%.63s, identity %s)",
+                      "the disk at %s is not the disk that the configuration names (found %.63s, "
+                      "identity %s)",
                       address, answer.u.hello.name, uuid_format(&answer.u.hello.identity, id));
     if (err)
         client_close(c);
@@ -134,7 +135,7 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
         json_error_t e;
         status = json_loadb(answer.u.status_reply.json, answer.u.status_reply.len, 0, &e);
         if (!json_is_object(status)) {
-            because(why, "its status is not understood: %s", status ? "not an object" : e.text);
+            because(why, "its status is invalid: %s", status ? "not a JSON object" : e.text);
             json_decref(status);
             status = NULL;
         }
@@ -214,7 +215,7 @@ static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret,
             return -1;
         uint32_t type = be32toh(r.type), len = be32toh(r.len);
         if (be64toh(r.magic) != NBD_REPLY_MAGIC || len >= sizeof text)
-            return because(why, "the NBD server's answer is malformed");
+            return because(why, "the NBD server's reply is malformed");
         if (stream_recv(s, text, len, until_ms, why) < 0)
             return -1;
         text[len] = '\0';
@@ -223,12 +224,12 @@ static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret,
         if (type == NBD_REP_ACK)
             return 0;
         if (type == NBD_REP_ERR_TLS_REQD && stream_has_tls())
-            return because(why, "%s, and the kernel has it over TCP alone, not over a unix socket",
-                           text);
+            return because(
+                why, "%s, but the kernel supports TLS only over TCP, not over a unix socket", text);
         if (type & NBD_REP_ERROR && len)
             return because(why, "%s", text);
         if (type & NBD_REP_ERROR)
-            return because(why, "the NBD server refuses the volume (error 0x%x)", type);
+            return because(why, "the NBD server refused access to the volume (error 0x%x)", type);
     }
 }
 
@@ -242,7 +243,8 @@ static int nbd_begin(struct stream *s, uint64_t until_ms, struct why *why)
         return -1;
     if (be64toh(greeting.magic) != NBD_MAGIC || be64toh(greeting.option_magic) != NBD_OPT_MAGIC ||
         !(be16toh(greeting.flags) & NBD_FLAG_FIXED_NEWSTYLE))
-        return because(why, "what answers there is no NBD server of today");
+        return because(
+            why, "the server does not use the NBD fixed newstyle handshake; check the address");
     /* NO_ZEROES is not needed, because the reply to NBD_OPT_GO is never padded. */
     uint32_t client_flags = htobe32(NBD_FLAG_FIXED_NEWSTYLE);
     return stream_send(s, &client_flags, sizeof client_flags, until_ms, why);
@@ -276,7 +278,7 @@ static int nbd_go(struct stream *s, const char *volume, uint64_t until_ms, struc
     if (nbd_agree(s, NBD_OPT_GO, go, (uint32_t)(p - go), until_ms, &told, why) < 0)
         return -1;
     if (told.size_bytes == 0)
-        return because(why, "the NBD server does not say how large the volume is");
+        return because(why, "the NBD server did not report the volume's size");
     *ret = told;
     return 0;
 }
@@ -424,8 +426,9 @@ int client_require_file(const char *path, struct why *why)
 {
     struct stat st;
     if (stat(path, &st) < 0)
-        return because(why, "%s: %s; say --cluster FILE", path, strerror(errno));
+        return because(why, "cannot access %s: %s; specify the configuration with --cluster FILE",
+                       path, strerror(errno));
     if (!S_ISDIR(st.st_mode))
         return 0;
-    return because(why, "%s is not a configuration file; say --cluster FILE", path);
+    return because(why, "%s is a directory; specify the configuration with --cluster FILE", path);
 }

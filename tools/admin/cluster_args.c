@@ -23,7 +23,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     /* argp calls child parsers first, so this check precedes the command's own final checks. */
     case ARGP_KEY_END:
         if (!w->dir == !w->file || !*(w->dir ? w->dir : w->file))
-            usage_error(state, "say which cluster: --dir DIR or --cluster FILE");
+            usage_error(state, "specify the cluster with --dir DIR or --cluster FILE");
         return 0;
     default:
         return ARGP_ERR_UNKNOWN;

@@ -53,11 +53,11 @@ int cluster_dir_locate(struct cluster_dir *d, const char *dir, bool *ret_exists,
         return because(why, "%s: %s", dir, strerror(errno));
     *ret_exists = false;
     if (!getcwd(cwd, sizeof cwd))
-        return because(why, "cannot tell the current directory: %s", strerror(errno));
+        return because(why, "cannot determine the current directory: %s", strerror(errno));
     int n = *dir == '/' ? snprintf(d->dir, sizeof d->dir, "%s", dir)
                         : snprintf(d->dir, sizeof d->dir, "%s/%s", cwd, dir);
     if (n >= (int)sizeof d->dir - 64)
-        return because(why, "the path %.100s… is too long", dir);
+        return because(why, "the path %.100s... is too long", dir);
     return 0;
 }
 
@@ -103,8 +103,8 @@ static int check_place(const struct cluster_dir *d, struct why *why)
         there.st_dev == here.st_dev && there.st_ino == here.st_ino)
         return 0;
     return because(why,
-                   "%s was copied or moved from where it was made, and works only there (its "
-                   "sockets are in %s)",
+                   "%s was copied or moved, but a local cluster works only in its original "
+                   "directory (its sockets are in %s)",
                    d->dir, d->run);
 }
 
@@ -115,16 +115,18 @@ static int make_run_link(const struct cluster_dir *d, const char *to, struct why
     if (symlink(to, d->run) == 0)
         return 0;
     if (errno != EEXIST)
-        return because(why, "cannot make the link %s: %s", d->run, strerror(errno));
+        return because(why, "cannot create the link %s: %s", d->run, strerror(errno));
     ssize_t n = readlink(d->run, now, sizeof now - 1);
     if (lstat(d->run, &st) < 0 || n < 0)
         return because(why,
-                       "%s is in the way: a link to %s is needed there because that path is too "
-                       "long for sockets",
+                       "%s is in the way: qbd needs this name for a link to %s, which is too long "
+                       "for a socket path; remove it",
                        d->run, to);
     now[n] = '\0';
     if (st.st_uid != geteuid() || strcmp(now, to) != 0)
-        return because(why, "%s is in the way: it belongs to something else", d->run);
+        return because(
+            why, "%s is in the way: it belongs to another user or points to another directory",
+            d->run);
     return 0;
 }
 
@@ -135,12 +137,12 @@ int cluster_dir_check_owner(const struct cluster_dir *d, struct why *why)
         return errno == ENOENT ? 0 : because(why, "%s: %s", d->dir, strerror(errno));
     if (st.st_uid != 0 && st.st_uid != geteuid())
         return because(why,
-                       "%s belongs to another user (uid %u): run this as that user, say another "
-                       "--dir, or make it yours (chown) if you trust what is in it",
+                       "%s belongs to another user (uid %u); run the command as that user, use "
+                       "another --dir, or chown the directory if you trust its contents",
                        d->dir, (unsigned)st.st_uid);
     if (st.st_mode & S_IWOTH || (st.st_mode & S_IWGRP && st.st_gid != getegid()))
-        return because(why, "other users may write into %s: chmod go-w it, or say another --dir",
-                       d->dir);
+        return because(
+            why, "other users can write to %s; run chmod go-w on it, or use another --dir", d->dir);
     return 0;
 }
 
@@ -154,7 +156,7 @@ int cluster_dir_prepare(struct cluster_dir *d, struct why *why)
     for (size_t i = 0; i < ARRAY_LEN(folders) - d->created; i++) {
         struct cluster_path p = cluster_path(d, folders[i], "", "");
         if (mkdir(p.s, 0755) < 0 && errno != EEXIST)
-            return because(why, "cannot make %s: %s", p.s, strerror(errno));
+            return because(why, "cannot create %s: %s", p.s, strerror(errno));
     }
     char real[PATH_MAX];
     if (!realpath(d->dir, real))
@@ -217,7 +219,7 @@ int cluster_dir_check_vacant(const struct cluster_dir *d, struct why *why)
     /* A concurrent `qbd local start` may be creating the cluster right now. */
     if (vacant || access(cluster_path(d, "", "local.json", "").s, F_OK) == 0)
         return 0;
-    return because(why, "%s is not empty and holds no local cluster", d->dir);
+    return because(why, "%s is not empty and contains no local cluster; use another --dir", d->dir);
 }
 
 void cluster_dir_unlink_run(const struct cluster_dir *d)
@@ -275,7 +277,8 @@ static bool local_from_json(struct cluster_dir *d, json_t *o)
     d->created = json_is_true(json_object_get(o, "created"));
     json_t *members = json_object_get(o, "founding_members"),
            *frontends = json_object_get(o, "nbdservers");
-    if (json_array_size(members) > MEMBERS_MAX || json_array_size(frontends) > FRONTENDS_MAX)
+    if (json_array_size(members) > MEMBERS_MAX || json_array_size(frontends) == 0 ||
+        json_array_size(frontends) > FRONTENDS_MAX)
         return false;
     d->founding.n_voters = (uint8_t)json_array_size(members);
     for (size_t i = 0; i < json_array_size(members); i++) {
@@ -301,8 +304,10 @@ int cluster_dir_load(struct cluster_dir *d, struct why *why)
     json_error_t e;
     FILE *f = fopen(local.s, "re");
     if (!f)
-        return errno == ENOENT ? because(why, "%s holds no local cluster", d->dir)
-                               : because(why, "cannot open %s: %s", local.s, strerror(errno));
+        return errno == ENOENT
+                   ? because(why, "%s contains no local cluster; create one with qbd local start",
+                             d->dir)
+                   : because(why, "cannot open %s: %s", local.s, strerror(errno));
     json_t *o = json_loadf(f, 0, &e);
     if (!o)
         because(why, "cannot read %s: %s", local.s, ferror(f) ? strerror(errno) : e.text);
@@ -312,7 +317,7 @@ int cluster_dir_load(struct cluster_dir *d, struct why *why)
     bool good = local_from_json(d, o);
     json_decref(o);
     if (!good)
-        return because(why, "%s is damaged, or of another version of qbd", local.s);
+        return because(why, "%s is damaged or was written by another version of qbd", local.s);
     if (check_place(d, why) < 0)
         return -1;
     char text[256];
@@ -417,9 +422,8 @@ int cluster_check_data(const struct cluster_dir *d, struct why *why)
     if (!d->created || v->n_replicas - missing > v->n_replicas / 2)
         return 0;
     return because(why,
-                   "%u of %u replicas of %s have no data: is %s/data mounted? (If they are lost "
-                   "for ever, say so of "
-                   "each: qbd local wipe NAME)",
+                   "%u of %u replicas of %s have no data; check that %s/data is mounted. If the "
+                   "data is permanently lost, run qbd local wipe NAME for each of them",
                    missing, v->n_replicas, v->name, d->dir);
 }
 
@@ -443,9 +447,10 @@ int cluster_check_processes(const struct cluster_dir *d, struct why *why)
                                                   : d->frontends[i - d->conf.n_replicas].name;
         int error = cluster_process(d, name).error;
         if (error)
-            return because(why,
-                           "cannot tell whether %s runs, because %s or /proc cannot be read: %s",
-                           name, cluster_path(d, "run", name, ".pid").s, strerror(error));
+            return because(
+                why,
+                "cannot determine whether %s is running, because %s or /proc cannot be read: %s",
+                name, cluster_path(d, "run", name, ".pid").s, strerror(error));
     }
     return 0;
 }
@@ -462,7 +467,7 @@ void cluster_socket_address(const struct cluster_dir *d, const char *name, const
 int cluster_add_replica(struct cluster_dir *d, struct replica_config **ret, struct why *why)
 {
     if (d->conf.n_replicas == CONFIG_REPLICAS_MAX)
-        return because(why, "a cluster has at most %d replicas", CONFIG_REPLICAS_MAX);
+        return because(why, "a cluster can have at most %d replicas", CONFIG_REPLICAS_MAX);
     struct replica_config *r = &d->conf.replicas[d->conf.n_replicas++];
     snprintf(r->name, sizeof r->name, "replica-%" PRIu32, d->conf.n_replicas);
     random_uuid(&r->identity);
@@ -475,7 +480,7 @@ int cluster_add_frontend(struct cluster_dir *d, const char *volume, bool tls,
                          struct local_frontend **ret, struct why *why)
 {
     if (d->n_frontends == FRONTENDS_MAX)
-        return because(why, "a local cluster has at most %d nbdservers", FRONTENDS_MAX);
+        return because(why, "a local cluster can have at most %d front ends", FRONTENDS_MAX);
     struct local_frontend *f = &d->frontends[d->n_frontends++];
     snprintf(f->name, sizeof f->name, "nbdserver-%" PRIu32, d->n_frontends);
     snprintf(f->volume, sizeof f->volume, "%s", volume);

@@ -92,7 +92,7 @@ static struct why advice_for_state(const struct volume_view *v, const struct rep
         {"behind", "Wait for it to catch up."},
         {"needs resync", "Wait for it to catch up."},
         {"resyncing", "Wait for it to catch up."},
-        {"learner, complete", "Give the qbd rebuild command again to finish the rebuild."},
+        {"learner, complete", "Run the qbd rebuild command again to finish the rebuild."},
     };
     if (strcmp(state, "stopped") == 0)
         return advice_to_run(r->local, "local restart", r->config->name);
@@ -168,7 +168,7 @@ static void judge_replica(struct health *h, const struct volume_view *v,
             own_advice ? (int)(own_advice - reason) : INT_MAX, reason);
     else if (strcmp(state, "failed") == 0)
         add(h, HEALTH_WARNING, "replica_failed", name,
-            "This replica does not come back by itself. Its log says more.", "%s", reason);
+            "This replica does not recover automatically. Read its log.", "%s", reason);
     /*
      * If no front end serves, the last reports of the front ends that tried are the best evidence.
      */
@@ -228,8 +228,8 @@ static void judge_live_frontend(struct health *h, const struct volume_view *v, j
     else if (has_role(f, "standby") &&
              strcmp(json_text_or(v->serving, "name", ""), TOOL_FRONTEND_NAME) == 0)
         add(h, HEALTH_ERROR, "frontend_waiting", name,
-            "Wait for that command, or interrupt it and give it again.",
-            "it cannot serve: a qbd command that began before it holds the volume");
+            "Wait for that command, or interrupt it and run it again.",
+            "it cannot serve: a qbd command that started earlier holds the volume");
     else if (has_role(f, "waiting"))
         add(h, v->serving ? HEALTH_WARNING : HEALTH_ERROR, "frontend_waiting", name, advice,
             "it cannot serve: %s", cause);
@@ -323,7 +323,7 @@ static struct why advice_to_recover(const struct volume_view *v,
                                     const struct replica_view *replicas)
 {
     struct why advice = {
-        "If their data cannot be brought back, see what a recovery would give up: run "};
+        "If their data cannot be restored, check what a recovery would lose: run "};
     for (uint32_t i = 0; i < v->config->n_replicas; i++) {
         const struct replica_view *r = &replicas[v->config->replica[i]];
         if (json_is_true(json_object_get(r->group, "complete"))) {
@@ -343,7 +343,7 @@ static void judge_majority(struct health *h, const struct volume_view *v,
     if (v->n_up_to_date >= majority && h->may_fail < 0 && v->n_full > 0)
         add(h, HEALTH_ERROR, "no_space", "",
             "Free space on the replicas' file systems, or trim the volume.",
-            "no space: writes get ENOSPC");
+            "no space: writes fail with ENOSPC");
     else if (v->n_up_to_date >= majority)
         return;
     else if (majority_is_lost(v))
@@ -351,7 +351,9 @@ static void judge_majority(struct health *h, const struct volume_view *v,
             "a majority is lost: %" PRIu32 " replicas have lost their data", v->n_lost);
     else if (v->n_unnamed > 0)
         add(h, HEALTH_ERROR, "no_majority", "", "Use a current configuration.",
-            "of %" PRIu32 " nothing is known: this configuration does not name them", v->n_unnamed);
+            "%" PRIu32
+            " voters have an unknown state, because this configuration does not name them",
+            v->n_unnamed);
     else
         add(h, HEALTH_ERROR, "no_majority", "", bring_back,
             "requests wait for %" PRIu32 " more replica%s", majority - v->n_up_to_date,
@@ -388,15 +390,15 @@ void health_of_volume(const struct cluster_config *conf, const struct volume_vie
     bool unknown = v->n_answering == 0 && v->n_silent > 0;
     if (unknown)
         add(ret, HEALTH_ERROR, "no_answer", "", "Check the replicas' daemons and the network.",
-            "not known whether any replica is up to date: none answers");
+            "the state is unknown: no replica answers");
     else
         judge_majority(ret, v, replicas);
     for (uint32_t i = 0; i < v->config->n_replicas; i++)
         judge_replica(ret, v, &replicas[v->config->replica[i]]);
     if (v->n_unnamed > 0)
         add(ret, HEALTH_WARNING, "configuration_outdated", "", "Use a current configuration.",
-            "%" PRIu32 " of the volume's voters are not among the replicas that this configuration "
-            "gives it: it may be an old one",
+            "this configuration does not list %" PRIu32
+            " of the volume's voters, so it may be outdated",
             v->n_unnamed);
     judge_frontends(ret, conf, replicas[v->config->replica[0]].local, v);
     if (unknown)

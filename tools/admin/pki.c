@@ -83,14 +83,14 @@ static int write_pem(const char *dir, const char *name, int (*put)(FILE *f, void
     unlink(new.s);
     int fd = open(new.s, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode);
     if (fd < 0)
-        return because(why, "cannot make %s: %s", new.s, strerror(errno));
+        return because(why, "cannot create %s: %s", new.s, strerror(errno));
     FILE *f = fdopen(fd, "w");
     int err = 0;
     if (!f)
         err = because(why, "cannot write %s: %s", path.s, strerror(errno));
     else if (!give_to_owner(fd, dir))
-        err = because(why, "cannot give %s to the owner of its directory: %s", path.s,
-                      strerror(errno));
+        err = because(why, "cannot change the owner of %s to the owner of its directory: %s",
+                      path.s, strerror(errno));
     else if (!put(f, what))
         err = openssl_because(why, path.s);
     else if (fflush(f) != 0 || fsync(fd) < 0)
@@ -118,7 +118,7 @@ static int make_directory(const char *dir, struct why *why)
 {
     return mkdir(dir, 0700) == 0 || errno == EEXIST
                ? 0
-               : because(why, "cannot make %s: %s", dir, strerror(errno));
+               : because(why, "cannot create %s: %s", dir, strerror(errno));
 }
 
 static int sync_directory(const char *dir, struct why *why)
@@ -186,11 +186,12 @@ int pki_init(const char *dir, int days, struct why *why)
         return -1;
     if (access(pem_path(dir, "ca-key").s, F_OK) == 0)
         return because(why,
-                       "%s has an authority already; a new one would make all its certificates "
-                       "worthless (remove ca-key.pem if that is meant)",
+                       "%s already contains a certificate authority; a new authority would "
+                       "invalidate all its certificates (to replace it, remove ca-key.pem first)",
                        dir);
     if (errno != ENOENT)
-        return because(why, "cannot tell whether %s has an authority: %s", dir, strerror(errno));
+        return because(why, "cannot determine whether %s contains a certificate authority: %s", dir,
+                       strerror(errno));
     EVP_PKEY *key = EVP_EC_gen("P-256");
     X509 *x = key ? new_certificate(key, "authority", "qbd cluster", NULL, days) : NULL;
     int err = -1;
@@ -198,11 +199,11 @@ int pki_init(const char *dir, int days, struct why *why)
         !add_extension(x, x, NID_key_usage, "critical,keyCertSign,cRLSign") ||
         !add_extension(x, x, NID_subject_key_identifier, "hash") ||
         !X509_sign(x, key, EVP_sha256()))
-        openssl_because(why, "cannot make an authority");
+        openssl_because(why, "cannot create the certificate authority");
     else if (write_pem(dir, "ca-cert", put_certificate, x, 0644, why) < 0 ||
              write_pem(dir, "ca-key", put_key, key, 0600, why) < 0)
         /* The key is written last, and only an existing key prevents repeating the command. */
-        why_append(why, "no authority was made");
+        why_append(why, "no certificate authority was created");
     else
         err = sync_directory(dir, why);
     X509_free(x);
@@ -225,7 +226,7 @@ static int load_authority(const char *dir, struct authority *ret, struct why *wh
                               c ? PEM_read_X509(c, NULL, NULL, NULL) : NULL};
     if (!k || !c)
         because(why, "%s: %s%s", k ? certificate.s : key.s, strerror(err),
-                !k && err == ENOENT ? " (qbd pki init makes an authority)" : "");
+                !k && err == ENOENT ? " (run qbd pki init to create a certificate authority)" : "");
     else if (!ret->key || !ret->certificate)
         openssl_because(why, ret->key ? certificate.s : key.s);
     if (k)
@@ -249,12 +250,12 @@ static int host_names(const struct pki_request *r, char *text, size_t cap, struc
         const char *h = r->host[i];
         if (!*h ||
             h[strspn(h, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.:*-")])
-            return because(why, "'%s' is neither a host's name nor an address", h);
+            return because(why, "'%s' is not a valid host name or IP address", h);
         bool is_address = strchr(h, ':') || !h[strspn(h, "0123456789.")];
         n += (size_t)snprintf(text + n, cap - n, "%s%s:%s", i ? "," : "", is_address ? "IP" : "DNS",
                               h);
         if (n >= cap)
-            return because(why, "too many names of hosts");
+            return because(why, "the list of host names is too long");
     }
     return 0;
 }
@@ -273,8 +274,8 @@ static X509 *sign(const struct authority *ca, EVP_PKEY *key, const struct pki_re
     if (host_names(r, hosts, sizeof hosts, why) < 0)
         return NULL;
     if (X509_cmp_current_time(X509_get0_notAfter(ca->certificate)) < 0) {
-        because(why, "the authority has ended, and nobody believes what it signs: make another one "
-                     "(see docs/guide/tls.md)");
+        because(why, "the certificate authority has expired, so its certificates are not accepted; "
+                     "create a new authority (see docs/guide/tls.md)");
         return NULL;
     }
     X509 *x = new_certificate(key, r->kind->unit, r->name, X509_get_subject_name(ca->certificate),
@@ -289,7 +290,7 @@ static X509 *sign(const struct authority *ca, EVP_PKEY *key, const struct pki_re
         X509_sign(x, ca->key, EVP_sha256()))
         return x;
     X509_free(x);
-    openssl_because(why, "cannot make a certificate");
+    openssl_because(why, "cannot create a certificate");
     return NULL;
 }
 
@@ -309,8 +310,8 @@ static int write_party(const char *dir, const struct authority *ca, EVP_PKEY *ke
         write_pem(dir, "client-cert", put_certificate, x, 0644, why) < 0 ||
         sync_directory(dir, why) < 0)
         return why_append(why,
-                          "the keys and certificates in %s may not match now. Give the same "
-                          "command again before they are used",
+                          "the keys and certificates in %s may not match now. Run the same command "
+                          "again before you use them",
                           dir);
     return 0;
 }
@@ -325,7 +326,7 @@ int pki_issue(const char *dir, const struct pki_request *r, struct why *why)
     EVP_PKEY *key = EVP_EC_gen("P-256");
     X509 *x = key ? sign(&ca, key, r, why) : NULL;
     if (!key)
-        openssl_because(why, "cannot make a key");
+        openssl_because(why, "cannot create a key");
     else if (x && snprintf(party, sizeof party, "%s/%s", dir, r->name) >= (int)sizeof party)
         because(why, "the path %.100s... is too long", dir);
     else if (x)

@@ -74,8 +74,8 @@ static int create_learner(struct rebuild *b, struct why *why)
         return -1;
     int err = client_call(&c, &m, MSG_CREATED, &answer, why);
     if (err == 0 && answer.u.created.error)
-        err = because(why, "%s cannot take %s as a learner: %s", b->joining->name, b->volume->name,
-                      strerror(answer.u.created.error));
+        err = because(why, "%s cannot become a learner of %s: %s", b->joining->name,
+                      b->volume->name, strerror(answer.u.created.error));
     client_close(&c);
     return err;
 }
@@ -89,8 +89,9 @@ static void tell_address(struct rebuild *b, const char *address, const struct uu
     snprintf(m.u.address.name, sizeof m.u.address.name, "%s", of->name);
     snprintf(m.u.address.address, sizeof m.u.address.address, "%s", of->address);
     if (rebuild_call_done(address, b, target, &m, ASK_TIMEOUT_MS, &ignored) < 0)
-        rebuild_note(b, "%s was not told where %s lives (%s): it has to be started again", whom,
-                     of->name, ignored.text);
+        rebuild_note(
+            b, "cannot tell %s the address of %s (%s); restart it with the updated configuration",
+            whom, of->name, ignored.text);
 }
 
 /* Everybody who will want to reach this replica hears where it lives: the voters, and the front
@@ -147,8 +148,8 @@ static int find_frontend(struct rebuild *b, char ret[CONFIG_ADDRESS_MAX], struct
         snprintf(holder, sizeof holder, "%s", v.holder);
     if (holder[0] && v.lease_ms > 0)
         return because(why,
-                       "%s is held by %s, and its status address is not known: say --frontend ADDR "
-                       "(what it was started with as --status)",
+                       "%s is held by %s, whose status address is unknown; specify that front "
+                       "end's --status address with --frontend ADDR",
                        b->volume->name, holder);
     return 0;
 }
@@ -185,8 +186,9 @@ static int start_session(struct rebuild *b, struct why *why)
             b, b->frontend[b->session_listed ? b->n_frontends - 1 : b->n_frontends], why) < 0)
         return -1;
     if (!b->session_listed)
-        rebuild_note(b, "%s: nobody has it attached; this command does for a moment",
-                     b->volume->name);
+        rebuild_note(
+            b, "%s: no front end holds the volume, so this command starts a temporary front end",
+            b->volume->name);
     b->n_frontends += !b->session_listed;
     b->session_listed = true; /* as the last one */
     uint64_t until = now_ms() + SESSION_TIMEOUT_MS;
@@ -199,8 +201,8 @@ static int start_session(struct rebuild *b, struct why *why)
         if (rebuild_interrupted())
             return because(why, "interrupted");
         if (now_ms() > until)
-            return because(why, "%s cannot be attached within %u s: see %s/log", b->volume->name,
-                           SESSION_TIMEOUT_MS / 1000, b->session_dir);
+            return because(why, "the temporary front end did not attach %s within %u s; see %s/log",
+                           b->volume->name, SESSION_TIMEOUT_MS / 1000, b->session_dir);
         sleep_ms(POLL_MS);
     }
 }
@@ -234,11 +236,11 @@ static int prepare_resize(struct rebuild *b, struct resize_request *request, str
     if (request->relative && rebuild_change_is_pending(b))
         return because(why,
                        "an earlier change of its size (now %llu bytes) or of its voters is still "
-                       "pending, so give an absolute size",
+                       "pending, so specify an absolute size",
                        (unsigned long long)b->size_blocks * BLOCK_SIZE);
     uint64_t size_blocks = request->size_blocks + (request->relative ? b->size_blocks : 0);
     if (size_blocks > GROUP_BLOCKS_MAX)
-        return because(why, "no volume can be that large");
+        return because(why, "the requested size exceeds the maximum size of a volume");
     request->size_blocks = size_blocks;
     request->relative = false;
     return 0;
@@ -250,13 +252,14 @@ static int check_direction(const struct rebuild *b, const struct resize_request 
     unsigned long long size_bytes = b->size_blocks * BLOCK_SIZE;
     if (b->size_blocks > request->size_blocks && !request->shrink)
         return because(why,
-                       "it is larger than that (%llu bytes): say --shrink if the data beyond the "
-                       "new end may be lost",
+                       "it is larger than the requested size (it has %llu bytes); add --shrink to "
+                       "discard the data beyond the new end",
                        size_bytes);
     if (b->size_blocks < request->size_blocks && request->shrink)
-        return because(why,
-                       "it is smaller than that (%llu bytes): --shrink does not make it larger",
-                       size_bytes);
+        return because(
+            why,
+            "it is smaller than the requested size (it has %llu bytes); omit --shrink to grow it",
+            size_bytes);
     return 0;
 }
 
@@ -286,8 +289,8 @@ int rebuild_resize(struct rebuild *b, struct resize_request *request, struct why
     uint64_t until = now_ms() + CHANGE_TIMEOUT_MS + trim_ms;
     bool told = trim_ms > RESIZE_LONG_MS;
     if (told)
-        rebuild_note(b, "%s: waiting: what lies beyond its new end, %llu GiB, is trimmed first",
-                     b->volume->name, (unsigned long long)trimmed_blocks >> 18);
+        rebuild_note(b, "%s: waiting: trimming the %llu GiB beyond the new end", b->volume->name,
+                     (unsigned long long)trimmed_blocks >> 18);
     if (resize_is_done(b, old_blocks, m.size_blocks))
         return 0;
     while (!rebuild_interrupted()) {
@@ -362,8 +365,8 @@ static void note_standstill(struct rebuild *b, const struct resync_progress *p,
     } else if (!s->told && now_ms() - s->since_ms > STANDSTILL_MS) {
         s->told = true;
         rebuild_note(b,
-                     "%s: nothing was resynced to %s for %u s (%s): is its disk full? qbd status "
-                     "and its log say more; this goes on by itself when that is mended",
+                     "%s: the resync of %s has made no progress for %u s (%s); check its free "
+                     "space, its log and qbd status. The resync continues when the cause is fixed",
                      b->volume->name, b->joining->name, STANDSTILL_MS / 1000,
                      p->refused[0] ? p->refused : p->state);
     }
@@ -380,8 +383,8 @@ static int watch_resync(struct rebuild *b, struct why *why)
         struct why now;
         if (rebuild_interrupted())
             return because(why,
-                           "interrupted; %s goes on resyncing by itself. Give the same command "
-                           "again to finish",
+                           "interrupted; %s continues its resync in the background. Run the same "
+                           "command again to finish",
                            b->joining->name);
         if (!told_ms || now_ms() - told_ms > 5000) {
             int err = create_learner(b, &now) < 0 ? -1 : find_frontend(b, frontend, &now);
@@ -394,7 +397,7 @@ static int watch_resync(struct rebuild *b, struct why *why)
         }
         if (learner_is_complete(b, &p)) {
             if (waited)
-                rebuild_note(b, "%s: %s holds everything", b->volume->name, b->joining->name);
+                rebuild_note(b, "%s: %s has all data", b->volume->name, b->joining->name);
             return 0;
         }
         waited = true;
@@ -425,8 +428,8 @@ static int check_meanwhile(struct rebuild *b, struct why *why)
     if (membership_has_voter(&b->members, &b->joining->identity))
         return 0;
     return because(why,
-                   "%s votes for %s no more, and not because of this command: somebody else has "
-                   "replaced it or taken it out. If %s is to vote as well, say --add %s",
+                   "%s is no longer a voter of %s, because another command has replaced or removed "
+                   "it. To make %s a voter too, use --add %s",
                    rebuild_name_of(b, &b->leaving, id), b->volume->name, b->joining->name,
                    b->joining->name);
 }
@@ -436,11 +439,11 @@ static int voters_not_confirmed(const struct rebuild *b, const char *cause, stru
     if (b->change_sent)
         return because(why,
                        "%s: the new voters are not confirmed: %s; the change may still take "
-                       "effect. It is safe to give the same command again",
+                       "effect. It is safe to run the same command again",
                        b->volume->name, cause);
     return because(why,
-                   "%s: the new voters could not be put in force: %s; this command did not change "
-                   "the voters. Give the same command again to finish",
+                   "%s: cannot change the voters: %s; this command did not change the voters. Run "
+                   "the same command again to finish",
                    b->volume->name, cause);
 }
 
@@ -478,7 +481,7 @@ static int change_voters(struct rebuild *b, struct why *why)
         if (err == 0 && !same)
             continue; /* the replicas say when they have heard of it */
         if (err == 0)
-            because(&last, "no majority of them has said yet that it knows them as committed");
+            because(&last, "no majority of them has reported the change as committed yet");
         if (now_ms() > until) {
             struct why no_majority;
             return voters_not_confirmed(
@@ -492,8 +495,8 @@ static int record_voters(struct rebuild *b, struct why *why)
 {
     if (rebuild_record(b, why) == 0)
         return 0;
-    return why_append(why, "the new voters are in force, but the configuration is not updated. "
-                           "Give the same command again to finish");
+    return why_append(why, "the new voters are in effect, but the configuration is not updated. "
+                           "Run the same command again to finish");
 }
 
 /* An earlier run has got so far. What is left is to see that enough voters know it, and to write it
@@ -524,14 +527,14 @@ static int rebuild_volume(struct rebuild *b, const struct rebuild_arguments *a, 
     if (b->joining) {
         if (create_learner(b, why) < 0)
             return why_append(
-                why, "the voters were not changed. It is safe to give the same command again");
+                why, "the voters were not changed. It is safe to run the same command again");
         spread_address(b, b->joining);
         if (watch_resync(b, why) < 0)
             return -1;
     }
     if (change_voters(b, why) < 0)
         return -1;
-    rebuild_note(b, "%s: the new voters are in force", b->volume->name);
+    rebuild_note(b, "%s: the new voters are in effect", b->volume->name);
     rebuild_session_end(b, false); /* clients get in again */
     for (unsigned i = 0; b->joining && i < b->members.n_voters;
          i++) { /* again, also of those before it: somebody may not have heard */
@@ -571,15 +574,16 @@ int rebuild_run(struct rebuild *b, const struct rebuild_arguments *a, struct why
         if (err && failed++ > 0)
             rebuild_note(b, "%s", why->text); /* the last one is said at the end */
         if (err && b->conf.n_volumes > 1)
-            because(why, "%s is not done: %s", b->volume->name, one.text);
+            because(why, "the rebuild of %s is not finished: %s", b->volume->name, one.text);
         else if (err)
             *why = one;
     }
     for (uint32_t i = 0; i < b->conf.n_replicas; i++)
         replica_view_drop(&b->view[i]);
     if (n == 0)
-        return a->volume ? because(why, "the configuration has no volume %s", a->volume)
-                         : because(why, "%s is no voter of any volume: there is nothing to rebuild",
-                                   a->lost ? a->lost : a->remove);
+        return a->volume
+                   ? because(why, "the configuration has no volume %s", a->volume)
+                   : because(why, "%s is not a voter of any volume, so there is nothing to rebuild",
+                             a->lost ? a->lost : a->remove);
     return failed ? -1 : 0;
 }

@@ -15,7 +15,7 @@ void rebuild_take_frontend(struct rebuild_frontends *f, const char *address,
                            const struct argp_state *state)
 {
     if (f->n == FRONTENDS_MAX)
-        usage_error(state, "--frontend: at most %d", FRONTENDS_MAX);
+        usage_error(state, "--frontend can be given at most %d times", FRONTENDS_MAX);
     f->address[f->n++] = address;
 }
 
@@ -99,8 +99,9 @@ int rebuild_record(struct rebuild *b, struct why *why)
     }
     if (same && b->volume->size_bytes == size && !b->joining)
         return 0;
-    printf("%s: this belongs into %s, and into the configuration on every other machine:\n",
-           b->volume->name, b->conf_path.s);
+    printf(
+        "%s: put the following settings in %s and in the configuration on every other machine:\n",
+        b->volume->name, b->conf_path.s);
     if (b->joining) /* even when it is in this file: under an old name it has a new identity, which
                        others have not */
         printf("\n[replica %s]\nidentity = %s\naddress = %s\n", b->joining->name,

@@ -31,9 +31,10 @@ int rebuild_read_membership(struct rebuild *b, struct why *why)
     if (!best) {
         for (uint32_t i = 0; i < b->conf.n_replicas; i++)
             if (!b->view[i].status && b->view[i].why.text[0])
-                return because(why, "no replica tells of volume %s; %s: %s", b->volume->name,
-                               b->conf.replicas[i].name, b->view[i].why.text);
-        return because(why, "no replica that answers has volume %s", b->volume->name);
+                return because(why, "no replica reports the state of volume %s; %s: %s",
+                               b->volume->name, b->conf.replicas[i].name, b->view[i].why.text);
+        return because(why, "volume %s does not exist on any replica that answers",
+                       b->volume->name);
     }
     memset(&b->members, 0, sizeof b->members);
     b->members.slot = (uint64_t)json_number_or(best, "membership_slot", 0);
@@ -44,7 +45,7 @@ int rebuild_read_membership(struct rebuild *b, struct why *why)
         const char *id = json_string_value(voter);
         if (b->members.n_voters == MEMBERS_MAX || !id ||
             uuid_parse(id, &b->members.voter[b->members.n_voters]) < 0)
-            return because(why, "volume %s: a replica tells a membership that cannot be",
+            return because(why, "volume %s: a replica reports an invalid list of voters",
                            b->volume->name);
         b->members.n_voters++;
     }
@@ -174,10 +175,11 @@ int rebuild_find_leaving(struct rebuild *b, const char *name, struct why *why)
         return 0;
     if (unknown)
         return because(why,
-                       "%s has a new identity, and %u of %s's voters are not in the configuration: "
-                       "say the lost one's identity instead (qbd status --json tells the voters)",
+                       "%s has a new identity, and %u voters of %s are not in the configuration; "
+                       "specify the lost disk by its identity (qbd status --json lists the voters)",
                        name, unknown, b->volume->name);
-    return because(why, "%s is no voter of %s: there is nothing to rebuild", name, b->volume->name);
+    return because(why, "%s is not a voter of %s, so there is nothing to rebuild", name,
+                   b->volume->name);
 }
 
 /* Who leaves is a voter that the configuration does not name: lost, or well and the file old.
@@ -192,14 +194,15 @@ static int check_unknown(struct rebuild *b, const char *name, bool live, struct 
     uuid_format(&b->leaving, id);
     if (link == REBUILD_LINK_UP && !live)
         return because(why,
-                       "%s is the voter of %s that %s does not name, and it is alive: is that an "
-                       "old file? Add --live if this replica is meant nevertheless",
+                       "voter %s of %s is running, but %s does not name it. Check that this file "
+                       "is current, or add --live if you do mean this replica",
                        id, b->volume->name, b->conf_path.s);
     if (link == REBUILD_LINK_UNKNOWN && r && !replica_view_is_fresh(r))
-        return because(why,
-                       "%s has another identity in %s than the voter %s, and no front end can say "
-                       "whether that one is alive. If it is meant, say its identity: %s",
-                       name, b->conf_path.s, id, id);
+        return because(
+            why,
+            "the identity of %s in %s differs from voter %s, and no front end can report whether "
+            "that voter is running. If you mean that voter, specify its identity: %s",
+            name, b->conf_path.s, id, id);
     return 0;
 }
 
@@ -216,21 +219,20 @@ static int check_lost(struct rebuild *b, const struct rebuild_arguments *a, stru
         const struct replica_view *r = rebuild_view_of(b, &b->members.voter[i]);
         if (!r || !r->group || !json_is_true(json_object_get(r->group, "complete")))
             return because(why,
-                           "%s is alive and holds all of %s; %s does not: is that the lost one? "
-                           "Add --live if %s is to be replaced nevertheless",
+                           "%s is running and has all data of %s, but %s does not. Check which "
+                           "replica is lost, or add --live to replace %s anyway",
                            old->config->name, b->volume->name,
                            rebuild_name_of(b, &b->members.voter[i], id), old->config->name);
     }
-    return because(
-        why, "%s is alive and holds all of %s: add --live if it is to be replaced nevertheless",
-        old->config->name, b->volume->name);
+    return because(why, "%s is running and has all data of %s; add --live to replace it anyway",
+                   old->config->name, b->volume->name);
 }
 
 static int nobody_joins(struct rebuild *b, const char *lost, struct why *why)
 {
     const struct replica_view *r = rebuild_view_named(b, lost);
     if (b->local) {
-        because(why, "no replica is there to take the place of %s: %s", lost, r ? "" : "run ");
+        because(why, "no replica is available to replace %s: %s", lost, r ? "" : "run ");
         if (r)
             advise_replacement(why, r);
         else
@@ -238,8 +240,8 @@ static int nobody_joins(struct rebuild *b, const char *lost, struct why *why)
         return -1;
     }
     return because(why,
-                   "no replica is there to take the place of %s%s%s: format a new disk, write its "
-                   "identity and address into %s, and start its daemon",
+                   "no replica is available to replace %s%s%s: format a new disk, add its identity "
+                   "and address to %s, and start its daemon",
                    lost, r && r->why.text[0] ? ": " : "", r ? r->why.text : "", b->conf_path.s);
 }
 
@@ -262,24 +264,25 @@ static int check_history(struct rebuild *b, const struct replica_view *r, struct
         return 0;
     if (!rebuild_voters_know(b)) /* until then its vote may be needed to find out who votes */
         return because(why,
-                       "%s missed that the voters of %s changed, and no majority of them knows it "
-                       "yet: try again in a while",
+                       "%s missed a change of the voters of %s, and no majority of the voters has "
+                       "confirmed that change yet; try again later",
                        name, b->volume->name);
     because(why,
-            "%s has old data of %s, maybe of another history: it missed that the voters changed. ",
+            "%s has outdated and possibly conflicting data of %s, because it missed a change of "
+            "the voters. ",
             name, b->volume->name);
     size_t len = strlen(why->text), left = sizeof why->text - len;
     if (json_array_size(json_object_get(r->status, "groups")) > 1)
         snprintf(why->text + len, left,
-                 "Let another replica join: this one holds other volumes as well, and can be "
-                 "formatted anew only when it votes for none of them");
+                 "Choose another replica: this replica also stores other volumes, and can be "
+                 "reformatted only when it is not a voter of any of them");
     else if (b->local)
-        snprintf(why->text + len, left, "Format it anew: qbd local kill %s, wipe %s, restart %s",
+        snprintf(why->text + len, left, "Reformat it with qbd local: kill %s, wipe %s, restart %s",
                  name, name, name);
     else
         snprintf(why->text + len, left,
-                 "Format it anew: end its daemon, remove its directory, qbd-replica format, and "
-                 "write the new identity into %s",
+                 "Reformat it: stop its daemon, remove its directory, run qbd-replica format, and "
+                 "write the new identity to %s",
                  b->conf_path.s);
     return -1;
 }
@@ -307,21 +310,21 @@ static int find_joining(struct rebuild *b, const char *name, const char *lost, s
             continue;
         for (uint32_t k = i + 1; k < b->conf.n_replicas; k++)
             if (is_spare(b, &b->view[k]))
-                return because(why, "%s and %s could both take the place of %s: say --onto",
+                return because(why, "both %s and %s could replace %s; choose one with --onto",
                                c->config->name, b->view[k].config->name, lost);
         r = c;
     }
     if (!r)
         return nobody_joins(b, lost, why);
     if (is_member(b, &r->config->identity))
-        return because(why, "%s votes for %s already", r->config->name, b->volume->name);
+        return because(why, "%s is already a voter of %s", r->config->name, b->volume->name);
     if (!r->status)
         return because(why, "%s does not answer: %s", r->config->name,
                        r->why.text[0] ? r->why.text : replica_view_state(r, b->local));
     if (strcmp(replica_view_state(r, b->local), "failed") == 0)
         return because(why,
-                       "%s has failed and cannot be resynced (its log says why): give it an empty "
-                       "disk first, or name another replica",
+                       "%s has failed and cannot be resynced (see its log); give it an empty disk "
+                       "first, or choose another replica",
                        r->config->name);
     if (check_history(b, r, why) < 0)
         return -1;
@@ -337,8 +340,8 @@ static int check_majority(struct rebuild *b, struct why *why)
         return 0;
     return because(
         why,
-        "%u of the %u voters of %s are there and hold all its data, fewer than a majority (%u): "
-        "bring back another one first, or see qbd status if they are lost; nothing was changed",
+        "only %u of the %u voters of %s answer and have all data, fewer than a majority (%u); "
+        "start another voter first, or see qbd status if they are lost; nothing was changed",
         complete, n, b->volume->name, majority);
 }
 
@@ -351,15 +354,16 @@ static int check_safe(struct rebuild *b, struct why *why)
     struct replica_view *old = leaves ? rebuild_view_of(b, &b->leaving) : NULL;
     if (leaves && !b->joining) {
         if (n == 1)
-            return because(why, "%s has no other voter", b->volume->name);
+            return because(why, "cannot remove the only voter of %s", b->volume->name);
         unsigned left = rebuild_complete_voters(b, &b->leaving);
         if (left < (n - 1) / 2 + 1)
             return because(why,
-                           "without %s only %u of %u voters of %s would hold its data: no majority",
+                           "without %s, only %u of %u voters of %s would have all data, which is "
+                           "not a majority",
                            old ? old->config->name : "it", left, n - 1, b->volume->name);
     }
     if (!leaves && joins && n == MEMBERS_MAX)
-        return because(why, "%s has %u voters, the most that there can be", b->volume->name, n);
+        return because(why, "%s already has %u voters, which is the maximum", b->volume->name, n);
     return 0;
 }
 
@@ -400,15 +404,14 @@ void rebuild_say_done(struct rebuild *b, const struct rebuild_arguments *a)
     const struct replica_view *r = leaving ? rebuild_view_named(b, leaving) : NULL;
     list_voters(b, &b->members, line, sizeof line);
     if (r && is_member(b, &r->config->identity))
-        rebuild_note(b,
-                     "%s: done already: %s votes and holds everything; add --live if it is to be "
-                     "replaced although it is well",
-                     b->volume->name, leaving);
+        rebuild_note(
+            b, "%s: already done: %s is a voter and has all data; add --live to replace it anyway",
+            b->volume->name, leaving);
     else if (leaving)
-        rebuild_note(b, "%s: done already: %s has no vote; voters: %s", b->volume->name, leaving,
+        rebuild_note(b, "%s: already done: %s is not a voter; voters: %s", b->volume->name, leaving,
                      line);
     else
-        rebuild_note(b, "%s: done already; voters: %s", b->volume->name, line);
+        rebuild_note(b, "%s: already done; voters: %s", b->volume->name, line);
 }
 
 void rebuild_say_plan(struct rebuild *b)
@@ -420,14 +423,16 @@ void rebuild_say_plan(struct rebuild *b)
     if (!uuid_is_zero(&b->leaving)) {
         const struct replica_view *old = rebuild_view_of(b, &b->leaving);
         rebuild_note(b, "%s: %s (%s) %s", b->volume->name, old ? old->config->name : "a lost disk",
-                     uuid_format(&b->leaving, id), b->joining ? "is replaced" : "is taken out");
+                     uuid_format(&b->leaving, id),
+                     b->joining ? "will be replaced" : "will be removed");
     }
     if (b->joining)
-        rebuild_note(b, "%s: %s gets a complete copy, then a vote", b->volume->name,
+        rebuild_note(b, "%s: %s will be resynced and then become a voter", b->volume->name,
                      b->joining->name);
     rebuild_note(b, "%s: voters afterwards: %s", b->volume->name, line);
     rebuild_note(b,
-                 "%s: until then %u of %u voters hold everything; %u more may fail without a pause",
+                 "%s: until then, %u of %u voters have all data; %u more may fail without "
+                 "interrupting service",
                  b->volume->name, complete, n, complete > majority ? complete - majority : 0);
 }
 

@@ -71,7 +71,7 @@ void rebuild_show(struct rebuild *b, const struct resync_progress *p)
         put_bytes(rate, sizeof rate, p->rate);
         put_time(eta, sizeof eta, p->eta_s);
         if (p->latency_us >= 0)
-            snprintf(latency, sizeof latency, ", log %" PRId64 " us", p->latency_us);
+            snprintf(latency, sizeof latency, ", WAL %" PRId64 " us", p->latency_us);
         snprintf(line, sizeof line, "%s [%s] %s of %s, %s/s, %s left%s", b->joining->name, bar,
                  done, all, rate, eta, latency);
     }

@@ -17,7 +17,7 @@ int rebuild_session_start(struct rebuild *b, char ret_status[CONFIG_ADDRESS_MAX]
         snprintf(b->session_dir, sizeof b->session_dir, "/tmp/qbd-rebuild-XXXXXX");
         if (!mkdtemp(b->session_dir)) {
             b->session_dir[0] = '\0';
-            return because(why, "cannot make a directory in /tmp: %s", strerror(errno));
+            return because(why, "cannot create a directory in /tmp: %s", strerror(errno));
         }
     }
     snprintf(ret_status, CONFIG_ADDRESS_MAX, "unix:%s/status", b->session_dir);
@@ -42,7 +42,7 @@ bool rebuild_session_runs(struct rebuild *b, struct why *why)
     b->session = -1;
     char log[PATH_MAX];
     snprintf(log, sizeof log, "%s/log", b->session_dir);
-    process_explain_exit("the front end of this command", status, log, b->session_log_start, why);
+    process_explain_exit("the temporary front end", status, log, b->session_log_start, why);
     return false;
 }
 
@@ -66,8 +66,7 @@ void rebuild_session_end(struct rebuild *b, bool failed)
     unlink(path);
     snprintf(path, sizeof path, "%s/log", b->session_dir);
     if (failed) {
-        rebuild_note(b, "%s: what the front end of this command said is in %s", b->volume->name,
-                     path);
+        rebuild_note(b, "%s: the log of the temporary front end is in %s", b->volume->name, path);
     } else {
         unlink(path);
         rmdir(b->session_dir);

@@ -58,7 +58,7 @@ static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
     memcpy(a.sun_path, path, strlen(path) + 1);
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
-        return because(why, "cannot make a socket: %s", strerror(errno));
+        return because(why, "cannot create a socket: %s", strerror(errno));
     limit_connect(fd, until_ms);
     if (connect(fd, (struct sockaddr *)&a, sizeof a) < 0) {
         because(why, "cannot connect to %s: %s", path,
@@ -75,7 +75,7 @@ static int connect_tcp(const char *address, uint64_t until_ms, struct why *why)
     char host[256];
     const char *colon = strrchr(address, ':');
     if (!colon || (size_t)(colon - address) >= sizeof host)
-        return because(why, "%s is no address (unix:PATH or HOST:PORT)", address);
+        return because(why, "%s is not a valid address; expected unix:PATH or HOST:PORT", address);
     const char *from = address;
     size_t len = (size_t)(colon - address);
     if (len >= 2 && from[0] == '[' && from[len - 1] == ']') {
@@ -129,8 +129,8 @@ static int wait_ready(int fd, short events, uint64_t until_ms, struct why *why)
     /* The deadline applies even if more data is available, because a peer may send forever. */
     return because(why, "%s",
                    interrupted        ? "interrupted"
-                   : events == POLLIN ? "no answer in time"
-                                      : "the daemon did not take the request in time");
+                   : events == POLLIN ? "timed out waiting for a reply"
+                                      : "timed out sending the request");
 }
 
 /* ---- the command's credentials ---- */
@@ -175,7 +175,7 @@ static SSL *new_session(struct why *why)
                    : NULL;
     pthread_mutex_unlock(&credentials_lock);
     if (!ssl)
-        because(why, "no TLS for this command: %s", text);
+        because(why, "cannot set up TLS for this command: %s", text);
     return ssl;
 }
 
@@ -191,7 +191,7 @@ int stream_renew_tls(struct why *why)
     char text[TLS_WHY_MAX] = "out of memory";
     struct tls *renewed;
     if (read_credentials(&renewed, text) < 0)
-        return because(why, "the credentials in %s can't be read: %s", credentials_dir, text);
+        return because(why, "cannot read the credentials in %s: %s", credentials_dir, text);
     pthread_mutex_lock(&credentials_lock);
     tls_free(credentials);
     credentials = renewed;
@@ -227,13 +227,14 @@ static int wait_for_tls(struct stream *s, int r, uint64_t until_ms, struct why *
         return wait_ready(s->fd, what == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, until_ms, why);
     if (what == SSL_ERROR_SYSCALL && socket_errno != 0) {
         bool closed = socket_errno == ECONNRESET || socket_errno == EPIPE;
-        return because(
-            why, "%s%s: %s", closed ? "the daemon closed the connection" : "the connection failed",
-            SSL_is_init_finished(s->ssl) ? "" : " where TLS begins", strerror(socket_errno));
+        return because(why, "%s%s: %s",
+                       closed ? "the daemon closed the connection" : "the connection failed",
+                       SSL_is_init_finished(s->ssl) ? "" : " during the TLS handshake",
+                       strerror(socket_errno));
     }
     if (what == SSL_ERROR_ZERO_RETURN || (what == SSL_ERROR_SYSCALL && ERR_peek_error() == 0))
         return because(why, "the daemon closed the connection%s",
-                       SSL_is_init_finished(s->ssl) ? "" : " where TLS begins");
+                       SSL_is_init_finished(s->ssl) ? "" : " during the TLS handshake");
     tls_session_why(s->ssl, text, sizeof text);
     return because(why, "%s", text);
 }
@@ -265,9 +266,8 @@ static int give_keys(struct stream *s, const struct tls_secrets *secrets, struct
 {
     int err = tls_kernel_give(s->fd, secrets);
     if (err == -ENOENT)
-        return because(why, "the kernel's TLS is not there: modprobe tls loads it");
-    return err ? because(why, "the kernel does not take the connection's TLS over: %s",
-                         strerror(-err))
+        return because(why, "kernel TLS is not available; load it with modprobe tls");
+    return err ? because(why, "cannot hand the TLS session over to the kernel: %s", strerror(-err))
                : 0;
 }
 
@@ -280,7 +280,8 @@ int stream_secure_in_kernel(struct stream *s, uint64_t until_ms, struct why *why
         return -1;
     if (SSL_set_ciphersuites(s->ssl, TLS_KERNEL_SUITE) != 1 ||
         !tls_session_want_secrets(s->ssl, &secrets))
-        return because(why, "OpenSSL does not offer what the kernel's TLS needs");
+        return because(
+            why, "OpenSSL does not support the cipher suite or key export that kernel TLS needs");
     int err = shake_hands(s, until_ms, why) < 0 ? -1 : give_keys(s, &secrets, why);
     explicit_bzero(&secrets, sizeof secrets);
     SSL_free(s->ssl);
@@ -349,7 +350,7 @@ int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct w
          * connection.
          */
         if (r < 0 && errno == EIO)
-            return because(why, "the daemon ended TLS; its log says why");
+            return because(why, "the daemon ended the TLS session; see its log for the reason");
         if (r < 0)
             return because(why, "cannot receive: %s", strerror(errno));
         if (r == 0)

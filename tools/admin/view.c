@@ -453,11 +453,11 @@ int voters_in_config(const struct cluster_config *conf, const char *volume,
     for (unsigned i = 0; i < m->n_voters; i++) {
         const struct replica_config *r = config_find_identity(conf, &m->voter[i]);
         if (!r)
-            return because(why,
-                           "%s votes with a replica that the configuration does not have (%s): add "
-                           "it there; or, if its disk is gone, replace it (qbd rebuild --lost %s) "
-                           "or take it out (--remove)",
-                           volume, uuid_format(&m->voter[i], id), id);
+            return because(
+                why,
+                "%s has a voter that is not in the configuration (%s); add it there. If its disk "
+                "is lost, replace it (qbd rebuild --lost %s) or remove it (--remove)",
+                volume, uuid_format(&m->voter[i], id), id);
         ret[i] = (uint32_t)(r - conf->replicas);
     }
     return 0;

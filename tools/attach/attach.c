@@ -110,7 +110,7 @@ static int find_link(struct agent *a, struct nbd_export *ret)
                           try_ms < TRY_MAX_MS ? (unsigned)try_ms : TRY_MAX_MS, ret, &a->why[k]);
         if (fd >= 0 && strncmp(ret->description, "qbd ", 4) == 0 &&
             strcmp(ret->description, a->setup.backend) != 0) {
-            because(&a->why[k], "it serves another cluster's volume of that name (%s)",
+            because(&a->why[k], "its volume with this name belongs to another cluster (%s)",
                     ret->description);
             nbd_leave(fd);
             continue;
@@ -151,7 +151,7 @@ static int first_links(struct agent *a, int fds[NBD_LINKS_MAX], struct nbd_expor
     while (n < a->n_links && !stop_asked && (patient || now_ms() < a->died_ms + START_MS)) {
         /* Let the rest of the host start meanwhile. A mount of the device still waits for it. */
         if (patient && !told && now_ms() >= a->died_ms + START_MS) {
-            log_warning("no front end serves %s yet; this goes on trying: %s", a->volume,
+            log_warning("no front end serves %s yet; still trying: %s", a->volume,
                         reasons(a, text, sizeof text));
             daemon_tell_ready();
             told = true;
@@ -196,13 +196,13 @@ static int connect_device(struct agent *a, struct why *why)
     if (rc == -EPERM)
         return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
     if (rc < 0)
-        return because(why, "the kernel does not attach %s: %s; dmesg may say more", a->device,
+        return because(why, "the kernel cannot attach %s: %s; see dmesg for details", a->device,
                        strerror(-rc));
     if (allowed < 0)
-        log_warning("%s keeps its limit for a request's length (%s): large writes are faster with "
-                    "%u in /sys/block/nbd%u/queue/max_sectors_kb",
+        log_warning("cannot raise the maximum request size of %s (%s); to speed up large writes, "
+                    "write %u to /sys/block/nbd%u/queue/max_sectors_kb",
                     a->device, strerror(-allowed), REQUEST_KIB, (unsigned)a->setup.index);
-    log_info("volume %s is %s: %llu MiB, %u connections to %s", a->volume, a->device,
+    log_info("volume %s is attached as %s: %llu MiB, %u connections to %s", a->volume, a->device,
              (unsigned long long)x.size_bytes >> 20, a->n_links, a->frontend[a->serving].name);
     return 0;
 }
@@ -246,7 +246,7 @@ static unsigned mend(struct agent *a, unsigned dead)
     nbd_leave(fd);
     if (rc == 0) /* No socket was dead. */
         return 0;
-    cannot_mend(a, "the kernel does not take a new one", strerror(-rc));
+    cannot_mend(a, "the kernel refuses a new connection", strerror(-rc));
     return dead;
 }
 
@@ -266,12 +266,10 @@ static void allow_twice(struct agent *a)
     a->setup.timeout_s = timeout_s;
     int rc = nbd_driver_adjust(&a->driver, &a->setup);
     if (rc < 0)
-        log_warning(
-            "%s: requests are slow, but the kernel does not raise their timeout to %llu s: %s",
-            a->device, (unsigned long long)timeout_s, strerror(-rc));
+        log_warning("%s: requests are slow, but their timeout cannot be raised to %llu s: %s",
+                    a->device, (unsigned long long)timeout_s, strerror(-rc));
     else
-        log_info("%s: connections timed out because requests are slow; requests may take %llu s "
-                 "from now on",
+        log_info("%s: connections timed out because requests are slow; the timeout is now %llu s",
                  a->device, (unsigned long long)timeout_s);
 }
 
@@ -301,8 +299,10 @@ static void connections_died(struct agent *a)
 static void connections_are_back(struct agent *a)
 {
     if (a->replaced > 0)
-        log_info("%s has all its connections again after %.1f s, the last of %u from %s", a->device,
-                 (double)(now_ms() - a->died_ms) / 1000, a->replaced, a->frontend[a->serving].name);
+        log_info("%s has all its connections again after %.1f s; %u were replaced, the last with a "
+                 "connection to %s",
+                 a->device, (double)(now_ms() - a->died_ms) / 1000, a->replaced,
+                 a->frontend[a->serving].name);
     a->died_ms = 0;
     /*
      * If connections died while their front end kept serving and requests are slow, the kernel has
@@ -327,7 +327,7 @@ static void tell_size(struct agent *a)
     a->setup.size_bytes = a->size_bytes;
     int rc = nbd_driver_resize(&a->driver, &a->setup);
     if (rc < 0)
-        log_warning("%s does not take the volume's size, %llu MiB: %s", a->device,
+        log_warning("cannot resize %s to the volume's size of %llu MiB: %s", a->device,
                     (unsigned long long)a->size_bytes >> 20, strerror(-rc));
 }
 
@@ -371,7 +371,7 @@ static void renew_credentials(void)
     if (!stream_has_tls())
         return;
     if (stream_renew_tls(&why) < 0)
-        log_warning("%s; going on with those from before", why.text);
+        log_warning("%s; the previous credentials stay in use", why.text);
     else
         log_info("credentials were read again");
 }
@@ -387,10 +387,10 @@ static int watch(struct agent *a, unsigned dead, struct why *why)
             renew_credentials();
         int died = nbd_driver_wait(&a->driver, a->setup.index, dead ? 0 : IDLE_MS);
         if (died < 0)
-            return because(
-                why,
-                "the kernel tells nothing of %s any more: %s; it stays as it is: start this again",
-                a->device, strerror(-died));
+            return because(why,
+                           "cannot receive the kernel's events for %s: %s; the device stays "
+                           "attached. Run the same command again",
+                           a->device, strerror(-died));
         if (is_over(a)) {
             log_info("%s was detached", a->device);
             return 0;
@@ -408,8 +408,8 @@ static int watch(struct agent *a, unsigned dead, struct why *why)
                 dead = NBD_LINKS_MAX;
         }
     }
-    log_warning("%s stays attached, but nobody replaces its connections now: start this again, or "
-                "qbd detach %s",
+    log_warning("%s stays attached, but lost connections are no longer replaced; run qbd attach "
+                "again, or run qbd detach %s",
                 a->device, a->device);
     return 0;
 }
@@ -426,8 +426,8 @@ static int is_ours(struct agent *a, struct why *why)
         return 0;
     nbd_device_backend(a->setup.index, backend);
     if (strcmp(backend, a->setup.backend) != 0)
-        return because(why, "%s is in use (%s): take another one, or detach it first", a->device,
-                       backend[0] ? backend : "by another program");
+        return because(why, "%s is in use (%s); choose another device, or detach it first",
+                       a->device, backend[0] ? backend : "by another program");
     if (timeout_s > a->setup.timeout_s) /* An earlier agent has raised the timeout. */
         a->setup.timeout_s = timeout_s;
     int rc =
@@ -435,11 +435,11 @@ static int is_ours(struct agent *a, struct why *why)
     if (rc == -EPERM)
         return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
     if (rc < 0 && rc != -EINVAL)
-        log_warning("the kernel does not take the timeouts for %s: %s", a->device, strerror(-rc));
+        log_warning("cannot set the timeouts of %s: %s", a->device, strerror(-rc));
     if (rc == -EINVAL)
         return because(why,
-                       "%s was detached by force, and somebody still has it open: end that first "
-                       "(lsblk %s shows where)",
+                       "%s was detached by force and is still open; unmount it or stop the program "
+                       "that uses it first (see lsblk %s)",
                        a->device, a->device);
     return 1;
 }
@@ -465,7 +465,7 @@ static int lock_device(const struct agent *a, struct why *why)
     if (fcntl(fd, F_SETLK, &lock) == 0)
         return fd;
     if (errno == EAGAIN || errno == EACCES)
-        because(why, "another qbd attach looks after %s already", a->device);
+        because(why, "another qbd attach already manages %s", a->device);
     else
         because(why, "cannot lock the lock file of %s in /run: %s", a->device, strerror(errno));
     close(fd);
@@ -503,7 +503,7 @@ int agent_run(struct agent *a, struct why *why)
         daemon_lock_memory(true);
         daemon_tell_ready();
         if (ours) {
-            log_info("%s is attached to %s already; this goes on with it", a->device, a->volume);
+            log_info("%s is already attached to %s; taking over the device", a->device, a->volume);
             connections_died(a); /* Any connection may have died, for a reason that is not known. */
             a->searched = true;
         }

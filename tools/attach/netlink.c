@@ -136,8 +136,8 @@ int nbd_driver_open(struct nbd_driver *d, struct why *why)
         return 0;
     nbd_driver_close(d);
     return rc == -ENOENT
-               ? because(why, "the kernel's nbd driver is not there: modprobe nbd loads it")
-               : because(why, "cannot talk to the kernel's nbd driver: %s", strerror(-rc));
+               ? because(why, "the kernel's nbd driver is not loaded; load it with modprobe nbd")
+               : because(why, "cannot communicate with the kernel's nbd driver: %s", strerror(-rc));
 }
 
 void nbd_driver_close(struct nbd_driver *d)
@@ -371,7 +371,7 @@ int nbd_device_parse(const char *device, uint32_t *ret_index, struct why *why)
     const char *number = strncmp(name, "nbd", 3) == 0 ? name + 3 : "";
     size_t n = strlen(number);
     if (n == 0 || n > 6 || strspn(number, "0123456789") != n)
-        return because(why, "%s is no nbd device: say /dev/nbd0, or another number", device);
+        return because(why, "%s is not an NBD device; specify a device such as /dev/nbd0", device);
     *ret_index = (uint32_t)strtoul(number, NULL, 10);
     return 0;
 }

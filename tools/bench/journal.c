@@ -62,18 +62,18 @@ int journal_create(struct journal *j, const char *path, const struct journal_hea
     *j = (struct journal){.fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0644),
                           .same_boot = true};
     if (j->fd < 0 && errno == EEXIST)
-        return because(
-            why,
-            "%s exists: it is what an earlier run left for --check; name another file or remove it",
-            path);
+        return because(why,
+                       "the journal %s already exists; choose another file, or remove it if you no "
+                       "longer need it for --check",
+                       path);
     if (j->fd < 0)
-        return because(why, "cannot make %s: %s", path, strerror(errno));
+        return because(why, "cannot create %s: %s", path, strerror(errno));
     /*
      * Allocate the space now. On a full file system, a store into a mapped hole kills the process.
      */
     int err = posix_fallocate(j->fd, 0, (off_t)bytes_of(h));
     if (err)
-        because(why, "cannot make %s: %s", path, strerror(err));
+        because(why, "cannot create %s: %s", path, strerror(err));
     if (err || map(j, bytes_of(h), path, why) < 0) {
         journal_close(j);
         unlink(path);
@@ -115,7 +115,7 @@ int journal_open(struct journal *j, const char *path, struct why *why)
         return -1;
     }
     if (!has_header || !header_is_sane(j->h, (uint64_t)st.st_size)) {
-        because(why, "%s is no journal of qbd bench --verify", path);
+        because(why, "%s is not a journal of qbd bench --verify", path);
         journal_close(j);
         return -1;
     }
@@ -263,7 +263,7 @@ static void describe(const struct stamp_read *s, char *buf, size_t cap)
         snprintf(buf, cap, "zeroes");
         return;
     default:
-        snprintf(buf, cap, "data that no write of this run put there, or a damaged block");
+        snprintf(buf, cap, "a damaged block or data that this run did not write");
     }
 }
 
@@ -347,11 +347,11 @@ bool journal_check(struct journal *j, uint64_t segment, const uint8_t *data, cha
     if (pending)
         snprintf(later, sizeof later, " (and %u more sent)", pending);
     if (acked == 0)
-        snprintf(buf, cap, "no write was acknowledged%s, and it holds %s", later, got);
+        snprintf(buf, cap, "no write was acknowledged%s, but the volume contains %s", later, got);
     else if (acked == JOURNAL_ZEROES)
-        snprintf(buf, cap, "zeroes are expected%s, and it holds %s", later, got);
+        snprintf(buf, cap, "zeroes are expected%s, but the volume contains %s", later, got);
     else
-        snprintf(buf, cap, "write %" PRIu64 " was acknowledged%s, and it holds %s", acked, later,
-                 got);
+        snprintf(buf, cap, "write %" PRIu64 " was acknowledged%s, but the volume contains %s",
+                 acked, later, got);
     return false;
 }

@@ -49,11 +49,11 @@ void bench_show_second(const struct bench_options *o, const struct bench_second 
     if (s->ops)
         fprintf(stderr,
                 "%s%5.0f s  %8" PRIu64 " /s  %8.1f MiB/s  p50 %8.0f us  p99 %8.0f us  %4" PRIu64
-                " under way%s",
+                " in flight%s",
                 begin, s->at_s, s->ops, mib(s->bytes), us(s->p50_ns), us(s->p99_ns), s->in_flight,
                 end);
     else
-        fprintf(stderr, "%s%5.0f s  no answer in this second, %" PRIu64 " under way%s", begin,
+        fprintf(stderr, "%s%5.0f s  no reply in this second, %" PRIu64 " in flight%s", begin,
                 s->at_s, s->in_flight, end);
     fflush(stderr);
 }
@@ -194,19 +194,19 @@ static void print_what(const struct bench_options *o, const struct bench_result 
                                  : "writes",
            o->volume_name,
            o->unaligned    ? "random, unaligned, up to"
-           : o->sequential ? "successive"
+           : o->sequential ? "sequential"
                            : "random",
            bench_size(o->block_bytes, block), bench_size(o->size, size), o->connections,
            o->connections == 1 ? "" : "s", o->depth, o->depth == 1 ? "" : "s");
     if (o->rate > 0)
-        printf(", %.0f /s wanted", o->rate);
+        printf(", target rate %.0f /s", o->rate);
     printf(", %.1f s\n", r->seconds);
     if (o->writes)
-        printf("A write counts when %s.\n",
-               o->flush ? "the flush after it was answered"
-               : o->fua ? "it was answered; FUA makes it durable by then"
-                        : "it was answered: by qbd it is durable then; of other servers "
-                          "--flush or --fua would demand it");
+        printf("A write counts as complete when %s.\n",
+               o->flush ? "the flush after it is acknowledged"
+               : o->fua ? "it is acknowledged; FUA makes it durable by then"
+                        : "it is acknowledged. qbd has made it durable by then; other servers may "
+                          "need --flush or --fua");
 }
 
 int bench_report(const struct bench_options *o, const struct bench_result *r, struct why *why)
@@ -223,18 +223,18 @@ int bench_report(const struct bench_options *o, const struct bench_result *r, st
             any = true;
         }
     if (!any)
-        printf("nothing was answered\n");
+        printf("no request completed\n");
     for (unsigned k = 0; k < BENCH_FLUSH; k++)
         if (r->side[k].latency.n) {
             printf("\n%s latency\n", side_name[k]);
             print_histogram(&r->side[k].latency);
         }
     if (r->reconnects)
-        printf("\n%" PRIu64 " connections were made anew.\n", r->reconnects);
+        printf("\n%" PRIu64 " connections were reopened.\n", r->reconnects);
     if (r->lost || r->unanswered)
         printf("%" PRIu64 " requests were never answered.\n", r->lost + r->unanswered);
     if (o->verify)
-        printf("\nTo prove at any time that every acknowledged write is there: qbd bench --check "
+        printf("\nTo verify that every acknowledged write is stored, run: qbd bench --check "
                "--journal %s\n",
                o->journal_path);
     return 0; /* outcome_check_stdout reports a failed write */

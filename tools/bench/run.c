@@ -285,7 +285,8 @@ static void check_read(struct bench *b, const struct slot *s)
     for (uint64_t i = s->first; i < s->first + s->n; i++) {
         uint64_t address = journal_address(b->j, i);
         if (!journal_check(b->j, i, s->buf + (address - s->address), text, sizeof text)) {
-            fail(b, "wrong data was read at byte %llu: %s", (unsigned long long)address, text);
+            fail(b, "a read returned wrong data at byte %llu: %s", (unsigned long long)address,
+                 text);
             return;
         }
         b->r->verified_reads++;
@@ -419,7 +420,7 @@ static void connection_drop(struct bench *b, struct connection *c)
     if (b->begin_ns == 0 && b->o->reconnect_s == 0)
         fail(b, "cannot connect to %s: %s", b->o->uri, why);
     else if (b->o->reconnect_s == 0)
-        fail(b, "the connection is lost: %s", why);
+        fail(b, "the connection was lost: %s", why);
     else if ((double)(now_ns() - c->since_ns) > b->o->reconnect_s * 1e9)
         fail(b, "no connection for %.0f s: %s", b->o->reconnect_s, why);
 }
@@ -462,7 +463,8 @@ static void connection_step(struct bench *b, struct connection *c)
     } else if (!c->ready &&
                now_ns() - c->since_ns > (b->o->reconnect_s > 0 ? (uint64_t)(b->o->reconnect_s * 1e9)
                                                                : CONNECT_LIMIT_NS)) {
-        snprintf(c->why, sizeof c->why, "the server took the connection and says nothing");
+        snprintf(c->why, sizeof c->why,
+                 "the server accepted the connection but did not complete the handshake");
         connection_drop(b, c);
     }
 }
@@ -514,8 +516,8 @@ static bool issue_one(struct bench *b, struct connection *c, uint64_t now)
     if (!s || (b->o->ops && b->issued >= b->o->ops) || (b->o->rate > 0 && now < b->next_due_ns))
         return false;
     if (write && b->n_spent == b->n_positions) {
-        fail(b, "each place has a write that was never answered, as connections were lost so "
-                "often: take a larger --size");
+        fail(b, "connections were lost so often that every position has an unanswered write; use a "
+                "larger --size");
         return false;
     }
     if (!(b->o->unaligned ? choose_unaligned(b, s, write) : choose_aligned(b, s, write)))
@@ -662,7 +664,7 @@ static int connect_all(struct bench *b, struct why *why)
             poll_connections(b, NS_PER_S / 20);
         if (asked_to_stop ||
             (b->o->reconnect_s == 0 && now_ns() - begin > CONNECT_LIMIT_NS + NS_PER_S))
-            fail(b, asked_to_stop ? "interrupted" : "not all connections came about within 10 s");
+            fail(b, asked_to_stop ? "interrupted" : "could not open all connections within 10 s");
     }
     return b->stopping ? because(why, "%s", b->r->error) : 0;
 }
@@ -677,7 +679,7 @@ static int prepare(struct bench *b, struct why *why)
     b->buffers = aligned_alloc(BLOCK_SIZE, n * stride);
     b->busy = b->j ? calloc(journal_segments(b->j->h, o->size), 1) : NULL;
     if (!b->slots || !b->buffers || (b->j && !b->busy))
-        return because(why, "out of memory: %zu requests of %llu bytes", n,
+        return because(why, "out of memory for %zu requests of %llu bytes", n,
                        (unsigned long long)o->block_bytes);
     for (size_t i = 0; i + 8 <= n * stride; i += 8) {
         uint64_t x = rnd(b);

@@ -81,7 +81,7 @@ static const struct {
     {4086, "SWAPSPACE2", 10, "swap space"},
     {3, "NTFS    ", 8, "an NTFS file system"},
     {0, "QFI\xfb", 4, "a qcow2 image"},
-    {0, "qbdstamp", 8, "what an earlier qbd bench --verify wrote"},
+    {0, "qbdstamp", 8, "data from an earlier qbd bench --verify"},
     {510, "\x55\xaa", 2, "a partition table or a boot sector"},
 };
 
@@ -124,8 +124,8 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
             snprintf(buf, cap, "%s of %.64s, bytes %" PRIu64 " to %" PRIu64,
                      bench_size(o->size, size), o->volume_name, o->offset, o->offset + o->size - 1);
         if (asked)
-            n += snprintf(buf + n, cap - (size_t)n, "; of %u blocks looked at there %u hold data",
-                          asked, used);
+            n += snprintf(buf + n, cap - (size_t)n,
+                          "; %u blocks were sampled, and %u of them contain data", asked, used);
         if (found)
             snprintf(buf + n, cap - (size_t)n, "; the volume begins with %s", found);
     }
@@ -205,11 +205,11 @@ static void report_check(const struct bench_options *o, const struct check *c)
                " of them hold its data. Both outcomes are correct.\n",
                c->uncertain, c->appeared);
     if (!c->j->same_boot)
-        printf("This machine was restarted since: what the journal had not on disk by then is not "
-               "judged.\n");
+        printf("This machine has restarted since the run, so writes whose journal records were not "
+               "yet durable are not checked.\n");
     if (c->wrong)
-        printf("%" PRIu64 " blocks are not what they must be%s.\n", c->wrong,
-               c->wrong > FAILURES_SHOWN ? "; the first ones are named above" : "");
+        printf("%" PRIu64 " blocks contain wrong data%s.\n", c->wrong,
+               c->wrong > FAILURES_SHOWN ? "; the first of them are listed above" : "");
 }
 
 int bench_check(const struct bench_options *o, struct why *why)
@@ -222,9 +222,10 @@ int bench_check(const struct bench_options *o, struct why *why)
     struct nbd_handle *nbd = open_export(o, o->uri ? o->uri : j.h->uri, &e, why);
     int err = nbd ? 0 : -1;
     if (!err && e.size < j.h->offset + j.h->size)
-        err =
-            because(why, "the volume has %" PRIu64 " bytes; the one that %s is about had %" PRIu64,
-                    e.size, o->journal_path, j.h->volume_bytes);
+        err = because(why,
+                      "the volume has %" PRIu64
+                      " bytes, but the journal %s is for a volume of %" PRIu64 " bytes",
+                      e.size, o->journal_path, j.h->volume_bytes);
     if (!err)
         err = check_range(&c, nbd, why);
     if (!err) {

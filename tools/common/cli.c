@@ -15,6 +15,8 @@
 #include <sys/random.h>
 #include <unistd.h>
 
+int usage_exit_status = 2;
+
 int because(struct why *why, const char *fmt, ...)
 {
     va_list ap;
@@ -49,7 +51,7 @@ void arguments_quiet(struct argp_state *state)
 void parse_arguments(const struct argp *argp, int argc, char **argv, void *input)
 {
     if (argp_parse(argp, argc, argv, 0, NULL, input))
-        exit(1);
+        exit(usage_exit_status);
 }
 
 void usage_error(const struct argp_state *state, const char *fmt, ...)
@@ -60,7 +62,7 @@ void usage_error(const struct argp_state *state, const char *fmt, ...)
     vfprintf(stderr, fmt, ap);
     fprintf(stderr, "\n");
     va_end(ap);
-    exit(1);
+    exit(usage_exit_status);
 }
 
 int command_end(const char *name, int err, const struct why *why)

@@ -22,10 +22,13 @@ int because(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
 /* Adds "; " and a clause to the text that a failed call has set. Returns -1. */
 int why_append(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
 
+/* The exit status for a wrong command line: 2, unless a command changes it before it parses. */
+extern int usage_exit_status;
+
 /*
- * Like argp_parse, but a wrong command line prints one line and exits with status 1, as every other
- * failure does. The parser must call arguments_quiet at ARGP_KEY_INIT, and usage_error for the
- * errors that it detects itself.
+ * Like argp_parse, but a wrong command line prints one line and exits with usage_exit_status. The
+ * parser must call arguments_quiet at ARGP_KEY_INIT, and usage_error for the errors that it detects
+ * itself.
  */
 void parse_arguments(const struct argp *argp, int argc, char **argv, void *input);
 void arguments_quiet(struct argp_state *state);

@@ -174,7 +174,8 @@ pid_t process_start(const struct process_start *s, struct why *why)
     int report[2]; /* A successful exec closes this pipe without writing to it. */
     struct start_failure failure;
     if (pipe2(report, O_CLOEXEC) < 0)
-        return because(why, "cannot start %s: cannot make a pipe: %s", s->argv[0], strerror(errno));
+        return because(why, "cannot start %s: cannot create a pipe: %s", s->argv[0],
+                       strerror(errno));
     pid_t parent = getpid(), pid = fork();
     if (pid == 0) {
         failure = become(s, parent);
@@ -266,10 +267,10 @@ int process_explain_exit(const char *name, int status, const char *log, off_t lo
                          struct why *why)
 {
     if (WIFSIGNALED(status))
-        because(why, "%s ended with signal %d, %s", name, WTERMSIG(status),
+        because(why, "%s was killed by signal %d, %s", name, WTERMSIG(status),
                 strsignal(WTERMSIG(status)));
     else
-        because(why, "%s ended with exit status %d", name, WEXITSTATUS(status));
+        because(why, "%s exited with status %d", name, WEXITSTATUS(status));
     return process_quote_error(log, log_start, why);
 }
 
@@ -346,7 +347,7 @@ int find_program(const char *dir, const char *name, char path[PATH_MAX], struct 
     } else {
         ssize_t n = readlink("/proc/self/exe", self, sizeof self - 1);
         if (n < 0)
-            return because(why, "cannot tell where qbd is: %s", strerror(errno));
+            return because(why, "cannot determine the path of qbd: %s", strerror(errno));
         self[n] = '\0';
         *strrchr(self, '/') = '\0';
     }

@@ -47,7 +47,8 @@ static int require_component(struct cluster_dir *d, const char *name, struct why
 {
     if (config_find_replica(&d->conf, name) || cluster_find_frontend(d, name))
         return 0;
-    return because(why, "there is no %s in %s", name, d->dir);
+    return because(why, "there is no component %s in %s; qbd local status lists the components",
+                   name, d->dir);
 }
 
 /* Sends SIGTERM to the named daemons and waits for all of them. A daemon that does not exit in time
@@ -83,7 +84,7 @@ static int stop_some(const struct cluster_dir *d, const char *const names[], uin
         else
             err = because(why,
                           "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting "
-                          "for a disk. It is safe to give the same command again",
+                          "for a disk. It is safe to run the same command again",
                           names[i], (int)p[i].pid);
     }
     return err;
@@ -94,7 +95,7 @@ static int local_stop(struct cluster_dir *d, const struct local_args *a, struct 
     const char *names[CONFIG_REPLICAS_MAX + FRONTENDS_MAX];
     uint32_t n = component_names(d, names);
     outcome_if_interrupted(
-        "some daemons may be stopped or stopping. Give the same command again to stop the rest");
+        "some daemons may be stopped or stopping. Run the same command again to stop the rest");
     int err = stop_some(d, names, d->n_frontends, why);
     if (stop_some(d, names + d->n_frontends, n - d->n_frontends, why) < 0)
         err = -1;
@@ -109,7 +110,7 @@ static int local_pid(struct cluster_dir *d, const struct local_args *a, struct w
         return -1;
     struct process p = cluster_process(d, a->name);
     if (p.state == PROCESS_GONE)
-        return because(why, "%s does not run", a->name);
+        return because(why, "%s is not running", a->name);
     printf("%d\n", (int)p.pid);
     return 0;
 }
@@ -142,7 +143,7 @@ static int local_kill(struct cluster_dir *d, const struct local_args *a, struct 
         running += p[i].state != PROCESS_GONE;
     }
     if (!running)
-        return because(why, n == 1 ? "%s does not run" : "nothing of %s runs",
+        return because(why, n == 1 ? "%s is not running" : "no daemon of %s is running",
                        n == 1 ? names[0] : d->dir);
     int err = 0;
     for (uint32_t i = 0; i < n; i++) {
@@ -169,16 +170,14 @@ static int signal_one(struct cluster_dir *d, const char *name, int signal, enum 
     int e = process_signal(&p, signal);
     if (e)
         return e == -ESRCH
-                   ? because(why, "%s does not run", name)
+                   ? because(why, "%s is not running", name)
                    : because(why, "cannot signal %s (pid %d): %s", name, (int)p.pid, strerror(-e));
     /* Each thread receives the signal at a different time, so wait for the new state. */
     for (uint64_t until = now_ms() + KILL_TIMEOUT_MS; cluster_process(d, name).state != want;
          sleep_ms(1))
         if (now_ms() > until)
-            return because(
-                why,
-                "%s (pid %d) was sent the signal and has not followed it yet; it may still do so",
-                name, (int)p.pid);
+            return because(why, "%s (pid %d) has not reacted to the signal yet; it may still do so",
+                           name, (int)p.pid);
     return 0;
 }
 
@@ -212,19 +211,20 @@ static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct 
 {
     if (!config_find_replica(&d->conf, a->name))
         return because(why,
-                       cluster_find_frontend(d, a->name) ? "%s is no replica: it has no data"
-                                                         : "there is no %s",
+                       cluster_find_frontend(d, a->name)
+                           ? "%s is not a replica, so it has no data to wipe"
+                           : "there is no replica %s",
                        a->name);
     struct process p = cluster_process(d, a->name);
     if (p.state != PROCESS_GONE)
-        return because(why, "%s runs (pid %d); stop it first", a->name, (int)p.pid);
+        return because(why, "%s is running (pid %d); stop it first", a->name, (int)p.pid);
     warn_of_majority(d, a->name);
     /* Rename the directory first, so that a replica never starts on a partly removed directory. An
      * empty ".wiped" directory remains to record that the data was removed on purpose. */
     struct cluster_path data = cluster_path(d, "data", a->name, ""),
                         wiped = cluster_path(d, "data", a->name, ".wiped");
-    static const char unfinished[] = "the replica's data may be gone, in whole or in part. Give "
-                                     "the same command again to finish";
+    static const char unfinished[] =
+        "some or all of the replica's data may be deleted. Run the same command again to finish";
     outcome_if_interrupted("%s", unfinished);
     int err = file_remove_tree(wiped.s);
     if (err)
@@ -239,7 +239,7 @@ static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct 
     if (err && !(is_mount_point && err == -EBUSY))
         return because(why, "cannot remove %s: %s; %s", doomed, strerror(-err), unfinished);
     return mkdir(wiped.s, 0755) < 0
-               ? because(why, "cannot make %s: %s; %s", wiped.s, strerror(errno), unfinished)
+               ? because(why, "cannot create %s: %s; %s", wiped.s, strerror(errno), unfinished)
                : 0;
 }
 
@@ -330,13 +330,14 @@ static const char doc[] = "Run a complete cluster on this machine. It uses the r
                           "keeps its files in one directory.";
 
 static uint32_t parse_number(struct argp_state *state, const char *what, const char *arg,
-                             uint32_t max)
+                             uint32_t min, uint32_t max)
 {
     char *end;
     errno = 0;
     unsigned long v = strtoul(arg, &end, 10);
-    if (errno || end == arg || *end || *arg == '-' || v > max)
-        usage_error(state, "%s is a number up to %u, not \"%s\"", what, (unsigned)max, arg);
+    if (errno || end == arg || *end || *arg == '-' || v < min || v > max)
+        usage_error(state, "%s must be a number from %u to %u, not \"%s\"", what, (unsigned)min,
+                    (unsigned)max, arg);
     return (uint32_t)v;
 }
 
@@ -344,7 +345,7 @@ static uint64_t parse_size(struct argp_state *state, const char *what, const cha
 {
     uint64_t v = 0;
     if (config_parse_size(arg, &v) < 0 || v == 0)
-        usage_error(state, "%s is a size as 512M or 1G, not \"%s\"", what, arg);
+        usage_error(state, "%s must be a size such as 512M or 1G, not \"%s\"", what, arg);
     return v;
 }
 
@@ -353,7 +354,7 @@ static uint64_t parse_file_size(struct argp_state *state, const char *what, cons
 {
     uint64_t v = parse_size(state, what, arg);
     if (v < FILE_SIZE_MIN || v > FILE_SIZE_MAX || v % FILE_SIZE_UNIT)
-        usage_error(state, "%s is a multiple of 1M from 64M to 64G, not \"%s\"", what, arg);
+        usage_error(state, "%s must be a multiple of 1M from 64M to 64G, not \"%s\"", what, arg);
     return v;
 }
 
@@ -378,10 +379,19 @@ static void check_listen(struct argp_state *state, const char *arg)
     else if (good)
         good = !memchr(arg, ':', (size_t)(host_end - arg));
     if (!good || strtoul(port, NULL, 10) > 65535)
-        usage_error(
-            state,
-            "--listen is unix:PATH, HOST:PORT or [V6]:PORT with a port up to 65535, not \"%s\"",
-            arg);
+        usage_error(state,
+                    "--listen must be unix:PATH, HOST:PORT or [V6]:PORT with a port up to 65535, "
+                    "not \"%s\"",
+                    arg);
+}
+
+static void check_log_level(struct argp_state *state, const char *arg)
+{
+    static const char *const levels[] = {"error", "warning", "info", "debug"};
+    for (size_t i = 0; i < ARRAY_LEN(levels); i++)
+        if (strcmp(arg, levels[i]) == 0)
+            return;
+    usage_error(state, "--log-level must be error, warning, info or debug, not \"%s\"", arg);
 }
 
 static void parse_option(struct local_args *a, int key, char *arg, struct argp_state *state)
@@ -392,16 +402,18 @@ static void parse_option(struct local_args *a, int key, char *arg, struct argp_s
         a->dir = arg;
         break;
     case GIVEN_REPLICAS:
-        a->n_replicas = parse_number(state, "--replicas", arg, MEMBERS_MAX);
+        a->n_replicas = parse_number(state, "--replicas", arg, 1, MEMBERS_MAX);
         break;
     case GIVEN_NBDSERVERS:
-        a->n_nbdservers = parse_number(state, "--nbdservers", arg, FRONTENDS_MAX);
+        a->n_nbdservers = parse_number(state, "--nbdservers", arg, 1, FRONTENDS_MAX);
         break;
     case GIVEN_VOLUME:
         a->volume = arg;
         break;
     case GIVEN_SIZE:
         a->size_bytes = parse_size(state, "--size", arg);
+        if (a->size_bytes % BLOCK_SIZE)
+            usage_error(state, "--size must be a multiple of 4K, not \"%s\"", arg);
         break;
     case GIVEN_LISTEN:
         check_listen(state, arg);
@@ -414,25 +426,20 @@ static void parse_option(struct local_args *a, int key, char *arg, struct argp_s
         a->extent_size_bytes = parse_file_size(state, "--extent-size", arg);
         break;
     case GIVEN_THREADS:
-        a->threads = parse_number(state, "--threads", arg, LOCAL_THREADS_MAX);
-        if (a->threads == 0)
-            usage_error(state, "--threads is a number from 1 to %u, not \"%s\"", LOCAL_THREADS_MAX,
-                        arg);
+        a->threads = parse_number(state, "--threads", arg, 1, LOCAL_THREADS_MAX);
         break;
     case GIVEN_LEASE:
-        a->lease_ms = parse_number(state, "--lease-ms", arg, LEASE_MS_MAX);
-        if (a->lease_ms < LEASE_MS_MIN)
-            usage_error(state, "--lease-ms is a number from %u to %u, not \"%s\"", LEASE_MS_MIN,
-                        LEASE_MS_MAX, arg);
+        a->lease_ms = parse_number(state, "--lease-ms", arg, LEASE_MS_MIN, LEASE_MS_MAX);
         break;
     case GIVEN_TIMEOUT:
-        a->timeout_ms = 1000 * parse_number(state, "--timeout", arg, 86400);
+        a->timeout_ms = 1000 * parse_number(state, "--timeout", arg, 0, 86400);
         break;
     case GIVEN_LOG_LEVEL:
+        check_log_level(state, arg);
         a->log_level = arg;
         break;
     case GIVEN_SPIN:
-        a->spin_us = parse_number(state, "--spin-us", arg, SPIN_US_MAX);
+        a->spin_us = parse_number(state, "--spin-us", arg, 0, SPIN_US_MAX);
         break;
     case GIVEN_BIN_DIR:
         a->bin_dir = arg;
@@ -447,32 +454,35 @@ static void parse_argument(struct local_parse *p, char *arg, struct argp_state *
         return;
     }
     if (p->command)
-        usage_error(state, "%s: what is \"%s\" for?", p->command->name, arg);
+        usage_error(state, "%s: unexpected argument '%s'", p->command->name, arg);
     for (size_t i = 0; i < ARRAY_LEN(commands); i++)
         if (strcmp(commands[i].name, arg) == 0)
             p->command = &commands[i];
     if (!p->command)
-        usage_error(state, "there is no command \"%s\"", arg);
+        usage_error(state, "unknown command \"%s\"; qbd local --help lists the commands", arg);
 }
 
 static void check_arguments(struct local_parse *p, struct argp_state *state)
 {
     if (!p->command)
-        usage_error(state, "say what to do: start, stop, status, pid, uri, kill, pause, resume, "
+        usage_error(state, "specify a command: start, stop, status, pid, uri, kill, pause, resume, "
                            "restart, wipe or add");
     if (!p->a.dir || !*p->a.dir)
-        usage_error(state, "say where: --dir DIR");
+        usage_error(state, "specify the cluster's directory with --dir DIR");
     if (p->command->takes_name && !p->a.name)
         usage_error(state, "%s needs a name", p->command->name);
+    if (p->command->run == local_add && strcmp(p->a.name, "replica") != 0 &&
+        strcmp(p->a.name, "nbdserver") != 0)
+        usage_error(state, "cannot add \"%s\"; expected replica or nbdserver", p->a.name);
     unsigned wrong = p->a.given & ~p->command->options;
     for (const struct argp_option *o = options; o->name; o++)
         if (wrong & (unsigned)o->key)
-            usage_error(state, "%s takes no --%s", p->command->name, o->name);
+            usage_error(state, "%s does not accept --%s", p->command->name, o->name);
     /* Restrict the volume's name, because it appears in a configuration file and in a URI. */
     if (!*p->a.volume || strlen(p->a.volume) >= NAME_MAX_BYTES ||
         p->a.volume[strspn(p->a.volume,
                            "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")])
-        usage_error(state, "a volume's name is up to %u letters, digits and \"-_.\"",
+        usage_error(state, "a volume's name must have 1 to %u letters, digits and \"-_.\"",
                     NAME_MAX_BYTES - 1);
 }
 
@@ -500,7 +510,8 @@ static int run(struct cluster_dir *d, const struct local_parse *p, struct why *w
     if (!p->command->run)
         return local_start(d, exists, &p->a, why);
     if (!exists)
-        return because(why, "%s holds no local cluster", p->a.dir);
+        return because(why, "%s contains no local cluster; create one with qbd local start",
+                       p->a.dir);
     int lock = -1;
     if (p->command->changes)
         outcome_if_interrupted("nothing was changed");

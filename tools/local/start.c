@@ -194,7 +194,7 @@ static int end_format(struct bring_up *b, const struct started *format, struct w
     if (!process_reap(format->pid, b->a->timeout_ms, &status)) {
         kill(format->pid, SIGKILL);
         process_reap(format->pid, DISCARD_TIMEOUT_MS, &status);
-        return because(why, "formatting %s was stopped after %" PRIu32 " s (--timeout allows more)",
+        return because(why, "formatting %s timed out after %" PRIu32 " s; use a larger --timeout",
                        name, b->a->timeout_ms / 1000);
     }
     if (status != 0)
@@ -238,8 +238,10 @@ static int format_missing(struct bring_up *b, struct replica_config *const repli
         random_uuid(&replicas[i]->identity);
         changed = true;
         if (member)
-            fprintf(stderr, "qbd: %s has a new, empty disk: it is not a member\n",
-                    replicas[i]->name);
+            fprintf(
+                stderr,
+                "qbd: %s has a new, empty disk, so it is not a member until you run qbd rebuild\n",
+                replicas[i]->name);
     }
     if (changed && cluster_dir_save(d, why) < 0)
         return -1;
@@ -275,8 +277,8 @@ static int check_not_failed(const struct bring_up *b, const char *name, json_t *
                *reason = json_string_value(json_object_get(status, "reason"));
     int err = 0;
     if (state && reason && strcmp(state, "failed") == 0)
-        err = because(why, "%s runs only to report an error: %s (log: %s)", name, reason,
-                      cluster_path(b->d, "logs", name, ".log").s);
+        err = because(why, "%s has failed and runs only to report an error: %s (log: %s)", name,
+                      reason, cluster_path(b->d, "logs", name, ".log").s);
     json_decref(status);
     return err;
 }
@@ -295,11 +297,11 @@ static int wait_component(struct bring_up *b, const char *name, const char *addr
             break;
         sleep_ms(POLL_MS);
     }
-    because(why, "%s does not answer within %" PRIu32 " s: %s", name, b->a->timeout_ms / 1000,
+    because(why, "%s did not answer within %" PRIu32 " s: %s", name, b->a->timeout_ms / 1000,
             last.text);
     quote_error(b, name, why);
     /* If the cluster was never created, the caller stops its daemons. */
-    return b->d->created ? why_append(why, "it keeps running, and may still come up") : -1;
+    return b->d->created ? why_append(why, "it keeps running and may still become ready") : -1;
 }
 
 static int wait_replica(struct bring_up *b, const struct replica_config *r, struct why *why)
@@ -350,7 +352,7 @@ static int create_group(struct bring_up *b, struct why *why)
 static int wait_serving(struct bring_up *b, const char *volume, const struct local_frontend **ret,
                         struct why *why)
 {
-    struct why last = {"no nbdserver is configured for it"};
+    struct why last = {"no front end is configured for it"};
     for (;;) {
         for (uint32_t i = 0; i < b->d->n_frontends; i++) {
             const struct local_frontend *f = &b->d->frontends[i];
@@ -365,26 +367,15 @@ static int wait_serving(struct bring_up *b, const char *volume, const struct loc
             return -1;
         if (now_ms() > b->until_ms)
             return because(why,
-                           "%s does not serve within %" PRIu32
-                           " s: %s; the daemons keep running, so it may still come up. It is safe "
-                           "to give the same command again",
+                           "%s did not become available within %" PRIu32
+                           " s: %s; the daemons keep running, so it may still become available. It "
+                           "is safe to run the same command again",
                            volume, b->a->timeout_ms / 1000, last.text);
         sleep_ms(POLL_MS);
     }
 }
 
 /* Validates the options for a new cluster before anything is created. */
-static int check_new(const struct local_args *a, struct why *why)
-{
-    if (a->n_replicas < 1 || a->n_replicas > MEMBERS_MAX)
-        return because(why, "a volume has 1 to %d replicas", MEMBERS_MAX);
-    if (a->n_nbdservers < 1 || a->n_nbdservers > FRONTENDS_MAX)
-        return because(why, "a local cluster has 1 to %d nbdservers", FRONTENDS_MAX);
-    if (a->size_bytes == 0 || a->size_bytes % BLOCK_SIZE)
-        return because(why, "a volume's size is a multiple of %u bytes", BLOCK_SIZE);
-    return 0;
-}
-
 /* Builds the description of a new cluster in memory. With --tls, also creates its credentials. */
 static int found_cluster(struct cluster_dir *d, const struct local_args *a, struct why *why)
 {
@@ -417,30 +408,43 @@ static int check_same(const struct cluster_dir *d, const struct local_args *a, s
 {
     const struct volume_config *v = &d->conf.volumes[0];
     if (a->given & GIVEN_TLS && !d->conf.tls[0])
-        return because(why, "%s already holds a cluster, without TLS", d->dir);
+        return because(
+            why, "%s already contains a cluster without TLS; omit --tls, or use another --dir",
+            d->dir);
     if (a->given & GIVEN_VOLUME && strcmp(a->volume, v->name) != 0)
-        return because(why, "%s already holds a cluster, with the volume %s", d->dir, v->name);
+        return because(
+            why,
+            "%s already contains a cluster with the volume %s; omit --volume, or use another --dir",
+            d->dir, v->name);
     if (a->given & GIVEN_SIZE && a->size_bytes != v->size_bytes)
-        return because(why, "%s already holds a cluster; its volume %s has %" PRIu64 " bytes",
+        return because(why,
+                       "%s already contains a cluster whose volume %s has %" PRIu64
+                       " bytes; use qbd volume resize to change the size",
                        d->dir, v->name, v->size_bytes);
     if (a->given & GIVEN_REPLICAS && a->n_replicas != d->conf.n_replicas)
         return because(why,
-                       "%s already holds a cluster with %" PRIu32
-                       " replicas; qbd local add replica adds one",
+                       "%s already contains a cluster with %" PRIu32
+                       " replicas; use qbd local add replica to add one",
                        d->dir, d->conf.n_replicas);
     if (a->given & GIVEN_NBDSERVERS && a->n_nbdservers != d->n_frontends)
         return because(why,
-                       "%s already holds a cluster with %" PRIu32
-                       " nbdservers; qbd local add nbdserver adds one",
+                       "%s already contains a cluster with %" PRIu32
+                       " front ends; use qbd local add nbdserver to add one",
                        d->dir, d->n_frontends);
     if (a->given & GIVEN_WAL_SIZE && a->wal_size_bytes != d->wal_size_bytes)
-        return because(why, "%s already holds a cluster; its logs have %" PRIu64 " bytes", d->dir,
-                       d->wal_size_bytes);
+        return because(why,
+                       "%s already contains a cluster whose write-ahead logs have %" PRIu64
+                       " bytes; omit --wal-size, or use another --dir",
+                       d->dir, d->wal_size_bytes);
     if (a->given & GIVEN_EXTENT_SIZE && a->extent_size_bytes != d->extent_size_bytes)
-        return because(why, "%s already holds a cluster; its extents have %" PRIu64 " bytes",
+        return because(why,
+                       "%s already contains a cluster whose extents have %" PRIu64
+                       " bytes; omit --extent-size, or use another --dir",
                        d->dir, d->extent_size_bytes);
     if (a->given & GIVEN_THREADS && a->threads != d->threads)
-        return because(why, "%s already holds a cluster; its daemons have %" PRIu32 " threads",
+        return because(why,
+                       "%s already contains a cluster whose daemons have %" PRIu32
+                       " threads; omit --threads, or use another --dir",
                        d->dir, d->threads);
     return 0;
 }
@@ -456,9 +460,11 @@ static int take_changes(struct cluster_dir *d, const struct local_args *a, bool 
     bool running = cluster_process(d, f->name).state != PROCESS_GONE;
     if (a->given & GIVEN_LISTEN && strcmp(a->listen, f->listen) != 0) {
         if (running)
-            return because(why, "%s runs, and listens on %s", f->name, f->listen);
+            return because(why,
+                           "%s is running and listens on %s; stop it before you change --listen",
+                           f->name, f->listen);
         if (snprintf(f->listen, sizeof f->listen, "%s", a->listen) >= (int)sizeof f->listen)
-            return because(why, "--listen %.64s… is too long", a->listen);
+            return because(why, "--listen %.64s... is too long", a->listen);
         if (nbd_choose_port(f->listen, sizeof f->listen, why) < 0)
             return -1;
         /* Clients check the host name in the front end's certificate. */
@@ -468,8 +474,10 @@ static int take_changes(struct cluster_dir *d, const struct local_args *a, bool 
     }
     if (a->given & GIVEN_LEASE && a->lease_ms != d->conf.lease_ms) {
         if (running)
-            return because(why, "%s runs, with leases of %" PRIu32 " ms", f->name,
-                           d->conf.lease_ms);
+            return because(why,
+                           "%s is running with leases of %" PRIu32
+                           " ms; stop it before you change --lease-ms",
+                           f->name, d->conf.lease_ms);
         d->conf.lease_ms = a->lease_ms;
         exists = false;
     }
@@ -503,8 +511,8 @@ static int check_not_retired(const struct cluster_dir *d, const struct replica_c
         (access(cluster_retired_path(d, &r->identity).s, F_OK) < 0 && errno == ENOENT))
         return 0;
     because(why,
-            "%s is not started, because qbd recover gave up its disk. To erase the disk and use it "
-            "again, run ",
+            "%s was not started, because qbd recover retired its disk. To erase the disk and use "
+            "it again, run ",
             r->name);
     advise_command(why, d, "local wipe %s", r->name);
     advise_command(why, d, "local restart %s", r->name);
@@ -579,7 +587,7 @@ static int discard(struct cluster_dir *d, struct why *why)
 {
     for (uint32_t i = 0; i < d->n_frontends; i++)
         if (cluster_process(d, d->frontends[i].name).state != PROCESS_GONE)
-            return because(why, "%s runs, though %s was never created; stop it first",
+            return because(why, "%s is running, although %s was never created; stop it first",
                            d->frontends[i].name, d->conf.volumes[0].name);
     for (uint32_t i = 0; i < d->conf.n_replicas; i++) {
         struct process p = cluster_process(d, d->conf.replicas[i].name);
@@ -588,7 +596,7 @@ static int discard(struct cluster_dir *d, struct why *why)
             return because(why, "cannot kill %s (pid %d) of an interrupted start: %s",
                            d->conf.replicas[i].name, (int)p.pid, strerror(-e));
         if (!process_wait_gone(&p, DISCARD_TIMEOUT_MS))
-            return because(why, "%s (pid %d) of an interrupted start cannot be ended",
+            return because(why, "cannot stop %s (pid %d), which an interrupted start left running",
                            d->conf.replicas[i].name, (int)p.pid);
     }
     int err = remove_data(d);
@@ -599,8 +607,8 @@ static int discard(struct cluster_dir *d, struct why *why)
     if (!err && unlink(cluster_path(d, "", "cluster.conf", "").s) < 0 && errno != ENOENT)
         err = -errno;
     if (err)
-        return because(why, "cannot remove what an interrupted start left in %s: %s", d->dir,
-                       strerror(-err));
+        return because(why, "cannot remove the files that an interrupted start left in %s: %s",
+                       d->dir, strerror(-err));
     cluster_dir_unlink_run(d);
     return 0;
 }
@@ -654,7 +662,7 @@ static int load_or_found(struct cluster_dir *d, bool exists, const struct local_
                        : take_changes(d, a, true, why);
         old = *d;
         take_over(&args, &old);
-        if (check_new(&args, why) < 0 || discard(d, why) < 0)
+        if (discard(d, why) < 0)
             return -1;
         memset(d, 0, sizeof *d);
         memcpy(d->dir, old.dir, sizeof d->dir);
@@ -677,10 +685,9 @@ int local_start(struct cluster_dir *d, bool exists, const struct local_args *a, 
     if (find_program(a->bin_dir, "qbd-replica", program, why) < 0 ||
         find_program(a->bin_dir, "qbd-nbdserver", program, why) < 0)
         return -1;
-    outcome_if_interrupted("daemons that were started keep running. Give the same command again to "
+    outcome_if_interrupted("daemons that were started keep running. Run the same command again to "
                            "finish, or use qbd local stop");
-    if (!exists && (check_new(a, why) < 0 || cluster_dir_check_vacant(d, why) < 0 ||
-                    cluster_dir_prepare(d, why) < 0))
+    if (!exists && (cluster_dir_check_vacant(d, why) < 0 || cluster_dir_prepare(d, why) < 0))
         return -1;
     int lock = cluster_dir_lock(d, why);
     if (lock < 0)
@@ -712,9 +719,10 @@ int local_start(struct cluster_dir *d, bool exists, const struct local_args *a, 
     struct cluster_path client;
     nbd_uri(f->listen, volume, local_tls_client(d, &client), uri, sizeof uri);
     printf("ready %s\n", uri);
-    return trouble.text[0] ? because(why, "%s serves, but not all of its replicas are there: %s",
-                                     volume, trouble.text)
-                           : 0;
+    return trouble.text[0]
+               ? because(why, "%s is available, but not all of its replicas have started: %s",
+                         volume, trouble.text)
+               : 0;
 }
 
 int local_restart(struct cluster_dir *d, const struct local_args *a, struct why *why)
@@ -723,17 +731,18 @@ int local_restart(struct cluster_dir *d, const struct local_args *a, struct why 
     struct replica_config *r = (struct replica_config *)config_find_replica(&d->conf, a->name);
     struct local_frontend *f = cluster_find_frontend(d, a->name);
     if (!r && !f)
-        return because(why, "there is no %s in %s", a->name, d->dir);
+        return because(why, "there is no component %s in %s; qbd local status lists the components",
+                       a->name, d->dir);
     if (!d->created)
-        return because(why, "the cluster in %s was never created; qbd local start does that",
+        return because(why, "the cluster in %s was never created; run qbd local start first",
                        d->dir);
     struct process p = cluster_process(d, a->name);
     if (p.state != PROCESS_GONE)
-        return because(why, "%s runs (pid %d)", a->name, (int)p.pid);
+        return because(why, "%s is already running (pid %d)", a->name, (int)p.pid);
     if ((r && (check_not_retired(d, r, why) < 0 || cluster_check_data(d, why) < 0)) ||
         cluster_dir_prepare(d, why) < 0)
         return -1;
-    outcome_if_interrupted("%s may have been started. It is safe to give the same command again",
+    outcome_if_interrupted("%s may have been started. It is safe to run the same command again",
                            a->name);
     if (f)
         return start_frontend(&b, f, why) < 0 ? -1 : wait_frontend(&b, f, why);
@@ -753,8 +762,8 @@ static int undo_add(struct cluster_dir *d, bool is_replica, const char *name, st
         d->n_frontends--;
     if (cluster_dir_save(d, &failure) < 0)
         return why_append(why,
-                          "%s may be left in the configuration (%s): look at qbd local status "
-                          "before adding again",
+                          "%s may remain in the configuration (%s); check qbd local status before "
+                          "you add it again",
                           name, failure.text);
     return why_append(why, "%s was not added", name);
 }
@@ -766,14 +775,12 @@ int local_add(struct cluster_dir *d, const struct local_args *a, struct why *why
     struct local_frontend *f = NULL;
     int err;
     if (!d->created)
-        return because(why, "the cluster in %s was never created; qbd local start does that",
+        return because(why, "the cluster in %s was never created; run qbd local start first",
                        d->dir);
     if (strcmp(a->name, "replica") == 0)
         err = cluster_check_data(d, why) < 0 ? -1 : cluster_add_replica(d, &r, why);
-    else if (strcmp(a->name, "nbdserver") == 0)
-        err = cluster_add_frontend(d, d->conf.volumes[0].name, d->conf.tls[0], &f, why);
     else
-        return because(why, "replica or nbdserver can be added, not %s", a->name);
+        err = cluster_add_frontend(d, d->conf.volumes[0].name, d->conf.tls[0], &f, why);
     if (err || cluster_dir_prepare(d, why) < 0)
         return -1;
     const char *name = r ? r->name : f->name;
@@ -781,7 +788,7 @@ int local_add(struct cluster_dir *d, const struct local_args *a, struct why *why
         return why_append(why, "%s was not added", name);
     struct why advice;
     because(&advice,
-            "another qbd local add would add one more. If it does not run, start it with: qbd "
+            "another qbd local add would add one more. If it is not running, start it with: qbd "
             "local restart %s --dir %s",
             name, shell_word(d->dir).s);
     outcome_if_interrupted("%s may have been added (qbd local status shows it), and then %s", name,

@@ -71,7 +71,7 @@ static json_t *ask_frontend(const struct round *r, const struct frontend_view *f
     for (uint32_t i = 0; i < r->dir.n_frontends; i++)
         ours |= strcmp(r->dir.frontends[i].name, f->name) == 0;
     if (ours && cluster_process(&r->dir, f->name).state != PROCESS_RUNNING) {
-        because(why, "it does not run");
+        because(why, "it is not running");
         return NULL;
     }
     return client_status(f->address, &r->dir.conf.id, &any, ASK_TIMEOUT_MS, why);
@@ -134,10 +134,10 @@ static void start_asker(struct round *r, uint32_t number)
     pthread_t thread;
     pthread_attr_t attr;
     r->askers[number] = (struct asker){.round = r, .number = number};
-    expect_nothing(r, number, "no answer in time");
+    expect_nothing(r, number, "timed out waiting for a reply");
     if (atomic_fetch_add(&n_askers, 1) >= ASKERS_MAX) {
         atomic_fetch_sub(&n_askers, 1);
-        expect_nothing(r, number, "too many questions are not answered yet");
+        expect_nothing(r, number, "too many earlier status requests are still unanswered");
         return;
     }
     pthread_attr_init(&attr);
@@ -233,7 +233,7 @@ int metrics_add_frontend(struct metrics_source *s, const char *arg, struct why *
     struct frontend_view *f = &s->frontends[s->n_frontends];
     const char *equals = strchr(arg, '='), *address = arg;
     if (s->n_frontends == METRICS_FRONTENDS_MAX)
-        return because(why, "--frontend: at most %d", METRICS_FRONTENDS_MAX);
+        return because(why, "--frontend can be given at most %d times", METRICS_FRONTENDS_MAX);
     *f = (struct frontend_view){0};
     if (equals && equals - arg < NAME_MAX_BYTES) { /* A path may also contain an equals sign. */
         snprintf(f->name, sizeof f->name, "%.*s", (int)(equals - arg), arg);
@@ -243,12 +243,12 @@ int metrics_add_frontend(struct metrics_source *s, const char *arg, struct why *
     if (snprintf(f->address, sizeof f->address, "%s", address) >= (int)sizeof f->address ||
         !strchr(address, ':'))
         return because(
-            why, "--frontend: %.150s is no address ([NAME=]unix:PATH or [NAME=]HOST:PORT)", arg);
+            why, "--frontend must be [NAME=]unix:PATH or [NAME=]HOST:PORT, not \"%.150s\"", arg);
     if (address == arg)
         snprintf(f->name, sizeof f->name, "%s", address);
     for (uint32_t i = 0; i < s->n_frontends; i++)
         if (strcmp(s->frontends[i].name, f->name) == 0)
-            return because(why, "--frontend: %s is there twice", f->name);
+            return because(why, "--frontend %s is given twice", f->name);
     s->n_frontends++;
     return 0;
 }

@@ -124,6 +124,15 @@ static bool split(const char *address, char host[256], const char **port)
     return v6 || !strchr(host, ':');
 }
 
+int metrics_check_address(const char *address, struct why *why)
+{
+    char host[256];
+    const char *port;
+    if (split(address, host, &port))
+        return 0;
+    return because(why, "--listen must be HOST:PORT, [V6]:PORT or :PORT, not \"%s\"", address);
+}
+
 static int bind_to(const struct addrinfo *ai)
 {
     int on = 1, fd = socket(ai->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
@@ -151,7 +160,7 @@ static int listen_at(const char *address, char where[300], struct why *why)
     struct sockaddr_storage sa;
     socklen_t len = sizeof sa;
     if (!split(address, host, &port))
-        return because(why, "--listen: %s is no address (HOST:PORT, [V6]:PORT or :PORT)", address);
+        return metrics_check_address(address, why);
     int err = getaddrinfo(*host ? host : NULL, port, &hints, &found), fd = -1;
     if (err)
         return because(why, "--listen: cannot resolve %s: %s", address, stream_resolve_error(err));
@@ -166,7 +175,7 @@ static int listen_at(const char *address, char where[300], struct why *why)
         getnameinfo((struct sockaddr *)&sa, len, name, sizeof name, service, sizeof service,
                     NI_NUMERICHOST | NI_NUMERICSERV) != 0) {
         close(fd);
-        return because(why, "cannot tell where %s is", address);
+        return because(why, "cannot determine the local address of %s", address);
     }
     snprintf(where, 300, strchr(name, ':') ? "[%s]:%s" : "%s:%s", name, service);
     return fd;
@@ -204,9 +213,8 @@ int metrics_serve(struct metrics_source *source, const char *address, struct why
     s.index = fixed(
         "text/html; charset=utf-8",
         "<!doctype html><title>qbd</title><h1>qbd</h1><p><a href=\"/metrics\">Metrics</a></p>\n");
-    s.not_found =
-        fixed("text/plain; charset=utf-8", "There is nothing here; the page is /metrics\n");
-    s.not_allowed = fixed("text/plain; charset=utf-8", "Only GET and HEAD\n");
+    s.not_found = fixed("text/plain; charset=utf-8", "Not found. The metrics are at /metrics\n");
+    s.not_allowed = fixed("text/plain; charset=utf-8", "Only GET and HEAD are allowed\n");
     s.failed = fixed("text/plain; charset=utf-8", "Out of memory\n");
     struct MHD_Daemon *d = MHD_start_daemon(
         MHD_USE_THREAD_PER_CONNECTION | MHD_USE_INTERNAL_POLLING_THREAD | MHD_USE_POLL |
@@ -222,5 +230,5 @@ int metrics_serve(struct metrics_source *source, const char *address, struct why
         close(fd);
     }
     server_close(&s);
-    return d ? 0 : because(why, "cannot serve at %s: %s", address, strerror(errno));
+    return d ? 0 : because(why, "cannot start the HTTP server on %s: %s", address, strerror(errno));
 }

@@ -10,5 +10,7 @@
  * all local addresses. Returns 0 or -1.
  */
 MUST_USE int metrics_serve(struct metrics_source *s, const char *address, struct why *why);
+/* Checks only the syntax of an address for metrics_serve. Returns 0 or -1. */
+MUST_USE int metrics_check_address(const char *address, struct why *why);
 
 #endif

@@ -28,7 +28,7 @@ struct attach_arguments {
     const char *volume, *device;
     const char *server[CONFIG_FRONTENDS_MAX];
     unsigned n_servers;
-    uint32_t links, timeout_s, fail_after_s, block_bytes;
+    uint32_t index, links, timeout_s, fail_after_s, block_bytes;
 };
 
 enum {
@@ -66,7 +66,7 @@ static uint32_t parse_number(struct argp_state *state, const char *option, const
     errno = 0;
     unsigned long v = strtoul(arg, &end, 10);
     if (errno || end == arg || *end || *arg == '-' || v < min || v > max)
-        usage_error(state, "--%s is a number from %u to %u, not \"%s\"", option, (unsigned)min,
+        usage_error(state, "--%s must be a number from %u to %u, not \"%s\"", option, (unsigned)min,
                     (unsigned)max, arg);
     return (uint32_t)v;
 }
@@ -74,11 +74,20 @@ static uint32_t parse_number(struct argp_state *state, const char *option, const
 static void add_server(struct attach_arguments *a, const char *address, struct argp_state *state)
 {
     if (a->n_servers == ARRAY_LEN(a->server))
-        usage_error(state, "--server: at most %zu", ARRAY_LEN(a->server));
+        usage_error(state, "--server can be given at most %zu times", ARRAY_LEN(a->server));
     if (strlen(address) >= CONFIG_ADDRESS_MAX ||
         (strncmp(address, "unix:", 5) != 0 && !strchr(address, ':')))
-        usage_error(state, "--server is unix:PATH or HOST:PORT, not \"%.100s\"", address);
+        usage_error(state, "--server must be unix:PATH or HOST:PORT, not \"%.100s\"", address);
     a->server[a->n_servers++] = address;
+}
+
+static uint32_t parse_device(struct argp_state *state, const char *device)
+{
+    uint32_t index;
+    struct why why;
+    if (nbd_device_parse(device, &index, &why) < 0)
+        usage_error(state, "%s", why.text);
+    return index;
 }
 
 static error_t parse_attach(int key, char *arg, struct argp_state *state)
@@ -100,7 +109,7 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
     case OPTION_BLOCK_SIZE:
         a->block_bytes = parse_number(state, "block-size", arg, 512, 4096);
         if (a->block_bytes & (a->block_bytes - 1))
-            usage_error(state, "--block-size is 512, 1024, 2048 or 4096, not %s", arg);
+            usage_error(state, "--block-size must be 512, 1024, 2048 or 4096, not %s", arg);
         return 0;
     case ARGP_KEY_ARG:
         if (state->arg_num > 1)
@@ -109,7 +118,9 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
         return 0;
     case ARGP_KEY_END:
         if (!a->device)
-            usage_error(state, "say: qbd attach (--dir DIR | --cluster FILE) VOLUME /dev/nbdN");
+            usage_error(state, "specify a volume and a device: qbd attach (--dir DIR | --cluster "
+                               "FILE) VOLUME /dev/nbdN");
+        a->index = parse_device(state, a->device);
         return 0;
     default:
         return which_cluster_parse(key, arg, state, &a->which);
@@ -150,9 +161,8 @@ static int take_frontends(struct agent *a, const struct attach_arguments *from,
         add_frontend(a, d->conf.frontends[i].name, d->conf.frontends[i].address);
     return a->n_frontends ? 0
                           : because(why,
-                                    "%s names no front end: say --server ADDR, or add to it for "
-                                    "each a section [frontend NAME] with "
-                                    "address = HOST:PORT",
+                                    "%s names no front end; use --server ADDR, or add a [frontend "
+                                    "NAME] section with address = HOST:PORT for each front end",
                                     from->which.file);
 }
 
@@ -160,8 +170,8 @@ static int prepare(struct agent *a, const struct attach_arguments *from, struct 
 {
     static struct cluster_dir d;
     char id[37];
-    if (nbd_device_parse(from->device, &a->setup.index, why) < 0 ||
-        which_cluster_load(&from->which, &d, why) < 0)
+    a->setup.index = from->index;
+    if (which_cluster_load(&from->which, &d, why) < 0)
         return -1;
     if (!config_find_volume(&d.conf, from->volume))
         return because(why, "%s has no volume %s",
@@ -198,6 +208,7 @@ int command_attach(int argc, char **argv)
 
 struct detach_arguments {
     const char *device;
+    uint32_t index;
     bool force;
 };
 
@@ -226,7 +237,8 @@ static error_t parse_detach(int key, char *arg, struct argp_state *state)
         return 0;
     case ARGP_KEY_END:
         if (!a->device)
-            usage_error(state, "say which device: qbd detach /dev/nbdN");
+            usage_error(state, "specify the device: qbd detach /dev/nbdN");
+        a->index = parse_device(state, a->device);
         return 0;
     default:
         return ARGP_ERR_UNKNOWN;
@@ -250,8 +262,8 @@ static int check_unused(uint32_t index, const char *device, struct why *why)
     snprintf(disk, sizeof disk, "nbd%u", (unsigned)index);
     for (uint64_t until = now_ms() + LOOKERS_MS; disk_user_find(disk, &u); sleep_ms(20))
         if (now_ms() > until)
-            return because(why, "%s is in use: %s (pid %d) has it open; end that first", device,
-                           u.name, (int)u.pid);
+            return because(why, "%s is in use: %s (pid %d) has it open; stop that process first",
+                           device, u.name, (int)u.pid);
     return 0;
 }
 
@@ -265,11 +277,11 @@ static pid_t start_reminder(uint32_t index, const char *device)
         return child;
     sleep(SILENCE_S);
     fprintf(stderr,
-            "qbd detach: the last writes to %s are not written yet: %s, or give them up (qbd "
-            "detach --force %s)\n",
+            "qbd detach: still waiting to flush %s: %s, or discard the unflushed writes with qbd "
+            "detach --force %s\n",
             device,
-            agent_of(index) ? "see that a front end serves it"
-                            : "nobody gives it new connections; start qbd attach again",
+            agent_of(index) ? "check that a front end serves the volume"
+                            : "run qbd attach again to reconnect the device",
             device);
     _exit(0);
 }
@@ -288,14 +300,13 @@ static int quiesce(uint32_t index, const char *device, struct why *why)
 {
     int fd = open(device, O_RDWR | O_EXCL | O_CLOEXEC);
     if (fd < 0 && errno == EBUSY)
-        return because(why, "%s is in use: unmount it first (lsblk %s shows where)", device,
-                       device);
+        return because(why, "%s is in use: unmount it first (see lsblk %s)", device, device);
     if (fd < 0)
         return because(why, "cannot open %s: %s", device, strerror(errno));
     if (check_unused(index, device, why) == 0) {
         if (fsync(fd) == 0)
             return fd;
-        because(why, "the last writes to %s fail: %s; --force gives them up", device,
+        because(why, "cannot flush %s: %s; use --force to discard the unflushed writes", device,
                 strerror(errno));
     }
     close(fd);
@@ -316,17 +327,17 @@ static int end_agent(uint32_t index, const char *device, struct why *why)
     for (unsigned i = 0; i < 2; i++) {
         pid_t agent = agent_of(index);
         if (agent > 0 && kill(agent, i == 0 ? SIGTERM : SIGKILL) < 0 && errno != ESRCH)
-            return because(why, "cannot end qbd attach (pid %d), which looks after %s: %s",
-                           (int)agent, device, strerror(errno));
+            return because(why, "cannot stop qbd attach (pid %d), which manages %s: %s", (int)agent,
+                           device, strerror(errno));
         if (agent == 0 || (agent > 0 && agent_has_ended(index, AGENT_MS)))
             return 0;
     }
     if (agent_of(index) > 0)
         return because(why,
                        "qbd attach was sent SIGKILL and has not ended yet; %s is still attached. "
-                       "It is safe to give the same command again",
+                       "It is safe to run the same command again",
                        device);
-    return because(why, "qbd attach looks after %s in another container: end it there first",
+    return because(why, "a qbd attach in another container manages %s; stop it there first",
                    device);
 }
 
@@ -337,7 +348,7 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
     snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)index);
     if (!nbd_device_is_attached(index))
         return because(why, "%s is not attached", device);
-    outcome_if_interrupted("%s may still be attached. It is safe to give the same command again",
+    outcome_if_interrupted("%s may still be attached. It is safe to run the same command again",
                            device);
     if (!force) {
         pid_t child = start_reminder(index, device);
@@ -354,28 +365,28 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
     if (rc == -EPERM)
         return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
     if (rc < 0)
-        return because(why, "the kernel does not detach %s: %s", device, strerror(-rc));
+        return because(why, "the kernel cannot detach %s: %s", device, strerror(-rc));
     /* A process that still has the device open keeps the device's name in use. Make sure that this
      * process gets errors, regardless of the state of the network. */
     if (force && nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 &&
         rc != -EINVAL)
         return because(why,
-                       "%s is in use, and the kernel does not let go of it (%s): end what uses it "
-                       "(lsblk %s shows where)",
+                       "%s is in use, and the kernel cannot release it (%s); unmount it or stop "
+                       "the program that uses it (see lsblk %s)",
                        device, strerror(-rc), device);
     for (uint64_t until = now_ms() + (force ? LOOKERS_MS : DETACH_MS);
          nbd_device_is_attached(index) && now_ms() < until;)
         sleep_ms(10);
     if (!force && nbd_device_is_attached(index))
-        return because(why,
-                       "%s is disconnected, but the kernel has not released it within %u s; it "
-                       "will when no process has the device open (lsblk %s). "
-                       "It is safe to give the same command again",
-                       device, DETACH_MS / 1000, device);
+        return because(
+            why,
+            "%s is disconnected, but the kernel has not released it within %u s; it will when no "
+            "process has the device open (lsblk %s). It is safe to run the same command again",
+            device, DETACH_MS / 1000, device);
     if (nbd_device_is_attached(index))
         fprintf(stderr,
-                "qbd detach: whoever uses %s gets errors from now on; it can be attached again "
-                "when that has ended (lsblk %s shows where)\n",
+                "qbd detach: programs that still use %s now get I/O errors; it can be attached "
+                "again after they close it (see lsblk %s)\n",
                 device, device);
     /* Wait for the agent to exit, so that a new qbd attach can start immediately. */
     (void)!agent_has_ended(index, AGENT_MS);
@@ -391,22 +402,21 @@ static void warn_of_next_boot(uint32_t index)
     snprintf(link, sizeof link, "/etc/systemd/system/multi-user.target.wants/%s.service", unit);
     if (access(link, F_OK) == 0)
         fprintf(stderr,
-                "qbd detach: at the next boot %s attaches its volume again: before that is mounted "
-                "on another host, systemctl disable %s, and take "
-                "its file system out of /etc/fstab\n",
+                "qbd detach: %s will attach the volume again at the next boot. Before you mount "
+                "the volume on another host, run systemctl disable %s and remove its file system "
+                "from /etc/fstab\n",
                 unit, unit);
 }
 
 static int detach(const struct detach_arguments *a, struct why *why)
 {
     struct nbd_driver d;
-    uint32_t index;
-    if (nbd_device_parse(a->device, &index, why) < 0 || nbd_driver_open(&d, why) < 0)
+    if (nbd_driver_open(&d, why) < 0)
         return -1;
-    int err = detach_device(&d, index, a->force, why);
+    int err = detach_device(&d, a->index, a->force, why);
     nbd_driver_close(&d);
     if (!err)
-        warn_of_next_boot(index);
+        warn_of_next_boot(a->index);
     return err;
 }
 

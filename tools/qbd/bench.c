@@ -133,8 +133,8 @@ static uint64_t parse_number(struct argp_state *state, const char *option, const
     errno = 0;
     unsigned long long v = strtoull(arg, &end, 10);
     if (errno || end == arg || *end || *arg == '-' || v < min || v > max)
-        usage_error(state, "%s is a number from %" PRIu64 " to %" PRIu64 ", not \"%s\"", option,
-                    min, max, arg);
+        usage_error(state, "%s must be a number from %" PRIu64 " to %" PRIu64 ", not \"%s\"",
+                    option, min, max, arg);
     return v;
 }
 
@@ -145,7 +145,8 @@ static double parse_seconds(struct argp_state *state, const char *option, const 
     errno = 0;
     double v = strtod(arg, &end);
     if (errno || end == arg || *end || !(v > 0) || v > max)
-        usage_error(state, "%s is a number above 0 and up to %.0f, not \"%s\"", option, max, arg);
+        usage_error(state, "%s must be a number above 0 and up to %.0f, not \"%s\"", option, max,
+                    arg);
     return v;
 }
 
@@ -153,7 +154,7 @@ static uint64_t parse_size(struct argp_state *state, const char *option, const c
 {
     uint64_t v;
     if (config_parse_size(arg, &v) < 0)
-        usage_error(state, "%s is a size as 4K, 1M or 2G, not \"%s\"", option, arg);
+        usage_error(state, "%s must be a size such as 4K, 1M or 2G, not \"%s\"", option, arg);
     return v;
 }
 
@@ -174,9 +175,10 @@ static void take_workload(struct bench_arguments *a, struct argp_state *state, c
             a->o.depth = w->depth;
         return;
     }
-    usage_error(state,
-                "--workload is read, write, mixed, seq-read, seq-write or unaligned, not \"%s\"",
-                name);
+    usage_error(
+        state,
+        "--workload must be read, write, mixed, seq-read, seq-write or unaligned, not \"%s\"",
+        name);
 }
 
 static bool parse_load(struct bench_arguments *a, int key, char *arg, struct argp_state *state)
@@ -194,7 +196,7 @@ static bool parse_load(struct bench_arguments *a, int key, char *arg, struct arg
         o->block_bytes = parse_size(state, "--block-size", arg);
         a->have_block = true;
         if (o->block_bytes < 1 || o->block_bytes > BENCH_BLOCK_MAX)
-            usage_error(state, "--block-size is up to 32M");
+            usage_error(state, "--block-size must be from 1 byte to 32M");
         break;
     case OPT_DEPTH:
         o->depth = (unsigned)parse_number(state, "--depth", arg, 1, BENCH_DEPTH_MAX);
@@ -220,7 +222,7 @@ static bool parse_load(struct bench_arguments *a, int key, char *arg, struct arg
     case OPT_SIZE:
         o->size = parse_size(state, "--size", arg);
         if (o->size == 0)
-            usage_error(state, "--size 0 leaves nothing to do");
+            usage_error(state, "--size must be greater than 0");
         break;
     case OPT_RECONNECT:
         o->reconnect_s = parse_seconds(state, "--reconnect", arg, 1e7);
@@ -284,25 +286,25 @@ static void check_arguments(const struct bench_arguments *a, struct argp_state *
 {
     const struct bench_options *o = &a->o;
     if (a->dir && o->uri)
-        usage_error(state, "say a URI or --dir, not both");
+        usage_error(state, "specify a URI or --dir, not both");
     if (a->volume && !a->dir)
-        usage_error(state, "--volume is for --dir; a URI names its export itself");
+        usage_error(state, "--volume needs --dir; a URI already names its export");
     if (!a->dir && !o->uri && !o->check)
-        usage_error(state, "say what to load: a URI as nbd+unix:///vol0?socket=PATH or "
-                           "nbd://HOST:PORT/vol0, or --dir DIR");
+        usage_error(state, "specify the volume with --dir DIR, or with a URI such as "
+                           "nbd+unix:///vol0?socket=PATH or nbd://HOST:PORT/vol0");
     if ((o->verify || o->check) && !o->journal_path)
         usage_error(state, "--%s needs --journal FILE", o->verify ? "verify" : "check");
     if (!o->verify && !o->check && (o->journal_path || o->journal_sync || o->resume || o->zeroed))
-        usage_error(state, "a journal is for --verify and --check");
-    if (o->check && a->have_load)
-        usage_error(
-            state,
-            "--check makes no load: it takes --journal, --json, --reconnect, and which volume");
-    if (o->verify && !o->writes)
-        usage_error(state, "--verify is about writes: --workload write, mixed or seq-write");
-    if ((o->flush || o->fua || o->overwrite) && !o->writes)
         usage_error(state,
-                    "--workload %s writes nothing: what are --flush, --fua or --overwrite for?",
+                    "--journal, --journal-sync, --resume and --zeroed need --verify or --check");
+    if (o->check && a->have_load)
+        usage_error(state, "--check runs no workload; it accepts only --journal, --json, "
+                           "--reconnect and the volume");
+    if (o->verify && !o->writes)
+        usage_error(state, "--verify needs a workload that writes: --workload write, mixed, "
+                           "seq-write or unaligned");
+    if ((o->flush || o->fua || o->overwrite) && !o->writes)
+        usage_error(state, "--workload %s does not write; omit --flush, --fua and --overwrite",
                     o->workload);
     if (o->unaligned && (!o->verify || o->journal_sync))
         usage_error(state,
@@ -312,9 +314,9 @@ static void check_arguments(const struct bench_arguments *a, struct argp_state *
     if (o->timeline && !o->json)
         usage_error(state, "--timeline needs --json");
     if (o->flush && o->fua)
-        usage_error(state, "--flush and --fua at once: one of them is enough");
+        usage_error(state, "specify --flush or --fua, not both");
     if (a->have_percent && !(o->reads && o->writes))
-        usage_error(state, "--read-percent is for --workload mixed or unaligned");
+        usage_error(state, "--read-percent needs --workload mixed or unaligned");
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)
@@ -369,7 +371,8 @@ static int find_uri(struct bench_arguments *a, struct why *why)
     if (cluster_dir_locate(&d, a->dir, &exists, why) < 0)
         return -1;
     if (!exists)
-        return because(why, "%s holds no local cluster", a->dir);
+        return because(why, "%s contains no local cluster; create one with qbd local start",
+                       a->dir);
     if (cluster_dir_load(&d, why) < 0)
         return -1;
     if (!a->volume)
@@ -390,31 +393,33 @@ static int fit_to_export(struct bench_options *o, struct why *why)
     if (o->writes && e.read_only)
         return because(why, "%s is read-only", o->volume_name);
     if (o->flush && !e.can_flush)
-        return because(why, "the server of %s knows no FLUSH", o->volume_name);
+        return because(why, "the server of %s does not support FLUSH; omit --flush",
+                       o->volume_name);
     if (o->fua && !e.can_fua)
-        return because(why, "the server of %s knows no FUA", o->volume_name);
+        return because(why, "the server of %s does not support FUA; omit --fua", o->volume_name);
     if (o->block_bytes % e.block_min || o->offset % e.block_min)
-        return because(why, "%s takes multiples of %" PRIu64 " bytes only", o->volume_name,
-                       e.block_min);
-    if (o->verify && (o->block_bytes % BLOCK_SIZE || o->offset % BLOCK_SIZE))
         return because(
-            why, "--verify stamps blocks of 4 KiB: --block-size and --offset are multiples of it");
+            why, "%s accepts only multiples of %" PRIu64 " bytes; change --block-size or --offset",
+            o->volume_name, e.block_min);
+    if (o->verify && (o->block_bytes % BLOCK_SIZE || o->offset % BLOCK_SIZE))
+        return because(why, "with --verify, --block-size and --offset must be multiples of 4 KiB");
     if (o->offset >= e.size || (o->size && o->size > e.size - o->offset))
-        return because(why, "%s has %" PRIu64 " bytes: that part is not in it", o->volume_name,
-                       e.size);
+        return because(why, "%s has only %" PRIu64 " bytes; reduce --offset or --size",
+                       o->volume_name, e.size);
     o->size = o->size ? o->size : e.size - o->offset;
     if (o->size < o->block_bytes)
-        return because(why, "no block of %s fits there", bench_size(o->block_bytes, block));
+        return because(why, "the tested range is smaller than one block of %s",
+                       bench_size(o->block_bytes, block));
     uint64_t n = o->size / o->block_bytes, wanted = 2 * (uint64_t)o->connections * o->depth;
     o->size = n * o->block_bytes;
     if (o->unaligned && e.block_min > 1)
-        return because(why, "%s takes no unaligned requests", o->volume_name);
+        return because(why, "%s does not accept unaligned requests", o->volume_name);
     if (o->verify && n < wanted)
-        return because(why,
-                       "--verify never has two writes of one place under way: %" PRIu64
-                       " blocks are too few for %u "
-                       "requests at once",
-                       n, o->connections * o->depth);
+        return because(
+            why,
+            "--verify does not overlap writes, so %" PRIu64
+            " blocks are too few for %u requests in flight; increase --size or reduce --depth",
+            n, o->connections * o->depth);
     return 0;
 }
 
@@ -427,8 +432,8 @@ static int ask_consent(const struct bench_options *o, struct why *why)
     if (bench_describe(o, what, sizeof what, why) < 0)
         return -1;
     return because(why,
-                   "this would destroy %s. Nothing was written: say --overwrite if it may go; "
-                   "--offset and --size choose a part of the volume",
+                   "this workload would destroy %s. Nothing was written. Add --overwrite to allow "
+                   "it, or select another range with --offset and --size",
                    what);
 }
 

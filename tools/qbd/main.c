@@ -75,8 +75,8 @@ int main(int argc, char **argv)
         return subcommands[i].run(argc - 1, argv + 1);
     }
     if (argc >= 2)
-        fprintf(stderr, "qbd: there is no command \"%s\"; qbd --help lists them\n", argv[1]);
+        fprintf(stderr, "qbd: unknown command \"%s\"; qbd --help lists the commands\n", argv[1]);
     else
         usage(stderr);
-    return 1;
+    return usage_exit_status;
 }

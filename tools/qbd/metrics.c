@@ -36,6 +36,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     struct why why;
     switch (key) {
     case OPTION_LISTEN:
+        if (metrics_check_address(arg, &why) < 0)
+            usage_error(state, "%s", why.text);
         a->listen = arg;
         return 0;
     case OPTION_ONCE:
@@ -47,7 +49,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case ARGP_KEY_END:
         if (a->once && a->listen)
-            usage_error(state, "--once serves nothing: leave out --listen");
+            usage_error(state, "specify --once or --listen, not both");
         return 0;
     default:
         return which_cluster_parse(key, arg, state, &a->which);

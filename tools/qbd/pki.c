@@ -41,32 +41,33 @@ static void take_word(struct arguments *a, const char *arg, struct argp_state *s
     if (!a->command && (strcmp(arg, "init") == 0 || strcmp(arg, "issue") == 0))
         a->command = arg;
     else if (!a->command)
-        usage_error(state, "there is no command \"%s\": init and issue exist", arg);
+        usage_error(state, "unknown command \"%s\"; expected init or issue", arg);
     else if (issue && !a->request.kind)
         a->request.kind = pki_find_kind(arg);
     else if (issue && !a->request.name)
         a->request.name = arg;
     else
-        usage_error(state, "%s: what is \"%s\" for?", a->command, arg);
+        usage_error(state, "%s: unexpected argument '%s'", a->command, arg);
     if (issue && !a->request.kind)
         usage_error(
             state,
-            "a certificate is for a replica, a frontend, an operator or a client, not for \"%s\"",
-            arg);
+            "unknown certificate type \"%s\"; expected replica, frontend, operator or client", arg);
 }
 
 static void check(const struct arguments *a, struct argp_state *state)
 {
     if (!a->command)
-        usage_error(state, "say what to do: init or issue");
+        usage_error(state, "specify a command: init or issue");
     if (!a->pki || !*a->pki)
-        usage_error(state, "say where the authority is: --pki DIR");
+        usage_error(state, "specify the certificate authority's directory with --pki DIR");
     if (strcmp(a->command, "init") == 0)
         return;
     if (!a->request.kind || !a->request.name)
-        usage_error(state, "say for whom: issue replica|frontend|operator|client NAME");
+        usage_error(state,
+                    "specify a type and a name: issue replica|frontend|operator|client NAME");
     if (!config_name_is_valid(a->request.name))
-        usage_error(state, "'%s' is no name: 1 to %d letters, digits, '-', '_' and '.'",
+        usage_error(state,
+                    "'%s' is not a valid name; use 1 to %d letters, digits, '-', '_' and '.'",
                     a->request.name, NAME_MAX_BYTES - 1);
 }
 
@@ -83,13 +84,13 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_HOST:
         if (a->request.n_hosts == PKI_HOSTS_MAX)
-            usage_error(state, "--host: at most %d", PKI_HOSTS_MAX);
+            usage_error(state, "--host can be given at most %d times", PKI_HOSTS_MAX);
         a->request.host[a->request.n_hosts++] = arg;
         return 0;
     case OPT_DAYS:
         a->request.days = (int)strtol(arg, &end, 10);
         if (end == arg || *end || a->request.days < 1 || a->request.days > DAYS_MAX)
-            usage_error(state, "--days is a number from 1 to %d, not \"%s\"", DAYS_MAX, arg);
+            usage_error(state, "--days must be a number from 1 to %d, not \"%s\"", DAYS_MAX, arg);
         return 0;
     case ARGP_KEY_ARG:
         take_word(a, arg, state);
@@ -111,13 +112,13 @@ int command_pki(int argc, char **argv)
     struct why why;
     parse_arguments(&argp, argc, argv, &a);
     if (strcmp(a.command, "init") == 0) {
-        outcome_if_interrupted("the authority may have been made. It is safe to give the same "
-                               "command again, which never replaces an authority");
+        outcome_if_interrupted("the certificate authority may have been created. It is safe to run "
+                               "the same command again, which never replaces an authority");
         return command_end(
             argv[0], pki_init(a.pki, a.request.days ? a.request.days : PKI_CA_DAYS, &why), &why);
     }
-    outcome_if_interrupted("the keys and certificates of %s may not match now. Give the same "
-                           "command again before they are used",
+    outcome_if_interrupted("the keys and certificates of %s may not match now. Run the same "
+                           "command again before you use them",
                            a.request.name);
     if (!a.request.days)
         a.request.days = PKI_DAYS;

@@ -45,10 +45,10 @@ static void check_arguments(const struct rebuild_arguments *a, const struct argp
 {
     unsigned verbs = !!a->lost + !!a->add + !!a->remove;
     if (verbs != 1)
-        usage_error(state,
-                    "say one of --lost REPLICA [--onto REPLICA], --add REPLICA, --remove REPLICA");
+        usage_error(state, "specify exactly one of --lost REPLICA [--onto REPLICA], --add REPLICA "
+                           "and --remove REPLICA");
     if (a->onto && !a->lost)
-        usage_error(state, "--onto goes with --lost");
+        usage_error(state, "--onto needs --lost");
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)

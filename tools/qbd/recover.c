@@ -56,7 +56,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_RETIRED:
         if (a->n_retired == MEMBERS_MAX || uuid_parse(arg, &a->retired[a->n_retired]) < 0)
-            usage_error(state, "--retired: the identity of a disk, %d times at most, not \"%s\"",
+            usage_error(state,
+                        "--retired must be a disk's identity and can be given at most %d times; "
+                        "cannot accept \"%s\"",
                         MEMBERS_MAX, arg);
         a->n_retired++;
         return 0;
@@ -65,7 +67,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case ARGP_KEY_END:
         if (!a->from)
-            usage_error(state, "say --from REPLICA: the survivor");
+            usage_error(state, "specify the surviving replica with --from REPLICA");
         return 0;
     default:
         return which_cluster_parse(key, arg, state, &a->which);
@@ -109,7 +111,7 @@ static int advise_stopping_majority(const struct rebuild *b, const char *from, s
 {
     because(why,
             "%s has diverged, and the other replicas still serve %s. To keep the data of %s and "
-            "give up theirs, %srun ",
+            "discard theirs, %srun ",
             from, b->volume->name, from, b->local ? "" : "stop them and the front ends, and ");
     if (b->local) {
         advise_command(why, b->local, "local stop");
@@ -127,31 +129,32 @@ static int check(struct rebuild *b, const char *from, struct why *why)
     if (!r)
         return because(why, "the configuration has no replica %s", from);
     if (!r->status)
-        return because(why, "%s does not answer: start it, its data is what is to be recovered",
+        return because(why, "%s does not answer; start it, because the recovery uses its data",
                        from);
     if (!r->group)
-        return because(why, "%s has nothing of %s", from, b->volume->name);
+        return because(why, "%s has no data of %s", from, b->volume->name);
     if (n == 1 && uuid_equal(&b->members.voter[0], &r->config->identity))
-        return because(why, "%s is the only voter of %s: there is nothing to recover", from,
+        return because(why, "%s is the only voter of %s, so there is nothing to recover", from,
                        b->volume->name);
     if (complete >= n / 2 + 1 && replica_view_diverged(r))
         return advise_stopping_majority(b, from, why);
     if (complete >= n / 2 + 1)
         return because(why,
-                       "%u of the %u voters of %s are there and complete: nothing is lost, the "
-                       "volume serves with them",
+                       "%u of the %u voters of %s answer and have all data; they are a majority, "
+                       "so no recovery is needed",
                        complete, n, b->volume->name);
     if (!json_is_true(json_object_get(r->group, "complete")))
-        return because(why, "%s does not hold a complete copy of %s itself", from, b->volume->name);
+        return because(why, "%s does not have all data of %s; recover from another replica", from,
+                       b->volume->name);
     for (uint32_t i = 0; i < b->conf.n_replicas; i++) {
         struct replica_view *o = &b->view[i];
         if (o != r && survives(b, o) && compare_logs(o, r) > 0)
-            return because(
-                why,
-                "%s survives as well and knows more of what was agreed on (its log ends at slot "
-                "%lld, that of %s at %lld, under an older session or earlier): recover from it",
-                o->config->name, (long long)json_number_or(o->group, "last", 0), from,
-                (long long)json_number_or(r->group, "last", 0));
+            return because(why,
+                           "%s has also survived and has a more recent log (it ends at slot %lld; "
+                           "the log of %s ends at slot %lld and is shorter or from an older "
+                           "session); recover from that replica instead",
+                           o->config->name, (long long)json_number_or(o->group, "last", 0), from,
+                           (long long)json_number_or(r->group, "last", 0));
     }
     return 0;
 }
@@ -178,18 +181,19 @@ static int check_retired(struct rebuild *b, const struct recover_arguments *a, s
     if (i == b->members.n_voters)
         return 0;
     uuid_format(&b->members.voter[i], id);
-    return because(why,
-                   "%s is a voter of %s that %s does not name: with an old file that replica may "
-                   "be well; use the present one. If its disk is lost for ever, say --retired %s",
-                   id, b->volume->name, b->conf_path.s, id);
+    return because(
+        why,
+        "%s is a voter of %s that %s does not name. That replica may still be intact, so check "
+        "that this file is current. If its disk is permanently lost, add --retired %s",
+        id, b->volume->name, b->conf_path.s, id);
 }
 
 static void say(struct rebuild *b, const char *from)
 {
     char id[37];
     struct replica_view *r = rebuild_view_named(b, from);
-    printf("%s: what %s holds becomes the volume: everything through slot %lld, of which %lld is "
-           "known to have been agreed on\n",
+    printf("%s: the volume will be recovered from the data of %s, up to slot %lld; the log is "
+           "known to be committed up to slot %lld\n",
            b->volume->name, from, (long long)json_number_or(r->group, "last", 0),
            (long long)json_number_or(r->group, "commit", 0));
     for (unsigned i = 0; i < b->members.n_voters; i++)
@@ -204,26 +208,26 @@ static void say(struct rebuild *b, const char *from)
                    "runs. Do not stop it; follow the advice of qbd status first\n",
                    b->volume->name, o->config->name);
         if (o != r && survives(b, o) && !membership_has_voter(&b->members, &o->config->identity))
-            printf("%s: %s has a complete copy as well, and knows no more than %s\n",
+            printf("%s: %s also has all data, but its log is not more recent than the log of %s\n",
                    b->volume->name, o->config->name, from);
         if (o != r && o->group && !survives(b, o) && compare_logs(o, r) > 0)
-            printf("%s: %s has newer writes (its log ends at slot %lld), but no complete copy: "
-                   "they are discarded\n",
+            printf("%s: %s has newer writes (its log ends at slot %lld), but its data is "
+                   "incomplete, so those writes are discarded\n",
                    b->volume->name, o->config->name,
                    (long long)json_number_or(o->group, "last", 0));
     }
     for (uint32_t i = 0; i < b->volume->n_replicas; i++) {
         const struct replica_view *o = &b->view[b->volume->replica[i]];
         if (o != r && !o->status && !membership_has_voter(&b->members, &o->config->identity))
-            printf("%s: %s does not answer: if it voted when the last writes were made, it may "
-                   "have more of them than %s\n",
+            printf("%s: %s does not answer; if it was a voter during the last writes, it may have "
+                   "newer data than %s\n",
                    b->volume->name, o->config->name, from);
     }
 }
 
 static const char outcome_unknown[] =
     "the recovery may still take effect, so do not start the disks that were retired. It is safe "
-    "to give the same command again";
+    "to run the same command again";
 
 static bool is_only_voter(const struct rebuild *b, const struct replica_config *r)
 {
@@ -239,10 +243,10 @@ static bool is_unfinished(const struct rebuild *b, const struct replica_config *
 
 static void advise_accepting(struct rebuild *b, const struct recover_arguments *a)
 {
-    struct why advice = {"add --i-accept-data-loss to do it"};
+    struct why advice = {"add --i-accept-data-loss to perform the recovery"};
     char id[37], retired[MEMBERS_MAX * 50] = "";
     if (b->local) {
-        because(&advice, "to do it, run ");
+        because(&advice, "to perform the recovery, run ");
         for (uint32_t i = 0; i < b->local->n_frontends; i++)
             if (cluster_process(b->local, b->local->frontends[i].name).state != PROCESS_GONE)
                 advise_command(&advice, b->local, "local kill %s", b->local->frontends[i].name);
@@ -253,7 +257,7 @@ static void advise_accepting(struct rebuild *b, const struct recover_arguments *
         advise_command(&advice, b->local, "recover --from %s --volume %s%s --i-accept-data-loss",
                        a->from, b->volume->name, retired);
     }
-    printf("%s: nothing was done; %s\n", b->volume->name, advice.text);
+    printf("%s: nothing was changed; %s\n", b->volume->name, advice.text);
 }
 
 static void advise_more_replicas(const struct rebuild *b, const char *survivor)
@@ -284,7 +288,7 @@ static int mark_retired(const struct rebuild *b, const struct replica_config *su
         *ret_marked |= 1u << i;
         int err = file_replace(
             mark.s,
-            "qbd recover gave up the disk with this identity. It must never be started again.\n");
+            "qbd recover retired the disk with this identity. It must never be started again.\n");
         if (err)
             return because(why, "cannot write %s: %s", mark.s, strerror(-err));
     }
@@ -307,8 +311,8 @@ static int finish(struct rebuild *b, const struct replica_config *survivor, stru
                 survivor->name, b->volume->name, outcome_unknown);
     }
     if (rebuild_record(b, why) < 0)
-        return why_append(why, "the volume is recovered, but the configuration is not updated. "
-                               "Give the same command again to finish");
+        return why_append(why, "the volume is recovered, but the configuration is not updated. Run "
+                               "the same command again to finish");
     advise_more_replicas(b, survivor->name);
     return 0;
 }
@@ -329,8 +333,8 @@ static int recover(struct rebuild *b, const struct recover_arguments *a, struct 
     if (!a->accepted) {
         for (unsigned i = next_unknown(b, a, 0); i < b->members.n_voters;
              i = next_unknown(b, a, i + 1))
-            printf("%s: %s does not name %s: is it an old file? That replica may be well. Only if "
-                   "its disk is lost for ever, add --retired %s\n",
+            printf("%s: %s does not name voter %s. That replica may still be intact, so check that "
+                   "this file is current. Only if its disk is permanently lost, add --retired %s\n",
                    b->volume->name, b->conf_path.s, uuid_format(&b->members.voter[i], id), id);
         advise_accepting(b, a);
         return 0;
@@ -364,7 +368,8 @@ int command_recover(int argc, char **argv)
     parse_arguments(&argp, argc, argv, &a);
     int err = rebuild_load(&b, &a.which, &(struct rebuild_frontends){.n = 0}, &why);
     if (!err && !a.volume && b.conf.n_volumes != 1)
-        err = because(&why, "there are %u volumes: say which with --volume", b.conf.n_volumes);
+        err =
+            because(&why, "the cluster has %u volumes; choose one with --volume", b.conf.n_volumes);
     for (uint32_t i = 0; i < b.conf.n_volumes && !err; i++)
         if (!a.volume || strcmp(b.conf.volumes[i].name, a.volume) == 0)
             b.volume = &b.conf.volumes[i];

@@ -159,7 +159,7 @@ static void look(const struct cluster_config *conf, struct target *t)
         client_status(t->config->address, &conf->id, &t->config->identity, ASK_TIMEOUT_MS, &why);
     if (!status) {
         if (now_ms() - t->answered_ms >= GONE_MS) {
-            because(&t->why, "it went away: %s", why.text);
+            because(&t->why, "it stopped answering: %s", why.text);
             t->may_continue = true;
             mark_failed(t);
         }
@@ -175,7 +175,7 @@ static void look(const struct cluster_config *conf, struct target *t)
     if (json_number_or(t->now, "pass", 0) < t->pass)
         t->now = NULL; /* an earlier pass is still running */
     if (uptime < t->uptime_ms) {
-        because(&t->why, "it was restarted meanwhile: run this again");
+        because(&t->why, "it restarted during the scrub");
         mark_failed(t);
     }
     t->uptime_ms = uptime;
@@ -257,7 +257,7 @@ static bool print_summary(const struct cluster_config *conf, const struct target
     for (uint32_t i = 0; i < n; i++) {
         if (t[i].failed) {
             if (t[i].may_continue)
-                printf("%s: no result: %s; its scrub may still run. It is safe to give the same "
+                printf("%s: no result: %s; its scrub may still run. It is safe to run the same "
                        "command again\n",
                        t[i].config->name, t[i].why.text);
             else
@@ -267,19 +267,19 @@ static bool print_summary(const struct cluster_config *conf, const struct target
         int64_t pages = json_number_or(t[i].last, "rewritten_pages", 0),
                 skipped = json_number_or(t[i].last, "skipped_chunks", 0);
         if (pages > 0)
-            printf("%s: %" PRId64 " damaged pages of metadata were written anew\n",
-                   t[i].config->name, pages);
+            printf("%s: %" PRId64 " damaged metadata pages were rewritten\n", t[i].config->name,
+                   pages);
         if (skipped > 0)
-            printf("%s: %" PRId64
-                   " MiB were written to all the time, or not known alike: not compared\n",
+            printf("%s: %" PRId64 " MiB were not compared, because they kept changing or the "
+                   "replicas were not in sync\n",
                    t[i].config->name, skipped);
         print_ranges(conf, &t[i], "unrepaired",
-                     "damaged, and not repaired: no replica that answers could give it",
-                     "no replica has it intact: reads of it fail until it is written again");
-        print_ranges(conf, &t[i], "undecided",
-                     "differs between replicas, and no majority says which one is right: nothing "
-                     "was changed",
-                     "");
+                     "damaged and not repaired, because no reachable replica could supply the data",
+                     "no replica has it intact, so reads fail until it is overwritten");
+        print_ranges(
+            conf, &t[i], "undecided",
+            "differs between replicas, and no majority agrees on the data; nothing was changed",
+            "");
     }
     return clean;
 }
@@ -364,12 +364,12 @@ int command_scrub(int argc, char **argv)
     int err = which_cluster_load(&a.which, &d, &why);
     const struct volume_config *v = a.volume && !err ? config_find_volume(&d.conf, a.volume) : NULL;
     if (!err && a.volume && !v)
-        err = because(&why, "there is no volume %s", a.volume);
+        err = because(&why, "the configuration has no volume %s", a.volume);
     if (err)
         return command_end("qbd scrub", err, &why);
     uint32_t n = choose(&d.conf, v, t);
     outcome_if_interrupted("replicas that have begun to scrub continue, and qbd status shows when "
-                           "they have finished. It is safe to give the same command again");
+                           "they have finished. It is safe to run the same command again");
     for (uint32_t i = 0; i < n; i++)
         begin(&d.conf, &t[i], v ? v->group : 0, a.now);
     follow(&d.conf, t, n);

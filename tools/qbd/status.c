@@ -71,15 +71,16 @@ static void print_holder(const struct volume_view *v)
     const char *idle =
         !v->streams && v->n_up_to_date > v->n_voters / 2 ? "no front end is connected" : NULL;
     if (v->n_answering == 0)
-        printf("holder unknown: no replica answers\n");
+        printf("holder: unknown, because no replica answers\n");
     else if (*v->holder)
-        printf("held by %s (lease %.1f s)%s%s\n", v->holder, (double)v->lease_ms / 1000,
+        printf("holder: %s (lease %.1f s)%s%s\n", v->holder, (double)v->lease_ms / 1000,
                idle ? "; " : "", idle ? idle : "");
     else if (v->unnamed_lease_ms > 0)
         /* A replica that was away when the lease was promised lacks the holder's name. */
-        printf("held by a front end (lease %.1f s)\n", (double)v->unnamed_lease_ms / 1000);
+        printf("holder: a front end whose name is unknown (lease %.1f s)\n",
+               (double)v->unnamed_lease_ms / 1000);
     else
-        printf("%s\n", idle ? idle : "held by nobody");
+        printf("%s\n", idle ? idle : "holder: none");
 }
 
 static void print_warnings(const struct volume_view *v)
@@ -88,11 +89,12 @@ static void print_warnings(const struct volume_view *v)
     size_describe(v->size_bytes, has, sizeof has);
     size_describe(v->config->size_bytes, says, sizeof says);
     if (v->size_bytes != v->config->size_bytes)
-        printf("warning: the volume has %s (%" PRIu64 " bytes), the configuration says %s (%" PRIu64
-               " bytes)\n",
+        printf("warning: the volume has %s (%" PRIu64
+               " bytes), but the configuration says %s (%" PRIu64 " bytes)\n",
                has, v->size_bytes, says, v->config->size_bytes);
     if (v->n_voters != v->config->n_replicas)
-        printf("warning: the volume has %" PRIu32 " members, the configuration says %" PRIu32 "\n",
+        printf("warning: the volume has %" PRIu32 " voters, but the configuration says %" PRIu32
+               "\n",
                v->n_voters, v->config->n_replicas);
 }
 
@@ -239,6 +241,15 @@ static error_t parse_status(int key, char *arg, struct argp_state *state)
     }
 }
 
+/* Looks for --check or an abbreviation of it, because argp stops at the first wrong argument. */
+static bool asks_for_check(int argc, char **argv)
+{
+    for (int i = 1; i < argc; i++)
+        if (strlen(argv[i]) >= strlen("--ch") && strncmp(argv[i], "--check", strlen(argv[i])) == 0)
+            return true;
+    return false;
+}
+
 int command_status(int argc, char **argv)
 {
     static const struct argp argp = {
@@ -251,6 +262,8 @@ int command_status(int argc, char **argv)
     static struct status_report s;
     struct status_args a = {0};
     struct why why;
+    if (asks_for_check(argc, argv))
+        usage_exit_status = 1; /* A monitoring system would take 2 for a mere warning. */
     parse_arguments(&argp, argc, argv, &a);
     s.cluster = a.which.file;
     int err = which_cluster_load(&a.which, &s.dir, &why);

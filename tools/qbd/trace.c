@@ -269,7 +269,7 @@ static void print_parts(const struct volume_report *v)
             c[4 + k] = cell(p->part_us[k]);
         c[8] = cell(p->transit_us);
         if (p->acks == 0)
-            bad |= asprintf(&c[9], "acknowledged none") < 0;
+            bad |= asprintf(&c[9], "no acknowledgements") < 0;
         else
             bad |= asprintf(&c[9], "%.*s",
                             slowest > 0 && p->ack_us > 0 ? (int)(p->ack_us * 20 / slowest) : 0,
@@ -289,7 +289,7 @@ static void print_transit(const struct volume_report *v)
         const struct part_report *p = &v->part[i];
         if (p->fan_out_us >= 0)
             printf("%s %s %.0f + %.0f",
-                   n++ ? "," : "transit of the newest, fan-out + acknowledgement:", p->name,
+                   n++ ? "," : "transit of the newest samples, fan-out + acknowledgement:", p->name,
                    p->fan_out_us, p->way_back_us);
     }
     if (n > 0)
@@ -308,7 +308,7 @@ static void print_slowest(const struct volume_report *v)
             slowest = s;
     if (!slowest)
         return;
-    printf("slowest of the newest %zu: slot %" PRId64 ", %" PRId64 " us to a majority;",
+    printf("slowest of the newest %zu samples: slot %" PRId64 ", %" PRId64 " us to a majority;",
            json_array_size(v->samples), field(slowest, SAMPLE_SLOT), field(slowest, FRONT_QUORUM));
     json_object_foreach(json_array_get(slowest, FRONT_ACKS), name, us)
         printf(" %s %" JSON_INTEGER_FORMAT, name, json_integer_value(us));
@@ -318,15 +318,17 @@ static void print_slowest(const struct volume_report *v)
 static void print_why_not(const struct volume_report *v)
 {
     if (v->left_out)
-        printf("no trace: this front end serves too many volumes for its status to hold it\n");
+        printf(
+            "no trace: this front end serves too many volumes to include traces in its status\n");
     else if (v->writes < 0)
-        printf("it tells of no writes (it began just now)\n");
+        printf("no trace yet: the front end has just started\n");
     else if (v->waiting > 0)
-        printf("no sampled write was answered, and %" PRId64
-               " wait for a majority; if that lasts, qbd status says who is missing\n",
+        printf("no sampled write has completed, and %" PRId64
+               " wait for a majority; if this continues, run qbd status to find the missing "
+               "replicas\n",
                v->waiting);
     else
-        printf("no sampled write (every 64th is)\n");
+        printf("no sampled writes (one write in 64 is sampled)\n");
 }
 
 static void print_volume(const struct volume_report *v)
@@ -432,7 +434,7 @@ static uint32_t parse_count(const struct argp_state *state, const char *what, co
     errno = 0;
     unsigned long n = strtoul(arg, &end, 10);
     if (errno || *end || end == arg || arg[0] == '-' || n < 1 || n > max)
-        usage_error(state, "%s takes a number from 1 to %" PRIu32 ", not \"%s\"", what, max, arg);
+        usage_error(state, "%s must be a number from 1 to %" PRIu32 ", not \"%s\"", what, max, arg);
     return (uint32_t)n;
 }
 
@@ -470,7 +472,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case OPTION_FRONTEND: {
         if (a->n_frontends == FRONTENDS_MAX)
-            usage_error(state, "at most %d front ends", FRONTENDS_MAX);
+            usage_error(state, "--frontend can be given at most %d times", FRONTENDS_MAX);
         if (strlen(arg) >= CONFIG_ADDRESS_MAX)
             usage_error(state, "the address is too long: %s", arg);
         struct frontend_address *f = &a->frontends[a->n_frontends++];
@@ -480,7 +482,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     }
     case ARGP_KEY_ARG:
         if (a->volume)
-            usage_error(state, "one volume, or all");
+            usage_error(state, "specify at most one volume");
         a->volume = arg;
         return 0;
     default:
@@ -527,7 +529,7 @@ int command_trace(int argc, char **argv)
     }
     own_frontends(&t);
     if (a.n_frontends == 0) {
-        fprintf(stderr, "qbd trace: no front end is known: say --frontend ADDR\n");
+        fprintf(stderr, "qbd trace: no front end is known; specify one with --frontend ADDR\n");
         return 1;
     }
     if (a.json && a.count == 0)
@@ -544,7 +546,7 @@ int command_trace(int argc, char **argv)
     }
     round_drop(&t, &t.round[0]);
     if (shown == 0)
-        fprintf(stderr, "qbd trace: no front end that answers serves %s\n",
+        fprintf(stderr, "qbd trace: no reachable front end serves %s\n",
                 a.volume ? a.volume : "a volume");
     return shown > 0 ? 0 : 1;
 }

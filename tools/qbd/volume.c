@@ -44,17 +44,18 @@ static void check_arguments(struct arguments *a, const struct argp_state *state)
     bool resize = a->verb && strcmp(a->verb, "resize") == 0,
          create = a->verb && strcmp(a->verb, "create") == 0;
     if (!a->name || (resize ? !a->size : !create || a->size))
-        usage_error(state, "say: qbd volume create NAME, or qbd volume resize NAME SIZE, with "
+        usage_error(state, "expected qbd volume create NAME or qbd volume resize NAME SIZE, with "
                            "--dir DIR or --cluster FILE");
     if (!resize)
         return;
     if (config_parse_size(a->size + (a->size[0] == '+'), &a->size_bytes) < 0 ||
         a->size_bytes == 0 || a->size_bytes % BLOCK_SIZE)
         usage_error(state,
-                    "a volume's size is a multiple of 4K as 2T, or +10G to add so much, not \"%s\"",
+                    "the size must be a multiple of 4K, such as 2T, or an increase, such as +10G, "
+                    "not \"%s\"",
                     a->size);
     if (a->shrink && a->size[0] == '+')
-        usage_error(state, "--shrink goes with the size that the volume is to have");
+        usage_error(state, "--shrink needs an absolute size");
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)
@@ -126,7 +127,7 @@ static int check_on(const struct cluster_config *conf, const struct replica_conf
         return -1;
     const char *state = json_string_value(json_object_get(status, "state"));
     if (state && strcmp(state, "up") != 0)
-        err = because(why, "it is %s", state);
+        err = because(why, "its state is \"%s\"", state);
     json_array_foreach(json_object_get(status, "groups"), i, g) {
         if (err || (uint64_t)json_integer_value(json_object_get(g, "group")) != v->group)
             continue;
@@ -135,11 +136,12 @@ static int check_on(const struct cluster_config *conf, const struct replica_conf
             f->written = r->name;
         uint64_t size = (uint64_t)json_integer_value(json_object_get(g, "size_bytes"));
         if (size != v->size_bytes)
-            err = because(why, "group %llu exists there with %llu bytes, not %llu",
+            err = because(why,
+                          "the volume's group %llu already exists there with %llu bytes, not %llu",
                           (unsigned long long)v->group, (unsigned long long)size,
                           (unsigned long long)v->size_bytes);
         else if (!same_members(json_object_get(g, "voters"), conf, v))
-            err = because(why, "group %llu exists there with other members",
+            err = because(why, "the volume's group %llu already exists there with other voters",
                           (unsigned long long)v->group);
     }
     if (!exists)
@@ -158,10 +160,11 @@ static int create_on(const struct cluster_config *conf, const struct replica_con
     m.target = r->identity;
     int err = client_call(&c, &m, MSG_CREATED, &answer, why);
     if (err == 0 && answer.u.created.error)
-        err = because(why, "%s",
-                      answer.u.created.error == EEXIST
-                          ? "the group exists there with another size or other members"
-                          : strerror(abs(answer.u.created.error)));
+        err = because(
+            why, "%s",
+            answer.u.created.error == EEXIST
+                ? "the volume's group already exists there with another size or other voters"
+                : strerror(abs(answer.u.created.error)));
     client_close(&c);
     return err;
 }
@@ -190,12 +193,13 @@ static int create(const struct arguments *a, struct why *why)
                            r->name, cause.text);
     }
     if (found.written && found.missing)
-        return because(why,
-                       "%s exists, %s has been written to, and %s has lost it: format the disk of "
-                       "%s with a new identity, then qbd rebuild --lost %s; nothing was changed",
-                       v->name, found.written, found.missing, found.missing, found.missing);
+        return because(
+            why,
+            "%s already exists and has data on %s, but %s has lost it; format the disk of %s with "
+            "a new identity, then run qbd rebuild --lost %s; nothing was changed",
+            v->name, found.written, found.missing, found.missing, found.missing);
     static const char unfinished[] = "the volume may exist on some of its replicas. It is safe to "
-                                     "give the same command again; do so before using the volume";
+                                     "run the same command again; do so before using the volume";
     outcome_if_interrupted("%s", unfinished);
     for (uint32_t i = 0; i < v->n_replicas; i++) {
         const struct replica_config *r = &dir.conf.replicas[v->replica[i]];
@@ -206,8 +210,8 @@ static int create(const struct arguments *a, struct why *why)
     printf("volume %s (group %llu, %llu bytes) exists on %u replicas\n", v->name,
            (unsigned long long)v->group, (unsigned long long)v->size_bytes, v->n_replicas);
     if (found.written)
-        printf("it has been written to before: a new volume needs a group number that was never "
-               "used\n");
+        printf("the volume already contains data; for an empty volume, use a group number that was "
+               "never used\n");
     return 0;
 }
 

@@ -445,16 +445,16 @@ static void take_advice(struct members *m)
     for (unsigned i = 0; i < c->members.n_voters; i++)
         if (!cluster_node_of(c, &c->members.voter[i]))
             unknown = &c->members.voter[i];
-    if (strstr(m->why, "Format it anew") && !m->target->formatting && !m->target->paused) {
+    if (strstr(m->why, "Reformat it") && !m->target->formatting && !m->target->paused) {
         MARK("operator: a former voter that was away when it was voted out is formatted anew");
         new_disk(m, m->target);
     }
-    if (m->job == JOB_REPLACE && unknown && strstr(m->why, "is that the lost one?")) {
+    if (m->job == JOB_REPLACE && unknown && strstr(m->why, "Check which replica is lost")) {
         MARK("operator: a disk that was lost with its new vote is taken out");
         m->job = JOB_REMOVE;
         uuid_format(unknown, m->leaving);
     }
-    if (m->job == JOB_REPLACE && unknown && strstr(m->why, "no front end can say")) {
+    if (m->job == JOB_REPLACE && unknown && strstr(m->why, "no front end can report")) {
         MARK("operator: a lost disk is called by its identity");
         if (!m->joining[0] && m->target)
             name_of(m->target, m->joining);

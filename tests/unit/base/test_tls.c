@@ -481,7 +481,7 @@ static void no_certificate_outlives_its_authority(void **state)
     struct pki_request r = {.kind = pki_find_kind("replica"), .name = "late", .days = 5};
     assert_int_equal(pki_init(in_dir("ended"), -1, &text), 0);
     assert_int_equal(pki_issue(in_dir("ended"), &r, &text), -1);
-    assert_non_null(strstr(text.text, "the authority has ended"));
+    assert_non_null(strstr(text.text, "the certificate authority has expired"));
 }
 
 /* Files that are being replaced one by one are missing for a moment. */

@@ -42,7 +42,8 @@ static void test_37_precedence(void **state)
 {
     client_greet_structured(&c, &h); /* without STRUCTURED_REPLY */
     send_option(&c, NBD_OPT_STRUCTURED_REPLY, NULL, 0);
-    expect_option_error(&c, NBD_OPT_STRUCTURED_REPLY, NBD_REP_ERR_EXT_HEADER_REQD, "precedence");
+    expect_option_error(&c, NBD_OPT_STRUCTURED_REPLY, NBD_REP_ERR_EXT_HEADER_REQD,
+                        "already negotiated");
     send_option(&c, NBD_OPT_EXTENDED_HEADERS, "x", 1);
     expect_option_error(&c, NBD_OPT_EXTENDED_HEADERS, NBD_REP_ERR_INVALID, "no data");
     assert_int_equal(client_go(&c, "disk"),
@@ -197,7 +198,7 @@ static void test_39_endless_payload(void **state)
             expect_end(&c);
             client_close(&c);
         }
-    assert_true(logged("the maximum is 33554432"));
+    assert_true(logged("exceeds the maximum of 33554432"));
 }
 
 /* ---- 40: BLOCK_STATUS with a payload ---- */
@@ -257,7 +258,7 @@ static void test_wrong_magic(void **state)
     send_request(&c, NBD_CMD_FLUSH, 0, 1, 0, 0); /* a compact one */
     client_send(&c, pattern, 4);
     expect_end(&c);
-    assert_true(logged("where an extended request begins"));
+    assert_true(logged("in an extended request header"));
     client_close(&c);
 }
 

@@ -296,7 +296,8 @@ static void test_wrong_option_magic(void **state)
     expect_end(&c);
     client_close(&c);
     assert_int_equal(log_warning_count(), 1);
-    assert_true(logged("wrong magic 0x49484156454f5053 where an option begins; connection closed"));
+    assert_true(
+        logged("wrong magic number 0x49484156454f5053 in an option header; connection closed"));
 }
 
 /* ---- 7, 9, 10, 11, 12, 13: INFO and GO ---- */

@@ -385,9 +385,10 @@ static void test_stalled_client(void **state)
     assert_int_equal(unread(&c), 0);
     assert_false(payload.gone || replies.gone);
     run_ms(&h, 20000);
-    assert_true(
-        logged("(a write's payload is outstanding) while others wait for the memory it holds"));
-    assert_true(logged("(it does not take its replies) while others wait for the memory it holds"));
+    assert_true(logged("(it has not sent all data of a write) while other clients wait for the "
+                       "memory that it uses"));
+    assert_true(logged(
+        "(it does not read its replies) while other clients wait for the memory that it uses"));
     expect_reply(&c, false, NBD_CMD_WRITE, 5, 0);
     assert_int_equal(log_warning_count(), 2);
     client_close(&elsewhere);

@@ -202,7 +202,7 @@ static void handshakes_that_lead_nowhere(void **state)
 {
     struct stage *s = stage_new();
     say(s, "HTTP/1.1 400 Bad Request\r\n", 26);
-    expect_end(s, "no front end");
+    expect_end(s, "not a front end");
     stage_free(s);
 
     s = stage_new();
@@ -214,7 +214,7 @@ static void handshakes_that_lead_nowhere(void **state)
     s = stage_new();
     agree(s);
     option_reply(s, NBD_REP_ACK, NULL, 0, 0);
-    expect_end(s, "how large");
+    expect_end(s, "did not report the volume's size");
     stage_free(s);
 
     s = stage_new();
@@ -225,7 +225,7 @@ static void handshakes_that_lead_nowhere(void **state)
 
     s = stage_new();
     sim_run_for(s->w, NBD_LINK_ANSWER_NS + NS_PER_S);
-    expect_end(s, "no answer in time");
+    expect_end(s, "timed out waiting for a reply");
     stage_free(s);
 }
 
@@ -235,7 +235,7 @@ static void replies_that_nobody_waits_for(void **state)
     accept_go(s);
     send_read(s, 512);
     reply(s, NBD_SIMPLE_REPLY_MAGIC, 0, 4711);
-    expect_end(s, "nobody asked");
+    expect_end(s, "matches no request");
     assert_false(s->done);
     assert_false(list_empty(&s->link.sent)); /* given back */
     list_remove(&s->r.link);
@@ -245,7 +245,7 @@ static void replies_that_nobody_waits_for(void **state)
     accept_go(s);
     send_read(s, 512);
     reply(s, 0x12345678, 0, 1);
-    expect_end(s, "nobody asked");
+    expect_end(s, "matches no request");
     list_remove(&s->r.link);
     stage_free(s);
 }
@@ -335,7 +335,7 @@ static void chunks_that_do_not_make_up_the_read(void **state)
             hole(s, wrong[i].offset + k, wrong[i].length, wrong[i].done);
         if (wrong[i].times == 0)
             reply(s, NBD_SIMPLE_REPLY_MAGIC, NBD_SUCCESS, 1);
-        expect_end(s, "nobody asked");
+        expect_end(s, "matches no request");
         assert_true(!s->done && s->r.n_pieces == 0);
         list_remove(&s->r.link);
         stage_free(s);
@@ -440,7 +440,7 @@ static void with_credentials_nothing_is_said_in_plain_text(void **state)
     greet(s);
     assert_int_equal(s->received, sizeof s->flags + sizeof said[0]);
     option_reply(s, NBD_REP_ERR_UNSUP, "not here", 8, 8);
-    expect_end(s, "no TLS: not here");
+    expect_end(s, "cannot start TLS: not here");
     assert_int_equal(s->received, sizeof s->flags + sizeof said);
     assert_true(last_said(s, said, sizeof said));
     stage_free(s);

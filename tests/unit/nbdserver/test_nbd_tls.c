@@ -55,7 +55,7 @@ static void forced_tls_answers_nothing_else(void **state)
     client_greet(&c, &h, 3);
     for (size_t i = 0; i < ARRAY_LEN(numbers); i++) {
         send_option(&c, numbers[i], data, go_data(data, "disk", 4, NULL, 0));
-        expect_option_error(&c, numbers[i], NBD_REP_ERR_TLS_REQD, "TLS is required");
+        expect_option_error(&c, numbers[i], NBD_REP_ERR_TLS_REQD, "requires TLS");
     }
     send_option(&c, NBD_OPT_STARTTLS, data, 4);
     expect_option_error(&c, NBD_OPT_STARTTLS, NBD_REP_ERR_INVALID, "takes no data");
@@ -89,7 +89,7 @@ static void old_clients_hear_nothing_of_tls(void **state)
     send_option(&c, NBD_OPT_STARTTLS, NULL, 0);
     expect_option_error(&c, NBD_OPT_STARTTLS, NBD_REP_ERR_UNSUP, "does not offer");
     send_go(&c, NBD_OPT_GO, "big");
-    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_POLICY, "certain clients only");
+    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_POLICY, "is denied for");
     client_close(&c);
     harness_close(&h);
 }
@@ -99,9 +99,9 @@ static void selective_tls_is_needed_where_clients_are_named(void **state)
     open_harness(false);
     client_greet(&c, &h, 3);
     send_go(&c, NBD_OPT_INFO, "big");
-    expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_TLS_REQD, "big needs TLS");
+    expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_TLS_REQD, "big requires TLS");
     send_go(&c, NBD_OPT_GO, "big");
-    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_TLS_REQD, "big needs TLS");
+    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_TLS_REQD, "big requires TLS");
     /* No other option is ever answered so, whatever it names. */
     send_option(&c, NBD_OPT_STRUCTURED_REPLY, NULL, 0);
     assert_int_equal(take_option_reply(&c, NBD_OPT_STRUCTURED_REPLY).type, NBD_REP_ACK);
@@ -132,7 +132,7 @@ static void no_tls_never_asks_for_it(void **state)
     h.server.tls = NULL;
     client_greet(&c, &h, 3);
     send_go(&c, NBD_OPT_GO, "big");
-    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_POLICY, "certain clients only");
+    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_POLICY, "is denied for");
     send_option(&c, NBD_OPT_STARTTLS, NULL, 0);
     expect_option_error(&c, NBD_OPT_STARTTLS, NBD_REP_ERR_UNSUP, "does not offer");
     client_close(&c);
@@ -164,7 +164,7 @@ static void front_ends_are_on_every_list(void **state)
         if (cases[i].may)
             assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).type, NBD_REP_INFO);
         else
-            expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_POLICY, "not for CN=fe-2");
+            expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_POLICY, "denied for CN=fe-2");
         client_close(&c);
         harness_close(&h);
     }

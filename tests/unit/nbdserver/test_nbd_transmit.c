@@ -549,7 +549,7 @@ static void test_vanishing_client(void **state)
     memory_export_complete_all(&h.disk);
     assert_int_equal(h.disk.abandoned, 3);
     assert_int_equal(h.server.payload_bytes, 0);
-    assert_true(logged("went away with 3 requests under way"));
+    assert_true(logged("disconnected with 3 requests in flight"));
 }
 
 static void test_truncation_everywhere(void **state)
@@ -587,7 +587,7 @@ static void test_wrong_magic(void **state)
         client_close(&c);
         assert_int_equal(log_warning_count(), i + 1);
     }
-    assert_true(logged("wrong magic 0x05609513 where a request begins; connection closed"));
+    assert_true(logged("wrong magic number 0x05609513 in a request header; connection closed"));
     expect_alive(&bystander, false);
     client_close(&bystander);
 }

@@ -247,14 +247,15 @@ static void the_operators_socket_takes_nothing_else(void **state)
     assert_false(uuid_is_zero(&m->u.hello.identity));
     m = ask(&f, &a, (struct msg){.type = MSG_QUERY, .group = GROUP});
     assert_int_equal(m->type, MSG_REFUSED);
-    assert_string_equal(m->u.refused.reason,
-                        "frontend-1: STATUS, ADDRESS and MEMBERS are answered here, nothing else");
+    assert_string_equal(
+        m->u.refused.reason,
+        "frontend-1: this address accepts only STATUS, ADDRESS and MEMBERS requests");
     let_go(&f, &a);
 
     asker_connect(&f, &a);
     m = ask(&f, &a, (struct msg){.type = MSG_STATUS});
     assert_int_equal(m->type, MSG_REFUSED);
-    assert_string_equal(m->u.refused.reason, "frontend-1: HELLO comes first");
+    assert_string_equal(m->u.refused.reason, "frontend-1: the first message must be HELLO");
     let_go(&f, &a);
 
     asker_connect(&f, &a);

@@ -371,8 +371,8 @@ static void count_said(void *user, enum log_level level, const char *text)
 static void test_volume_that_was_never_created(void **state)
 {
     struct rig *rig = rig_new(170);
-    struct said said[] = {{"volume vol0 does not exist on its replicas, or most have lost it: see "
-                           "qbd status. If it is new: qbd volume create --cluster FILE vol0",
+    struct said said[] = {{"volume vol0 does not exist on a majority of its replicas: see qbd "
+                           "status. If it is new, run qbd volume create --cluster FILE vol0",
                            0},
                           {NULL, 0}};
     log_set_sink(count_said, said);
@@ -390,15 +390,15 @@ static void test_volume_that_was_never_created(void **state)
     assert_false(rig->frontend[0].export->attached);
     rig->replica[0].absent = rig->replica[1].absent = false; /* created */
     rig_attach(rig, 0);
-    assert_string_equal(rig->frontend[0].export->state, "volume vol0 serves");
+    assert_string_equal(rig->frontend[0].export->state, "volume vol0 is being served");
     rig_free(rig);
 }
 
 static void test_majority_lost_and_found_is_said_once(void **state)
 {
     struct rig *rig = rig_attached(171);
-    struct said said[] = {{"volume vol0: no majority of replicas answers; requests wait", 0},
-                          {"volume vol0 serves again after ", 0},
+    struct said said[] = {{"volume vol0: no majority of the replicas answers; requests wait", 0},
+                          {"volume vol0 is available again after ", 0},
                           {"is being attached", 0},
                           {NULL, 0}};
     sim_run_for(rig->world, 2 * NS_PER_S);
@@ -414,7 +414,7 @@ static void test_majority_lost_and_found_is_said_once(void **state)
     sim_run_for(rig->world, 20 * NS_PER_S);
     assert_int_equal(said[0].n, 1);
     assert_int_equal(said[1].n, 1);
-    assert_string_equal(rig->frontend[0].export->state, "volume vol0 serves");
+    assert_string_equal(rig->frontend[0].export->state, "volume vol0 is being served");
     rig_stop_frontend(rig, 0); /* a clean stop is not worth a warning */
     assert_int_equal(said[0].n, 1);
     assert_int_equal(said[2].n, 0);
@@ -437,7 +437,7 @@ static void test_wrong_identity_is_not_used(void **state)
     assert_true(n > 0 && n < sizeof json);
     json[n] = 0;
     assert_non_null(strstr(json, "\"state\":\"attached\""));
-    assert_non_null(strstr(json, "another replica or a new disk stands there"));
+    assert_non_null(strstr(json, "run qbd rebuild if the disk is new"));
     char small[200];
     n = volume_status(rig->frontend[0].volume, small,
                       sizeof small); /* what does not fit is not cut in the middle */

@@ -213,7 +213,7 @@ static void who_does_not_know_the_voters_changes_none(void **state)
     complete(t);
     assert_int_equal(ask_of(t, MEMBERS_CHANGE, &m, old), 0);
     assert_int_equal(ask_of(t, MEMBERS_CHANGE, &two, old), -ESTALE);
-    assert_non_null(strstr(t->text, "look again"));
+    assert_non_null(strstr(t->text, "run the command again"));
     assert_int_equal(ask_of(t, MEMBERS_CHANGE, &m, old),
                      0); /* repeated by one who did not hear the answer */
     two.voter[0] = t->spare_id;

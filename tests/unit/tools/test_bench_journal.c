@@ -210,7 +210,7 @@ static void test_what_is_no_journal(void **state)
         if (i == ARRAY_LEN(damage)) /* cut short */
             assert_int_equal(truncate(other, (off_t)j.map_bytes - 1), 0);
         assert_int_equal(journal_open(&bad, other, &why), -1);
-        assert_non_null(strstr(why.text, "no journal"));
+        assert_non_null(strstr(why.text, "not a journal"));
         unlink(other);
     }
     assert_int_equal(journal_open(&bad, other, &why), -1);

@@ -453,11 +453,19 @@ static void check_listed(void *user, const char *name, const char *type, const c
     snprintf(row, sizeof row, "| `%s` | %s | ", name, type);
     if (!strstr(l->docs, row))
         fail_msg("docs/guide/metrics.md has no row that begins with %s", row);
-    assert_true(*help);
+    /* The last column of the row is the HELP text, apart from Markdown's backquotes. */
+    const char *cell = strstr(strstr(l->docs, row) + strlen(row), " | ") + 3;
+    char meaning[512];
+    size_t n = 0;
+    for (; strncmp(cell, " |\n", 3) != 0 && n < sizeof meaning - 1; cell++)
+        if (*cell != '`')
+            meaning[n++] = *cell;
+    meaning[n] = '\0';
+    assert_string_equal(help, meaning);
     l->n++;
 }
 
-/* The page, the list and docs/guide/metrics.md name the same metrics. */
+/* The page, the list and docs/guide/metrics.md describe the same metrics. */
 static void all_are_on_the_page_and_in_the_docs(void **state)
 {
     struct sheet s;

@@ -362,13 +362,13 @@ static void a_retired_disk_is_formatted_anew(void **state)
     (void)state;
     begin(1, 3);
     found(0, (struct membership){.slot = 151, .n_voters = 1, .voter = {id(1)}});
-    refused((struct rebuild_arguments){.add = "replica-2"}, "Format it anew");
+    refused((struct rebuild_arguments){.add = "replica-2"}, "Reformat it");
     refused((struct rebuild_arguments){.lost = "replica-1", .onto = "replica-2", .live = true},
-            "Format it anew");
+            "Reformat it");
     begin(2, 3);
     found(0, (struct membership){.slot = 151, .n_voters = 1, .voter = {id(1)}});
     refused((struct rebuild_arguments){.add = "replica-2", .volume = "vol0"},
-            "Let another replica join"); /* it is needed for vol1 */
+            "Choose another replica"); /* it is needed for vol1 */
 }
 
 /* It has the entry that voted it out, and so everything before it. */
@@ -395,7 +395,7 @@ static void a_learner_that_knew_more_is_formatted_anew(void **state)
     found(0, (struct membership){.slot = 151, .n_voters = 1, .voter = {id(1)}});
     w.part[0][3] =
         (struct part){.has = true, .complete = true, .knows = voters(5, 1, 2, 3), .log = 200};
-    refused((struct rebuild_arguments){.add = "replica-4"}, "Format it anew");
+    refused((struct rebuild_arguments){.add = "replica-4"}, "Reformat it");
     w.part[0][3].log = 150; /* all of it was before that */
     assert_int_equal(rebuild((struct rebuild_arguments){.add = "replica-4"}, &why), 0);
 }
@@ -464,7 +464,7 @@ static void what_an_interrupted_command_began_is_finished(void **state)
     w.part[0][1].durable = w.part[0][3].durable = 5; /* one of them alone knows it for good */
     assert_int_equal(rebuild((struct rebuild_arguments){.lost = "replica-3"}, &why), 0);
     assert_int_equal(w.changes, 1); /* the front end was asked again, and says when they know */
-    assert_non_null(strstr(w.said, "done already"));
+    assert_non_null(strstr(w.said, "already done"));
     assert_true(vote(0, 1, 2, 4));
     assert_int_equal(
         rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-5"}, &why),
@@ -484,7 +484,7 @@ static void who_is_unknown_to_the_front_end_as_well_may_be_alive(void **state)
         w.linked[w.n_linked++] = id(i + 1);
     refused((struct rebuild_arguments){.remove = "replica-3"}, text_of(4));
     w.linked[w.n_linked++] = id(4);
-    refused((struct rebuild_arguments){.remove = "replica-3"}, "it is alive");
+    refused((struct rebuild_arguments){.remove = "replica-3"}, "is running, but");
     lose(4);
     assert_int_equal(rebuild((struct rebuild_arguments){.remove = "replica-3"}, &why), 0);
 }
@@ -499,7 +499,7 @@ static void a_former_voter_is_taken_only_by_its_name(void **state)
     w.part[0][3].retired = true;
     lose(3);
     lose(5);
-    refused((struct rebuild_arguments){.lost = "replica-3"}, "no replica is there");
+    refused((struct rebuild_arguments){.lost = "replica-3"}, "no replica is available");
     w.up[4] = true;
     assert_int_equal(rebuild((struct rebuild_arguments){.lost = "replica-3"}, &why), 0);
     assert_true(vote(0, 1, 2, 5));
@@ -541,7 +541,7 @@ static void a_joiner_that_turns_out_to_lack_much_is_waited_for(void **state)
     assert_int_equal(rebuild((struct rebuild_arguments){.add = "replica-4"}, &why), 0);
     assert_int_equal(w.part[0][0].knows.n_voters, 4);
     assert_true(w.looks > 4 + RESYNC_LOOKS);
-    assert_non_null(strstr(w.said, "replica-4 holds everything"));
+    assert_non_null(strstr(w.said, "replica-4 has all data"));
 }
 
 /* The first volume lacks a majority, and the third is in the file alone. */
@@ -554,8 +554,8 @@ static void a_volume_in_trouble_delays_no_other_volume(void **state)
     lose(3);
     assert_int_equal(
         rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-4"}, &why), -1);
-    assert_non_null(strstr(w.said, "vol0 is not done"));
-    assert_non_null(strstr(why.text, "vol2 is not done"));
+    assert_non_null(strstr(w.said, "rebuild of vol0 is not finished"));
+    assert_non_null(strstr(why.text, "rebuild of vol2 is not finished"));
     assert_true(vote(0, 1, 2, 3) && vote(1, 1, 2, 4));
     w.part[0][1].complete = true;
     assert_int_equal(
