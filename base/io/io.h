@@ -124,6 +124,8 @@ struct dev_create_op {
     struct dev *dev;
     /* On failure, a static sentence if the errno alone would mislead. Otherwise NULL. */
     const char *why;
+    /* The device gets its size but no space. See dev_allocate(). */
+    bool sparse;
     /* Skips writing zeroes, because the caller is about to write most of the device. */
     bool allocate_only;
     /* While the reactor also uses its disks, creation pauses after each piece of work for this
@@ -184,6 +186,7 @@ struct io_vtable {
     void (*dev_write)(struct dev *, const struct iovec *, unsigned, uint64_t, unsigned,
                       struct io_op *);
     void (*dev_flush)(struct dev *, struct io_op *);
+    void (*dev_allocate)(struct dev *, uint64_t, uint64_t, struct io_op *);
     void (*dev_discard)(struct dev *, uint64_t, uint64_t, struct io_op *);
     void (*dev_create)(struct dir *, const char *, uint64_t, struct dev_create_op *);
     int (*dir_check)(struct dir *, struct dir_check_op *);
@@ -291,13 +294,33 @@ static inline void dev_write(struct dev *d, const struct iovec *iov, unsigned n,
     d->reactor->io->dev_write(d, iov, n, off, flags, op);
 }
 
-/* Makes durable all writes that completed before this call. */
+/* Makes durable all writes, allocations and discards that completed before this call. */
 static inline void dev_flush(struct dev *d, struct io_op *op)
 {
     d->reactor->io->dev_flush(d, op);
 }
 
-/* Hints that the range is unused. Its contents are undefined until they are written again. */
+/* Reserves host space for a range without changing its contents. The caller must allocate a range
+ * of a sparse device, or a discarded range, before it writes there. The simulator asserts this.
+ * - off and len > 0 are multiples of 4 KiB, and the range lies within the device.
+ * - The range may overlap reads and allocations in flight, but no write or discard.
+ * - A power cut may undo the allocation until a flush follows. A write with IO_DURABLE preserves
+ *   the allocation of its own range only.
+ *
+ * The result is 0 or -errno. It is -ENOSPC if the file system is full or a quota is exceeded. After
+ * a failure, any part of the range may be allocated. A block device, and a file system that cannot
+ * reserve space, give 0. */
+static inline void dev_allocate(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
+{
+    d->reactor->io->dev_allocate(d, off, len, op);
+}
+
+/* Returns the space of a range to the host. The range then reads as zeroes, also through
+ * dev_read_cached(). Until a flush follows, a power cut may bring back the old contents and their
+ * allocation. off and len are as for dev_allocate(). A discard counts as a write in the rule about
+ * overlaps (see dev_read()).
+ *
+ * The result is 0 or -errno. It is -EOPNOTSUPP if the file system or the drive cannot do this. */
 static inline void dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
 {
     d->reactor->io->dev_discard(d, off, len, op);
@@ -305,7 +328,7 @@ static inline void dev_discard(struct dev *d, uint64_t off, uint64_t len, struct
 
 /* Creates a device in the directory. The device is allocated, zero-filled, durable, locked and
  * open. Creation is slow but does not disturb other work. It fails with -ENOSPC if the device does
- * not fit.
+ * not fit. With op->sparse, the device reads as zeroes, but nothing is allocated or written.
  *
  * An existing file with this name and size is adopted if it is not locked and contains only zeroes.
  * A crash before a new device was counted leaves such a file. Any other existing file gives

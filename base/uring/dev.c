@@ -4,7 +4,7 @@
  *
  * A device may have a second descriptor for reads through the page cache (dev_read_cached()).
  * The kernel keeps the two coherent: a direct write drops the cached pages of its range before
- * it begins, and again before it completes.
+ * it begins, and again before it completes. Punching a hole drops them too.
  *
  * Invariants:
  * - An operation completes with all requested bytes or with an error.
@@ -31,7 +31,15 @@
 #define LOCK_POLL_MS 5
 #define RETRIES_MAX 16
 
-enum op_what { OP_READ, OP_READ_CACHED, OP_WRITE, OP_WRITE_DURABLE, OP_FLUSH, OP_DISCARD };
+enum op_what {
+    OP_READ,
+    OP_READ_CACHED,
+    OP_WRITE,
+    OP_WRITE_DURABLE,
+    OP_FLUSH,
+    OP_ALLOCATE,
+    OP_DISCARD
+};
 
 static struct uring_dev *udev_of(struct dev *d)
 {
@@ -133,18 +141,29 @@ void uring_dev_flush(struct dev *d, struct io_op *op)
     sqe->user_data = user_data;
 }
 
-/* A file keeps its blocks, because writing to a zero-filled block costs half as much as writing
- * to a hole (docs/internals/store.md, "On disk"). */
-void uring_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
+static void begin_fallocate(struct dev *d, enum op_what what, uint64_t off, uint64_t len,
+                            struct io_op *op)
 {
+    assert(off % BLOCK_SIZE == 0 && len % BLOCK_SIZE == 0 && len > 0 && off <= d->size_bytes &&
+           len <= d->size_bytes - off);
     struct io_uring_sqe *sqe = uring_sqe_op(uring_of(d->reactor), op);
-    op->scratch[1] = (uint64_t)OP_DISCARD << 16;
-    if (!udev_of(d)->is_block_device)
+    op->scratch[1] = (uint64_t)what << 16;
+    if (what == OP_ALLOCATE && udev_of(d)->is_block_device)
         return; /* the entry is still a no-op, and completes as such */
     uint64_t user_data = sqe->user_data;
-    io_uring_prep_fallocate(sqe, udev_of(d)->fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE,
-                            (off_t)off, (off_t)len);
+    int mode = what == OP_DISCARD ? FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE : 0;
+    io_uring_prep_fallocate(sqe, udev_of(d)->fd, mode, (off_t)off, (off_t)len);
     sqe->user_data = user_data;
+}
+
+void uring_dev_allocate(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
+{
+    begin_fallocate(d, OP_ALLOCATE, off, len, op);
+}
+
+void uring_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
+{
+    begin_fallocate(d, OP_DISCARD, off, len, op);
 }
 
 static int64_t total_bytes(const struct iovec *iov, unsigned n)
@@ -206,12 +225,12 @@ static void rest_done(struct ureq *q, int res, unsigned flags)
 void uring_dev_done(struct io_op *op, int res)
 {
     enum op_what what = (enum op_what)(op->scratch[1] >> 16);
-    if (what == OP_FLUSH) {
+    if (what == OP_FLUSH || what == OP_DISCARD) {
         complete(op, res < 0 ? res : 0);
         return;
     }
-    if (what == OP_DISCARD) {
-        complete(op, 0); /* a discard is only a hint, so its failure is no error */
+    if (what == OP_ALLOCATE) {
+        complete(op, res == -EOPNOTSUPP ? 0 : res == -EDQUOT ? -ENOSPC : res);
         return;
     }
     const struct iovec *iov = (const void *)op->link;

@@ -4,7 +4,8 @@
  *
  * Invariants:
  * - A name appears in its directory only when the file is allocated, zero-filled, durable and
- *   locked. Until then the file is NAME.tmp, which a later attempt starts again.
+ *   locked. Until then the file is NAME.tmp, which a later attempt starts again. A sparse file
+ *   only gets its size: it is neither allocated nor zero-filled.
  * - A complete, still unused file from an earlier attempt is adopted. A file that contains data
  *   is never changed.
  * - A helper thread accesses only its own job and, under the lock, the list of finished jobs.
@@ -42,6 +43,7 @@ struct job {
     int dir_fd;
     char name[NAME_MAX_BYTES];
     uint64_t size_bytes;
+    bool sparse;
     bool allocate_only;
     int result;      /* a descriptor, or -errno */
     int cached_fd;   /* uring_dev.cached_fd */
@@ -58,6 +60,16 @@ static uint64_t monotonic_ns(void)
 static bool is_zero(const uint8_t *p, size_t n)
 {
     return p[0] == 0 && memcmp(p, p + 1, n - 1) == 0;
+}
+
+/* Returns the offset of the first block at or after `off` that may hold data, or the file's size if
+ * there is none. */
+static uint64_t skip_hole(const struct job *j, int fd, uint64_t off)
+{
+    off_t data = lseek(fd, (off_t)off, SEEK_DATA);
+    if (data < 0)
+        return errno == ENXIO ? j->size_bytes : off;
+    return (uint64_t)data / BLOCK_SIZE * BLOCK_SIZE;
 }
 
 /* Writes zeroes over the whole file. With `check`, reads the file instead and returns -EEXIST if
@@ -77,6 +89,8 @@ static int zero_fill(struct job *j, int fd, bool check)
             err = -ECANCELED;
             break;
         }
+        if (j->sparse && (off = skip_hole(j, fd, off)) >= j->size_bytes)
+            break;
         unsigned patience = atomic_load_explicit(&j->op->patience, memory_order_relaxed);
         uint64_t left = j->size_bytes - off, begin = monotonic_ns(),
                  most = patience > 0 ? FILL_PATIENT_BYTES : FILL_BYTES;
@@ -150,8 +164,8 @@ static void write_in_place(int fd)
     }
 }
 
-/* Zero-fills the temporary file and makes it durable. The lock is taken first and stays with the
- * descriptor. */
+/* Gives the temporary file its size and contents, and makes it durable. The lock is taken first and
+ * stays with the descriptor. */
 static int fill(struct job *j, int fd)
 {
     if (flock(fd, LOCK_EX | LOCK_NB) < 0)
@@ -159,6 +173,8 @@ static int fill(struct job *j, int fd)
     if (ftruncate(fd, 0) < 0)
         return -errno;
     write_in_place(fd);
+    if (j->sparse)
+        return ftruncate(fd, (off_t)j->size_bytes) < 0 || fsync(fd) < 0 ? -errno : 0;
     bool allocated = fallocate(fd, 0, 0, (off_t)j->size_bytes) == 0;
     if (!allocated && errno != EOPNOTSUPP)
         return -errno;
@@ -184,8 +200,9 @@ static int take(struct job *j, int parent, const char *leaf)
         err = -EEXIST;
     if (!err)
         err = zero_fill(j, fd, true);
-    if (!err && ((fallocate(fd, 0, 0, (off_t)j->size_bytes) < 0 && errno != EOPNOTSUPP) ||
-                 fsync(fd) < 0 || fsync(parent) < 0))
+    if (!err && !j->sparse && fallocate(fd, 0, 0, (off_t)j->size_bytes) < 0 && errno != EOPNOTSUPP)
+        err = -errno;
+    if (!err && (fsync(fd) < 0 || fsync(parent) < 0))
         err = -errno;
     if (err) {
         close(fd);
@@ -384,6 +401,7 @@ void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
     j->op = op;
     j->dir_fd = ((struct uring_dir *)d)->fd;
     j->size_bytes = size_bytes;
+    j->sparse = op->sparse;
     j->allocate_only = op->allocate_only;
     strcpy(j->name, name);
     int err = job_start(u, j);

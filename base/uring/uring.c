@@ -369,6 +369,7 @@ static const struct io_vtable uring_io = {
     .dev_read_cached = uring_dev_read_cached,
     .dev_write = uring_dev_write,
     .dev_flush = uring_dev_flush,
+    .dev_allocate = uring_dev_allocate,
     .dev_discard = uring_dev_discard,
     .dev_create = uring_dev_create,
     .dir_check = uring_dir_check,

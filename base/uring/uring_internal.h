@@ -127,6 +127,7 @@ void uring_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, u
 void uring_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
                      unsigned flags, struct io_op *op);
 void uring_dev_flush(struct dev *d, struct io_op *op);
+void uring_dev_allocate(struct dev *d, uint64_t off, uint64_t len, struct io_op *op);
 void uring_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op);
 void uring_dev_done(struct io_op *op, int res);
 

@@ -2,7 +2,7 @@
 # The simulated implementation of the I/O boundary. Unit tests use it too.
 add_library(qbd_sim STATIC
   world/cache.c world/conn.c world/dev.c world/disk.c world/msg_queue.c world/net.c
-  world/reactor.c world/world.c)
+  world/reactor.c world/space.c world/world.c)
 target_link_libraries(qbd_sim PUBLIC qbd_base)
 
 # qbd-sim runs a whole cluster. It includes the logic of `qbd rebuild` and `qbd status`.

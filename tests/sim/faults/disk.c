@@ -83,7 +83,8 @@ static void on_io(void *user, struct sim_disk *d, const struct sim_io_info *io)
     struct trial *r = n->cluster->user;
     struct faults *f = r->faults;
     struct faults_disk *x = f->disk;
-    if (io->complete && io->err && io->kind != SIM_CREATE) /* no room is no error of the disk */
+    bool no_room = io->kind == SIM_CREATE || (io->kind == SIM_ALLOCATE && io->err == ENOSPC);
+    if (io->complete && io->err && !no_room) /* no room is no error of the disk */
         count_error(f, n, io);
     if (io->misdirected)
         fault_count(f, FAULT_MISDIRECTED_DATA);
@@ -116,7 +117,7 @@ static struct armed draw_armed(struct fault_rng *g, enum fault kind, uint32_t mo
     static const char *const disks[] = {"",     "",         "wal",      "wal",
                                         "meta", "extents/", "extents/", "superblock"};
     struct armed a = {.kind = kind,
-                      .io = fault_chance(g, 3) ? (enum sim_io)fault_draw(g, 0, SIM_IO_KINDS - 1)
+                      .io = fault_chance(g, 3) ? (enum sim_io)fault_draw(g, 0, SIM_CREATE)
                                                : SIM_IO_KINDS,
                       .complete = fault_chance(g, 2),
                       .left = (uint32_t)fault_draw_log(g, 1, most) - 1,

@@ -79,6 +79,15 @@ void sim_cache_drop(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t len
     }
 }
 
+void sim_cache_discard(struct sim_disk *d, uint64_t off, uint64_t len)
+{
+    for (unsigned i = 0; d->cache && i < CACHE_SLOTS; i++) {
+        struct sim_cached *c = d->cache[i];
+        if (c && c->no * BLOCK_SIZE >= off && c->no * BLOCK_SIZE < off + len)
+            c->valid = false;
+    }
+}
+
 void sim_cache_clear(struct sim_disk *d)
 {
     for (unsigned i = 0; d->cache && i < CACHE_SLOTS; i++)

@@ -38,7 +38,7 @@ struct sim_op {
     struct iovec iov[];
 };
 
-static const char *const io_names[] = {"read", "write", "flush", "discard", "create"};
+static const char *const io_names[] = {"read", "write", "flush", "discard", "create", "allocate"};
 
 static struct sim_dev *sim_dev_of(struct dev *d)
 {
@@ -160,9 +160,12 @@ static void op_complete(struct sim_event *e)
             sim_media_flush(o->disk, o->done);
         break;
     case SIM_DISCARD:
-        sim_cache_drop(o->disk, o->info.nth, o->info.off, o->info.len);
         if (!o->err)
-            sim_media_discard(o->disk, o->info.nth, o->info.off, o->info.len);
+            sim_media_discard(o->disk, o->info.off, o->info.len);
+        break;
+    case SIM_ALLOCATE:
+        if (!o->err)
+            o->err = sim_space_allocate(o->disk, o->info.off, o->info.len);
         break;
     case SIM_CREATE:
     case SIM_IO_KINDS:
@@ -179,15 +182,20 @@ static void op_complete(struct sim_event *e)
 
 /* ---- submission ---- */
 
+static bool keeps_contents(enum sim_io kind)
+{
+    return kind == SIM_READ || kind == SIM_ALLOCATE;
+}
+
 /* io.h: overlapping writes in flight, or a read overlapping a write in flight, are the caller's
- * mistake. A discard is a write here. */
+ * mistake. A discard is a write here, and an allocation is a read. */
 static void check_overlap(const struct sim_disk *d, const struct sim_io_info *info)
 {
     if (info->kind == SIM_FLUSH)
         return;
     list_for_each(l, &d->in_flight) {
         const struct sim_io_info *other = &container_of(l, struct sim_op, disk_node)->info;
-        if (other->kind == SIM_FLUSH || (other->kind == SIM_READ && info->kind == SIM_READ))
+        if (other->kind == SIM_FLUSH || (keeps_contents(other->kind) && keeps_contents(info->kind)))
             continue;
         assert((info->off + info->len <= other->off || other->off + other->len <= info->off) &&
                "operations in flight overlap");
@@ -206,6 +214,7 @@ static uint64_t draw_latency(struct sim_world *w, const struct sim_disk_timing *
     case SIM_FLUSH:
         return sim_draw(w, t->flush_ns);
     case SIM_DISCARD:
+    case SIM_ALLOCATE:
         return sim_draw(w, t->discard_ns);
     case SIM_CREATE:
     case SIM_IO_KINDS:
@@ -240,6 +249,9 @@ static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
         assert(container_of(l, struct sim_op, node)->op != op &&
                "an operation was submitted again while in flight");
     check_overlap(d, &info);
+    assert((info.kind == SIM_FLUSH || info.len > 0) && "the range is empty");
+    assert((info.kind != SIM_WRITE || sim_space_missing(d, info.off, info.len) == 0) &&
+           "a write goes to a range that is not allocated: call dev_allocate() first");
 
     info.nth = ++d->count[info.kind];
     r->in_call = true;
@@ -362,6 +374,14 @@ void sim_dev_flush(struct dev *dev, struct io_op *op)
         o->done = d->disk->done;
 }
 
+void sim_dev_allocate(struct dev *dev, uint64_t off, uint64_t len, struct io_op *op)
+{
+    struct sim_dev *d = sim_dev_of(dev);
+    if (d->reactor->gone)
+        return;
+    submit(d, (struct sim_io_info){.kind = SIM_ALLOCATE, .off = off, .len = len}, NULL, 0, op);
+}
+
 void sim_dev_discard(struct dev *dev, uint64_t off, uint64_t len, struct io_op *op)
 {
     struct sim_dev *d = sim_dev_of(dev);
@@ -441,6 +461,7 @@ struct sim_create {
     struct sim_reactor *reactor;
     struct sim_dir *dir;
     struct dev_create_op *op;
+    bool sparse;
     uint64_t size_bytes;
     char name[NAME_MAX_BYTES];
 };
@@ -491,33 +512,23 @@ int sim_dir_check(struct dir *dir, struct dir_check_op *op)
     return 0;
 }
 
-static bool is_blank(const struct sim_disk *d)
-{
-    static const uint8_t zeroes[BLOCK_SIZE];
-    uint8_t page[BLOCK_SIZE];
-    for (uint64_t off = 0; off < d->size_bytes; off += BLOCK_SIZE) {
-        sim_disk_peek(d, off, page, BLOCK_SIZE);
-        if (memcmp(page, zeroes, BLOCK_SIZE) != 0)
-            return false;
-    }
-    return true;
-}
-
 static int create_disk(struct sim_create *c, struct sim_disk **ret)
 {
-    struct sim_disk *left = sim_dir_find(c->dir, c->name);
-    if (left && (left->holder || left->size_bytes != c->size_bytes || !is_blank(left)))
+    struct sim_disk *d = sim_dir_find(c->dir, c->name);
+    if (d && (d->holder || d->size_bytes != c->size_bytes || !sim_media_is_blank(d)))
         return -EEXIST;
-    if (left) {
-        *ret = left;
-        return 0;
-    }
-    uint64_t used = sim_dir_used(c->dir);
-    if (used > c->dir->capacity_bytes || c->size_bytes > c->dir->capacity_bytes - used) {
+    uint64_t needed = c->sparse ? 0 : c->size_bytes - (d ? sim_disk_allocated_bytes(d) : 0);
+    if (needed > sim_dir_room(c->dir)) {
         c->dir->refused++;
         return -ENOSPC;
     }
-    *ret = sim_disk_new(c->reactor->world, c->dir, c->name, c->size_bytes);
+    if (!d)
+        d = sim_disk_new_sparse(c->reactor->world, c->dir, c->name, c->size_bytes);
+    if (!list_empty(&d->space.changes)) /* adoption makes the file durable */
+        sim_media_flush(d, d->done);
+    if (!c->sparse)
+        sim_space_force(d, 0, d->size_bytes);
+    *ret = d;
     return 0;
 }
 
@@ -588,6 +599,7 @@ void sim_dev_create(struct dir *dir, const char *name, uint64_t size_bytes,
     c->reactor = r;
     c->dir = d;
     c->op = op;
+    c->sparse = op->sparse;
     c->size_bytes = size_bytes;
     strcpy(c->name, name);
     list_push_back(&r->creates, &c->node);
@@ -621,7 +633,11 @@ static void op_crash(struct sim_op *o, enum sim_crash how)
         break;
     case SIM_DISCARD:
         if (sim_chance(w, 2))
-            sim_media_discard(d, info->nth, info->off, info->len);
+            sim_media_discard(d, info->off, info->len);
+        break;
+    case SIM_ALLOCATE:
+        if (sim_chance(w, 2))
+            (void)sim_space_allocate(d, info->off, info->len);
         break;
     case SIM_READ:
     case SIM_CREATE:

@@ -32,13 +32,31 @@ static const uint8_t *contents(const uint8_t *data)
 
 static struct sim_page *page_find(const struct sim_disk *d, uint64_t no)
 {
-    struct sim_page **leaf = d->leaves[no / LEAF_PAGES];
+    const struct sim_branch *b = d->branches[no / BRANCH_PAGES];
+    struct sim_page **leaf = b ? b->leaves[no % BRANCH_PAGES / LEAF_PAGES] : NULL;
     return leaf ? leaf[no % LEAF_PAGES] : NULL;
+}
+
+/* Returns the first existing page with a number in [no, end), or NULL. */
+static struct sim_page *page_next(const struct sim_disk *d, uint64_t no, uint64_t end)
+{
+    while (no < end) {
+        const struct sim_branch *b = d->branches[no / BRANCH_PAGES];
+        struct sim_page **leaf = b ? b->leaves[no % BRANCH_PAGES / LEAF_PAGES] : NULL;
+        if (leaf && leaf[no % LEAF_PAGES])
+            return leaf[no % LEAF_PAGES];
+        no += leaf ? 1 : b ? LEAF_PAGES - no % LEAF_PAGES : BRANCH_PAGES - no % BRANCH_PAGES;
+    }
+    return NULL;
 }
 
 static struct sim_page *page_get(struct sim_disk *d, uint64_t no)
 {
-    struct sim_page ***leaf = &d->leaves[no / LEAF_PAGES];
+    struct sim_branch **b = &d->branches[no / BRANCH_PAGES];
+    if (!*b)
+        *b = calloc(1, sizeof **b);
+    assert(*b);
+    struct sim_page ***leaf = &(*b)->leaves[no % BRANCH_PAGES / LEAF_PAGES];
     if (!*leaf)
         *leaf = calloc(LEAF_PAGES, sizeof **leaf);
     assert(*leaf);
@@ -139,6 +157,8 @@ void sim_media_write(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8
                      uint64_t len, bool durable)
 {
     d->done++;
+    if (durable)
+        sim_space_keep(d, off, len);
     for (uint64_t i = 0; i < len; i += BLOCK_SIZE) {
         uint64_t no = (off + i) / BLOCK_SIZE;
         struct sim_page *p = page_find(d, no);
@@ -198,23 +218,30 @@ void sim_media_write_torn(struct sim_disk *d, uint64_t nth, uint64_t off, const 
     }
 }
 
-void sim_media_discard(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t len)
+void sim_media_discard(struct sim_disk *d, uint64_t off, uint64_t len)
 {
-    uint64_t salt = sim_rand(d->world);
+    uint64_t no = off / BLOCK_SIZE, end = (off + len) / BLOCK_SIZE;
     d->done++;
-    for (uint64_t i = 0; i < len; i += BLOCK_SIZE) {
-        struct sim_page *p = page_find(d, (off + i) / BLOCK_SIZE);
-        uint64_t x = sim_mix(salt ^ i);
-        if (!p || x % 3 == 0)
-            continue;
-        uint8_t garbage[BLOCK_SIZE];
-        memset(garbage, x % 3 == 1 ? 0 : (uint8_t)(x >> 32), sizeof garbage);
-        page_add_version(d, p, nth, garbage);
+    sim_space_release(d, off, len);
+    sim_cache_discard(d, off, len);
+    for (struct sim_page *p; (p = page_next(d, no, end)); no = p->no + 1) {
+        page_add_version(d, p, 0, zero_page);
+        p->last->discard = true;
     }
+}
+
+bool sim_media_is_blank(const struct sim_disk *d)
+{
+    uint64_t no = 0, end = d->size_bytes / BLOCK_SIZE;
+    for (const struct sim_page *p; (p = page_next(d, no, end)); no = p->no + 1)
+        if (!is_zero(page_current(p)))
+            return false;
+    return true;
 }
 
 void sim_media_flush(struct sim_disk *d, uint64_t done)
 {
+    sim_space_flush(d, done);
     list_for_each_safe(l, &d->volatile_pages) {
         struct sim_page *p = container_of(l, struct sim_page, volatile_node);
         while (p->first && p->first->done <= done) {
@@ -228,16 +255,23 @@ void sim_media_flush(struct sim_disk *d, uint64_t done)
 
 void sim_media_settle(struct sim_disk *d)
 {
+    sim_space_settle(d);
     sim_cache_clear(d);
     for (struct list *l; (l = d->volatile_pages.next) != &d->volatile_pages;) {
         struct sim_page *p = container_of(l, struct sim_page, volatile_node);
         uint8_t mix[BLOCK_SIZE];
         memcpy(mix, contents(p->data), BLOCK_SIZE);
-        for (struct sim_version *v = p->first; v; v = v->next)
-            overlay_sectors(d, v->nth, p->no * BLOCK_SIZE, mix, contents(v->data));
+        for (struct sim_version *v = p->first; v; v = v->next) {
+            if (!v->discard)
+                overlay_sectors(d, v->nth, p->no * BLOCK_SIZE, mix, contents(v->data));
+            else if (sim_space_survives(d, v->done))
+                memset(mix, 0, BLOCK_SIZE);
+        }
         page_drop_versions(p);
         free(p->data);
         p->data = contents_new(mix);
+        if (p->data) /* data cannot survive without its space */
+            sim_space_force(d, p->no * BLOCK_SIZE, BLOCK_SIZE);
     }
 }
 
@@ -386,21 +420,25 @@ void sim_disk_refuse(struct sim_disk *d, uint64_t off, uint64_t len)
 
 /* ---- disks and directories ---- */
 
+static void leaf_free(struct sim_page **leaf)
+{
+    for (uint32_t k = 0; leaf && k < LEAF_PAGES; k++) {
+        if (!leaf[k])
+            continue;
+        page_drop_versions(leaf[k]);
+        free(leaf[k]->data);
+        free(leaf[k]);
+    }
+    free(leaf);
+}
+
 static void pages_free(struct sim_disk *d)
 {
-    for (uint64_t i = 0; i < d->n_leaves; i++) {
-        struct sim_page **leaf = d->leaves[i];
-        if (!leaf)
-            continue;
-        for (uint32_t k = 0; k < LEAF_PAGES; k++) {
-            if (!leaf[k])
-                continue;
-            page_drop_versions(leaf[k]);
-            free(leaf[k]->data);
-            free(leaf[k]);
-        }
-        free(leaf);
-        d->leaves[i] = NULL;
+    for (uint64_t i = 0; i < d->n_branches; i++) {
+        for (uint32_t k = 0; d->branches[i] && k < BRANCH_LEAVES; k++)
+            leaf_free(d->branches[i]->leaves[k]);
+        free(d->branches[i]);
+        d->branches[i] = NULL;
     }
 }
 
@@ -430,21 +468,18 @@ void sim_disk_copy(struct sim_disk *to, const struct sim_disk *from)
     late_drop(to);
     pages_free(to);
     sim_cache_clear(to);
-    for (uint64_t i = 0; i < from->n_leaves; i++) {
-        for (uint32_t k = 0; from->leaves[i] && k < LEAF_PAGES; k++) {
-            const struct sim_page *p = from->leaves[i][k];
-            if (!p)
-                continue;
-            struct sim_page *q = page_get(to, p->no);
-            q->data = contents_new(page_current(p));
-            q->spoiled = p->spoiled;
-            q->refuses = p->refuses;
-        }
+    sim_space_copy(to, from);
+    uint64_t no = 0, end = from->size_bytes / BLOCK_SIZE;
+    for (const struct sim_page *p; (p = page_next(from, no, end)); no = p->no + 1) {
+        struct sim_page *q = page_get(to, p->no);
+        q->data = contents_new(page_current(p));
+        q->spoiled = p->spoiled;
+        q->refuses = p->refuses;
     }
 }
 
-struct sim_disk *sim_disk_new(struct sim_world *w, struct sim_dir *dir, const char *name,
-                              uint64_t size_bytes)
+struct sim_disk *sim_disk_new_sparse(struct sim_world *w, struct sim_dir *dir, const char *name,
+                                     uint64_t size_bytes)
 {
     assert(size_bytes > 0 && size_bytes % BLOCK_SIZE == 0 && strlen(name) < NAME_MAX_BYTES);
     assert(!dir || !sim_dir_find(dir, name));
@@ -455,9 +490,10 @@ struct sim_disk *sim_disk_new(struct sim_world *w, struct sim_dir *dir, const ch
     d->id = ++w->n_disks;
     strcpy(d->name, name);
     d->size_bytes = size_bytes;
-    d->n_leaves = (size_bytes / BLOCK_SIZE + LEAF_PAGES - 1) / LEAF_PAGES;
-    d->leaves = calloc(d->n_leaves, sizeof d->leaves[0]);
-    assert(d->leaves);
+    d->n_branches = (size_bytes / BLOCK_SIZE + BRANCH_PAGES - 1) / BRANCH_PAGES;
+    d->branches = calloc(d->n_branches, sizeof d->branches[0]);
+    assert(d->branches);
+    list_init(&d->space.changes);
     list_init(&d->volatile_pages);
     list_init(&d->in_flight);
     list_init(&d->late);
@@ -475,13 +511,22 @@ struct sim_disk *sim_disk_new(struct sim_world *w, struct sim_dir *dir, const ch
     return d;
 }
 
+struct sim_disk *sim_disk_new(struct sim_world *w, struct sim_dir *dir, const char *name,
+                              uint64_t size_bytes)
+{
+    struct sim_disk *d = sim_disk_new_sparse(w, dir, name, size_bytes);
+    sim_space_force(d, 0, size_bytes);
+    return d;
+}
+
 void sim_disk_free(struct sim_disk *d)
 {
     assert(list_empty(&d->in_flight));
     late_drop(d);
     pages_free(d);
     sim_cache_clear(d);
-    free(d->leaves);
+    sim_space_free(d);
+    free(d->branches);
     list_remove(&d->node);
     list_remove(&d->dir_node);
     free(d);
@@ -536,7 +581,7 @@ uint64_t sim_dir_used(const struct sim_dir *d)
 {
     uint64_t sum = 0;
     list_for_each(l, &d->disks)
-        sum += container_of(l, struct sim_disk, dir_node)->size_bytes;
+        sum += sim_disk_allocated_bytes(container_of(l, struct sim_disk, dir_node));
     return sum;
 }
 

@@ -12,12 +12,15 @@
 
 #define SECTOR_SIZE 512u
 #define LEAF_PAGES 512u
+#define BRANCH_LEAVES 512u
+#define BRANCH_PAGES (BRANCH_LEAVES * LEAF_PAGES)
 
 struct sim_version {
     struct sim_version *next;
     uint64_t nth;  /* the write's number */
     uint64_t done; /* place in the order of completions */
     uint8_t *data; /* a page; NULL: zeroes */
+    bool discard;  /* it comes from a discard, and nth is unused */
 };
 
 struct sim_page {
@@ -27,6 +30,27 @@ struct sim_page {
     struct list volatile_node; /* in sim_disk.volatile_pages while there are versions */
     bool spoiled;              /* reads fail until it is written */
     bool refuses;              /* writes fail */
+};
+
+/* The pages of 1 GiB of a disk. A leaf is an array of LEAF_PAGES pointers. Any pointer may be NULL.
+ */
+struct sim_branch {
+    struct sim_page **leaves[BRANCH_LEAVES];
+};
+
+/* A set of bytes, as sorted ranges that neither overlap nor touch. */
+struct sim_spans {
+    struct sim_span {
+        uint64_t off, end;
+    } * at;
+    size_t n;
+    uint64_t bytes;
+};
+
+/* The allocated ranges of a disk (tests/sim/world/space.c). */
+struct sim_space {
+    struct sim_spans current, durable;
+    struct list changes; /* they lead from durable to current, oldest first */
 };
 
 struct sim_fault {
@@ -53,9 +77,9 @@ struct sim_disk {
     uint32_t id;
     char name[NAME_MAX_BYTES];
     uint64_t size_bytes;
-    struct sim_page **
-        *leaves; /* page n is leaves[n / LEAF_PAGES][n % LEAF_PAGES]; either may be NULL */
-    uint64_t n_leaves;
+    struct sim_branch **branches; /* page n is in branch n / BRANCH_PAGES, which may be NULL */
+    uint64_t n_branches;
+    struct sim_space space;
     struct list volatile_pages;
     uint64_t done;             /* completions so far */
     struct sim_cached **cache; /* the host's, tests/sim/world/cache.c; NULL: empty */
@@ -98,8 +122,9 @@ void sim_media_write(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8
 /* Some sectors only, those that landed; never durable. */
 void sim_media_write_torn(struct sim_disk *d, uint64_t nth, uint64_t off, const uint8_t *from,
                           uint64_t len);
-/* Each page that was ever written keeps its contents, or is zero, or garbage. */
-void sim_media_discard(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t len);
+/* The range reads as zeroes and loses its space. Neither is durable yet. */
+void sim_media_discard(struct sim_disk *d, uint64_t off, uint64_t len);
+bool sim_media_is_blank(const struct sim_disk *d); /* the whole disk reads as zeroes */
 /* Everything completed up to `done` is durable. */
 void sim_media_flush(struct sim_disk *d, uint64_t done);
 /* What is not durable lands or does not. */
@@ -110,6 +135,25 @@ void sim_media_add_late(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t
                         uint64_t at_ns);
 void sim_disk_free(struct sim_disk *d);
 
+/* Host space (tests/sim/world/space.c). */
+void sim_space_free(struct sim_disk *d);
+void sim_space_copy(struct sim_disk *to, const struct sim_disk *from);
+/* Returns the number of bytes of the range that are not allocated. */
+uint64_t sim_space_missing(const struct sim_disk *d, uint64_t off, uint64_t len);
+/* Returns 0, or ENOSPC after it has allocated nothing or a part of the range. */
+int sim_space_allocate(struct sim_disk *d, uint64_t off, uint64_t len);
+/* These two record completion number d->done: a discard, and a durable write. */
+void sim_space_release(struct sim_disk *d, uint64_t off, uint64_t len);
+void sim_space_keep(struct sim_disk *d, uint64_t off, uint64_t len);
+void sim_space_flush(struct sim_disk *d, uint64_t done);
+/* Whether the allocation or discard with this completion number survives the power cut. */
+bool sim_space_survives(const struct sim_disk *d, uint64_t done);
+/* A power cut: each change that is not durable survives or is undone. */
+void sim_space_settle(struct sim_disk *d);
+/* Allocates a range durably, whatever the capacity. No change may be pending. */
+void sim_space_force(struct sim_disk *d, uint64_t off, uint64_t len);
+uint64_t sim_dir_room(const struct sim_dir *d); /* free bytes; UINT64_MAX for NULL */
+
 /* The host's page cache (tests/sim/world/cache.c). True when all of it is there: then it is copied.
  */
 bool sim_cache_get(const struct sim_disk *d, uint64_t off, uint8_t *to, uint64_t len);
@@ -117,6 +161,8 @@ bool sim_cache_get(const struct sim_disk *d, uint64_t off, uint8_t *to, uint64_t
 void sim_cache_fill(struct sim_disk *d, uint64_t off, uint64_t len);
 /* Write number nth begins or is over. */
 void sim_cache_drop(struct sim_disk *d, uint64_t nth, uint64_t off, uint64_t len);
+/* Drops every page of the range. None stays behind. */
+void sim_cache_discard(struct sim_disk *d, uint64_t off, uint64_t len);
 void sim_cache_clear(struct sim_disk *d);
 
 #endif

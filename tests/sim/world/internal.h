@@ -114,6 +114,7 @@ void sim_dev_read_cached(struct dev *d, const struct iovec *iov, unsigned n, uin
 void sim_dev_write(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off, unsigned flags,
                    struct io_op *op);
 void sim_dev_flush(struct dev *d, struct io_op *op);
+void sim_dev_allocate(struct dev *d, uint64_t off, uint64_t len, struct io_op *op);
 void sim_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op);
 void sim_dev_create(struct dir *d, const char *name, uint64_t size_bytes, struct dev_create_op *op);
 int sim_dir_check(struct dir *d, struct dir_check_op *op);

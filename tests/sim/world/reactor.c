@@ -324,6 +324,7 @@ static const struct io_vtable sim_vtable = {
     .dev_read_cached = sim_dev_read_cached,
     .dev_write = sim_dev_write,
     .dev_flush = sim_dev_flush,
+    .dev_allocate = sim_dev_allocate,
     .dev_discard = sim_dev_discard,
     .dev_create = sim_dev_create,
     .dir_check = sim_dir_check,

@@ -42,7 +42,7 @@ struct sim_config {
     struct sim_range write_ns;
     struct sim_range durable_ns; /* on top of write_ns for IO_DURABLE */
     struct sim_range flush_ns;
-    struct sim_range discard_ns;
+    struct sim_range discard_ns; /* also of dev_allocate */
     struct sim_range create_ns;  /* dev_create */
     struct sim_range latency_ns; /* one way, of new links */
     struct sim_range message_ns; /* between the reactors of a process */
@@ -143,7 +143,7 @@ void sim_forget_buried(void);
 
 /* ---- disks ---- */
 
-enum sim_io { SIM_READ, SIM_WRITE, SIM_FLUSH, SIM_DISCARD, SIM_CREATE, SIM_IO_KINDS };
+enum sim_io { SIM_READ, SIM_WRITE, SIM_FLUSH, SIM_DISCARD, SIM_CREATE, SIM_ALLOCATE, SIM_IO_KINDS };
 
 /* An operation as hooks see it. */
 struct sim_io_info {
@@ -160,6 +160,13 @@ struct sim_io_info {
  * (its name must be new there). */
 struct sim_disk *sim_disk_new(struct sim_world *w, struct sim_dir *dir, const char *name,
                               uint64_t size_bytes);
+/* The same, but no range is allocated. On any disk, a write to a range that is not allocated fails
+ * an assertion. Planted faults (pokes, rot, misdirected writes, wipes) leave the allocation as it
+ * is. */
+struct sim_disk *sim_disk_new_sparse(struct sim_world *w, struct sim_dir *dir, const char *name,
+                                     uint64_t size_bytes);
+/* The bytes that the disk takes from its directory's capacity now, durably or not. */
+uint64_t sim_disk_allocated_bytes(const struct sim_disk *d);
 /* Opens and locks. -EWOULDBLOCK while another process holds it. Writes that were in flight when the
  * last holder crashed land now at the latest. */
 MUST_USE int sim_dev_open(struct sim_reactor *r, struct sim_disk *d, struct dev **ret);
@@ -227,7 +234,7 @@ bool sim_disk_is_blank(const struct sim_disk *d,
                        uint64_t off); /* a read of that page would give zeroes */
 void sim_disk_poke(struct sim_disk *d, uint64_t off, const void *from, size_t len);
 /* to becomes what a read of from would give, all durable: to try many endings of one history.
- * Nothing of `to` may be in flight. */
+ * It also gets the allocation of from. Nothing of `to` may be in flight. */
 void sim_disk_copy(struct sim_disk *to, const struct sim_disk *from);
 /* The whole disk is lost: all zeroes again. */
 void sim_disk_wipe(struct sim_disk *d);
@@ -236,11 +243,13 @@ void sim_disk_remove(struct sim_disk *d);
 
 /* ---- directories ---- */
 
-/* capacity_bytes: above this sum of its disks' sizes dev_create says -ENOSPC. */
+/* capacity_bytes limits the sum of its disks' allocated bytes. Beyond it, dev_create() and
+ * dev_allocate() fail with -ENOSPC. */
 struct sim_dir *sim_dir_new(struct sim_world *w, const char *path, uint64_t capacity_bytes);
+/* The capacity may be less than the bytes in use. */
 void sim_dir_set_capacity(struct sim_dir *d, uint64_t capacity_bytes);
-uint64_t sim_dir_used(const struct sim_dir *d);
-uint64_t sim_dir_refused(const struct sim_dir *d); /* how often dev_create has said -ENOSPC */
+uint64_t sim_dir_used(const struct sim_dir *d);    /* the sum of its disks' allocated bytes */
+uint64_t sim_dir_refused(const struct sim_dir *d); /* how often it has caused -ENOSPC */
 /* From now on dir_check() finds this fault: of the device `name` if the check includes it, or of
  * the directory for "". Open devices keep working, as open files do. DIR_INTACT ends it. */
 void sim_dir_set_fault(struct sim_dir *d, enum dir_fault fault, const char *name);

@@ -620,6 +620,72 @@ static void devices_are_made_beside_other_work(void **state)
     free(r.iov.iov_base);
 }
 
+/* ---- sparse devices ---- */
+
+#define SPARSE_BYTES (UINT64_C(64) << 30)
+
+static int64_t create_sparse(struct dev **ret)
+{
+    struct dev_create_op op = {.op.fn = on_op, .sparse = true};
+    dev_create(dir, "sparse", SPARSE_BYTES, &op);
+    int64_t result = finish(&op.op);
+    *ret = op.dev;
+    return result;
+}
+
+/* Rounds down, because the file system's own blocks count too. */
+static uint64_t sparse_allocated_mib(void)
+{
+    struct stat st;
+    assert_int_equal(stat(in_dir("sparse"), &st), 0);
+    assert_int_equal(st.st_size, SPARSE_BYTES);
+    return (uint64_t)st.st_blocks * 512 >> 20;
+}
+
+static void space_is_allocated_and_returned(void **state)
+{
+    const uint64_t off = SPARSE_BYTES - (8 << 20);
+    struct io_op op = {.fn = on_op};
+    struct dev *d, *other;
+    uint8_t *a = aligned_alloc(4096, 8192), *b = aligned_alloc(4096, 8192);
+    assert_int_equal(create_sparse(&d), 0);
+    assert_int_equal(create_sparse(&other), -EEXIST); /* it is locked */
+    assert_int_equal(sparse_allocated_mib(), 0);
+
+    dev_allocate(d, off, 4 << 20, &op);
+    assert_int_equal(finish(&op), 0);
+    assert_int_equal(sparse_allocated_mib(), 4);
+    pattern(a, 8192, 1);
+    assert_int_equal(rw(d, true, a, 8192, off + (2 << 20) - 4096, 0), 8192);
+    dev_allocate(d, off, 8 << 20, &op);
+    assert_int_equal(finish(&op), 0);
+    assert_int_equal(sparse_allocated_mib(), 8);
+    assert_int_equal(read_cached(d, b, 8192, off + (2 << 20) - 4096), 8192);
+    assert_memory_equal(a, b, 8192);
+
+    /* The hole ends between the two blocks, which are now in the page cache. */
+    dev_discard(d, off, 2 << 20, &op);
+    assert_int_equal(finish(&op), 0);
+    assert_int_equal(sparse_allocated_mib(), 6);
+    memset(a, 0, 4096);
+    assert_int_equal(read_cached(d, b, 8192, off + (2 << 20) - 4096), 8192);
+    assert_memory_equal(a, b, 8192);
+    assert_int_equal(rw(d, false, b, 8192, off + (2 << 20) - 4096, 0), 8192);
+    assert_memory_equal(a, b, 8192);
+
+    /* Adoption finds data behind a hole, and allocates nothing. */
+    uring_dev_close(d);
+    assert_int_equal(create_sparse(&d), -EEXIST);
+    assert_int_equal(uring_dev_open(dir, "sparse", 0, &d), 0);
+    assert_int_equal(rw(d, true, a, 4096, off + (2 << 20), 0), 4096);
+    uring_dev_close(d);
+    assert_int_equal(create_sparse(&d), 0);
+    assert_int_equal(sparse_allocated_mib(), 6);
+    uring_dev_close(d);
+    free(a);
+    free(b);
+}
+
 /* ---- the end of a reactor ---- */
 
 static void never(struct io_op *op)
@@ -727,6 +793,7 @@ int main(void)
         TEST(short_reads_go_on_where_they_stopped),
         TEST(bad_devices_are_refused),
         TEST(a_blank_device_that_was_left_is_taken),
+        TEST(space_is_allocated_and_returned),
         TEST(a_locked_device_is_refused_then_waited_for),
         TEST(slow_writes_are_answered_late),
         TEST(any_number_of_operations_may_be_in_flight),

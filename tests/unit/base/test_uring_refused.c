@@ -41,11 +41,11 @@ static void on_op(struct io_op *op)
         reactor->stopping = true;
 }
 
-/* A hint for a file: it does nothing, and completes at once. */
+/* An allocation on a block device does nothing, and completes at once. */
 static void begin(struct counted *c, void (*fn)(struct io_op *op))
 {
     c->op.fn = fn;
-    dev_discard(dev, 0, BLOCK_SIZE, &c->op);
+    dev_allocate(dev, 0, BLOCK_SIZE, &c->op);
 }
 
 /* The last completion of those that the ring held at the turn's beginning. */
@@ -67,6 +67,7 @@ static void each_completion_is_handled_once(void **state)
     assert_int_equal(truncate(in_dir("file"), BLOCK_SIZE), 0);
     assert_int_equal(uring_dir_open(reactor, dir_path, &dir), 0);
     assert_int_equal(uring_dev_open(dir, "file", 0, &dev), 0);
+    ((struct uring_dev *)dev)->is_block_device = true;
     for (unsigned i = 0; i < FIRST; i++)
         begin(&first[i], i == 2 * QUEUE - 1 ? on_last : on_op);
     run();

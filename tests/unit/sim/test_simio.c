@@ -371,10 +371,25 @@ static void op_in_flight_twice(struct fixture *f, struct buf *b, struct waiting_
     dev_flush(f->dev, &o->op);
 }
 
+static void write_to_a_hole(struct fixture *f, struct buf *b, struct waiting_op *o)
+{
+    dev_discard(f->dev, 4096, 4096, &o[0].op);
+    sim_run_for(f->w, NS_PER_S);
+    dev_write(f->dev, &(struct iovec){b->data, 8192}, 1, 0, 0, &o[1].op);
+}
+
+static void discard_overlapping_a_read(struct fixture *f, struct buf *b, struct waiting_op *o)
+{
+    dev_read(f->dev, &(struct iovec){b->data, 8192}, 1, 0, &o[0].op);
+    dev_discard(f->dev, 4096, 4096, &o[1].op);
+}
+
 static void reads_may_overlap(struct fixture *f, struct buf *b, struct waiting_op *o)
 {
     dev_read(f->dev, &(struct iovec){b->data, 8192}, 1, 0, &o[0].op);
     dev_read(f->dev, &(struct iovec){b->data + 8192, 8192}, 1, 4096, &o[1].op);
+    struct waiting_op allocation = {.op.fn = waiting_done};
+    dev_allocate(f->dev, 0, 8192, &allocation.op);
     sim_run_for(f->w, NS_PER_S);
 }
 
@@ -399,8 +414,10 @@ static int in_a_child(void (*act)(struct fixture *f, struct buf *b, struct waiti
 static void test_mistakes_are_assertions(void **state)
 {
     static void (*const mistakes[])(struct fixture *, struct buf *, struct waiting_op *) = {
-        overlapping_writes, read_overlapping_a_write, write_overlapping_a_read, unaligned_offset,
-        unaligned_memory,   beyond_the_end,           memory_changed_in_flight, op_in_flight_twice,
+        overlapping_writes,         read_overlapping_a_write, write_overlapping_a_read,
+        unaligned_offset,           unaligned_memory,         beyond_the_end,
+        memory_changed_in_flight,   op_in_flight_twice,       write_to_a_hole,
+        discard_overlapping_a_read,
     };
     for (unsigned i = 0; i < ARRAY_LEN(mistakes); i++) {
         int status = in_a_child(mistakes[i]);
@@ -460,6 +477,115 @@ static void test_dev_create(void **state)
         assert_int_equal(c.op.op.result, results[i]);
     }
     sim_world_free(f.w);
+}
+
+#define SPARSE_BYTES (UINT64_C(64) << 30)
+#define FAR (SPARSE_BYTES - 8 * MIB)
+
+/* The fixture's disk is a sparse disk in a directory of 4 MiB. */
+static struct fixture sparse_fixture_new(uint64_t seed)
+{
+    struct fixture f = fixture_new(seed);
+    struct sim_dir *sd = sim_dir_new(f.w, "/data", 4 * MIB);
+    struct creating c = {.op = {.op.fn = created, .sparse = true}};
+    dev_create(sim_dir_open(f.r, sd), "sparse", SPARSE_BYTES, &c.op);
+    assert_true(sim_run_until(f.w, creation_done, &c, 10 * NS_PER_S));
+    assert_int_equal(c.op.op.result, 0);
+    assert_int_equal(sim_dir_used(sd), 0);
+    f.dev = c.op.dev;
+    f.disk = sim_dev_disk(f.dev);
+    return f;
+}
+
+/* fn is dev_allocate or dev_discard. */
+static int change_space(struct fixture *f, typeof(dev_allocate) fn, uint64_t off, uint64_t len)
+{
+    struct waiting_op o = {.op.fn = waiting_done};
+    fn(f->dev, off, len, &o.op);
+    assert_true(sim_run_until(f->w, is_done, &o, NS_PER_S));
+    return (int)o.op.result;
+}
+
+static void test_allocation_matches_a_bitmap(void **state)
+{
+    struct fixture f = sparse_fixture_new(1);
+    uint64_t bits = 0;
+    for (unsigned i = 0; i < 2000; i++) {
+        uint64_t first = sim_rand(f.w) % 56, n = 1 + sim_rand(f.w) % 8;
+        uint64_t mask = ((UINT64_C(1) << n) - 1) << first;
+        bool allocate = sim_chance(f.w, 2);
+        assert_int_equal(change_space(&f, allocate ? dev_allocate : dev_discard,
+                                      FAR + first * BLOCK_SIZE, n * BLOCK_SIZE),
+                         0);
+        bits = allocate ? bits | mask : bits & ~mask;
+        assert_int_equal(sim_disk_allocated_bytes(f.disk), __builtin_popcountll(bits) * BLOCK_SIZE);
+        if (bits >> first & 1)
+            write_and_wait(&f, FAR + first * BLOCK_SIZE, 1, 0);
+    }
+    sim_world_free(f.w);
+}
+
+static void test_a_full_directory(void **state)
+{
+    unsigned partial = 0;
+    for (uint64_t seed = 1; seed <= 32; seed++) {
+        struct fixture f = sparse_fixture_new(seed);
+        struct sim_dir *sd = sim_disk_dir(f.disk);
+        assert_int_equal(change_space(&f, dev_allocate, FAR, 3 * MIB), 0);
+        write_and_wait(&f, FAR, 7, 0);
+        assert_int_equal(change_space(&f, dev_allocate, 0, 2 * MIB), -ENOSPC);
+        assert_in_range(sim_dir_used(sd), 3 * MIB, 4 * MIB);
+        partial += sim_dir_used(sd) > 3 * MIB;
+
+        sim_dir_set_capacity(sd, MIB);
+        assert_int_equal(change_space(&f, dev_allocate, FAR, 3 * MIB), 0);
+        assert_int_equal(change_space(&f, dev_allocate, FAR, 4 * MIB), -ENOSPC);
+        struct sim_disk *copy = sim_disk_new(f.w, NULL, "copy", SPARSE_BYTES);
+        sim_disk_copy(copy, f.disk);
+        sim_disk_power_cut(copy);
+        assert_int_equal(sim_disk_allocated_bytes(copy), sim_dir_used(sd));
+        assert_int_equal(byte_at(copy, FAR), 7);
+
+        struct buf *b = buf_alloc(sim_reactor_io(f.r)->arena, BLOCK_SIZE);
+        for (unsigned discarded = 0; discarded < 2; discarded++) {
+            struct waiting_op o = {.op.fn = waiting_done};
+            dev_read_cached(f.dev, &(struct iovec){b->data, BLOCK_SIZE}, 1, FAR, &o.op);
+            assert_true(sim_run_until(f.w, is_done, &o, NS_PER_S));
+            assert_int_equal(b->data[0], discarded ? 0 : 7);
+            assert_int_equal(change_space(&f, dev_discard, 0, SPARSE_BYTES), 0);
+        }
+        buf_unref(b);
+        assert_int_equal(sim_dir_used(sd), 0);
+        assert_int_equal(change_space(&f, dev_allocate, 0, MIB), 0);
+        sim_world_free(f.w);
+    }
+    assert_in_range(partial, 1, 31);
+}
+
+static void test_space_after_a_power_cut(void **state)
+{
+    unsigned outcomes = 0;
+    for (uint64_t seed = 1; seed <= 128; seed++) {
+        struct fixture f = sparse_fixture_new(seed);
+        bool flush = seed % 2;
+        assert_int_equal(change_space(&f, dev_allocate, 0, MIB), 0);
+        write_and_wait(&f, 0, 7, 0);
+        assert_int_equal(flush_and_wait(&f), 0);
+        assert_int_equal(change_space(&f, dev_discard, 0, MIB), 0);
+        assert_int_equal(change_space(&f, dev_allocate, FAR, 2 * MIB), 0);
+        write_and_wait(&f, FAR, 0, IO_DURABLE);
+        if (flush)
+            assert_int_equal(flush_and_wait(&f), 0);
+        sim_reactor_crash(f.r, SIM_POWER);
+
+        uint64_t bytes = sim_disk_allocated_bytes(f.disk);
+        bool came_back = byte_at(f.disk, 0) == 7, undone = bytes < 2 * MIB;
+        assert_int_equal(bytes, (came_back ? MIB : 0) + (undone ? BLOCK_SIZE : 2 * MIB));
+        assert_false(flush && (came_back || undone));
+        outcomes |= 1u << (2 * came_back + undone);
+        sim_world_free(f.w);
+    }
+    assert_int_equal(outcomes, 0xf);
 }
 
 struct seen {
@@ -716,6 +842,9 @@ int main(void)
         cmocka_unit_test(test_lock),
         cmocka_unit_test(test_mistakes_are_assertions),
         cmocka_unit_test(test_dev_create),
+        cmocka_unit_test(test_allocation_matches_a_bitmap),
+        cmocka_unit_test(test_a_full_directory),
+        cmocka_unit_test(test_space_after_a_power_cut),
         cmocka_unit_test(test_timers),
         cmocka_unit_test(test_hook_of_a_directory),
         cmocka_unit_test(test_drift),
