@@ -1,14 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The hand-over to TLS, and the records behind it: an NBD server that requires TLS, on the real
+/*
+ * The hand-over to TLS, and the records behind it: an NBD server that requires TLS, on the real
  * reactor (the simulator has no TLS), with both ends of the connection within it.
  *
  * An input's first byte says who the client is (enum client), and in which pieces its bytes come.
- * The rest is, of a stranger, all that it says. One with a key asks for STARTTLS and shakes hands;
- * the rest are steps: a byte for what (enum step), one for how long, and so many.
+ * For a client without a key, the rest is all that the client sends. One with a key asks for
+ * STARTTLS and shakes hands; the rest are steps: a byte for what (enum step), one for how long, and
+ * so many.
  *
- * No request of a stranger reaches the export, nor any behind something that was not sealed as it
- * should be. All that the server says behind the handshake can be opened by OpenSSL. Nothing stays
- * when the client has gone. */
+ * No request reaches the export from a client without a key, or after a record that was sealed
+ * incorrectly. All that the server says behind the handshake can be opened by OpenSSL. Nothing
+ * stays when the client has gone.
+ */
 #include <openssl/err.h>
 #include <openssl/ssl.h>
 #include <sys/mman.h>

@@ -38,7 +38,7 @@ struct memory_export {
 void memory_export_init(struct memory_export *m, struct reactor *r, const char *name,
                         uint64_t size_bytes);
 void memory_export_free(struct memory_export *m);
-/* Executes and completes the index-th of the held requests (0: the oldest). */
+/* Executes and completes the waiting request with this index. The oldest has index 0. */
 void memory_export_complete(struct memory_export *m, uint32_t index);
 void memory_export_complete_all(struct memory_export *m);
 

@@ -786,7 +786,7 @@ static bool has_majority(const struct cluster *c, const struct membership *m)
     return n >= membership_majority(m);
 }
 
-/* One that is complete is enough: the others copy from it. */
+/* One complete replica is enough, because the others resync from it. */
 bool cluster_can_recover(struct cluster *c)
 {
     unsigned complete = 0;

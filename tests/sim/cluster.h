@@ -120,7 +120,7 @@ struct cluster {
      * front end that was told to stop has */
     void (*on_session)(void *user, uint32_t session, const struct ballot *ballot);
     void (*on_session_ended)(void *user, uint32_t session);
-    /* a front end hands over the first message with new voters; from inside its turn */
+    /* called within the iteration in which a front end first sends new voters */
     void (*on_voters_proposed)(void *user, const char *host);
     void (*on_frontend_stopped)(void *user, struct frontend *f);
     /* A replica ended by itself, at its start (refused) or later. True: that was to be expected,

@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* malloc() for runs: pieces of one region, in size classes, whose freed pieces are used again
+/*
+ * malloc() for runs: pieces of one region, in size classes, whose freed pieces are used again
  * first.
  *
- * Why: a run crashes processes without taking them down, so what they held must go with the run;
- * and asking the kernel for memory over and over takes longer than the run itself.
+ * A run crashes processes without shutting them down, so their memory must be freed with the run.
+ * Also, requesting memory from the kernel each time takes longer than the run itself.
  *
  * What always holds: outside of begin and end, and for pointers from outside of the region, libc's
- * own functions do the work. One thread. */
+ * own functions do the work. One thread.
+ */
 #include "tests/sim/memory.h"
 
 #include <assert.h>

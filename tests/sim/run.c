@@ -186,9 +186,11 @@ static void fill_result(struct trial *r, struct run_result *ret)
     }
 }
 
-/* What bounds sizes from below: an entry is at most an eighth of the WAL with its descriptor, and
- * what two front ends have in flight must fit beside its reserves, or a full WAL would hold back
- * the messages that announce commits. */
+/*
+ * The lower bounds of the sizes: an entry with its descriptor takes at most an eighth of the WAL.
+ * The entries that two front ends have in flight must fit in addition to the WAL's reserves.
+ * Otherwise a full WAL would delay the messages that announce commits.
+ */
 static void draw_small(struct trial *r, struct scale *s)
 {
     struct cluster_sizes *z = &s->sizes;

@@ -11,7 +11,7 @@
 struct record_rule {
     const char *address;
     bool answers;
-    unsigned link, n_links; /* the input's connections that they go to, in turns */
+    unsigned link, n_links; /* the input's connections that receive them, round-robin */
 };
 
 /* From now on; file's name begins with `fuzzer`. Does nothing unless QBD_RECORD is set. rules live

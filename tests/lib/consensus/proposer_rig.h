@@ -36,7 +36,7 @@ struct rig {
     uint8_t pool[POOL][sizeof(struct entry) + sizeof(struct membership)]
         __attribute__((aligned(16)));
     unsigned n_pool;
-    int refs[POOL]; /* held by the proposer */
+    int refs[POOL]; /* retained by the proposer */
 };
 
 static struct uuid node_id(unsigned i)

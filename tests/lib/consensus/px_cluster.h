@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A cluster of real acceptors and proposers in one process, without wire, disk or clock of its own.
+/*
+ * A cluster of real acceptors and proposers in one process, without wire, disk or clock of its own.
  *
  * Everything that could happen by itself is a call here: a message leaves a queue when the test
- * says so, a record becomes durable when the test says so. Connections are FIFO queues; one that
- * the front end has given up keeps what is under way towards the acceptor, which may still take it
- * long after a newer connection is in use. A node that crashes comes back from the records that
- * were durable, or by luck landed.
+ * says so, a record becomes durable when the test says so. Connections are FIFO queues. A
+ * connection that the front end has abandoned keeps its messages in flight, and the acceptor may
+ * receive them long after a newer connection is in use. A node that crashes comes back from the
+ * records that were durable, or by luck landed.
  *
  * What is checked all the time (a violation prints seed and step, and aborts): the invariants of
  * both cores; one chosen entry per slot, the same for all; ballots of the chosen log never fall;
@@ -14,7 +15,8 @@
  * were complete (Invariant V); a replica that needs a resync says so in every answer; promises and
  * leases that were told survive a crash; no write is chosen twice, none is chosen after a write
  * that was submitted only when it was already acknowledged; a lease that allows a read knows of
- * every acknowledged write. */
+ * every acknowledged write.
+ */
 #ifndef QBD_TESTS_LIB_CONSENSUS_PX_CLUSTER_H
 #define QBD_TESTS_LIB_CONSENSUS_PX_CLUSTER_H
 
@@ -34,7 +36,7 @@
 
 struct px_msg {
     struct list link;
-    uint64_t after; /* while held by the node */
+    uint64_t after; /* while it waits at the node */
     uint32_t conn;
     struct msg m;
     struct run *runs;
@@ -61,10 +63,10 @@ struct px_record {
     struct ballot promised;
     uint64_t max_lease_ns;
     bool rotten; /* its value is lost, seen at the next restart */
-    bool keep;   /* JUMP: the log held the place, its tail stayed */
+    bool keep;   /* resync start: the log had the position and kept its tail */
     struct log_pos to;
     struct membership membership;
-    uint64_t commit_before; /* JUMP: the node's commit before the jump */
+    uint64_t commit_before; /* resync start: the node's earlier commit number */
 };
 
 struct px_node {
@@ -90,17 +92,16 @@ struct px_node {
                           durably */
     bool first_needs_resync;
     uint8_t lives;           /* disks that it has had */
-    uint64_t resync_started; /* slot of the last jump since it needs a resync; 0: none */
+    uint64_t resync_started; /* slot of the latest start of the current resync; 0: none */
     struct log_pos resync_started_at;
-    uint64_t known_from; /* values of slots at or below it may be gone for good: a jump passed over
-                            them */
+    uint64_t known_from; /* values up to this slot may be lost: a resync skipped them */
 };
 
 struct px_catchup {
     struct list link;
     unsigned node, peer;
     uint32_t epoch;
-    bool answered, confirms; /* vouches: `through` is committed at the peer, no values come */
+    bool answered, confirms; /* confirms that the peer has committed `through`; no values follow */
     struct log_pos from, through;
     uint32_t n;
     struct entry *entry[8];
@@ -164,7 +165,7 @@ struct px_cluster {
     uint64_t entries_alive;
     uint64_t lease_ns;
     uint64_t retain_bytes;
-    bool fifo_release; /* held answers leave in order even when a later one could go */
+    bool fifo_release; /* waiting answers leave in order, even if a later one is ready */
     struct acceptor_effect effect[64];
     struct acceptor_effects fx;
     uint64_t n_resync_starts, n_resync_starts_kept, n_completed, n_wiped, n_wanted;
@@ -238,11 +239,10 @@ void px_catchup_deliver(struct px_cluster *c, struct px_catchup *u, bool keep);
 /* Ask and answer until the node has what the peer knows as committed. */
 void px_catch_up(struct px_cluster *c, unsigned n, unsigned peer);
 
-/* ---- copying (docs/internals/resync.md): the blocks themselves are left out, what may be said
- * about them is not ---- */
+/* ---- resync (docs/internals/resync.md): the model has the log positions, but no blocks ---- */
 void px_need_resync(struct px_cluster *c,
                     unsigned n); /* the peers' logs do not reach; noted on disk */
-/* No log that can be asked reaches back, and there is somebody to copy from. */
+/* No available log reaches back far enough, and a source for a resync exists. */
 bool px_is_too_old(const struct px_cluster *c, unsigned n);
 /* It takes the peer's applied position over. False: it can't. */
 bool px_resync_start(struct px_cluster *c, unsigned n, unsigned peer);

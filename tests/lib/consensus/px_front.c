@@ -433,7 +433,7 @@ int px_change_to(struct px_cluster *c, unsigned i, const struct membership *m)
     return rc;
 }
 
-/* P8: under the lease. The node's verdict is checked when the Read arrives. */
+/* P8: under the lease. The node's decision is checked when the Read arrives. */
 void px_read(struct px_cluster *c, unsigned i, unsigned n)
 {
     struct px_front *f = &c->front[i];

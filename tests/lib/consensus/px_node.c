@@ -233,8 +233,10 @@ void px_crash(struct px_cluster *c, unsigned n, uint32_t landed)
     d->commit_limit = d->a.told;
     while (d->n_records > d->n_durable) {
         const struct px_record *r = &d->record[--d->n_records];
-        /* The store writes no commit until a jump is durable, because that commit would apply to
-         * the old log. */
+        /*
+         * The store writes no commit until the start of a resync is durable, because that commit
+         * would apply to the old log.
+         */
         if (r->type == PX_RESYNC_START)
             d->commit_limit = r->commit_before;
         px_drop(r->entry);
@@ -261,7 +263,7 @@ struct replay {
     struct acceptor_state s;
     struct paxos_log log;
     uint64_t lost[LOST_MAX];
-    struct membership known;       /* the committed one, by jumps */
+    struct membership known;       /* the committed one, set by a resync */
     struct membership uncommitted; /* s.uncommitted, if any */
     struct log_pos base;
     uint64_t last;

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What brings a node up to the others without a front end: catch-up, and after a lost disk or too
- * old a log the jump and the copy. */
+/*
+ * Brings a node up to date without a front end: by catch-up, or by a resync if its disk was lost or
+ * its log is too old.
+ */
 #include "tests/lib/consensus/px_internal.h"
 
 /* ---- lost disks ---- */
@@ -60,7 +62,7 @@ void px_wipe(struct px_cluster *c, unsigned n)
     px_restart(c, n, 0);
 }
 
-/* ---- copying ---- */
+/* ---- resync ---- */
 
 void px_need_resync(struct px_cluster *c, unsigned n)
 {
@@ -134,15 +136,20 @@ bool px_complete(struct px_cluster *c, unsigned n)
         return false;
     for (uint32_t i = d->n_durable; i < d->n_records; i++)
         if (d->record[i].type >= PX_NEEDS_RESYNC)
-            return false; /* never the jump's own checkpoint */
-    /* A request names the jump's place: a donor that holds it learns that it is committed, for
-     * nobody else may be there to say so. */
+            return false; /* never the checkpoint that begins the resync */
+    /*
+     * A request names the resync's start position. A source whose log has that position learns that
+     * it is committed, because no other node may be left to report that.
+     */
     for (unsigned k = 0; k < c->n_nodes && d->resync_started; k++)
         if (is_source(c, n, k) && c->node[k].a.told < d->resync_started)
             px_node_step(c, k,
                          &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP,
                                                   .through = d->resync_started_at});
-    /* Without a jump: logs sufficed after all, and it is as far as somebody who is complete. */
+    /*
+     * No resync begins: the logs sufficed after all, and the node has reached a complete peer's
+     * position.
+     */
     for (unsigned k = 0; k < c->n_nodes; k++)
         if (is_source(c, n, k) && (d->resync_started ? c->node[k].a.told >= d->resync_started
                                                      : c->node[k].a.told <= d->a.told)) {

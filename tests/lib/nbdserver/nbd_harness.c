@@ -426,7 +426,7 @@ static void expect_aligned(uint64_t at, uint64_t offset, uint64_t length)
     assert_true(at % 512 == 0 || at == offset || at == offset + length);
 }
 
-/* The rules of structured replies, held to each chunk. seen[] marks what was covered. */
+/* Checks each chunk against the rules for structured replies. seen[] marks the covered bytes. */
 static void take_content_chunk(struct client *c, struct reply_seen *s, uint16_t type, uint32_t len,
                                uint64_t offset, uint32_t length, uint8_t *data, uint8_t *seen)
 {

@@ -43,7 +43,7 @@ struct rr_probe {
     char reason[256]; /* of the end, when the replica broke the protocol */
     struct rr_got *got;
     unsigned n_got, next; /* next: not yet taken by rr_take */
-    /* as a donor: called for each message after the greeting */
+    /* as a source: called for each message after the greeting */
     void (*serve)(struct rr_probe *p, const struct msg *m);
     unsigned index;
     struct rr_probe *next_probe;

@@ -1,36 +1,37 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Checkers that stand apart from the code under test: they watch what processes send and write,
- * read the disks by a reader of their own, and keep a model of what was chosen. What they check is
- * docs/internals/consistency.md's list of invariants:
+/*
+ * The checkers are independent of the code under test. They watch what processes send and write,
+ * read the disks with their own reader, and keep a model of the chosen entries. They check the
+ * invariants in docs/internals/consistency.md:
  *
- *  - a name (slot, e) has one value, proposed first by e's proposer; a slot has one chosen value;
- * what is committed, applied or copied anywhere is it.
- *  - what an answer rests on is durable: Promise, Opened, Accepted, BeatAck, Created, and the
- * client's success.
- *  - a replica stops voting within STORAGE_NOTICED_NS after its storage has gone.
- *  - promises never regress, over any crash. A replica whose files show a loss of durable state
- * never votes again.
- *  - quorums are those of the memberships that the chosen log holds: who begins a session has its
- * promises, what is chosen has its acknowledgements; new voters are proposed when they hold
- * everything.
- *  - a disk answers under its own identity, and counts only while what is durable there says that
- * it is complete; what is donated is of a position that was applied.
- *  - no front end can read by its lease once another session has begun.
- *  - every block that a replica hands out or keeps has the checksum that a front end gave it, as of
- * the replica's applied slot.
- *  - WAL space is used again only when a durable root lets it go, and only committed entries'
- * blocks reach the extents.
- *  - a slot is assigned only within a quorum's credits, and an entry that has its slot is refused
- * nowhere for lack of space.
- *  - a replica whose disks nothing ever happened to says of no block that it is damaged; its scrub
- * finds nothing.
- *  - no scrub finds that replicas differ at equal slots: nothing makes them differ under good
- * checksums.
- *  - no replica reports that committed logs contradict each other.
- *  - memory stays within its stated bounds.
+ * - A name (slot, e) has one value, which e's proposer proposed first. A slot has one chosen value,
+ *   and every replica commits, applies or resyncs only that value.
+ * - The state behind an answer is durable. This applies to Promise, Opened, Accepted, BeatAck,
+ *   Created, and a client's success.
+ * - A replica stops voting within STORAGE_NOTICED_NS after its storage has gone.
+ * - Promises never regress, even in a crash. A replica whose files show a loss of durable state
+ *   never votes again.
+ * - Quorums follow the memberships in the chosen log. A session begins with a quorum's promises,
+ *   and a chosen entry has a quorum's acknowledgements. New voters are proposed only when they have
+ *   all data.
+ * - A disk answers under its own identity, and counts only while its durable state says that it is
+ *   complete. A source serves data only as of a position that it has applied.
+ * - No front end can read under its lease once another session has begun.
+ * - Every block that a replica serves or stores has the checksum that a front end gave it, as of
+ *   the replica's applied slot.
+ * - WAL space is reused only after a durable root has released it. Only the blocks of committed
+ *   entries reach the extents.
+ * - A slot is assigned only within a quorum's credits. No replica refuses an entry that has a slot
+ *   for lack of space.
+ * - A replica with undamaged disks reports no damaged block, and its scrub finds nothing.
+ * - No scrub finds that replicas differ at equal slots, because nothing makes them differ under
+ *   good checksums.
+ * - No replica reports that committed logs contradict each other.
+ * - Memory stays within its stated bounds.
  *
- * Nothing here changes what happens in a run: to its history only the moments are added at which
- * memory is sampled. The first violation goes to cluster_fail(). */
+ * The checkers do not change a run, except that they add the moments at which memory is sampled.
+ * The first violation goes to cluster_fail().
+ */
 #ifndef QBD_TESTS_SIM_CHECKS_CHECKS_H
 #define QBD_TESTS_SIM_CHECKS_CHECKS_H
 

@@ -103,8 +103,7 @@ static bool bit_of(const uint8_t *map, uint32_t i)
     return map[i / 8] >> (i % 8) & 1;
 }
 
-/* What a jump made unknown is nothing to be judged; once it was copied, it is as good as anything.
- */
+/* Stale blocks are not checked. Once a resync has fetched a block, it is checked like any other. */
 static bool is_stale(const struct group_page *g, const struct region_entry *e, const struct leaf *l,
                      uint32_t i)
 {
@@ -415,8 +414,8 @@ static void audit_leaf(struct audit *a, const struct region_entry *e, uint32_t l
     for (uint32_t s = 0; s < LEAF_SLABS; s++) {
         bool mapped = leaf->slab[s] != SLAB_NONE;
         if (mapped && a->v->damaged && !bit_of(e->mapped, l * LEAF_SLABS + s))
-            return; /* it could not be read, and was given up: what stands there under the latent
-                       error is nothing */
+            return; /* it is unreadable and unrecoverable, so the bytes under the latent error mean
+                       nothing */
         if (mapped != bit_of(e->mapped, l * LEAF_SLABS + s)) {
             VIEW_FAIL(a->v, "audit: leaf %u and its region disagree about slab %u", number, s);
             return;

@@ -165,8 +165,8 @@ void ck_from_frontend(struct checks *ck, const char *host, uint32_t conn,
     case MSG_BLOCK_STATUS:
         on_read(ck, host, conn, h, body);
         break;
-    case MSG_FORCE: { /* whoever forces vouches that the holder is gone; it may think otherwise for
-                         as long as its leases last */
+    case MSG_FORCE: { /* a FORCE asserts that the holder is gone, but the holder may disagree until
+                         its leases end */
         uint64_t ns = h->body_len >= sizeof(struct wire_force)
                           ? ((const struct wire_force *)body)->expiry_ns
                           : 0;

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The checker of history.h. Operations are stored as ranges, in the order of their beginning
+/*
+ * The checker of history.h. Operations are stored as ranges, in the order of their beginning
  * (writes) or answer (reads); history_check() sorts them by cell, then looks at one cell at a time.
  *
- * A run has some hundred thousand pairs of a cell and an operation on it, so what need not be done
- * for each is done once: writes are put in the order of their deadlines as a whole, a cell that
- * nothing distinguishes from the one before it gets that one's verdict, and zones, which come
- * nearly in order, are sorted by insertion. */
+ * A run has some hundred thousand pairs of a cell and an operation, so shared work is done only
+ * once. All writes are sorted by deadline together. A cell with the same operations as the previous
+ * cell gets that cell's result. Zones arrive nearly in order and are sorted by insertion.
+ */
 #include "tests/sim/checks/history.h"
 
 #include <stdio.h>

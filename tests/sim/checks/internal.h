@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the checkers' files share: checks.c (watching), tests/sim/checks/messages.c (what replicas
- * say), tests/sim/checks/frontend.c (what front ends say), tests/sim/checks/members.c (who votes),
- * tests/sim/checks/resync.c (what copies rest on), tests/sim/checks/slots.c (what is proposed and
- * chosen), tests/sim/checks/wal.c (what is durable in the logs), tests/sim/checks/disk.c (maps and
- * extents), tests/sim/checks/memory.c.
+/*
+ * Declarations that the checkers share: checks.c (observation), messages.c (replicas' messages),
+ * frontend.c (front ends' messages), members.c (voters), resync.c (resyncs), slots.c (proposed and
+ * chosen entries), wal.c (durable logs), disk.c (maps and extents) and memory.c.
  *
  * A replica is its disk: each disk has an identity and a view of its own, and what was counted of a
- * disk that is gone is not counted of the one that took its place. */
+ * disk that is gone is not counted of the one that took its place.
+ */
 #ifndef QBD_TESTS_SIM_CHECKS_INTERNAL_H
 #define QBD_TESTS_SIM_CHECKS_INTERNAL_H
 
@@ -119,9 +119,9 @@ struct ck_view {
     uint64_t last, commit; /* commit: the highest COMMIT record's */
     struct ck_view_slot *slot;
     uint64_t cap_slots;
-    uint64_t agreed;       /* slots <= agreed were found equal to what is chosen */
-    uint64_t resync_start; /* of the newest durable root: its log begins there, what is below was
-                              copied */
+    uint64_t agreed; /* slots <= agreed were found equal to what is chosen */
+    uint64_t
+        resync_start; /* the newest durable root's log begins here; earlier data was resynced */
     /* whether it is complete: as of the newest durable root, or of a later record */
     bool root_incomplete, record_incomplete,
         told; /* told: the record counts for what it says by now */
@@ -130,7 +130,7 @@ struct ck_view {
     struct ballot answered; /* highest ballot of its promises and acknowledgements */
     struct ballot ack;
     uint64_t ack_through;
-    uint64_t ack_checked;  /* slots <= it were held against the log of ack's proposer */
+    uint64_t ack_checked;  /* slots <= it were compared with the log of ack's proposer */
     struct log_pos opened; /* where its last stream begins, as asked for, under this ballot */
     struct ballot opened_ballot;
     uint32_t stream_conn; /* where its stream was opened, under that ballot; 0: none, or what
@@ -253,7 +253,9 @@ void ck_member_chosen(struct checks *ck, uint64_t slot, const uint8_t *data, uin
 /* An entry of these blocks is chosen: they are within the volume as it is then
  * (docs/guide/resize.md S1, S3). */
 void ck_range_chosen(struct checks *ck, const struct entry_format *f);
-/* The root of a checkpoint knows who votes as of what it has applied (ST1), a jump included. */
+/*
+ * A checkpoint's root has the voters as of its applied position (ST1), also after a resync begins.
+ */
 void ck_members_kept(struct ck_view *v, const struct group_page *g);
 /* Ballot b's session start is proposed: its proposer had the promises that it needs (P2). */
 void ck_session_proposed(struct checks *ck, const char *host, const struct ck_ballot *b);
@@ -263,7 +265,7 @@ void ck_session_proposed(struct checks *ck, const char *host, const struct ck_ba
 bool ck_is_incomplete(struct ck_view *v);
 /* It says of itself whether it is. */
 void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what);
-/* What it gives to others that copy or repair. */
+/* The blocks that it serves to peers for a resync or a repair. */
 void ck_serves(struct ck_view *v, const struct wire_header *h, const uint8_t *body);
 
 /* ---- tests/sim/checks/wal.c ---- */

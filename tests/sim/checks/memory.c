@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What only the processes' memory shows: bounds that were configured, the modules' own invariants,
- * how far WAL space is free, and what front ends believe of their leases beside what replicas
- * granted. Sampled. */
+/*
+ * Checks that need the processes' memory: the configured bounds, the modules' own invariants, the
+ * free WAL space, and whether the front ends' leases match those that the replicas granted.
+ * Sampled.
+ */
 #include <stdlib.h>
 
 #include "consensus/proposer.h"
@@ -12,8 +14,10 @@
 #include "replica/store/wal/wal_internal.h"
 #include "tests/sim/checks/internal.h"
 
-/* Beyond overlay_bytes, where streams are held back: the entries in flight on three streams and in
- * catch-up by then, and maps. */
+/*
+ * Streams are paused at overlay_bytes. The excess is the entries that are then in flight on three
+ * streams and in catch-up, and the maps.
+ */
 #define OVERLAY_SLACK (16 * SIM_MIB)
 /* Beyond retain_bytes: what has a slot and is not chosen, and one entry more. */
 #define RETAIN_SLACK (PROPOSER_INFLIGHT_BYTES + 2 * SIM_MIB)
@@ -33,8 +37,10 @@ static void sample_scrub(struct checks *ck, const struct node *n)
                     "own, %llu others', %llu undecided)",
                     n->host, LLU(report[i]->divergent_blocks),
                     LLU(report[i]->divergent_peer_blocks), LLU(report[i]->undecided.blocks));
-    /* A replica to whose disks nothing happened finds nothing; but what its donors could not give
-     * to a copy. */
+    /*
+     * A replica with undamaged disks finds no damage, except for blocks that no source could supply
+     * during a resync.
+     */
     const struct group *g = store_group(n->replica->store, SIM_GROUP);
     uint64_t bad = sc->now.bad_blocks + sc->last.bad_blocks,
              pages = sc->now.rewritten_pages + sc->last.rewritten_pages;

@@ -64,7 +64,7 @@ static uint64_t acknowledged_value(struct checks *ck, const struct ck_ballot *b,
                     LLU(slot), LLU(b->b.round));
         hash = h ? h : hash;
     }
-    return hash ? hash : ck_sent(b, slot); /* whoever held it is damaged */
+    return hash ? hash : ck_sent(b, slot); /* every replica that had it is damaged */
 }
 
 /* Through n. */
@@ -295,7 +295,7 @@ static void on_accepted(struct ck_view *v, const struct wire_header *h, const ui
     ck->stats.acknowledged++;
     ck_says_complete(v, a->needs_resync, "ACCEPTED");
     if (a->through > v->last)
-        ck_look_at_root(v); /* after a jump, which must be durable by now */
+        ck_look_at_root(v); /* after a resync start, which must be durable by now */
     if (a->through > v->last && !v->damaged) {
         VIEW_FAIL(v,
                   "durability: it acknowledges slot %llu under ballot %llu, and its durable log "
@@ -349,14 +349,14 @@ static void on_block_status(struct ck_view *v, uint32_t conn, const struct wire_
                   LLU(s->applied), LLU(asked->watermark));
 }
 
-/* The image is the one of the slot that it names, with the front ends' checksums. */
+/* The blocks must be those of the slot that the reply names, with the front ends' checksums. */
 static void on_data(struct ck_view *v, uint32_t conn, const struct wire_header *h,
                     const uint8_t *body)
 {
     struct checks *ck = v->ck;
     const struct wire_data *d = (const void *)body;
-    bool resynced =
-        v->resync_start > 0 && any_damaged(ck); /* what all donors had lost is bad here, too */
+    bool resynced = v->resync_start > 0 &&
+                    any_damaged(ck); /* blocks that all sources had lost are bad here too */
     if (h->body_len >= sizeof *d && d->status == DATA_BAD && !v->damaged && !v->node->io_failed &&
         !resynced)
         VIEW_FAIL(v,

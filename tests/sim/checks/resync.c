@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What copies rest on (docs/internals/resync.md): who is complete, by what is durable on its disk,
- * and what donors give.
+/*
+ * Checks the preconditions of a resync (docs/internals/resync.md): which replicas are complete
+ * according to their disks, and which data the sources serve.
  *
  * What always holds: a replica that is not complete says so with everything that could count
  * (invariant V), and gives nothing to others; what is given is as of a position that was applied,
- * with the front ends' checksums. */
+ * with the front ends' checksums.
+ */
 #include "replica/replica_internal.h"
 #include "tests/sim/checks/internal.h"
 

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What was proposed and what is chosen: names, slots, and the volume's blocks as the chosen log
+/*
+ * What was proposed and what is chosen: names, slots, and the volume's blocks as the chosen log
  * makes them.
  *
- * What always holds: slots 1..chosen_through have their chosen value, each exactly one; the blocks
- * are the image at chosen_through, with the versions before it as far back as BLOCK_VERSIONS. Names
- * far below what every replica has agreed to are forgotten; the chosen values' hashes stay. */
+ * Invariants: each of the slots 1..chosen_through has exactly one chosen value. The blocks are the
+ * volume's contents as of chosen_through, with up to BLOCK_VERSIONS earlier versions. Names far
+ * below what every replica has agreed to are forgotten; the chosen values' hashes stay.
+ */
 #include <stdlib.h>
 
 #include "base/util/crc32c.h"

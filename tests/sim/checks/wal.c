@@ -74,8 +74,10 @@ static const struct wal_batch *whole_batch(const struct ck_view *v, uint64_t off
     return batch_crc(v, b) == b->crc ? b : NULL;
 }
 
-/* store.md §2 "Recovery" (3): a batch that a later one vouches for was durable; rot of it is no
- * torn tail. Said of a START that stands where such a batch was. */
+/*
+ * store.md §2 "Recovery" (3): if a later batch confirms a batch as durable, damage to that batch is
+ * not a torn tail. Said of a START that stands where such a batch was.
+ */
 static void confirmed(struct ck_view *v, const struct wal_batch *start)
 {
     uint64_t lsn = start->lsn, seq = start->seq;
@@ -97,8 +99,10 @@ static void confirmed(struct ck_view *v, const struct wal_batch *start)
     }
 }
 
-/* Damage in what was not read yet stops the reader: it goes on at the running incarnation's START.
- * What it jumps over is taken for lost. */
+/*
+ * Damage in what was not read yet stops the reader: it goes on at the running incarnation's START.
+ * The slots that it skips count as lost.
+ */
 static bool resync(struct ck_view *v)
 {
     uint64_t best = 0, best_lsn = 0;
@@ -204,7 +208,7 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
         n->durable |= 1u << v->index;
     bool refill = r->flags & WAL_REFILL;
     if (!refill && slot > v->last + 1)
-        look_at_root(v); /* after a jump, which must be durable by now */
+        look_at_root(v); /* after a resync start, which must be durable by now */
     if (!v->damaged &&
         (refill ? slot > v->last || (v->slot[slot].hash != e.hash && v->slot[slot].hash)
                 : slot != v->last + 1)) {
@@ -317,7 +321,7 @@ static void take_record(struct ck_view *v, const struct wal_batch *b, const stru
         if (s->group != SIM_GROUP)
             break;
         if (s->slot > v->last)
-            look_at_root(v); /* after a jump, which must be durable by now */
+            look_at_root(v); /* after a resync start, which must be durable by now */
         ck_view_agree(v, s->slot, "it commits");
         if (s->slot > v->commit)
             v->commit = s->slot;
@@ -451,8 +455,10 @@ static bool was_chosen(const struct checks *ck, const struct log_pos *at)
     return true; /* its name is forgotten, or was never seen */
 }
 
-/* The root holds a jump (docs/internals/resync.md): its position is one that was chosen, and what
- * the log was below it counts no more. */
+/*
+ * The root records the start of a resync (docs/internals/resync.md). Its position must be chosen,
+ * and the log below it no longer counts.
+ */
 static void take_resync_start(struct ck_view *v, const struct group_page *g)
 {
     struct checks *ck = v->ck;
@@ -501,7 +507,7 @@ static void root_check(struct ck_view *v, const struct root *r)
         MARK_IF(g && g->resync_start > v->resync_start,
                 "checker: a resync start in a checkpoint with damaged pages");
         if (g && g->resync_start > v->resync_start)
-            take_resync_start(v, g); /* but the replica that runs has jumped */
+            take_resync_start(v, g); /* but the running replica has begun a resync */
         return;
     }
     if (g) {
@@ -573,7 +579,7 @@ void ck_view_advance(struct ck_view *v)
         look_at_root(v);
 }
 
-/* What the root says is held against the whole of the log that is durable. */
+/* The root is compared with the whole durable log. */
 void ck_look_at_root(struct ck_view *v)
 {
     ck_view_advance(v);

@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The end of a run that scrubs: memory of one replica goes bad, so that a block of it changes under
- * a good checksum. No checksum can tell; the comparison with its peers must
- * (docs/internals/resync.md section 9): the block is disowned, and what the others have comes back.
- * Nobody reads meanwhile: whoever read there first would be answered wrongly, which is no bug of a
- * scrub. */
+/*
+ * The end of a run that scrubs: memory of one replica goes bad, so that a block of it changes under
+ * a good checksum. No checksum detects this, so the comparison with the peers must
+ * (docs/internals/resync.md section 9). The block is marked as divergent and repaired from the
+ * peers. Nobody reads meanwhile: whoever read there first would be answered wrongly, which is no
+ * bug of a scrub.
+ */
 #include <stdio.h>
 
 #include "base/util/crc32c.h"

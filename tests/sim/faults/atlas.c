@@ -70,8 +70,10 @@ void atlas_new_disk(struct atlas *a, const struct node *n)
                              nothing to lose */
 }
 
-/* The others must hold all that is committed, each in reach of the other's log: what they may lack
- * is copied only by issue 4. */
+/*
+ * The other replicas must have all committed entries, and each must be within reach of the other's
+ * log. Otherwise they would need a resync.
+ */
 bool atlas_may_lose(const struct atlas *a, const struct node *n)
 {
     if (a->beyond)
@@ -145,7 +147,7 @@ static void find_batches(struct sim_disk *wal, const uint8_t salt[16], struct ba
     }
 }
 
-/* Keeps the batches of the log as it stands that a durable batch vouches for. */
+/* Keeps the batches of the current log that a durable batch confirms as durable. */
 static void keep_proven(struct batches *all, uint64_t wal_bytes)
 {
     uint64_t incarnation = 0, start = 0, proven = 0, head = 0;
@@ -239,8 +241,10 @@ unsigned atlas_wal_newest(struct node *n, unsigned want, struct spot *ret)
 
 /* ---- extents ---- */
 
-/* Slabs that large writes wait for which nobody vouches for yet: rot there can't be told from a
- * torn write, like rot of the newest batch. */
+/*
+ * The slabs of large writes that are not yet confirmed as durable. As in the newest batch, damage
+ * there cannot be distinguished from a torn write.
+ */
 struct stakes {
     uint8_t slab[1 << 16];
 };

@@ -45,9 +45,11 @@ void atlas_init(struct atlas *a, struct cluster *c, bool beyond, struct fault_rn
 struct node *atlas_choose(struct atlas *a, struct fault_rng *g);
 /* May this replica lose its disk now? */
 bool atlas_may_lose(const struct atlas *a, const struct node *n);
-/* Voters change: may this disk be given up for good? Every membership that may be in force must
+/*
+ * For a change of the voters: may this disk be retired? Every membership that may be in force must
  * have a majority without it that holds everything, and the one that is must be known as such to a
- * majority of its voters, durably (protocol.md "Forgetting a retired replica"). */
+ * majority of its voters, durably (protocol.md "Forgetting a retired replica").
+ */
 bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct node *n);
 /* Its disk was lost, and with it all damage. */
 void atlas_new_disk(struct atlas *a, const struct node *n);

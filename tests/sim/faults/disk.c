@@ -396,9 +396,11 @@ static void misdirect_wal(struct faults *f, struct fault_rng *g)
     fault_count(f, FAULT_MISDIRECTED_WAL);
 }
 
-/* Not what a large write brings: gone astray, and followed by nothing that vouches for it, it would
- * be taken for torn, as the newest batch of the WAL would be. Nor to where such a one has just
- * come. */
+/*
+ * Spare the data of large writes. If such a write is misdirected and nothing confirms it as
+ * durable, recovery takes it for torn, like the newest batch of the WAL. Nor to where such a one
+ * has just come.
+ */
 static bool may_misdirect(void *user, struct sim_disk *d, const struct sim_io_info *io, uint64_t to)
 {
     if (strncmp(sim_disk_name(d), "extents/", 8) != 0)

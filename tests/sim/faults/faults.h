@@ -53,8 +53,8 @@ enum fault {
     FAULT_REFUSED_START,       /* a replica found its disk rotten beyond use, and said so */
     /* those of scenarios: whole sequences, each tried time after time in runs that are given to it
        (tests/sim/faults/scenario.c) */
-    FAULT_ROT_STORM,    /* the newest of a WAL rots while everybody is down, and the rest comes back
-                           without a witness */
+    FAULT_ROT_STORM, /* a WAL's newest batch rots while all are down, and the others return without
+                        the entry */
     FAULT_STALE_STREAM, /* a catch-up that began before a stream, and ends when that stream's front
                            end is replaced */
     FAULT_LATE_ANSWERS, /* a replica's answers arrive when their front end has another ballot */
@@ -91,9 +91,9 @@ enum scenario_kind {
     SCENARIO_TORN,
     SCENARIO_SLOW_READS, /* a disk reads more slowly than it writes */
     SCENARIO_TAILS,
-    SCENARIO_SCRUB,  /* only when asked for: an eighth of all small runs scrub anyway */
-    SCENARIO_RESYNC, /* logs that reach back hardly at all: who was away must copy, again and again.
-                        Never drawn: nearly all seeds copy now and then */
+    SCENARIO_SCRUB,   /* only when asked for: an eighth of all small runs scrub anyway */
+    SCENARIO_RESYNC,  /* very short logs, so that a replica needs a resync after each absence.
+                         Never drawn, because nearly all seeds have some resyncs */
     SCENARIO_MEMBERS, /* voters are replaced, added and removed, and disks are lost for good. A
                          share of the ordinary runs does so, too */
     SCENARIO_RESIZE,  /* the volume's size changes all the time, with the faults of `members`. A

@@ -117,7 +117,7 @@ void faults_lost_start(struct faults *f);
 /* tests/sim/faults/scene.c. False: one is being played already. */
 bool faults_scene(struct faults *f, enum fault kind, struct fault_rng *g);
 
-/* tests/sim/faults/disk.c: may this disk be given up for good? It is another one now. */
+/* tests/sim/faults/disk.c: may this disk be retired? It is another one now. */
 bool faults_may_lose(struct faults *f, const struct node *n);
 void faults_new_disk(struct faults *f, const struct node *n);
 /* Its disks take `factor` times as long, for so long. */

@@ -34,8 +34,10 @@ static const struct wal_batch *header_at(const struct sim_disk *wal, uint64_t of
 
 /* ---- the losses; each returns false, and changes nothing, if it would leave no evidence ---- */
 
-/* Zeroes from a batch that the root vouches for: either to the end of the lap, or only over the
- * next header, so that later batches survive. */
+/*
+ * Writes zeroes from a batch that the root confirms as durable: either to the end of the lap, or
+ * only over the next header, so that later batches survive.
+ */
 static bool zero_run(struct sim_disk *wal, const struct root *root, struct fault_rng *g)
 {
     static const uint8_t zeroes[BLOCK_SIZE];

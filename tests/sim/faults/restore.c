@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Two replicas choose entries while the third is away. One of the two is then restored from an
- * older image, and chooses other entries with the third. Acknowledged writes are lost by then, so
+/*
+ * Two replicas choose entries while the third is away. One of the two is then restored from an
+ * older backup, and chooses other entries with the third. Acknowledged writes are lost by then, so
  * the usual checkers are switched off at the restore. This file checks what must still hold when
  * the replica with the lost writes returns (protocol.md D1 to D3):
  *  - every replica reports the contradiction, also after a restart without its peers;
  *  - neither side is overwritten from the other;
- *  - the majority goes on serving. */
+ *  - the majority goes on serving.
+ */
 #include "tests/sim/faults/restore.h"
 
 #include <jansson.h>
@@ -17,7 +19,7 @@
 #define STEP_NS (5 * NS_PER_MS)
 #define PATIENCE_NS (60 * NS_PER_S)
 #define WATCH_NS \
-    (2 * CATCHUP_DECIDE_NS) /* long enough for a replica to decide on a copy and to finish it */
+    (2 * CATCHUP_DECIDE_NS) /* long enough for a replica to begin a resync and to finish it */
 
 /* Evaluates to false, and fails the run, if the condition does not become true in time. */
 #define AWAIT(r, condition, what)                                                          \
@@ -36,7 +38,7 @@ struct restore {
     struct node *restored;          /* acknowledged those writes and forgets them */
     struct node *absent;            /* never saw them */
     struct sim_dir *image[2];
-    uint64_t common_last; /* neither the image nor the absent replica has a slot above this one */
+    uint64_t common_last; /* neither the backup nor the absent replica has a slot above this one */
 };
 
 static void fail_with_positions(struct cluster *c, const char *what)
@@ -186,7 +188,8 @@ static bool commit_second_log(struct restore *s)
     struct trial *r = s->run;
     set_isolated(r->cluster, s->superblock_writer, true);
     for (unsigned i = 0; i < SIM_FRONTENDS;
-         i++) /* Late messages of the first session would legally change the keeper's data. */
+         i++) /* Late messages of the first session would legally change the data of the replica
+                 that keeps its disk. */
         sim_reset(r->world, s->superblock_writer->host, r->cluster->frontend[i].host);
     sim_reset(r->world, s->superblock_writer->host, s->restored->host);
     cluster_crash_node(s->restored, SIM_POWER);

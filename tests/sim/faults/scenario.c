@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Themes: a quarter of the small runs are given to one kind of trouble that needs many things at
- * once, more than independent faults and the usual requests bring together. A scenario replaces the
- * weights of faults, and sets what of timing, sizes and requests it needs.
+/*
+ * Scenarios: a quarter of the small runs concentrate on one kind of trouble. Each kind needs a
+ * coincidence that independent faults and the usual requests rarely produce. A scenario replaces
+ * the weights of faults, and sets what of timing, sizes and requests it needs.
  *
  * It is drawn from a stream of its own: runs without a scenario are what they would be without this
- * file. */
+ * file.
+ */
 #include "tests/sim/checks/status.h"
 
 static const char *const names[SCENARIO_KINDS] = {
@@ -129,15 +131,16 @@ static void draw_resync(struct faults *f, struct fault_rng *g)
     s->sizes.retain_bytes = 16 * SIM_KIB << fault_draw(g, 0, 3);
     s->sizes.overlay_bytes = 256 * SIM_KIB << fault_draw(g, 0, 6);
     s->sizes.resync_ceiling_bytes_per_s =
-        2 * SIM_MIB << fault_draw(g, 0,
-                                  6); /* so that a copy takes longer than the next fault does */
+        2 * SIM_MIB << fault_draw(g, 0, 6); /* so that the next fault arrives during a resync */
     s->request_max_bytes = (uint32_t)(s->sizes.wal_bytes / 32);
     s->requests = (uint32_t)fault_draw(g, 800, 3000);
     s->fault_ns = fault_draw(g, 1500, 6000) * NS_PER_MS;
 }
 
-/* Processes and links fail all the time, disks are slow or lost; nothing rots, so that a disk may
- * be given up again and again. */
+/*
+ * Processes and links fail all the time, and disks are slow or lost. No data rots, so that disks
+ * can be retired repeatedly.
+ */
 static void draw_members(struct faults *f, struct fault_rng *g)
 {
     static const enum fault kinds[] = {FAULT_KILL,
@@ -169,7 +172,7 @@ static void draw_members(struct faults *f, struct fault_rng *g)
         f->weight[FAULT_KILL] = f->total = 1;
     uint64_t mean = fault_draw_log(g, 50 * NS_PER_MS, 2 * NS_PER_S);
     f->gap_ns = (struct sim_range){mean / 10, 2 * mean};
-    if (fault_chance(g, 2)) { /* logs that reach back to the beginning make no copies */
+    if (fault_chance(g, 2)) { /* logs that reach back to the beginning cause no resync */
         s->sizes.wal_bytes = SIM_MIB;
         s->sizes.inflight_bytes = s->sizes.wal_bytes >> fault_draw(g, 3, 4);
         s->sizes.retain_bytes = 16 * SIM_KIB << fault_draw(g, 0, 3);

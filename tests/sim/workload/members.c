@@ -14,7 +14,7 @@
 #define WATCH_NS (20 * NS_PER_MS)
 #define FOUNDER_STAYS_NS (2 * NS_PER_S)
 #define BEHIND_NS (NS_PER_MS / 50)
-#define BEHIND_SLOTS 8 /* a disk may be given up while its peers lack less than 32 (atlas.c) */
+#define BEHIND_SLOTS 8 /* a disk may be retired while its peers lack less than 32 (atlas.c) */
 
 enum job { JOB_NONE, JOB_REPLACE, JOB_ADD, JOB_REMOVE };
 
@@ -535,8 +535,10 @@ static void disturb(struct fault_action *a)
     try_again(m, fault_draw_log(&m->g, NS_PER_MS, 3 * NS_PER_S));
 }
 
-/* The disk of whoever joins has rotted so far that it is refused: nothing but another one helps,
- * and nobody but the operator can give it. What it held is gone either way. */
+/*
+ * The disk of whoever joins has rotted so far that it is refused: nothing but another one helps,
+ * and nobody but the operator can give it. Its data is gone in both cases.
+ */
 static bool renew_target(struct members *m)
 {
     struct node *n = m->target;
@@ -583,7 +585,7 @@ static void run_tool(struct fault_action *a)
                                       .remove = m->job == JOB_REMOVE ? m->leaving : NULL,
                                       .live = m->live};
     struct node *slow = m->target && !m->over && fault_chance(&m->g, 2) ? find_voter(m) : NULL;
-    if (slow && !slow->formatting) { /* a donor that hears of more commits than it has applied */
+    if (slow && !slow->formatting) { /* a source that learns of more commits than it has applied */
         MARK("operator: a source's disk is slow");
         faults_slow_disk(m->run->faults, slow, fault_draw(&m->g, 20, 100), 2 * NS_PER_S);
     }

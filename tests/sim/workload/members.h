@@ -1,18 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Changes of who votes: disks are lost for good, and an operator replaces, adds and removes
+/*
+ * Changes of who votes: disks are lost for good, and an operator replaces, adds and removes
  * replicas with `qbd rebuild`, interrupted and repeated; while everything else that a seed draws
  * goes wrong as well.
  *
- * What always holds: one change at a time, and a disk is given up only while the others of every
- * membership that may be in force hold everything (atlas.h); so each change can be brought to its
- * end, and after the faults it must be, within a bounded time. */
+ * Invariants: only one change runs at a time. A disk is retired only while the other voters of
+ * every membership that may be in force have all data (atlas.h). Each change can therefore finish,
+ * and it must do so within a bounded time after the faults end.
+ */
 #ifndef QBD_TESTS_SIM_WORKLOAD_MEMBERS_H
 #define QBD_TESTS_SIM_WORKLOAD_MEMBERS_H
 
 #include "tests/sim/faults/internal.h"
 
-/* Whether this run changes its voters; with a scenario of its own, or beside what it draws
- * otherwise. */
+/*
+ * Whether this run changes its voters, either as its scenario or in addition to its other faults.
+ */
 void members_draw(struct faults *f);
 void members_start(struct trial *r);
 /* No further change begins, and the one under way is disturbed no more. */

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What happens around clients and is no fault of the machines: front ends are stopped and started
- * in order, a volume is taken over by force, somebody asks for the status, clients' machines crash
- * or lose their network for a while, and strangers talk nonsense to the NBD port. */
+/*
+ * Events that are not machine faults. Front ends are stopped and started cleanly, a volume is taken
+ * over by force, and an operator asks for the status. Clients' machines crash or lose their network
+ * for a while, and intruders send garbage to the NBD port.
+ */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -236,7 +238,7 @@ static void reset_client(struct workload *w, struct host *h)
         sim_link(c->world, fe, h->name)->reset_after_bytes = draw(w->run, 1, 50000);
 }
 
-/* ---- strangers ---- */
+/* ---- intruders ---- */
 
 struct intruder {
     struct workload *workload;

@@ -91,7 +91,7 @@ static void choose_range(struct request *q, const struct cell_area *a, uint32_t 
     q->io.length = (uint32_t)(to - from);
 }
 
-/* Whole slabs, and often a few blocks beside them: what replicas write once. */
+/* Whole slabs, often with a few adjacent blocks. Replicas store these as large writes. */
 static bool choose_slabs(struct request *q, const struct cell_area *a, uint32_t max_bytes)
 {
     struct trial *r = q->lane->workload->run;

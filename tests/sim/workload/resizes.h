@@ -11,8 +11,9 @@
 
 #include "tests/sim/faults/internal.h"
 
-/* Whether this run resizes its volume; with a scenario of its own, or beside what it draws
- * otherwise. */
+/*
+ * Whether this run resizes its volume, either as its scenario or in addition to its other faults.
+ */
 void resizes_draw(struct faults *f);
 void resizes_start(struct trial *r);
 /* The volume gets its full size, and keeps it. */

@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A process's end of a connection: base/io/io.h's conn.
+/*
+ * A process's end of a connection: base/io/io.h's conn.
  *
- * What always holds: callbacks of a conn come from sock_iteration() and from a listener's turn
- * only; on_closed() is the last; bytes are presented in order, each once consumed never again. */
+ * Invariants: a connection's callbacks come only from sock_iteration() and from a listener's
+ * iteration. on_closed() is the last callback. Bytes are presented in order, and never again once
+ * they are consumed.
+ */
 #include "tests/sim/world/net.h"
 
 #include <errno.h>
@@ -117,7 +120,7 @@ static void sock_pump(struct sim_sock *s)
     }
 }
 
-/* At the end of the turn; outside of one, in a turn that comes. */
+/* At the end of the current iteration, or in the next iteration if none is running. */
 static void sock_want_kick(struct sim_sock *s)
 {
     if (list_empty(&s->kick_node))
@@ -262,7 +265,7 @@ void sim_net_recv_pause(struct conn *c, bool on)
     s->paused = on;
 }
 
-/* ---- a turn ---- */
+/* ---- an iteration ---- */
 
 static void sock_tell_closed(struct sim_sock *s, int err)
 {
@@ -302,7 +305,7 @@ static void sock_iteration(struct sim_ready *ready)
         return;
     if (s->closed) {
         if (s->ready.node.next ==
-            &s->ready.node) /* else it was closed in this very turn, and is told in the next */
+            &s->ready.node) /* else it was closed in this iteration, and is told in the next */
             sock_tell_closed(s, -ECANCELED);
     } else if (s->failed) {
         sock_tell_closed(s, -s->failed);
@@ -422,7 +425,7 @@ void sim_net_close(struct conn *c)
     s->closed = true;
     s->into = NULL;
     list_remove(
-        &s->ready.node); /* it may be waiting in this very turn: on_closed() comes in a later one */
+        &s->ready.node); /* it may be waiting in this iteration; on_closed() comes in a later one */
     sim_sock_wake(s);
 }
 

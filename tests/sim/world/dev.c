@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Devices of a process: operations under way on a disk, their completion, failure and loss.
+/*
+ * Devices of a process: operations under way on a disk, their completion, failure and loss.
  *
- * What always holds: an operation changes media at its completion and not before; its owner hears
- * of it in a later turn; the operations in flight on one disk do not overlap, as io.h demands of
- * the owner. */
+ * Invariants: an operation changes the media when it completes, not before. Its owner is notified
+ * in a later iteration. The operations in flight on one disk do not overlap, as io.h requires.
+ */
 #include "tests/sim/world/disk.h"
 
 #include <errno.h>

@@ -6,8 +6,10 @@
 #include "base/io/timer.h"
 #include "tests/sim/world/simio.h"
 
-/* Something that happens at a time, outside of processes: a device finishes, bytes arrive, a
- * reactor's turn begins. Events of the same time happen in the order in which they were set. */
+/*
+ * A timed event outside the processes: a device finishes, bytes arrive, or a reactor's iteration
+ * begins. Events of the same time happen in the order in which they were set.
+ */
 struct sim_event {
     uint64_t at_ns;
     uint64_t seq;
@@ -15,7 +17,7 @@ struct sim_event {
     void (*fn)(struct sim_event *e);
 };
 
-/* Something that a process has to be told in its next turn. */
+/* A notification that a process receives in its next iteration. */
 struct sim_ready {
     struct list node; /* in sim_reactor.ready or .batch; else by itself */
     void (*fn)(struct sim_ready *s);
@@ -62,10 +64,10 @@ struct sim_reactor {
     struct sim_event iteration;
     struct sim_event reap;
     uint64_t busy_until_ns;
-    bool wake; /* a turn is wanted although nothing is ready */
+    bool wake; /* an iteration is wanted although nothing is ready */
     bool paused;
-    bool startled; /* it was stopped in its sleep: the next turn comes before the kernel has given
-                      it anything */
+    bool startled; /* it was stopped while asleep, so its next iteration runs before the kernel
+                      delivers anything */
     bool in_iteration;
     bool in_call; /* inside of a call whose hook may end the process */
     bool gone;    /* crashed: its calls are void */
@@ -80,7 +82,7 @@ struct sim_reactor {
     unsigned n_siblings;              /* the first's: how many others there are */
     struct list msg_queue;            /* sim_msg_queue on its way to this one */
     uint64_t msg_at_ns[REACTORS_MAX]; /* when the last message from each sibling comes */
-    struct list kick; /* connections with something to send at the end of the turn */
+    struct list kick; /* connections with data to send at the end of the iteration */
 };
 
 /* tests/sim/world/world.c */
@@ -139,7 +141,7 @@ void sim_net_set_low_water(struct conn *c, size_t bytes);
 void sim_net_close(struct conn *c);
 void sim_net_finish(struct conn *c);
 void sim_net_move(struct conn *c, struct reactor *to, void (*fn)(struct conn *c));
-void sim_net_kick(struct sim_reactor *r); /* at a turn's end: what is queued goes out */
+void sim_net_kick(struct sim_reactor *r); /* sends the queued data at an iteration's end */
 void sim_net_crash(struct sim_reactor *r, enum sim_crash how);
 void sim_net_reap(struct sim_reactor *r);
 

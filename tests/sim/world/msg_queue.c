@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 struct sim_msg_queue {
-    struct list node; /* in sim_reactor.mail of the receiver */
+    struct list node; /* in the receiver's list of message queues */
     struct sim_event event;
     struct sim_ready ready;
     struct sim_reactor *to;

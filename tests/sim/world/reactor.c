@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A simulated process: its loop, its clock and timers, its end.
+/*
+ * A simulated process: its loop, its clock and timers, its end.
  *
- * What always holds: callbacks of a process are called in its turn and nowhere else; a process that
- * is gone has no callbacks, and its calls change nothing. */
+ * Invariants: a process's callbacks run only in its iterations. A process that is gone has no
+ * callbacks, and its calls change nothing.
+ */
 #include "tests/sim/world/internal.h"
 
 #include <errno.h>
@@ -102,7 +104,7 @@ static void fire_timers(struct sim_reactor *r)
     timer_heap_run(&r->timers, now);
 }
 
-/* ---- turns ---- */
+/* ---- iterations ---- */
 
 void sim_reactor_arm(struct sim_reactor *r)
 {
@@ -141,7 +143,7 @@ static void iteration(struct sim_event *e)
     r->in_iteration = true;
     r->wake = false;
     r->r.iteration_ns = reactor_now(&r->r);
-    /* What becomes ready from here on is the next turn's. */
+    /* Events that become ready from here on belong to the next iteration. */
     assert(list_empty(&r->batch));
     if (!list_empty(&r->ready) && !r->startled) {
         list_insert(r->ready.prev, &r->ready, &r->batch);
@@ -233,7 +235,7 @@ void sim_set_drift(struct sim_reactor *r, int32_t ppm)
 
 /* ---- the end ---- */
 
-/* Nothing of the process's own is on the stack any more: what it held goes. */
+/* No code of the process is on the stack any more, so its resources are freed. */
 static void reap(struct sim_reactor *r)
 {
     assert(r->gone && !r->reaped && !r->in_iteration);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The deterministic implementation of base/io/io.h: processes, disks and network of a whole cluster
+/*
+ * The deterministic implementation of base/io/io.h: processes, disks and network of a whole cluster
  * in one thread.
  *
  * One world has one seed and one history: the same calls give the same callbacks in the same order
@@ -12,13 +13,14 @@
  * successor with the same host name opens its disks again.
  *   - dev, conn, timer: of a process, as io.h has them; they vanish with it, without callbacks.
  *
- * Time passes between turns only. A turn of a reactor is as io.h promises: completions and arrivals
- * (in the order in which they happened), due timers, hooks, sends. Then it is busy for a drawn
- * while (iteration_ns), so that what happens meanwhile is handled together in its next turn.
+ * Time passes only between iterations. A reactor's iteration follows io.h: completions and arrivals
+ * in the order in which they happened, then due timers, hooks and sends. The reactor is then busy
+ * for a random time (iteration_ns). Its next iteration handles all events of that time together.
  * Devices and network go on while a process is busy or paused.
  *
- * Tests may call logic directly between two runs, as if from a callback; sim_run_*() gives every
- * reactor a turn first, so that hooks see it. */
+ * Tests may call logic directly between two runs, as if from a callback. sim_run_*() first gives
+ * every reactor an iteration, so that hooks see the change.
+ */
 #ifndef QBD_TESTS_SIM_WORLD_SIMIO_H
 #define QBD_TESTS_SIM_WORLD_SIMIO_H
 
@@ -37,7 +39,7 @@ struct sim_range {
 /* ---- the world ---- */
 
 struct sim_config {
-    struct sim_range iteration_ns; /* how long a reactor is busy after a turn */
+    struct sim_range iteration_ns; /* how long a reactor is busy after an iteration */
     struct sim_range read_ns;      /* latencies of new disks; each disk has its own copy */
     struct sim_range write_ns;
     struct sim_range durable_ns; /* on top of write_ns for IO_DURABLE */
@@ -125,7 +127,7 @@ void sim_on_crash(struct sim_reactor *r, void (*on_crash)(void *user), void *use
 /* An orderly end: asserts that no op is in flight and no buffer in use. Connections end as with
  * SIM_KILL. */
 void sim_reactor_free(struct sim_reactor *r);
-/* A turn as soon as it is not busy. */
+/* Runs an iteration as soon as the reactor is not busy. */
 void sim_wake(struct sim_reactor *r);
 /* SIGSTOP until sim_resume(). Clock, devices and network go on. */
 void sim_pause(struct sim_reactor *r);

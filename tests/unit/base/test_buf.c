@@ -166,8 +166,10 @@ static void test_chunks_are_cut_anew(void **state)
     arena_free(a);
 }
 
-/* The limit's worth of small buffers, then of larger ones, class after class: what is held must not
- * become the sum over the classes. */
+/*
+ * Allocates small buffers up to the limit, then larger ones, class after class. The reserved memory
+ * must not grow to the sum over all classes.
+ */
 #if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
 static uint64_t allocated(void)
 {
@@ -229,9 +231,11 @@ static void test_memory_comes_back(void **state)
 }
 #endif
 
-/* After a burst of large buffers, small ones that come and go as a replica's overlay does: up to 48
- * MiB, most of it freed at once, and some that stays. What is held comes down to what is needed,
- * though the burst left those that stay all over its memory. */
+/*
+ * After a burst of large buffers, small ones that come and go as a replica's overlay does: up to 48
+ * MiB, most of it freed at once, and some that stays. The reserved memory shrinks to the need,
+ * although the burst has scattered the remaining buffers over it.
+ */
 static void test_few_buffers_do_not_hold_much_memory(void **state)
 {
     enum { N = 48 * MIB / 4096 };

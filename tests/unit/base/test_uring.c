@@ -392,7 +392,7 @@ static void bad_devices_are_refused(void **state)
     assert_int_equal(stat(in_dir("huge"), &st), -1);
     assert_int_equal(stat(in_dir("huge.tmp"), &st), -1);
     d = create("twice", 8192);
-    assert_int_equal(create_fails("twice", 8192), -EEXIST); /* held */
+    assert_int_equal(create_fails("twice", 8192), -EEXIST); /* locked */
     uring_dev_close(d);
     d = NULL;
     assert_int_equal(create_fails("twice", 4096), -EEXIST); /* of another size */
@@ -418,7 +418,7 @@ static void a_blank_device_that_was_left_is_taken(void **state)
     assert_int_equal(stat(in_dir("left"), &after), 0);
     assert_int_equal(before.st_ino, after.st_ino);
     int fd = open(in_dir("left"), O_RDWR);
-    assert_int_equal(flock(fd, LOCK_EX | LOCK_NB), -1); /* and held */
+    assert_int_equal(flock(fd, LOCK_EX | LOCK_NB), -1); /* and locked */
     uring_dev_close(d);
 
     /* One byte in it, wherever, is somebody's data. */
@@ -472,7 +472,7 @@ static void a_locked_device_is_refused_then_waited_for(void **state)
     waitpid(pid, &status, 0);
     close(fd);
 
-    /* And ours is held against others, from the creation on. */
+    /* This process's lock keeps other processes out from the creation on. */
     int other = open(in_dir("locked"), O_RDWR);
     assert_int_equal(flock(other, LOCK_EX | LOCK_NB), -1);
     assert_int_equal(errno, EWOULDBLOCK);

@@ -153,7 +153,7 @@ static void a_silent_name_server_delays_no_other_connection(void **state)
     assert_int_equal(io_connect(reactor, NOBODY ":1", &peer_handler, &left, &left.conn), 0);
     assert_int_equal(io_connect(reactor, NOBODY ":1", &peer_handler, &stayed, &stayed.conn), 0);
     open_ends = 2;
-    run_for(10 * NS_PER_MS); /* the reactor turns */
+    run_for(10 * NS_PER_MS); /* the reactor keeps running */
     assert_int_equal(left.n_closed + stayed.n_closed, 0);
     conn_close(left.conn);
     run_for(10 * NS_PER_MS);
@@ -165,7 +165,9 @@ static void a_silent_name_server_delays_no_other_connection(void **state)
     assert_int_equal(stayed.err, -ENXIO);
     assert_int_equal(stayed.n_open, 0);
     assert_int_equal(atomic_load(&n_lookups), 1);
-    /* Who gives up sooner than the name server answers finds the answer when it comes again. */
+    /*
+     * A caller that times out before the name server answers finds the answer on its next attempt.
+     */
     for (unsigned i = 0; i < 2; i++) {
         atomic_store(&stuck, i == 0);
         next = (struct peer){0};

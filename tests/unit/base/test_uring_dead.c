@@ -35,7 +35,9 @@ static void on_accept(struct listener *l, struct conn *c)
     reactor->stopping = true;
 }
 
-/* After how many seconds the peer of this socket is given up; 0: never, or it is no TCP connection.
+/*
+ * Returns the seconds after which this socket's peer times out, or 0 for never or if it is not a
+ * TCP connection.
  */
 static int timed_out_after_s(int fd)
 {

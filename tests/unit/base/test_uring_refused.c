@@ -48,7 +48,7 @@ static void begin(struct counted *c, void (*fn)(struct io_op *op))
     dev_allocate(dev, 0, BLOCK_SIZE, &c->op);
 }
 
-/* The last completion of those that the ring held at the turn's beginning. */
+/* The last of the completions that were in the ring when the iteration began. */
 static void on_last(struct io_op *op)
 {
     let_in = 2;

@@ -139,7 +139,10 @@ static void sleepers_are_woken(void **state)
     assert_int_equal(ball.throws, 3001);
 }
 
-/* Its last turn leaves a sleeper more than the queue holds, and no turn follows that would ring. */
+/*
+ * Its last iteration sends a sleeping thread more than the queue can take, and no later iteration
+ * rings the doorbell.
+ */
 static struct reactor_msg last_words[200];
 static unsigned heard; /* the second's */
 

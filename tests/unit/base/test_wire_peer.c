@@ -24,7 +24,7 @@ struct mock {
     /* what the handler does and saw */
     unsigned n_msgs, next_sample, close_at, pause_at;
     const struct sample *expect;
-    bool all; /* expect all samples in turn */
+    bool all; /* expect all samples in sequence */
     bool done;
     int err;
     const char *reason;

@@ -171,7 +171,7 @@ static void a_cut_within_what_is_pending_keeps_the_rest_of_it(void **state)
     assert_int_equal(r->a.durable, 0);
     durable(r, third - 1);
     assert_int_equal(r->a.durable, 2);
-    durable(r, third + 2); /* the records of the slots that are gone vouch for nothing */
+    durable(r, third + 2); /* the records of the slots that are gone confirm nothing */
     assert_int_equal(r->a.durable, 3);
     all_durable(r);
     assert_int_equal(r->a.durable, 4);

@@ -103,7 +103,7 @@ static void test_a_lone_voter_takes_back_a_change_under_way(void **state)
     assert_true(refused_for(r, "only voter already"));
 }
 
-/* It had everything already, and was about to vote beside the only other one. */
+/* It already had all data, and was about to vote together with the only other voter. */
 static void test_a_complete_learner_is_made_the_group(void **state)
 {
     struct rig *r = *state;
@@ -174,7 +174,7 @@ static void test_not_while_somebody_may_hold_a_lease(void **state)
     assert_true(refused_for(r, "lease"));
     r->now++;
     assert_null(acceptor_may_recover(&r->a, r->now));
-    /* A restart does not know whether it is still held. */
+    /* After a restart, the acceptor does not know whether the lease still runs. */
     survivor(r, (struct acceptor_state){.max_lease_ns = LEASE});
     assert_true(refused_for(r, "lease"));
     r->now += LEASE;

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* How an acceptor that fell behind comes back: catch-up (protocol.md A7), the jump of a copy
- * (docs/internals/resync.md section 3), and what one says that was voted out meanwhile. */
+/*
+ * Tests how an acceptor that fell behind returns: by catch-up (protocol.md A7) or by beginning a
+ * resync (docs/internals/resync.md section 3). Also tests its answers if it was retired meanwhile.
+ */
 #include "tests/lib/consensus/acceptor_rig.h"
 
 /* ---- A7: catch-up ---- */
@@ -109,7 +111,7 @@ static void test_a_piece_behind_an_uncommitted_slot_is_ignored(void **state)
     assert_int_equal(r->a.commit, 0);
 }
 
-/* ---- the jump (docs/internals/resync.md section 3) ---- */
+/* ---- the start of a resync (docs/internals/resync.md section 3) ---- */
 
 static void resync_start(struct rig *r, struct log_pos to, const struct membership *m)
 {
@@ -180,8 +182,10 @@ static void test_a_resync_start_to_what_the_log_does_not_hold_empties_it(void **
     assert_int_equal(paxos_log_last(&r->a.log).slot, 100);
 }
 
-/* The entries that the stream had matched may be gone after a jump, so the proposer must open the
- * stream again. */
+/*
+ * The entries that the stream had matched may be gone after a resync begins, so the proposer must
+ * open the stream again.
+ */
 static void test_a_resync_start_closes_the_stream(void **state)
 {
     struct rig *r = *state;
@@ -206,7 +210,7 @@ static void test_a_resync_start_within_what_is_not_durable_yet(void **state)
         accept_on(r, 1, A(1), entry(r, s, A(1)), 0);
     acceptor_set_needs_resync(&r->a, true);
     resync_start(r, pos(3, A(1)), NULL);
-    assert_int_equal(r->a.durable, 3); /* that is in the jump's checkpoint */
+    assert_int_equal(r->a.durable, 3); /* that is in the resync's first checkpoint */
     durable(r, 5 + 1);                 /* the promise and slots 1 to 5 */
     assert_int_equal(r->a.durable, 5);
     all_durable(r);
@@ -245,7 +249,7 @@ static void test_a_resync_that_is_complete_says_so(void **state)
     assert_int_equal(read_at(r, A(2), 9), ACCEPTOR_READ_OK);
 }
 
-/* The jump brings the membership that was committed at its place. */
+/* The start of a resync brings the membership that was committed at its position. */
 static void test_a_resync_start_brings_the_membership(void **state)
 {
     struct rig *r = *state;
@@ -286,8 +290,10 @@ static void test_a_resync_start_brings_the_membership(void **state)
     (void)empty;
 }
 
-/* One that stands above the place is not known to be chosen by the jump; it may be, by this
- * replica's vote. */
+/*
+ * The resync does not show whether a membership above that position is chosen. This replica's vote
+ * may have chosen it.
+ */
 static void test_a_resync_start_below_an_uncommitted_membership_keeps_it(void **state)
 {
     struct rig *r = *state;

@@ -17,8 +17,8 @@ struct plan {
     unsigned steps;
     unsigned crash, kill, cut, rot; /* in 1000 */
     unsigned rotten_node;
-    bool change;        /* memberships of three out of five */
-    bool copy;          /* checkpoints run ahead of the others: logs fall behind, and are copied */
+    bool change; /* memberships of three out of five */
+    bool copy;   /* checkpoints run ahead of the others: logs fall behind and need a resync */
     unsigned slow_disk; /* in 100: a disk step makes all durable otherwise */
 };
 
@@ -78,8 +78,10 @@ static void step_catchup(struct px_cluster *c)
     }
 }
 
-/* How far back a node may fall: with copying, to its own checkpoint; else no log reaches further
- * back than this anywhere. */
+/*
+ * How far back a node may fall. With resyncs, it is the node's own checkpoint. Without them, no log
+ * reaches further back than this.
+ */
 static uint64_t trimmed(const struct px_cluster *c, const struct plan *p, unsigned own)
 {
     uint64_t slot = 0;
@@ -160,8 +162,10 @@ static void step_repair(struct px_cluster *c, const struct plan *p)
 static void step_trim(struct px_cluster *c, const struct plan *p)
 {
     unsigned n = (unsigned)px_random(c, c->n_nodes);
-    /* Without copying, checkpoints go no further than the slowest replica's, whose commit survives
-     * a restart so far. */
+    /*
+     * Without resyncs, checkpoints go no further than the slowest replica's checkpoint, up to which
+     * its commit survives a restart.
+     */
     uint64_t low = c->node[n].a.told;
     for (unsigned k = 0; k < c->n_nodes && !p->copy; k++) {
         uint64_t told = c->node[k].up ? c->node[k].a.told : trimmed(c, p, k);

@@ -264,8 +264,10 @@ static void test_5_replayed_stream_cuts_nothing(void **state)
     all_equal(c, 1);
 }
 
-/* 6. A change from {0,1,2} to {2,3,4} reached only node 2. Whoever took it for granted would have a
- * majority without 0 and 1, beside one without 3 and 4. */
+/*
+ * 6. A change from {0,1,2} to {2,3,4} reached only node 2. A proposer that assumed it would have
+ * one majority without 0 and 1, and another without 3 and 4.
+ */
 static void test_6_uncommitted_membership_decides_nothing(void **state)
 {
     struct px_cluster *c = px_new_group(1, 5, 3, 3);
@@ -608,14 +610,17 @@ static void test_7_needs_resync_is_no_voter(void **state)
     px_connect(c, 1, 0);
     until_serving(c, 1, ALL);
     assert_true(c->front[1].p->replica[1].needs_resync);
-    assert_true(px_converge(c, 1, 100)); /* by a jump, copying and its word that it is complete */
+    assert_true(px_converge(c, 1, 100)); /* by a resync and its report that it is complete */
     assert_false(c->front[1].p->replica[1].needs_resync);
     assert_true(node_has(c, 2, w));
 }
 
-/* Emptying the log at a jump although it holds the place. Writes a, b stand on 0 and 1 (2 is slow);
- * slot 2 rots at 1, and 0's log begins above it by then: 1 jumps to what 0 has applied, which is
- * below b. Then 0's machine is away, with no disk lost: b is on 1 and must be found there. */
+/*
+ * Emptying the log at the start of a resync although the log has the position. Nodes 0 and 1 have
+ * the writes a and b, and node 2 is slow. Slot 2 rots at node 1, and node 0's log begins above it
+ * by then. Node 1 begins a resync at node 0's applied position, which is below b. Then 0's machine
+ * is away, with no disk lost: b is on 1 and must be found there.
+ */
 static void test_a_resync_start_forgets_nothing_that_its_vote_chose(void **state)
 {
     struct px_cluster *c = begin(state, 2);
@@ -654,7 +659,10 @@ static void test_a_resync_start_forgets_nothing_that_its_vote_chose(void **state
     all_equal(c, 1);
 }
 
-/* A crash before the jump's checkpoint is durable: the old position, and still no vote. */
+/*
+ * After a crash before the resync's first checkpoint is durable, the node has its old position and
+ * still does not vote.
+ */
 static void test_a_resync_start_that_was_not_durable_has_not_been(void **state)
 {
     struct px_cluster *c = begin(state, 1);
@@ -796,7 +804,9 @@ static void test_12_lost_but_maybe_chosen(void **state)
         assert_true(node_has(c, n, w));
 }
 
-/* ... and one that only node 0 ever had is given up as soon as both others say so, and not before.
+/*
+ * ... and an entry that only node 0 ever had is discarded as soon as both other nodes say so, but
+ * not before.
  */
 static void test_12_lost_and_never_chosen(void **state)
 {

@@ -69,7 +69,7 @@ static void test_losers_release_and_back_off(void **state)
     assert_int_equal(r->p.state, PROPOSER_WAITING);
     assert_int_equal(n_sent(r, MSG_RELEASE), 3);
     assert_true(r->p.retry_at_ns > r->now);
-    promise(r, 2, &(struct log_text){0}); /* late: the ballot is given up */
+    promise(r, 2, &(struct log_text){0}); /* late: the ballot is abandoned */
     assert_int_equal(r->p.state, PROPOSER_WAITING);
     uint64_t first = r->p.retry_at_ns - r->now;
     for (int i = 0; i < 4; i++) {

@@ -188,7 +188,10 @@ static void test_membership_found_by_its_value(void **state)
 
 /* ---- P3: values that are lost ---- */
 
-/* Wrong rule 12: two of three hold or held it; it may be chosen, whoever cannot give it now. */
+/*
+ * Wrong rule 12: two of three replicas have or had the entry. It may be chosen, even if they cannot
+ * supply it now.
+ */
 static void test_lost_slot_that_may_be_chosen_is_waited_for(void **state)
 {
     struct rig *r = *state;
@@ -233,7 +236,7 @@ static void test_lost_slot_that_was_never_chosen_is_cut(void **state)
     promise(r, 0, &lost);
     promise(r, 1, &shorter);
     assert_int_equal(r->p.next, 4);
-    promise(r, 2, &shorter); /* now one of three at most ever held it */
+    promise(r, 2, &shorter); /* now at most one of three ever had it */
     assert_int_equal(r->p.next, 2);
     assert_non_null(find(r, PROPOSER_WANT_SESSION_ENTRY));
     session_entry(r);
@@ -338,9 +341,11 @@ static void test_a_tail_longer_than_the_ring(void **state)
     assert_int_equal(sent(r, 2, MSG_BEAT)->msg.u.beat.commit.slot, 101);
 }
 
-/* What nobody can donate would have to pass through here
- * (test_what_nobody_can_serve_passes_through_the_ring), and does not fit. The group goes on with
- * what does: its committed slots are for catch-up to bring, as soon as anybody can. */
+/*
+ * Entries for which no replica can be the source would have to pass through the ring
+ * (test_what_nobody_can_serve_passes_through_the_ring), and they do not fit. The group goes on with
+ * what does: its committed slots are for catch-up to bring, as soon as anybody can.
+ */
 static void test_what_nobody_can_serve_does_not_fit(void **state)
 {
     struct rig *r = *state;
@@ -370,8 +375,10 @@ static void test_what_nobody_can_serve_does_not_fit(void **state)
 
 /* ---- a long tail that is fetched ---- */
 
-/* 32 values are asked for at a time. Somebody says "not found" of one whose turn has not come:
- * those before it are asked for all the same, and that one elsewhere. */
+/*
+ * 32 values are asked for at a time. A replica answers "not found" for an entry that is not next.
+ * The proposer still requests the earlier entries, and requests that entry from another replica.
+ */
 static void test_not_found_before_it_was_asked_for(void **state)
 {
     struct rig *r = *state;
@@ -393,9 +400,11 @@ static void test_not_found_before_it_was_asked_for(void **state)
     assert_non_null(find(r, PROPOSER_WANT_SESSION_ENTRY));
 }
 
-/* As many sessions as a log can list, of which none is known to be chosen: there is no place for
- * the own one. The ballot is given up, its entry kept, and the next attempt finds that a replica
- * has heard of a commit. */
+/*
+ * As many sessions as a log can list, of which none is known to be chosen: there is no place for
+ * the own one. The proposer abandons the ballot and keeps its entry. The next attempt finds that a
+ * replica has learned of a commit.
+ */
 static void test_a_log_of_as_many_sessions_as_there_are_runs(void **state)
 {
     struct rig *r = *state;

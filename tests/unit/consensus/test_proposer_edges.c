@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The proposer at the edges of its rules: answers that nobody asked for or that can't be,
- * memberships known in part, tails that can't be held. Rule by rule: the other test_proposer_*.c.
+/*
+ * Tests the edge cases of the proposer's rules: unrequested or impossible answers, partly known
+ * memberships, and tails that do not fit. Rule by rule: the other test_proposer_*.c.
  */
 #include "tests/lib/consensus/proposer_rig.h"
 
@@ -515,7 +516,7 @@ static void a_cut_where_own_writes_stood_leaves_them_unplaced(void **state)
                                .commit = pos(3, mine(1)),
                                .n_lost = 1,
                                .lost = {4}});
-    assert_int_equal(r->p.next, 4); /* one of three at most ever held it */
+    assert_int_equal(r->p.next, 4); /* at most one of three ever had it */
     session_entry(r);
     for (unsigned i = 0; i < 2; i++) {
         opened(r, i, 3);

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The proposer and its replicas (protocol.md P9, docs/internals/resync.md), against answers written
- * by hand: replicas that need a copy, links that come and go, learners, changes of the voters. */
+/*
+ * Tests the proposer and its replicas (protocol.md P9, docs/internals/resync.md) against
+ * hand-written answers: replicas that need a resync, links that come and go, learners, and changes
+ * of the voters.
+ */
 #include "tests/lib/consensus/proposer_rig.h"
 
 /* ---- a replica that needs a resync (docs/internals/resync.md "Counting") ---- */
@@ -238,8 +241,10 @@ static void test_a_missing_link_is_asked_for_again(void **state)
     assert_true(wants_link(r, 3));
 }
 
-/* A learner was made with whatever somebody took for the membership. Even complete it is not asked
- * who votes, alone or beside others. */
+/*
+ * A learner was made with whatever somebody took for the membership. Even when it is complete, it
+ * is not asked for the voters, alone or together with others.
+ */
 static void test_a_learner_says_nothing_of_memberships(void **state)
 {
     struct rig *r = *state;
@@ -491,8 +496,11 @@ static void test_those_that_stay_must_hold_everything(void **state)
     assert_int_equal(proposer_may_change(&r->p, &m, &why), 0);
 }
 
-/* Only an incomplete replica knows that slot 2 is committed, and it donates nothing. 0 has it and
- * lost slot 1, 1 has slot 1: neither can catch up from the other, so both pass through here. */
+/*
+ * Only an incomplete replica knows that slot 2 is committed, and it cannot be a source. Replica 0
+ * has slot 2 and lost slot 1, and replica 1 has slot 1. Neither can catch up from the other, so
+ * both slots pass through the proposer.
+ */
 static void test_what_nobody_can_serve_passes_through_the_ring(void **state)
 {
     struct rig *r = *state;

@@ -310,7 +310,7 @@ static void test_a_replica_too_far_behind_is_cut_off(void **state)
     }
     assert_int_equal(r->p.replica[2].stream, STREAM_DOWN);
     assert_int_equal(r->p.chosen, 21);
-    accepted(r, 2, 20); /* from a link that is given up */
+    accepted(r, 2, 20); /* from an abandoned link */
     assert_int_equal(r->p.replica[2].acked, 1);
     down(r, 2);
     up(r, 2);

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The NBD side's limits and ends, over simulated connections: who is held back and in which order,
- * who is dropped, what a fence and a shutdown leave behind. */
+/*
+ * Tests the NBD side's limits and shutdown over simulated connections: which clients are throttled
+ * and in which order, which are dropped, and the state after a fence or a shutdown.
+ */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 static struct harness h;
@@ -136,8 +138,10 @@ static void test_shares_of_a_holder(void **state)
     memory_export_free(&session);
 }
 
-/* Four clients, and memory for one request and a bit: each waits for its turn, in order, and
- * nothing is lost. */
+/*
+ * Four clients share the memory for little more than one request. They are admitted in order, and
+ * no request is lost.
+ */
 static void test_payload_limit(void **state)
 {
     struct client k[4];
@@ -475,8 +479,10 @@ static void test_replies_by_driblets(void **state)
     take_by_driblets(4096, false);
 }
 
-/* A client gives up, and writes over another connection. What had to wait in the socket of the old
- * one is older. */
+/*
+ * A client abandons its connection and writes over another connection. What had to wait in the
+ * socket of the old one is older.
+ */
 static void test_throttled_and_abandoned(void **state)
 {
     struct client old;
@@ -648,7 +654,10 @@ static void test_gone_during_a_shutdown(void **state)
     client_close(&c);
 }
 
-/* 33: who says DISC is done with, and may hang up at once, however long it is held back. */
+/*
+ * 33: a client that has sent DISC is finished and may hang up at once, however long it is
+ * throttled.
+ */
 static void test_throttled_and_done_with(void **state)
 {
     h.server.in_flight_max = 1;
@@ -847,7 +856,7 @@ static void test_33_shutdown(void **state)
     client_close(&busy);
 }
 
-/* A client that does not take its last replies cannot hold up a shutdown for ever. */
+/* A client that does not read its last replies cannot delay a shutdown for ever. */
 static void test_33_shutdown_of_a_stopped_client(void **state)
 {
     memcpy(h.disk.bytes, pattern, DISK_BYTES);

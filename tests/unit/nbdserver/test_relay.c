@@ -546,8 +546,10 @@ static void a_holder_that_wakes_up_undoes_nothing(void **state)
     house_free(h);
 }
 
-/* R4, as the kernel's nbd client gives up and repeats: what a stopped front end finds of it when it
- * wakes up is not done any more. */
+/*
+ * R4: the kernel's NBD client times out and repeats a request. A stopped front end that finds the
+ * old request when it resumes must not execute it.
+ */
 static void abandon_and_repeat(uint64_t seed, unsigned stopped, uint64_t ns)
 {
     struct house *h = house_new(seed);
@@ -584,7 +586,7 @@ static void a_resumed_front_end_drops_abandoned_requests(void **state)
     }
 }
 
-/* The same with front ends that are slow, and hold back what is more than they can do. */
+/* The same with slow front ends, which throttle the requests that exceed their capacity. */
 static void abandon_while_throttled(uint64_t seed, unsigned at)
 {
     struct house *h = house_new(seed);
@@ -631,8 +633,10 @@ static void hold_back(struct house *h, uint64_t durable_ns, bool memory)
         h->front[0].service->nbd.in_flight_max = 1;
 }
 
-/* The holder finds an old write in its socket, and the standby that sent it can't say that its
- * client gave it up. */
+/*
+ * The holder finds an old write in its socket, and the standby that sent it cannot report that its
+ * client has abandoned it.
+ */
 static void abandon_behind_a_stopped_standby(uint64_t seed, bool memory, bool lost)
 {
     struct house *h = house_new(seed);
@@ -935,8 +939,10 @@ static void clients_of_both_see_one_disk(void **state)
         run_load(seed, 0, false);
 }
 
-/* Holders hold standbys back, doubt that their clients live, and are asked again: nothing is done
- * twice. */
+/*
+ * Holders throttle standbys, doubt that their clients are alive, and receive the requests again. No
+ * request is executed twice.
+ */
 static void clients_of_slow_front_ends_see_one_disk(void **state)
 {
     for (uint64_t seed = 1300; seed < 1330; seed++)

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The front end as a whole over fake replicas: NBD clients on one side, a volume on the other, the
- * status socket beside them, and the ends that it may come to. */
+/*
+ * Tests the whole front end over fake replicas: its NBD clients, its volume, its status socket, and
+ * the ways in which it can end.
+ */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <errno.h>

@@ -140,8 +140,11 @@ static void test_sub_block_writes_of_one_block(void **state)
     rig_free(rig);
 }
 
-/* A sub-block write in front of a whole-block write of the same block, submitted in one turn: the
- * later one wins as a whole, or the earlier one's bytes stand in it; never anything else. */
+/*
+ * A sub-block write and then a whole-block write of the same block are submitted in one iteration.
+ * Either the later write wins as a whole, or the block contains the earlier write's bytes. No other
+ * result is allowed.
+ */
 static void test_sub_block_before_whole_block(void **state)
 {
     for (uint64_t seed = 61; seed < 81; seed++) {
@@ -270,8 +273,10 @@ static uint64_t marked(const char *name)
     return count;
 }
 
-/* The replicas were there all the time: what waited while the front end slept is answered, and no
- * connection is given up. */
+/*
+ * The replicas were available all the time. The requests that waited while the front end slept are
+ * answered, and no connection times out.
+ */
 static void test_a_sleep_is_no_outage(void **state)
 {
     struct rig *rig = rig_new(121);

@@ -24,7 +24,7 @@ static void expect_block_status(struct rig *rig, struct request *q,
                      (unsigned long long)q->extent[i].flags);
 }
 
-/* Data in blocks 2..4 and 8; the fakes tell three spans at most. */
+/* Blocks 2..4 and 8 have data. The fakes report at most three status extents. */
 static struct rig *written(uint64_t seed)
 {
     struct rig *rig = rig_attached(seed);

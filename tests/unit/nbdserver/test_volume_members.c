@@ -284,7 +284,7 @@ static void a_failed_change_blocks_writes_only_briefly(void **state)
     assert_true(sim_now(t->rig->world) - began > 500 * NS_PER_MS); /* it did wait */
 }
 
-/* A learner that is given up is let go, and may come again. */
+/* A learner whose change is abandoned is released, and may join again. */
 static void learners_come_and_go(void **state)
 {
     struct test *t = *state;

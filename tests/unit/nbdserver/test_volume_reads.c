@@ -318,8 +318,9 @@ static void test_hedging_has_a_budget(void **state)
     rig_free(rig);
 }
 
-/* A connection whose other end is gone without a word is given up, and one that only stalled is
- * made anew. */
+/*
+ * A connection whose peer has vanished times out, and a connection that only stalled is made again.
+ */
 static void test_silent_link_is_made_anew(void **state)
 {
     struct rig *rig = rig_attached(98);

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A lost disk is replaced while the volume is written to: whole replicas on simulated disks, the
- * front end's volume session, and an operator who repeats each step until it is done. The new
- * replica, its donors and the front end are killed at random moments meanwhile. Then the change
- * must come to its end, a second of the old replicas is taken away, and every block must hold what
- * the clients may find there: the last write that was answered, or one behind it that was not.
+/*
+ * A lost disk is replaced while the volume is written to: whole replicas on simulated disks, the
+ * front end's volume session, and an operator who repeats each step until it is done. Meanwhile the
+ * new replica, its sources and the front end are killed at random moments. Then the change must
+ * come to its end, a second of the old replicas is taken away, and every block must hold what the
+ * clients may find there: the last write that was answered, or one behind it that was not.
  *
- *   test_rebuild [FIRST_SEED N_SEEDS]      default: a dozen */
+ *   test_rebuild [FIRST_SEED N_SEEDS]      default: a dozen
+ */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -473,7 +475,7 @@ static void faults(void *user)
         return;
     sim_at(b->world, sim_now(b->world) + (100 + draw(b, 1500)) * NS_PER_MS, faults, b);
     uint64_t later = sim_now(b->world) + draw(b, 800) * NS_PER_MS, dice = draw(b, 8);
-    struct box *x = dice < 4 ? &b->box[3] : &b->box[1 + dice % 2]; /* the target; a donor */
+    struct box *x = dice < 4 ? &b->box[3] : &b->box[1 + dice % 2]; /* the target; a source */
     if (dice >= 7) {
         kill_front(b);
         sim_at(b->world, later, start_front, b);

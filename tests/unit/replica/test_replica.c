@@ -415,8 +415,10 @@ static struct rr_got *take_blocks(struct rr_probe *p, uint64_t cookie, enum sour
     return g;
 }
 
-/* What replicas ask of each other needs no ballot and no lease, as an image is only used at the
- * slot that it names. */
+/*
+ * Requests between replicas need no ballot and no lease, because blocks are used only as of the
+ * slot that their reply names.
+ */
 static void blocks_are_given_to_other_replicas(void **state)
 {
     struct rr *rr = begin(27);
@@ -434,8 +436,10 @@ static void blocks_are_given_to_other_replicas(void **state)
     say_blocks(peer, 52, 15, 1, (struct log_pos){.slot = 5, .e = rr_ballot(3)});
     take_blocks(peer, 52, SOURCE_BEHIND); /* it has heard of no such slot */
 
-    /* A slot that stands in its log and that nobody told it is chosen: who asks vouches for it, if
-     * it is the same entry. */
+    /*
+     * The replica has a slot in its log but does not know that it is chosen. A request that names
+     * the same entry confirms that it is.
+     */
     rr_accept(p, 3, rr_entry(rr, 4, 3, 15, 1, 4), 3);
     rr_accept(p, 3, rr_entry(rr, 5, 3, 15, 1, 5), 3);
     rr_take(p, MSG_ACCEPTED);
@@ -528,8 +532,10 @@ static void accept_session(struct rr *rr, struct rr_probe *p, uint64_t slot, uin
     rr_accept(p, round, e, 0);
 }
 
-/* No checkpoint ends, so the log fills: what is held back are entries, not what else comes on their
- * connection, nor a take-over with what it has to bring of the session before. */
+/*
+ * No checkpoint ends, so the log fills. Only entries wait in the backlog. Other messages on their
+ * connection do not wait, and neither does a takeover with its entries from the previous session.
+ */
 static void a_full_log_delays_only_entries(void **state)
 {
     struct rr_probe *p;
@@ -555,8 +561,10 @@ static void a_full_log_delays_only_entries(void **state)
     say_read(p, 3, 70, applied % 8 * 64, 1, applied);
     assert_int_equal(take_data(p, 70, DATA_OK)->data[0], (uint8_t)applied);
 
-    /* Who brings more than may be held is not read from any more. The other volume has its lease
-     * and its reads. */
+    /*
+     * The replica stops reading from a connection whose backlog is full. The other volume has its
+     * lease and its reads.
+     */
     for (uint64_t i = 1; rr->replica->n_paused_connections == 0; i++) {
         rr_accept(p, 3, rr_entry(rr, slot + i, 3, 0, 256, 1), slot);
         rr_run(rr, 10 * NS_PER_MS);
@@ -566,7 +574,7 @@ static void a_full_log_delays_only_entries(void **state)
     assert_true(rr_take(other, MSG_BEAT_ACK)->m.u.beat_ack.commit == 1);
     say_read(other, 3, 71, 0, 1, 1);
     assert_int_equal(take_data(other, 71, DATA_OK)->data[0], 77);
-    rr_accept(other, 3, rr_entry(rr, 2, 3, 0, 1, 78), 1); /* held: */
+    rr_accept(other, 3, rr_entry(rr, 2, 3, 0, 1, 78), 1); /* in the backlog: */
     rr_beat(other, 3, 1);
     rr_take(other, MSG_BEAT_ACK);
     assert_int_equal(rr->replica->n_paused_connections, 1);
@@ -648,7 +656,7 @@ static void starts_that_fail_do_not_fill_the_log(void **state)
     rr_free(rr);
 }
 
-/* The log is full of entries that are chosen, and it is held ones that say so. */
+/* The log is full of chosen entries, and only entries in the backlog say that they are chosen. */
 static void commit_numbers_in_the_backlog_make_room(void **state)
 {
     struct rr_probe *p;

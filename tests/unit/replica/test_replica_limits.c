@@ -240,7 +240,7 @@ static void expect_reads_and_writes(struct rr *rr, struct rr_probe *p, uint64_t 
     assert_int_equal(g->data[0], 77);
 }
 
-/* None of them owes much, all of them together have the memory. */
+/* Each connection has a small reply backlog, but together they use up the memory. */
 static void many_that_take_few_answers_are_closed_when_memory_is_short(void **state)
 {
     struct rr *rr = begin(10);

@@ -8,7 +8,7 @@
 
 #define BEHIND 20u /* slots that the peers have */
 
-/* What the donors give; set by each test. */
+/* The sources' behavior, which each test sets. */
 static struct {
     unsigned asked;
     enum {
@@ -143,7 +143,7 @@ static void serve(struct rr_probe *p, const struct msg *m)
         give_blocks(p, m);
         return;
     }
-    if (m->type == MSG_REGIONS) { /* no donor for a copy */
+    if (m->type == MSG_REGIONS) { /* no source for a resync */
         wire_peer_send(&p->peer, &(struct msg){.type = MSG_REGIONS_REPLY,
                                                .cookie = m->cookie,
                                                .group = m->group,
@@ -252,7 +252,7 @@ static void it_catches_up_piece_by_piece(void **state)
     rr_free(rr);
 }
 
-/* Each of these is noticed, costs nothing but time, and the next donor is asked. */
+/* The replica detects each of these faults, loses only time, and asks the next source. */
 static void wrong_sources_harm_nothing(void **state)
 {
     static const int how[] = {GIVE_WRONG_SLOT, GIVE_OTHER_GROUP, END_ELSEWHERE, SAY_TOO_OLD,
@@ -658,8 +658,10 @@ static void it_says_when_its_log_does_not_reach_back(void **state)
     rr_free(rr);
 }
 
-/* One value of the log rots, and what it wrote is in place: peers get no further with this log, and
- * hear that a copy brings them on. */
+/*
+ * One value in the log rots after its write is in place. Peers cannot catch up from this log, and
+ * are told that they need a resync.
+ */
 static void a_value_that_rotted_ends_the_log(void **state)
 {
     struct rr_probe *unused;
@@ -723,7 +725,7 @@ static void one_piece_at_a_time(void **state)
     assert_int_equal(rr_group(rr)->acceptor.log.base.slot, 0);
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
     say_catchup(p, 1, (struct log_pos){0}, 1 << 20);
-    say_catchup(p, 2, (struct log_pos){0}, 1 << 20); /* given up before it began */
+    say_catchup(p, 2, (struct log_pos){0}, 1 << 20); /* abandoned before it began */
     p->group = RR_GROUP + 1;
     say_catchup(p, 3, (struct log_pos){0}, 1 << 20);
     p->group = RR_GROUP;
@@ -860,8 +862,10 @@ static void a_peer_that_goes_silent_is_not_waited_for(void **state)
     }
 }
 
-/* The front end died while this replica lagged, and nobody comes to tell it of the rest: it fetches
- * what the peers' images need. */
+/*
+ * The front end died while this replica lagged, so the remaining entries never arrive on a stream.
+ * The replica fetches the entries that it needs in order to use the peers' blocks.
+ */
 static void blocks_from_a_later_slot_start_a_catch_up(void **state)
 {
     struct rr *rr = behind(13);
@@ -902,7 +906,7 @@ static void a_write_heals_as_well(void **state)
     rr_applied(rr, BEHIND + 1);
     assert_false(is_damaged(rr, &got));
     assert_int_equal(got, 0x77);
-    /* The peer's image is of the time before: it may not undo the write. */
+    /* The peer's blocks are older than the write, so they must not undo it. */
     source.fill = fill;
     rr_source(rr, 1, serve);
     rr_source(rr, 2, serve);
@@ -956,7 +960,7 @@ static struct rr_probe *commit_own_log(struct rr *rr)
     return p;
 }
 
-/* A donor that has committed an entry of round 3 at slot 2. */
+/* A source that has committed an entry of round 3 at slot 2. */
 static void serve_other_log(struct rr_probe *p, const struct msg *m)
 {
     if (m->type == MSG_HISTORY) {

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A whole replica that needs a resync, and donors that this test plays: the jump, the copier, and
- * donors that are damaged, lying, silent or dying; the replica itself ending at any point. */
+/*
+ * Tests a whole replica that needs a resync, against sources that the test plays. It covers the
+ * start of the resync, the transfer, sources that are damaged, lying, silent or dying, and a
+ * shutdown of the replica at any point.
+ */
 #include "replica/store/store_internal.h"
 #include "tests/lib/replica/replica_harness.h"
 
@@ -8,26 +11,26 @@
 #include <limits.h>
 
 #define KNOWN 20u /* slots that the replica has before it is left behind */
-#define BASE 150u /* where the donors' logs begin */
+#define BASE 150u /* where the sources' logs begin */
 #define POS 200u  /* where they are */
 #define CHUNKS (RR_BLOCKS / CHUNK_BLOCKS)
 
 enum { GOOD, SILENT, DIES, CORRUPT, SAYS_BUSY, SAYS_INCOMPLETE, OTHER_RANGE, TOO_OLD_BLOCKS };
 
-/* What the donors have and do; 1 and 2 are those of the configuration. */
+/* The sources' data and behavior. Sources 1 and 2 are those in the configuration. */
 static struct {
     uint64_t base, pos;
     struct {
         int how;
-        unsigned wrong;            /* so many images are given that way, then rightly */
+        unsigned wrong;            /* this many replies are sent that way, then correct ones */
         uint64_t bad_from, bad_to; /* blocks that are damaged there */
         unsigned block_requests, listings, deltas;
     } source[RR_REPLICAS];
     bool clients;                        /* they have clients */
-    unsigned most_blocks, most_requests; /* that an image was of, that were under way then */
-    bool grow;                           /* a slot more with each image */
+    unsigned most_blocks, most_requests; /* the most blocks in a request, and requests in flight */
+    bool grow;                           /* one more slot with each reply */
     bool trim_at_listing; /* the logs' floor rises above the position that was listed, once */
-    bool drop_member;     /* the membership at the donors does not name the replica */
+    bool drop_member;     /* the sources' membership does not name the replica */
     bool list_in_two, list_two_positions;
     struct membership membership;
 } model;
@@ -72,7 +75,7 @@ static struct entry *entry_of(struct rr *rr, uint64_t slot)
     return rr_entry(rr, slot, 3, block_of(slot), 2, fill_of(slot));
 }
 
-/* ---- donors ---- */
+/* ---- sources ---- */
 
 static void give_log(struct rr_probe *p, const struct msg *m)
 {
@@ -344,7 +347,7 @@ static struct store_resync_state await_resync(struct rr *rr)
     return st;
 }
 
-/* ---- the course of a copy ---- */
+/* ---- the course of a resync ---- */
 
 static void only_changed_blocks_are_fetched(void **state)
 {
@@ -370,7 +373,10 @@ static void only_changed_blocks_are_fetched(void **state)
     rr_free(rr);
 }
 
-/* Little at a time while clients are there, be it at the donors alone; the same in the end. */
+/*
+ * The resync fetches little at a time while clients are active, even if only at the sources. The
+ * result is the same.
+ */
 static void clients_are_not_disturbed(void **state)
 {
     struct rr *rr = left_behind(1);
@@ -378,7 +384,7 @@ static void clients_are_not_disturbed(void **state)
     with_sources(rr);
     model.clients = true;
     tell_target(rr);
-    store_note_client(rr->replica->store); /* as of the turn that was last: now */
+    store_note_client(rr->replica->store); /* as of the last iteration, which is now */
     wait_complete(rr);
     check_content(rr);
     assert_int_equal(await_resync(rr).resynced_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
@@ -397,7 +403,10 @@ static void serve_one_group(struct rr_probe *p, const struct msg *m)
         serve(p, m);
 }
 
-/* What another volume asks of a log is long in coming: images may be what fills the line. */
+/*
+ * Another volume's catch-up is slow, and the resync's blocks may be the traffic that fills the
+ * link.
+ */
 static void a_log_that_is_waited_for_is_given_way_to(void **state)
 {
     struct rr *rr = left_behind(26);
@@ -439,8 +448,10 @@ static void an_empty_replica_fetches_all_blocks(void **state)
     rr_free(rr);
 }
 
-/* The room for what is under way is that of all volumes: a copy that nobody can give anything to
- * takes none of it. */
+/*
+ * All volumes share the space for requests in flight. A resync that no source can serve takes none
+ * of it.
+ */
 static void who_has_nobody_to_ask_takes_no_room(void **state)
 {
     struct rr *rr = left_behind(25);
@@ -481,7 +492,7 @@ static void a_listing_may_come_in_parts_but_of_one_position(void **state)
     for (unsigned i = 0; i < 2; i++) {
         struct rr *rr = left_behind(4 + i);
         model.list_in_two = i == 0;
-        model.list_two_positions = i == 1; /* the first time: that donor is dropped */
+        model.list_two_positions = i == 1; /* the first time: that source is dropped */
         with_sources(rr);
         tell_target(rr);
         wait_complete(rr);
@@ -504,7 +515,10 @@ static void a_resync_start_that_came_too_late_is_repeated(void **state)
     rr_free(rr);
 }
 
-/* More was chosen than the donors know: they learn it only when this replica counts again. */
+/*
+ * More slots were chosen than the sources know. They learn of them only when this replica counts
+ * again.
+ */
 static void it_does_not_wait_for_what_nobody_can_give(void **state)
 {
     struct rr *rr = left_behind(8);
@@ -544,7 +558,7 @@ static void opens_wait_until_the_resync_start_is_durable(void **state)
     assert_true(g->m.u.opened.needs_resync);
     assert_int_not_equal(rr_group(rr)->resync.phase, RESYNC_BEGINNING);
 
-    /* In the stream, and copying. */
+    /* The replica receives the stream while it resyncs. */
     for (uint64_t slot = POS + 1; slot <= POS + 10; slot++) {
         model.pos = slot;
         rr_accept(p, 3, entry_of(rr, slot), slot - 1);
@@ -556,7 +570,7 @@ static void opens_wait_until_the_resync_start_is_durable(void **state)
     rr_free(rr);
 }
 
-/* ---- donors that are no good ---- */
+/* ---- faulty sources ---- */
 
 static void wrong_blocks_are_asked_elsewhere(void **state)
 {
@@ -614,8 +628,10 @@ static void what_no_voter_has_is_lost(void **state)
     rr_free(rr);
 }
 
-/* The third voter is away and may have them: damage that is known, which holds up nothing and is
- * healed when it comes. */
+/*
+ * The third voter is away and may have the blocks. The damage is recorded, does not delay the
+ * resync, and is repaired when that voter returns.
+ */
 static void nothing_is_lost_while_a_voter_is_away(void **state)
 {
     struct rr *rr = left_behind(211);
@@ -780,8 +796,10 @@ static void the_pace_gives_way_and_comes_back(void **state)
     assert_int_equal(p.rate, ceiling);
 }
 
-/* However slow the log is meanwhile: the copy's own writes make it so. And whoever comes finds the
- * floor, not what was before. */
+/*
+ * This is true however slow the log is meanwhile, because the resync's own writes slow it down. And
+ * whoever comes finds the floor, not what was before.
+ */
 static void nobody_there_is_given_way_to(void **state)
 {
     struct pace p;

@@ -16,8 +16,8 @@ static struct fake {
     struct chunk_digest chunk[REGION_CHUNKS];
     uint64_t changed_at; /* of chunk 0, in CRCS */
     uint32_t crc[ENTRY_MAX_BLOCKS];
-    uint8_t fill; /* of images */
-    bool bad;     /* images have nothing */
+    uint8_t fill; /* the byte that fills the blocks it serves */
+    bool bad;     /* the blocks that it serves have no data */
     bool refuses;
 } fake[RR_REPLICAS];
 

@@ -703,8 +703,10 @@ static void test_timers(void **state)
     c.name = 'c';
     d.name = 'd';
     uint64_t now = io_now(r);
-    /* All due in one turn: in the order of time, then of setting; b cancels c; a time in the past
-     * fires in the next turn. */
+    /*
+     * All timers are due in one iteration. They fire in order of time, then in the order in which
+     * they were set. b cancels c. A time in the past fires in the next iteration.
+     */
     sim_pause(f.r);
     timer_set(r, &a.t, now + 2000);
     timer_set(r, &b.t, now + 1000);

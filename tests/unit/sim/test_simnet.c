@@ -448,8 +448,11 @@ static void test_old_bytes_after_new(void **state)
     free(server_old);
 }
 
-/* What was sent waits; its sender loses the connection and makes a new one, which is not held; then
- * the old bytes arrive, all and in order, and that end hears of its peer's loss last. */
+/*
+ * The sent bytes are delayed. Their sender loses the connection and makes a new one, which is not
+ * delayed. Then all old bytes arrive in order, and only afterwards does the receiver learn that its
+ * peer is gone.
+ */
 static void test_delayed_bytes_arrive_behind_a_new_connection(void **state)
 {
     struct net *n = net_new(12);

@@ -71,7 +71,7 @@ static void test_stamps(void **state)
     assert_int_equal(s.seq, 7);
     assert_int_equal(stamp_look(block, RUN, 45056).kind, STAMP_MISPLACED);
     assert_int_equal(stamp_look(block, RUN + 1, 40960).kind, STAMP_OTHER_RUN);
-    for (unsigned bit = 0; bit < BLOCK_SIZE * 8; bit += 61) { /* no bit can turn over unnoticed */
+    for (unsigned bit = 0; bit < BLOCK_SIZE * 8; bit += 61) { /* no bit can flip unnoticed */
         block[bit / 8] ^= (uint8_t)(1u << bit % 8);
         assert_int_equal(stamp_look(block, RUN, 40960).kind, STAMP_NONE);
         block[bit / 8] ^= (uint8_t)(1u << bit % 8);

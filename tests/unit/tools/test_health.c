@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The verdict of `qbd status` for statuses that are hard to provoke in the simulator. */
+/*
+ * Tests the health that `qbd status` reports for states that are hard to provoke in the simulator.
+ */
 #include "tools/admin/health.h"
 
 #include "base/util/log.h"

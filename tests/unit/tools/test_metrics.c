@@ -14,7 +14,7 @@
 
 #define LINES_MAX 4000
 
-/* A replica in a copy and a scrub at once, with everything that a status can have. */
+/* A replica that resyncs and scrubs at the same time, with every field that a status can have. */
 static const char full_replica[] =
     "{\"name\":\"replica-2\",\"role\":\"replica\",\"version\":\"0.1.0\",\"state\":"
     "\"up\",\"uptime_ms\":90500,\"groups\":[{\"group\":7,\"size_bytes\":1073741824,"
@@ -374,8 +374,9 @@ static void who_does_not_answer_has_up_0_and_nothing_else(void **state)
     sheet_free(&s);
 }
 
-/* A learner is not in the configuration before it votes, and its copy is what an operator wants to
- * see. */
+/*
+ * A learner is not in the configuration before it votes, but an operator wants to see its resync.
+ */
 static void a_replica_that_resyncs_for_a_rebuild_is_listed(void **state)
 {
     struct sheet s;

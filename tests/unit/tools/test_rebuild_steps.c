@@ -20,7 +20,7 @@
 
 #define N 6u /* replicas: 1 to 3 vote at first */
 #define VOLUMES 3u
-#define RESYNC_LOOKS 200u /* a copy takes longer than a change of the voters may */
+#define RESYNC_LOOKS 200u /* a resync may take longer than a change of the voters */
 #define VOLUME_BLOCKS 16384u
 #define FRONTEND "fe:1"
 
@@ -468,7 +468,7 @@ static void what_an_interrupted_command_began_is_finished(void **state)
     assert_true(vote(0, 1, 2, 4));
     assert_int_equal(
         rebuild((struct rebuild_arguments){.lost = "replica-3", .onto = "replica-5"}, &why),
-        -1); /* another wish */
+        -1); /* another request */
 }
 
 /* ---- an old file ---- */
