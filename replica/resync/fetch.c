@@ -20,7 +20,7 @@
 /* How long to wait for the return of a peer that may have the block. */
 #define EXHAUSTED_NS (5 * NS_PER_S)
 static_assert(RESYNC_HOPELESS_NS >= EXHAUSTED_NS + RESYNC_ANSWER_NS,
-              "else there is hope again before anything is given up");
+              "a failed source must stay excluded until blocks are declared unrecoverable");
 
 static bool any(const uint64_t *map)
 {

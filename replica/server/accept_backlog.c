@@ -44,7 +44,7 @@ static void forget(struct connection *s, struct backlog_entry *h)
 
 /*
  * All backlogs share an eighth of the memory, and a connection may use as much as it leaves free.
- * Connections with little traffic can thus continue beside those with much.
+ * Connections with little traffic can thus continue next to busy connections.
  */
 bool backlog_is_full(const struct connection *s)
 {

@@ -66,7 +66,7 @@ class Row:
         return self.extra + flushed + (self.buffered if server.buffered else [])
 
 
-SPREAD = ["--fsync=1", "--numjobs=16", "--iodepth=2"]  # an fsync holds back its own job only
+SPREAD = ["--fsync=1", "--numjobs=16", "--iodepth=2"]  # an fsync delays only its own job
 ROWS = {
     "w1": Row(
         "4k random write, QD1", "write QD1", "randwrite", 4, 1, flushed=["--fsync=1"], tool=(1, 1)

@@ -416,7 +416,7 @@ def text(results):
             "answers is durable on two disks' logs of three, and one that Ceph answers on three "
             "OSDs. The others (qemu-nbd with `--cache=none --aio=io_uring`) make 4 KiB writes "
             "durable by a flush after each (fio `--fsync=1`; "
-            "at QD32 16 jobs of 2, since a flush holds back its own job; the 70/30 row is "
+            "at QD32 16 jobs of 2, since a flush delays its own job; the 70/30 row is "
             "measured by `qbd bench --flush`, as fio flushes after reads, too). Large writes of "
             "qemu-nbd and GlusterFS are not flushed at all, nbdkit's after every 8. Small writes "
             "are measured behind a warm-up, which goes on until write-back has begun. After each "

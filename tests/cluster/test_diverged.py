@@ -88,7 +88,7 @@ def keep_the_outvoted_replica(t):
     c.follow(c.follow(plan))
     require(
         c.pid("replica-2") is None and c.pid("replica-3") is None,
-        "a disk that was given up has been started",
+        "a retired disk has been started",
     )
     t.compare(uri, "lost")
     c.follow(c.qbd("restart", "replica-2", check=False).stderr)

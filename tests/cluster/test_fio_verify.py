@@ -15,7 +15,7 @@ RATE = os.environ.get(
 
 
 def verified_load(t, c, uri, killed):
-    """One fio job; returns how many replicas have died under one by now, each in its turn."""
+    """Runs one fio job. Returns how many replicas have been killed during the jobs so far."""
     with open(t.path("fio.out"), "w+") as out:
         job = t.popen(
             fio(

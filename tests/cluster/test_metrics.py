@@ -206,7 +206,7 @@ def the_server(e):
     require(e.request("/metrics", "POST", "x" * 100000)[0] == 405, "POST")
     with socket.create_connection(
         ("127.0.0.1", e.port)
-    ) as s:  # one that never asks holds up nobody
+    ) as s:  # a silent client delays no other client
         s.sendall(b"GET /metr")
         e.page()
     with socket.create_connection(("127.0.0.1", e.port)) as s:

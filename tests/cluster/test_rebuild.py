@@ -18,7 +18,7 @@ ROUNDS = int(os.environ.get("QBD_ROUNDS", "2"))
 
 
 class Rebuild:
-    """Runs qbd rebuild in the background, and repeats it if it is killed or gives up."""
+    """Runs qbd rebuild in the background, and repeats it if it is killed or times out."""
 
     def __init__(self, t, c, *args):
         self.t, self.args = t, [os.path.join(BIN, "qbd"), "rebuild", "--dir", c.dir, *args]

@@ -48,7 +48,7 @@ def scenario(t):
     r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", check=False)
     require(
         r.returncode == 1 and "--retired" in r.stderr,
-        f"disks that the configuration does not name any more are given up one by one: {r.stderr}",
+        f"disks that the configuration does not name any more are retired one by one: {r.stderr}",
     )
     survivor = c.component("replica-1")["status"]
     lost = [

@@ -92,7 +92,7 @@ def scenario(t):
     ]
     tool(front, "rebuild", "--lost", "replica-3", *addresses, timeout=300)
     check_spread(front, "replica-3", 3)
-    c.kill("replica-1")  # from now on what replica-3 copied counts
+    c.kill("replica-1")  # from now on, reads depend on replica-3's resynced data
     progress()
     c.restart("replica-1")
     progress(50)

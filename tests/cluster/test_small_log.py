@@ -58,7 +58,7 @@ def scenario(t):
     say("so does one during which all replicas stood still")
     require(
         TIMED_OUT not in c.log("nbdserver-1"),
-        "the front end gave up connections: the streams were stuck",
+        "the front end's connections timed out: the streams were stuck",
     )
 
 

@@ -49,7 +49,7 @@ def keep(folder, data):
     (folder / hashlib.sha1(data).hexdigest()[:10]).write_bytes(data)
 
 
-def session(client, address, out):
+def record_connection(client, address, out):
     said = bytearray()
 
     def note(data):
@@ -103,7 +103,9 @@ def main():
         def serve():
             while True:
                 client, _ = listener.accept()
-                threading.Thread(target=session, args=(client, address, out), daemon=True).start()
+                threading.Thread(
+                    target=record_connection, args=(client, address, out), daemon=True
+                ).start()
 
         threading.Thread(target=serve, daemon=True).start()
         try:

@@ -318,7 +318,7 @@ static void print_end(const struct campaign *h, const struct board *b, const str
     printf("%llu FAILED:", (unsigned long long)b->n_failed);
     for (uint64_t i = 0; i < b->n_failed && i < CAMPAIGN_FAILED_MAX; i++)
         printf(" %llu", (unsigned long long)b->failed[i]);
-    printf("%s\n", !b->reached && b->next < h->n       ? " (and gave up)"
+    printf("%s\n", !b->reached && b->next < h->n       ? " (and stopped early)"
                    : b->n_failed > CAMPAIGN_FAILED_MAX ? " ..."
                                                        : "");
 }

@@ -26,7 +26,7 @@
 static_assert(sizeof((struct local_frontend *)0)->name <= sizeof((struct frontend_view *)0)->name,
               "a label holds every name");
 static_assert(ASK_TIMEOUT_MS < SCRAPE_LIMIT_MS,
-              "an asker tells why it got no answer before it is given up");
+              "a query must report why it got no answer before it times out");
 
 static atomic_int n_askers;
 

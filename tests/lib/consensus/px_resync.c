@@ -108,7 +108,7 @@ bool px_resync_start(struct px_cluster *c, unsigned n, unsigned peer)
     assert(held);
     (void)held;
     bool keep = paxos_log_holds(&d->a.log, &to);
-    TRACE(c, "node %u jumps to %" PRIu64 " of node %u%s", n, to.slot, peer,
+    TRACE(c, "node %u begins a resync at %" PRIu64 " of node %u%s", n, to.slot, peer,
           keep ? ", keeping its tail" : "");
     uint64_t commit_before = d->a.told;
     d->resync_started = d->known_from = to.slot;
@@ -118,7 +118,8 @@ bool px_resync_start(struct px_cluster *c, unsigned n, unsigned peer)
     px_node_step(c, n,
                  &(struct acceptor_event){
                      .type = ACCEPTOR_RESYNC_START, .to = to, .membership = &p->committed});
-    CHECK(c, d->a.commit == to.slot && d->a.log.base.slot == to.slot, "node %u did not jump", n);
+    CHECK(c, d->a.commit == to.slot && d->a.log.base.slot == to.slot,
+          "node %u did not begin the resync", n);
     if (!keep)
         px_forget_values(d);
     struct px_record *r = px_record_new(d, PX_RESYNC_START, d->a.seq);

@@ -390,7 +390,7 @@ static void on_read(struct fake_replica *f, struct fake_connection *s, const str
     serve_reads(f);
 }
 
-/* ---- sessions ---- */
+/* ---- connections ---- */
 
 static void on_fetch(struct fake_replica *f, struct fake_connection *s, const struct msg *m)
 {

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A whole replica (its sessions, acceptors and store) on simulated disks, and probes: connections
- * on which a test says what it likes, as a tool, a front end or another replica. */
+/* A whole replica with its server, acceptors and store on simulated disks. A probe is a connection
+ * on which a test plays a tool, a front end or another replica. */
 #ifndef QBD_TESTS_LIB_REPLICA_REPLICA_HARNESS_H
 #define QBD_TESTS_LIB_REPLICA_REPLICA_HARNESS_H
 

@@ -425,7 +425,7 @@ static void audit_leaf(struct audit *a, const struct region_entry *e, uint32_t l
     }
     for (uint32_t c = 0; c < LEAF_CHUNKS; c++)
         if (leaf->version[c] > a->group->resync_start) {
-            VIEW_FAIL(a->v, "audit: leaf %u speaks of a jump to %llu, and the last one was to %llu",
+            VIEW_FAIL(a->v, "audit: leaf %u names a resync start at %llu, but the last was at %llu",
                       number, LLU(leaf->version[c]), LLU(a->group->resync_start));
             return;
         }
@@ -490,7 +490,7 @@ void ck_audit_view(struct ck_view *v)
     bool resyncing = g->since != GROUP_SINCE_NONE;
     if (g->resync_start > g->applied.slot ||
         (resyncing && (!g->needs_resync || !g->resync_start || g->since >= g->resync_start)))
-        VIEW_FAIL(v, "audit: jumped to %llu since %llu, at slot %llu%s: impossible",
+        VIEW_FAIL(v, "audit: resync began at %llu since %llu, at slot %llu%s: impossible",
                   LLU(g->resync_start), LLU(g->since), LLU(g->applied.slot),
                   g->needs_resync ? "" : ", complete");
     char name[32];

@@ -369,7 +369,7 @@ static void on_data(struct ck_view *v, uint32_t conn, const struct wire_header *
     ck_committed_is_chosen(v, d->applied, "DATA");
     const struct ck_asked *asked = ck_asked_of(ck, conn, h->cookie);
     if (asked->conn == conn && asked->cookie == h->cookie && d->applied < asked->watermark)
-        VIEW_FAIL(v, "reads: it answers with the image of slot %llu, and was asked for %llu",
+        VIEW_FAIL(v, "reads: it answers with the blocks as of slot %llu, and was asked for %llu",
                   LLU(d->applied), LLU(asked->watermark));
     const uint32_t *crc = (const void *)(d + 1);
     for (uint32_t i = 0; i < d->nblocks && !ck->cluster->broken; i++) {

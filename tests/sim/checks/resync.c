@@ -85,7 +85,7 @@ void ck_serves(struct ck_view *v, const struct wire_header *h, const uint8_t *bo
     memcpy(&status, body, sizeof status);
     if (status != SOURCE_OK)
         return;
-    ck_says_complete(v, 0, "donation");
+    ck_says_complete(v, 0, "a source's reply");
     if (kind == 0)
         lists(v, (const void *)body);
     else if (kind == 2)

@@ -466,7 +466,7 @@ static void take_resync_start(struct ck_view *v, const struct group_page *g)
         return;
     if (g->resync_start < v->resync_start || g->resync_start > ck->chosen_through ||
         g->applied.slot < g->resync_start) {
-        VIEW_FAIL(v, "jumps to slot %llu, after a jump to %llu, and %llu are chosen",
+        VIEW_FAIL(v, "begins a resync at slot %llu, after one at %llu, and %llu are chosen",
                   LLU(g->resync_start), LLU(v->resync_start), LLU(ck->chosen_through));
         return;
     }
@@ -475,7 +475,7 @@ static void take_resync_start(struct ck_view *v, const struct group_page *g)
             !ballot_equal(&g->applied.e, &ck->ballot[ck->slot[g->resync_start].chosen_ballot]->b),
         "checker: a resync start to an entry that a later ballot chose");
     if (g->applied.slot == g->resync_start && !was_chosen(ck, &g->applied)) {
-        VIEW_FAIL(v, "jumps to slot %llu of ballot %llu, which is not the one that was chosen",
+        VIEW_FAIL(v, "begins a resync at slot %llu of ballot %llu, which is not the chosen entry",
                   LLU(g->resync_start), LLU(g->applied.e.round));
         return;
     }

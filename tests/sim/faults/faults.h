@@ -53,8 +53,8 @@ enum fault {
     FAULT_REFUSED_START,       /* a replica found its disk rotten beyond use, and said so */
     /* those of scenarios: whole sequences, each tried time after time in runs that are given to it
        (tests/sim/faults/scenario.c) */
-    FAULT_ROT_STORM, /* a WAL's newest batch rots while all are down, and the others return without
-                        the entry */
+    FAULT_ROT_STORM, /* a WAL's newest batch rots while all are down, and one of the other replicas
+                        returns late */
     FAULT_STALE_STREAM, /* a catch-up that began before a stream, and ends when that stream's front
                            end is replaced */
     FAULT_LATE_ANSWERS, /* a replica's answers arrive when their front end has another ballot */

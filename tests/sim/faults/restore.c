@@ -37,7 +37,7 @@ struct restore {
     struct node *superblock_writer; /* holds the writes that the others lose */
     struct node *restored;          /* acknowledged those writes and forgets them */
     struct node *absent;            /* never saw them */
-    struct sim_dir *image[2];
+    struct sim_dir *backup[2];
     uint64_t common_last; /* neither the backup nor the absent replica has a slot above this one */
 };
 
@@ -160,11 +160,11 @@ static bool commit_first_log(struct restore *s)
     if (!AWAIT(r, is_complete(s->superblock_writer) && is_complete(s->restored),
                "a resync does not end"))
         return false;
-    copy_dir(r->world, s->image[0], s->restored->dir);
-    copy_dir(r->world, s->image[1], s->restored->idle_dir);
-    uint64_t in_image = paxos_log_last(&acceptor_of(s->restored)->log).slot,
+    copy_dir(r->world, s->backup[0], s->restored->dir);
+    copy_dir(r->world, s->backup[1], s->restored->idle_dir);
+    uint64_t in_backup = paxos_log_last(&acceptor_of(s->restored)->log).slot,
              at_absent = paxos_log_last(&acceptor_of(s->absent)->log).slot;
-    s->common_last = in_image > at_absent ? in_image : at_absent;
+    s->common_last = in_backup > at_absent ? in_backup : at_absent;
     cluster_crash_node(s->absent, SIM_KILL);
     sim_run_for(r->world, draw(r, 1, 1000) * NS_PER_MS);
     if (applied(s->superblock_writer) <= s->common_last)
@@ -193,10 +193,10 @@ static bool commit_second_log(struct restore *s)
         sim_reset(r->world, s->superblock_writer->host, r->cluster->frontend[i].host);
     sim_reset(r->world, s->superblock_writer->host, s->restored->host);
     cluster_crash_node(s->restored, SIM_POWER);
-    copy_dir(r->world, s->restored->dir, s->image[0]);
-    copy_dir(r->world, s->restored->idle_dir, s->image[1]);
+    copy_dir(r->world, s->restored->dir, s->backup[0]);
+    copy_dir(r->world, s->restored->idle_dir, s->backup[1]);
     fault_count(r->faults, FAULT_RESTORED_DISK);
-    fault_tell(r, "%s is restored from an image, and %s is cut off", s->restored->host,
+    fault_tell(r, "%s is restored from a backup, and %s is cut off", s->restored->host,
                s->superblock_writer->host);
     restart_frontends(r->cluster);
     cluster_start_node(s->restored);
@@ -265,8 +265,8 @@ void restore_play(struct trial *r)
                         .superblock_writer = &c->node[first],
                         .restored = &c->node[(first + 1) % SIM_REPLICAS],
                         .absent = &c->node[(first + 2) % SIM_REPLICAS],
-                        .image = {sim_dir_new(r->world, "image", UINT64_MAX),
-                                  sim_dir_new(r->world, "idle-image", UINT64_MAX)}};
+                        .backup = {sim_dir_new(r->world, "backup", UINT64_MAX),
+                                   sim_dir_new(r->world, "idle-backup", UINT64_MAX)}};
     if (!commit_first_log(&s))
         return;
     struct checks *checks = r->checks;

@@ -529,7 +529,7 @@ static void disturb(struct fault_action *a)
     if (disk && !membership_has_voter(&c->members, &m->target->identity) &&
         faults_may_lose(m->run->faults, m->target)) {
         MARK("operator: a learner's disk is lost");
-        tell(m, "the disk is lost that copies, of", m->target);
+        tell(m, "the disk is lost during the resync of", m->target);
         new_disk(m, m->target);
     }
     try_again(m, fault_draw_log(&m->g, NS_PER_MS, 3 * NS_PER_S));

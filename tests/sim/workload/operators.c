@@ -357,7 +357,7 @@ static void intruder_comes(struct workload *w)
     MARK("operator: a pending connection calls");
     s->workload = w;
     s->how = draw(r, 0, 9);
-    snprintf(name, sizeof name, "stranger%u", ++w->operators.serial);
+    snprintf(name, sizeof name, "intruder%u", ++w->operators.serial);
     s->reactor = sim_reactor_new(r->world, name, 4 * SIM_MIB);
     sim_bury(s);
     int err = io_connect(sim_reactor_io(s->reactor),

@@ -139,7 +139,7 @@ static void iteration(struct sim_event *e)
 {
     struct sim_reactor *r = container_of(e, struct sim_reactor, iteration);
     assert(!r->gone && !r->paused);
-    sim_note(r->world, r, 3, 0, "turn");
+    sim_note(r->world, r, 3, 0, "iteration");
     r->in_iteration = true;
     r->wake = false;
     r->r.iteration_ns = reactor_now(&r->r);

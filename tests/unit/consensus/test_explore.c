@@ -398,8 +398,8 @@ int main(int argc, char **argv)
     printf("%" PRIu64 " seeds, %" PRIu64 " steps: %" PRIu64 " slots chosen, %" PRIu64
            " writes acknowledged, %" PRIu64 " reads, %" PRIu64 " fenced, %" PRIu64
            " unplaced, %" PRIu64 " cuts, %" PRIu64 " refills, %" PRIu64 " mismatches, %" PRIu64
-           " membership changes, %" PRIu64 " jumps (%" PRIu64 " kept a tail), %" PRIu64
-           " copied, %" PRIu64 " disks lost, %" PRIu64 " links asked for\n",
+           " membership changes, %" PRIu64 " resyncs begun (%" PRIu64 " kept a tail), %" PRIu64
+           " resyncs completed, %" PRIu64 " disks lost, %" PRIu64 " links asked for\n",
            n, t.steps, t.chosen, t.acked, t.reads, t.fenced, t.unplaced, t.cuts, t.refills,
            t.mismatch, t.changes, t.resync_starts, t.kept, t.completed, t.wiped, t.wanted);
     /* An explorer that reaches nothing proves nothing. */

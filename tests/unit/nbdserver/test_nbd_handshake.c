@@ -724,7 +724,7 @@ static void test_shutdown_without_clients(void **state)
 
 /* ---- hostile input ---- */
 
-/* Every prefix of a session, then the end. */
+/* Sends every prefix of a client's bytes, and then closes the connection. */
 static void test_truncation_everywhere(void **state)
 {
     uint8_t script[256];

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The transmission phase over simulated connections: every command, flag and error; payloads at
- * every alignment; out-of-order completion; clients that vanish; random sessions against a model.
+ * every alignment; out-of-order completion; clients that vanish; random clients against a model.
  */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
@@ -592,7 +592,7 @@ static void test_wrong_magic(void **state)
     client_close(&bystander);
 }
 
-/* ---- random sessions against a model ---- */
+/* ---- random clients against a model ---- */
 
 #define CONNECTIONS 3
 #define SLOTS 16u

@@ -100,15 +100,15 @@ static json_t *replica_says(unsigned i)
         struct part *p = &w.part[v][i];
         if (!p->has)
             continue;
-        bool copies = is_resyncing(p);
+        bool resyncing = is_resyncing(p);
         if (w.durable_at && w.looks >= w.durable_at)
             p->durable = 0;
         json_t *g = json_pack(
             "{s:i, s:s, s:b, s:i, s:i, s:I, s:o}", "group", (int)v + 1, "state",
-            p->retired ? "not a member"
-            : copies   ? "resyncing"
-                       : "up to date",
-            "complete", p->complete && !copies, "membership_slot", (int)p->knows.slot,
+            p->retired  ? "not a member"
+            : resyncing ? "resyncing"
+                        : "up to date",
+            "complete", p->complete && !resyncing, "membership_slot", (int)p->knows.slot,
             "membership_durable_slot", p->durable ? p->durable : (int)p->knows.slot, "size_bytes",
             (json_int_t)(VOLUME_BLOCKS + w.grown_blocks) * BLOCK_SIZE, "voters", ids(&p->knows));
         if (w.pending)
