@@ -145,7 +145,10 @@ static void parse_fault(struct argp_state *state, const char *arg, struct dev_sl
             *ret = (struct dev_slowness){.on = true, .delay_ns = n * units[i].ns};
             return;
         }
-    argp_error(state, "--inject: '%s' is none of wal-delay=TIME (50ms, 200us), wal-slow=N", arg);
+    argp_error(state,
+               "--inject: '%s' is not valid; expected wal-delay=TIME (such as 50ms or 200us) or "
+               "wal-slow=N",
+               arg);
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)
@@ -203,7 +206,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case OPT_MEMORY:
         parse_size(state, "--memory", arg, &a->memory_bytes);
         if (a->memory_bytes < MEMORY_MIN)
-            argp_error(state, "--memory: '%s' is too little, the daemon needs at least %lluM", arg,
+            argp_error(state, "--memory: '%s' is too small; the daemon needs at least %lluM", arg,
                        (unsigned long long)MEMORY_MIN >> 20);
         return 0;
     case OPT_OVERLAY:
@@ -228,11 +231,11 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case ARGP_KEY_END:
         if (!a->dir || !a->name)
-            argp_error(state, "--dir and --name are needed");
+            argp_error(state, "--dir and --name are required");
         if (a->format && !a->have_cluster)
-            argp_error(state, "format needs --cluster");
+            argp_error(state, "--cluster is required for format");
         if (!a->format && !a->config)
-            argp_error(state, "the daemon needs --config");
+            argp_error(state, "--config is required");
         return 0;
     default:
         return ARGP_ERR_UNKNOWN;
@@ -345,7 +348,7 @@ static int stay_up_failed(struct daemon *d, const char *reason)
     int err = replica_open_failed(d->reactor[0], &d->data.superblock, d->arguments->listen,
                                   d->tls.tls, getpid(), reason);
     if (err) {
-        log_error("can't listen on %s to report the failure: %s", d->arguments->listen,
+        log_error("cannot listen on %s to report the failure: %s", d->arguments->listen,
                   error_text_listen(err));
         return err;
     }
@@ -374,7 +377,7 @@ static void on_ready(void *user, int err, const char *why)
         return;
     }
     if (err) {
-        log_error("can't serve: %s", why ? why : error_text(err));
+        log_error("cannot start: %s", why ? why : error_text(err));
         d->exit_status = 1;
         stop_now(d);
         return;
@@ -387,7 +390,9 @@ static void on_ready(void *user, int err, const char *why)
 static void on_fatal(void *user, int err, const char *what)
 {
     struct daemon *d = user;
-    log_error("%s: %s; exiting (a restart recovers from the log)", what, error_text(err));
+    log_error(
+        "%s: %s; exiting; check the disk and restart the replica, which then recovers from its WAL",
+        what, error_text(err));
     record_failure(d->arguments, what, err);
     log_flush();
     _exit(1); /* nothing more may be written or answered */
@@ -420,7 +425,7 @@ static void on_switch(int signo, void *user)
 {
     struct dev_slowness *s = user;
     s->on = !s->on;
-    log_warning("--inject: the log's writes are %s", s->on ? "slow from now on" : "no longer slow");
+    log_warning("--inject: WAL writes are %s", s->on ? "slow from now on" : "no longer slow");
 }
 
 /* Applies --inject to each shard's WAL (docs/internals/testing.md#cluster-tests). */
@@ -430,7 +435,7 @@ static int make_slow(struct daemon *d)
     struct dev_slowness *s = &d->arguments->wal_slowness;
     if (!s->on)
         return 0;
-    log_warning("--inject: the log's writes are slow on purpose");
+    log_warning("--inject: WAL writes are slow on purpose");
     for (unsigned i = 0; i < d->data.superblock.shard_count; i++)
         uring_dev_slow(d->data.shard[i].wal, s);
     return uring_on_signals(d->reactor[0], signals, ARRAY_LEN(signals), on_switch, s);
@@ -443,6 +448,7 @@ static int open_shards(void *user, unsigned thread)
     const struct arguments *a = d->arguments;
     struct replica_options o = {
         .config = &d->config,
+        .config_path = a->config,
         .superblock = &d->data.superblock,
         .listen_address = a->listen,
         .tls = d->tls.tls,
@@ -489,12 +495,12 @@ static int open_data(struct daemon *d)
                     "--shards of qbd-replica format)",
                     a->threads, d->n);
     if (self && !uuid_equal(&self->identity, &d->data.superblock.identity))
-        log_warning("this disk's identity is not the one that the configuration gives %s: it is a "
-                    "new disk and holds no group until a rebuild",
+        log_warning("this disk's identity differs from the identity of %s in the configuration; if "
+                    "the disk is new, update the configuration and add the disk with qbd rebuild",
                     a->name);
     err = make_slow(d);
     if (err)
-        log_error("can't take signals: %s", error_text(err));
+        log_error("cannot set up signal handling: %s", error_text(err));
     return err;
 }
 
@@ -506,8 +512,8 @@ static int serve(struct daemon *d)
         return stay_up_failed(d, d->lost);
     char *failed = failed_too_often(a);
     if (failed) {
-        log_error("failed %d times within %d minutes (%s): staying up only to say so; look at the "
-                  "disk, then remove %s/failures",
+        log_error("failed %d times within %d minutes (%s), so this replica only answers status "
+                  "requests; check the disk, then remove %s/failures and restart the replica",
                   FAILURES_MAX, FAILURES_WINDOW_S / 60, failed, a->dir);
         return stay_up_failed(d, failed);
     }
@@ -515,7 +521,7 @@ static int serve(struct daemon *d)
     int err = uring_pool_each(d->pool, open_shards, d);
     d->open = !err;
     if (err)
-        log_error("can't start: %s", error_text(err));
+        log_error("cannot start: %s", error_text(err));
     return err;
 }
 
@@ -541,7 +547,7 @@ static int make_threads(struct daemon *d)
         d->reactor[i] = uring_pool_reactor(d->pool, i);
     err = uring_on_signals(d->reactor[0], signals, ARRAY_LEN(signals), on_signal, d);
     if (err < 0)
-        log_error("can't take signals: %s", error_text(err));
+        log_error("cannot set up signal handling: %s", error_text(err));
     return err;
 }
 
@@ -558,7 +564,8 @@ static int run_daemon(struct arguments *a)
     if (!a->listen && self)
         a->listen = self->address;
     if (!a->listen) {
-        log_error("%s is not in %s, and no --listen was given", a->name, a->config);
+        log_error("replica %s is not in %s; add it there, or give its address with --listen",
+                  a->name, a->config);
         return 1;
     }
     if (daemon_tls_open(&d.tls, &d.config, a->name) < 0 || make_threads(&d) < 0 ||

@@ -72,7 +72,7 @@ static void send_or_defer(struct replica_group *g, const struct acceptor_effect 
     size_t n = wire_encode(&e->msg, 0, r->scratch);
     struct deferred *d = calloc(1, sizeof *d);
     if (!d) {
-        log_error("out of memory for an answer; exiting");
+        log_error("out of memory for a reply; exiting");
         abort();
     }
     d->after = e->after;
@@ -136,10 +136,9 @@ static void run_effect(struct replica_group *g, struct acceptor_effect *e)
         catchup_wanted(g, &e->target);
         break;
     case ACCEPTOR_MEMBERSHIP:
-        log_info("group %llu: membership changed: %u voters, %u learners committed%s",
-                 (unsigned long long)g->id, g->acceptor.committed.n_voters,
-                 g->acceptor.committed.n_learners,
-                 g->acceptor.has_uncommitted ? "; another one is under way" : "");
+        log_info("%s: membership changed to %u voters and %u learners%s", g->label,
+                 g->acceptor.committed.n_voters, g->acceptor.committed.n_learners,
+                 g->acceptor.has_uncommitted ? "; another change is in progress" : "");
         break;
     }
 }
@@ -186,8 +185,8 @@ static void log_streams_paused(struct replica *r)
         return;
     *said = now;
     if (no_regions)
-        log_error("the map has no place for another region: this replica falls behind; rebuild it "
-                  "with more --shards, where each has a map of its own");
+        log_error("the map's region table is full, so this replica falls behind; replace it with a "
+                  "replica that has more --shards (each shard has its own map)");
     else if (full)
         log_error(
             "no space is left for writes, so this replica falls behind: %s",
@@ -195,9 +194,11 @@ static void log_streams_paused(struct replica *r)
                 ? store_grow_error(r->store)
                 : "the store has reached its capacity (see --capacity of qbd-replica format)");
     else if (out)
-        log_info("streams are held back until another extent is there");
+        log_info("no free slab is left: new writes wait until the next extent file is created; no "
+                 "action needed");
     else
-        log_info("the log is full: streams are held back until a checkpoint makes room");
+        log_info(
+            "the log is full: new writes wait until a checkpoint frees space; no action needed");
 }
 
 bool replica_has_room(const struct replica *r)
@@ -258,18 +259,19 @@ static void on_store_group(void *user, const struct store_group_state *st)
     struct replica_group *g = replica_add_group(r, &s);
     g->recovered = true;
     struct log_pos last = paxos_log_last(st->log);
-    log_info("group %llu: recovered: committed and applied through slot %llu, log %llu..%llu%s%s",
-             (unsigned long long)g->id, (unsigned long long)st->commit,
-             (unsigned long long)st->log->base.slot + 1, (unsigned long long)last.slot,
-             st->n_lost ? ", with lost entries (to be refilled by peers)" : "",
-             st->needs_resync ? ", needs resync" : "");
+    log_info("%s: loaded from disk: committed and applied through slot %llu, log %llu..%llu%s%s",
+             g->label, (unsigned long long)st->commit, (unsigned long long)st->log->base.slot + 1,
+             (unsigned long long)last.slot,
+             st->n_lost ? "; some entries are lost and will be fetched from peers" : "",
+             st->needs_resync ? "; needs resync" : "");
 }
 
 int replica_listen(struct replica *r, char why[256])
 {
     int err = io_listen(r->reactor, r->listen_address, connection_accept, r, &r->listener);
     if (err)
-        snprintf(why, 256, "can't listen on %.112s: %s", r->listen_address, error_text_listen(err));
+        snprintf(why, 256, "cannot listen on %.112s: %s", r->listen_address,
+                 error_text_listen(err));
     return err;
 }
 
@@ -312,11 +314,11 @@ static void warn_of_small_log(const struct replica *r)
     unsigned n = count_groups(r);
     uint64_t mib = r->superblock.wal_bytes >> 20;
     if (mib < (uint64_t)n * LOG_MIB_PER_GROUP)
-        log_warning("shard %u has %u volumes in a log of %llu MiB: should their front ends fail "
-                    "under load, writes to all of them may wait until "
-                    "some are served again; rebuild this replica with --wal-size %uM or more, or "
-                    "with more --shards",
-                    r->shard, n, (unsigned long long)mib, n * LOG_MIB_PER_GROUP);
+        log_warning(
+            "shard %u has %u volumes but a WAL of only %llu MiB: if their front ends fail under "
+            "load, writes to all of these volumes may wait until some have a front end again; "
+            "rebuild this replica with --wal-size %uM or more, or with more --shards",
+            r->shard, n, (unsigned long long)mib, n * LOG_MIB_PER_GROUP);
 }
 
 void replica_begin(struct replica *r)
@@ -396,9 +398,8 @@ static void on_store_bad(void *user, uint64_t group, uint64_t block, uint32_t nb
     if (!g)
         return;
     struct replica *r = g->replica;
-    snprintf(r->last_error, sizeof r->last_error, "group %llu: blocks %llu..%llu are damaged",
-             (unsigned long long)group, (unsigned long long)block,
-             (unsigned long long)(block + nblocks - 1));
+    snprintf(r->last_error, sizeof r->last_error, "%s: blocks %llu..%llu are damaged", g->label,
+             (unsigned long long)block, (unsigned long long)(block + nblocks - 1));
     r->last_error_ns = io_now(r->reactor);
     repair_wanted(g, block, nblocks);
 }
@@ -417,15 +418,27 @@ static void on_store_fatal(void *user, int err, const char *what)
 
 /* ---- groups ---- */
 
+const char *replica_group_label(const struct replica *r, uint64_t group,
+                                char label[GROUP_LABEL_BYTES])
+{
+    const struct volume_config *volume = config_find_group(r->config, group);
+    if (volume)
+        snprintf(label, GROUP_LABEL_BYTES, "volume %s", volume->name);
+    else
+        snprintf(label, GROUP_LABEL_BYTES, "group %llu", (unsigned long long)group);
+    return label;
+}
+
 struct replica_group *replica_add_group(struct replica *r, const struct acceptor_state *s)
 {
     struct replica_group *g = calloc(1, sizeof *g);
     if (!g) {
-        log_error("out of memory for group %llu; exiting", (unsigned long long)s->group);
+        log_error("out of memory for a volume; exiting");
         abort();
     }
     g->replica = r;
     g->id = s->group;
+    replica_group_label(r, g->id, g->label);
     list_init(&g->deferred);
     list_init(&g->waiting_reads);
     acceptor_init(&g->acceptor, s, io_now(r->reactor));
@@ -513,7 +526,7 @@ void replica_create_group(struct connection *s, const struct msg *m)
         /* Without a checkpoint, a zeroed WAL looks like the WAL of a new disk. */
         store_checkpoint(r->store);
         divergence_start(g);
-        log_info("group %llu: created%s: %llu bytes, %u voters", (unsigned long long)g->id,
+        log_info("%s: created%s: %llu bytes, %u voters", g->label,
                  st.needs_resync ? " as a learner" : "",
                  (unsigned long long)rec.size_blocks * BLOCK_SIZE, rec.membership.n_voters);
         warn_of_small_log(r);
@@ -558,10 +571,10 @@ void replica_recover_group(struct connection *s, struct replica_group *g, const 
 {
     struct replica *r = g->replica;
     uint64_t now = io_now(r->reactor);
-    const char *why = s->role != ROLE_TOOL ? "only a tool may ask for that"
+    const char *why = s->role != ROLE_TOOL ? "only the qbd tool may request a recovery"
                                            : acceptor_may_recover(&g->acceptor, now);
     if (!why && !store_has_room(r->store))
-        why = "its log is full: try again";
+        why = "its log is full; try again";
     struct entry *e = why ? NULL : entry_new(r->reactor->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
     if (!e) {
         answer_recover(g, s, m, why ? EPERM : ENOMEM, why ? why : "out of memory");
@@ -578,11 +591,10 @@ void replica_recover_group(struct connection *s, struct replica_group *g, const 
         .ballot = {.round = g->acceptor.promised.round + 1, .proposer = m->ballot.proposer}};
     replica_step(g, &ev);
     log_warning(
-        "group %llu: RECOVERED by an operator's order: the log through slot %llu (it ended at "
-        "%llu, %llu values were lost) is the group's now, and this replica its only voter; "
-        "what was acknowledged with the votes of others alone is gone",
-        (unsigned long long)g->id, (unsigned long long)e->slot, (unsigned long long)was,
-        (unsigned long long)lost);
+        "%s: RECOVERED by qbd recover: this replica is now the only voter, at slot %llu (its log "
+        "ended at slot %llu and had %llu lost entries); writes that only other replicas had "
+        "acknowledged are lost; check the data, and add replicas with qbd rebuild --add",
+        g->label, (unsigned long long)e->slot, (unsigned long long)was, (unsigned long long)lost);
     entry_unref(e);
     answer_recover(g, s, m, 0, "");
 }
@@ -597,6 +609,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
         return -ENOMEM;
     r->reactor = reactor;
     r->config = o->config;
+    r->config_path = o->config_path ? o->config_path : "FILE";
     r->superblock = *o->superblock;
     r->shards = o->shards;
     r->shard = o->devices.shard;

@@ -25,6 +25,8 @@ struct shards;
 struct replica_options {
     /* Supplies the addresses of the peers. It is not copied and must outlive the replica. */
     const struct cluster_config *config;
+    /* The file that `config` came from, for the commands in messages. Not copied. May be NULL. */
+    const char *config_path;
     const struct superblock *superblock; /* Identifies this replica. It is copied. */
     const char *listen_address;
     struct tls *tls; /* Used for all connections. NULL means plain text. */

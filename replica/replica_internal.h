@@ -227,11 +227,14 @@ struct divergence {
     struct timer timer;
 };
 
+#define GROUP_LABEL_BYTES (sizeof "volume " + NAME_MAX_BYTES)
+
 struct replica_group {
     struct list link;
     struct replica *replica;
     uint64_t id;
-    bool recovered; /* The group was found on disk, not created by this process. */
+    char label[GROUP_LABEL_BYTES]; /* The result of replica_group_label(), for messages. */
+    bool recovered;                /* The group was found on disk, not created by this process. */
     struct acceptor acceptor;
     /* The last ballot whose entries went into the backlog because no slab was left. */
     struct ballot backlog_full;
@@ -265,6 +268,7 @@ struct replica {
     struct shards *shards; /* NULL if the replica has only one shard. */
     unsigned shard;
     const struct cluster_config *config;
+    const char *config_path;
     struct superblock superblock;
     char listen_address[CONFIG_ADDRESS_MAX];
     struct tls *tls;
@@ -311,7 +315,7 @@ struct replica {
     uint64_t n_accepts, n_reads, n_behind, n_catchup_entries, n_served_entries, n_repaired,
         n_refused, n_blocks_served, n_lost_blocks;
     uint64_t n_bytes_resynced; /* The bytes of data blocks that resyncs have received. */
-    char last_error[128];      /* The last disk error. */
+    char last_error[160];      /* The last disk error. */
     uint64_t last_error_ns;
 };
 
@@ -323,6 +327,12 @@ void replica_run_effects(struct replica_group *g);
 /* Steps the group's acceptor and executes the resulting effects. */
 void replica_step(struct replica_group *g, struct acceptor_event *ev);
 struct replica_group *replica_add_group(struct replica *r, const struct acceptor_state *s);
+/*
+ * Names a group for the operator: "volume NAME", or "group NUMBER" if the configuration that the
+ * daemon read at its start lacks the volume. Returns `label`.
+ */
+const char *replica_group_label(const struct replica *r, uint64_t group,
+                                char label[GROUP_LABEL_BYTES]);
 /*
  * Stores the applied slot and its ballot in *ret. Returns false if the log does not reach back to
  * that slot.

@@ -137,8 +137,9 @@ static int take_places(struct shards *sh, char why[256])
             uint64_t group = sh->start[i].group[k];
             const struct shard_place *p = find_place(sh, group);
             if (p) {
-                snprintf(why, 256, "group %llu is in shard %u and in shard %u of this disk",
-                         (unsigned long long)group, p->shard, i);
+                char label[GROUP_LABEL_BYTES];
+                snprintf(why, 256, "%s is in shard %u and in shard %u of this disk",
+                         replica_group_label(sh->replica[i], group, label), p->shard, i);
                 return -EBADMSG;
             }
             add_place(sh, group, i);

@@ -178,14 +178,14 @@ static json_t *replica_problems(const struct replica *r)
     uint64_t wait_ns = store_disk_wait_ns(r->store);
     if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
         problem_add(problems, "disk_hung",
-                    "If the file system is frozen, thaw it (fsfreeze -u). Otherwise look at the "
-                    "kernel's log on its host.",
+                    "If the file system is frozen, thaw it (fsfreeze -u). Otherwise check the "
+                    "kernel log on its host.",
                     "the file system of %s has not responded for %llu s", r->storage.dir->path,
                     (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
     else if (wait_ns >= REPORT_STALL_NS)
         problem_add(
             problems, "disk_hung",
-            "Look at the kernel's log on its host, and replace the disk if it does not recover.",
+            "Check the kernel log on its host, and replace the disk if it does not recover.",
             "its disk has not completed an operation for %llu s",
             (unsigned long long)(wait_ns / NS_PER_S));
     return problems;

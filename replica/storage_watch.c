@@ -9,15 +9,54 @@
 #include "replica/group/problem.h"
 #include "replica/shards.h"
 
-#define TEXT_BYTES 640
+#define MESSAGE_BYTES 640
+#define ADVICE_BYTES 1400
 
-static void describe(const struct replica *r, char message[TEXT_BYTES], char advice[TEXT_BYTES])
+/* Returns the action for a fault. It ends where the steps that replace the disk must follow. */
+static const char *first_advice(enum dir_fault fault)
+{
+    switch (fault) {
+    case DIR_DELETED:
+        return "If a majority of the replicas is up to date, replace the disk instead";
+    case DIR_TRUNCATED:
+        return "Replace the disk";
+    case DIR_MOVED:
+    case DIR_REPLACED:
+        return "Undo the rename, mount or unmount: the replica then resumes by itself. Do not put "
+               "a copy there. If the original is lost, replace the disk";
+    default:
+        return "Look for the cause in the kernel log. Stop this daemon, repair and mount the file "
+               "system, and start the daemon again. If the disk has failed, replace it";
+    }
+}
+
+static void advise(const struct replica *r, char advice[ADVICE_BYTES])
+{
+    char rescue[400] = "", cluster[37];
+    if (r->storage.finding.fault == DIR_DELETED)
+        snprintf(rescue, sizeof rescue,
+                 "Do not stop or restart this daemon or its host yet: that destroys the data. To "
+                 "rescue the data, run `kill -STOP %d`, copy each deleted file from /proc/%d/fd "
+                 "back to its name, run `kill -KILL %d`, and start the daemon again "
+                 "(docs/guide/disaster-recovery.md, \"Rescue deleted files\"). ",
+                 r->pid, r->pid, r->pid);
+    snprintf(advice, ADVICE_BYTES,
+             "%s%s: stop this daemon, provide an empty directory, run `qbd-replica format --dir %s "
+             "--name %s --cluster %s`, put the new identity into the configuration, start the "
+             "daemon, and run `qbd rebuild --cluster %s --lost %s --frontend STATUS_ADDRESS` "
+             "(docs/guide/replace-a-disk.md).",
+             rescue, first_advice(r->storage.finding.fault), r->storage.dir->path,
+             r->superblock.name, uuid_format(&r->superblock.cluster, cluster), r->config_path,
+             r->superblock.name);
+}
+
+static void describe(const struct replica *r, char message[MESSAGE_BYTES])
 {
     static const char *const happened[] = {
         [DIR_MOVED] =
             "no longer exists under this name (it was renamed, or its file system was unmounted)",
-        [DIR_REPLACED] = "is no longer the one that this replica opened (it was replaced, or a "
-                         "file system was unmounted or mounted there)",
+        [DIR_REPLACED] = "is no longer the directory that this replica opened (it was replaced, or "
+                         "a file system was unmounted or mounted there)",
         [DIR_READ_ONLY] = "is on a file system that has become read-only",
         [DIR_FAILED] = "is on a file system that has failed or was shut down: ",
         [DIR_DELETED] = "was deleted or replaced, and its data now exists only in the running "
@@ -25,32 +64,9 @@ static void describe(const struct replica *r, char message[TEXT_BYTES], char adv
         [DIR_TRUNCATED] = "was truncated, which destroyed data",
     };
     const struct dir_finding *f = &r->storage.finding;
-    snprintf(message, TEXT_BYTES, "%s%s%s %s%s; the replica does not vote or acknowledge writes",
+    snprintf(message, MESSAGE_BYTES, "%s%s%s %s%s; the replica does not vote or acknowledge writes",
              r->storage.dir->path, f->name[0] ? "/" : "", f->name, happened[f->fault],
              f->err ? strerror(f->err) : "");
-    if (f->fault == DIR_DELETED)
-        snprintf(advice, TEXT_BYTES,
-                 "Do not stop or restart this daemon or its host yet: that destroys the data. If a "
-                 "majority of the replicas is up to date, replace this "
-                 "one with qbd rebuild. Otherwise pause it (kill -STOP %d), copy each deleted file "
-                 "from /proc/%d/fd back to its name, end it with kill "
-                 "-KILL, and start it again. The commands are in docs/guide/disaster-recovery.md, "
-                 "\"When a replica's storage is gone\".",
-                 r->pid, r->pid);
-    else if (f->fault == DIR_TRUNCATED)
-        snprintf(advice, TEXT_BYTES,
-                 "Stop this daemon, format a new data directory, and replace the replica with qbd "
-                 "rebuild.");
-    else if (f->fault == DIR_MOVED || f->fault == DIR_REPLACED)
-        snprintf(advice, TEXT_BYTES,
-                 "Undo the rename, mount or unmount: the replica then resumes by itself. Do not "
-                 "put a copy there. If the original is lost, "
-                 "replace the replica with qbd rebuild.");
-    else
-        snprintf(advice, TEXT_BYTES,
-                 "Look for the cause in the kernel log. Stop this daemon, repair and mount the "
-                 "file system, and start the daemon again. If the disk "
-                 "has failed, replace the replica with qbd rebuild.");
 }
 
 /* A fault of the directory is found by every shard, and is reported by the first of them alone. */
@@ -66,9 +82,10 @@ static bool reports_finding(const struct replica *r)
 
 void storage_watch_add_problem(const struct replica *r, json_t *problems)
 {
-    char message[TEXT_BYTES], advice[TEXT_BYTES];
+    char message[MESSAGE_BYTES], advice[ADVICE_BYTES];
     if (reports_finding(r)) {
-        describe(r, message, advice);
+        describe(r, message);
+        advise(r, advice);
         problem_add(problems, "storage_lost", advice, "%s", message);
     } else if (r->storage.check_err && r->shard == 0) {
         problem_add(problems, "storage_unchecked",
@@ -82,7 +99,7 @@ void storage_watch_add_problem(const struct replica *r, json_t *problems)
 static void take_finding(struct replica *r, const struct dir_finding *found)
 {
     struct storage_watch *w = &r->storage;
-    char message[TEXT_BYTES], advice[TEXT_BYTES];
+    char message[MESSAGE_BYTES], advice[ADVICE_BYTES];
     /* A truncated file may grow to its old size again, but its data does not return. */
     if (w->finding.fault == DIR_TRUNCATED ||
         (found->fault == w->finding.fault && strcmp(found->name, w->finding.name) == 0))
@@ -91,7 +108,8 @@ static void take_finding(struct replica *r, const struct dir_finding *found)
     if (r->shards)
         r->shards->storage_fault[r->shard] = found->fault;
     if (reports_finding(r)) {
-        describe(r, message, advice);
+        describe(r, message);
+        advise(r, advice);
         log_error("storage lost: %s. %s", message, advice);
     }
 }

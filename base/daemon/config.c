@@ -148,11 +148,12 @@ static int section_end(struct parser *p)
         unsigned required;
         const char *what;
     } rules[] = {
-        [SECTION_CLUSTER] = {KEY_ID, "[cluster] needs id"},
-        [SECTION_REPLICA] = {KEY_IDENTITY | KEY_ADDRESS, "a replica needs identity and address"},
+        [SECTION_CLUSTER] = {KEY_ID, "[cluster] needs the key id"},
+        [SECTION_REPLICA] = {KEY_IDENTITY | KEY_ADDRESS,
+                             "[replica] needs the keys identity and address"},
         [SECTION_VOLUME] = {KEY_GROUP | KEY_SIZE | KEY_REPLICAS,
-                            "a volume needs group, size and replicas"},
-        [SECTION_FRONTEND] = {KEY_ADDRESS, "a front end needs address"},
+                            "[volume] needs the keys group, size and replicas"},
+        [SECTION_FRONTEND] = {KEY_ADDRESS, "[frontend] needs the key address"},
     };
     if (p->section != SECTION_NONE &&
         (p->keys & rules[p->section].required) != rules[p->section].required)
@@ -165,14 +166,15 @@ static int begin_replica(struct parser *p, const char *name, size_t len)
 {
     struct cluster_config *c = p->c;
     if (!is_name(name, len))
-        return fail(p, p->line, "a replica's name has 1 to %d letters, digits, '-', '_' and '.'",
+        return fail(p, p->line,
+                    "a replica's name must consist of 1 to %d letters, digits, '-', '_' and '.'",
                     NAME_MAX_BYTES - 1);
     if (c->n_replicas == CONFIG_REPLICAS_MAX)
-        return fail(p, p->line, "more than %d replicas", CONFIG_REPLICAS_MAX);
+        return fail(p, p->line, "too many replicas; the limit is %d", CONFIG_REPLICAS_MAX);
     struct replica_config *r = &c->replicas[c->n_replicas];
     memcpy(r->name, name, len);
     if (config_find_replica(c, r->name))
-        return fail(p, p->line, "a second replica of the name %s", r->name);
+        return fail(p, p->line, "duplicate section [replica %s]", r->name);
     c->n_replicas++;
     p->section = SECTION_REPLICA;
     return 0;
@@ -182,14 +184,15 @@ static int begin_volume(struct parser *p, const char *name, size_t len)
 {
     struct cluster_config *c = p->c;
     if (!is_name(name, len))
-        return fail(p, p->line, "a volume's name has 1 to %d letters, digits, '-', '_' and '.'",
+        return fail(p, p->line,
+                    "a volume's name must consist of 1 to %d letters, digits, '-', '_' and '.'",
                     NAME_MAX_BYTES - 1);
     if (c->n_volumes == CONFIG_VOLUMES_MAX)
-        return fail(p, p->line, "more than %d volumes", CONFIG_VOLUMES_MAX);
+        return fail(p, p->line, "too many volumes; the limit is %d", CONFIG_VOLUMES_MAX);
     struct volume_config *v = &c->volumes[c->n_volumes];
     memcpy(v->name, name, len);
     if (config_find_export(c, name, len))
-        return fail(p, p->line, "a second volume of the name %s", v->name);
+        return fail(p, p->line, "the name %s is already used by another volume", v->name);
     c->n_volumes++;
     p->section = SECTION_VOLUME;
     return 0;
@@ -199,14 +202,15 @@ static int begin_frontend(struct parser *p, const char *name, size_t len)
 {
     struct cluster_config *c = p->c;
     if (!is_name(name, len))
-        return fail(p, p->line, "a front end's name has 1 to %d letters, digits, '-', '_' and '.'",
+        return fail(p, p->line,
+                    "a front end's name must consist of 1 to %d letters, digits, '-', '_' and '.'",
                     NAME_MAX_BYTES - 1);
     if (c->n_frontends == CONFIG_FRONTENDS_MAX)
-        return fail(p, p->line, "more than %d front ends", CONFIG_FRONTENDS_MAX);
+        return fail(p, p->line, "too many front ends; the limit is %d", CONFIG_FRONTENDS_MAX);
     struct frontend_config *f = &c->frontends[c->n_frontends];
     memcpy(f->name, name, len);
     if (config_find_frontend(c, f->name))
-        return fail(p, p->line, "a second front end of the name %s", f->name);
+        return fail(p, p->line, "duplicate section [frontend %s]", f->name);
     c->n_frontends++;
     p->section = SECTION_FRONTEND;
     return 0;
@@ -221,7 +225,7 @@ static int section_begin(struct parser *p, const char *text, size_t len)
     p->section_line = p->line;
     if (len == 7 && memcmp(text, "cluster", 7) == 0) {
         if (p->have_cluster)
-            return fail(p, p->line, "a second [cluster]");
+            return fail(p, p->line, "duplicate section [cluster]");
         p->have_cluster = true;
         p->section = SECTION_CLUSTER;
         return 0;
@@ -233,8 +237,8 @@ static int section_begin(struct parser *p, const char *text, size_t len)
     if (len > 9 && memcmp(text, "frontend ", 9) == 0)
         return begin_frontend(p, text + 9, len - 9);
     return fail(p, p->line,
-                "unknown section [%.*s]: [cluster], [replica NAME], [volume NAME] and [frontend "
-                "NAME] exist",
+                "unknown section [%.*s]; expected [cluster], [replica NAME], [volume NAME] or "
+                "[frontend NAME]",
                 (int)(len < 64 ? len : 64), text);
 }
 
@@ -243,7 +247,7 @@ static int section_begin(struct parser *p, const char *text, size_t len)
 static int key_once(struct parser *p, enum key key, const char *name)
 {
     if (p->keys & key)
-        return fail(p, p->line, "%s a second time", name);
+        return fail(p, p->line, "duplicate key '%s'", name);
     p->keys |= key;
     return 0;
 }
@@ -254,7 +258,7 @@ static int set_tls(struct parser *p, const char *value)
     const char *slash = strrchr(p->path, '/');
     int folder = value[0] == '/' || !slash ? 0 : (int)(slash + 1 - p->path);
     int n = snprintf(p->c->tls, sizeof p->c->tls, "%.*s%s", folder, p->path, value);
-    return n < (int)sizeof p->c->tls ? 0 : fail(p, p->line, "the path of tls is too long");
+    return n < (int)sizeof p->c->tls ? 0 : fail(p, p->line, "the tls path is too long");
 }
 
 static int set_cluster(struct parser *p, const char *name, const char *value)
@@ -273,7 +277,7 @@ static int set_cluster(struct parser *p, const char *name, const char *value)
         if (key_once(p, KEY_LEASE, name) < 0)
             return p->err;
         if (parse_number(value, LEASE_MS_MIN, LEASE_MS_MAX, &v) < 0)
-            return fail(p, p->line, "lease_ms is a number from %d to %d", LEASE_MS_MIN,
+            return fail(p, p->line, "lease_ms must be a number from %d to %d", LEASE_MS_MIN,
                         LEASE_MS_MAX);
         p->c->lease_ms = (uint32_t)v;
         return 0;
@@ -283,17 +287,17 @@ static int set_cluster(struct parser *p, const char *name, const char *value)
         if (key_once(p, floor ? KEY_FLOOR : KEY_CEILING, name) < 0)
             return p->err;
         if (config_parse_size(value, &v) < 0 || v < RESYNC_RATE_MIN || v > RESYNC_RATE_MAX)
-            return fail(p, p->line, "%s is a number of bytes a second from 64K to 1T", name);
+            return fail(p, p->line, "%s must be a number of bytes per second from 64K to 1T", name);
         *(floor ? &p->c->resync_floor_bytes_per_s : &p->c->resync_ceiling_bytes_per_s) = v;
         if (p->c->resync_ceiling_bytes_per_s > 0 &&
             p->c->resync_floor_bytes_per_s > p->c->resync_ceiling_bytes_per_s)
-            return fail(p, p->line, "resync_floor is above resync_ceiling");
+            return fail(p, p->line, "resync_floor must not be above resync_ceiling");
         return 0;
     }
-    return fail(
-        p, p->line,
-        "unknown key %.64s in [cluster]: id, lease_ms, resync_floor, resync_ceiling and tls exist",
-        name);
+    return fail(p, p->line,
+                "unknown key '%.64s' in [cluster]; expected id, lease_ms, resync_floor, "
+                "resync_ceiling or tls",
+                name);
 }
 
 static int set_replica(struct parser *p, const char *name, const char *value)
@@ -314,24 +318,23 @@ static int set_replica(struct parser *p, const char *name, const char *value)
         if (key_once(p, KEY_ADDRESS, name) < 0)
             return p->err;
         if (!address_is_valid(value))
-            return fail(p, p->line, "address is unix:PATH, HOST:PORT or [V6]:PORT");
+            return fail(p, p->line, "address must be unix:PATH, HOST:PORT or [V6]:PORT");
         for (uint32_t i = 0; i < p->c->n_replicas; i++)
             if (strcmp(p->c->replicas[i].address, value) == 0)
                 return fail(p, p->line, "two replicas have the same address");
         snprintf(r->address, sizeof r->address, "%s", value);
         return 0;
     }
-    return fail(p, p->line, "unknown key %.64s of a replica: identity and address exist", name);
+    return fail(p, p->line, "unknown key '%.64s' in [replica]; expected identity or address", name);
 }
 
 static int set_group(struct parser *p, struct volume_config *v, const char *value)
 {
     uint64_t group;
     if (parse_number(value, 1, UINT64_MAX, &group) < 0)
-        return fail(p, p->line, "group is a number from 1 on"); /* 0 is the directory's */
-    for (uint32_t i = 0; i < p->c->n_volumes; i++)
-        if (p->c->volumes[i].group == group)
-            return fail(p, p->line, "two volumes have the same group");
+        return fail(p, p->line, "group must be a number of at least 1"); /* 0 is the directory's */
+    if (config_find_group(p->c, group))
+        return fail(p, p->line, "two volumes have the same group");
     v->group = group;
     return 0;
 }
@@ -346,12 +349,13 @@ static int add_client(struct parser *p, uint32_t volume, const char *value)
          subject = kind == 7 && memcmp(value, "subject", 7) == 0;
     if ((!psk && !subject) || !*who)
         return fail(p, p->line,
-                    "client is 'subject' and a certificate's subject, or 'psk' and a key's name");
+                    "client must be 'subject' followed by a certificate's subject, or 'psk' "
+                    "followed by a key's name");
     if (c->n_clients == CONFIG_CLIENTS_MAX)
-        return fail(p, p->line, "more than %d clients", CONFIG_CLIENTS_MAX);
+        return fail(p, p->line, "too many clients; the limit is %d", CONFIG_CLIENTS_MAX);
     struct client_config *to = &c->clients[c->n_clients];
     if (snprintf(to->name, sizeof to->name, "%s", who) >= (int)sizeof to->name)
-        return fail(p, p->line, "a client's name of more than %d bytes",
+        return fail(p, p->line, "the client's name is longer than %d bytes",
                     CONFIG_CLIENT_MAX_BYTES - 1);
     to->volume = volume;
     to->psk = psk;
@@ -365,15 +369,15 @@ static int set_export(struct parser *p, struct volume_config *v, const char *val
     for (size_t i = 0, n; i < len; i += n) {
         n = utf8_sequence((const uint8_t *)value + i, len - i);
         if (n == 0 || len >= sizeof v->export_name)
-            return fail(p, p->line, "export is up to %d bytes of UTF-8",
+            return fail(p, p->line, "export must be at most %d bytes of UTF-8",
                         CONFIG_EXPORT_MAX_BYTES - 1);
     }
     const char *at = strrchr(value, '@');
     if (at && (strcmp(at, EXPORT_HOLDER_SUFFIX) == 0 || strcmp(at, EXPORT_STANDBY_SUFFIX) == 0))
-        return fail(p, p->line, "export ends with %s, which means something else", at);
+        return fail(p, p->line, "export must not end with the reserved suffix %s", at);
     const struct volume_config *other = config_find_export(p->c, value, len);
     if (other && other != v)
-        return fail(p, p->line, "volume %s is exported under that name", other->name);
+        return fail(p, p->line, "volume %s is already exported under this name", other->name);
     memcpy(v->export_name, value, len);
     return 0;
 }
@@ -389,9 +393,11 @@ static int set_volume(struct parser *p, const char *name, const char *value)
             return p->err;
         if (config_parse_size(value, &v->size_bytes) < 0 || v->size_bytes == 0 ||
             v->size_bytes > INT64_MAX)
-            return fail(p, p->line, "size is a number of bytes, or one with K, M, G, T, P");
+            return fail(
+                p, p->line,
+                "size must be a positive number of bytes, with an optional suffix K, M, G, T or P");
         if (v->size_bytes % BLOCK_SIZE)
-            return fail(p, p->line, "size is not a multiple of %u", BLOCK_SIZE);
+            return fail(p, p->line, "size must be a multiple of %u", BLOCK_SIZE);
         return 0;
     }
     if (strcmp(name, "replicas") == 0) {
@@ -407,27 +413,27 @@ static int set_volume(struct parser *p, const char *name, const char *value)
         v->read_only = strcmp(value, "yes") == 0;
         return v->read_only || strcmp(value, "no") == 0
                    ? 0
-                   : fail(p, p->line, "read_only is yes or no");
+                   : fail(p, p->line, "read_only must be yes or no");
     }
     if (strcmp(name, "export") == 0)
         return key_once(p, KEY_EXPORT, name) < 0 ? p->err : set_export(p, v, value);
     if (strcmp(name, "client") == 0)
         return add_client(p, i, value);
-    return fail(
-        p, p->line,
-        "unknown key %.64s of a volume: group, size, replicas, read_only, export and client exist",
-        name);
+    return fail(p, p->line,
+                "unknown key '%.64s' in [volume]; expected group, size, replicas, read_only, "
+                "export or client",
+                name);
 }
 
 static int set_frontend(struct parser *p, const char *name, const char *value)
 {
     struct frontend_config *f = &p->c->frontends[p->c->n_frontends - 1];
     if (strcmp(name, "address") != 0)
-        return fail(p, p->line, "unknown key %.64s of a front end: address exists", name);
+        return fail(p, p->line, "unknown key '%.64s' in [frontend]; expected address", name);
     if (key_once(p, KEY_ADDRESS, name) < 0)
         return p->err;
     if (!address_is_valid(value))
-        return fail(p, p->line, "address is unix:PATH, HOST:PORT or [V6]:PORT");
+        return fail(p, p->line, "address must be unix:PATH, HOST:PORT or [V6]:PORT");
     snprintf(f->address, sizeof f->address, "%s", value);
     return 0;
 }
@@ -442,13 +448,15 @@ static char *read_line(char *to, int size, void *stream)
         return NULL;
     if (!fgets(to, size, p->file)) {
         if (ferror(p->file))
-            fail(p, p->line, "cannot be read: %s", strerror(errno));
+            fail(p, p->line, "cannot read the file: %s", strerror(errno));
         return NULL;
     }
     p->line++;
     size_t n = strlen(to);
     if (n == 0 || (to[n - 1] != '\n' && !feof(p->file))) {
-        fail(p, p->line, n + 1 < (size_t)size ? "a zero byte" : "a line of more than %d bytes",
+        fail(p, p->line,
+             n + 1 < (size_t)size ? "the line contains a zero byte"
+                                  : "the line is longer than %d bytes",
              LINE_MAX_BYTES - 1);
         return NULL;
     }
@@ -464,9 +472,9 @@ static char *read_line(char *to, int size, void *stream)
         const char *end = strchr(s, ']');
         const char *after = end ? end + 1 + strspn(end + 1, " \t\r\n") : NULL;
         if (!end)
-            fail(p, p->line, "a section without ']'");
+            fail(p, p->line, "the section header lacks ']'");
         else if (*after && !strchr(";#", *after))
-            fail(p, p->line, "text after ']'");
+            fail(p, p->line, "unexpected text after ']'");
         else
             section_begin(p, s + 1, (size_t)(end - s) - 1);
     }
@@ -479,10 +487,10 @@ static int on_key(void *user, const char *section, const char *name, const char 
     if (p->err)
         return 0;
     if (strlen(value) == 0)
-        return fail(p, p->line, "%.64s has no value", name) == 0;
+        return fail(p, p->line, "key '%.64s' has no value", name) == 0;
     switch (p->section) {
     case SECTION_NONE:
-        return fail(p, p->line, "%.64s outside of a section", name) == 0;
+        return fail(p, p->line, "key '%.64s' is outside of a section", name) == 0;
     case SECTION_CLUSTER:
         return set_cluster(p, name, value) == 0;
     case SECTION_REPLICA:
@@ -504,12 +512,12 @@ static int resolve_members(struct parser *p, uint32_t i)
     for (; name; name = strtok_r(NULL, " \t,", &save)) {
         const struct replica_config *r = config_find_replica(p->c, name);
         if (!r)
-            return fail(p, line, "volume %s names a replica %.64s that does not exist", v->name,
-                        name);
+            return fail(p, line, "volume %s lists replica %.64s, which has no [replica] section",
+                        v->name, name);
         uint32_t index = (uint32_t)(r - p->c->replicas);
         for (uint32_t k = 0; k < v->n_replicas; k++)
             if (v->replica[k] == index)
-                return fail(p, line, "volume %s names replica %s twice", v->name, r->name);
+                return fail(p, line, "volume %s lists replica %s twice", v->name, r->name);
         if (v->n_replicas == MEMBERS_MAX)
             return fail(p, line, "volume %s has more than %d replicas", v->name, MEMBERS_MAX);
         v->replica[v->n_replicas++] = index;
@@ -524,7 +532,7 @@ static int parse(struct parser *p)
         return p->err;
     if (r != 0)
         return fail(p, r > 0 ? (unsigned)r : p->line,
-                    "neither a section, nor KEY = VALUE, nor a comment");
+                    "syntax error; expected [SECTION], KEY = VALUE or a comment");
     if (section_end(p) < 0)
         return p->err;
     if (!p->have_cluster)
@@ -585,6 +593,14 @@ const struct volume_config *config_find_volume(const struct cluster_config *c, c
 {
     for (uint32_t i = 0; i < c->n_volumes; i++)
         if (strcmp(c->volumes[i].name, name) == 0)
+            return &c->volumes[i];
+    return NULL;
+}
+
+const struct volume_config *config_find_group(const struct cluster_config *c, uint64_t group)
+{
+    for (uint32_t i = 0; i < c->n_volumes; i++)
+        if (c->volumes[i].group == group)
             return &c->volumes[i];
     return NULL;
 }

@@ -97,6 +97,7 @@ const struct replica_config *config_find_replica(const struct cluster_config *c,
 const struct replica_config *config_find_identity(const struct cluster_config *c,
                                                   const struct uuid *identity);
 const struct volume_config *config_find_volume(const struct cluster_config *c, const char *name);
+const struct volume_config *config_find_group(const struct cluster_config *c, uint64_t group);
 /* Finds a volume by its name or export name. `name` has len bytes and needs no final NUL. Returns
  * NULL if no volume matches. */
 const struct volume_config *config_find_export(const struct cluster_config *c, const void *name,

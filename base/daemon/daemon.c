@@ -54,7 +54,8 @@ void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_l
             return;
         }
     }
-    argp_error(state, "--log-level: '%s' is none of error, warning, info, debug", arg);
+    argp_error(state, "--log-level: '%s' is not valid; expected error, warning, info or debug",
+               arg);
 }
 
 void daemon_take_name(struct argp_state *state, const char *option, const char *arg,
@@ -62,8 +63,8 @@ void daemon_take_name(struct argp_state *state, const char *option, const char *
 {
     if (!config_name_is_valid(arg))
         argp_error(state,
-                   "%s: '%s' is no name: 1 to %d letters, digits, '-', '_' and '.', not beginning "
-                   "with '-' or '.'",
+                   "%s: '%s' is not a valid name; use 1 to %d letters, digits, '-', '_' and '.', "
+                   "and do not begin with '-' or '.'",
                    option, arg, NAME_MAX_BYTES - 1);
     *ret = arg;
 }
@@ -76,21 +77,22 @@ static void on_day(struct timer *t)
         const char *name, *help;
         int warn_days; /* short for revocation lists, which are reissued every few days or weeks */
     } parts[TLS_PARTS] = {
-        [TLS_CERTIFICATE] = {"certificate", "issue another one (qbd pki issue)", 30},
+        [TLS_CERTIFICATE] = {"certificate", "issue a new certificate (qbd pki issue)", 30},
         [TLS_AUTHORITY] = {"CA (ca-cert.pem)",
-                           "make another one, and all certificates with it (see docs/guide/tls.md)",
+                           "create a new CA and reissue all certificates (see docs/guide/tls.md)",
                            30},
         [TLS_REVOCATIONS] = {"list of revoked certificates (ca-crl.pem)",
-                             "put a newer one of its CA there", 2},
+                             "replace it with a newer list from the CA", 2},
     };
     struct daemon_tls *d = container_of(t, struct daemon_tls, timer);
     for (enum tls_part i = 0; i < TLS_PARTS; i++) {
         int64_t days = tls_days_left(d->tls, i);
         if (days < 0)
-            log_error("%s %s has ended: new connections that need it fail; %s, then send SIGHUP",
-                      d->what, parts[i].name, parts[i].help);
+            log_error(
+                "%s %s has expired, so new connections that need it fail; %s, then send SIGHUP",
+                d->what, parts[i].name, parts[i].help);
         else if (days < parts[i].warn_days)
-            log_warning("%s %s ends in %lld days; %s, then send SIGHUP", d->what, parts[i].name,
+            log_warning("%s %s expires in %lld days; %s, then send SIGHUP", d->what, parts[i].name,
                         (long long)days, parts[i].help);
     }
     timer_set(d->reactor, t, io_now(d->reactor) + DAY_NS);
@@ -106,11 +108,12 @@ int daemon_tls_open(struct daemon_tls *d, const struct cluster_config *config, c
     snprintf(dir, sizeof dir, "%s/%s", config->tls, name);
     int err = tls_new(&o, &d->tls, why);
     if (err == -EACCES)
-        log_error("%s (%s must be for the user that runs %s to read: docs/guide/tls.md)", why, dir,
-                  name);
+        log_error("%s; make %s readable for the user that runs %s (see docs/guide/tls.md)", why,
+                  dir, name);
     else if (err)
-        log_error("%s (the configuration says tls, and qbd pki issue makes what %s needs)", why,
-                  name);
+        log_error(
+            "%s; the configuration enables TLS, so create the credentials of %s with qbd pki issue",
+            why, name);
     return err;
 }
 
@@ -133,9 +136,11 @@ static void on_credentials_read(void *arg)
     struct daemon_tls *d = arg;
     d->reloading = false;
     if (d->reload_err) {
-        log_error("%s TLS credentials stay as they were: %s", d->what, d->reload_why);
+        log_error("cannot reload %s TLS credentials: %s; the old credentials stay in use; correct "
+                  "the files and send SIGHUP again",
+                  d->what, d->reload_why);
     } else {
-        log_info("%s TLS credentials were read again; they count for new connections", d->what);
+        log_info("reloaded %s TLS credentials; new connections use them", d->what);
         on_day(&d->timer);
     }
     if (d->reload_again)
@@ -158,7 +163,8 @@ void daemon_tls_reload(struct daemon_tls *d, struct reactor *r)
     int err = uring_run_blocking(r, read_credentials, on_credentials_read, d);
     d->reloading = err == 0;
     if (err)
-        log_error("%s TLS credentials stay as they were: cannot read them: %s; send SIGHUP again",
+        log_error("cannot reload %s TLS credentials: %s; the old credentials stay in use; send "
+                  "SIGHUP again",
                   d->what, error_text_thread(err));
 }
 
@@ -173,7 +179,7 @@ void daemon_prepare(void)
         return;
     files.rlim_cur = files.rlim_max;
     if (setrlimit(RLIMIT_NOFILE, &files) < 0)
-        log_debug("the limit of open files can't be raised: %s", strerror(errno));
+        log_debug("cannot raise the limit of open files: %s", strerror(errno));
 }
 
 int daemon_become(const char *user)
@@ -266,7 +272,8 @@ static void *send_ready(void *arg)
     int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (fd < 0 || sendto(fd, ready, sizeof ready - 1, MSG_NOSIGNAL, (struct sockaddr *)&to,
                          (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len)) < 0)
-        log_warning("cannot tell the service manager that it is up: %s", strerror(errno));
+        log_warning("cannot notify the service manager that the daemon is ready: %s",
+                    strerror(errno));
     if (fd >= 0)
         close(fd);
     return NULL;

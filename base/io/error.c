@@ -28,7 +28,7 @@ const char *error_text(int err)
         return "Disk quota exceeded (raise the quota of the daemon's user, group or project)";
     case EROFS:
         return "Read-only file system (check the mount options, ReadWritePaths= in the unit, and "
-               "the kernel's log for disk errors)";
+               "the kernel log for disk errors)";
     case EACCES:
         return "Permission denied (check the owner and mode of the file and of the directories "
                "above it)";
@@ -40,7 +40,7 @@ const char *error_text(int err)
 const char *error_text_thread(int err)
 {
     if (err == -EAGAIN)
-        return "no thread can be started (raise the limit of processes: ulimit -u, LimitNPROC= and "
+        return "cannot start a thread (raise the limit of processes: ulimit -u, LimitNPROC= and "
                "TasksMax= in the unit; or of memory: ulimit -v)";
     return error_text(err);
 }

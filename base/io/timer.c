@@ -54,7 +54,7 @@ static void grow(struct timer_heap *h)
     uint32_t cap = h->cap ? 2 * h->cap : 64;
     struct timer_slot *slots = realloc(h->slots, cap * sizeof *slots);
     if (!slots) {
-        fprintf(stderr, "out of memory: %u timers\n", cap);
+        fprintf(stderr, "out of memory for %u timers; exiting\n", cap);
         abort();
     }
     h->slots = slots;

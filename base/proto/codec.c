@@ -50,7 +50,7 @@ static const char *wire_decode_hello(const struct body *b, struct msg *m)
 {
     const struct wire_hello *w = (const void *)b->p;
     if (w->role < ROLE_FRONTEND || w->role > ROLE_TOOL)
-        return "a HELLO of an unknown role";
+        return "a HELLO with an unknown role";
     m->u.hello.version = w->version;
     m->u.hello.role = w->role;
     m->u.hello.features = w->features;
@@ -213,16 +213,16 @@ size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to)
 const char *wire_check_header(const struct wire_header *h)
 {
     if (h->magic != WIRE_MAGIC)
-        return "not a frame of this protocol";
+        return "data that is not a qbd protocol frame";
     if (h->header_crc != header_crc(h))
         return "a frame whose header has a wrong checksum";
     if (!wire_type_name(h->type) || h->flags != 0)
         return "a frame of an unknown type";
     const struct codec *c = &codecs[h->type];
     if (h->body_len < c->body_min || h->body_len > c->body_max)
-        return "a frame whose body has a length that its type can't have";
+        return "a frame with an invalid body length for its type";
     if (h->payload_len > c->payload_max || h->payload_len % BLOCK_SIZE != 0)
-        return "a frame whose payload has a length that its type can't have";
+        return "a frame with an invalid payload length for its type";
     return NULL;
 }
 

@@ -23,7 +23,7 @@ const char *wire_decode_create(const struct body *b, struct msg *m)
     const struct wire_create *w = (const void *)b->p;
     if (w->size_blocks < 1 || w->size_blocks > UINT64_MAX >> BLOCK_SHIFT ||
         !membership_is_valid(&w->membership))
-        return "a CREATE of an impossible size or membership";
+        return "a CREATE with an invalid size or membership";
     m->u.create.size_blocks = w->size_blocks;
     m->u.create.membership = w->membership;
     return NULL;
@@ -77,7 +77,7 @@ const char *wire_decode_address(const struct body *b, struct msg *m)
 {
     const struct wire_address *w = (const void *)b->p;
     if (uuid_is_zero(&w->identity) || !w->name[0] || !w->address[0])
-        return "an ADDRESS of nobody or nowhere";
+        return "an ADDRESS with an empty identity, name or address";
     m->u.address.identity = w->identity;
     const char *why = wire_decode_name(m->u.address.name, w->name, sizeof w->name);
     return why ? why : wire_decode_text(m->u.address.address, w->address, sizeof w->address);
@@ -105,7 +105,7 @@ const char *wire_decode_members(const struct body *b, struct msg *m)
 {
     const struct wire_members *w = (const void *)b->p;
     if (w->reserved != 0 || !members_are_possible(w->verb, &w->membership))
-        return "a MEMBERS of an unknown verb, or of impossible members";
+        return "a MEMBERS with an unknown verb or an invalid membership";
     m->u.members.verb = w->verb;
     m->u.members.reserved = 0;
     m->u.members.membership = w->membership;

@@ -20,10 +20,10 @@ const char *wire_decode_text(char *to, const char *from, size_t size)
 {
     size_t n = strnlen(from, size);
     if (n == size)
-        return "a text has no end";
+        return "a string without a terminating NUL";
     for (size_t i = 0; i < size; i++)
         if (i < n ? (uint8_t)from[i] < ' ' || from[i] == 0x7f : from[i] != 0)
-            return "a text holds control characters";
+            return "a string with control characters";
     memcpy(to, from, size);
     return NULL;
 }
@@ -33,7 +33,7 @@ const char *wire_decode_name(char *to, const char *from, size_t size)
 {
     for (size_t i = 0; i < size; i++)
         if ((uint8_t)from[i] >= 0x80)
-            return "a name holds something else than ASCII";
+            return "a name with non-ASCII characters";
     return wire_decode_text(to, from, size);
 }
 
@@ -63,12 +63,12 @@ const char *wire_check_runs(uint64_t base, const struct run *runs, uint32_t n_ru
     uint64_t end = base;
     for (uint32_t i = 0; i < n_runs; i++) {
         if (end == UINT64_MAX || runs[i].first != end + 1 || runs[i].last < runs[i].first)
-            return "runs that are not ascending without gaps";
+            return "log runs that are out of order or have gaps";
         end = runs[i].last;
     }
     for (uint32_t i = 0; i < n_lost; i++)
         if (lost[i] <= (i ? lost[i - 1] : base) || lost[i] > end)
-            return "lost slots that are not ascending inside the runs";
+            return "lost slots that are out of order or outside the log runs";
     return NULL;
 }
 
@@ -100,11 +100,11 @@ const char *wire_decode_entry(const struct body *b, size_t off, struct entry **r
         return "a malformed entry";
     const char *why = NULL;
     if (used != b->len - off)
-        why = "bytes after an entry's end";
+        why = "extra bytes after an entry";
     else if (e->group != b->group)
-        why = "an entry of another group than its frame's";
+        why = "an entry whose group differs from the frame's group";
     else if (entry_payload_bytes(e) != b->payload_len)
-        why = "a payload whose length is not its entry's";
+        why = "a payload whose length does not match its entry";
     if (why)
         entry_unref(e);
     else

@@ -98,7 +98,7 @@ const char *wire_decode_promise(const struct body *b, struct msg *m)
     size_t lost = sizeof *w + w->n_runs * sizeof(struct run);
     size_t memberships = lost + w->n_lost * sizeof(uint64_t);
     if (b->len != memberships + w->n_memberships * sizeof(struct membership))
-        return "a PROMISE whose length is not that of its lists";
+        return "a PROMISE whose length does not match its lists";
     m->u.promise.t_ns = w->t_ns;
     m->u.promise.lease_ns = w->lease_ns;
     m->u.promise.base = w->base;
@@ -163,13 +163,13 @@ const char *wire_decode_value(const struct body *b, struct msg *m)
     m->u.value.entry = NULL;
     if (!w->found)
         return b->len != sizeof *w || b->payload_len != 0
-                   ? "a VALUE that was not found and has content"
+                   ? "a VALUE that is marked as not found but has content"
                    : NULL;
     const char *why = wire_decode_entry(b, sizeof *w, &m->u.value.entry);
     if (why || entry_is_at(m->u.value.entry, &w->at))
         return why;
     entry_unref(m->u.value.entry);
-    return "a VALUE of another place than it says"; /* (slot, e) identifies a value */
+    return "a VALUE whose entry has a different slot or ballot"; /* (slot, e) identifies a value */
 }
 
 size_t wire_encode_open(const struct msg *m, uint8_t *to)
@@ -230,7 +230,7 @@ const char *wire_decode_mismatch(const struct body *b, struct msg *m)
         return "a MISMATCH with a count out of bounds";
     size_t lost = sizeof *w + w->n_runs * sizeof(struct run);
     if (b->len != lost + w->n_lost * sizeof(uint64_t))
-        return "a MISMATCH whose length is not that of its lists";
+        return "a MISMATCH whose length does not match its lists";
     m->u.mismatch.base = w->base;
     m->u.mismatch.commit = w->commit;
     m->u.mismatch.n_runs = w->n_runs;

@@ -33,7 +33,7 @@ const char *wire_decode_read(const struct body *b, struct msg *m)
 {
     const struct wire_read *w = (const void *)b->p;
     if (!read_is_possible(m->type, w->nblocks, w->most) || !wire_range_valid(w->block, w->nblocks))
-        return "a READ, CACHE or BLOCK_STATUS of an impossible range";
+        return "a READ, CACHE or BLOCK_STATUS with an invalid range";
     m->u.read.block = w->block;
     m->u.read.nblocks = w->nblocks;
     m->u.read.most = w->most;
@@ -87,9 +87,9 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
     bool ok = w->status == DATA_OK;
     if (w->status > DATA_CACHED || w->nblocks > ENTRY_MAX_BLOCKS ||
         !wire_range_valid(w->block, w->nblocks) || (ok && w->nblocks == 0))
-        return "a DATA of an impossible range or status";
+        return "a DATA with an invalid range or status";
     if (b->len != sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0))
-        return "a DATA whose length is not that of its checksums";
+        return "a DATA whose length does not match its checksums";
     m->u.data.status = w->status;
     m->u.data.nblocks = w->nblocks;
     m->u.data.block = w->block;
@@ -100,9 +100,9 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
     if (!ok)
         return b->payload_len == 0 && memcmp(w->zero, no_zero, sizeof no_zero) == 0
                    ? NULL
-                   : "a DATA without data that has content";
+                   : "a DATA with unexpected content for its status";
     if (data_payload_bytes(w->zero, m->u.data.crc, w->nblocks) != b->payload_len)
-        return "a DATA whose payload is not the blocks that its zero map leaves";
+        return "a DATA whose payload length does not match its zero map";
     return NULL;
 }
 
@@ -146,11 +146,11 @@ const char *wire_decode_block_status_reply(const struct body *b, struct msg *m)
     const struct wire_block_status_reply *w = (const void *)b->p;
     const struct status_extent *extent = (const void *)(b->p + sizeof *w);
     if (w->n > STATUS_EXTENTS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof *extent)
-        return "a BLOCK_STATUS_REPLY whose length is not that of its list";
+        return "a BLOCK_STATUS_REPLY whose length does not match its list";
     if (w->status == DATA_OK ? w->n == 0 : w->status != DATA_BEHIND || w->n != 0)
-        return "a BLOCK_STATUS_REPLY of an unknown status, or without extents";
+        return "a BLOCK_STATUS_REPLY with an unknown status or without extents";
     if (!extents_are_valid(w->block, extent, w->n))
-        return "a BLOCK_STATUS_REPLY with impossible extents";
+        return "a BLOCK_STATUS_REPLY with invalid extents";
     m->u.block_status.status = w->status;
     m->u.block_status.n = w->n;
     m->u.block_status.block = w->block;

@@ -67,7 +67,7 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
     if (w->status > SOURCE_BUSY || w->n > REGIONS_PER_MESSAGE || w->more > 1 || w->reserved != 0)
         return "a malformed REGIONS_REPLY";
     if (b->len != sizeof *w + w->n * sizeof *region)
-        return "a REGIONS_REPLY whose length is not that of its list";
+        return "a REGIONS_REPLY whose length does not match its list";
     if (w->status == SOURCE_OK
             ? !membership_is_valid(&w->membership) || !regions_ascend(region, w->n)
             : !is_zero((const uint8_t *)w + sizeof w->status, sizeof *w - sizeof w->status))
@@ -126,9 +126,9 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
     bool ok = w->status == SOURCE_OK;
     if (w->status > SOURCE_BUSY ||
         b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof(uint64_t) : 0))
-        return "a CHUNKS_REPLY of an unknown status or a wrong length";
+        return "a CHUNKS_REPLY with an unknown status or a wrong length";
     if (!ok && (w->changed != 0 || !is_zero(&w->at, sizeof w->at)))
-        return "a CHUNKS_REPLY without verdicts that has content";
+        return "a CHUNKS_REPLY with unexpected content for its status";
     m->u.chunks_reply.status = w->status;
     m->u.chunks_reply.region = w->region;
     m->u.chunks_reply.at = w->at;
@@ -153,7 +153,7 @@ const char *wire_decode_blocks(const struct body *b, struct msg *m)
     const struct wire_blocks *w = (const void *)b->p;
     if (w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS ||
         !wire_range_valid(w->block, w->nblocks) || w->reserved != 0)
-        return "a BLOCKS of an impossible range";
+        return "a BLOCKS with an invalid range";
     m->u.blocks.at = w->at;
     m->u.blocks.block = w->block;
     m->u.blocks.nblocks = w->nblocks;
@@ -216,14 +216,14 @@ const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
     bool ok = w->status == SOURCE_OK;
     if (w->status > SOURCE_BUSY || w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS ||
         !wire_range_valid(w->block, w->nblocks))
-        return "a BLOCKS_REPLY of an impossible range or status";
+        return "a BLOCKS_REPLY with an invalid range or status";
     if (b->len != sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0))
-        return "a BLOCKS_REPLY whose length is not that of its checksums";
+        return "a BLOCKS_REPLY whose length does not match its checksums";
     if (!ok && (b->payload_len != 0 ||
                 !is_zero(&w->at, sizeof *w - offsetof(struct wire_blocks_reply, at))))
-        return "a BLOCKS_REPLY without blocks that has content";
+        return "a BLOCKS_REPLY with unexpected content for its status";
     if (ok && blocks_payload_bytes(w->zero, w->bad, w->lost, crc, w->nblocks) != b->payload_len)
-        return "a BLOCKS_REPLY whose payload is not the blocks that its maps leave";
+        return "a BLOCKS_REPLY whose payload length does not match its bitmaps";
     m->u.blocks_reply.status = w->status;
     m->u.blocks_reply.nblocks = w->nblocks;
     m->u.blocks_reply.block = w->block;

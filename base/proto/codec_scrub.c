@@ -55,14 +55,14 @@ const char *wire_decode_digests_reply(const struct body *b, struct msg *m)
     if (w->status > SOURCE_BUSY || w->reserved != 0)
         return "a malformed DIGESTS_REPLY";
     if (b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof *chunk : 0))
-        return "a DIGESTS_REPLY whose length is not that of its digests";
+        return "a DIGESTS_REPLY whose length does not match its digests";
     if (ok ? w->next <= w->region && w->next != UINT32_MAX
            : w->applied != 0 || w->comparable != 0 || w->next != 0)
-        return "a DIGESTS_REPLY that goes backwards, or has content without digests";
+        return "a DIGESTS_REPLY with an invalid next region, or unexpected content for its status";
     for (unsigned i = 0; ok && i < REGION_CHUNKS; i++)
         if (w->comparable >> i & 1 ? chunk[i].changed_at > w->applied
                                    : chunk[i].changed_at != 0 || chunk[i].digest != 0)
-            return "a DIGESTS_REPLY with an impossible chunk";
+            return "a DIGESTS_REPLY with an invalid chunk";
     m->u.digests_reply.status = w->status;
     m->u.digests_reply.region = w->region;
     m->u.digests_reply.applied = w->applied;
@@ -85,7 +85,7 @@ const char *wire_decode_crcs(const struct body *b, struct msg *m)
 {
     const struct wire_crcs *w = (const void *)b->p;
     if (w->block % ENTRY_MAX_BLOCKS != 0 || !wire_range_valid(w->block, 1))
-        return "a CRCS of no chunk";
+        return "a CRCS whose block is not the start of a chunk";
     m->u.crcs.block = w->block;
     return NULL;
 }
@@ -111,11 +111,11 @@ const char *wire_decode_crcs_reply(const struct body *b, struct msg *m)
     bool ok = w->status == SOURCE_OK;
     if (w->status > SOURCE_BUSY || w->nblocks > ENTRY_MAX_BLOCKS || ok != (w->nblocks > 0) ||
         w->block % ENTRY_MAX_BLOCKS != 0 || !wire_range_valid(w->block, ENTRY_MAX_BLOCKS))
-        return "a CRCS_REPLY of an impossible range or status";
+        return "a CRCS_REPLY with an invalid range or status";
     if (b->len != sizeof *w + w->nblocks * sizeof(uint32_t))
-        return "a CRCS_REPLY whose length is not that of its checksums";
+        return "a CRCS_REPLY whose length does not match its checksums";
     if (w->changed_at > w->applied || (!ok && w->applied != 0))
-        return "a CRCS_REPLY with impossible slots";
+        return "a CRCS_REPLY with invalid slots";
     m->u.crcs_reply.status = w->status;
     m->u.crcs_reply.nblocks = w->nblocks;
     m->u.crcs_reply.block = w->block;

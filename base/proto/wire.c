@@ -170,7 +170,7 @@ static size_t take_some(struct wire_peer *p, const uint8_t *data, size_t len, bo
         memcpy(h, data, sizeof *h);
         const char *why = wire_check_header(h);
         if (!why && p->pending_conn && (h->payload_len || h->body_len > BODY_SCRATCH))
-            why = "a long message from somebody who did not say HELLO";
+            why = "a long message before HELLO";
         if (why)
             violated(p, why);
         else if (p->handler->on_header && !p->handler->on_header(p, h))

@@ -148,7 +148,7 @@ static void fail(struct tls_stream *t)
         /* In TLS 1.3 a client completes its handshake before the server checks its certificate. */
         bool refused = !t->server && !t->received_data;
         snprintf(t->why, sizeof t->why, "%s: %s",
-                 refused ? "it refuses us in the TLS handshake" : "it ends TLS",
+                 refused ? "it refused the TLS handshake" : "it ended the TLS session",
                  SSL_alert_desc_string_long(alert));
     } else if (t->bio_reads > BIO_READS_MAX) {
         snprintf(t->why, sizeof t->why,

@@ -139,11 +139,11 @@ static int read_keys(const char *path, struct psk_list **ret, char why[TLS_WHY_M
             continue;
         if (!parse_psk(line, &p) || number >= PSK_FILE_MAX)
             snprintf(why, TLS_WHY_MAX,
-                     "%s:%u: a key is NAME:HEX, with up to %d bytes of key, as psktool writes it",
+                     "%s:%u: invalid key; expected NAME:HEX with at most %d key bytes, as psktool "
+                     "writes it",
                      path, number, PSK_KEY_MAX);
         else if (has_psk(l, p.name))
-            snprintf(why, TLS_WHY_MAX,
-                     "%s:%u: the key %s for the second time; leave the one that counts", path,
+            snprintf(why, TLS_WHY_MAX, "%s:%u: duplicate key %s; remove one of the two lines", path,
                      number, p.name);
         else if (!(l = add_psk(l, &p)))
             snprintf(why, TLS_WHY_MAX, "out of memory");
@@ -155,7 +155,7 @@ static int read_keys(const char *path, struct psk_list **ret, char why[TLS_WHY_M
     OPENSSL_cleanse(line, sizeof line);
     OPENSSL_cleanse(&p, sizeof p);
     if (!err && !l) {
-        snprintf(why, TLS_WHY_MAX, "%s: there is no key in it", path);
+        snprintf(why, TLS_WHY_MAX, "%s: the file contains no key", path);
         err = -EINVAL;
     }
     if (err)
@@ -191,7 +191,7 @@ static int file_problem(const char *path, char why[TLS_WHY_MAX])
     unsigned long e = ERR_peek_error();
     int err = access(path, R_OK) < 0 ? -errno : -EINVAL;
     const char *reason = err != -EINVAL ? strerror(-err) : ERR_reason_error_string(e);
-    snprintf(why, TLS_WHY_MAX, "%s: %s", path, reason ? reason : "not understood");
+    snprintf(why, TLS_WHY_MAX, "%s: %s", path, reason ? reason : "cannot parse the file");
     ERR_clear_error();
     return err;
 }
@@ -317,7 +317,8 @@ static int read_all(const struct tls *t, struct contexts *ret, char why[TLS_WHY_
     struct contexts c = {t->connects_alone ? NULL : new_context(t),
                          t->cluster ? new_context(t) : NULL};
     int err = -ENOMEM;
-    snprintf(why, TLS_WHY_MAX, "OpenSSL does not offer what TLS needs here");
+    snprintf(why, TLS_WHY_MAX,
+             "cannot set up TLS: OpenSSL lacks a required protocol version or cipher");
     if ((c.server || t->connects_alone) && (c.client || !t->cluster))
         err = c.server ? fill_server(t, c.server, why) : 0;
     if (!err && c.client)
@@ -508,7 +509,7 @@ const char *tls_identity_text(const struct tls_identity *who, char buf[TLS_SUBJE
 {
     if (who->subject[0])
         return who->subject;
-    snprintf(buf, TLS_SUBJECT_MAX, who->psk[0] ? "the key %s" : "one without a name", who->psk);
+    snprintf(buf, TLS_SUBJECT_MAX, who->psk[0] ? "the key %s" : "an unnamed client", who->psk);
     return buf;
 }
 
@@ -522,14 +523,13 @@ void tls_session_why(SSL *ssl, char *why, size_t cap)
         snprintf(why, cap, "its certificate is not accepted: %s",
                  X509_verify_cert_error_string(verify));
     else if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason == SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE)
-        snprintf(why, cap, "it shows neither a certificate nor a known key");
+        snprintf(why, cap, "it presented neither a certificate nor a known key");
     else if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason >= SSL_AD_REASON_OFFSET)
-        snprintf(why, cap, "it refuses us in the TLS handshake: %s",
-                 text ? text : "no reason given");
+        snprintf(why, cap, "it refused the TLS handshake: %s", text ? text : "no reason given");
     else if (ERR_GET_LIB(e) == ERR_LIB_SSL &&
              (reason == SSL_R_WRONG_VERSION_NUMBER || reason == SSL_R_HTTP_REQUEST))
-        snprintf(why, cap, "it does not speak TLS");
+        snprintf(why, cap, "it does not use TLS");
     else
-        snprintf(why, cap, "TLS failed: %s", text ? text : "the connection broke");
+        snprintf(why, cap, "TLS failed: %s", text ? text : "the connection was lost");
     ERR_clear_error();
 }

@@ -112,7 +112,7 @@ static inline struct queued *uconn_queued(const struct uconn *c, uint32_t i)
 static inline void *uconn_must(void *p)
 {
     if (!p) {
-        fprintf(stderr, "out of memory for a connection\n");
+        fprintf(stderr, "out of memory for a connection; exiting\n");
         abort();
     }
     return p;

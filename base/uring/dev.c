@@ -66,7 +66,7 @@ static void explain_cancellation(void)
 {
     static atomic_flag logged = ATOMIC_FLAG_INIT;
     if (!atomic_flag_test_and_set(&logged))
-        log_error("io_uring canceled a disk operation, which is no fault of the disk: %s",
+        log_error("io_uring canceled a disk operation, but the disk is not at fault: %s",
                   error_text_thread(-EAGAIN));
 }
 

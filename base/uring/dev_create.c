@@ -260,7 +260,7 @@ static const char *explain(const struct job *j)
     if (j->result == -ENOSPC && fstatvfs(j->dir_fd, &fs) == 0 && fs.f_files > 0 && fs.f_favail == 0)
         return "the file system has no free inode (see df -i)";
     if (j->result == -EEXIST)
-        return "a file of that name exists already, and it is locked, holds data or has another "
+        return "a file with that name already exists, and it is locked, holds data or has another "
                "size";
     return j->result == -EWOULDBLOCK ? "another process is creating the same file" : j->why;
 }
@@ -376,7 +376,7 @@ static void fail_later(struct uring *u, struct dev_create_op *op, int err)
 {
     struct failed_create *f = malloc(sizeof *f);
     if (!f) {
-        fprintf(stderr, "out of memory for making a device\n");
+        fprintf(stderr, "out of memory while creating a file; exiting\n");
         abort();
     }
     *f = (struct failed_create){.req.fn = on_failed, .op = op, .u = u, .err = err};

@@ -45,7 +45,7 @@ struct io_op *uring_slow_write(struct dev *d, struct io_op *user)
 {
     struct slow_write *w = malloc(sizeof *w);
     if (!w) {
-        fprintf(stderr, "out of memory: a slow write\n");
+        fprintf(stderr, "out of memory for a write that --inject delays; exiting\n");
         abort();
     }
     *w = (struct slow_write){

@@ -87,7 +87,7 @@ void uconn_tls_failed(struct uconn *c)
 /* The stream ended in the handshake. */
 static int no_tls(struct uconn *c)
 {
-    c->conn.why = "it closed the connection where TLS begins";
+    c->conn.why = "it closed the connection during the TLS handshake";
     return -EPROTO;
 }
 
@@ -95,7 +95,7 @@ static int no_tls(struct uconn *c)
 static void window_to_tls(struct uconn *c)
 {
     if (!tls_stream_feed(c->tls, c->window + c->w_off, c->w_len - c->w_off)) {
-        snprintf(c->tls->why, sizeof c->tls->why, "it went on talking where TLS begins");
+        snprintf(c->tls->why, sizeof c->tls->why, "it sent too much data before the TLS handshake");
         uconn_tls_failed(c);
     }
     c->w_off = c->w_len;

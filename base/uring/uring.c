@@ -86,7 +86,7 @@ static void make_room(struct uring *u, unsigned n)
     unsigned cap = 2 * (u->batch_n + n);
     struct uring_cqe *batch = realloc(u->batch, cap * sizeof *batch);
     if (!batch) {
-        fprintf(stderr, "out of memory: %u completions\n", cap);
+        fprintf(stderr, "out of memory for %u I/O completions; exiting\n", cap);
         abort();
     }
     u->batch = batch;
@@ -123,7 +123,7 @@ static struct io_uring_sqe *get_sqe(struct uring *u)
             io_uring_get_events(&u->ring);
             take_completions(u);
         } else if (r < 0 && r != -EINTR) {
-            fprintf(stderr, "io_uring: cannot submit: %s\n", strerror(-r));
+            fprintf(stderr, "cannot submit I/O to io_uring: %s; exiting\n", strerror(-r));
             abort();
         }
     }
@@ -323,7 +323,8 @@ static void signals_done(struct ureq *q, int res, unsigned flags)
     if (res == (int)sizeof s->info)
         s->fn((int)s->info.ssi_signo, s->user);
     else if (res != -EINTR && res != -EAGAIN && res != -ECANCELED) {
-        fprintf(stderr, "signalfd: %s\n", strerror(res < 0 ? -res : EIO));
+        fprintf(stderr, "cannot read signals from signalfd: %s; exiting\n",
+                strerror(res < 0 ? -res : EIO));
         abort();
     }
     signals_arm(s);

@@ -491,9 +491,9 @@ struct buf *buf_alloc_must(struct arena *a, size_t len)
     struct buf *b = alloc_class(a, class_of(len));
     if (!b) {
         fprintf(stderr,
-                "out of memory: the system refused %zu bytes for work that must finish, with %llu "
-                "bytes in use; check ulimit -v and -d (LimitAS= and "
-                "LimitDATA= in the unit) and sysctl vm.overcommit_memory\n",
+                "out of memory: the system refused %zu bytes for an operation that cannot be "
+                "canceled, with %llu bytes in use; check ulimit -v and -d (LimitAS= and LimitDATA= "
+                "in the unit) and sysctl vm.overcommit_memory\n",
                 len, (unsigned long long)a->used_bytes);
         abort();
     }

@@ -24,11 +24,6 @@
 #define COMPARE_INTERVAL_NS (10 * NS_PER_S)
 #define COMPARE_UNRESOLVED_NS NS_PER_S
 
-static const char advice[] = "Acknowledged writes may be missing on each side. Decide which side "
-                             "to keep, then replace the other side's replicas with "
-                             "qbd rebuild --lost, or use qbd recover "
-                             "(docs/guide/disaster-recovery.md, \"Diverged replicas\").";
-
 /* ---- the record ---- */
 
 static bool is_voter(const struct replica_group *g, const struct uuid *identity)
@@ -124,22 +119,63 @@ static void describe(const struct replica_group *g, const struct divergence_reco
              names, (unsigned long long)d->slot, consequence);
 }
 
+/* Returns the name of a replica on the side that has no majority, or NULL if that is not known. */
+static const char *outvoted_name(const struct replica_group *g, const struct divergence_record *d,
+                                 char text[37])
+{
+    if (d->outvoted)
+        return g->replica->superblock.name;
+    for (unsigned i = 0; i < d->n_peers; i++)
+        if (d->peer_outvoted[i])
+            return name_of(g->replica, &d->peer[i], text);
+    return NULL;
+}
+
+#define ADVICE_BYTES 1536
+
+static void advise(const struct replica_group *g, const struct divergence_record *d,
+                   char text[ADVICE_BYTES])
+{
+    const struct replica *r = g->replica;
+    const struct volume_config *volume = config_find_group(r->config, g->id);
+    char id[37];
+    const char *name = outvoted_name(g, d, id);
+    if (!name) {
+        snprintf(text, ADVICE_BYTES,
+                 "Acknowledged writes may be missing on each side. Start all replicas, so that "
+                 "they can find the side that has the majority. Then follow the advice of `qbd "
+                 "status --cluster %s` (docs/guide/disaster-recovery.md, \"Diverged replicas\").",
+                 r->config_path);
+        return;
+    }
+    snprintf(text, ADVICE_BYTES,
+             "Acknowledged writes may be missing on each side. Decide which side to keep "
+             "(docs/guide/disaster-recovery.md, \"Diverged replicas\"). To discard the data of %s, "
+             "give it a newly formatted disk and run `qbd rebuild --cluster %s --lost %s "
+             "--frontend STATUS_ADDRESS`. To keep its data instead, stop the front ends and the "
+             "other replicas, and run `qbd recover --cluster %s --volume %s --from %s`.",
+             name, r->config_path, name, r->config_path, volume ? volume->name : "VOLUME", name);
+}
+
 static void log_record(const struct replica_group *g, const struct divergence_record *d)
 {
-    char text[DESCRIPTION_BYTES];
+    char text[DESCRIPTION_BYTES], advice[ADVICE_BYTES];
     describe(g, d, text);
-    log_error("group %llu: DIVERGED: %s", (unsigned long long)g->id, text);
-    log_error("group %llu: %s", (unsigned long long)g->id, advice);
+    advise(g, d, advice);
+    log_error("%s: DIVERGED: %s", g->label, text);
+    log_error("%s: %s", g->label, advice);
 }
 
 void divergence_report(const struct replica_group *g, json_t *problems)
 {
     struct divergence_record d = current_record(g, NULL);
-    char text[DESCRIPTION_BYTES];
+    char text[DESCRIPTION_BYTES], advice[ADVICE_BYTES];
     if (d.n_peers > 0) {
         describe(g, &d, text);
+        advise(g, &d, advice);
         problem_add(problems, "log_diverged", advice, "%s", text);
     } else if (g->divergence.frontend_slot != 0) {
+        advise(g, &d, advice);
         problem_add(problems, "log_diverged", advice,
                     "its committed log contradicts the front end's log at slot %llu; no other "
                     "replica has confirmed this yet",
@@ -209,8 +245,8 @@ static void on_timer(struct timer *t)
     if (g->acceptor.lease_until_ns <= io_now(g->replica->reactor))
         g->divergence.frontend_slot = 0; /* That front end has gone. */
     if (save_record(g, &d) && d.n_peers == 0)
-        log_info("group %llu: no voter contradicts this replica's log any more",
-                 (unsigned long long)g->id);
+        log_info("%s: no voter contradicts this replica's log any more; no action needed",
+                 g->label);
     for (uint32_t i = 0; i < g->replica->n_peers && acceptor_is_voter(&g->acceptor); i++) {
         if (!is_voter(g, &g->replica->peers[i].config.identity))
             continue;
@@ -322,9 +358,9 @@ static void check_beat(struct replica_group *g, const struct msg *m)
     uint64_t slot = acceptor_is_voter(&g->acceptor) ? conflict_at(g, &m->u.beat.commit) : 0;
     if (slot != 0 && g->divergence.frontend_slot == 0) {
         MARK("divergence: a front end contradicts the own log");
-        log_error("group %llu: DIVERGED: its committed log contradicts the front end's log at slot "
+        log_error("%s: DIVERGED: its committed log contradicts the front end's log at slot "
                   "%llu; comparing it with the other replicas",
-                  (unsigned long long)g->id, (unsigned long long)slot);
+                  g->label, (unsigned long long)slot);
         compare_in(g, 0);
     }
     g->divergence.frontend_slot = slot;

@@ -71,15 +71,15 @@ static void on_open(struct wire_peer *w)
 static const char *check_hello(const struct peer *p, const struct msg *m)
 {
     if (m->u.hello.version != WIRE_VERSION)
-        return "it speaks another protocol version";
+        return "it uses another protocol version; run the same version of qbd on all hosts";
     if (!uuid_equal(&m->u.hello.cluster, &p->replica->superblock.cluster))
         return "it belongs to another cluster; check the address in the configuration";
     if (!uuid_equal(&m->u.hello.identity, &p->config.identity))
-        return "its identity is not the one in the configuration: another daemon or a newly "
-               "formatted disk answers there";
+        return "its identity differs from the configuration: another daemon or a newly formatted "
+               "disk answers at this address";
     const char *wrong = wire_check_identity(p->wire.conn->identity, m);
     if (p->replica->tls && !wrong && strcmp(m->u.hello.name, p->config.name) != 0)
-        return "another replica answers there";
+        return "another replica answers at this address; check the configuration";
     return wrong;
 }
 
@@ -140,8 +140,9 @@ static void note_closed(struct peer *p, int err, const char *reason)
     else if (p->state == PEER_UP)
         peer_set_problem(p, "connection lost: %s", how);
     else if (p->established)
-        peer_set_problem(p, "it ended the connection without a greeting (%s); its log says why",
-                         how);
+        peer_set_problem(
+            p, "it closed the connection before sending HELLO (%s); see its log for the reason",
+            how);
     else
         peer_set_problem(p, "cannot connect: %s", error_text_connect(err));
 }
@@ -222,7 +223,7 @@ int peers_learn(struct replica *r, const struct uuid *identity, const char *name
     }
     if (strcmp(p->config.address, address) != 0)
         /* An existing connection stays open until it ends by itself. */
-        log_info("%s lives at %s", name, address);
+        log_info("peer %s has the address %s", name, address);
     snprintf(p->config.name, sizeof p->config.name, "%s", name);
     snprintf(p->config.address, sizeof p->config.address, "%s", address);
     return 0;

@@ -48,9 +48,9 @@ static const char *source_obstacle(uint32_t status)
     case SOURCE_OK:
         return NULL;
     case SOURCE_BEHIND:
-        return "it is behind itself";
+        return "it is also behind";
     case SOURCE_INCOMPLETE:
-        return "it needs a resync itself";
+        return "it also needs a resync";
     default:
         return "it is busy, or cannot read its disk";
     }

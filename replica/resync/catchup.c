@@ -162,9 +162,9 @@ static void pause_or_finish(struct replica_group *g)
     c->cookie = 0;
     c->failed_peers = 0;
     if (must_resync(g)) {
-        log_error("group %llu: behind at slot %llu, and no peer's log reaches back that far: needs "
-                  "resync",
-                  (unsigned long long)g->id, (unsigned long long)g->acceptor.commit);
+        log_error(
+            "%s: too far behind for log catch-up (slot %llu); starting resync, no action needed",
+            g->label, (unsigned long long)g->acceptor.commit);
         resync_wanted(g);
         if (c->state == CATCHUP_SUSPENDED)
             return;
@@ -311,8 +311,9 @@ static void take_entry(struct replica_group *g, const struct msg *m)
     struct entry *e = m->u.catchup_entry.entry;
     if (e->group != g->id || e->slot != c->from.slot + 1 + c->n_entries ||
         c->n_entries == CATCHUP_PIECE_ENTRIES) {
-        log_warning("group %llu: %s sent an entry out of order; dropping it as a source for now",
-                    (unsigned long long)g->id, c->peer->config.name);
+        log_warning("%s: %s sent an entry out of order; catch-up stops using this peer for now, no "
+                    "action needed",
+                    g->label, c->peer->config.name);
         wire_peer_close(&c->peer->wire); /* peer_failed follows */
         return;
     }
@@ -459,9 +460,8 @@ static void on_end(struct replica_group *g, const struct msg *m)
         !is_cut_off(g)) {
         MARK_IF(c->total_entries, "catchup: caught up from peers");
         if (c->total_entries)
-            log_info("group %llu: caught up through slot %llu (%llu entries from peers)",
-                     (unsigned long long)g->id, (unsigned long long)g->acceptor.commit,
-                     (unsigned long long)c->total_entries);
+            log_info("%s: caught up through slot %llu (%llu entries from peers)", g->label,
+                     (unsigned long long)g->acceptor.commit, (unsigned long long)c->total_entries);
         c->total_entries = 0;
         c->anybody = false;
         become_idle(g);

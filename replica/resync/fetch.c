@@ -204,10 +204,12 @@ static void settle(struct resync_request *rq)
     }
     MARK_IF(n_lost > 0, "resync: blocks are lost, no voter has them");
     MARK_IF(n > n_lost, "resync: blocks are unrecoverable, nobody who can be asked has them");
-    log_error(
-        "group %llu: %u blocks from block %llu on are damaged at every replica that can be asked%s",
-        (unsigned long long)g->id, n, (unsigned long long)c->block,
-        n_lost ? "; those that no voter has are lost: reads of them fail" : "");
+    log_error("%s: cannot resync %u blocks, starting at block %llu: they are damaged on every "
+              "reachable replica; %s",
+              g->label, n, (unsigned long long)c->block,
+              n_lost ? "blocks that no voter has intact are unrecoverable, and reads of them fail "
+                       "until a client overwrites them"
+                     : "start the other replicas, so that the blocks can be repaired");
     c->buf = NULL;
     c->buf_off = 0;
     c->blocks_slot = rq->newer && rq->said_at > st.resync_start ? rq->said_at : st.resync_start;

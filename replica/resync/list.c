@@ -144,8 +144,9 @@ static void listed(struct replica_group *g, const struct msg *m)
         !membership_has_voter(&c->membership, &g->acceptor.identity)) {
         MARK_IF(!c->retired, "resync: retired, the membership names it no more");
         if (!c->retired)
-            log_error("group %llu: this replica is no member any more: it is not resynced",
-                      (unsigned long long)g->id);
+            log_error("%s: resync stopped, because this replica is no longer a voter; to use this "
+                      "disk again, format it and add it with qbd rebuild --add",
+                      g->label);
         c->retired = true;
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;

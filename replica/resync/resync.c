@@ -31,11 +31,6 @@ struct deferred_open {
 
 static void begin_drain(struct replica_group *g, enum resync_phase phase);
 
-static unsigned long long id_of(const struct replica_group *g)
-{
-    return (unsigned long long)g->id;
-}
-
 void resync_set_timer(struct replica_group *g, uint64_t in_ns)
 {
     timer_set(g->replica->reactor, &g->resync.timer, io_now(g->replica->reactor) + in_ns);
@@ -57,7 +52,7 @@ bool resync_defers_open(struct connection *s, struct replica_group *g, const str
     }
     struct deferred_open *h = calloc(1, sizeof *h);
     if (!h) {
-        log_error("out of memory for what a front end asks; exiting");
+        log_error("out of memory for a front end's request; exiting");
         abort();
     }
     h->connection = s->id;
@@ -141,7 +136,9 @@ static void on_unmarked(void *user, int err)
     struct replica_group *g = user;
     if (err || g->replica->closing)
         return;
-    log_info("group %llu: needs no resync after all: peers' logs reach back far enough", id_of(g));
+    log_info("%s: resync canceled, because the peers' logs are sufficient for catch-up; no action "
+             "needed",
+             g->label);
     be_complete(g);
 }
 
@@ -183,8 +180,9 @@ static void on_resync_started(void *user)
         return;
     assert(g->resync.phase == RESYNC_BEGINNING);
     MARK("resync: started");
-    log_info("group %llu: continues at slot %llu, what changed before it is resynced from peers",
-             id_of(g), (unsigned long long)g->acceptor.commit);
+    log_info(
+        "%s: resync started at slot %llu; fetching the changed blocks from peers, no action needed",
+        g->label, (unsigned long long)g->acceptor.commit);
     resync_fill_begin(g);
     process_deferred_opens(g);
     catchup_release(g, 0);
@@ -229,10 +227,10 @@ static void resync_start(struct replica_group *g)
         return;
     }
     if (err) {
-        c->refused = err == -ENOSPC ? "what a resync would mark does not fit into this disk's "
-                                      "region table: it needs a larger one"
-                                    : "the source's listing can't be used";
-        log_error("group %llu: cannot be resynced: %s", id_of(g), c->refused);
+        c->refused = err == -ENOSPC ? "this disk's region table is too small for the volume"
+                                    : "the source sent an unusable list of regions";
+        log_error("%s: cannot resync: %s; replace this replica with qbd rebuild", g->label,
+                  c->refused);
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;
     }
@@ -283,7 +281,7 @@ static void on_complete(void *user, int err)
         return;
     }
     MARK("resync: complete");
-    log_info("group %llu: the resync is complete: it counts again", id_of(g));
+    log_info("%s: resync complete; this replica has all data again", g->label);
     be_complete(g);
     repair_run(g->replica);
 }

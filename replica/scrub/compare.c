@@ -201,25 +201,26 @@ static void judge_block(struct scrub *sc, const struct replica_group *g, uint32_
         return;
     if (v.decided && v.crc == sc->crcs.crc[i]) {
         sc->now.divergent_peer_blocks++;
-        log_warning("group %llu: block %llu: another replica holds other data than the majority; "
-                    "its own scrub repairs it",
-                    (unsigned long long)sc->group, (unsigned long long)block);
+        log_warning("%s: block %llu on another replica differs from the majority; that replica's "
+                    "scrub will repair it, no action needed",
+                    g->label, (unsigned long long)block);
         return;
     }
     if (v.decided && store_mark_divergent(sc->replica->store, sc->group, block, v.crc)) {
-        log_error("group %llu: block %llu is not what %u of %u replicas hold, though its checksum "
-                  "is right; repairing it from them",
-                  (unsigned long long)sc->group, (unsigned long long)block, v.votes,
-                  g->acceptor.committed.n_voters);
+        log_error("%s: block %llu has a valid checksum but differs from %u of %u replicas; "
+                  "repairing it from them; check this host's disk and memory",
+                  g->label, (unsigned long long)block, v.votes, g->acceptor.committed.n_voters);
         sc->now.divergent_blocks++;
         scrub_list_add(&sc->now.found, sc->group, block, 1, false);
         return;
     }
     MARK_IF(!v.decided, "scrub: replicas differ and nobody has a majority");
-    log_error("group %llu: block %llu differs between replicas, and %s; nothing is changed",
-              (unsigned long long)sc->group, (unsigned long long)block,
-              v.decided ? "what stands here is about to be written back: the next pass repairs it"
-                        : "no majority says which one is right");
+    log_error("%s: block %llu differs between replicas and was not repaired: %s", g->label,
+              (unsigned long long)block,
+              v.decided
+                  ? "it is waiting for write-back; the next scrub will repair it, no action needed"
+                  : "no version has a majority; start all replicas and run qbd scrub, or overwrite "
+                    "the block");
     scrub_list_add(&sc->now.undecided, sc->group, block, 1, false);
 }
 

@@ -68,10 +68,9 @@ void repair_wanted(struct replica_group *g, uint64_t block, uint32_t nblocks)
             r->n_repairs++;
             g->n_repairs++;
             any = true;
-            log_error("group %llu: blocks %llu..%llu are damaged on this disk; repairing them from "
-                      "a peer",
-                      (unsigned long long)g->id, (unsigned long long)block,
-                      (unsigned long long)(block + n - 1));
+            log_error("%s: blocks %llu..%llu are damaged on this disk; repairing them from a peer; "
+                      "replace the disk if this happens often",
+                      g->label, (unsigned long long)block, (unsigned long long)(block + n - 1));
         }
         block += n;
         nblocks -= n;
@@ -175,8 +174,8 @@ static void on_installed(void *user, int err)
     if (err == 0) {
         r->n_repaired++;
         MARK("repair: block repaired from a peer");
-        log_info("group %llu: block %llu repaired from %s", (unsigned long long)rp->group->id,
-                 (unsigned long long)in->block, rp->peer ? rp->peer->config.name : "a peer");
+        log_info("%s: block %llu repaired from %s", rp->group->label, (unsigned long long)in->block,
+                 rp->peer ? rp->peer->config.name : "a peer");
     }
     free(in);
     /*

@@ -65,8 +65,8 @@ bool repair_is_lost(struct repair *rp, uint32_t i)
     if (!store_lose(g->replica->store, g->id, rp->block + i, at))
         return false;
     g->replica->n_lost_blocks++;
-    log_error("group %llu: block %llu is damaged on every replica: it is lost, reads of it fail "
-              "until it is written again",
-              (unsigned long long)g->id, (unsigned long long)(rp->block + i));
+    log_error("%s: block %llu is unrecoverable, because it is damaged on every replica; reads of "
+              "it fail until a client overwrites it; restore its data from a backup",
+              g->label, (unsigned long long)(rp->block + i));
     return true;
 }

@@ -212,9 +212,9 @@ static void say_findings(const struct scrub_report *rep)
     uint64_t found = rep->bad_blocks + rep->lost_blocks + rep->divergent_blocks;
     if (found + rep->rewritten_pages + rep->undecided.blocks == 0)
         return;
-    log_warning("scrub: %llu blocks were damaged, lost or unlike the other replicas', %llu of them "
-                "still are; %llu pages of metadata written anew; %llu blocks differ "
-                "between replicas without a majority",
+    log_warning("scrub: found %llu damaged, unrecoverable or divergent blocks, of which %llu are "
+                "not repaired; rewrote %llu metadata pages; %llu blocks differ between replicas "
+                "without a majority; see qbd status",
                 (unsigned long long)found, (unsigned long long)rep->found.blocks,
                 (unsigned long long)rep->rewritten_pages,
                 (unsigned long long)rep->undecided.blocks);
@@ -257,8 +257,8 @@ static void on_meta(struct store_scrub_meta *m)
         return;
     sc->now.rewritten_pages += m->n_bad;
     if (m->n_bad > 0)
-        log_warning("scrub: %u copies of the superblock or pages of the checkpoint were damaged on "
-                    "this disk; they are written anew from memory",
+        log_warning("scrub: %u superblock copies or checkpoint pages are damaged on this disk; "
+                    "rewriting them from memory; replace the disk if this happens often",
                     m->n_bad);
     if (m->err && !next_group(sc))
         begin_settling(sc);
@@ -275,10 +275,12 @@ static void note_found(struct scrub *sc, const struct store_scrub *c)
         scrub_list_add(&sc->now.found, c->group, c->leaf_block + i, 1, false);
         MARK_IF(lost, "scrub: a block that no replica has");
     }
+    char label[GROUP_LABEL_BYTES];
     if (c->leaf_rewritten)
-        log_warning("group %llu: the map of blocks %llu to %llu was damaged on this disk; it is "
-                    "written anew from memory",
-                    (unsigned long long)c->group, (unsigned long long)c->leaf_block,
+        log_warning("%s: the map of blocks %llu to %llu is damaged on this disk; rewriting it from "
+                    "memory; replace the disk if this happens often",
+                    replica_group_label(sc->replica, c->group, label),
+                    (unsigned long long)c->leaf_block,
                     (unsigned long long)(c->leaf_block + LEAF_BLOCKS - 1));
     sc->now.rewritten_pages += c->leaf_rewritten;
 }
@@ -470,9 +472,9 @@ void scrub_answer_request(struct connection *s, const struct msg *m, uint64_t id
     if (id)
         snprintf(done.u.done.text, sizeof done.u.done.text, "%llu", (unsigned long long)id);
     else
-        snprintf(done.u.done.text, sizeof done.u.done.text, "it has no such group");
+        snprintf(done.u.done.text, sizeof done.u.done.text, "it does not have this volume");
     if (id)
-        log_info("scrub: asked for by %s", s->name[0] ? s->name : "a tool");
+        log_info("scrub: requested by %s", s->name[0] ? s->name : "a tool");
     wire_peer_send(&s->peer, &done);
 }
 

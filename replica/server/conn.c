@@ -96,7 +96,7 @@ static void refuse_without_storage(struct connection *s)
 {
     s->replica->n_refused++;
     wire_peer_refuse(&s->peer,
-                     "%s has lost its storage and does not vote; qbd status says what to do",
+                     "%s has lost its storage and does not vote; see qbd status for what to do",
                      s->replica->superblock.name);
 }
 
@@ -124,7 +124,7 @@ static void on_hello(struct connection *s, const struct msg *m)
 {
     struct replica *r = s->replica;
     if (m->u.hello.version != WIRE_VERSION) {
-        refuse(s, "another protocol version");
+        refuse(s, "the protocol versions differ; run the same version of qbd on all hosts");
         return;
     }
     const char *wrong = wire_check_identity(s->peer.conn->identity, m);
@@ -205,7 +205,7 @@ static bool shorten(json_t *status, unsigned step)
         json_array_foreach(groups, i, group)
             reports_keep_essential(json_object_get(group, "frontends"));
     } else if (step == 5) {
-        json_object_set_new(status, "state", json_string("has too many volumes to tell of"));
+        json_object_set_new(status, "state", json_string("has too many volumes to list"));
         json_object_del(status, "groups");
         json_object_del(scrub, "groups");
     }
@@ -318,7 +318,7 @@ static void on_consensus(struct connection *s, struct replica_group *g, const st
     if (m->type == MSG_ACCEPT) {
         const struct entry *e = m->u.accept.entry;
         if (e->group != g->id) {
-            refuse(s, "it proposed an entry of another group");
+            refuse(s, "it proposed an entry that belongs to another volume");
             return;
         }
         s->replica->n_accepts++;
@@ -348,11 +348,10 @@ void connection_send_address_done(struct connection *s, uint64_t cookie, int err
 {
     struct msg done = {.type = MSG_DONE, .cookie = cookie, .u.done.error = err};
     if (done.u.done.error)
-        snprintf(
-            done.u.done.text, sizeof done.u.done.text, "%s",
-            done.u.done.error == EPERM
-                ? "only a tool says where replicas live"
-                : "it knows too many replicas already; restart it with a shorter configuration");
+        snprintf(done.u.done.text, sizeof done.u.done.text, "%s",
+                 done.u.done.error == EPERM ? "only the qbd tool may set the address of a replica"
+                                            : "its table of peers is full; remove unused replicas "
+                                              "from the configuration and restart it");
     wire_peer_send(&s->peer, &done);
 }
 
@@ -408,8 +407,8 @@ static void dispatch(struct connection *s, const struct msg *m)
         return;
     }
     if (!is_for_us(s, m)) {
-        refuse(s, "a message was meant for another identity: the disk behind this name is not the "
-                  "one that the sender knows");
+        refuse(s, "a message was meant for another identity: this replica's disk is not the disk "
+                  "that the sender expects; check the identity in the configuration");
         return;
     }
     if (r->storage.lost && (s->role == ROLE_FRONTEND || needs_storage(m))) {
@@ -495,7 +494,7 @@ static void dispatch(struct connection *s, const struct msg *m)
         scrub_serve_crcs(s, g, m);
         return;
     default:
-        refuse(s, "a message that a replica does not take");
+        refuse(s, "it sent a message type that a replica does not accept");
     }
 }
 
@@ -521,8 +520,9 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
     if (s->pending_conn.dropped) {
         s->replica->n_refused++;
         if (is_new_failure(s->replica, "", "no HELLO"))
-            log_warning("a connection was closed that did not say HELLO, or did not take its "
-                        "refusal, in time, or there were too many such");
+            log_warning("closed a pending connection: it did not send HELLO or read its refusal in "
+                        "time, or too many connections were pending; if this repeats, check which "
+                        "program connects to this address");
     } else if (reason && is_new_failure(s->replica, s->name, reason))
         log_warning("%s (%s): connection ended: %s", s->name[0] ? s->name : "a peer", s->address,
                     reason);
@@ -546,8 +546,9 @@ static bool arrive(struct connection *s, struct replica *r)
     if (!room) {
         r->n_refused++;
         if (is_new_failure(r, s->name, "too many connections"))
-            log_warning("closed the connection of %s: shard %u has %u already", s->name, r->shard,
-                        r->n_connections - 1);
+            log_warning("closed the connection from %s: shard %u already has %u connections, which "
+                        "is the limit",
+                        s->name, r->shard, r->n_connections - 1);
     }
     if (!room || r->closing)
         wire_peer_close(&s->peer);

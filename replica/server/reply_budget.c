@@ -138,8 +138,8 @@ static const char *had_its_time(struct connection *s, uint64_t now, bool is_shor
 {
     bool goes_on = brings(s, now);
     if (!moves(s, now))
-        return "took no answer";
-    return is_short && !goes_on ? "brought nothing of an entry that it began" : NULL;
+        return "has not read any reply";
+    return is_short && !goes_on ? "has not continued a partly sent entry" : NULL;
 }
 
 static void on_timer(struct timer *t)
@@ -154,7 +154,8 @@ static void on_timer(struct timer *t)
         struct connection *s = container_of(l, struct connection, reply_backlog);
         const char *why = had_its_time(s, now, is_short);
         if (why) {
-            log_warning("%s %s for %llu s, %llu KiB of answers wait for it: connection closed",
+            log_warning("closed the connection from %s: it %s for %llu s (%llu KiB of replies are "
+                        "waiting); check that daemon and the network",
                         s->name, why, (unsigned long long)(REPLY_TIMEOUT_NS / NS_PER_S),
                         (unsigned long long)reply_backlog_bytes(s) >> 10);
             list_remove(l);

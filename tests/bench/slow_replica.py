@@ -112,9 +112,7 @@ class SlowLog:
             def said():
                 with open(self.log) as f:
                     return [
-                        line
-                        for line in f.read().splitlines()
-                        if "--inject: the log's writes are" in line
+                        line for line in f.read().splitlines() if "--inject: WAL writes are" in line
                     ][-1].endswith(says)
 
             wait_until(f"its log is {says}", said)

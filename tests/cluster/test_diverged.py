@@ -50,7 +50,12 @@ def diverge(t, c):
         and reports(c, "replica-2", "up to date")
         and reports(c, "replica-3", "up to date"),
     )
-    wait_until("the log names the contradiction", lambda: "DIVERGED" in c.log("replica-1"))
+    for words in (
+        "volume vol0: DIVERGED",
+        "/cluster.conf --lost replica-1 ",
+        "/cluster.conf --volume vol0 --from replica-1`",
+    ):
+        wait_until(f"the log has '{words}'", lambda: words in c.log("replica-1"))
     require(
         c.tool("status", "--check", check=False).returncode != 0,
         f"the check passes: {json.dumps(c.status())}",

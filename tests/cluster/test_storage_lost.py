@@ -42,6 +42,7 @@ def deleted_majority(t, c, uri):
         run(["rm", "-r", f"{c.dir}/data/{name}"])
     for name in lost:
         expect_lost(c, name, f"/proc/{c.pid(name)}/fd")
+        expect_lost(c, name, f"/data/{name} --name {name} --cluster ")
     for name in lost:
         run(
             ["sh", "-ec", rescue],
@@ -82,8 +83,8 @@ def mounts(t, c):
         run(["mount", device, data])
         c.restart("replica-3")
         for change, undo, text in (
-            (["mount", "-t", "tmpfs", "none", data], ["umount", data], "no longer the one"),
-            (["umount", "--lazy", data], ["mount", device, data], "no longer the one"),
+            (["mount", "-t", "tmpfs", "none", data], ["umount", data], "no longer the directory"),
+            (["umount", "--lazy", data], ["mount", device, data], "no longer the directory"),
         ):
             c.wait_up_to_date()
             run(change)

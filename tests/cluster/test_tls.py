@@ -33,14 +33,16 @@ def renewed(t, c, load):
             ]
         )
         os.kill(c.pid(name), 1)
-        wait_until(f"{name} has read them", lambda: "credentials were read again" in c.log(name))
+        wait_until(
+            f"{name} has read them", lambda: "reloaded the cluster's TLS credentials" in c.log(name)
+        )
     load.wait_progress(200)
     require(load.connects() == before, "the client lost its connection")
     # What is no good is refused, and the old stays.
     with open(c.dir + "/pki/replica-1/server-key.pem", "w") as f:
         f.write("nonsense")
     os.kill(c.pid("replica-1"), 1)
-    wait_until("replica-1 says so", lambda: "credentials stay as they were" in c.log("replica-1"))
+    wait_until("replica-1 says so", lambda: "the old credentials stay in use" in c.log("replica-1"))
     require(c.replica("replica-1")["state"] == "up to date", "replica-1 no longer answers")
     run([os.path.join(BIN, "qbd"), "pki", "issue", "--pki", c.dir + "/pki", "replica", "replica-1"])
 
@@ -101,7 +103,7 @@ def clients_without_a_key(t, c):
             pass
     wait_until(
         "replica-1 speaks of a peer without TLS",
-        lambda: "it does not speak TLS" in c.log("replica-1"),
+        lambda: "it does not use TLS" in c.log("replica-1"),
     )
     run([os.path.join(BIN, "qbd"), "pki", "init", "--pki", t.path("foreign")])
     run([os.path.join(BIN, "qbd"), "pki", "issue", "--pki", t.path("foreign"), "operator", "qbd"])

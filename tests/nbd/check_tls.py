@@ -407,7 +407,7 @@ def nothing_is_smuggled_in(c):
             pass
         assert struct.pack(">Q", REPLY) not in rest, "an option was answered"
         k.close()
-    assert "does not speak TLS" in s.said, s.said
+    assert "does not use TLS" in s.said, s.said
 
 
 @check

@@ -295,13 +295,13 @@ static void what_is_no_handshake_ends_it(void **state)
         memcpy(empty_records + i, "\x16\3\1\0", 5);
     serve(tls_of("replica-1"));
     expect_refusal((struct caller){.raw = hello, .raw_len = sizeof hello, .hangs = true},
-                   "does not speak TLS");
+                   "does not use TLS");
     expect_refusal((struct caller){.raw = "GET / HTTP/1.1\r\n\r\n", .raw_len = 18, .hangs = true},
-                   "does not speak TLS");
+                   "does not use TLS");
     expect_refusal((struct caller){.raw = (const char *)half, .raw_len = sizeof half},
-                   "closed the connection where TLS begins");
+                   "closed the connection during the TLS handshake");
     expect_refusal((struct caller){.raw = "", .raw_len = 0},
-                   "closed the connection where TLS begins");
+                   "closed the connection during the TLS handshake");
     expect_refusal((struct caller){.raw = (const char *)empty_records,
                                    .raw_len = sizeof empty_records,
                                    .hangs = true},
@@ -513,10 +513,9 @@ static void wrong_files_are_named(void **state)
 {
     static const struct {
         const char *text, *says;
-    } keys[] = {
-        {"", "there is no key"}, {"name\n", ":1: a key is NAME:HEX"},
-        {"a:00\nb:0\n", ":2:"},  {"a:0x12\n", ":1:"},
-        {":00\n", ":1:"},        {"a:00\n\r\nb:00\na:01\n", ":4: the key a for the second time"}};
+    } keys[] = {{"", "contains no key"}, {"name\n", ":1: invalid key; expected NAME:HEX"},
+                {"a:00\nb:0\n", ":2:"},  {"a:0x12\n", ":1:"},
+                {":00\n", ":1:"},        {"a:00\n\r\nb:00\na:01\n", ":4: duplicate key a"}};
     char text[TLS_WHY_MAX], path[300];
     struct tls *t = NULL;
     snprintf(path, sizeof path, "%s", in_dir("bad.psk"));

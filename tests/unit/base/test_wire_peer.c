@@ -359,7 +359,7 @@ static void a_violation_ends_the_connection_with_its_reason(void **state)
 {
     const struct sample *s = nth_sample(MSG_ACCEPT, 1); /* three blocks */
     size_t body = sizeof(struct wire_accept) + WIRE_ENTRY_MIN + 12;
-    violation_at(0, s, "not a frame");
+    violation_at(0, s, "not a qbd protocol frame");
     violation_at(40, s, "header");
     violation_at(sizeof(struct wire_header), s, "body");
     violation_at(sizeof(struct wire_header) + body, s, "payload");

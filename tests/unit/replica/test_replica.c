@@ -63,7 +63,7 @@ static void pending_connections_must_send_hello_first(void **state)
                            .u.hello = {.version = WIRE_VERSION + 1,
                                        .role = ROLE_FRONTEND,
                                        .cluster = rr->config.id}});
-    rr_refused(p, "another protocol version");
+    rr_refused(p, "the protocol versions differ");
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_REPLICA; role++) {
         p = rr_connect(rr);
         rr_say(p,
@@ -107,7 +107,7 @@ static void messages_for_another_disk_or_role_end_the_connection(void **state)
     p = rr_greet(rr, ROLE_FRONTEND);
     rr_create(rr, p);
     rr_say(p, (struct msg){.type = MSG_CREATED});
-    rr_refused(p, "a message that a replica does not take");
+    rr_refused(p, "a message type that a replica does not accept");
 
     /* A group that is not here is never answered as an empty log. */
     p = rr_greet(rr, ROLE_FRONTEND);
@@ -814,7 +814,7 @@ static void one_that_cannot_serve_says_why(void **state)
     struct rr *rr = rr_new(11);
     rr->listen = "no address";
     assert_int_equal(rr_start(rr), -EINVAL);
-    assert_non_null(strstr(rr->why, "can't listen on no address"));
+    assert_non_null(strstr(rr->why, "cannot listen on no address"));
     rr_crash(rr, SIM_KILL);
     rr_source(rr, 1, NULL);
     rr->listen = "r2:7000";

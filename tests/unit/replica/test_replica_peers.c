@@ -499,12 +499,11 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
     } rows[] = {
         {GIVE, true, false, 2, "catchup_stalled",
          "cannot connect: the connection attempt timed out"},
-        {GIVE, false, true, 2, "catchup_stalled",
-         "its identity is not the one in the configuration"},
+        {GIVE, false, true, 2, "catchup_stalled", "its identity differs from the configuration"},
         {SAY_NOTHING, false, false, 2, "catchup_stalled",
          "it is connected but does not answer requests"},
         {SAY_UNKNOWN, false, false, 1, "catchup_stalled", "it does not have this volume"},
-        {SAY_TOO_OLD, false, false, 1, "resync_stalled", "it needs a resync itself"},
+        {SAY_TOO_OLD, false, false, 1, "resync_stalled", "it also needs a resync"},
     };
     for (unsigned i = 0; i < ARRAY_LEN(rows); i++) {
         unsigned warnings = 0;
@@ -832,7 +831,7 @@ static void a_stalled_repair_names_each_peer_and_its_cause(void **state)
     assert_false(status_has(rr, "repair_stalled"));
     rr_run(rr, 10 * NS_PER_S);
     assert_true(status_has(rr, "repair_stalled"));
-    assert_names_peer(rr, 1, "it is behind itself");
+    assert_names_peer(rr, 1, "it is also behind");
     assert_names_peer(rr, 2, "cannot connect: Connection refused");
     source.wrong_blocks = 0;
     check_repaired(rr, fill);

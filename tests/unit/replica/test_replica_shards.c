@@ -93,9 +93,9 @@ static struct rr *with_group(uint64_t seed, struct rr_probe **ret)
 
 static void count_warnings(void *user, enum log_level level, const char *text)
 {
-    if (level != LOG_WARNING || !strstr(text, "in a log of"))
+    if (level != LOG_WARNING || !strstr(text, "but a WAL of only"))
         return;
-    assert_non_null(strstr(text, "has 2 volumes in a log of 64 MiB"));
+    assert_non_null(strstr(text, "has 2 volumes but a WAL of only 64 MiB"));
     assert_non_null(strstr(text, "--wal-size 80M"));
     ++*(unsigned *)user;
 }
