@@ -51,7 +51,9 @@ WRONG_USAGE = [
     ("qbd volume resize --cluster conf vol0 1000", "multiple of 4K"),
 ] + [
     (f"qbd {command} --nonsense", "--nonsense")
-    for command in "attach bench detach local metrics pki rebuild recover scrub status trace volume".split()
+    for command in (
+        "attach bench detach local metrics pki rebuild recover scrub status trace volume"
+    ).split()
 ]
 
 # For qbd status --check, 2 means a warning. A check that cannot run must report an error instead.
