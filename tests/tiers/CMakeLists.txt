@@ -9,6 +9,7 @@
 set(rows
   # test                       release  debug    tsan  seconds
   "lint/tidy                   quick    -        -     15"
+  "lint/python_format          quick    -        -     15"
   "lint/symbols                quick    full     -     1"
   "lint/*                      quick    -        -     5"
   "mutants/stale*              quick    -        -     1"
