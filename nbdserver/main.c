@@ -31,7 +31,8 @@ struct frontend_arguments {
     const char *volume[CONFIG_VOLUMES_MAX];
     unsigned n_volumes;
     enum log_level log_level;
-    unsigned spin_us, threads;
+    unsigned threads;
+    bool no_polling;
     uint64_t payload_limit, fail_after_ms;
     bool tls, tls_required, tls_said, any_client;
     const char *certificates, *psk;
@@ -52,7 +53,7 @@ struct frontend {
 enum {
     OPT_STATUS = 256,
     OPT_LOG,
-    OPT_SPIN,
+    OPT_NO_POLLING,
     OPT_PAYLOAD,
     OPT_FAIL,
     OPT_THREADS,
@@ -78,7 +79,7 @@ static const struct argp_option options[] = {
     {"log-level", OPT_LOG, "LEVEL", 0,
      "Set the log level: error, warning, info or debug (default: info)", 0},
     {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
-    {"spin-us", OPT_SPIN, "N", 0, DAEMON_SPIN_HELP, 0},
+    {"no-polling", OPT_NO_POLLING, NULL, 0, DAEMON_NO_POLLING_HELP, 0},
     {"threads", OPT_THREADS, "N", 0,
      "Spread the volumes over N threads, at most one thread per volume (default: 1)", 0},
     {"payload-limit", OPT_PAYLOAD, "SIZE", 0,
@@ -157,8 +158,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case OPT_LOG:
         daemon_take_log_level(state, arg, &a->log_level);
         return 0;
-    case OPT_SPIN:
-        daemon_take_spin(state, arg, &a->spin_us);
+    case OPT_NO_POLLING:
+        a->no_polling = true;
         return 0;
     case OPT_THREADS:
         a->threads = (unsigned)parse_number(state, "--threads", arg, REACTORS_MAX);
@@ -412,7 +413,7 @@ static int run(struct frontend_arguments *a)
     if (daemon_become(a->user) < 0 || log_start_writer() < 0 || frontend_load(&frontend, a) < 0)
         return 1;
     struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend),
-                              .spin_us = a->spin_us};
+                              .polling = !a->no_polling};
     if (uring_pool_new(frontend.n, &o, &frontend.threads, &why) < 0) {
         log_error("%s", why);
         return 1;

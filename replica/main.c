@@ -27,9 +27,9 @@ struct arguments {
     bool format;
     const char *dir, *name, *config, *listen;
     struct uuid cluster, identity;
-    bool have_cluster, have_identity, direct_reads;
+    bool have_cluster, have_identity, direct_reads, no_polling;
     struct datadir_geometry geometry;
-    unsigned threads, spin_us;
+    unsigned threads;
     uint64_t memory_bytes, overlay_bytes, leaf_cache_bytes, scrub_bytes_per_s;
     struct dev_slowness wal_slowness; /* for tests */
     enum log_level log_level;
@@ -50,7 +50,7 @@ enum {
     OPT_DIRECT,
     OPT_INJECT,
     OPT_THREADS,
-    OPT_SPIN,
+    OPT_NO_POLLING,
     OPT_SHARDS,
     OPT_USER
 };
@@ -84,7 +84,7 @@ static const struct argp_option options[] = {
     {"memory", OPT_MEMORY, "SIZE", 0,
      "Limit all buffers to SIZE bytes in total, but give each thread at least 256M (default: 2G)",
      0},
-    {"spin-us", OPT_SPIN, "N", 0, DAEMON_SPIN_HELP, 0},
+    {"no-polling", OPT_NO_POLLING, NULL, 0, DAEMON_NO_POLLING_HELP, 0},
     {"threads", OPT_THREADS, "N", 0,
      "Spread the shards over N threads, at most one thread per shard (default: 1)", 0},
     {"cluster", OPT_CLUSTER, "UUID", 0,
@@ -194,8 +194,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case OPT_CAPACITY:
         parse_size(state, "--capacity", arg, &a->geometry.capacity_bytes);
         return 0;
-    case OPT_SPIN:
-        daemon_take_spin(state, arg, &a->spin_us);
+    case OPT_NO_POLLING:
+        a->no_polling = true;
         return 0;
     case OPT_THREADS:
         a->threads = parse_count(state, "--threads", arg, REACTORS_MAX);
@@ -537,7 +537,7 @@ static int make_threads(struct daemon *d)
     struct uring_options uo = {.arena_limit_bytes = a->memory_bytes / d->n < MEMORY_MIN
                                                         ? MEMORY_MIN
                                                         : a->memory_bytes / d->n,
-                               .spin_us = a->spin_us};
+                               .polling = !a->no_polling};
     int err = uring_pool_new(d->n, &uo, &d->pool, &why);
     if (err < 0) {
         log_error("%s", why);

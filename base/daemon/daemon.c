@@ -16,7 +16,6 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
-#include "base/io/spin.h"
 #include "base/util/thread.h"
 #include "base/uring/uring.h"
 #include "base/util/version.h"
@@ -30,15 +29,6 @@ void daemon_arguments(const struct argp *argp, int argc, char **argv, void *inpu
     argp_err_exit_status = 2;
     argp_program_version = VERSION_TEXT;
     argp_parse(argp, argc, argv, 0, NULL, input);
-}
-
-void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us)
-{
-    char *end;
-    unsigned long n = strtoul(arg, &end, 10);
-    if (arg[0] < '0' || arg[0] > '9' || *end || n > SPIN_US_MAX)
-        argp_error(state, "--spin-us: '%s' is not a number from 0 to %u", arg, SPIN_US_MAX);
-    *ret_us = (unsigned)n;
 }
 
 void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret)

@@ -14,12 +14,11 @@
  * have. On an invalid argument, they print a message and exit with status 2. */
 void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input);
 void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret);
-void daemon_take_spin(struct argp_state *state, const char *arg, unsigned *ret_us);
-#define DAEMON_SPIN_HELP                                                                        \
-    "Poll for up to N microseconds before sleeping while requests arrive in quick succession. " \
-    "This lowers latency and uses more CPU (default: 0)"
 void daemon_take_name(struct argp_state *state, const char *option, const char *arg,
                       const char **ret);
+#define DAEMON_NO_POLLING_HELP                                                                  \
+    "Always sleep between requests instead of polling briefly. This saves CPU time and raises " \
+    "the latency at low queue depths"
 
 /* A daemon's TLS credentials. daemon_tls_watch() checks them at once and then daily, and logs a
  * warning if they expire soon. */

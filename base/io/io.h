@@ -217,6 +217,10 @@ struct reactor {
     bool stopping;
     /* The reactor's index in the process, starting at 0. Most processes have only one reactor. */
     unsigned index;
+    /* The number of client requests and disk operations in progress. The front end counts the
+     * requests, and the io_uring implementation counts the disk operations. This number affects
+     * only whether the reactor polls (base/io/spin.h). */
+    unsigned queue_depth;
 };
 
 struct dir {

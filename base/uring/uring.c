@@ -146,6 +146,7 @@ struct io_uring_sqe *uring_sqe_op(struct uring *u, struct io_op *op)
     struct io_uring_sqe *sqe = get_sqe(u);
     io_uring_prep_nop(sqe);
     sqe->user_data = (uintptr_t)op | OP_TAG;
+    u->reactor.queue_depth++;
     return sqe;
 }
 
@@ -160,6 +161,7 @@ static void handle(struct uring *u, struct uring_cqe cqe)
     if (cqe.user_data == 0)
         return;
     if (cqe.user_data & OP_TAG) {
+        u->reactor.queue_depth--;
         if (!u->draining)
             uring_dev_done((struct io_op *)(uintptr_t)(cqe.user_data & ~OP_TAG), cqe.res);
         return;
@@ -245,7 +247,7 @@ static int poll_then_sleep(struct uring *u, uint64_t began, uint64_t at)
     uint64_t until = began + spin_window_ns(&u->spin, began);
     uint64_t now = poll_until(u, began, until < at ? until : at);
     int r = has_kernel_work(u) ? io_uring_submit_and_get_events(&u->ring) : sleep_until(u, now, at);
-    spin_waited(&u->spin, uring_now(&u->reactor) - began);
+    spin_waited(&u->spin, uring_now(&u->reactor) - began, u->reactor.queue_depth);
     return r;
 }
 
@@ -256,7 +258,7 @@ static int enter(struct uring *u)
     bool idle = u->batch_next == u->batch_n && list_empty(&u->ready);
     uint64_t at = timer_heap_next(&u->timers), now = idle ? uring_now(&u->reactor) : 0;
     if (idle && now < at)
-        r = u->spin.max_ns ? poll_then_sleep(u, now, at) : sleep_until(u, now, at);
+        r = u->polling ? poll_then_sleep(u, now, at) : sleep_until(u, now, at);
     else if (io_uring_sq_ready(&u->ring) || has_kernel_work(u))
         r = io_uring_submit_and_get_events(&u->ring);
     if (r == -EINTR || r == -EAGAIN || r == -EBUSY)
@@ -486,7 +488,7 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
         return -ENOMEM;
     }
     arena_use_huge_pages(u->reactor.arena);
-    u->spin.max_ns = (uint64_t)opt->spin_us * 1000;
+    u->polling = opt->polling;
     u->alarm = (struct alarm){.req.fn = on_alarm, .at_ns = UINT64_MAX};
     u->jobs_event = u->msg_queue_event = -1;
     pthread_mutex_init(&u->jobs_lock, NULL);
@@ -502,12 +504,8 @@ int uring_reactor_new(const struct uring_options *opt, struct reactor **ret, con
 void uring_describe(struct reactor *r, char *text, size_t size)
 {
     const struct uring *u = uring_of(r);
-    char polling[32] = "off";
-    if (u->spin.max_ns)
-        snprintf(polling, sizeof polling, "up to %llu us",
-                 (unsigned long long)(u->spin.max_ns / 1000));
     snprintf(text, size, "buffers up to %llu MiB per thread, polling %s%s",
-             (unsigned long long)(arena_limit_bytes(r->arena) >> 20), polling,
+             (unsigned long long)(arena_limit_bytes(r->arena) >> 20), u->polling ? "on" : "off",
              u->ring.flags & IORING_SETUP_DEFER_TASKRUN ? ""
                                                         : " (the kernel is older than Linux 6.1)");
 }

@@ -8,9 +8,7 @@
 
 struct uring_options {
     uint64_t arena_limit_bytes;
-    /* The longest time to poll for completions before sleeping (base/io/spin.h). 0 turns polling
-     * off. */
-    unsigned spin_us;
+    bool polling; /* Poll for completions before sleeping, when that helps (base/io/spin.h). */
 };
 
 /* Creates the reactor of the calling thread. Returns 0 or -errno. On failure, *ret_why is one

@@ -48,6 +48,7 @@ struct alarm {
 struct uring {
     struct reactor reactor; /* must be first */
     struct io_uring ring;
+    bool polling;
     struct spin spin;
     uint64_t settle_ns; /* when the arena next releases unneeded memory */
     unsigned in_flight; /* submissions without a completion yet */

@@ -113,6 +113,7 @@ void request_done(struct export_request *r, struct volume *v)
     assert(r->pending == 0 && list_empty(&request_state(r)->ops));
     list_remove(&r->link);
     v->n_requests--;
+    v->reactor->queue_depth--;
     r->done(r);
 }
 
@@ -136,6 +137,7 @@ static void volume_submit(struct export *x, struct export_request *r)
     list_init(&s->ops);
     list_push_back(&v->requests, &r->link);
     v->n_requests++;
+    v->reactor->queue_depth++;
     if (v->fencing || v->closing)
         r->error = ESHUTDOWN;
     else if (is_beyond_end(v, r))

@@ -55,6 +55,7 @@ cluster_test(fio_verify 240)
 cluster_test(clients 300)
 cluster_test(user 60)
 cluster_test(never_blocks 60)
+cluster_test(idle 60)
 cluster_test(storage_lost 60)
 
 # These tests write the most data, so only one of them runs at a time.

@@ -165,11 +165,11 @@ def check_link_problems(t, identity):
 
 
 def check_running_replica(t, identity):
-    replica = Daemon(t, f"{REPLICA} --listen 127.0.0.1:0 --threads 4 --spin-us 20")
+    replica = Daemon(t, f"{REPLICA} --listen 127.0.0.1:0 --threads 4 --no-polling")
     for words in (
         "--threads 4: using only 1",
         "running with 1 thread,",
-        "polling up to 20 us",
+        "polling off",
         "cluster TLS off",
         "ready, listening on",
     ):

@@ -29,8 +29,7 @@ def start_and_look(c):
     fails(c, "start", "--size", "4097", status=2)
     fails(c, "start", "--replicas", "0", status=2)
     require(not os.path.exists(c.dir), "a refused start leaves nothing")
-    fails(c, "start", "--spin-us", "10001", status=2)
-    uri = c.small("--volume", "db", "--spin-us", "50")
+    uri = c.small("--volume", "db", "--no-polling")
     require(c.qbd("uri").stdout.strip() == uri and "/db?socket=" in uri, f"the URI: {uri}")
     require(
         c.names() == ["replica-1", "replica-2", "replica-3", "nbdserver-1"],
@@ -38,7 +37,7 @@ def start_and_look(c):
     )
     for s in c.local_status()["components"]:
         require(s["state"] == "running" and s["pid"] == c.pid(s["name"]), f"{s['name']} runs: {s}")
-        require("--spin-us 50" in cmdline(s["pid"]), f"{s['name']} polls")
+        require("polling off" in c.log(s["name"]), f"{s['name']} does not poll")
         require(os.getsid(s["pid"]) == s["pid"], f"{s['name']} has a session of its own")
         require(os.readlink(f"/proc/{s['pid']}/fd/0") == "/dev/null", "stdin is /dev/null")
     table = c.qbd("status").stdout

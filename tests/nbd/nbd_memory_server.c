@@ -100,7 +100,7 @@ static int start_tls(int argc, char **argv)
 int main(int argc, char **argv)
 {
     static const int signals[] = {SIGTERM, SIGINT};
-    struct uring_options options = {.arena_limit_bytes = UINT64_C(1) << 30, .spin_us = 0};
+    struct uring_options options = {.arena_limit_bytes = UINT64_C(1) << 30};
     struct reactor *r;
     const char *why = "";
     if (argc < 3) {

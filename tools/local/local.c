@@ -2,7 +2,6 @@
 /* The command line of qbd local, and its subcommands that only look up, signal or wipe a daemon. */
 #include "tools/local/local.h"
 
-#include "base/io/spin.h"
 #include "tools/common/outcome.h"
 
 #include <argp.h>
@@ -244,7 +243,7 @@ static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct 
 }
 
 enum {
-    RUN_OPTIONS = GIVEN_TIMEOUT | GIVEN_LOG_LEVEL | GIVEN_SPIN | GIVEN_BIN_DIR,
+    RUN_OPTIONS = GIVEN_TIMEOUT | GIVEN_LOG_LEVEL | GIVEN_NO_POLLING | GIVEN_BIN_DIR,
     START_OPTIONS = GIVEN_REPLICAS | GIVEN_NBDSERVERS | GIVEN_VOLUME | GIVEN_SIZE | GIVEN_LISTEN |
                     GIVEN_WAL_SIZE | GIVEN_EXTENT_SIZE | GIVEN_THREADS | GIVEN_LEASE | GIVEN_TLS |
                     RUN_OPTIONS,
@@ -313,9 +312,9 @@ static const struct argp_option options[] = {
      "Set the log level of the started daemons: error, warning, info or debug (for start, restart "
      "and add; default: info)",
      0},
-    {"spin-us", OPTION_KEY(GIVEN_SPIN), "N", 0,
-     "Let the started daemons poll for up to N microseconds before sleeping (for start, restart "
-     "and add; default: 0)",
+    {"no-polling", OPTION_KEY(GIVEN_NO_POLLING), NULL, 0,
+     "Make the started daemons sleep between requests instead of polling briefly (for start, "
+     "restart and add)",
      0},
     {"json", OPTION_KEY(GIVEN_JSON), NULL, 0, "Print JSON (for status)", 0},
     {"bin-dir", OPTION_KEY(GIVEN_BIN_DIR), "DIR", OPTION_HIDDEN,
@@ -437,9 +436,6 @@ static void parse_option(struct local_args *a, int key, char *arg, struct argp_s
     case GIVEN_LOG_LEVEL:
         check_log_level(state, arg);
         a->log_level = arg;
-        break;
-    case GIVEN_SPIN:
-        a->spin_us = parse_number(state, "--spin-us", arg, 0, SPIN_US_MAX);
         break;
     case GIVEN_BIN_DIR:
         a->bin_dir = arg;

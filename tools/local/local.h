@@ -21,7 +21,7 @@ enum local_option {
     GIVEN_BIN_DIR = 1 << 11,
     GIVEN_THREADS = 1 << 12,
     GIVEN_TLS = 1 << 13,
-    GIVEN_SPIN = 1 << 14,
+    GIVEN_NO_POLLING = 1 << 14,
 };
 
 #define LOCAL_URI_MAX 2048
@@ -30,7 +30,7 @@ struct local_args {
     unsigned given;
     const char *dir, *volume, *listen, *log_level, *bin_dir;
     const char *name; /* the argument after the command, or NULL */
-    uint32_t n_replicas, n_nbdservers, threads, lease_ms, timeout_ms, spin_us;
+    uint32_t n_replicas, n_nbdservers, threads, lease_ms, timeout_ms;
     uint64_t size_bytes, wal_size_bytes, extent_size_bytes;
 };
 

@@ -69,6 +69,7 @@ static int check_alive(struct bring_up *b, const char *name, struct why *why)
     return 0;
 }
 
+/* `value` is NULL for an option that takes no value. */
 static void add_option(const char *argv[ARGUMENTS_MAX], const char *option, const char *value)
 {
     unsigned n = 0;
@@ -86,10 +87,8 @@ static void add_option(const char *argv[ARGUMENTS_MAX], const char *option, cons
 static int start_component(struct bring_up *b, const char *name, const char *argv[ARGUMENTS_MAX],
                            struct why *why)
 {
-    char spin[12];
-    snprintf(spin, sizeof spin, "%" PRIu32, b->a->spin_us);
-    if (b->a->spin_us)
-        add_option(argv, "--spin-us", spin);
+    if (b->a->given & GIVEN_NO_POLLING)
+        add_option(argv, "--no-polling", NULL);
     if (b->a->log_level)
         add_option(argv, "--log-level", b->a->log_level);
     struct cluster_path log = cluster_path(b->d, "logs", name, ".log"),

@@ -15,7 +15,7 @@
 
 static struct reactor *reactor;
 static char dir_path[] = "uring-test.XXXXXX";
-static unsigned spin_us;
+static bool polling;
 
 __attribute__((unused)) static const char *in_dir(const char *name)
 {
@@ -106,7 +106,7 @@ __attribute__((unused)) static void run_for(uint64_t ns)
 
 __attribute__((unused)) static int setup_reactor(void **state)
 {
-    struct uring_options opt = {.arena_limit_bytes = 256 << 20, .spin_us = spin_us};
+    struct uring_options opt = {.arena_limit_bytes = 256 << 20, .polling = polling};
     const char *why = "";
     int r = uring_reactor_new(&opt, &reactor, &why);
     if (r < 0)
@@ -121,7 +121,7 @@ __attribute__((unused)) static int teardown_reactor(void **state)
     return 0;
 }
 
-static int make_dir(void **state)
+__attribute__((unused)) static int make_dir(void **state)
 {
     return mkdtemp(dir_path) ? 0 : -1;
 }
@@ -131,7 +131,7 @@ static int remove_one(const char *path, const struct stat *st, int type, struct 
     return remove(path);
 }
 
-static int remove_dir(void **state)
+__attribute__((unused)) static int remove_dir(void **state)
 {
     return nftw(dir_path, remove_one, 16, FTW_DEPTH | FTW_PHYS);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* When a reactor polls, and when it leaves it. */
+/* The rules that decide whether a reactor polls, in simulated time. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -10,49 +10,117 @@
 
 #define US UINT64_C(1000)
 
-static void test_short_waits_are_polled_for(void **state)
+/* Records n equal waits, and returns the total time that the reactor polled in them. */
+static uint64_t waits(struct spin *s, unsigned n, uint64_t wait_ns, unsigned depth)
 {
-    struct spin s = {.max_ns = 100 * US};
-    assert_int_equal(spin_window_ns(&s, 0), 0);
-    spin_waited(&s, 20 * US);
-    assert_in_range(spin_window_ns(&s, 0), 20 * US, 50 * US);
-    spin_waited(&s, 90 * US);
-    spin_waited(&s, 5 * US);
-    assert_int_equal(spin_window_ns(&s, 0), s.max_ns);
-}
-
-static void test_long_waits_cost_two_windows_in_all(void **state)
-{
-    struct spin s = {.max_ns = 100 * US};
     uint64_t polled_ns = 0;
-    spin_waited(&s, s.max_ns);
-    for (unsigned i = 0; i < 1000; i++) {
-        polled_ns += spin_window_ns(&s, 0);
-        spin_waited(&s, s.max_ns + 1);
+    for (unsigned i = 0; i < n; i++) {
+        uint64_t window_ns = spin_window_ns(s, 0);
+        polled_ns += window_ns < wait_ns ? window_ns : wait_ns;
+        spin_waited(s, wait_ns, depth);
     }
-    assert_in_range(polled_ns, s.max_ns, 2 * s.max_ns);
+    return polled_ns;
+}
+
+static struct spin polling_fully(void)
+{
+    struct spin s = {0};
+    waits(&s, 100, SPIN_MAX_NS, 1);
+    assert_int_equal(spin_window_ns(&s, 0), SPIN_MAX_NS);
+    return s;
+}
+
+static void the_window_covers_short_waits(void **state)
+{
+    struct spin s = {0};
+    waits(&s, 100, 20 * US, 1);
+    assert_in_range(spin_window_ns(&s, 0), 20 * US, 50 * US);
+    waits(&s, 1, 290 * US, 1);
+    waits(&s, 1, 5 * US, 1);
+    assert_int_equal(spin_window_ns(&s, 0), SPIN_MAX_NS);
+}
+
+static void long_waits_cost_two_windows_in_total(void **state)
+{
+    struct spin s = polling_fully();
+    assert_in_range(waits(&s, 1000, SPIN_MAX_NS + 1, 1), SPIN_MAX_NS, 2 * SPIN_MAX_NS);
     assert_int_equal(spin_window_ns(&s, 0), 0);
 }
 
-static void test_rests_beside_somebody_who_computes(void **state)
+static void short_waits_between_disk_flushes_are_polled(void **state)
 {
-    struct spin s = {.max_ns = 100 * US};
+    struct spin s = {0};
+    for (unsigned i = 0; i < 100; i++) {
+        waits(&s, 1, 1200 * US, 1);
+        waits(&s, 1, 100 * US, 0);
+    }
+    waits(&s, 1, 1200 * US, 1);
+    assert_int_equal(waits(&s, 1, 100 * US, 0), 100 * US);
+}
+
+static void heartbeats_and_their_replies_are_not_polled(void **state)
+{
+    struct spin s = polling_fully();
+    waits(&s, 1, 200 * NS_PER_MS, 0);
+    for (unsigned i = 0; i < 1000; i++) {
+        assert_int_equal(waits(&s, 10, 50 * US, 0), 0);
+        assert_int_equal(waits(&s, 1, 20 * NS_PER_MS, 0), 0);
+    }
+}
+
+static void a_deep_queue_stops_polling(void **state)
+{
+    struct spin s = polling_fully();
+    waits(&s, 2, 20 * US, 32);
+    /* A deep queue is empty now and then, when a whole batch has just completed. */
+    for (unsigned i = 0; i < 100; i++) {
+        assert_int_equal(waits(&s, 3, 20 * US, 10), 0);
+        assert_int_equal(waits(&s, 1, 20 * US, 0), 0);
+    }
+    waits(&s, 20, 20 * US, 1);
+    assert_int_equal(spin_window_ns(&s, 0), SPIN_MAX_NS);
+}
+
+static void a_long_yield_pauses_polling(void **state)
+{
+    struct spin s = polling_fully();
     uint64_t now = 5000 * NS_PER_S;
-    spin_waited(&s, s.max_ns);
     spin_yielded(&s, now, 50 * US);
-    assert_int_equal(spin_window_ns(&s, now), s.max_ns);
+    assert_int_equal(spin_window_ns(&s, now), SPIN_MAX_NS);
     spin_yielded(&s, now, 3 * NS_PER_MS);
     assert_int_equal(spin_window_ns(&s, now + 30 * NS_PER_MS), 0);
-    spin_yielded(&s, now, 3600 * NS_PER_S); /* it was stopped */
-    assert_int_equal(spin_window_ns(&s, now + NS_PER_S), s.max_ns);
+    spin_yielded(&s, now, 3600 * NS_PER_S); /* the process was stopped */
+    assert_int_equal(spin_window_ns(&s, now + NS_PER_S), SPIN_MAX_NS);
+}
+
+static void lasting_contention_makes_attempts_rare(void **state)
+{
+    struct spin s = polling_fully();
+    uint64_t now = 5000 * NS_PER_S, end = now + 60 * NS_PER_S;
+    unsigned attempts = 0;
+    for (; now < end; now += NS_PER_MS)
+        if (spin_window_ns(&s, now)) {
+            attempts++;
+            now += 3 * NS_PER_MS;
+            spin_yielded(&s, now, 3 * NS_PER_MS);
+        }
+    assert_in_range(attempts, 50, 70);
+    /* After the contention has ended, a single loss causes only a short pause. */
+    now += 2 * NS_PER_S;
+    spin_yielded(&s, now, NS_PER_MS);
+    assert_int_equal(spin_window_ns(&s, now + 20 * NS_PER_MS), SPIN_MAX_NS);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_short_waits_are_polled_for),
-        cmocka_unit_test(test_long_waits_cost_two_windows_in_all),
-        cmocka_unit_test(test_rests_beside_somebody_who_computes),
+        cmocka_unit_test(the_window_covers_short_waits),
+        cmocka_unit_test(long_waits_cost_two_windows_in_total),
+        cmocka_unit_test(short_waits_between_disk_flushes_are_polled),
+        cmocka_unit_test(heartbeats_and_their_replies_are_not_polled),
+        cmocka_unit_test(a_deep_queue_stops_polling),
+        cmocka_unit_test(a_long_yield_pauses_polling),
+        cmocka_unit_test(lasting_contention_makes_attempts_rare),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -37,7 +37,7 @@ static struct reactor *worker(unsigned i)
 
 static int setup_pool(void **state)
 {
-    struct uring_options opt = {.arena_limit_bytes = 256 << 20, .spin_us = spin_us};
+    struct uring_options opt = {.arena_limit_bytes = 256 << 20, .polling = polling};
     const char *why = "";
     int err = uring_pool_new(WORKERS, &opt, &pool, &why);
     if (err < 0)
@@ -447,20 +447,20 @@ static void a_pool_may_end_with_connections_under_way(void **state)
     assert_int_equal(open_ends, 2);
 }
 
-static int setup_spinning(void **state)
+static int setup_polling(void **state)
 {
-    spin_us = 30;
+    polling = true;
     return setup_pool(state);
 }
 
 static int teardown_variant(void **state)
 {
-    spin_us = 0;
+    polling = false;
     return teardown_pool(state);
 }
 
 #define TEST(f) cmocka_unit_test_setup_teardown(f, setup_pool, teardown_pool)
-#define SPINNING(f) cmocka_unit_test_setup_teardown(f, setup_spinning, teardown_variant)
+#define POLLING(f) cmocka_unit_test_setup_teardown(f, setup_polling, teardown_variant)
 
 int main(void)
 {
@@ -473,8 +473,8 @@ int main(void)
         TEST(sealed_streams_survive_moves),
         TEST(connections_may_break_on_their_way),
         TEST(a_pool_may_end_with_connections_under_way),
-        SPINNING(messages_arrive_once_and_in_order),
-        SPINNING(streams_survive_moves),
+        POLLING(messages_arrive_once_and_in_order),
+        POLLING(streams_survive_moves),
     };
     return cmocka_run_group_tests(tests, make_files, remove_dir);
 }

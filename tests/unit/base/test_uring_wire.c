@@ -123,15 +123,15 @@ static void frames_travel_over_sockets(void **state)
     }
 }
 
-static int setup_spinning(void **state)
+static int setup_polling(void **state)
 {
-    spin_us = 30;
+    polling = true;
     return setup_reactor(state);
 }
 
-static int teardown_spinning(void **state)
+static int teardown_polling(void **state)
 {
-    spin_us = 0;
+    polling = false;
     return teardown_reactor(state);
 }
 
@@ -140,8 +140,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(frames_travel_over_sockets, setup_reactor,
                                         teardown_reactor),
-        cmocka_unit_test_setup_teardown(frames_travel_over_sockets, setup_spinning,
-                                        teardown_spinning),
+        cmocka_unit_test_setup_teardown(frames_travel_over_sockets, setup_polling,
+                                        teardown_polling),
     };
     return cmocka_run_group_tests(tests, make_dir, remove_dir);
 }
