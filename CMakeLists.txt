@@ -39,7 +39,9 @@ if(QBD_FUZZ)
   add_compile_options(-fsanitize=fuzzer-no-link)
 endif()
 if(QBD_COVERAGE)
-  add_compile_options(--coverage -fprofile-update=atomic)
+  # Only the folders that tools/coverage reports use these options. Counters in base/ and tests/
+  # would make the tests several times slower. SHELL keeps CMake from dropping -U as a duplicate.
+  set(QBD_COVERAGE_OPTIONS --coverage -fprofile-update=atomic -O0 "SHELL:-U _FORTIFY_SOURCE")
   add_link_options(--coverage -Wl,-u,__gcov_dump) # what ends by _exit calls it, if it is there
 endif()
 if(QBD_CHECKS)

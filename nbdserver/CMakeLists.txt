@@ -1,4 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
+add_compile_options(${QBD_COVERAGE_OPTIONS})
+
 add_library(qbd_nbdserver STATIC
   admin.c relay.c service.c threads.c
   nbd/client.c nbd/conn.c nbd/export.c nbd/fairness.c nbd/handshake.c nbd/meta_context.c

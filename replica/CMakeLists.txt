@@ -1,4 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
+add_compile_options(${QBD_COVERAGE_OPTIONS})
+
 add_subdirectory(store)
 
 add_library(qbd_replica STATIC
