@@ -139,6 +139,26 @@ static void test_a_full_history_drops_its_oldest_run(void **state)
     assert_false(log_history_agree(&h, &old));
 }
 
+static void test_the_lowest_of_several_conflicts_is_reported(void **state)
+{
+    struct log_history a = {0}, b = {0};
+    add(&a, 1, 10, A(1));
+    add(&b, 1, 5, A(1));
+    add(&b, 6, 7, B(2));
+    add(&b, 8, 9, A(3));
+    assert_conflict(&a, &b, 6);
+}
+
+static void test_a_falling_ballot_restarts_the_history(void **state)
+{
+    struct log_history h = {0}, other = {0};
+    add(&h, 1, 5, B(2));
+    add(&h, 6, 7, A(1));
+    assert_int_equal(h.n, 1);
+    add(&other, 1, 7, A(1));
+    assert_conflict(&h, &other, 0);
+}
+
 #define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
 
 int main(void)
@@ -151,6 +171,8 @@ int main(void)
         T(test_histories_conflict_where_ballots_differ),
         T(test_a_gap_proves_only_a_falling_ballot),
         T(test_a_full_history_drops_its_oldest_run),
+        T(test_the_lowest_of_several_conflicts_is_reported),
+        T(test_a_falling_ballot_restarts_the_history),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
