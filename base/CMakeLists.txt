@@ -9,5 +9,5 @@ add_library(qbd_base STATIC
   uring/addr.c uring/conn.c uring/dev.c uring/dev_check.c uring/dev_create.c uring/inject.c
   uring/listen.c uring/migrate.c uring/msg_queue.c uring/recv.c uring/resolve.c uring/send.c
   uring/threads.c uring/uring.c uring/work.c
-  util/buf.c util/crc32c.c util/log.c util/log_queue.c util/mark.c util/thread.c)
+  util/buf.c util/crc32c.c util/hash.c util/log.c util/log_queue.c util/mark.c util/thread.c)
 target_link_libraries(qbd_base PUBLIC PkgConfig::URING PkgConfig::INIH PkgConfig::OPENSSL isal)

@@ -493,6 +493,9 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
     case ACCEPTOR_COMPLETE:
         acceptor_set_needs_resync(a, false);
         break;
+    case ACCEPTOR_CREDITS:
+        acknowledge(a, effects, true);
+        break;
     }
     if (ev->type == ACCEPTOR_DURABLE || ev->type == ACCEPTOR_CAUGHT_UP || a->tell_complete)
         acknowledge(a, effects, a->tell_complete);
@@ -560,7 +563,7 @@ bool acceptor_is_voter(const struct acceptor *a)
 const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
 {
     if (a->needs_resync)
-        return "it does not hold a complete copy itself";
+        return "it needs a resync itself";
     if (a->retired)
         return "it was voted out of the group";
     if (acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted)
@@ -578,7 +581,8 @@ bool acceptor_has_room(const struct acceptor *a)
     return a->n_pending + 8 < ACCEPTOR_PENDING_MAX;
 }
 
-void acceptor_init(struct acceptor *a, const struct acceptor_state *s, uint64_t now_ns)
+void acceptor_init(struct acceptor *a, const struct acceptor_state *s, acceptor_resize_fn *resize,
+                   uint64_t now_ns)
 {
     memset(a, 0, sizeof *a);
     a->group = s->group;
@@ -586,9 +590,12 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, uint64_t 
     a->size_blocks = s->size_blocks;
     a->promised = s->promised;
     a->max_lease_ns = s->max_lease_ns;
-    a->log = *s->log;
+    a->resize = resize;
+    acceptor_resize_log(a, s->log->n);
+    paxos_log_copy(&a->log, s->log);
     assert(s->n_lost <= LOST_MAX);
     a->n_lost = s->n_lost;
+    a->lost = resize(NULL, s->n_lost * sizeof a->lost[0]); /* No slot becomes LOST later. */
     if (s->n_lost > 0)
         memcpy(a->lost, s->lost, s->n_lost * sizeof a->lost[0]);
     a->committed = s->committed;
@@ -619,6 +626,15 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, uint64_t 
     acceptor_check(a);
 }
 
+void acceptor_free(struct acceptor *a)
+{
+    if (!a->resize)
+        return;
+    acceptor_resize_log(a, 0);
+    a->lost = a->resize(a->lost, 0);
+    a->pending = a->resize(a->pending, 0);
+}
+
 void acceptor_check(const struct acceptor *a)
 {
     struct log_pos last = paxos_log_last(&a->log);
@@ -635,7 +651,7 @@ void acceptor_check(const struct acceptor *a)
     assert(!a->match_valid || a->match <= last.slot);
     assert(a->stream == ACCEPTOR_NO_LINK || a->acked <= a->match);
     assert(a->durable_seq <= a->seq && a->promise_seq <= a->seq);
-    assert(a->n_pending <= ACCEPTOR_PENDING_MAX);
+    assert(a->n_pending <= a->cap_pending && a->cap_pending <= ACCEPTOR_PENDING_MAX);
     for (uint32_t i = 0; i < a->n_pending; i++) {
         assert(a->pending[i].n > 0);
         assert(a->pending[i].first_seq > a->durable_seq &&

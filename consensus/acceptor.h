@@ -26,6 +26,16 @@
 #define ACCEPTOR_PENDING_MAX 128u
 #define ACCEPTOR_NO_LINK UINT32_MAX
 
+/* The driver's allocator for the acceptor's tables, which grow with their contents. It works like
+ * realloc(), but never fails. With 0 bytes, it frees the table and returns NULL. */
+typedef void *acceptor_resize_fn(void *table, size_t bytes);
+
+/* The appends and refills that are not durable yet. Each run has n consecutive slots from
+ * first_slot and n consecutive seqs from first_seq. */
+struct acceptor_pending {
+    uint64_t first_slot, first_seq, n;
+};
+
 struct acceptor {
     /* The following state is durable. */
     uint64_t group;
@@ -38,7 +48,7 @@ struct acceptor {
      * including LOST entries. */
     struct paxos_log log;
     uint32_t n_lost;
-    uint64_t lost[LOST_MAX]; /* the slots whose value is damaged, in ascending order */
+    uint64_t *lost; /* the slots whose value is damaged, in ascending order */
     union {
         struct {
             struct membership committed, uncommitted;
@@ -79,12 +89,9 @@ struct acceptor {
     /* The group's free space and log room in the store. The driver keeps the value current, and
      * the acceptor copies it into replies. */
     struct credits credits;
-    struct {
-        uint64_t first_slot, first_seq, n;
-        /* The appends and refills that are not durable yet. Each run has n consecutive slots from
-         * first_slot and n consecutive seqs from first_seq. */
-    } pending[ACCEPTOR_PENDING_MAX];
-    uint32_t n_pending;
+    struct acceptor_pending *pending;
+    uint32_t n_pending, cap_pending;
+    acceptor_resize_fn *resize;
 };
 
 /* The state that was recovered from disk or made by CREATE. acceptor_init() copies the log, the
@@ -108,7 +115,10 @@ struct acceptor_state {
     bool retired;
 };
 
-void acceptor_init(struct acceptor *a, const struct acceptor_state *s, uint64_t now_ns);
+void acceptor_init(struct acceptor *a, const struct acceptor_state *s, acceptor_resize_fn *resize,
+                   uint64_t now_ns);
+/* Frees the tables. It does nothing with a zeroed acceptor. */
+void acceptor_free(struct acceptor *a);
 
 enum acceptor_event_type {
     /* A consensus message arrived on `link`: QUERY, PREPARE, OPEN, ACCEPT, BEAT, RELEASE or
@@ -143,6 +153,7 @@ enum acceptor_event_type {
     ACCEPTOR_RECOVER,
     /* The resync is durably complete. The replica counts from now on and tells the proposer. */
     ACCEPTOR_COMPLETE,
+    ACCEPTOR_CREDITS, /* Repeats the last ACCEPTED, to tell the proposer the current credits. */
 };
 
 struct acceptor_event {

@@ -36,6 +36,9 @@ void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
 /* Makes `m` the committed membership and updates `retired`. */
 void acceptor_set_committed(struct acceptor *a, const struct membership *m);
 
+/* Sets the capacity of the log's run table. */
+void acceptor_resize_log(struct acceptor *a, uint32_t cap);
+
 bool acceptor_is_lost(const struct acceptor *a, uint64_t slot);
 /* Recomputes `durable` from the log, the LOST list and the pending records. */
 void acceptor_find_durable(struct acceptor *a);

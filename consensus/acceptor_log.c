@@ -10,6 +10,18 @@
 #include "base/util/mark.h"
 #include "consensus/acceptor_internal.h"
 
+/* Returns the next capacity of a full table. */
+static uint32_t doubled(uint32_t cap, uint32_t most)
+{
+    return (uint32_t)min_u64(cap ? 2 * cap : 2, most);
+}
+
+void acceptor_resize_log(struct acceptor *a, uint32_t cap)
+{
+    a->log.run = a->resize(a->log.run, cap * sizeof a->log.run[0]);
+    a->log.cap = cap;
+}
+
 bool acceptor_is_lost(const struct acceptor *a, uint64_t slot)
 {
     uint32_t i = paxos_lower_bound(a->lost, a->n_lost, slot);
@@ -35,20 +47,24 @@ static bool pending_fits(const struct acceptor *a, uint64_t slot, unsigned skip)
 {
     if (a->n_pending < ACCEPTOR_PENDING_MAX)
         return true;
-    const typeof(a->pending[0]) *last = &a->pending[a->n_pending - 1];
+    const struct acceptor_pending *last = &a->pending[a->n_pending - 1];
     return last->first_slot + last->n == slot && last->first_seq + last->n == a->seq + 1 + skip;
 }
 
 static void pending_add(struct acceptor *a, uint64_t slot, uint64_t seq)
 {
     if (a->n_pending > 0) {
-        typeof(a->pending[0]) *last = &a->pending[a->n_pending - 1];
+        struct acceptor_pending *last = &a->pending[a->n_pending - 1];
         if (last->first_slot + last->n == slot && last->first_seq + last->n == seq) {
             last->n++;
             return;
         }
     }
     assert(a->n_pending < ACCEPTOR_PENDING_MAX);
+    if (a->n_pending == a->cap_pending) {
+        a->cap_pending = doubled(a->cap_pending, ACCEPTOR_PENDING_MAX);
+        a->pending = a->resize(a->pending, a->cap_pending * sizeof a->pending[0]);
+    }
     a->pending[a->n_pending].first_slot = slot;
     a->pending[a->n_pending].first_seq = seq;
     a->pending[a->n_pending].n = 1;
@@ -59,7 +75,7 @@ static void pending_cut(struct acceptor *a, uint64_t slot)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < a->n_pending; i++) {
-        typeof(a->pending[0]) run = a->pending[i];
+        struct acceptor_pending run = a->pending[i];
         if (run.first_slot >= slot)
             continue;
         if (run.first_slot + run.n > slot)
@@ -74,7 +90,7 @@ static void pending_forget(struct acceptor *a, uint64_t slot)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < a->n_pending; i++) {
-        typeof(a->pending[0]) run = a->pending[i];
+        struct acceptor_pending run = a->pending[i];
         if (run.first_slot + run.n - 1 <= slot)
             continue;
         if (run.first_slot <= slot) {
@@ -96,7 +112,7 @@ void acceptor_on_durable(struct acceptor *a, uint64_t seq)
     a->durable_seq = seq;
     uint32_t n = 0;
     for (uint32_t i = 0; i < a->n_pending; i++) {
-        typeof(a->pending[0]) run = a->pending[i];
+        struct acceptor_pending run = a->pending[i];
         if (run.first_seq + run.n - 1 <= seq)
             continue;
         if (run.first_seq <= seq) {
@@ -201,6 +217,8 @@ static void append(struct acceptor *a, struct acceptor_effects *fx, struct entry
     fe->entry = e;
     fe->slot = e->slot;
     pending_add(a, e->slot, fe->seq);
+    if (a->log.n == a->log.cap)
+        acceptor_resize_log(a, doubled(a->log.cap, RUNS_MAX));
     bool ok = paxos_log_append(&a->log, e->slot, &e->e);
     assert(ok);
     (void)ok;
@@ -345,6 +363,8 @@ void acceptor_on_trim(struct acceptor *a, uint64_t slot)
         return;
     assert(slot <= a->told); /* so no LOST slot is trimmed */
     paxos_log_trim(&a->log, slot);
+    if (a->log.n == 0)
+        acceptor_resize_log(a, 0);
 }
 
 /* ---- beginning a resync (docs/internals/resync.md#3-beginning-a-resync) ---- */
@@ -371,7 +391,8 @@ static void keep_tail(struct acceptor *a, const struct log_pos *to)
     uint32_t gone = paxos_lower_bound(a->lost, a->n_lost, to->slot + 1);
     MARK_IF(gone > 0, "acceptor: a resync start over LOST slots");
     a->n_lost -= gone;
-    memmove(a->lost, a->lost + gone, a->n_lost * sizeof a->lost[0]);
+    if (gone > 0)
+        memmove(a->lost, a->lost + gone, a->n_lost * sizeof a->lost[0]);
     pending_forget(a, to->slot);
 }
 

@@ -7,6 +7,15 @@
  *   proposer only appends to a log, so e never decreases along a log. */
 #include "consensus/paxos.h"
 
+void paxos_log_copy(struct paxos_log *to, const struct paxos_log *from)
+{
+    assert(from->n <= to->cap);
+    to->base = from->base;
+    to->n = from->n;
+    if (from->n > 0)
+        memmove(to->run, from->run, from->n * sizeof to->run[0]);
+}
+
 struct log_pos paxos_log_last(const struct paxos_log *l)
 {
     if (l->n == 0)
@@ -122,7 +131,7 @@ bool paxos_log_append(struct paxos_log *l, uint64_t slot, const struct ballot *e
         l->run[l->n - 1].last = slot;
         return true;
     }
-    if (l->n == RUNS_MAX)
+    if (l->n == l->cap)
         return false;
     l->run[l->n++] = (struct run){.e = *e, .first = slot, .last = slot};
     return true;

@@ -4,7 +4,7 @@
  *
  * The consensus core is pure: a step takes one event and returns ordered effects as data. It
  * reads no clock (the event carries the time), does no I/O and allocates nothing. The caller
- * provides all memory at the start. The code cites the rule numbers of
+ * provides all memory. The code cites the rule numbers of
  * docs/internals/protocol.md. */
 #ifndef QBD_CONSENSUS_PAXOS_H
 #define QBD_CONSENSUS_PAXOS_H
@@ -17,13 +17,15 @@
 #define PAXOS_FORCE_MAX_NS (3600 * NS_PER_S)
 
 /* A log described by its runs of equal ballot. It covers the slots from base.slot + 1 to the
- * last slot, without gaps. */
+ * last slot, without gaps. A zeroed struct is an empty log that cannot grow. */
 struct paxos_log {
     struct log_pos base;
-    uint32_t n;
-    struct run run[RUNS_MAX];
+    uint32_t n, cap; /* n <= cap <= RUNS_MAX */
+    struct run *run; /* The log's owner provides this array of `cap` elements. */
 };
 
+/* Makes `to` equal to `from`. It keeps its own array, which must be large enough. */
+void paxos_log_copy(struct paxos_log *to, const struct paxos_log *from);
 struct log_pos paxos_log_last(const struct paxos_log *l);
 /* Stores the ballot of the entry (or base) at `slot` in *ret. Returns false if the slot is below
  * the base or above the last slot. */

@@ -118,6 +118,7 @@ static void on_beat_ack(struct step *x, uint32_t i, const struct msg *m)
     proposer_count_lease(x, r, m->u.beat_ack.t_ns, m->u.beat_ack.lease_ns);
     r->credits = m->u.beat_ack.credits;
     r->has_credits = true;
+    r->credits_applied = r->applied;
     r->applied = m->u.beat_ack.applied;
     if (m->u.beat_ack.commit > r->commit)
         r->commit = m->u.beat_ack.commit;
@@ -298,6 +299,14 @@ static void on_tick(struct step *x)
         }
         break;
     case PROPOSER_SERVING:
+        /* P10: only a new ballot can take a slot back. The query follows at once, so that a
+         * waiting proposer does not take the released lease. */
+        if (proposer_is_blocked(x)) {
+            MARK("proposer: a write with a slot finds no space");
+            proposer_abandon(x, x->now_ns);
+            proposer_query(x);
+            return;
+        }
         break;
     default:
         return;
@@ -329,7 +338,8 @@ static void on_session_entry(struct step *x, struct entry *e)
  * group typically uses only three of its twenty replica structs. */
 static void replica_clear(struct proposer_replica *r)
 {
-    memset(r, 0, offsetof(struct proposer_replica, log.run));
+    memset(r, 0, offsetof(struct proposer_replica, runs));
+    r->log = (struct paxos_log){.cap = RUNS_MAX, .run = r->runs};
 }
 
 static void forget_link(struct step *x, uint32_t i)
@@ -446,6 +456,7 @@ void proposer_init(struct proposer *p, const struct proposer_params *params)
     memset(p, 0, offsetof(struct proposer, replica));
     for (uint32_t i = 0; i < PROPOSER_REPLICAS_MAX; i++)
         replica_clear(&p->replica[i]);
+    p->log = (struct paxos_log){.cap = RUNS_MAX, .run = p->runs};
     p->params = *params;
     if (p->params.inflight_bytes == 0)
         p->params.inflight_bytes = PROPOSER_INFLIGHT_BYTES;

@@ -28,6 +28,10 @@
 
 /* The default limit on the bytes of entries that have a slot and are not chosen yet. */
 #define PROPOSER_INFLIGHT_BYTES (16u << 20)
+/* The limit on the charge of the unacknowledged entries when a write with ENTRY_FROM_RESERVE gets a
+ * slot. A replica whose reserve is in use holds such writes back until its next checkpoint, and all
+ * later entries wait behind them. */
+#define PROPOSER_RESERVE_BLOCKS (4 * CHARGE_MAX_BLOCKS)
 #define PROPOSER_REPLICAS_MAX (2 * MEMBERS_MAX)
 
 enum proposer_state {
@@ -80,6 +84,9 @@ struct proposer_replica {
     uint64_t behind_commit; /* its commit slot when the stream became BEHIND */
     uint64_t reopen_at_ns;  /* the earliest time to reopen the stream */
     uint64_t applied;
+    /* `credits` reflect the entries through this slot. A replica computes the credits of a BEAT_ACK
+     * before it applies what the BEAT announces, so this is `applied` of the previous BEAT_ACK. */
+    uint64_t credits_applied;
     uint64_t size_blocks;
     /* It was in the initial params.identity. These replicas form the majority while no
      * membership is known. */
@@ -95,9 +102,10 @@ struct proposer_replica {
     uint32_t n_memberships;
     struct membership memberships[2];
     uint32_t n_lost;
-    /* `log` and `lost` must come last. They take 50 KiB, and only the first log.n runs and
-     * n_lost slots are valid. */
     struct paxos_log log;
+    /* `runs` and `lost` must come last. They take 72 KiB, and only the first log.n runs and n_lost
+     * slots are valid. */
+    struct run runs[RUNS_MAX];
     uint64_t lost[LOST_MAX];
 };
 
@@ -109,9 +117,9 @@ struct proposer_slot {
      * here while a new log is selected. If that log contains it, `entry` points to it too. */
     struct entry *own;
     bool own_found;
-    uint64_t bytes_end, slabs_end; /* running totals through this slot */
-    uint32_t tried;                /* a mask of the replicas that could not supply the value */
-    uint8_t asked;                 /* the replica that is asked for the value, or PROPOSER_NOBODY */
+    uint64_t bytes_end, charge_end; /* running totals through this slot */
+    uint32_t tried;                 /* a mask of the replicas that could not supply the value */
+    uint8_t asked; /* the replica that is asked for the value, or PROPOSER_NOBODY */
 };
 #define PROPOSER_NOBODY 0xffu
 
@@ -146,6 +154,7 @@ struct proposer {
     /* The runs of the selected log above `floor`, including this proposer's own entries. Its
      * base is the position of `floor`. */
     struct paxos_log log;
+    struct run runs[RUNS_MAX];       /* the array of `log` */
     struct log_pos recovered_commit; /* W in rule P2 */
     /* The slot of the session start under the current ballot, or 0 if there is none yet. */
     uint64_t session_slot;
@@ -154,9 +163,11 @@ struct proposer {
     /* The start slot of this process's last session that served (P7), or 0. */
     uint64_t last_session_slot;
     uint64_t floor, chosen, next; /* slots (floor, next) are in the ring */
+    uint64_t refreshed;           /* `chosen` when proposer_refresh_credits() last sent beats */
+    uint64_t blocked_slot;        /* It finds no space since attempt_deadline_ns was set, or 0. */
     uint64_t retained_bytes;
-    uint64_t bytes_total, slabs_total; /* running totals through next - 1 */
-    uint64_t floor_bytes, floor_slabs; /* running totals through floor */
+    uint64_t bytes_total, charge_total; /* running totals through next - 1 */
+    uint64_t floor_bytes, floor_charge; /* running totals through floor */
     /* The slots in [own_first, own_end) may have an `own` entry. The range may be empty. */
     uint64_t own_first, own_end;
     /* The number of values that are still missing, and the slot below which no value remains to
@@ -249,15 +260,31 @@ struct proposer_sink {
 
 void proposer_step(struct proposer *p, const struct proposer_event *ev, struct proposer_sink *sink);
 
-/* The number of blocks in a 64 KiB slab. Credits count the worst-case need for space in slabs. */
-#define PROPOSER_SLAB_BLOCKS 16u
+/* The ways to pay for a write (P10). */
+enum proposer_credit {
+    CREDIT_ORDINARY,  /* credits.blocks; for writes without flags */
+    CREDIT_RESERVE,   /* PROPOSER_RESERVE_BLOCKS; for writes with ENTRY_FROM_RESERVE */
+    CREDIT_EMERGENCY, /* credits.emergency_blocks; the driver checks it before it sets that flag */
+};
+
+/* P10: returns 0 if a quorum has room for an entry with this charge now. Returns -EAGAIN if room
+ * is expected or no quorum is connected, and otherwise -ENOSPC. A charge of 0 and CREDIT_RESERVE
+ * never give -ENOSPC. The state must be SERVING. */
+MUST_USE int proposer_check_credit(const struct proposer *p, uint64_t now_ns,
+                                   enum proposer_credit kind, uint32_t charge);
+
+/* Returns true if a quorum has reported its credits after it applied `slot`. Until then, the
+ * credits lack the blocks that a TRIM frees, and count an overwrite as if it took new blocks.
+ * Otherwise it asks for newer credits; call it again after the next message. The state must be
+ * SERVING. */
+bool proposer_refresh_credits(struct proposer *p, uint64_t now_ns, uint64_t slot,
+                              struct proposer_sink *sink);
 
 /* Assigns the next slot to `entry` and sends ACCEPTs. On success, returns 0, takes over the
  * reference and sets entry->slot and entry->e. On failure, the entry is unchanged and the caller
  * keeps the reference. The errors are:
  * - -EAGAIN: the ring or the credits are used up. Retry after CHOSEN or a tick.
- * - -ENOSPC: fewer than a majority have space, nothing is in flight and no store is growing
- *   (P10).
+ * - -ENOSPC: see proposer_check_credit().
  * - -ENOTCONN: the state is not SERVING.
  * - -ESTALE: the proposer is fenced.
  * - -EINVAL: the entry is a session start, an impossible membership, or a range beyond

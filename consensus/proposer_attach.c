@@ -297,7 +297,7 @@ void proposer_drop_all(struct step *x)
     p->next = p->chosen + 1;
     p->session_slot = 0;
     p->n_missing = p->n_fetching = 0;
-    p->retained_bytes = p->bytes_total = p->slabs_total = p->floor_bytes = p->floor_slabs = 0;
+    p->retained_bytes = p->bytes_total = p->charge_total = p->floor_bytes = p->floor_charge = 0;
 }
 
 /* ---- P7 ---- */

@@ -230,7 +230,7 @@ static void rebase(struct step *x, const struct paxos_log *best, uint64_t floor)
             s->entry = s->own;
         }
     }
-    p->log = *best;
+    paxos_log_copy(&p->log, best);
     paxos_log_trim(&p->log, floor);
     p->floor = floor;
     p->next = last + 1;
@@ -409,7 +409,7 @@ static void start(struct step *x)
     /* Delay the session start until a quorum has the tail. Otherwise each failed attempt would
      * add a run to some logs, until no log could list them all. */
     p->start_waits = p->session_slot - 1 > p->chosen;
-    p->bytes_total = p->slabs_total = p->floor_bytes = p->floor_slabs = 0;
+    p->bytes_total = p->charge_total = p->floor_bytes = p->floor_charge = 0;
     for (uint64_t slot = p->floor + 1; slot < p->next; slot++)
         proposer_account(p, slot);
     p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;

@@ -109,6 +109,8 @@ void proposer_open(struct step *x, uint32_t i);
  * brought no progress. */
 void proposer_reopen(struct step *x, uint32_t i);
 void proposer_retry_streams(struct step *x);
+/* Returns true if the first entry that is not chosen has found no space for timeout_ns. */
+bool proposer_is_blocked(struct step *x);
 void proposer_on_opened(struct step *x, uint32_t i, const struct msg *m);
 void proposer_on_mismatch(struct step *x, uint32_t i, const struct msg *m);
 void proposer_on_accepted(struct step *x, uint32_t i, const struct msg *m);

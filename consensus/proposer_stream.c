@@ -19,22 +19,13 @@ static uint64_t entry_bytes(const struct entry *e)
     return PROPOSER_ENTRY_BYTES + entry_payload_bytes(e);
 }
 
-/* Returns the number of slabs that a write touches. Each may need a new slab, and P10 counts the
- * worst case. */
-static uint64_t entry_slabs(const struct entry *e)
-{
-    if (e->kind != ENTRY_WRITE || e->nblocks == 0)
-        return 0;
-    return (e->block + e->nblocks - 1) / PROPOSER_SLAB_BLOCKS - e->block / PROPOSER_SLAB_BLOCKS + 1;
-}
-
 void proposer_account(struct proposer *p, uint64_t slot)
 {
     struct proposer_slot *s = proposer_slot_of(p, slot);
     p->bytes_total += entry_bytes(s->entry);
-    p->slabs_total += entry_slabs(s->entry);
+    p->charge_total += entry_charge(s->entry);
     s->bytes_end = p->bytes_total;
-    s->slabs_end = p->slabs_total;
+    s->charge_end = p->charge_total;
     p->retained_bytes = p->bytes_total - p->floor_bytes;
 }
 
@@ -48,9 +39,9 @@ uint64_t proposer_bytes_from(const struct proposer *p, uint64_t slot)
     return p->bytes_total - bytes_through(p, slot - 1);
 }
 
-static uint64_t slabs_through(const struct proposer *p, uint64_t slot)
+static uint64_t charge_through(const struct proposer *p, uint64_t slot)
 {
-    return slot <= p->floor ? p->floor_slabs : proposer_slot_of(p, slot)->slabs_end;
+    return slot <= p->floor ? p->floor_charge : proposer_slot_of(p, slot)->charge_end;
 }
 
 /* ---- streams (P4) ---- */
@@ -141,7 +132,7 @@ static void place(struct step *x, uint32_t i, bool again)
 void proposer_start_streams(struct step *x)
 {
     struct proposer *p = x->p;
-    p->waiting_slot = 0;
+    p->waiting_slot = p->blocked_slot = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         if (!proposer_linked(p, i) || !proposer_wants_stream(p, i))
             continue;
@@ -249,7 +240,7 @@ static void forget_through(struct step *x, uint64_t slot)
     if (slot <= p->floor)
         return;
     p->floor_bytes = bytes_through(p, slot);
-    p->floor_slabs = slabs_through(p, slot);
+    p->floor_charge = charge_through(p, slot);
     for (uint64_t s = p->floor + 1; s <= slot; s++) {
         struct proposer_slot *cell = proposer_slot_of(p, s);
         proposer_emit_entry(x, PROPOSER_FORGET, s, cell->entry);
@@ -396,8 +387,40 @@ static uint32_t open_streams(const struct proposer *p)
     return set;
 }
 
+/* Returns the charge of the entries that the replica has not acknowledged. Its credits may not
+ * reflect them yet. */
+static uint64_t unacked_charge(const struct proposer *p, const struct proposer_replica *r)
+{
+    return p->charge_total - charge_through(p, r->acked);
+}
+
+static bool has_room(const struct proposer *p, const struct proposer_replica *r,
+                     enum proposer_credit kind, uint32_t charge)
+{
+    uint64_t blocks = kind == CREDIT_ORDINARY    ? r->credits.blocks
+                      : kind == CREDIT_EMERGENCY ? r->credits.emergency_blocks
+                                                 : PROPOSER_RESERVE_BLOCKS;
+    return r->credits.slot_limit >= p->next &&
+           (charge == 0 || blocks >= unacked_charge(p, r) + charge);
+}
+
+/* Returns true if the replica may have room after it has acknowledged all entries, or after its
+ * next checkpoint. */
+static bool expects_room(const struct proposer *p, const struct proposer_replica *r,
+                         enum proposer_credit kind, uint32_t charge)
+{
+    if (kind == CREDIT_RESERVE || r->credits.growing)
+        return true;
+    if (kind == CREDIT_ORDINARY)
+        return r->credits.blocks >= charge;
+    /* A replica that lacks chosen entries may have no space for them. It then offers emergency
+     * credit, but acknowledges nothing more. */
+    return r->credits.emergency_blocks >= charge && r->acked >= p->chosen;
+}
+
 /* P10: slots are assigned only within the space credits of a quorum. */
-static int check_credits(const struct proposer *p, uint64_t now_ns, uint64_t need)
+int proposer_check_credit(const struct proposer *p, uint64_t now_ns, enum proposer_credit kind,
+                          uint32_t charge)
 {
     uint32_t room = 0, hope = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
@@ -410,24 +433,59 @@ static int check_credits(const struct proposer *p, uint64_t now_ns, uint64_t nee
             hope |= (uint32_t)(r->lease_until_ns > now_ns) << i;
             continue;
         }
-        /* Its credit may not reflect the entries that it has not acknowledged yet. */
-        uint64_t unacked = p->slabs_total - slabs_through(p, r->acked);
-        bool fits = need == 0 || r->credits.slabs >= unacked + need;
-        MARK_IF(!fits && r->credits.slabs >= need && !r->credits.growing,
+        MARK_IF(!has_room(p, r, kind, charge) && kind == CREDIT_ORDINARY &&
+                    r->credits.blocks >= charge && !r->credits.growing,
                 "proposer: space depends on outstanding acknowledgements");
-        /* The replica may have room once it has acknowledged all entries. */
-        hope |= (uint32_t)(r->credits.slabs >= need || r->credits.growing) << i;
-        room |= (uint32_t)(fits && r->credits.slot_limit >= p->next) << i;
+        room |= (uint32_t)has_room(p, r, kind, charge) << i;
+        hope |= (uint32_t)expects_room(p, r, kind, charge) << i;
     }
     if (proposer_is_quorum(p, room))
         return 0;
     /* Log room returns with the next checkpoint, and the missing replicas of a quorum may return
-     * too. Waiting frees no space when nothing is in flight. */
-    if (proposer_is_quorum(p, hope) || !proposer_is_quorum(p, open_streams(p)) ||
-        p->chosen != p->next - 1)
+     * too. */
+    if (proposer_is_quorum(p, hope | room) || !proposer_is_quorum(p, open_streams(p)))
         return -EAGAIN;
     MARK("proposer: no space at a quorum");
     return -ENOSPC;
+}
+
+/* A new ballot helps only if a connected quorum has all chosen entries. */
+static bool next_write_lacks_space(const struct proposer *p, uint64_t now_ns)
+{
+    uint32_t current = 0;
+    for (uint32_t i = 0; i < p->params.n_replicas; i++)
+        current |= (uint32_t)(p->replica[i].acked >= p->chosen) << i;
+    if (p->chosen == p->next - 1 || !proposer_is_quorum(p, current & open_streams(p)))
+        return false;
+    uint32_t charge = entry_charge(proposer_slot_of(p, p->chosen + 1)->entry);
+    return charge > 0 && proposer_check_credit(p, now_ns, CREDIT_ORDINARY, charge) == -ENOSPC;
+}
+
+bool proposer_is_blocked(struct step *x)
+{
+    struct proposer *p = x->p;
+    uint64_t slot = next_write_lacks_space(p, x->now_ns) ? p->chosen + 1 : 0;
+    if (slot != p->blocked_slot)
+        p->attempt_deadline_ns = x->now_ns + p->params.timeout_ns;
+    p->blocked_slot = slot;
+    return slot != 0 && x->now_ns >= p->attempt_deadline_ns;
+}
+
+bool proposer_refresh_credits(struct proposer *p, uint64_t now_ns, uint64_t slot,
+                              struct proposer_sink *sink)
+{
+    struct step x = {.p = p, .sink = sink, .now_ns = now_ns};
+    uint32_t current = 0;
+    for (uint32_t i = 0; i < p->params.n_replicas; i++)
+        current |= (uint32_t)(p->replica[i].credits_applied >= slot) << i;
+    if (proposer_is_quorum(p, current & open_streams(p)))
+        return true;
+    if (p->refreshed < slot && slot <= p->chosen) {
+        p->refreshed = p->chosen;
+        proposer_beat(&x); /* The replicas apply the chosen entries. */
+        proposer_beat(&x); /* They answer with the resulting credits. */
+    }
+    return false;
 }
 
 /* A joining voter must be complete, have an open stream and have all entries. */
@@ -528,7 +586,8 @@ static int check_submit(struct proposer *p, uint64_t now_ns, const struct entry 
     }
     const char *why;
     int rc = e->kind == ENTRY_MEMBER ? proposer_may_change(p, &e->u[0].membership, &why) : 0;
-    return rc != 0 ? rc : check_credits(p, now_ns, entry_slabs(e));
+    enum proposer_credit kind = e->flags & ENTRY_FROM_RESERVE ? CREDIT_RESERVE : CREDIT_ORDINARY;
+    return rc != 0 ? rc : proposer_check_credit(p, now_ns, kind, entry_charge(e));
 }
 
 int proposer_submit(struct proposer *p, uint64_t now_ns, struct entry *entry,

@@ -6,7 +6,8 @@ add_library(qbd_nbdserver STATIC
   nbd/client.c nbd/conn.c nbd/export.c nbd/fairness.c nbd/handshake.c nbd/meta_context.c
   nbd/reply.c nbd/tls.c nbd/transmit.c
   volume/block_lock.c volume/block_status.c volume/members.c volume/read.c volume/replica_link.c
-  volume/report.c volume/route.c volume/status.c volume/trace.c volume/volume.c volume/write.c)
+  volume/report.c volume/route.c volume/space.c volume/status.c volume/trace.c volume/volume.c
+  volume/write.c)
 target_link_libraries(qbd_nbdserver PUBLIC qbd_consensus qbd_base)
 
 add_executable(qbd-nbdserver main.c)

@@ -5,8 +5,8 @@ add_subdirectory(store)
 
 add_library(qbd_replica STATIC
   replica.c shards.c shards_admin.c status.c status_merge.c storage_watch.c
-  group/divergence.c group/latency.c group/peer.c group/peer_problem.c group/problem.c
-  group/reports.c
+  group/credits.c group/divergence.c group/drop.c group/latency.c group/peer.c
+  group/peer_problem.c group/problem.c group/reports.c
   resync/catchup.c resync/catchup_source.c resync/fetch.c resync/fill.c resync/list.c
   resync/resync.c resync/source.c resync/throttle.c
   scrub/compare.c scrub/repair.c scrub/repair_lost.c scrub/scrub.c scrub/status.c

@@ -27,10 +27,10 @@ struct arguments {
     bool format;
     const char *dir, *name, *config, *listen;
     struct uuid cluster, identity;
-    bool have_cluster, have_identity, direct_reads, no_polling;
+    bool have_cluster, have_identity, direct_reads, keep_space, no_polling;
     struct datadir_geometry geometry;
     unsigned threads;
-    uint64_t memory_bytes, overlay_bytes, leaf_cache_bytes, scrub_bytes_per_s;
+    uint64_t memory_bytes, overlay_bytes, map_cache_bytes, scrub_bytes_per_s;
     struct dev_slowness wal_slowness; /* for tests */
     enum log_level log_level;
     const char *user;
@@ -45,9 +45,10 @@ enum {
     OPT_LOG,
     OPT_MEMORY,
     OPT_OVERLAY,
-    OPT_LEAVES,
+    OPT_MAP_CACHE,
     OPT_SCRUB,
     OPT_DIRECT,
+    OPT_KEEP_SPACE,
     OPT_INJECT,
     OPT_THREADS,
     OPT_NO_POLLING,
@@ -68,14 +69,16 @@ static const struct argp_option options[] = {
     {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"overlay", OPT_OVERLAY, "SIZE", 0,
      "Keep up to SIZE bytes of applied writes in memory until a checkpoint (default: 256M)", 0},
-    {"leaf-cache", OPT_LEAVES, "SIZE", 0,
-     "Cache up to SIZE bytes of the map's leaves (default: 512M)", 0},
+    {"map-cache", OPT_MAP_CACHE, "SIZE", 0,
+     "Cache up to SIZE bytes of the block map (default: 512M)", 0},
     {"scrub-rate", OPT_SCRUB, "SIZE", 0,
      "Scrub SIZE bytes per second in the background, or faster if a pass would take more than a "
      "week. 0 disables background scrubs (default: 8M)",
      0},
     {"direct-reads", OPT_DIRECT, NULL, 0,
      "Bypass the host's page cache for small client reads (default: use the page cache)", 0},
+    {"keep-space", OPT_KEEP_SPACE, NULL, 0,
+     "Keep freed space for later writes (default: return it to the file system)", 0},
     {"inject", OPT_INJECT, "FAULT", 0,
      "Slow down the write-ahead log, for tests. With wal-delay=TIME (such as 50ms or 200us), each "
      "write takes at least TIME. With wal-slow=N, it takes N times as long. SIGUSR1 switches the "
@@ -100,10 +103,11 @@ static const struct argp_option options[] = {
     {"wal-size", OPT_WAL, "SIZE", 0,
      "Set the size of each shard's write-ahead log in bytes (for format; default: 1G)", 1},
     {"extent-size", OPT_EXTENT, "SIZE", 0,
-     "Set the size of each extent file in bytes (for format; default: 1G)", 1},
+     "Set the size of each extent file in bytes (for format; default: 64M to 64G, by the capacity)",
+     1},
     {"capacity", OPT_CAPACITY, "SIZE", 0,
      "Limit the extent files to SIZE bytes in total. With 0, they grow until the file system is "
-     "full, up to 4T per shard (for format; default: 0)",
+     "full, up to twice its present size and 64T per shard (for format; default: 0)",
      1},
     {0},
 };
@@ -212,11 +216,14 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case OPT_OVERLAY:
         parse_size(state, "--overlay", arg, &a->overlay_bytes);
         return 0;
-    case OPT_LEAVES:
-        parse_size(state, "--leaf-cache", arg, &a->leaf_cache_bytes);
+    case OPT_MAP_CACHE:
+        parse_size(state, "--map-cache", arg, &a->map_cache_bytes);
         return 0;
     case OPT_SCRUB:
         parse_size(state, "--scrub-rate", arg, &a->scrub_bytes_per_s);
+        return 0;
+    case OPT_KEEP_SPACE:
+        a->keep_space = true;
         return 0;
     case OPT_DIRECT:
         a->direct_reads = true;
@@ -456,10 +463,11 @@ static int open_shards(void *user, unsigned thread)
         .scrub_bytes_per_s = a->scrub_bytes_per_s,
         .scrub_interval_ns = SCRUB_INTERVAL_NS,
         .store = {.overlay_bytes = a->overlay_bytes,
-                  .leaf_cache_bytes = a->leaf_cache_bytes,
+                  .map_cache_bytes = a->map_cache_bytes,
                   .checkpoint_idle_ns = 5 * NS_PER_S,
                   .write_back_depth = 16,
                   .wal_small_in_flight = 2,
+                  .keep_space = a->keep_space,
                   .direct_reads = a->direct_reads},
     };
     for (unsigned i = thread; i < d->shards.n; i += d->n) {
@@ -618,11 +626,11 @@ int main(int argc, char **argv)
 {
     struct arguments a = {
         .log_level = LOG_INFO,
-        .geometry = {.wal_bytes = 1ull << 30, .extent_bytes = 1ull << 30},
+        .geometry = {.wal_bytes = 1ull << 30},
         .threads = 1,
         .memory_bytes = 2ull << 30,
         .overlay_bytes = 256ull << 20,
-        .leaf_cache_bytes = 512ull << 20,
+        .map_cache_bytes = 512ull << 20,
         .scrub_bytes_per_s = 8ull << 20,
     };
     daemon_arguments(&argp, argc, argv, &a);

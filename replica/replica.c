@@ -15,28 +15,14 @@
 #include "base/util/mark.h"
 #include "replica/shards.h"
 
-#define LARGEST_WRITE_SLABS (ENTRY_MAX_BLOCKS / SLAB_BLOCKS)
-#define PAUSED_SAY_NS (10 * NS_PER_S)
-#define LOG_MIB_PER_GROUP 40u /* See docs/internals/store.md#uncommitted-entries. */
-
 struct replica_group *replica_find_group(struct replica *r, uint64_t group)
 {
-    list_for_each(p, &r->groups) {
-        struct replica_group *g = container_of(p, struct replica_group, link);
-        if (g->id == group)
-            return g;
-    }
-    return NULL;
+    return hash_get(&r->groups_by_id, group);
 }
 
 struct connection *replica_find_connection(struct replica *r, uint32_t id)
 {
-    list_for_each(p, &r->connections) {
-        struct connection *s = container_of(p, struct connection, link);
-        if (s->id == id)
-            return s;
-    }
-    return NULL;
+    return hash_get(&r->connections_by_id, id);
 }
 
 /* ---- answers ---- */
@@ -56,6 +42,24 @@ static void tell_durable_membership(const struct replica_group *g, struct msg *m
     }
 }
 
+void replica_defer(struct replica_group *g, uint32_t connection, const struct msg *m,
+                   uint64_t after)
+{
+    struct replica *r = g->replica;
+    size_t n = wire_encode(m, 0, r->scratch);
+    struct deferred *d = calloc(1, sizeof *d);
+    if (!d) {
+        log_error("out of memory for a reply; exiting");
+        abort();
+    }
+    d->after = after;
+    d->connection = connection;
+    d->frame = buf_alloc_must(r->reactor->arena, n);
+    memcpy(d->frame->data, r->scratch, n);
+    d->frame_len = (uint32_t)n;
+    list_push_back(&g->deferred, &d->link);
+}
+
 static void send_or_defer(struct replica_group *g, const struct acceptor_effect *e)
 {
     struct replica *r = g->replica;
@@ -69,18 +73,7 @@ static void send_or_defer(struct replica_group *g, const struct acceptor_effect 
      * Encode the reply now, so that it describes the log as of the record (A1). It is sent once the
      * record is durable.
      */
-    size_t n = wire_encode(&e->msg, 0, r->scratch);
-    struct deferred *d = calloc(1, sizeof *d);
-    if (!d) {
-        log_error("out of memory for a reply; exiting");
-        abort();
-    }
-    d->after = e->after;
-    d->connection = e->link;
-    d->frame = buf_alloc_must(r->reactor->arena, n);
-    memcpy(d->frame->data, r->scratch, n);
-    d->frame_len = (uint32_t)n;
-    list_push_back(&g->deferred, &d->link);
+    replica_defer(g, e->link, &e->msg, e->after);
 }
 
 static void deferred_free(struct deferred *d)
@@ -89,11 +82,17 @@ static void deferred_free(struct deferred *d)
     free(d);
 }
 
-static void release_deferred(struct replica_group *g)
+void replica_discard_deferred(struct replica_group *g)
+{
+    for (struct list *l; (l = list_pop_front(&g->deferred));)
+        deferred_free(container_of(l, struct deferred, link));
+}
+
+void replica_send_deferred(struct replica_group *g, uint64_t through)
 {
     while (!list_empty(&g->deferred)) {
         struct deferred *d = container_of(g->deferred.next, struct deferred, link);
-        if (d->after > g->acceptor.durable_seq)
+        if (d->after > through)
             break;
         list_remove(&d->link);
         struct connection *s = replica_find_connection(g->replica, d->connection);
@@ -153,6 +152,7 @@ void replica_run_effects(struct replica_group *g)
     for (uint32_t i = 0; i < fx->n; i++)
         run_effect(g, &fx->effect[i]);
     fx->n = 0;
+    divergence_note_commit(g);
 }
 
 void replica_step(struct replica_group *g, struct acceptor_event *ev)
@@ -165,74 +165,10 @@ void replica_step(struct replica_group *g, struct acceptor_event *ev)
     bool exact =
         ev->type == ACCEPTOR_MSG ? ev->msg->type != MSG_ACCEPT : ev->type != ACCEPTOR_DURABLE;
     ev->now_ns = exact ? io_now(g->replica->reactor) : io_iteration_now(g->replica->reactor);
+    credits_before_step(g, ev);
     acceptor_step(&g->acceptor, ev, &g->replica->effects);
     replica_run_effects(g);
-}
-
-/*
- * Logs why streams are paused. The rate is limited, because a WAL that is slightly too small fills
- * many times a second.
- */
-static void log_streams_paused(struct replica *r)
-{
-    MARK("replica: streams are paused for lack of space");
-    struct store_stats st;
-    store_get_stats(r->store, &st);
-    bool no_regions = store_is_out_of_regions(r->store), out = store_is_full(r->store),
-         full = out && (!st.growing || no_regions);
-    uint64_t now = io_now(r->reactor), *said = full ? &r->said_full_ns : &r->said_paused_ns;
-    if (*said != 0 && now - *said < PAUSED_SAY_NS)
-        return;
-    *said = now;
-    if (no_regions)
-        log_error("the map's region table is full, so this replica falls behind; replace it with a "
-                  "replica that has more --shards (each shard has its own map)");
-    else if (full)
-        log_error(
-            "no space is left for writes, so this replica falls behind: %s",
-            store_grow_error(r->store)
-                ? store_grow_error(r->store)
-                : "the store has reached its capacity (see --capacity of qbd-replica format)");
-    else if (out)
-        log_info("no free slab is left: new writes wait until the next extent file is created; no "
-                 "action needed");
-    else
-        log_info(
-            "the log is full: new writes wait until a checkpoint frees space; no action needed");
-}
-
-bool replica_has_room(const struct replica *r)
-{
-    bool room = store_has_room(r->store);
-    list_for_each(p, &r->groups) {
-        room = room && acceptor_has_room(&container_of(p, struct replica_group, link)->acceptor);
-    }
-    return room;
-}
-
-void replica_update_pause(struct replica *r)
-{
-    if (replica_has_room(r)) {
-        list_for_each(p, &r->groups) {
-            catchup_continue(container_of(p, struct replica_group, link));
-        }
-    }
-    backlog_release(r);
-    r->no_room = !replica_has_room(r);
-    if (r->backlog_bytes > 0)
-        log_streams_paused(r);
-    if (r->backlog_bytes == 0 && !r->n_paused_connections)
-        return;
-    list_for_each_safe(p, &r->connections) {
-        struct connection *s = container_of(p, struct connection, link);
-        bool pause = backlog_is_full(s);
-        if (pause == s->paused || !s->peer.conn)
-            continue;
-        MARK_IF(pause, "replica: a front end is paused because its backlog is full");
-        s->paused = pause;
-        r->n_paused_connections += pause ? 1 : -1u;
-        connection_pause(s);
-    }
+    credits_after_step(g);
 }
 
 /* ---- store callbacks ---- */
@@ -258,6 +194,9 @@ static void on_store_group(void *user, const struct store_group_state *st)
     };
     struct replica_group *g = replica_add_group(r, &s);
     g->recovered = true;
+    /* Thousands of lines about idle groups would bury all others. */
+    if (r->groups_by_id.n > STATUS_GROUPS_MAX && !st->n_lost && !st->needs_resync)
+        return;
     struct log_pos last = paxos_log_last(st->log);
     log_info("%s: loaded from disk: committed and applied through slot %llu, log %llu..%llu%s%s",
              g->label, (unsigned long long)st->commit, (unsigned long long)st->log->base.slot + 1,
@@ -297,36 +236,11 @@ static void on_store_ready(void *user, int err, const char *why)
         replica_begin(r);
 }
 
-static unsigned count_groups(const struct replica *r)
-{
-    unsigned n = 0;
-    list_for_each(p, &r->groups)
-        n++;
-    return n;
-}
-
-/*
- * This is only a warning. The log fills only if all front ends fail with the maximum amount of data
- * in flight.
- */
-static void warn_of_small_log(const struct replica *r)
-{
-    unsigned n = count_groups(r);
-    uint64_t mib = r->superblock.wal_bytes >> 20;
-    if (mib < (uint64_t)n * LOG_MIB_PER_GROUP)
-        log_warning(
-            "shard %u has %u volumes but a WAL of only %llu MiB: if their front ends fail under "
-            "load, writes to all of these volumes may wait until some have a front end again; "
-            "rebuild this replica with --wal-size %uM or more, or with more --shards",
-            r->shard, n, (unsigned long long)mib, n * LOG_MIB_PER_GROUP);
-}
-
 void replica_begin(struct replica *r)
 {
     if (r->closing)
         return;
     r->ready = true;
-    warn_of_small_log(r);
     scrub_start(r);
     storage_watch_start(r);
     struct log_pos unknown = {0};
@@ -345,14 +259,16 @@ static void on_store_durable(void *user, uint64_t group, uint64_t seq)
     if (!g)
         return;
     uint64_t heard_ns = trace_waits(g) ? io_now(r->reactor) : 0;
+    bool had_room = acceptor_has_room(&g->acceptor);
     if (seq > g->acceptor.durable_seq) {
         struct acceptor_event ev = {.type = ACCEPTOR_DURABLE, .durable_seq = seq};
         replica_step(g, &ev);
     }
-    release_deferred(g);
+    replica_send_deferred(g, g->acceptor.durable_seq);
     if (heard_ns)
         trace_durable(g, heard_ns);
-    replica_update_pause(r);
+    if (!had_room)
+        backlog_release(r);
 }
 
 static void on_store_applied(void *user, uint64_t group, uint64_t slot)
@@ -370,7 +286,6 @@ static void on_store_trimmed(void *user, uint64_t group, uint64_t floor)
         return;
     struct acceptor_event ev = {.type = ACCEPTOR_TRIM, .trim = floor};
     replica_step(g, &ev);
-    replica_update_pause(g->replica);
 }
 
 static void on_store_resync_room(void *user, uint64_t group)
@@ -380,16 +295,13 @@ static void on_store_resync_room(void *user, uint64_t group)
         resync_has_room(g);
 }
 
-static void on_store_credits(void *user, uint64_t group, const struct credits *c)
+static void on_store_room(void *user)
 {
-    struct replica_group *g = replica_find_group(user, group);
-    if (!g)
+    struct replica *r = user;
+    if (r->closing)
         return;
-    g->acceptor.credits = *c;
-    /* Each new attempt to grow sets `growing` for a moment. Only free space ends the condition. */
-    g->out_of_space = c->slabs < LARGEST_WRITE_SLABS && (g->out_of_space || !c->growing);
-    if (g->replica->ready)
-        replica_update_pause(g->replica);
+    catchup_continue(r);
+    backlog_release(r);
 }
 
 static void on_store_bad(void *user, uint64_t group, uint64_t block, uint32_t nblocks)
@@ -439,15 +351,37 @@ struct replica_group *replica_add_group(struct replica *r, const struct acceptor
     g->replica = r;
     g->id = s->group;
     replica_group_label(r, g->id, g->label);
+    list_init(&g->starved_link);
+    list_init(&g->peer_user_link);
     list_init(&g->deferred);
     list_init(&g->waiting_reads);
-    acceptor_init(&g->acceptor, s, io_now(r->reactor));
+    acceptor_init(&g->acceptor, s, realloc_must, io_now(r->reactor));
     catchup_init(g);
     resync_init(g);
     reports_init(&g->reports);
     g->state_since_ns = io_now(r->reactor);
     list_push_back(&r->groups, &g->link);
+    hash_put(&r->groups_by_id, g->id, g);
     return g;
+}
+
+void replica_stop_group(struct replica_group *g)
+{
+    credits_stop(g);
+    catchup_stop(g);
+    resync_stop(g);
+    divergence_stop(g);
+}
+
+void replica_free_group(struct replica_group *g)
+{
+    replica_discard_deferred(g);
+    serve_drop_reads(g);
+    resync_free(g);
+    acceptor_free(&g->acceptor);
+    reports_free(&g->reports);
+    free(g->trace.sample);
+    free(g);
 }
 
 static bool has_learner(const struct membership *m, const struct uuid *identity)
@@ -483,7 +417,9 @@ static int refuse_create(struct replica *r, const struct replica_group *g, const
             ? want->slot != 0
             : !has_learner(want, &r->superblock.identity))
         return EPERM;
-    return count_groups(r) >= GROUPS_MAX ? ENOSPC : 0;
+    if (!store_can_create(r->store, m->group))
+        return ENOSPC;
+    return store_can_promise(r->store) ? 0 : EAGAIN;
 }
 
 /*
@@ -529,7 +465,6 @@ void replica_create_group(struct connection *s, const struct msg *m)
         log_info("%s: created%s: %llu bytes, %u voters", g->label,
                  st.needs_resync ? " as a learner" : "",
                  (unsigned long long)rec.size_blocks * BLOCK_SIZE, rec.membership.n_voters);
-        warn_of_small_log(r);
     }
     if (has_learner(&m->u.create.membership, &r->superblock.identity)) {
         MARK_IF(g->acceptor.needs_resync, "replica: a new learner starts its own catch-up");
@@ -625,7 +560,11 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     pending_conns_init(&r->pending_conns, reactor);
     reply_budget_init(r);
     serve_log_init(r);
+    backlog_init(r);
+    credits_init(r);
+    list_init(&r->blocked_catchups);
     list_init(&r->groups);
+    list_init(&r->dropped);
     list_init(&r->spare_reads);
     r->scratch = malloc(sizeof(struct wire_header) + WIRE_BODY_MAX);
     r->effects.cap = EFFECTS_MAX;
@@ -649,7 +588,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
         .on_durable = on_store_durable,
         .on_applied = on_store_applied,
         .on_trimmed = on_store_trimmed,
-        .on_credits = on_store_credits,
+        .on_room = on_store_room,
         .on_resync_room = on_store_resync_room,
         .on_bad = on_store_bad,
         .on_fatal = on_store_fatal,
@@ -688,14 +627,12 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     r->listener = NULL;
     timer_cancel(r->reactor, &r->repair_timer);
     timer_cancel(r->reactor, &r->reply_budget_timer);
-    serve_log_stop(r);
+    timer_cancel(r->reactor, &r->backlog_timer);
+    timer_cancel(r->reactor, &r->transfers_timer);
     scrub_stop(r);
     storage_watch_stop(r);
-    list_for_each(p, &r->groups) {
-        catchup_stop(container_of(p, struct replica_group, link));
-        resync_stop(container_of(p, struct replica_group, link));
-        divergence_stop(container_of(p, struct replica_group, link));
-    }
+    list_for_each(p, &r->groups)
+        replica_stop_group(container_of(p, struct replica_group, link));
     peers_close(r);
     list_for_each_safe(p, &r->connections) {
         wire_peer_close(&container_of(p, struct connection, link)->peer);
@@ -703,22 +640,15 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     store_close(r->store, on_store_closed, r);
 }
 
-static void group_free(struct replica_group *g)
-{
-    while (!list_empty(&g->deferred)) {
-        struct deferred *d = container_of(list_pop_front(&g->deferred), struct deferred, link);
-        deferred_free(d);
-    }
-    serve_drop_reads(g);
-    peers_free_own(g);
-    reports_free(&g->reports);
-    free(g);
-}
-
 void replica_free(struct replica *r)
 {
     while (!list_empty(&r->groups))
-        group_free(container_of(list_pop_front(&r->groups), struct replica_group, link));
+        replica_free_group(container_of(list_pop_front(&r->groups), struct replica_group, link));
+    while (!list_empty(&r->dropped))
+        replica_free_group(container_of(list_pop_front(&r->dropped), struct replica_group, link));
+    peers_free(r);
+    hash_free(&r->groups_by_id);
+    hash_free(&r->connections_by_id);
     serve_free_spares(r);
     if (r->store)
         store_free(r->store);

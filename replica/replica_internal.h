@@ -5,6 +5,7 @@
 
 #include "base/util/crc32c.h"
 #include "base/io/error.h"
+#include "base/util/hash.h"
 #include "base/util/log.h"
 #include "base/proto/pending_conn.h"
 #include "base/proto/wire.h"
@@ -12,12 +13,15 @@
 #include "replica/resync/resync.h"
 #include "replica/replica.h"
 #include "replica/storage_watch.h"
+#include "replica/store/common/util.h"
 #include "replica/group/reports.h"
 
 #define CATCHUP_PIECE_BYTES (4u << 20)
 #define CATCHUP_PIECE_ENTRIES 1024u
 #define EFFECTS_MAX (CATCHUP_PIECE_ENTRIES + 16u)
 #define CATCHUP_RETRY_NS (200 * NS_PER_MS)
+/* For this long, only the group's own voters are asked. */
+#define CATCHUP_VOTERS_NS (2 * NS_PER_S)
 #define CATCHUP_TIMEOUT_NS (5 * NS_PER_S)
 /* A slower reply may be queued behind resync data, so resyncs then slow down. */
 #define CATCHUP_LINE_NS (500 * NS_PER_MS)
@@ -28,6 +32,10 @@
  * logs no longer have.
  */
 #define CATCHUP_DECIDE_NS (10 * NS_PER_S)
+/* How long a chosen entry waits for space on a full disk before a resync skips it. */
+#define FULL_WAIT_NS (3 * NS_PER_S)
+/* The same during a resync, which needs time to free the blocks that were trimmed. */
+#define FULL_RESYNC_WAIT_NS (10 * NS_PER_S)
 #define PEER_CONNECT_TIMEOUT_NS (2 * NS_PER_S)
 #define PEER_PROBLEM_BYTES 256u
 /* The limit on open repairs. A group may use at most as many as it leaves free. */
@@ -39,7 +47,9 @@
 #define REPAIR_TIMEOUT_NS (5 * NS_PER_S)
 #define READS_WAITING_MAX 4096u
 #define SPARE_READS_MAX 64u
-#define REPLICA_CONNECTIONS_MAX 1024u /* A front end has one connection for each volume. */
+#define REPLICA_CONNECTIONS_MAX 8192u /* A front end has one connection for each volume. */
+/* The number of groups that the status lists. The shards share it. */
+#define STATUS_GROUPS_MAX 64u
 
 /* ---- An incoming connection from a front end, a peer or a tool ---- */
 struct connection {
@@ -56,11 +66,8 @@ struct connection {
      */
     int accept_error;
     bool foreign; /* A tool of another cluster. It may only request the status. */
-    /*
-     * With several shards: the group of the last frame, if this shard has that group. 0 means that
-     * the next frame's shard must be looked up.
-     */
-    uint64_t group;
+    /* The ids of the groups that must be told when it ends. The values mean nothing. */
+    struct hash groups;
     struct pending_conn pending_conn; /* Pending until HELLO arrives, and again after a refusal. */
     bool paused;                      /* Reading is paused because the accept backlog is full. */
     /* Reading is paused because the client does not read its replies (reply_budget.c). */
@@ -78,7 +85,12 @@ struct connection {
     uint64_t brought_ns;
     struct list backlog; /* ACCEPTs that wait for space (accept_backlog.c). */
     uint64_t backlog_bytes;
-    bool takes_log; /* A piece of the log is being sent (catchup_source.c). */
+    struct list backlogged_link; /* In replica.backlogged while `backlog` is not empty. */
+    /* catchup_source.c: the transfers that wait to start, in order and by group. */
+    struct list transfers;
+    struct hash transfers_by_group;
+    struct list transfers_link; /* In replica.transferring while `transfers` is not empty. */
+    bool takes_log;             /* A piece of the log is being sent. */
     enum node_role role;
     struct uuid identity;
     char name[NAME_MAX_BYTES];
@@ -107,15 +119,17 @@ struct pending_read {
     struct store_read read;
 };
 
-/* ---- An outgoing connection to another replica, opened on demand ---- */
+/* ---- An outgoing connection to one shard of another replica, opened on demand ---- */
 struct peer {
     struct wire_peer wire;
     struct replica *replica;
     uint32_t index; /* The other replica's index in replica.peers. */
-    /* The only group that uses this connection, or NULL if all groups share it. */
-    struct replica_group *group;
-    /* The other replica needs a connection for each group, so this shared connection is unused. */
-    bool apart;
+    /*
+     * Only in the elements of replica.peers, which serve the first shard: the number of shards,
+     * which is 1 until a HELLO has arrived, and the connections to the other shards, or NULL.
+     */
+    unsigned n_shards;
+    struct peer *to_shard[SHARDS_MAX];
     /* The scrub pass that last tried to connect, and the earliest time of its next attempt. */
     uint64_t scrub_pass, scrub_connect_ns;
     uint64_t gave_log_ns;         /* When the peer last sent a catch-up entry, for any group. */
@@ -140,6 +154,9 @@ struct catchup {
         CATCHUP_PAUSING,
         CATCHUP_SUSPENDED
     } state;
+    struct list blocked_link; /* In replica.blocked_catchups while the state is BLOCKED. */
+    /* Since when the next entry, which is chosen, has not fitted on the full disk, or 0. */
+    uint64_t full_since_ns;
     struct peer *peer;
     unsigned next_peer;    /* The index of the peer to try next. */
     unsigned failed_peers; /* The number of consecutive peers that brought no progress. */
@@ -148,6 +165,7 @@ struct catchup {
      * not help. That membership may be old, and all its other voters may have been replaced.
      */
     bool anybody;
+    uint64_t stalled_ns; /* Since when no voter has helped, or 0. */
     /*
      * Bit sets over the indices of replica.peers, since the last progress: the peers that were
      * asked, those of them whose logs no longer reach back, and those that are not ahead of this
@@ -164,7 +182,7 @@ struct catchup {
     struct log_pos target; /* The highest position that the group is known to have reached. */
     uint64_t received_bytes, total_entries;
     uint32_t n_entries;
-    struct entry *entries[CATCHUP_PIECE_ENTRIES];
+    struct entry **entries; /* The piece that is arriving, or NULL while n_entries is 0. */
     struct timer timer;
 };
 
@@ -200,7 +218,7 @@ struct accept_sample {
 };
 
 struct accept_trace {
-    struct accept_sample sample[TRACE_KEPT]; /* A ring buffer. */
+    struct accept_sample *sample; /* A ring of TRACE_KEPT elements, or NULL while n is 0. */
     /* The number of samples ever taken, and the index of the first that is not durable yet. */
     uint64_t n, durable;
     /* The number of completed samples, and the total time of each of their stages. */
@@ -217,11 +235,13 @@ enum group_state {
     GROUP_RETIRED,
     GROUP_STORAGE_LOST
 };
+#define GROUP_STATES (GROUP_STORAGE_LOST + 1)
 
 /* The volatile state of divergence.c. The findings are durable: see store_divergence(). */
 struct divergence {
-    /* A bit for each index of replica.peers: send HISTORY once the connection is up. */
-    uint32_t unasked;
+    /* A bit for each index of replica.peers: the peer's HISTORY is still to come. */
+    uint32_t unanswered;
+    uint64_t compared; /* The commit slot at the time when all voters were last asked. */
     /* The slot at which the last BEAT contradicted the local committed log, or 0. */
     uint64_t frontend_slot;
     struct timer timer;
@@ -230,19 +250,21 @@ struct divergence {
 #define GROUP_LABEL_BYTES (sizeof "volume " + NAME_MAX_BYTES)
 
 struct replica_group {
-    struct list link;
+    struct list link; /* In replica.groups or replica.dropped. */
+    enum { GROUP_LIVE, GROUP_DROPPING, GROUP_DROPPED } life; /* See drop.c. */
     struct replica *replica;
     uint64_t id;
     char label[GROUP_LABEL_BYTES]; /* The result of replica_group_label(), for messages. */
     bool recovered;                /* The group was found on disk, not created by this process. */
     struct acceptor acceptor;
-    /* The last ballot whose entries went into the backlog because no slab was left. */
-    struct ballot backlog_full;
+    bool streaming;            /* The group counts in replica.n_streams. */
+    struct list starved_link;  /* In replica.starved, or linked to itself. */
+    uint64_t chosen;           /* The highest slot that a front end has announced as chosen. */
     struct list deferred;      /* struct deferred, in order of `after` */
     struct list waiting_reads; /* struct pending_read */
     uint32_t n_waiting_reads;
-    /* Indexed like replica.peers, and used where that peer is `apart`. NULL until first use. */
-    struct peer *own_peers[CONFIG_REPLICAS_MAX];
+    uint32_t n_store_reads;     /* The front ends' requests that the store is working on. */
+    struct list peer_user_link; /* In replica.peer_users, or linked to itself. */
     /* Indexed like replica.peers: why the peer's last reply did not help, or NULL. */
     const char *peer_obstacle[CONFIG_REPLICAS_MAX];
     uint64_t peer_helped_ns; /* When a peer last sent a useful reply. */
@@ -254,7 +276,6 @@ struct replica_group {
     uint64_t state_since_ns;
     struct accept_trace trace;
     struct reports reports;
-    bool out_of_space; /* The largest write does not fit, and the store cannot grow. */
 };
 
 /* The latency of the local WAL (latency.c). */
@@ -276,21 +297,28 @@ struct replica {
     struct store *store;
     struct listener *listener;
     struct list connections;
-    uint32_t n_connections;
+    struct hash connections_by_id;
     struct pending_conns pending_conns;
     /* Limits log lines, because a refused daemon keeps retrying. */
     struct error_filter connection_log_filter;
     /* The connections whose unsent replies are being monitored. */
     struct list reply_backlog;
     struct timer reply_budget_timer;
-    struct list transfers; /* Log transfers that wait to start (catchup_source.c). */
+    struct list transferring; /* The connections that have log transfers waiting to start. */
     struct timer transfers_timer;
     struct list groups;
+    struct hash groups_by_id;
+    struct list dropped;     /* Newest first. */
+    uint32_t n_streams;      /* The number of groups that have an open stream. */
+    uint32_t warned_streams; /* n_streams at the last warning that the WAL is too small. */
+    struct list starved;     /* The groups whose front ends wait for credits (credits.c). */
+    struct timer starved_timer;
+    struct list blocked_catchups;
     struct list spare_reads; /* struct pending_read */
     unsigned n_spare_reads;
     uint32_t next_connection_id;
-    uint32_t n_paused_connections;
-    bool no_room;                          /* The last check found no space for entries. */
+    struct list backlogged; /* The connections that have an accept backlog. */
+    struct timer backlog_timer;
     uint64_t backlog_bytes;                /* The size of the accept backlogs of all connections. */
     uint64_t said_paused_ns, said_full_ns; /* When each of these two conditions was last logged. */
     uint64_t next_cookie;
@@ -301,6 +329,7 @@ struct replica {
     uint8_t *scratch; /* An encoding buffer for a header and WIRE_BODY_MAX bytes. */
     struct peer peers[CONFIG_REPLICAS_MAX];
     uint32_t n_peers;
+    struct list peer_users; /* It has at least the groups that are catching up or resyncing. */
     struct list repairs;
     uint32_t n_repairs;
     struct timer repair_timer;
@@ -327,6 +356,15 @@ void replica_run_effects(struct replica_group *g);
 /* Steps the group's acceptor and executes the resulting effects. */
 void replica_step(struct replica_group *g, struct acceptor_event *ev);
 struct replica_group *replica_add_group(struct replica *r, const struct acceptor_state *s);
+/* Ends the group's timers and its requests to peers. */
+void replica_stop_group(struct replica_group *g);
+void replica_free_group(struct replica_group *g);
+/* Encodes a reply now, and keeps it until replica_send_deferred() is called with at least `after`.
+ */
+void replica_defer(struct replica_group *g, uint32_t connection, const struct msg *m,
+                   uint64_t after);
+void replica_send_deferred(struct replica_group *g, uint64_t through);
+void replica_discard_deferred(struct replica_group *g);
 /*
  * Names a group for the operator: "volume NAME", or "group NUMBER" if the configuration that the
  * daemon read at its start lacks the volume. Returns `label`.
@@ -345,26 +383,34 @@ bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret);
 void replica_create_group(struct connection *s, const struct msg *m);
 /* Handles RECOVER. Replies once the recovery is durable. */
 void replica_recover_group(struct connection *s, struct replica_group *g, const struct msg *m);
-/* Pauses or resumes the streams according to the free space in the acceptors and the store. */
-void replica_update_pause(struct replica *r);
 
 /* Opens the listener. Returns 0, or -errno with a sentence in `why`. */
 int replica_listen(struct replica *r, char why[256]);
 /* Starts normal operation. Call it when all shards have recovered. */
 void replica_begin(struct replica *r);
 
-/* Returns true if the store and the acceptors of all groups have space for entries. */
-bool replica_has_room(const struct replica *r);
+/* group/drop.c */
+void drop_on_request(struct connection *s, const struct msg *m);
+/* Frees the group if it was dropped and nothing refers to it any more. */
+void drop_poll(struct replica_group *g);
+
+/* group/credits.c */
+void credits_init(struct replica *r);
+/* Call these two around each step of the group's acceptor. */
+void credits_before_step(struct replica_group *g, const struct acceptor_event *ev);
+void credits_after_step(struct replica_group *g);
+void credits_stop(struct replica_group *g);
 
 /* server/accept_backlog.c: ACCEPTs that wait for space */
+void backlog_init(struct replica *r);
 /* Returns true if the ACCEPT was added to the backlog. */
 bool backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m);
 /* Drops the backlog entries of group g, or of all groups if g is NULL. */
 void backlog_drop(struct connection *s, const struct replica_group *g);
+/* Drops the group's entries from the backlogs of all connections. */
+void backlog_drop_group(const struct replica_group *g);
 /* Processes the backlog entries for which there is space, or which need none. */
 void backlog_release(struct replica *r);
-/* Returns true if reading from the connection must pause. */
-bool backlog_is_full(const struct connection *s);
 
 /* replica/server/conn.c */
 struct json_t;
@@ -393,6 +439,8 @@ void reply_budget_remove(struct connection *s, uint32_t nblocks);
 /* replica/server/read.c */
 void serve_read(struct connection *s, struct replica_group *g, const struct msg *m);
 void serve_waiting_reads(struct replica_group *g);
+/* Answers the reads that wait for their watermark with DATA_BEHIND. */
+void serve_refuse_reads(struct replica_group *g);
 void serve_drop_reads(struct replica_group *g);
 void serve_free_spares(struct replica *r);
 /*
@@ -448,7 +496,9 @@ unsigned peers_of_group(const struct replica_group *g);
 struct peer *peer_at(struct replica_group *g, uint32_t index);
 /* Starts to connect if the peer is down, unless an attempt has just failed. */
 void peer_want(struct peer *p);
-void peers_free_own(struct replica_group *g);
+void peers_free(struct replica *r);
+/* Like peer_at(), but it changes nothing. Returns NULL if that connection was never needed. */
+const struct peer *peer_find(const struct replica_group *g, uint32_t index);
 
 /* peer_problem.c */
 /* Records why the peer cannot be used, and logs it unless the same cause was logged before. */
@@ -475,8 +525,15 @@ void catchup_peer_changed(struct replica_group *g, struct peer *p);
 /* If the catch-up waits for the connection `old`, it waits for `new` instead. */
 void catchup_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new);
 void catchup_on_msg(struct replica_group *g, struct peer *p, const struct msg *m);
-/* Resumes a blocked catch-up when there is space again. */
-void catchup_continue(struct replica_group *g);
+/* Resumes the blocked catch-ups if there is room again. */
+void catchup_continue(struct replica *r);
+/*
+ * Takes over from a stream that was ended because the chosen entry at `target` has not fitted on
+ * the full disk since since_ns.
+ */
+void catchup_disk_is_full(struct replica_group *g, const struct log_pos *target, uint64_t since_ns);
+/* Returns true if the group cannot go on because its next chosen entry does not fit on the disk. */
+bool catchup_waits_for_space(const struct replica_group *g);
 void catchup_stop(struct replica_group *g);
 /* Suspends catch-up while a resync begins. No request is sent until catchup_release(). */
 void catchup_suspend(struct replica_group *g);
@@ -489,6 +546,8 @@ void catchup_release(struct replica_group *g, uint64_t in_ns);
 /* divergence.c: committed logs that contradict each other (protocol.md D1 to D3) */
 void divergence_start(struct replica_group *g);
 void divergence_stop(struct replica_group *g);
+/* Schedules a comparison with the other voters if the committed log has grown since the last. */
+void divergence_note_commit(struct replica_group *g);
 /*
  * Returns true if too many voters contradict this replica. It then takes no part in the group until
  * an operator decides.
@@ -507,13 +566,14 @@ bool divergence_admits_answer(struct peer *p, struct replica_group *g, const str
 /* Sends HISTORY to a peer that is up. Its answer arrives before the answer to any later request. */
 void divergence_ask(struct replica_group *g, struct peer *p);
 void divergence_on_history(struct connection *s, struct replica_group *g, const struct msg *m);
-void divergence_peer_changed(struct replica_group *g, struct peer *p);
+void divergence_peer_is_up(struct replica_group *g, struct peer *p);
 /* Appends `log_diverged` to the JSON array if there is a contradiction. */
 void divergence_report(const struct replica_group *g, struct json_t *problems);
 
 /* replica/resync/catchup_source.c */
 void serve_log_init(struct replica *r);
-void serve_log_stop(struct replica *r);
+/* Forgets the transfers that wait on a connection. */
+void serve_log_leave(struct connection *s);
 /* Handles a CATCHUP request. */
 void serve_log(struct connection *s, struct replica_group *g, const struct msg *m);
 
@@ -534,6 +594,8 @@ void resync_peer_changed(struct replica_group *g, struct peer *p);
 void resync_on_msg(struct replica_group *g, struct peer *p, const struct msg *m,
                    struct buf *payload);
 void resync_stop(struct replica_group *g);
+/* Frees the memory of a resync that was not stopped. It calls neither the store nor the reactor. */
+void resync_free(struct replica_group *g);
 /* These functions are for the other files of the resync. */
 void resync_set_timer(struct replica_group *g, uint64_t in_ns);
 void resync_give_way(struct replica_group *g, uint64_t in_ns);
@@ -551,25 +613,17 @@ void resync_list_on_msg(struct replica_group *g, struct peer *p, const struct ms
 /* replica/resync/fill.c */
 void resync_fill_begin(struct replica_group *g);
 void resync_fill_stop(struct replica_group *g);
+void resync_fill_free(struct replica_group *g);
 void resync_fill_tick(struct replica_group *g);
 void resync_fill_soon(struct replica_group *g);
 void resync_fill_peer_changed(struct replica_group *g, struct peer *p);
 void resync_fill_on_msg(struct replica_group *g, struct peer *p, const struct msg *m,
                         struct buf *payload);
-void resync_avoid(struct replica_group *g, const struct peer *p, uint64_t ns);
-void resync_confirm(const struct replica_group *g, struct log_pos *ret);
-void resync_is_ahead(struct replica_group *g, const struct log_pos *at);
-
-/* replica/resync/fetch.c */
 /*
- * Requests blocks from a source. `want` is a bitmap that starts at block number `chunk`. Returns
- * false if there is no space for the request now.
+ * Returns true while the resync goes through a full disk to free blocks. That needs no log entries,
+ * so the resync must not begin again until the pass has ended.
  */
-bool resync_blocks_want(struct replica_group *g, uint64_t chunk, const uint64_t *want);
-void resync_blocks_ask(struct resync_request *rq);
-void resync_blocks_failed(struct resync_request *rq, uint64_t avoid_ns);
-void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct buf *payload);
-void resync_blocks_abandon(struct resync_request *rq);
+bool resync_fill_is_freeing(const struct replica_group *g);
 
 /*
  * Call it when an operation that delays the close has ended. Calls the close callback once the
@@ -581,6 +635,8 @@ void replica_close_poll(struct replica *r);
 bool scrub_init(struct replica *r, uint64_t bytes_per_s, uint64_t interval_ns);
 void scrub_start(struct replica *r);
 void scrub_stop(struct replica *r);
+/* Call it before the group is removed from replica.groups. */
+void scrub_forget_group(struct replica_group *g);
 bool scrub_is_busy(const struct replica *r);
 void scrub_on_request(struct connection *s, const struct msg *m);
 /* Requests the pass number `id` over the metadata and one group, or all groups if `group` is 0. */
@@ -606,12 +662,21 @@ void repair_on_answer(struct peer *p, const struct msg *m, struct buf *payload);
 void repair_peer_changed(struct peer *p);
 void repair_run(struct replica *r);
 void repair_init(struct replica *r);
+/* Frees the group's repairs. The store must not be installing any of their blocks. */
+void repair_forget_group(struct replica_group *g);
 /* Frees all repairs at shutdown. */
 void repair_forget_all(struct replica *r);
 
 /* Returns the group's current state, and records the time if the state has changed. */
 enum group_state status_note_state(struct replica_group *g);
-/* status.c. Returns the daemon's status. The caller owns the reference. */
-struct json_t *replica_status(struct replica *r);
+/*
+ * status.c. Returns the shard's status, in which `groups` has only the group `only`, or a selection
+ * if that is 0. The caller owns the reference.
+ */
+struct json_t *replica_status_of(struct replica *r, uint64_t only);
+static inline struct json_t *replica_status(struct replica *r)
+{
+    return replica_status_of(r, 0);
+}
 
 #endif

@@ -56,38 +56,6 @@ void shard_return(struct shard_call *c)
 
 /* ---- placement of groups ---- */
 
-static const struct shard_place *find_place(struct shards *sh, uint64_t group)
-{
-    unsigned n = atomic_load_explicit(&sh->n_places, memory_order_acquire);
-    for (unsigned i = 0; i < n; i++)
-        if (sh->place[i].group == group)
-            return &sh->place[i];
-    return NULL;
-}
-
-bool shards_have(struct shards *sh, uint64_t group)
-{
-    return find_place(sh, group) != NULL;
-}
-
-static void add_place(struct shards *sh, uint64_t group, unsigned shard)
-{
-    unsigned n = atomic_load_explicit(&sh->n_places, memory_order_relaxed);
-    assert(n < ARRAY_LEN(sh->place));
-    sh->place[n] = (struct shard_place){.group = group, .shard = shard};
-    sh->n_groups[shard]++;
-    atomic_store_explicit(&sh->n_places, n + 1, memory_order_release);
-}
-
-static unsigned emptiest(const struct shards *sh)
-{
-    unsigned best = 0;
-    for (unsigned i = 1; i < sh->n; i++)
-        if (sh->n_groups[i] < sh->n_groups[best])
-            best = i;
-    return best;
-}
-
 static bool concerns_all(uint16_t type)
 {
     return type == MSG_STATUS || type == MSG_ADDRESS || type == MSG_SCRUB;
@@ -96,22 +64,7 @@ static bool concerns_all(uint16_t type)
 struct replica *shards_home(struct replica *r, const struct wire_header *h)
 {
     struct shards *sh = r->shards;
-    const struct shard_place *p = concerns_all(h->type) ? NULL : find_place(sh, h->group);
-    if (p)
-        return sh->replica[p->shard];
-    bool is_new = h->type == MSG_CREATE && r == sh->replica[0] && h->group != 0;
-    /*
-     * A group without a place is looked up in the first shard, so that shard gets new groups once
-     * the table is full. A place remains even if its CREATE is refused or never read, and the next
-     * CREATE uses it.
-     */
-    if (!is_new ||
-        atomic_load_explicit(&sh->n_places, memory_order_relaxed) == ARRAY_LEN(sh->place))
-        return sh->replica[0];
-    unsigned shard = emptiest(sh);
-    MARK_IF(shard > 0, "shards: a group goes to another shard than the first");
-    add_place(sh, h->group, shard);
-    return sh->replica[shard];
+    return sh->replica[concerns_all(h->type) ? 0 : shard_of_group(h->group, sh->n)];
 }
 
 /* ---- startup ---- */
@@ -126,33 +79,10 @@ static void on_begun(struct shard_call *c)
 {
 }
 
-/*
- * Records the shard of each recovered group. Returns 0, or -EBADMSG if two shards have the same
- * group.
- */
-static int take_places(struct shards *sh, char why[256])
-{
-    for (unsigned i = 0; i < sh->n; i++)
-        for (unsigned k = 0; k < sh->start[i].n_groups; k++) {
-            uint64_t group = sh->start[i].group[k];
-            const struct shard_place *p = find_place(sh, group);
-            if (p) {
-                char label[GROUP_LABEL_BYTES];
-                snprintf(why, 256, "%s is in shard %u and in shard %u of this disk",
-                         replica_group_label(sh->replica[i], group, label), p->shard, i);
-                return -EBADMSG;
-            }
-            add_place(sh, group, i);
-        }
-    return 0;
-}
-
 static void on_all_started(struct shards *sh)
 {
     char why[256];
-    int err = take_places(sh, why);
-    if (!err)
-        err = replica_listen(sh->replica[0], why);
+    int err = replica_listen(sh->replica[0], why);
     sh->cb.on_ready(sh->cb.user, err, err ? why : NULL);
     for (unsigned i = 0; i < sh->n && !err; i++)
         shard_call(sh, &sh->start[i].call, i, on_begin, on_begun);
@@ -179,8 +109,14 @@ void shards_recovered(struct replica *r, int err, const char *why)
     st->call.to = r;
     st->err = err;
     snprintf(st->why, sizeof st->why, "%s", why ? why : "");
+    /* No request would reach such a group, and a CREATE would make a second one. */
     list_for_each(p, &r->groups) {
-        st->group[st->n_groups++] = container_of(p, struct replica_group, link)->id;
+        const struct replica_group *g = container_of(p, struct replica_group, link);
+        unsigned home = shard_of_group(g->id, r->shards->n);
+        if (home == r->shard || st->err)
+            continue;
+        st->err = -EBADMSG;
+        snprintf(st->why, sizeof st->why, "it has %s, which belongs to shard %u", g->label, home);
     }
     shard_return(&st->call);
 }
@@ -200,7 +136,7 @@ int shards_open_one(struct shards *sh, struct reactor *r, const struct replica_o
     struct replica_options own = *o;
     own.scrub_bytes_per_s = (o->scrub_bytes_per_s + sh->n - 1) / sh->n;
     own.store.overlay_bytes /= sh->n;
-    own.store.leaf_cache_bytes /= sh->n;
+    own.store.map_cache_bytes /= sh->n;
     if (sh->n > 1) {
         own.shards = sh;
         sh->start[shard].call = (struct shard_call){.shards = sh, .back = on_started};

@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Presents the shards of a replica as a single replica
- * (docs/internals/threads.md#3-the-replicas-shards). This module places groups in shards, starts
- * and stops the shards, and handles operator requests that concern all of them.
+ * (docs/internals/threads.md#3-the-replicas-shards). This module starts and stops the shards, and
+ * handles operator requests that concern all of them.
  *
  * Invariants:
  * - A shard is accessed only in the loop of its own reactor. A call to another shard travels as a
  *   message and returns as a message. Several shards may share a reactor.
- * - Only the first shard listens, writes the superblock, answers requests that concern all shards,
- *   and places new groups.
+ * - Only the first shard listens, writes the superblock, and answers requests that concern all
+ *   shards.
+ * - A group exists only in the shard that shard_of_group() names.
  */
 #ifndef QBD_REPLICA_SHARDS_H
 #define QBD_REPLICA_SHARDS_H
@@ -30,32 +31,18 @@ struct shard_call {
     void (*back)(struct shard_call *c);
 };
 
-struct shard_place {
-    uint64_t group;
-    unsigned shard;
-};
-
-/* The result of a shard's recovery: an error, or the groups that it found on disk. */
+/* The result of a shard's recovery. */
 struct shard_start {
     struct shard_call call;
     int err;
     char why[256];
-    unsigned n_groups;
-    uint64_t group[GROUPS_MAX];
 };
 
 struct shards {
     unsigned n;
     struct replica *replica[SHARDS_MAX];
     struct replica_callbacks cb;
-    /*
-     * The shard of each group. Only the first shard's loop appends, and all shards read. An
-     * existing element never changes.
-     */
-    struct shard_place place[SHARDS_MAX * GROUPS_MAX];
-    atomic_uint n_places;
     /* This field and those below belong to the first shard, unless their comments say otherwise. */
-    unsigned n_groups[SHARDS_MAX];
     atomic_uint moving;      /* The number of connections in migration. All shards update it. */
     atomic_ullong last_pass; /* The last scrub pass number. All shards update it. */
     /* Each shard writes its own element, and all shards read them. */
@@ -94,10 +81,7 @@ struct connection;
 
 /* Reports that the shard's recovery has ended (err 0) or failed (-errno). `why` is copied. */
 void shards_recovered(struct replica *r, int err, const char *why);
-/*
- * Returns the shard that must handle a frame. The first shard handles requests that concern all
- * shards, and groups that no shard has. A CREATE of a new group assigns the group to a shard.
- */
+/* Returns the shard that must handle a frame. */
 struct replica *shards_home(struct replica *r, const struct wire_header *h);
 /* The first shard handles STATUS, ADDRESS and SCRUB for all shards with these functions. */
 void shards_status(struct connection *s, const struct msg *m);

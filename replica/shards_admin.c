@@ -54,7 +54,7 @@ struct part {
 struct gathering {
     struct shards *shards;
     uint32_t connection;
-    uint64_t cookie;
+    uint64_t cookie, only;
     struct timer timeout;
     unsigned left; /* The number of parts that have not arrived. */
     bool answered;
@@ -114,7 +114,8 @@ static void on_part(struct shard_call *c)
 
 static void on_say(struct shard_call *c)
 {
-    container_of(c, struct part, call)->status = replica_status(c->to);
+    struct part *p = container_of(c, struct part, call);
+    p->status = replica_status_of(c->to, p->gathering->only);
     shard_return(c);
 }
 
@@ -131,6 +132,7 @@ void shards_status(struct connection *s, const struct msg *m)
     g->shards = r->shards;
     g->connection = s->id;
     g->cookie = m->cookie;
+    g->only = m->group;
     g->left = n;
     g->timeout.fn = on_timeout;
     timer_set(r->reactor, &g->timeout, io_now(r->reactor) + SHARDS_STATUS_WAIT_NS);
@@ -205,15 +207,17 @@ void shards_address(struct connection *s, const struct msg *m)
 struct scrub_call {
     struct shard_call call;
     uint32_t connection;
-    uint64_t id, group;
-    bool full_rate;
+    struct msg request;
+    uint64_t id;
+    bool found; /* The group exists. */
 };
 
 static void on_scrub(struct shard_call *c)
 {
     struct scrub_call *o = container_of(c, struct scrub_call, call);
     if (!c->to->closing)
-        scrub_command(c->to, o->id, o->group, o->full_rate);
+        scrub_command(c->to, o->id, o->request.group,
+                      o->request.u.scrub.flags & SCRUB_AT_FULL_RATE);
     shard_return(c);
 }
 
@@ -228,22 +232,42 @@ static void on_scrub_back(struct shard_call *c)
  * Every shard runs a pass with the same number, even a shard that does not have the group. All
  * shards can thus report the progress of the operator's request.
  */
-void shards_scrub(struct connection *s, const struct msg *m)
+static void start_scrub(struct connection *s, const struct msg *m)
 {
     struct shards *sh = s->replica->shards;
-    if (m->group && !shards_have(sh, m->group)) {
-        scrub_answer_request(s, m, 0);
-        return;
-    }
     uint64_t id = shards_next_pass(sh);
     for (unsigned i = 0; i < sh->n; i++) {
         struct scrub_call *o = must(calloc(1, sizeof *o));
-        *o = (struct scrub_call){.connection = s->id,
-                                 .id = id,
-                                 .group = m->group,
-                                 .full_rate = m->u.scrub.flags & SCRUB_AT_FULL_RATE};
+        *o = (struct scrub_call){.connection = s->id, .request = *m, .id = id};
         begin_asking(s);
         shard_call(sh, &o->call, i, on_scrub, on_scrub_back);
     }
     scrub_answer_request(s, m, id);
+}
+
+static void on_find(struct shard_call *c)
+{
+    struct scrub_call *o = container_of(c, struct scrub_call, call);
+    o->found = o->request.group == 0 || replica_find_group(c->to, o->request.group);
+    shard_return(c);
+}
+
+static void on_found(struct shard_call *c)
+{
+    struct scrub_call *o = container_of(c, struct scrub_call, call);
+    struct connection *s = end_asking(c->shards, o->connection);
+    if (s && o->found && !s->replica->closing)
+        start_scrub(s, &o->request);
+    else if (s)
+        scrub_answer_request(s, &o->request, 0);
+    free(o);
+}
+
+void shards_scrub(struct connection *s, const struct msg *m)
+{
+    struct shards *sh = s->replica->shards;
+    struct scrub_call *o = must(calloc(1, sizeof *o));
+    *o = (struct scrub_call){.connection = s->id, .request = *m};
+    begin_asking(s);
+    shard_call(sh, &o->call, shard_of_group(m->group, sh->n), on_find, on_found);
 }

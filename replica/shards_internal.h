@@ -16,8 +16,6 @@ void shard_call(struct shards *sh, struct shard_call *c, unsigned shard,
 /* Completes a call. Call it in the loop of c->to. */
 void shard_return(struct shard_call *c);
 
-bool shards_have(struct shards *sh, uint64_t group);
-
 /*
  * Merges the statuses of n shards into the replica's status. part[i] is NULL if shard i did not
  * reply; part[0] must not be NULL. The caller owns the returned reference.

@@ -7,6 +7,7 @@
 
 #include "replica/group/problem.h"
 #include "replica/scrub/status.h"
+#include "replica/shards.h"
 
 static enum group_state state_of(const struct replica_group *g)
 {
@@ -61,14 +62,16 @@ static json_t *resync_json(struct replica_group *g, uint64_t now)
     store_resync_state(g->replica->store, g->id, &st);
     if (c->phase == RESYNC_NONE)
         return NULL;
-    uint64_t eta = c->rate > 0 ? st.stale_bytes / c->rate : 0;
-    json_t *o = json_pack("{s:I, s:I, s:I, s:I, s:o, s:I, s:I}", "done_bytes",
-                          (json_int_t)st.resynced_bytes, "left_bytes", (json_int_t)st.stale_bytes,
-                          "unchanged_bytes", (json_int_t)st.unchanged_bytes, "rate_bytes_per_s",
-                          (json_int_t)c->rate, "eta_s",
-                          c->rate > 0 && st.resyncing ? json_integer((json_int_t)eta) : json_null(),
-                          "source_latency_us", (json_int_t)(c->source_ns / 1000), "since_ms",
-                          (json_int_t)((now - c->since_ns) / NS_PER_MS));
+    uint64_t eta = c->progress_rate > 0 ? st.stale_bytes / c->progress_rate : 0;
+    json_t *o = json_pack(
+        "{s:I, s:I, s:I, s:I, s:o, s:I, s:I}", "done_bytes", (json_int_t)st.resynced_bytes,
+        "left_bytes", (json_int_t)st.stale_bytes, "unchanged_bytes", (json_int_t)st.unchanged_bytes,
+        "rate_bytes_per_s", (json_int_t)c->rate, "eta_s",
+        c->progress_rate > 0 && st.resyncing && !c->waits_for_space ? json_integer((json_int_t)eta)
+                                                                    : json_null(),
+        "source_latency_us", (json_int_t)(c->source_ns / 1000), "since_ms",
+        (json_int_t)((now - c->since_ns) / NS_PER_MS));
+    json_object_set_new(o, "waits_for_space", json_boolean(c->waits_for_space));
     if (c->refused)
         json_object_set_new(o, "refused", json_string(c->refused));
     return o;
@@ -152,7 +155,12 @@ static json_t *group_problems(const struct replica_group *g)
     if (g->resync.phase != RESYNC_NONE && g->resync.refused)
         problem_add(problems, "resync_refused", "Replace this replica with qbd rebuild.",
                     "cannot resync the volume: %s", g->resync.refused);
-    if (g->out_of_space)
+    if (store_is_out_of_regions(g->replica->store))
+        problem_add(
+            problems, "disk_full",
+            "Replace this replica with one that has a larger --capacity. Trims do not help.",
+            "its region table is full, because its volumes were written in too many places");
+    else if (store_is_full(g->replica->store))
         problem_add(problems, "disk_full", "Free space on its file system, or trim the volume.",
                     "its disk has no space for new writes");
     return problems;
@@ -213,6 +221,8 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
         "last", (json_int_t)last.slot, "durable", (json_int_t)a->durable, "floor",
         (json_int_t)a->log.base.slot, "behind_slots", (json_int_t)behind, "lost_slots",
         (json_int_t)a->n_lost, "in_stream", a->match_valid && a->stream != ACCEPTOR_NO_LINK);
+    json_object_set_new(o, "used_bytes",
+                        json_integer((json_int_t)store_used_bytes(g->replica->store, g->id)));
     json_object_set_new(o, "whole", whole_json(a));
     json_object_set_new(o, "holder", lease_json(g, now));
     json_object_set_new(o, "state_ms",
@@ -251,16 +261,38 @@ static json_t *store_json(struct replica *r)
                   "write_us", (json_int_t)(st.wal.write_ns_ewma / 1000), "torn_batches",
                   (json_int_t)st.wal.torn_batches, "rotten_batches",
                   (json_int_t)st.wal.rotten_batches, "lost_slots", (json_int_t)st.wal.lost_slots);
-    return json_pack("{s:o, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b, s:b}",
-                     "wal", wal, "slabs_total", (json_int_t)st.slabs_total, "slabs_free",
-                     (json_int_t)st.slabs_free, "slabs_reserved", (json_int_t)st.slabs_reserved,
-                     "overlay_bytes", (json_int_t)st.overlay_bytes, "overlay_peak_bytes",
-                     (json_int_t)st.overlay_peak_bytes, "leaf_cache_bytes",
-                     (json_int_t)st.leaf_cache_bytes, "checkpoint", (json_int_t)st.checkpoint,
-                     "checkpoints_done", (json_int_t)st.checkpoints_done, "write_back_bytes",
-                     (json_int_t)st.write_back_bytes, "bad_blocks", (json_int_t)st.bad_blocks,
-                     "repaired_blocks", (json_int_t)st.repaired_blocks, "checkpointing",
-                     st.checkpointing, "growing", st.growing);
+    const struct {
+        const char *name;
+        uint64_t value;
+    } numbers[] = {
+        {"capacity_bytes", st.capacity_bytes},
+        {"provisioned_bytes", st.provisioned_bytes},
+        {"used_bytes", st.provisioned_bytes - st.free_bytes},
+        {"reserved_bytes", st.reserved_bytes},
+        {"retired_bytes", st.retired_bytes},
+        {"discarded_bytes", st.discarded_bytes},
+        {"groups", st.groups},
+        {"dropped_groups", st.dropped_groups},
+        {"groups_max", st.groups_max},
+        {"regions", st.regions},
+        {"regions_max", st.regions_max},
+        {"overlay_bytes", st.overlay_bytes},
+        {"overlay_peak_bytes", st.overlay_peak_bytes},
+        {"map_cache_bytes", st.map_cache_bytes},
+        {"checkpoint", st.checkpoint},
+        {"checkpoints_done", st.checkpoints_done},
+        {"write_back_bytes", st.write_back_bytes},
+        {"map_written_bytes", st.map_written_bytes},
+        {"large_bytes", st.large_bytes},
+        {"bad_blocks", st.bad_blocks},
+        {"repaired_blocks", st.repaired_blocks},
+        {"replaced_pages", st.replaced_pages},
+    };
+    json_t *o = json_pack("{s:o, s:b, s:b, s:b}", "wal", wal, "checkpointing", st.checkpointing,
+                          "can_grow", st.can_grow, "full", store_is_full(r->store));
+    for (size_t i = 0; i < ARRAY_LEN(numbers); i++)
+        json_object_set_new(o, numbers[i].name, json_integer((json_int_t)numbers[i].value));
+    return o;
 }
 
 /*
@@ -275,18 +307,57 @@ static const char *daemon_state(const struct replica *r)
     return another && list_empty(&r->groups) ? "not a member: needs rebuild" : "up";
 }
 
-json_t *replica_status(struct replica *r)
+/* The status lists the groups with the lowest rank. */
+#define RANKS 3u
+
+static unsigned rank_of(const struct replica_group *g)
 {
-    char identity[37], cluster[37];
-    uint64_t now = io_now(r->reactor);
+    if (config_find_group(g->replica->config, g->id))
+        return 0;
+    return g->state != GROUP_UP_TO_DATE || g->streaming || g->reports.n > 0 ? 1 : 2;
+}
+
+/* Stores the groups to list in `listed`, and returns their number. */
+static unsigned select_groups(struct replica *r, uint64_t only,
+                              struct replica_group *listed[STATUS_GROUPS_MAX])
+{
+    unsigned n = 0, most = STATUS_GROUPS_MAX;
+    if (only) {
+        listed[0] = replica_find_group(r, only);
+        return listed[0] != NULL;
+    }
+    if (r->shards)
+        most = (most + r->shards->n - 1) / r->shards->n;
+    for (unsigned rank = 0; rank < RANKS && n < most; rank++) {
+        list_for_each(l, &r->groups) {
+            struct replica_group *g = container_of(l, struct replica_group, link);
+            if (n < most && rank_of(g) == rank)
+                listed[n++] = g;
+        }
+    }
+    return n;
+}
+
+/* Returns the number of groups in each state that occurs. */
+static json_t *states_json(struct replica *r)
+{
+    json_int_t count[GROUP_STATES] = {0};
+    json_t *o = json_object();
+    list_for_each(l, &r->groups)
+        count[status_note_state(container_of(l, struct replica_group, link))]++;
+    for (unsigned state = 0; state < GROUP_STATES; state++)
+        if (count[state] > 0)
+            json_object_set_new(o, state_text(state), json_integer(count[state]));
+    return o;
+}
+
+static json_t *counters_json(const struct replica *r)
+{
     uint64_t unchanged = 0;
-    json_t *groups = json_array();
-    list_for_each(p, &r->groups) {
-        struct replica_group *g = container_of(p, struct replica_group, link);
+    list_for_each(l, &r->groups) {
         struct store_resync_state st;
-        store_resync_state(r->store, g->id, &st);
+        store_resync_state(r->store, container_of(l, struct replica_group, link)->id, &st);
         unchanged += st.unchanged_bytes;
-        json_array_append_new(groups, group_json(g, now));
     }
     json_t *counters =
         json_pack("{s:I, s:I, s:I, s:I, s:I, s:I}", "accepts", (json_int_t)r->n_accepts, "reads",
@@ -304,17 +375,31 @@ json_t *replica_status(struct replica *r)
     if (r->shard == 0)
         json_object_set_new(counters, "log_lines_dropped",
                             json_integer((json_int_t)log_dropped_lines()));
+    return counters;
+}
+
+json_t *replica_status_of(struct replica *r, uint64_t only)
+{
+    char identity[37], cluster[37];
+    struct replica_group *listed[STATUS_GROUPS_MAX];
+    json_t *states = states_json(r), *groups = json_array();
+    uint64_t now = io_now(r->reactor);
+    unsigned n = select_groups(r, only, listed);
+    for (unsigned i = 0; i < n; i++)
+        json_array_append_new(groups, group_json(listed[i], now));
     json_t *o = json_pack(
         "{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name", r->superblock.name,
         "role", "replica", "identity", uuid_format(&r->superblock.identity, identity), "cluster",
         uuid_format(&r->superblock.cluster, cluster), "version", QBD_VERSION, "pid", r->pid,
         "state", daemon_state(r), "uptime_ms", (json_int_t)((now - r->started_ns) / NS_PER_MS),
-        "groups", groups, "store", store_json(r), "counters", counters);
+        "groups", groups, "store", store_json(r), "counters", counters_json(r));
+    json_object_set_new(o, "groups_omitted", json_integer(r->groups_by_id.n - n));
+    json_object_set_new(o, "group_states", states);
     if (r->last_error_ns)
         json_object_set_new(o, "last_disk_error",
                             json_pack("{s:s, s:I}", "text", r->last_error, "ago_ms",
                                       (json_int_t)((now - r->last_error_ns) / NS_PER_MS)));
     json_object_set_new(o, "problems", replica_problems(r));
-    json_object_set_new(o, "scrub", scrub_json(r));
+    json_object_set_new(o, "scrub", scrub_json(r, listed, n));
     return o;
 }

@@ -101,7 +101,8 @@ static void join_disk_error(json_t *all, json_t *part)
 
 json_t *status_join(json_t *const *part, unsigned n)
 {
-    static const char *const joined[] = {"groups", "problems", "store", "counters"};
+    static const char *const joined[] = {"groups",   "groups_omitted", "group_states",
+                                         "problems", "store",          "counters"};
     json_t *here[SHARDS_MAX], *all = json_copy(part[0]);
     json_t *stores = json_array();
     unsigned n_here = 0;
@@ -119,11 +120,13 @@ json_t *status_join(json_t *const *part, unsigned n)
                    *from = json_object_get(here[i], joined[k]);
             if (json_is_array(to))
                 json_array_extend(to, from);
+            else if (json_is_integer(to))
+                json_integer_set(to, json_integer_value(to) + json_integer_value(from));
             else
                 join(to, from);
         }
         join_disk_error(all, here[i]);
-        if (json_array_size(json_object_get(here[i], "groups")) > 0)
+        if (json_object_size(json_object_get(here[i], "group_states")) > 0)
             json_object_set(all, "state", json_object_get(here[i], "state"));
     }
     json_object_set_new(all, "scrub", join_scrubs(here, n_here));

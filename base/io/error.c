@@ -155,3 +155,15 @@ bool error_filter_admits(struct error_filter *f, uint64_t now_ns, const char *te
     f->cause[slot].until_ns = now_ns + ERROR_FILTER_FORGET_NS;
     return !known;
 }
+
+void *realloc_must(void *p, size_t bytes)
+{
+    if (bytes == 0) {
+        free(p);
+        return NULL;
+    }
+    p = realloc(p, bytes);
+    if (!p)
+        error_out_of_memory();
+    return p;
+}

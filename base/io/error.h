@@ -45,4 +45,8 @@ struct error_filter {
  * in the last ERROR_FILTER_FORGET_NS. */
 bool error_filter_admits(struct error_filter *f, uint64_t now_ns, const char *text);
 
+/* Like realloc(), but calls error_out_of_memory() instead of failing. With 0 bytes, it frees p and
+ * returns NULL. */
+void *realloc_must(void *p, size_t bytes);
+
 #endif

@@ -126,12 +126,6 @@ struct dev_create_op {
     const char *why;
     /* The device gets its size but no space. See dev_allocate(). */
     bool sparse;
-    /* Skips writing zeroes, because the caller is about to write most of the device. */
-    bool allocate_only;
-    /* While the reactor also uses its disks, creation pauses after each piece of work for this
-     * multiple of the time that the piece took. The caller may change the value at any time. */
-    atomic_uint patience;
-    atomic_ulong done_bytes; /* progress in bytes; 0 until it is known */
 };
 
 /* Why a new process would not find a directory or its devices as this process has them open. A
@@ -311,9 +305,9 @@ static inline void dev_flush(struct dev *d, struct io_op *op)
  * - A power cut may undo the allocation until a flush follows. A write with IO_DURABLE preserves
  *   the allocation of its own range only.
  *
- * The result is 0 or -errno. It is -ENOSPC if the file system is full or a quota is exceeded. After
- * a failure, any part of the range may be allocated. A block device, and a file system that cannot
- * reserve space, give 0. */
+ * The result is 0 or -errno. It is -ENOSPC if the file system is nearly full or a quota is
+ * exceeded. After a failure, any part of the range may be allocated. A block device, and a file
+ * system that cannot reserve space, give 0. */
 static inline void dev_allocate(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
 {
     d->reactor->io->dev_allocate(d, off, len, op);

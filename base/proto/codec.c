@@ -38,6 +38,7 @@ static size_t wire_encode_hello(const struct msg *m, uint8_t *to)
         .version = m->u.hello.version,
         .role = m->u.hello.role,
         .features = m->u.hello.features,
+        .n_shards = m->u.hello.n_shards,
         .cluster = m->u.hello.cluster,
         .identity = m->u.hello.identity,
     };
@@ -54,6 +55,7 @@ static const char *wire_decode_hello(const struct body *b, struct msg *m)
     m->u.hello.version = w->version;
     m->u.hello.role = w->role;
     m->u.hello.features = w->features;
+    m->u.hello.n_shards = w->n_shards;
     m->u.hello.cluster = w->cluster;
     m->u.hello.identity = w->identity;
     return wire_decode_name(m->u.hello.name, w->name, sizeof w->name);
@@ -131,8 +133,8 @@ static const struct codec codecs[] = {
                           wire_encode_chunks_reply, wire_decode_chunks_reply},
     [MSG_BLOCKS] = {"BLOCKS", FIXED(blocks)},
     [MSG_BLOCKS_REPLY] = {"BLOCKS_REPLY", sizeof(struct wire_blocks_reply),
-                          sizeof(struct wire_blocks_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t),
-                          WIRE_PAYLOAD_MAX, wire_encode_blocks_reply, wire_decode_blocks_reply},
+                          WIRE_BLOCKS_REPLY_BYTES(ENTRY_MAX_BLOCKS), WIRE_PAYLOAD_MAX,
+                          wire_encode_blocks_reply, wire_decode_blocks_reply},
     [MSG_DIGESTS] = {"DIGESTS", FIXED(digests)},
     [MSG_DIGESTS_REPLY] = {"DIGESTS_REPLY", sizeof(struct wire_digests_reply),
                            sizeof(struct wire_digests_reply) +
@@ -153,6 +155,7 @@ static const struct codec codecs[] = {
     [MSG_DONE] = {"DONE", FIXED(done)},
     [MSG_SCRUB] = {"SCRUB", FIXED(scrub)},
     [MSG_RECOVER] = {"RECOVER", EMPTY},
+    [MSG_DROP] = {"DROP", EMPTY},
 };
 
 const char *wire_type_name(uint16_t type)

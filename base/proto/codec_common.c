@@ -39,8 +39,10 @@ const char *wire_decode_name(char *to, const char *from, size_t size)
 
 struct credits wire_encode_credits(const struct credits *c)
 {
-    return (struct credits){
-        .slabs = c->slabs, .slot_limit = c->slot_limit, .growing = c->growing ? 1 : 0};
+    return (struct credits){.blocks = c->blocks,
+                            .slot_limit = c->slot_limit,
+                            .emergency_blocks = c->emergency_blocks,
+                            .growing = c->growing ? 1 : 0};
 }
 
 const char *wire_check_credits(const struct credits *c)

@@ -6,6 +6,7 @@
  * - As in base/proto/codec.c, a decoder checks every field.
  * - A reply other than SOURCE_OK carries only its status and the fields that identify the
  *   request. */
+#include "base/util/bits.h"
 #include "base/util/crc32c.h"
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
@@ -33,10 +34,10 @@ const char *wire_decode_regions(const struct body *b, struct msg *m)
     return NULL;
 }
 
-static bool regions_ascend(const struct listed_region *region, uint32_t n)
+static bool regions_are_valid(const struct listed_region *region, uint32_t n)
 {
-    for (uint32_t i = 1; i < n; i++)
-        if (region[i].region <= region[i - 1].region)
+    for (uint32_t i = 0; i < n; i++)
+        if (region[i].reserved != 0 || (i > 0 && region[i].region <= region[i - 1].region))
             return false;
     return true;
 }
@@ -48,7 +49,7 @@ size_t wire_encode_regions_reply(const struct msg *m, uint8_t *to)
     if (w.status == SOURCE_OK) {
         assert(m->u.regions_reply.n <= REGIONS_PER_MESSAGE &&
                membership_is_valid(&m->u.regions_reply.membership));
-        assert(regions_ascend(m->u.regions_reply.region, m->u.regions_reply.n));
+        assert(regions_are_valid(m->u.regions_reply.region, m->u.regions_reply.n));
         w.n = m->u.regions_reply.n;
         w.more = m->u.regions_reply.more ? 1 : 0;
         w.at = m->u.regions_reply.at;
@@ -69,7 +70,7 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
     if (b->len != sizeof *w + w->n * sizeof *region)
         return "a REGIONS_REPLY whose length does not match its list";
     if (w->status == SOURCE_OK
-            ? !membership_is_valid(&w->membership) || !regions_ascend(region, w->n)
+            ? !membership_is_valid(&w->membership) || !regions_are_valid(region, w->n)
             : !is_zero((const uint8_t *)w + sizeof w->status, sizeof *w - sizeof w->status))
         return "a REGIONS_REPLY with a malformed membership or list";
     m->u.regions_reply.status = w->status;
@@ -86,8 +87,7 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
 
 size_t wire_encode_chunks(const struct msg *m, uint8_t *to)
 {
-    struct wire_chunks w = {
-        .at = m->u.chunks.at, .since = m->u.chunks.since, .region = m->u.chunks.region};
+    struct wire_chunks w = {.at = m->u.chunks.at, .region = m->u.chunks.region};
     memcpy(to, &w, sizeof w);
     return sizeof w;
 }
@@ -98,7 +98,6 @@ const char *wire_decode_chunks(const struct body *b, struct msg *m)
     if (w->reserved != 0)
         return "a malformed CHUNKS";
     m->u.chunks.at = w->at;
-    m->u.chunks.since = w->since;
     m->u.chunks.region = w->region;
     m->u.chunks.reserved = 0;
     return NULL;
@@ -114,7 +113,7 @@ size_t wire_encode_chunks_reply(const struct msg *m, uint8_t *to)
         return sizeof w;
     }
     w.at = m->u.chunks_reply.at;
-    w.changed = m->u.chunks_reply.changed;
+    memcpy(w.zero, m->u.chunks_reply.zero, sizeof w.zero);
     memcpy(to, &w, sizeof w);
     memcpy(to + sizeof w, m->u.chunks_reply.changed_at, REGION_CHUNKS * sizeof(uint64_t));
     return sizeof w + REGION_CHUNKS * sizeof(uint64_t);
@@ -127,23 +126,33 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
     if (w->status > SOURCE_BUSY ||
         b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof(uint64_t) : 0))
         return "a CHUNKS_REPLY with an unknown status or a wrong length";
-    if (!ok && (w->changed != 0 || !is_zero(&w->at, sizeof w->at)))
+    if (!ok && (bits_any(w->zero, REGION_CHUNKS) || !is_zero(&w->at, sizeof w->at)))
         return "a CHUNKS_REPLY with unexpected content for its status";
     m->u.chunks_reply.status = w->status;
     m->u.chunks_reply.region = w->region;
     m->u.chunks_reply.at = w->at;
-    m->u.chunks_reply.changed = w->changed;
+    m->u.chunks_reply.zero = ok ? w->zero : NULL;
     m->u.chunks_reply.changed_at = ok ? (const void *)(b->p + sizeof *w) : NULL;
     return NULL;
 }
 
 /* ---- blocks ---- */
 
+static bool blocks_are_valid(const struct wire_blocks *w)
+{
+    return w->nblocks >= 1 && w->nblocks <= ENTRY_MAX_BLOCKS && w->most <= w->nblocks &&
+           bits_next(w->want, w->nblocks, ENTRY_MAX_BLOCKS) == ENTRY_MAX_BLOCKS;
+}
+
 size_t wire_encode_blocks(const struct msg *m, uint8_t *to)
 {
-    struct wire_blocks w = {
-        .at = m->u.blocks.at, .block = m->u.blocks.block, .nblocks = m->u.blocks.nblocks};
-    assert(w.nblocks >= 1 && w.nblocks <= ENTRY_MAX_BLOCKS);
+    struct wire_blocks w = {.at = m->u.blocks.at,
+                            .block = m->u.blocks.block,
+                            .nblocks = m->u.blocks.nblocks,
+                            .most = m->u.blocks.most,
+                            .since = m->u.blocks.since};
+    memcpy(w.want, m->u.blocks.want, sizeof w.want);
+    assert(blocks_are_valid(&w));
     memcpy(to, &w, sizeof w);
     return sizeof w;
 }
@@ -151,33 +160,33 @@ size_t wire_encode_blocks(const struct msg *m, uint8_t *to)
 const char *wire_decode_blocks(const struct body *b, struct msg *m)
 {
     const struct wire_blocks *w = (const void *)b->p;
-    if (w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS ||
-        !wire_range_valid(w->block, w->nblocks) || w->reserved != 0)
+    if (!blocks_are_valid(w) || !wire_range_valid(w->block, w->nblocks))
         return "a BLOCKS with an invalid range";
     m->u.blocks.at = w->at;
     m->u.blocks.block = w->block;
     m->u.blocks.nblocks = w->nblocks;
-    m->u.blocks.reserved = 0;
+    m->u.blocks.most = w->most;
+    m->u.blocks.since = w->since;
+    memcpy(m->u.blocks.want, w->want, sizeof w->want);
     return NULL;
 }
 
 /* Returns the payload's size in bytes, which covers the blocks that are in no bitmap. Returns
  * UINT32_MAX if a bitmap marks a block outside the range, two bitmaps mark the same block, or a
- * marked block has the wrong CRC for its bitmap. */
-static uint32_t blocks_payload_bytes(const uint64_t *zero, const uint64_t *bad,
-                                     const uint64_t *lost, const uint32_t *crc, uint32_t nblocks)
+ * marked block has the wrong birth or CRC for its bitmap. */
+static uint32_t blocks_payload_bytes(const struct wire_blocks_reply *w, const uint64_t *birth,
+                                     const uint32_t *crc)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < ENTRY_MAX_BLOCKS; i++) {
-        uint64_t bit = UINT64_C(1) << (i % 64);
-        bool is_zero = zero[i / 64] & bit, is_bad = bad[i / 64] & bit, is_lost = lost[i / 64] & bit;
-        if (is_zero + is_bad + is_lost > (i < nblocks))
+        bool zero = bit_get(w->zero, i);
+        unsigned damaged = bit_get(w->bad, i) + bit_get(w->lost, i);
+        unsigned marks = zero + damaged + bit_get(w->omitted, i);
+        if (marks > (i < w->nblocks))
             return UINT32_MAX;
-        if (i >= nblocks)
-            continue;
-        if ((is_zero && crc[i] != CRC32C_ZERO_BLOCK) || ((is_bad || is_lost) && crc[i] != 0))
+        if ((zero && crc[i] != CRC32C_ZERO_BLOCK) || (damaged && (crc[i] != 0 || birth[i] != 0)))
             return UINT32_MAX;
-        n += !is_zero && !is_bad && !is_lost;
+        n += i < w->nblocks && marks == 0;
     }
     return n * BLOCK_SIZE;
 }
@@ -196,45 +205,49 @@ size_t wire_encode_blocks_reply(const struct msg *m, uint8_t *to)
         return sizeof w;
     }
     w.at = m->u.blocks_reply.at;
-    w.changed_at = m->u.blocks_reply.changed_at;
     w.wal_ns = m->u.blocks_reply.wal_ns;
     w.wal_quiet_ns = m->u.blocks_reply.wal_quiet_ns;
     memcpy(w.zero, m->u.blocks_reply.zero, sizeof w.zero);
     memcpy(w.bad, m->u.blocks_reply.bad, sizeof w.bad);
     memcpy(w.lost, m->u.blocks_reply.lost, sizeof w.lost);
-    assert(blocks_payload_bytes(w.zero, w.bad, w.lost, m->u.blocks_reply.crc, w.nblocks) ==
+    memcpy(w.omitted, m->u.blocks_reply.omitted, sizeof w.omitted);
+    assert(blocks_payload_bytes(&w, m->u.blocks_reply.birth, m->u.blocks_reply.crc) ==
            m->u.blocks_reply.payload_len);
+    size_t birth_bytes = w.nblocks * sizeof(uint64_t);
     memcpy(to, &w, sizeof w);
-    memcpy(to + sizeof w, m->u.blocks_reply.crc, w.nblocks * sizeof(uint32_t));
-    return sizeof w + w.nblocks * sizeof(uint32_t);
+    memcpy(to + sizeof w, m->u.blocks_reply.birth, birth_bytes);
+    memcpy(to + sizeof w + birth_bytes, m->u.blocks_reply.crc, w.nblocks * sizeof(uint32_t));
+    return WIRE_BLOCKS_REPLY_BYTES(w.nblocks);
 }
 
 const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
 {
     const struct wire_blocks_reply *w = (const void *)b->p;
-    const uint32_t *crc = (const void *)(b->p + sizeof *w);
     bool ok = w->status == SOURCE_OK;
     if (w->status > SOURCE_BUSY || w->nblocks < 1 || w->nblocks > ENTRY_MAX_BLOCKS ||
         !wire_range_valid(w->block, w->nblocks))
         return "a BLOCKS_REPLY with an invalid range or status";
-    if (b->len != sizeof *w + (ok ? w->nblocks * sizeof(uint32_t) : 0))
+    if (b->len != WIRE_BLOCKS_REPLY_BYTES(ok ? w->nblocks : 0))
         return "a BLOCKS_REPLY whose length does not match its checksums";
+    const uint64_t *birth = ok ? (const void *)(b->p + sizeof *w) : NULL;
+    const uint32_t *crc = ok ? (const void *)(birth + w->nblocks) : NULL;
     if (!ok && (b->payload_len != 0 ||
                 !is_zero(&w->at, sizeof *w - offsetof(struct wire_blocks_reply, at))))
         return "a BLOCKS_REPLY with unexpected content for its status";
-    if (ok && blocks_payload_bytes(w->zero, w->bad, w->lost, crc, w->nblocks) != b->payload_len)
+    if (ok && blocks_payload_bytes(w, birth, crc) != b->payload_len)
         return "a BLOCKS_REPLY whose payload length does not match its bitmaps";
     m->u.blocks_reply.status = w->status;
     m->u.blocks_reply.nblocks = w->nblocks;
     m->u.blocks_reply.block = w->block;
     m->u.blocks_reply.at = w->at;
-    m->u.blocks_reply.changed_at = w->changed_at;
     m->u.blocks_reply.wal_ns = w->wal_ns;
     m->u.blocks_reply.wal_quiet_ns = w->wal_quiet_ns;
-    m->u.blocks_reply.crc = ok ? crc : NULL;
+    m->u.blocks_reply.birth = birth;
+    m->u.blocks_reply.crc = crc;
     m->u.blocks_reply.zero = ok ? w->zero : NULL;
     m->u.blocks_reply.bad = ok ? w->bad : NULL;
     m->u.blocks_reply.lost = ok ? w->lost : NULL;
+    m->u.blocks_reply.omitted = ok ? w->omitted : NULL;
     m->u.blocks_reply.payload_len = b->payload_len;
     return NULL;
 }

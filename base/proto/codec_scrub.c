@@ -6,6 +6,7 @@
  * - As in base/proto/codec.c, a decoder checks every field.
  * - A reply other than SOURCE_OK carries only its status and the fields that identify the request.
  * - A chunk that is not comparable has no digest. */
+#include "base/util/bits.h"
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
 
@@ -37,13 +38,13 @@ size_t wire_encode_digests_reply(const struct msg *m, uint8_t *to)
     }
     struct chunk_digest *chunk = (void *)(to + sizeof w);
     w.applied = m->u.digests_reply.applied;
-    w.comparable = m->u.digests_reply.comparable;
+    memcpy(w.comparable, m->u.digests_reply.comparable, sizeof w.comparable);
     w.next = m->u.digests_reply.next;
     assert(w.next > w.region || w.next == UINT32_MAX);
     memcpy(to, &w, sizeof w);
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
         chunk[i] =
-            w.comparable >> i & 1 ? m->u.digests_reply.chunk[i] : (struct chunk_digest){0, 0};
+            bit_get(w.comparable, i) ? m->u.digests_reply.chunk[i] : (struct chunk_digest){0, 0};
     return sizeof w + REGION_CHUNKS * sizeof *chunk;
 }
 
@@ -57,16 +58,16 @@ const char *wire_decode_digests_reply(const struct body *b, struct msg *m)
     if (b->len != sizeof *w + (ok ? REGION_CHUNKS * sizeof *chunk : 0))
         return "a DIGESTS_REPLY whose length does not match its digests";
     if (ok ? w->next <= w->region && w->next != UINT32_MAX
-           : w->applied != 0 || w->comparable != 0 || w->next != 0)
+           : w->applied != 0 || bits_any(w->comparable, REGION_CHUNKS) || w->next != 0)
         return "a DIGESTS_REPLY with an invalid next region, or unexpected content for its status";
     for (unsigned i = 0; ok && i < REGION_CHUNKS; i++)
-        if (w->comparable >> i & 1 ? chunk[i].changed_at > w->applied
-                                   : chunk[i].changed_at != 0 || chunk[i].digest != 0)
+        if (bit_get(w->comparable, i) ? chunk[i].changed_at > w->applied
+                                      : chunk[i].changed_at != 0 || chunk[i].digest != 0)
             return "a DIGESTS_REPLY with an invalid chunk";
     m->u.digests_reply.status = w->status;
     m->u.digests_reply.region = w->region;
     m->u.digests_reply.applied = w->applied;
-    m->u.digests_reply.comparable = w->comparable;
+    memcpy(m->u.digests_reply.comparable, w->comparable, sizeof w->comparable);
     m->u.digests_reply.next = w->next;
     m->u.digests_reply.reserved = 0;
     m->u.digests_reply.chunk = ok ? chunk : NULL;

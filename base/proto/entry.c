@@ -141,6 +141,7 @@ void entry_encode(const struct entry *e, uint8_t *to)
         .block = e->block,
         .nblocks = e->nblocks,
         .kind = e->kind,
+        .flags = e->flags,
     };
     memcpy(f.e_proposer, e->e.proposer.b, sizeof f.e_proposer);
     memcpy(to, &f, sizeof f);
@@ -151,8 +152,9 @@ static bool format_is_valid(const struct entry_format *f)
 {
     struct uuid proposer;
     memcpy(proposer.b, f->e_proposer, sizeof proposer.b);
+    unsigned known_flags = f->kind == ENTRY_WRITE ? ENTRY_FROM_RESERVE : 0;
     /* Slots and rounds start at 1, and no proposer has the zero ID. */
-    return f->flags == 0 && f->reserved == 0 && f->slot >= 1 && f->e_round >= 1 &&
+    return !(f->flags & ~known_flags) && f->reserved == 0 && f->slot >= 1 && f->e_round >= 1 &&
            f->e_round <= BALLOT_ROUND_MAX && !uuid_is_zero(&proposer) &&
            range_is_valid(f->kind, f->block, f->nblocks);
 }
@@ -180,6 +182,7 @@ static int decode(struct arena *a, struct buf *(*alloc)(struct arena *, size_t),
     if (!meta)
         return -ENOMEM;
     struct entry *e = make(meta, f.kind, f.block, f.nblocks, NULL, 0);
+    e->flags = f.flags;
     e->group = f.group;
     e->slot = f.slot;
     e->e.round = f.e_round;

@@ -18,6 +18,13 @@ enum entry_kind {
     ENTRY_MEMBER = 5,  /* sets the membership (P9) */
 };
 
+enum entry_flag {
+    /* For a WRITE: a replica takes the space from its reserve if necessary (P10). Either every
+     * block holds data already, so the write needs space only until the next checkpoint, or the
+     * write is within the emergency credits. */
+    ENTRY_FROM_RESERVE = 1,
+};
+
 struct entry {
     struct buf *meta; /* contains this struct; its reference count is also the entry's */
     /* For a WRITE, a 4 KiB-aligned buffer with nblocks * BLOCK_SIZE bytes at payload_off, which is
@@ -31,6 +38,7 @@ struct entry {
     uint64_t slot;
     struct ballot e; /* the ballot under which the entry was first proposed */
     uint8_t kind;
+    uint8_t flags; /* enum entry_flag; set before the entry gets its slot */
     union {
         uint32_t crc[ENTRY_MAX_BLOCKS]; /* WRITE: CRC32Cs; only nblocks of them are allocated */
         struct membership membership;   /* MEMBER */
@@ -67,6 +75,21 @@ static inline uint32_t entry_payload_bytes(const struct entry *e)
     return e->kind == ENTRY_WRITE ? e->nblocks * BLOCK_SIZE : 0;
 }
 
+/* The cost of a write in credits (P10) is the number of blocks that it takes in the worst case: its
+ * own blocks, and two pages of the map for each chunk that it touches. */
+#define CHARGE_MAP_PAGES 2u
+#define CHARGE_MAX_BLOCKS (ENTRY_MAX_BLOCKS + 2 * CHARGE_MAP_PAGES)
+static inline uint32_t write_charge(uint64_t block, uint32_t nblocks)
+{
+    uint64_t chunks = (block + nblocks - 1) / CHUNK_BLOCKS - block / CHUNK_BLOCKS + 1;
+    return nblocks + CHARGE_MAP_PAGES * (uint32_t)chunks;
+}
+
+static inline uint32_t entry_charge(const struct entry *e)
+{
+    return e->kind == ENTRY_WRITE ? write_charge(e->block, e->nblocks) : 0;
+}
+
 /* Verifies the payload against the CRCs. Returns the index of the first bad block, or -1. */
 MUST_USE int entry_verify(const struct entry *e);
 
@@ -84,7 +107,7 @@ struct entry_format {
     uint64_t block;
     uint32_t nblocks;
     uint8_t kind;
-    uint8_t flags;     /* 0 */
+    uint8_t flags;     /* enum entry_flag */
     uint16_t reserved; /* 0 */
 };
 static_assert(sizeof(struct entry_format) == 56, "entry_format has no padding");

@@ -23,7 +23,8 @@ static_assert(sizeof(struct uuid) == 16 && sizeof(struct ballot) == 24 &&
 struct wire_hello {
     uint32_t version;
     uint32_t role;
-    uint64_t features;
+    uint32_t features;
+    uint32_t n_shards;
     struct uuid cluster;
     struct uuid identity;
     char name[NAME_MAX_BYTES];
@@ -226,43 +227,46 @@ static_assert(sizeof(struct wire_regions_reply) +
 
 struct wire_chunks {
     struct log_pos at;
-    uint64_t since;
     uint32_t region;
     uint32_t reserved;
 };
-static_assert(sizeof(struct wire_chunks) == 48, "wire_chunks has no padding");
+static_assert(sizeof(struct wire_chunks) == 40, "wire_chunks has no padding");
 
 /* Followed by REGION_CHUNKS uint64_t if the status is SOURCE_OK. */
 struct wire_chunks_reply {
     uint32_t status;
     uint32_t region;
     struct log_pos at;
-    uint64_t changed;
+    uint64_t zero[REGION_CHUNKS / 64];
 };
-static_assert(sizeof(struct wire_chunks_reply) == 48, "wire_chunks_reply has no padding");
+static_assert(sizeof(struct wire_chunks_reply) == 72, "wire_chunks_reply has no padding");
 
 struct wire_blocks {
     struct log_pos at;
     uint64_t block;
     uint32_t nblocks;
-    uint32_t reserved;
+    uint32_t most;
+    uint64_t since;
+    uint64_t want[WIRE_ZERO_WORDS];
 };
-static_assert(sizeof(struct wire_blocks) == 48, "wire_blocks has no padding");
+static_assert(sizeof(struct wire_blocks) == 88, "wire_blocks has no padding");
 
-/* Followed by nblocks uint32_t CRCs if the status is SOURCE_OK. */
+/* Followed by nblocks uint64_t births and then nblocks uint32_t CRCs if the status is SOURCE_OK. */
 struct wire_blocks_reply {
     uint32_t status;
     uint32_t nblocks;
     uint64_t block;
     struct log_pos at;
-    uint64_t changed_at;
     uint64_t wal_ns;
     uint64_t wal_quiet_ns;
     uint64_t zero[WIRE_ZERO_WORDS];
     uint64_t bad[WIRE_ZERO_WORDS];
     uint64_t lost[WIRE_ZERO_WORDS];
+    uint64_t omitted[WIRE_ZERO_WORDS];
 };
-static_assert(sizeof(struct wire_blocks_reply) == 168, "wire_blocks_reply has no padding");
+static_assert(sizeof(struct wire_blocks_reply) == 192, "wire_blocks_reply has no padding");
+#define WIRE_BLOCKS_REPLY_BYTES(nblocks) \
+    (sizeof(struct wire_blocks_reply) + (nblocks) * (sizeof(uint64_t) + sizeof(uint32_t)))
 
 struct wire_digests {
     uint32_t region;
@@ -275,11 +279,11 @@ struct wire_digests_reply {
     uint32_t status;
     uint32_t region;
     uint64_t applied;
-    uint64_t comparable;
+    uint64_t comparable[REGION_CHUNKS / 64];
     uint32_t next;
     uint32_t reserved;
 };
-static_assert(sizeof(struct wire_digests_reply) == 32, "wire_digests_reply has no padding");
+static_assert(sizeof(struct wire_digests_reply) == 56, "wire_digests_reply has no padding");
 
 struct wire_crcs {
     uint64_t block;

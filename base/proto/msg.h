@@ -63,7 +63,7 @@ enum msg_type {
     /* operator */
     MSG_CREATE = 80,
     MSG_CREATED,
-    MSG_STATUS,
+    MSG_STATUS, /* with a group other than 0, a replica lists only that group */
     MSG_STATUS_REPLY,
     MSG_ADDRESS, /* gives a replica's address to a daemon whose configuration lacks it */
     MSG_MEMBERS, /* sent to the group's holder */
@@ -72,6 +72,9 @@ enum msg_type {
     /* The last resort: makes this replica the only voter and its log the group's log.
      * ballot.proposer is any fresh ID. The reply is DONE. */
     MSG_RECOVER,
+    /* Removes the group and its data from this replica. The reply is DONE, also if the replica does
+     * not have the group. */
+    MSG_DROP,
 };
 
 enum members_verb {
@@ -133,15 +136,18 @@ static inline bool log_history_is_valid(const struct log_history *h)
 #define RUNS_MAX 1024u
 #define LOST_MAX 4096u /* an acceptor with more LOST slots than this does not vote */
 
+/* The space that a replica offers to the front end of one group (P10). A write costs
+ * entry_charge() blocks. */
 struct credits {
-    /* The number of slabs that new writes may use. It is the group's share of the free slabs, after
-     * subtracting reserved slabs, slabs pending free and the reserve. */
-    uint64_t slabs;
+    /* The group's share of the free blocks above the replica's reserve. It already accounts for the
+     * entries that the replica has appended. */
+    uint64_t blocks;
     uint64_t slot_limit; /* the highest slot for which the log has room */
-    /* 1 if more slabs are being created or can be. Writes then wait instead of failing with
-     * ENOSPC. */
+    /* Blocks of the reserve, for the small writes that a file system needs to delete files. */
+    uint32_t emergency_blocks;
+    /* 1 if more space is about to come. Writes then wait instead of failing with ENOSPC. */
     uint8_t growing;
-    uint8_t reserved[7];
+    uint8_t reserved[3];
 };
 static_assert(sizeof(struct credits) == 24, "credits has no padding");
 
@@ -184,13 +190,14 @@ enum source_status {
     SOURCE_BUSY = 3,       /* try again later, or ask another replica */
 };
 
-/* A region (64 MiB of a group's addresses) in a source's listing. */
+/* A region in a source's listing. */
 struct listed_region {
     uint32_t region;
-    uint32_t present;    /* one bit for each leaf (2 MiB) that exists */
+    uint32_t reserved;
     uint64_t changed_at; /* no later slot, up to the source's position, touched the region */
+    uint64_t present[REGION_CHUNKS / 64]; /* one bit for each chunk that was ever written */
 };
-static_assert(sizeof(struct listed_region) == 16, "listed_region has no padding");
+static_assert(sizeof(struct listed_region) == 48, "listed_region has no padding");
 
 /* The summary of a chunk (1 MiB) that replicas compare. The chunk had the same contents at every
  * slot from changed_at to the reply's applied slot. */
@@ -200,12 +207,14 @@ struct chunk_digest {
 };
 static_assert(sizeof(struct chunk_digest) == 16, "chunk_digest has no padding");
 
-#define REGIONS_PER_MESSAGE 4096u
-#define REGION_CHUNKS 64u /* 1 MiB each */
+#define REGIONS_PER_MESSAGE 2048u
 
-/* A HELLO feature: the sender is a replica with several shards. A connection to it serves one group
- * at a time. Switching to another group loses the outstanding replies for the previous group. */
-#define HELLO_SHARDS UINT64_C(1)
+/* Returns the shard that has a group on a replica with n_shards shards. A connection to a replica
+ * serves one shard at a time. A message for another shard loses the outstanding replies. */
+static inline unsigned shard_of_group(uint64_t group, unsigned n_shards)
+{
+    return (unsigned)(group % n_shards);
+}
 
 struct msg {
     uint16_t type;
@@ -219,7 +228,8 @@ struct msg {
         struct {
             uint32_t version;
             uint32_t role;     /* enum node_role */
-            uint64_t features; /* HELLO_* */
+            uint32_t features; /* none is defined, and unknown bits are ignored */
+            uint32_t n_shards; /* of a replica; 0 from other senders */
             struct uuid cluster;
             struct uuid identity;
             char name[NAME_MAX_BYTES];
@@ -228,8 +238,8 @@ struct msg {
             char reason[256];
         } refused;
         /* QUERY_ACK and NACK. In a NACK, unknown != 0 means that the replica has no such group. In
-         * a NACK to an OPEN, full != 0 means that no slab is left for a stream. `retired` is as in
-         * promise. */
+         * a NACK to an OPEN, full != 0 means that the disk is too full for a stream. `retired` is
+         * as in promise. */
         struct {
             struct ballot promised;
             struct uuid holder; /* zero if there is no holder */
@@ -391,7 +401,6 @@ struct msg {
         } regions_reply;
         struct {
             struct log_pos at;
-            uint64_t since;
             uint32_t region;
             uint32_t reserved;
         } chunks;
@@ -399,34 +408,41 @@ struct msg {
             uint32_t status; /* enum source_status */
             uint32_t region;
             struct log_pos at;
-            /* One bit for each chunk. It is set if a slot above `since` may have touched the chunk,
-             * or if the chunk's leaf does not exist. */
-            uint64_t changed;
-            const uint64_t *changed_at; /* REGION_CHUNKS slots; NULL unless SOURCE_OK */
+            /* Both are NULL unless SOURCE_OK. `changed_at` has the highest birth in each of the
+             * REGION_CHUNKS chunks. `zero` has one bit for each chunk, which is set if all its
+             * blocks are zero and have that birth. */
+            const uint64_t *changed_at;
+            const uint64_t *zero;
         } chunks_reply;
+        /* Asks for the state of all blocks in the range, and for the data of the first `most`
+         * blocks that are in `want` and were born after `since`. A block's birth is the slot of the
+         * entry that last set it. */
         struct {
             struct log_pos at;
             uint64_t block;
             uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS */
-            uint32_t reserved;
+            uint32_t most;    /* 0..nblocks */
+            uint64_t since;
+            uint64_t want[ENTRY_MAX_BLOCKS / 64]; /* bit 0 is `block`; zero from nblocks on */
         } blocks;
         struct {
             uint32_t status; /* enum source_status */
             uint32_t nblocks;
             uint64_t block;
-            struct log_pos at;   /* the blocks reflect all entries up to here and no later entry */
-            uint64_t changed_at; /* no later slot, up to `at`, touched the chunks of these blocks */
+            struct log_pos at; /* the blocks reflect all entries up to here and no later entry */
             /* The latency of a WAL batch at the source: now (0 if it has no clients), and when it
              * is nearly idle. */
             uint64_t wal_ns, wal_quiet_ns;
-            /* nblocks CRCs: CRC32C_ZERO_BLOCK for blocks in the zero map, and 0 for bad and lost
-             * blocks. This pointer and the bitmaps are NULL unless SOURCE_OK. */
+            /* nblocks births and CRCs. Both are 0 for bad and lost blocks. Blocks in the zero map
+             * have CRC32C_ZERO_BLOCK. These pointers and the bitmaps are NULL unless SOURCE_OK. */
+            const uint64_t *birth;
             const uint32_t *crc;
-            /* Three bitmaps of ENTRY_MAX_BLOCKS bits. The payload omits the blocks that they mark.
-             * No block is in more than one bitmap. */
+            /* Four bitmaps of ENTRY_MAX_BLOCKS bits. The payload has the blocks that they do not
+             * mark, in order. No block is in more than one bitmap. */
             const uint64_t *zero;
-            const uint64_t *bad;  /* damaged at the source; ask another replica */
-            const uint64_t *lost; /* unrecoverable: no replica has the block */
+            const uint64_t *bad;     /* damaged at the source; ask another replica */
+            const uint64_t *lost;    /* unrecoverable: no replica has the block */
+            const uint64_t *omitted; /* the block has data, but the request did not ask for it */
             uint32_t payload_len;
         } blocks_reply;
         struct {
@@ -437,8 +453,9 @@ struct msg {
             uint32_t status; /* enum source_status; unless SOURCE_OK, only `region` is also set */
             uint32_t region;
             uint64_t applied;
-            uint64_t comparable; /* one bit for each chunk that has no bad, lost or stale block */
-            uint32_t next;       /* the next existing region above this one, or UINT32_MAX */
+            /* One bit for each chunk that has no bad, lost or stale block. */
+            uint64_t comparable[REGION_CHUNKS / 64];
+            uint32_t next; /* the next existing region above this one, or UINT32_MAX */
             uint32_t reserved;
             const struct chunk_digest *chunk; /* REGION_CHUNKS digests; zero if not comparable */
         } digests_reply;

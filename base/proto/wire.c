@@ -34,6 +34,14 @@ static size_t frame_bound(const struct msg *m)
     case MSG_PROBE:
     case MSG_PROBE_ACK:
         return sizeof(struct wire_header) + WIRE_BODY_MAX;
+    case MSG_CHUNKS_REPLY:
+        return sizeof(struct wire_header) + sizeof(struct wire_chunks_reply) +
+               REGION_CHUNKS * sizeof(uint64_t);
+    case MSG_BLOCKS_REPLY:
+        return sizeof(struct wire_header) + WIRE_BLOCKS_REPLY_BYTES(m->u.blocks_reply.nblocks);
+    case MSG_DIGESTS_REPLY:
+        return sizeof(struct wire_header) + sizeof(struct wire_digests_reply) +
+               REGION_CHUNKS * sizeof(struct chunk_digest);
     default:
         return sizeof(struct wire_header) + BODY_SCRATCH;
     }
@@ -44,9 +52,6 @@ static_assert(sizeof(struct wire_value) + WIRE_ENTRY_MAX <= BODY_SCRATCH,
 static_assert(sizeof(struct wire_history) <= BODY_SCRATCH, "a HISTORY's body is a small one");
 static_assert(sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <= BODY_SCRATCH,
               "a DATA's body is a small one");
-static_assert(sizeof(struct wire_blocks_reply) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <=
-                  BODY_SCRATCH,
-              "a BLOCKS_REPLY's body is a small one");
 
 /* Returns true if the payload of this message type is blocks that belong to no entry. */
 static bool carries_blocks(uint16_t type)

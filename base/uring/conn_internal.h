@@ -59,6 +59,7 @@ struct uconn {
     bool short_window; /* WINDOW_AFTER_FILL applies */
     uint8_t *window;
     uint32_t w_off, w_len;
+    uint64_t window_busy_ns; /* when a large part of the window was last used, or 0 */
     uint8_t *into;
     size_t into_left, into_len;
     size_t asked;

@@ -16,12 +16,15 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/falloc.h>
+#include <linux/fiemap.h>
+#include <linux/fs.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/file.h>
 #include <sys/ioctl.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -30,6 +33,8 @@
 
 #define LOCK_POLL_MS 5
 #define RETRIES_MAX 16
+/* Allocations leave 1 % of a file system free, and at most this much. */
+#define MARGIN_MAX_BYTES (UINT64_C(64) << 20)
 
 enum op_what {
     OP_READ,
@@ -38,6 +43,7 @@ enum op_what {
     OP_WRITE_DURABLE,
     OP_FLUSH,
     OP_ALLOCATE,
+    OP_ALLOCATE_REFUSED,
     OP_DISCARD
 };
 
@@ -109,7 +115,6 @@ static void begin_rw(struct dev *dev, enum op_what what, const struct iovec *iov
     op->scratch[0] = (uintptr_t)d;
     op->scratch[1] = n | (uint64_t)what << 16;
     prep_rw(uring_sqe_op(u, op), d, what, iov, n, off);
-    atomic_fetch_add_explicit(&u->dev_ops, 1, memory_order_relaxed);
 }
 
 void uring_dev_read(struct dev *d, const struct iovec *iov, unsigned n, uint64_t off,
@@ -141,6 +146,47 @@ void uring_dev_flush(struct dev *d, struct io_op *op)
     sqe->user_data = user_data;
 }
 
+/* Returns how many bytes of the range have no space, or -1 if the file system does not tell. */
+static int64_t count_unallocated(int fd, uint64_t off, uint64_t len)
+{
+    enum { EXTENTS = 64 };
+    union {
+        struct fiemap map;
+        uint8_t room[sizeof(struct fiemap) + EXTENTS * sizeof(struct fiemap_extent)];
+    } u;
+    uint64_t end = off + len;
+    while (off < end) {
+        u.map =
+            (struct fiemap){.fm_start = off, .fm_length = end - off, .fm_extent_count = EXTENTS};
+        if (ioctl(fd, FS_IOC_FIEMAP, &u.map) < 0)
+            return -1;
+        for (uint32_t i = 0; i < u.map.fm_mapped_extents; i++) {
+            const struct fiemap_extent *e = &u.map.fm_extents[i];
+            uint64_t from = max_u64(off, e->fe_logical);
+            off = min_u64(end, e->fe_logical + e->fe_length);
+            len -= off - from;
+        }
+        if (u.map.fm_mapped_extents < EXTENTS)
+            break;
+    }
+    return (int64_t)len;
+}
+
+/* Logs and pid files may be on the same file system, so the last blocks are left to them. A range
+ * that has its space already must not be refused, because a restart asks for it again. */
+static bool would_take_margin(const struct uring_dev *d, uint64_t off, uint64_t len)
+{
+    struct statvfs fs;
+    if (d->is_block_device || fstatvfs(d->fd, &fs) < 0 || fs.f_blocks == 0)
+        return false;
+    uint64_t margin = min_u64((uint64_t)fs.f_blocks * fs.f_frsize / 100, MARGIN_MAX_BYTES);
+    uint64_t available = (uint64_t)fs.f_bavail * fs.f_frsize;
+    if (available >= margin + len)
+        return false;
+    int64_t needed = count_unallocated(d->fd, off, len);
+    return needed > 0 && available < margin + (uint64_t)needed;
+}
+
 static void begin_fallocate(struct dev *d, enum op_what what, uint64_t off, uint64_t len,
                             struct io_op *op)
 {
@@ -148,7 +194,7 @@ static void begin_fallocate(struct dev *d, enum op_what what, uint64_t off, uint
            len <= d->size_bytes - off);
     struct io_uring_sqe *sqe = uring_sqe_op(uring_of(d->reactor), op);
     op->scratch[1] = (uint64_t)what << 16;
-    if (what == OP_ALLOCATE && udev_of(d)->is_block_device)
+    if (what == OP_ALLOCATE_REFUSED || (what == OP_ALLOCATE && udev_of(d)->is_block_device))
         return; /* the entry is still a no-op, and completes as such */
     uint64_t user_data = sqe->user_data;
     int mode = what == OP_DISCARD ? FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE : 0;
@@ -158,7 +204,8 @@ static void begin_fallocate(struct dev *d, enum op_what what, uint64_t off, uint
 
 void uring_dev_allocate(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
 {
-    begin_fallocate(d, OP_ALLOCATE, off, len, op);
+    bool refused = would_take_margin(udev_of(d), off, len);
+    begin_fallocate(d, refused ? OP_ALLOCATE_REFUSED : OP_ALLOCATE, off, len, op);
 }
 
 void uring_dev_discard(struct dev *d, uint64_t off, uint64_t len, struct io_op *op)
@@ -227,6 +274,10 @@ void uring_dev_done(struct io_op *op, int res)
     enum op_what what = (enum op_what)(op->scratch[1] >> 16);
     if (what == OP_FLUSH || what == OP_DISCARD) {
         complete(op, res < 0 ? res : 0);
+        return;
+    }
+    if (what == OP_ALLOCATE_REFUSED) {
+        complete(op, -ENOSPC);
         return;
     }
     if (what == OP_ALLOCATE) {

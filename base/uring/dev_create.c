@@ -28,10 +28,6 @@
 #include "base/io/error.h"
 
 #define FILL_BYTES (1u << 20)
-#define FILL_PATIENT_BYTES (128u << 10) /* the write size when pauses are enabled */
-/* The most bytes left in the disk's cache while the reactor does not flush. The next WAL
- * append has to wait for all of them. */
-#define FILL_FLUSH_BYTES (8u << 20)
 
 struct job {
     struct list link; /* in uring.jobs, then in uring.jobs_done */
@@ -44,18 +40,10 @@ struct job {
     char name[NAME_MAX_BYTES];
     uint64_t size_bytes;
     bool sparse;
-    bool allocate_only;
     int result;      /* a descriptor, or -errno */
     int cached_fd;   /* uring_dev.cached_fd */
     const char *why; /* dev_create_op.why */
 };
-
-static uint64_t monotonic_ns(void)
-{
-    struct timespec ts;
-    clock_gettime(CLOCK_MONOTONIC, &ts);
-    return (uint64_t)ts.tv_sec * NS_PER_S + (uint64_t)ts.tv_nsec;
-}
 
 static bool is_zero(const uint8_t *p, size_t n)
 {
@@ -73,8 +61,7 @@ static uint64_t skip_hole(const struct job *j, int fd, uint64_t off)
 }
 
 /* Writes zeroes over the whole file. With `check`, reads the file instead and returns -EEXIST if
- * it contains other data. If the reactor has used its devices since the last piece, the thread
- * pauses for op.patience times as long as the piece took. */
+ * it contains other data. */
 static int zero_fill(struct job *j, int fd, bool check)
 {
     void *piece;
@@ -82,8 +69,6 @@ static int zero_fill(struct job *j, int fd, bool check)
         return -ENOMEM;
     memset(piece, 0, FILL_BYTES);
     int err = 0;
-    uint64_t unflushed = 0;
-    unsigned long seen = atomic_load_explicit(&j->u->dev_ops, memory_order_relaxed);
     for (uint64_t off = 0; off < j->size_bytes;) {
         if (atomic_load_explicit(&j->u->jobs_cancel, memory_order_relaxed)) {
             err = -ECANCELED;
@@ -91,10 +76,8 @@ static int zero_fill(struct job *j, int fd, bool check)
         }
         if (j->sparse && (off = skip_hole(j, fd, off)) >= j->size_bytes)
             break;
-        unsigned patience = atomic_load_explicit(&j->op->patience, memory_order_relaxed);
-        uint64_t left = j->size_bytes - off, begin = monotonic_ns(),
-                 most = patience > 0 ? FILL_PATIENT_BYTES : FILL_BYTES;
-        size_t len = left < most ? left : most;
+        uint64_t left = j->size_bytes - off;
+        size_t len = left < FILL_BYTES ? left : FILL_BYTES;
         ssize_t n = check ? pread(fd, piece, len, (off_t)off) : pwrite(fd, piece, len, (off_t)off);
         if (n < 0 && errno == EINTR)
             continue;
@@ -107,23 +90,6 @@ static int zero_fill(struct job *j, int fd, bool check)
             break;
         }
         off += (uint64_t)n;
-        unflushed += check ? 0 : (uint64_t)n;
-        atomic_store_explicit(&j->op->done_bytes, off, memory_order_relaxed);
-        unsigned long now = atomic_load_explicit(&j->u->dev_ops, memory_order_relaxed);
-        if (now != seen) {
-            uint64_t took = (monotonic_ns() - begin) * patience;
-            struct timespec ts = {.tv_sec = (time_t)(took / NS_PER_S),
-                                  .tv_nsec = (long)(took % NS_PER_S)};
-            nanosleep(&ts, NULL);
-            seen = now;
-            unflushed = 0; /* the reactor's durable writes flush the disk */
-        } else if (unflushed >= FILL_FLUSH_BYTES) {
-            if (fdatasync(fd) < 0) {
-                err = -errno;
-                break;
-            }
-            unflushed = 0;
-        }
     }
     free(piece);
     return err;
@@ -175,10 +141,9 @@ static int fill(struct job *j, int fd)
     write_in_place(fd);
     if (j->sparse)
         return ftruncate(fd, (off_t)j->size_bytes) < 0 || fsync(fd) < 0 ? -errno : 0;
-    bool allocated = fallocate(fd, 0, 0, (off_t)j->size_bytes) == 0;
-    if (!allocated && errno != EOPNOTSUPP)
+    if (fallocate(fd, 0, 0, (off_t)j->size_bytes) < 0 && errno != EOPNOTSUPP)
         return -errno;
-    int err = j->allocate_only && allocated ? 0 : zero_fill(j, fd, false);
+    int err = zero_fill(j, fd, false);
     if (err < 0)
         return err;
     return fsync(fd) < 0 ? -errno : 0;
@@ -402,7 +367,6 @@ void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
     j->dir_fd = ((struct uring_dir *)d)->fd;
     j->size_bytes = size_bytes;
     j->sparse = op->sparse;
-    j->allocate_only = op->allocate_only;
     strcpy(j->name, name);
     int err = job_start(u, j);
     if (err < 0) {

@@ -6,10 +6,27 @@
  * decrypted into the same destinations. */
 #include "base/uring/conn_internal.h"
 
+#include <sys/mman.h>
+
 #define FILL_LARGE (64u << 10) /* after such a fill, more large fills are expected */
 /* After a large fill, receive only this much into the window, because the window's bytes
  * must be copied to the next fill. */
 #define WINDOW_AFTER_FILL BLOCK_SIZE
+
+/* A connection that has received only small messages for WINDOW_QUIET_NS keeps this much. */
+#define WINDOW_QUIET_BYTES (16u << 10)
+#define WINDOW_QUIET_NS (5 * NS_PER_S)
+
+/* Call it when the window is empty. A page of the window takes memory only once it is used. */
+static void shrink_window_if_quiet(struct uconn *c)
+{
+    if (c->window_busy_ns == 0 ||
+        io_iteration_now(c->conn.reactor) < c->window_busy_ns + WINDOW_QUIET_NS)
+        return;
+    c->window_busy_ns = 0;
+    /* This fails if memory is locked or pages are larger. The window then keeps its memory. */
+    (void)madvise(c->window + WINDOW_QUIET_BYTES, CONN_WINDOW - WINDOW_QUIET_BYTES, MADV_DONTNEED);
+}
 
 /* Returns the destination of the next bytes: the fill buffer or the window. */
 static uint8_t *destination(struct uconn *c, size_t *ret_len)
@@ -24,6 +41,7 @@ static uint8_t *destination(struct uconn *c, size_t *ret_len)
         c->window = uconn_must(aligned_alloc(BLOCK_SIZE, CONN_WINDOW));
     if (c->w_off == c->w_len || c->lingering) {
         c->w_off = c->w_len = 0;
+        shrink_window_if_quiet(c);
     } else if (c->w_off && CONN_WINDOW - c->w_len < CONN_WINDOW / 2) {
         memmove(c->window, c->window + c->w_off, c->w_len - c->w_off);
         c->w_len -= c->w_off;
@@ -66,6 +84,8 @@ static void received(struct uconn *c, size_t n, size_t asked)
     }
     c->w_len += (uint32_t)n;
     assert(c->w_len <= CONN_WINDOW);
+    if (c->w_len > WINDOW_QUIET_BYTES)
+        c->window_busy_ns = io_iteration_now(c->conn.reactor);
     if (c->short_window && n == asked)
         c->short_window = false; /* no fill followed, so the messages are small */
 }

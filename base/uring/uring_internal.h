@@ -82,9 +82,6 @@ struct uring {
     int msg_queue_event; /* An eventfd that is the doorbell when rings cannot post to each other. */
     uint64_t msg_count;
     struct ureq msg_queue_req;
-    /* Counts the device operations begun. Helper threads read it to see whether the disk is in
-     * use. */
-    atomic_ulong dev_ops;
 };
 
 static inline struct uring *uring_of(struct reactor *r)

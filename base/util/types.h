@@ -24,6 +24,11 @@ static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "qbd's formats are litt
 #define ENTRY_MAX_BLOCKS 256u /* a WRITE entry carries at most 1 MiB */
 #define ENTRY_MAX_BYTES (ENTRY_MAX_BLOCKS * BLOCK_SIZE)
 #define ENTRY_MAX_RANGE_BLOCKS 16384u /* a TRIM or ZERO entry covers at most 64 MiB */
+/* A group's addresses are divided into chunks of 1 MiB and regions of 256 MiB. They are the units
+ * of a replica's map, of resync and of scrub. */
+#define CHUNK_BLOCKS 256u
+#define REGION_CHUNKS 256u
+#define REGION_BLOCKS (REGION_CHUNKS * CHUNK_BLOCKS)
 /* The size of the name of a replica, a front end or a volume, in UTF-8 with its final NUL. */
 #define NAME_MAX_BYTES 64
 #define ADDRESS_MAX_BYTES 112 /* "unix:PATH" or "HOST:PORT" */
@@ -119,5 +124,15 @@ static inline uint64_t membership_size(const struct membership *m, uint64_t crea
 
 #define NS_PER_MS UINT64_C(1000000)
 #define NS_PER_S UINT64_C(1000000000)
+
+static inline uint64_t min_u64(uint64_t a, uint64_t b)
+{
+    return a < b ? a : b;
+}
+
+static inline uint64_t max_u64(uint64_t a, uint64_t b)
+{
+    return a > b ? a : b;
+}
 
 #endif

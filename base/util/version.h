@@ -4,8 +4,8 @@
 #ifndef QBD_BASE_UTIL_VERSION_H
 #define QBD_BASE_UTIL_VERSION_H
 
-#define WIRE_VERSION 4 /* the protocol between daemons and tools (base/proto/wire.h) */
-#define DISK_VERSION 3 /* a replica's disk format (replica/store/disk/format.h) */
+#define WIRE_VERSION 5 /* the protocol between daemons and tools (base/proto/wire.h) */
+#define DISK_VERSION 4 /* a replica's disk format (replica/store/disk/format.h) */
 
 /* This extra level expands the macros, so that the text has their values instead of their names. */
 #define VERSION_TEXT_OF(protocol, disk) \

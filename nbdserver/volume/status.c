@@ -182,7 +182,7 @@ static void put_counters(struct json *j, const struct volume *v, uint32_t i)
     put_u64(j, "applied", pr->applied);
     put_u64(j, "lag",
             current && g->proposer->chosen > pr->received ? g->proposer->chosen - pr->received : 0);
-    put_u64(j, "free_slabs", pr->credits.slabs);
+    put_u64(j, "credit_bytes", pr->credits.blocks * BLOCK_SIZE);
     put_u64(j, "unsent_bytes", replica_link_is_up(l) ? conn_unsent(l->peer.conn) : 0);
     put_u64(j, "connects", l->connects);
     put_u64(j, "reads", rr->answers);
@@ -272,7 +272,7 @@ static void put_volume(struct json *j, const struct volume *v)
     put_u64(j, "reads", g->reads);
     put_u64(j, "read_hedges", g->hedges);
     put_u64(j, "read_retries", g->read_retries);
-    put(j, "\"no_space\":%s,", g->no_space ? "true" : "false");
+    put(j, "\"no_space\":%s,", g->space.is_full ? "true" : "false");
     put_membership(j, v, p);
     if (j->detail >= DETAIL_TRACE)
         put_trace(j, v);

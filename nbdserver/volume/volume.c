@@ -735,7 +735,8 @@ static void group_begin(struct volume_group *g)
         p.identity[i] = v->link[i].replica->identity;
     g->chosen = 0;
     g->disconnect = 0;
-    g->want_session = g->no_space = false;
+    g->want_session = false;
+    g->space = (struct volume_space){0};
     g->state_changed = true;
     trace_forget(&g->trace);
     proposer_init(g->proposer, &p);

@@ -15,7 +15,7 @@
  * - `inflight` is sorted by ascending slot. The entry of each op in it is in the proposer's ring.
  * - `inflight` and `queue` together hold the entries of any block in the order in which they will
  *   take effect. An op is queued only while it holds its lock, and slots are assigned in queue
- *   order.
+ *   order. No op is queued ahead of an op that it overlaps.
  * - An op whose request was answered early (request == NULL) is OP_INFLIGHT. An entry that has a
  *   slot is never withdrawn (P10), and the op keeps its lock until the entry is chosen.
  * - Event handlers only record what happened, and volume_pump() acts on it. So no proposer step
@@ -65,11 +65,6 @@
 static_assert(READ_PER_LINK_MAX < READ_ATTEMPTS_MAX,
               "one replica that hangs does not use up all attempts");
 static_assert(VOLUME_LINKS_MAX <= 32, "replicas of a volume fit a bit mask");
-
-static inline uint64_t max_u64(uint64_t a, uint64_t b)
-{
-    return a > b ? a : b;
-}
 
 /* SplitMix64's finaliser: each bit of the result depends on all of z. */
 static inline uint64_t mix_u64(uint64_t z)
@@ -178,6 +173,11 @@ struct volume_op {
     struct entry *entry;
     uint64_t slot;
     uint64_t checksum_ns; /* The time spent on checksums, if the op is traced. */
+    /* For a queued WRITE on a full volume (space.c). */
+    uint64_t queued_ns;
+    uint64_t trim_slot; /* The slot of the newest TRIM when the op was queued. */
+    uint32_t n_held;    /* This many blocks at the start of the range are known to hold data. */
+    bool needs_space;   /* The next block holds no data, or its status is not available. */
     struct block_lock lock;
     struct volume_read read;
 };
@@ -229,6 +229,15 @@ struct write_trace {
     uint64_t decided[VOLUME_LINKS_MAX];
 };
 
+/* The state of a group for the rules of a full volume (space.c). */
+struct volume_space {
+    /* The slots of the newest TRIM and of the newest WRITE. */
+    uint64_t trim_slot, write_slot;
+    uint32_t emergency_used;      /* In blocks, since the last pause. */
+    uint64_t emergency_wanted_ns; /* The time when a small write last needed emergency space. */
+    bool is_full;                 /* A write was refused, and the credits have not returned. */
+};
+
 struct volume_group {
     struct volume *volume;
     uint64_t id;
@@ -249,7 +258,7 @@ struct volume_group {
     struct list queue;    /* Ops that wait for a slot, in order. */
     struct list unplaced; /* Ops whose entry is not in the new log (P7). They go before `queue`. */
     struct list inflight;
-    bool no_space; /* The lack of space was logged. */
+    struct volume_space space;
     /* reads */
     struct list reads_waiting; /* Reads that wait for the lease. */
     struct list reads_retry;   /* Reads that wait for a replica, until retry_at_ns. */
@@ -430,6 +439,18 @@ void write_unplaced(struct volume_group *g, struct entry *e);
 void request_refuse(struct volume *v, struct export_request *r, int error);
 /* Answers the request now. Ops that have a slot continue without it. */
 void request_fail(struct volume *v, struct export_request *r, int error);
+
+/* ---- nbdserver/volume/space.c ---- */
+/* Adds the op to the queue. A TRIM or ZERO goes ahead of the recent writes that it does not
+ * overlap. */
+void space_enqueue(struct volume_op *op);
+/*
+ * Submits the entry of the queue's first op, and uses the replicas' reserve if the rules allow it.
+ * Returns the results of proposer_submit(). -ENOSPC is final.
+ */
+MUST_USE int space_propose(struct volume_op *op);
+/* Notices when a full volume has space again. The proposer must be serving. */
+void space_pump(struct volume_group *g);
 
 /* ---- nbdserver/volume/trace.c ---- */
 /* Returns the current time if the next slot is sampled, and otherwise 0. */

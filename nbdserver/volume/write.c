@@ -111,12 +111,6 @@ void request_fail(struct volume *v, struct export_request *r, int error)
 
 /* ---- from the lock to the queue ---- */
 
-static void op_enqueue(struct volume_op *op)
-{
-    op->state = OP_QUEUED;
-    list_push_back(&op->group->queue, &op->link);
-}
-
 static void sub_block_read_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
@@ -140,7 +134,7 @@ static void sub_block_read_done(struct volume_read *read, int error)
         memset(block->data + op->sub_off, 0, op->sub_len);
     op->payload = block;
     op->payload_off = 0;
-    op_enqueue(op);
+    space_enqueue(op);
     block_lock_downgrade(&g->locks, &op->lock);
     v->pump_again = true;
 }
@@ -151,7 +145,7 @@ static void op_locked(struct volume_op *op)
         op->state = OP_READ;
         volume_read_start(op->group, &op->read, op->block, 1, sub_block_read_done);
     } else {
-        op_enqueue(op);
+        space_enqueue(op);
     }
 }
 
@@ -333,7 +327,7 @@ static bool op_place(struct volume_group *g, struct volume_op *op)
     }
     if (!op->entry && !op_make_entry(op))
         return false;
-    switch (group_propose(g, op->entry)) {
+    switch (space_propose(op)) {
     case 0:
         op->state = OP_INFLIGHT;
         op->slot = op->entry->slot;
@@ -343,15 +337,9 @@ static bool op_place(struct volume_group *g, struct volume_op *op)
         list_push_back(&g->inflight, &op->link);
         trace_placed(g, op);
         g->writes++;
-        g->no_space = false;
         return true;
     case -ENOSPC: /* P10: answered before a slot is assigned */
         MARK("volume: no space");
-        if (!g->no_space)
-            log_error("volume %s: no space: fewer than a majority of its replicas have free space; "
-                      "writes fail until you trim the volume or add space",
-                      v->name);
-        g->no_space = true;
         request_refuse(v, r, ENOSPC);
         return true;
     default: /* EAGAIN, ENOTCONN: retry later, in order. ESTALE: fencing handles it. */
@@ -367,6 +355,7 @@ void write_pump(struct volume_group *g)
     }
     if (g->proposer->state != PROPOSER_SERVING)
         return;
+    space_pump(g);
     while (!list_empty(&g->unplaced)) {
         MARK("volume: unplaced write queued again");
         struct list *last = g->unplaced.prev;
@@ -402,6 +391,7 @@ void write_unplaced(struct volume_group *g, struct entry *e)
         list_push_back(&g->unplaced, &op->link);
         op->state = OP_QUEUED;
         op->slot = 0;
+        e->flags &= ~ENTRY_FROM_RESERVE; /* space_propose() decides again. */
         return;
     }
     entry_unref(e); /* The entry is a session start, which belongs to no op. */

@@ -20,7 +20,8 @@
 #include "replica/group/problem.h"
 
 /* Most contradictions show in the first request between the two sides. The periodic comparison is
- * for replicas that have nothing to ask each other. */
+ * for replicas that have nothing to ask each other. Only a log that has grown or was loaded from
+ * disk can show a new contradiction, so the comparison rests in an idle group. */
 #define COMPARE_INTERVAL_NS (10 * NS_PER_S)
 #define COMPARE_UNRESOLVED_NS NS_PER_S
 
@@ -221,21 +222,32 @@ static void send_history(struct replica_group *g, struct wire_peer *to, const st
 
 void divergence_ask(struct replica_group *g, struct peer *p)
 {
-    g->divergence.unasked &= ~(UINT32_C(1) << p->index);
     send_history(g, &p->wire, &p->config.identity);
 }
 
-void divergence_peer_changed(struct replica_group *g, struct peer *p)
+void divergence_peer_is_up(struct replica_group *g, struct peer *p)
 {
-    if (p->state == PEER_UP && (g->divergence.unasked >> p->index & 1) &&
-        (!p->group || p->group == g))
+    if (g->divergence.unanswered >> p->index & 1 && peer_find(g, p->index) == p)
         divergence_ask(g, p);
 }
 
+static void on_timer(struct timer *t);
+
+/* The time is rounded down to whole seconds, so that many groups need few wakeups. */
 static void compare_in(struct replica_group *g, uint64_t ns)
 {
+    uint64_t at_ns = io_now(g->replica->reactor) + ns;
+    g->divergence.timer.fn = on_timer;
+    if (ns > NS_PER_S)
+        at_ns -= at_ns % NS_PER_S;
     if (!g->replica->closing)
-        timer_set(g->replica->reactor, &g->divergence.timer, io_now(g->replica->reactor) + ns);
+        timer_set(g->replica->reactor, &g->divergence.timer, at_ns);
+}
+
+void divergence_note_commit(struct replica_group *g)
+{
+    if (g->divergence.timer.heap_index == 0 && g->acceptor.commit != g->divergence.compared)
+        compare_in(g, COMPARE_INTERVAL_NS);
 }
 
 static void on_timer(struct timer *t)
@@ -247,27 +259,33 @@ static void on_timer(struct timer *t)
     if (save_record(g, &d) && d.n_peers == 0)
         log_info("%s: no voter contradicts this replica's log any more; no action needed",
                  g->label);
+    bool suspect = d.n_peers > 0 || g->divergence.frontend_slot != 0;
+    uint32_t to_ask = suspect || g->acceptor.commit != g->divergence.compared
+                          ? UINT32_MAX
+                          : g->divergence.unanswered;
+    g->divergence.compared = g->acceptor.commit;
+    g->divergence.unanswered = 0;
     for (uint32_t i = 0; i < g->replica->n_peers && acceptor_is_voter(&g->acceptor); i++) {
-        if (!is_voter(g, &g->replica->peers[i].config.identity))
+        if (!(to_ask >> i & 1) || !is_voter(g, &g->replica->peers[i].config.identity))
             continue;
         struct peer *p = peer_at(g, i);
-        g->divergence.unasked |= UINT32_C(1) << i;
+        g->divergence.unanswered |= UINT32_C(1) << i;
         if (p->state == PEER_UP)
             divergence_ask(g, p);
         else
             peer_want(p);
     }
-    compare_in(g, divergence_is_unresolved(g) || g->divergence.frontend_slot != 0
-                      ? COMPARE_UNRESOLVED_NS
-                      : COMPARE_INTERVAL_NS);
+    if (divergence_is_unresolved(g) || g->divergence.frontend_slot != 0)
+        compare_in(g, COMPARE_UNRESOLVED_NS);
+    else if (suspect || g->divergence.unanswered != 0)
+        compare_in(g, COMPARE_INTERVAL_NS);
 }
 
 /* No operation that is in progress may change the log from now on. */
 static void stop_voting(struct replica_group *g)
 {
     MARK("divergence: outvoted");
-    list_for_each(l, &g->replica->connections)
-        backlog_drop(container_of(l, struct connection, link), g);
+    backlog_drop_group(g);
     if (g->acceptor.stream != ACCEPTOR_NO_LINK)
         replica_step(
             g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = g->acceptor.stream});
@@ -389,6 +407,8 @@ bool divergence_admits_request(struct connection *s, struct replica_group *g, co
 
 bool divergence_admits_answer(struct peer *p, struct replica_group *g, const struct msg *m)
 {
+    if (m->type == MSG_HISTORY || (m->type == MSG_NACK && m->u.holder.unknown))
+        g->divergence.unanswered &= ~(UINT32_C(1) << p->index);
     if (m->type == MSG_HISTORY) {
         compare_with(g, &p->config.identity, m);
         return true;
@@ -405,10 +425,11 @@ bool divergence_admits_answer(struct peer *p, struct replica_group *g, const str
 void divergence_start(struct replica_group *g)
 {
     struct divergence_record d = current_record(g, NULL);
-    if (d.n_peers > 0)
-        log_record(g, &d);
-    g->divergence.timer.fn = on_timer;
-    compare_in(g, d.n_peers > 0 ? 0 : COMPARE_INTERVAL_NS);
+    divergence_note_commit(g);
+    if (d.n_peers == 0)
+        return;
+    log_record(g, &d);
+    compare_in(g, 0);
 }
 
 void divergence_stop(struct replica_group *g)

@@ -3,8 +3,8 @@
  * Outgoing connections to other replicas, opened on demand for catch-up and repair. Replicas hold
  * no elections, so these connections carry only requests for committed entries and blocks.
  *
- * All groups normally share one connection to a peer. A peer with several shards sets HELLO_SHARDS
- * in its HELLO, and each group then opens its own connection to that peer.
+ * There is one connection to each shard of a peer, which all groups of that shard share. The
+ * peer's first HELLO tells how many shards it has.
  */
 #include "replica/replica_internal.h"
 
@@ -14,48 +14,42 @@
 
 #include "base/util/mark.h"
 
+/* A connection comes up rarely, but attempts to reach an absent peer fail several times a second.
+ */
 static void peer_changed(struct peer *p)
 {
-    list_for_each(l, &p->replica->groups) {
-        divergence_peer_changed(container_of(l, struct replica_group, link), p);
-        catchup_peer_changed(container_of(l, struct replica_group, link), p);
-        resync_peer_changed(container_of(l, struct replica_group, link), p);
+    struct replica *r = p->replica;
+    if (p->state == PEER_UP) {
+        list_for_each(l, &r->groups)
+            divergence_peer_is_up(container_of(l, struct replica_group, link), p);
+    }
+    list_for_each_safe(l, &r->peer_users) {
+        struct replica_group *g = container_of(l, struct replica_group, peer_user_link);
+        catchup_peer_changed(g, p);
+        resync_peer_changed(g, p);
+        if (g->catchup.state == CATCHUP_IDLE && g->resync.phase == RESYNC_NONE)
+            list_remove(l);
     }
     repair_peer_changed(p);
     scrub_peer_changed(p);
 }
 
-static struct peer *own_peer(struct replica_group *g, struct peer *p)
+/* The groups that wait for the first shard's connection, but need another, now wait for that. */
+static void learn_shards(struct peer *p, unsigned n_shards)
 {
-    struct peer **own = &g->own_peers[p->index];
-    if (!*own) {
-        *own = calloc(1, sizeof **own);
-        if (!*own) {
-            log_error("out of memory for a connection to %s; exiting", p->config.name);
-            abort();
-        }
-        **own = (struct peer){.replica = p->replica,
-                              .index = p->index,
-                              .group = g,
-                              .config = p->config,
-                              .timeout.fn = p->timeout.fn};
-    }
-    return *own;
-}
-
-/* Gives each group its own connection in place of the shared connection that it waits for. */
-static void split(struct peer *p)
-{
-    MARK("peer: a connection for each group");
-    p->apart = true;
+    MARK("peer: a connection for each shard");
+    p->n_shards = n_shards;
     list_for_each(l, &p->replica->groups) {
         struct replica_group *g = container_of(l, struct replica_group, link);
-        struct peer *own = own_peer(g, p);
+        struct peer *own = peer_at(g, p->index);
+        if (own == p)
+            continue;
         catchup_peer_replaced(g, p, own);
         resync_list_peer_replaced(g, p, own);
         scrub_peer_replaced(g, p, own);
+        if (g->divergence.unanswered >> p->index & 1)
+            peer_want(own);
     }
-    wire_peer_close(&p->wire);
 }
 
 static void on_open(struct wire_peer *w)
@@ -77,6 +71,8 @@ static const char *check_hello(const struct peer *p, const struct msg *m)
     if (!uuid_equal(&m->u.hello.identity, &p->config.identity))
         return "its identity differs from the configuration: another daemon or a newly formatted "
                "disk answers at this address";
+    if (m->u.hello.n_shards > SHARDS_MAX)
+        return "it has too many shards; run the same version of qbd on all hosts";
     const char *wrong = wire_check_identity(p->wire.conn->identity, m);
     if (p->replica->tls && !wrong && strcmp(m->u.hello.name, p->config.name) != 0)
         return "another replica answers at this address; check the configuration";
@@ -92,10 +88,8 @@ static void on_hello(struct peer *p, const struct msg *m)
         return;
     }
     p->problem[0] = 0;
-    if (!p->group && m->u.hello.features & HELLO_SHARDS) {
-        split(p);
-        return;
-    }
+    if (p->n_shards == 1 && m->u.hello.n_shards > 1)
+        learn_shards(p, m->u.hello.n_shards);
     p->state = PEER_UP;
     timer_cancel(p->replica->reactor, &p->timeout);
     peer_changed(p);
@@ -193,12 +187,16 @@ void peer_want(struct peer *p)
 
 void peers_init(struct replica *r)
 {
+    list_init(&r->peer_users);
     for (uint32_t i = 0; i < r->config->n_replicas; i++) {
         const struct replica_config *c = &r->config->replicas[i];
         if (uuid_equal(&c->identity, &r->superblock.identity))
             continue;
-        r->peers[r->n_peers] = (struct peer){
-            .replica = r, .index = r->n_peers, .config = *c, .timeout.fn = on_timeout};
+        r->peers[r->n_peers] = (struct peer){.replica = r,
+                                             .index = r->n_peers,
+                                             .n_shards = 1,
+                                             .config = *c,
+                                             .timeout.fn = on_timeout};
         r->n_peers++;
     }
 }
@@ -218,6 +216,7 @@ int peers_learn(struct replica *r, const struct uuid *identity, const char *name
         p = &r->peers[r->n_peers];
         *p = (struct peer){.replica = r,
                            .index = r->n_peers++,
+                           .n_shards = 1,
                            .config.identity = *identity,
                            .timeout.fn = on_timeout};
     }
@@ -240,18 +239,18 @@ static void close_peer(struct peer *p)
 
 void peers_close(struct replica *r)
 {
-    for (uint32_t i = 0; i < r->n_peers; i++)
+    for (uint32_t i = 0; i < r->n_peers; i++) {
         close_peer(&r->peers[i]);
-    list_for_each(l, &r->groups) {
-        for (uint32_t i = 0; i < r->n_peers; i++)
-            close_peer(container_of(l, struct replica_group, link)->own_peers[i]);
+        for (unsigned shard = 1; shard < SHARDS_MAX; shard++)
+            close_peer(r->peers[i].to_shard[shard]);
     }
 }
 
-void peers_free_own(struct replica_group *g)
+void peers_free(struct replica *r)
 {
-    for (uint32_t i = 0; i < g->replica->n_peers; i++)
-        free(g->own_peers[i]);
+    for (uint32_t i = 0; i < r->n_peers; i++)
+        for (unsigned shard = 1; shard < SHARDS_MAX; shard++)
+            free(r->peers[i].to_shard[shard]);
 }
 
 static bool may_help(const struct replica_group *g, const struct peer *p)
@@ -261,10 +260,30 @@ static bool may_help(const struct replica_group *g, const struct peer *p)
     return g->catchup.anybody || membership_has_voter(&g->acceptor.committed, &p->config.identity);
 }
 
+const struct peer *peer_find(const struct replica_group *g, uint32_t index)
+{
+    const struct peer *first = &g->replica->peers[index];
+    unsigned shard = shard_of_group(g->id, first->n_shards);
+    return shard == 0 ? first : first->to_shard[shard];
+}
+
 struct peer *peer_at(struct replica_group *g, uint32_t index)
 {
-    struct peer *p = &g->replica->peers[index];
-    return p->apart ? own_peer(g, p) : p;
+    struct replica *r = g->replica;
+    struct peer *first = &r->peers[index];
+    unsigned shard = shard_of_group(g->id, first->n_shards);
+    if (list_empty(&g->peer_user_link))
+        list_push_back(&r->peer_users, &g->peer_user_link);
+    if (shard == 0)
+        return first;
+    if (!first->to_shard[shard]) {
+        struct peer *p = first->to_shard[shard] = malloc(sizeof *p);
+        if (!p)
+            error_out_of_memory();
+        *p = (struct peer){
+            .replica = r, .index = index, .config = first->config, .timeout.fn = on_timeout};
+    }
+    return first->to_shard[shard];
 }
 
 struct peer *peer_of_group(struct replica_group *g, unsigned i)

@@ -15,7 +15,7 @@
 /* Longer than a peer takes to restart, and long enough to have tried each peer. */
 #define STALLED_NS (10 * NS_PER_S)
 
-/* A sharded peer has a connection for each volume. They share one filter, so that a fault is logged
+/* A sharded peer has a connection for each shard. They share one filter, so that a fault is logged
  * once for all of them. */
 static struct peer *common_peer(struct peer *p)
 {
@@ -124,8 +124,8 @@ void peer_note_answer(struct peer *p, struct replica_group *g, const struct msg 
 /* NULL if nothing is known against the peer. */
 static const char *obstacle_of(const struct replica_group *g, uint32_t index)
 {
-    const struct peer *p = g->own_peers[index] ? g->own_peers[index] : &g->replica->peers[index];
-    return p->problem[0] ? p->problem : g->peer_obstacle[index];
+    const struct peer *p = peer_find(g, index);
+    return p && p->problem[0] ? p->problem : g->peer_obstacle[index];
 }
 
 /* Lists each other voter with the reason why it does not help. Returns false if some voter may

@@ -10,10 +10,13 @@
  * - RECEIVING: a request is outstanding.
  * - BLOCKED: the store has no space. catchup_continue() resumes.
  * - PAUSING: no peer could help. The timer tries again.
- * - HELD: a resync is beginning.
+ * - SUSPENDED: a resync is beginning.
  *
  * The replica needs a resync (resync.c) if every other voter reports that its log no longer reaches
  * back, or if the reachable voters do and the wait for the others has timed out.
+ *
+ * It also needs a resync if its next entry does not fit on a full disk. Later entries may trim the
+ * data that fills the disk, and only a resync gets past the entry and frees that data.
  */
 #include "replica/replica_internal.h"
 
@@ -37,6 +40,8 @@ static void drop_piece(struct catchup *c)
 {
     for (uint32_t i = 0; i < c->n_entries; i++)
         entry_unref(c->entries[i]);
+    free(c->entries);
+    c->entries = NULL;
     c->n_entries = 0;
     c->received_bytes = 0;
 }
@@ -46,6 +51,8 @@ static void become_idle(struct replica_group *g)
     struct catchup *c = &g->catchup;
     drop_piece(c);
     timer_cancel(g->replica->reactor, &c->timer);
+    list_remove(&c->blocked_link);
+    c->full_since_ns = 0;
     c->state = CATCHUP_IDLE;
     c->peer = NULL;
     c->cookie = 0;
@@ -56,7 +63,7 @@ static void forget_round(struct catchup *c)
 {
     c->failed_peers = 0;
     c->asked = c->too_old = c->behind = 0;
-    c->too_old_ns = 0;
+    c->too_old_ns = c->stalled_ns = 0;
     c->best_commit = 0;
 }
 
@@ -131,6 +138,19 @@ static bool looks_around(const struct replica_group *g)
     return g->catchup.asked == 0 && is_cut_off(g);
 }
 
+/* A voter that restarts must not make all its groups ask the whole cluster. */
+static void widen_search(struct replica_group *g)
+{
+    struct catchup *c = &g->catchup;
+    uint64_t now = io_now(g->replica->reactor);
+    if (c->stalled_ns == 0)
+        c->stalled_ns = now;
+    if (now - c->stalled_ns < CATCHUP_VOTERS_NS && !is_cut_off(g))
+        return;
+    MARK_IF(!c->anybody, "catchup: no voter that it knows of could help");
+    c->anybody = true;
+}
+
 static void pause_or_finish(struct replica_group *g)
 {
     struct catchup *c = &g->catchup;
@@ -162,15 +182,15 @@ static void pause_or_finish(struct replica_group *g)
     c->cookie = 0;
     c->failed_peers = 0;
     if (must_resync(g)) {
-        log_error(
-            "%s: too far behind for log catch-up (slot %llu); starting resync, no action needed",
-            g->label, (unsigned long long)g->acceptor.commit);
+        if (!g->resync.waits_for_space && !resync_fill_is_freeing(g)) /* That is logged once. */
+            log_error("%s: too far behind for log catch-up (slot %llu); starting resync, no action "
+                      "needed",
+                      g->label, (unsigned long long)g->acceptor.commit);
         resync_wanted(g);
         if (c->state == CATCHUP_SUSPENDED)
             return;
     }
-    MARK_IF(!c->anybody, "catchup: no voter that it knows of could help");
-    c->anybody = true;
+    widen_search(g);
     c->state = CATCHUP_PAUSING;
     status_note_state(g);
     set_timer(g, g->resync.phase == RESYNC_WAITING ? 10 * CATCHUP_RETRY_NS : CATCHUP_RETRY_NS);
@@ -270,6 +290,7 @@ static void on_timer(struct timer *t)
 void catchup_init(struct replica_group *g)
 {
     g->catchup.timer.fn = on_timer;
+    list_init(&g->catchup.blocked_link);
     /* Keep the replicas from all asking the same peer first. */
     g->catchup.next_peer = g->replica->superblock.identity.b[0];
 }
@@ -283,6 +304,18 @@ void catchup_wanted(struct replica_group *g, const struct log_pos *target)
         return;
     forget_round(c);
     try_next_peer(g);
+}
+
+void catchup_disk_is_full(struct replica_group *g, const struct log_pos *target, uint64_t since_ns)
+{
+    catchup_wanted(g, target);
+    if (g->catchup.state != CATCHUP_IDLE && g->catchup.state != CATCHUP_SUSPENDED)
+        g->catchup.full_since_ns = since_ns;
+}
+
+bool catchup_waits_for_space(const struct replica_group *g)
+{
+    return g->catchup.full_since_ns != 0 && store_is_full(g->replica->store);
 }
 
 void catchup_peer_changed(struct replica_group *g, struct peer *p)
@@ -317,6 +350,8 @@ static void take_entry(struct replica_group *g, const struct msg *m)
         wire_peer_close(&c->peer->wire); /* peer_failed follows */
         return;
     }
+    if (!c->entries && !(c->entries = malloc(CATCHUP_PIECE_ENTRIES * sizeof(struct entry *))))
+        error_out_of_memory();
     c->entries[c->n_entries++] = entry_ref(e);
     c->received_bytes += entry_payload_bytes(e);
     wait_for_answer(g);
@@ -326,6 +361,7 @@ static void block(struct replica_group *g)
 {
     drop_piece(&g->catchup);
     g->catchup.state = CATCHUP_BLOCKED;
+    list_push_back(&g->replica->blocked_catchups, &g->catchup.blocked_link);
     timer_cancel(g->replica->reactor, &g->catchup.timer);
 }
 
@@ -342,18 +378,61 @@ static bool has_tail(const struct replica_group *g)
 static uint32_t fitting(const struct replica_group *g)
 {
     const struct catchup *c = &g->catchup;
-    const struct store *store = g->replica->store;
-    /*
-     * No sender has checked this replica's space credit. Entries for which write-back would find no
-     * slabs are requested again later.
-     */
-    if (store_has_room(store))
-        return store_can_take(store, c->entries, c->n_entries);
+    struct store *store = g->replica->store;
     uint32_t n = 0;
     while (n < c->n_entries && acceptor_holds(&g->acceptor, c->entries[n]))
         n++;
+    /* No sender has checked this replica's credits. Entries that do not fit are requested again. */
+    if (store_has_room(store))
+        return n + store_can_take(store, c->entries + n, c->n_entries - n);
     MARK_IF(n > 0, "catchup: without space, entries that the log already has");
-    return n > 0 ? n : has_tail(g) && store_has_reserve(store, c->entries[0]);
+    return n > 0 ? n
+                 : has_tail(g) && store_has_reserve(store, c->entries[0]) &&
+                       store_can_take(store, c->entries, 1);
+}
+
+/* Makes the current peer the first source of a resync, unless another peer is further ahead. */
+static void note_source(struct replica_group *g, const struct log_pos *commit)
+{
+    struct catchup *c = &g->catchup;
+    if (commit->slot > c->target.slot)
+        c->target = *commit;
+    if (commit->slot <= c->best_commit)
+        return;
+    c->best_commit = commit->slot;
+    for (unsigned i = 0; i < peers_of_group(g); i++)
+        if (peer_of_group(g, i) == c->peer)
+            c->best_peer = i;
+}
+
+/*
+ * Retries by timer, because the local tail may be filling the log, and only catch-up truncates it.
+ * The entry is chosen, so a majority has it, and the volume can do without this replica's vote
+ * during a resync.
+ */
+static void wait_for_space(struct replica_group *g, const struct log_pos *source_commit)
+{
+    struct catchup *c = &g->catchup;
+    struct replica *r = g->replica;
+    uint64_t now = io_now(r->reactor);
+    bool full = store_is_full(r->store) && store_can_take(r->store, c->entries, 1) == 0;
+    bool resyncing = g->resync.phase != RESYNC_NONE;
+    MARK("catchup: no space for a single entry");
+    drop_piece(c);
+    note_source(g, source_commit);
+    c->state = CATCHUP_PAUSING;
+    set_timer(g, full ? 5 * CATCHUP_RETRY_NS : CATCHUP_RETRY_NS);
+    if (full && c->full_since_ns == 0)
+        c->full_since_ns = now;
+    if (!full || now - c->full_since_ns < (resyncing ? FULL_RESYNC_WAIT_NS : FULL_WAIT_NS) ||
+        divergence_is_unresolved(g))
+        return;
+    MARK("catchup: a resync skips the entries that do not fit");
+    if (!resyncing)
+        log_error("%s: the disk is too full for log catch-up (slot %llu); starting a resync, which "
+                  "completes once the volume's data fits; free space or trim the volume",
+                  g->label, (unsigned long long)g->acceptor.commit);
+    resync_wanted(g);
 }
 
 static void take_piece(struct replica_group *g, const struct msg *m)
@@ -373,15 +452,8 @@ static void take_piece(struct replica_group *g, const struct msg *m)
         block(g);
         return;
     }
-    /*
-     * Retry by timer, because no callback reports that the reserve is available again. Also, the
-     * local tail may be filling the log, and only catch-up truncates it.
-     */
     if (n == 0) {
-        MARK("catchup: no space for a single entry");
-        drop_piece(c);
-        c->state = CATCHUP_PAUSING;
-        set_timer(g, CATCHUP_RETRY_NS);
+        wait_for_space(g, &m->u.catchup_end.commit);
         return;
     }
     MARK_IF(n < c->n_entries, "catchup: a piece cut to the space that there is");
@@ -402,6 +474,7 @@ static void take_piece(struct replica_group *g, const struct msg *m)
     }
     r->n_catchup_entries += n;
     c->total_entries += n;
+    c->full_since_ns = 0;
     forget_round(c);
     if (store_has_room(r->store) || has_tail(g)) {
         ask(g);
@@ -414,18 +487,10 @@ static void take_piece(struct replica_group *g, const struct msg *m)
 static void note_too_old(struct replica_group *g, const struct msg *m)
 {
     struct catchup *c = &g->catchup;
-    const struct log_pos *commit = &m->u.catchup_end.commit;
     if (c->too_old_ns == 0)
         c->too_old_ns = io_now(g->replica->reactor);
     c->too_old |= UINT32_C(1) << c->peer->index;
-    if (commit->slot > c->target.slot)
-        c->target = *commit;
-    if (commit->slot <= c->best_commit)
-        return;
-    c->best_commit = commit->slot;
-    for (unsigned i = 0; i < peers_of_group(g); i++)
-        if (peer_of_group(g, i) == c->peer)
-            c->best_peer = i;
+    note_source(g, &m->u.catchup_end.commit);
 }
 
 static void on_end(struct replica_group *g, const struct msg *m)
@@ -486,14 +551,16 @@ void catchup_on_msg(struct replica_group *g, struct peer *p, const struct msg *m
         peer_failed(g); /* The peer does not have the group. */
 }
 
-void catchup_continue(struct replica_group *g)
+void catchup_continue(struct replica *r)
 {
-    if (g->catchup.state != CATCHUP_BLOCKED || !store_has_room(g->replica->store))
-        return;
-    if (g->catchup.peer && g->catchup.peer->state == PEER_UP)
-        ask(g);
-    else
-        try_next_peer(g);
+    while (!list_empty(&r->blocked_catchups) && store_has_room(r->store)) {
+        struct replica_group *g = container_of(list_pop_front(&r->blocked_catchups),
+                                               struct replica_group, catchup.blocked_link);
+        if (g->catchup.peer && g->catchup.peer->state == PEER_UP)
+            ask(g);
+        else
+            try_next_peer(g);
+    }
 }
 
 void catchup_stop(struct replica_group *g)

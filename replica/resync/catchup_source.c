@@ -30,7 +30,7 @@ struct served_value {
 };
 
 struct transfer {
-    struct list link; /* In replica.transfers while the transfer waits. */
+    struct list link; /* In connection.transfers while the transfer waits. */
     struct replica *replica;
     uint64_t group;
     uint32_t connection;
@@ -205,48 +205,46 @@ static void begin(struct transfer *d, struct connection *s, struct replica_group
     transfer_run(d);
 }
 
-static void begin_waiting(struct replica *r)
+static struct transfer *next_waiting(struct connection *s)
 {
-    list_for_each_safe(l, &r->transfers) {
-        struct transfer *d = container_of(l, struct transfer, link);
-        struct connection *s = replica_find_connection(r, d->connection);
-        if (s &&
-            (s->takes_log || (s->peer.conn && conn_unsent(s->peer.conn) > CATCHUP_PIECE_BYTES)))
-            continue;
-        list_remove(l);
-        if (s)
-            begin(d, s, replica_find_group(r, d->group));
-        else
-            free(d);
+    struct transfer *d = container_of(list_pop_front(&s->transfers), struct transfer, link);
+    hash_remove(&s->transfers_by_group, d->group);
+    if (list_empty(&s->transfers))
+        list_remove(&s->transfers_link);
+    return d;
+}
+
+static void begin_waiting(struct connection *s)
+{
+    struct replica *r = s->replica;
+    while (!list_empty(&s->transfers) && !s->takes_log &&
+           !(s->peer.conn && conn_unsent(s->peer.conn) > CATCHUP_PIECE_BYTES)) {
+        struct transfer *d = next_waiting(s);
+        begin(d, s, replica_find_group(r, d->group));
     }
-    if (!list_empty(&r->transfers))
+    if (!list_empty(&s->transfers) && r->transfers_timer.heap_index == 0)
         timer_set(r->reactor, &r->transfers_timer, io_now(r->reactor) + TRANSFER_LOOK_NS);
 }
 
 static void on_timer(struct timer *t)
 {
-    begin_waiting(container_of(t, struct replica, transfers_timer));
-}
-
-static struct transfer *waiting(struct replica *r, uint32_t connection, uint64_t group)
-{
-    list_for_each(l, &r->transfers) {
-        struct transfer *d = container_of(l, struct transfer, link);
-        if (d->connection == connection && d->group == group)
-            return d;
-    }
-    return NULL;
+    struct replica *r = container_of(t, struct replica, transfers_timer);
+    list_for_each_safe(l, &r->transferring)
+        begin_waiting(container_of(l, struct connection, transfers_link));
 }
 
 void serve_log(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = g->replica;
     /* A new request replaces the requester's earlier request. */
-    struct transfer *d = waiting(r, s->id, g->id);
+    struct transfer *d = hash_get(&s->transfers_by_group, g->id);
     if (!d && !(d = calloc(1, sizeof *d)))
         return; /* The requester's timer asks again. */
+    if (list_empty(&s->transfers))
+        list_push_back(&r->transferring, &s->transfers_link);
     if (!d->replica)
-        list_push_back(&r->transfers, &d->link);
+        list_push_back(&s->transfers, &d->link);
+    hash_put(&s->transfers_by_group, g->id, d);
     d->replica = r;
     d->group = g->id;
     d->connection = s->id;
@@ -254,18 +252,18 @@ void serve_log(struct connection *s, struct replica_group *g, const struct msg *
     d->sent = m->u.catchup.from;
     d->max_bytes =
         m->u.catchup.max_bytes < CATCHUP_PIECE_BYTES ? m->u.catchup.max_bytes : CATCHUP_PIECE_BYTES;
-    begin_waiting(r);
+    begin_waiting(s);
 }
 
 void serve_log_init(struct replica *r)
 {
-    list_init(&r->transfers);
+    list_init(&r->transferring);
     r->transfers_timer.fn = on_timer;
 }
 
-void serve_log_stop(struct replica *r)
+void serve_log_leave(struct connection *s)
 {
-    timer_cancel(r->reactor, &r->transfers_timer);
-    while (!list_empty(&r->transfers))
-        free(container_of(list_pop_front(&r->transfers), struct transfer, link));
+    while (!list_empty(&s->transfers))
+        free(next_waiting(s));
+    hash_free(&s->transfers_by_group);
 }

@@ -1,20 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * One request for stale blocks: the choice of the source and the handling of its reply
- * (docs/internals/resync.md#4-fetching-stale-blocks).
+ * Fetches the stale blocks of one chunk (docs/internals/resync.md#blocks). The first round gets the
+ * birth and checksum of every stale block, and the data of those that have probably changed.
+ * Further rounds get the data that is still missing.
  *
  * Invariants:
- * - A request either has space reserved in the store (`begun`) or waits for that space.
+ * - A request that waits for a source has no space reserved in the store.
  * - Bytes that are requested and not yet received are counted against their source.
  * - A block is declared unrecoverable only if every reachable peer has reported it as damaged at or
  *   after the resync's start slot.
  * - A block is marked as lost only if every other voter of every known membership has done so.
  */
-#include "replica/replica_internal.h"
+#include "replica/resync/fill.h"
 
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/util/bits.h"
 #include "base/util/mark.h"
 
 /* How long to wait for the return of a peer that may have the block. */
@@ -22,101 +24,84 @@
 static_assert(RESYNC_HOPELESS_NS >= EXHAUSTED_NS + RESYNC_ANSWER_NS,
               "a failed source must stay excluded until blocks are declared unrecoverable");
 
-static bool any(const uint64_t *map)
-{
-    uint64_t all = 0;
-    for (unsigned i = 0; i < CHUNK_BLOCKS / 64; i++)
-        all |= map[i];
-    return all != 0;
-}
-
-static bool get(const uint64_t *map, uint32_t i)
-{
-    return map[i / 64] >> (i % 64) & 1;
-}
-
-static void set(uint64_t *map, uint32_t i)
-{
-    map[i / 64] |= UINT64_C(1) << (i % 64);
-}
-
 /* ---- beginning and ending ---- */
 
 static void on_installed(struct store_resync *c);
 
-/* Narrows the range so that it runs from the first wanted block to the last. */
-static void cut_to_wanted(struct resync_request *rq)
+/* The disk has no space for a chunk. A later pass finds the chunk again. */
+static void note_skipped(struct resync_fill *f)
 {
-    uint32_t first = 0, end = CHUNK_BLOCKS;
-    while (first < end && !get(rq->want, first))
-        first++;
-    while (end > first && !get(rq->want, end - 1))
-        end--;
-    assert(end > first);
-    rq->c.block = rq->chunk + first;
-    rq->c.nblocks = end - first;
+    struct replica_group *g = f->group;
+    MARK("resync: no space for a chunk");
+    if (!g->resync.waits_for_space && !f->skipped && !f->freed)
+        log_warning("%s: resync waits for space, because this disk is full; free space on its file "
+                    "system or trim the volume, and the resync continues by itself",
+                    g->label);
+    g->resync.waits_for_space = f->skipped = true;
 }
 
-static bool begin(struct resync_request *rq)
+/* Begins a round for at most `most` blocks of data. rq->c.most is 0 if the disk is full. */
+static bool begin_round(struct resync_request *rq, uint32_t most)
 {
-    struct replica_group *g = rq->group;
-    cut_to_wanted(rq);
-    rq->c.group = g->id;
-    rq->c.fn = on_installed;
-    rq->c.user = rq;
-    rq->begun = store_resync_begin(g->replica->store, &rq->c);
-    MARK_IF(!rq->begun, "resync: no room for another block range");
-    return rq->begun;
+    rq->c.most = most;
+    if (!store_resync_begin(rq->fill->group->replica->store, &rq->c)) {
+        MARK("resync: no room for another block range");
+        return false;
+    }
+    if (rq->c.most > 0 && !rq->c.in_place)
+        rq->fill->group->resync.waits_for_space = false;
+    rq->fill->n_rounds++;
+    rq->asked_ns = io_now(rq->fill->group->replica->reactor);
+    return true;
 }
 
-static void no_more_asked(struct resync_request *rq)
+/* The births and checksums of a chunk count as one block. */
+static uint64_t round_bytes(uint32_t data_blocks)
+{
+    return (uint64_t)(data_blocks + 1) * BLOCK_SIZE;
+}
+
+/* Call it when the store has ended the round, or has been told to abandon it. */
+static void end_round(struct resync_request *rq)
 {
     if (rq->state == RESYNC_ASKED)
-        rq->group->resync.asked_bytes[rq->peer->index] -= (uint64_t)rq->c.nblocks * BLOCK_SIZE;
-    rq->cookie = 0;
+        rq->fill->source[rq->peer->index].asked_bytes -= round_bytes(rq->c.most);
+    rq->fill->n_rounds--;
+    rq->state = RESYNC_TO_ASK;
     rq->peer = NULL;
 }
 
-static void request_free(struct resync_request *rq)
+static void abandon_round(struct resync_request *rq)
 {
-    struct resync *c = &rq->group->resync;
-    list_remove(&rq->link);
-    c->n_requests--;
-    free(rq);
-}
-
-/* Releases the space of a request that has no source. Another group's resync may need it. */
-static void give_back(struct resync_request *rq)
-{
-    if (rq->begun)
-        store_resync_abandon(rq->group->replica->store, &rq->c);
-    rq->begun = false;
+    store_resync_abandon(rq->fill->group->replica->store, &rq->c);
+    end_round(rq);
 }
 
 void resync_blocks_abandon(struct resync_request *rq)
 {
-    no_more_asked(rq);
-    give_back(rq);
-    request_free(rq);
+    if (rq->state != RESYNC_TO_ASK)
+        abandon_round(rq);
+    list_remove(&rq->link);
+    rq->fill->n_requests--;
+    free(rq);
 }
 
-bool resync_blocks_want(struct replica_group *g, uint64_t chunk, const uint64_t *want)
+void resync_blocks_want(struct resync_fill *f, const struct store_stale *u)
 {
     struct resync_request *rq = calloc(1, sizeof *rq);
     if (!rq)
-        return false;
-    rq->group = g;
-    rq->chunk = chunk;
+        error_out_of_memory();
+    rq->fill = f;
     rq->state = RESYNC_TO_ASK;
-    memcpy(rq->want, want, sizeof rq->want);
-    if (!begin(rq)) {
-        free(rq);
-        return false;
-    }
-    list_push_back(&g->resync.requests, &rq->link);
-    g->resync.n_requests++;
+    rq->since = u->since;
+    rq->c.group = u->group;
+    rq->c.block = u->block;
+    rq->c.fn = on_installed;
+    rq->c.user = rq;
+    memcpy(rq->c.want, u->want, sizeof rq->c.want);
+    list_push_back(&f->requests, &rq->link);
+    f->n_requests++;
     resync_blocks_ask(rq);
-    return true;
 }
 
 /* ---- choosing a source ---- */
@@ -124,7 +109,7 @@ bool resync_blocks_want(struct replica_group *g, uint64_t chunk, const uint64_t 
 static bool said_all_bad(const struct resync_request *rq, unsigned peer)
 {
     for (unsigned i = 0; i < CHUNK_BLOCKS / 64; i++)
-        if (rq->want[i] & ~rq->said_bad[peer][i])
+        if (rq->c.want[i] & ~rq->said_bad[peer][i])
             return false;
     return true;
 }
@@ -132,7 +117,8 @@ static bool said_all_bad(const struct resync_request *rq, unsigned peer)
 /* Returns the peer to ask now, or NULL. Sets *ret_exhausted if no reachable peer has the blocks. */
 static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
 {
-    struct replica_group *g = rq->group;
+    const struct resync_fill *f = rq->fill;
+    struct replica_group *g = f->group;
     uint64_t now = io_now(g->replica->reactor);
     struct peer *best = NULL;
     bool hope = false, asked = false;
@@ -146,11 +132,11 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
             asked = true;
             continue;
         }
-        hope |= p->state == PEER_UP && now >= g->resync.hopeless_until_ns[k];
-        if (p->state != PEER_UP || now < g->resync.avoid_until_ns[k] ||
-            g->resync.asked_bytes[k] >= RESYNC_PER_SOURCE_BYTES)
+        hope |= p->state == PEER_UP && now >= f->source[k].hopeless_until_ns;
+        if (p->state != PEER_UP || now < f->source[k].avoid_until_ns ||
+            f->source[k].asked_bytes >= RESYNC_PER_SOURCE_BYTES)
             continue;
-        if (!best || g->resync.asked_bytes[k] < g->resync.asked_bytes[best->index])
+        if (!best || f->source[k].asked_bytes < f->source[best->index].asked_bytes)
             best = p;
     }
     *ret_exhausted = asked && !hope;
@@ -163,15 +149,15 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
  */
 static bool all_voters_said(const struct resync_request *rq, uint32_t block)
 {
-    const struct acceptor *a = &rq->group->acceptor;
-    const struct replica *r = rq->group->replica;
+    const struct acceptor *a = &rq->fill->group->acceptor;
+    const struct replica *r = rq->fill->group->replica;
     for (unsigned k = 0; k < 1u + a->has_uncommitted; k++) {
         const struct membership *m = &a->memberships[k];
         for (unsigned v = 0; v < m->n_voters; v++) {
             bool said = uuid_equal(&m->voter[v], &a->identity);
             for (uint32_t i = 0; !said && i < r->n_peers; i++)
                 said = uuid_equal(&m->voter[v], &r->peers[i].config.identity) &&
-                       get(rq->said_bad[i], block);
+                       bit_get(rq->said_bad[i], block);
             if (!said)
                 return false;
         }
@@ -179,206 +165,280 @@ static bool all_voters_said(const struct resync_request *rq, uint32_t block)
     return true;
 }
 
-/* No source has the wanted blocks. Record each as damaged, so that the resync can finish. */
-static void settle(struct resync_request *rq)
+/* Makes the store's request say nothing about any block. */
+static void clear_reply(struct store_resync *c)
 {
-    struct replica_group *g = rq->group;
-    struct store_resync *c = &rq->c;
-    struct store_resync_state st;
-    store_resync_state(g->replica->store, g->id, &st);
-    unsigned n_lost = 0, n = 0;
+    c->buf = NULL;
+    c->buf_off = 0;
     memset(c->zero, 0, sizeof c->zero);
-    memset(c->bad, 0, sizeof c->bad);
+    memset(c->omitted, 0, sizeof c->omitted);
+    memset(c->bad, 0xff, sizeof c->bad);
     memset(c->lost, 0, sizeof c->lost);
     memset(c->unrecoverable, 0, sizeof c->unrecoverable);
-    for (uint32_t i = 0; i < c->nblocks; i++) {
-        uint32_t at = (uint32_t)(c->block - rq->chunk) + i;
-        bool lost = get(rq->want, at) && all_voters_said(rq, at);
-        if (!get(rq->want, at)) {
-            set(c->bad, i);
-            continue;
-        }
-        set(lost ? c->lost : c->unrecoverable, i);
-        n_lost += lost;
-        n++;
+}
+
+/* No source has the wanted blocks. Record each as damaged, so that the resync can finish. */
+static void record_damage(struct resync_request *rq)
+{
+    struct replica_group *g = rq->fill->group;
+    struct store_resync *c = &rq->c;
+    if (!begin_round(rq, 1))
+        return;
+    rq->state = RESYNC_INSTALLING;
+    if (c->most == 0) {
+        note_skipped(rq->fill);
+        resync_blocks_abandon(rq);
+        return;
     }
+    clear_reply(c);
+    bits_for_each(i, c->want, CHUNK_BLOCKS) {
+        bit_clear(c->bad, i);
+        bit_set(all_voters_said(rq, i) ? c->lost : c->unrecoverable, i);
+    }
+    unsigned n = bits_count(c->want, CHUNK_BLOCKS), n_lost = bits_count(c->lost, CHUNK_BLOCKS);
     MARK_IF(n_lost > 0, "resync: blocks are lost, no voter has them");
     MARK_IF(n > n_lost, "resync: blocks are unrecoverable, nobody who can be asked has them");
     log_error("%s: cannot resync %u blocks, starting at block %llu: they are damaged on every "
               "reachable replica; %s",
-              g->label, n, (unsigned long long)c->block,
+              g->label, n, (unsigned long long)(c->block + bits_next(c->want, 0, CHUNK_BLOCKS)),
               n_lost ? "blocks that no voter has intact are unrecoverable, and reads of them fail "
                        "until a client overwrites them"
                      : "start the other replicas, so that the blocks can be repaired");
-    c->buf = NULL;
-    c->buf_off = 0;
+    struct store_resync_state st;
+    store_resync_state(g->replica->store, g->id, &st);
     c->blocks_slot = rq->newer && rq->said_at > st.resync_start ? rq->said_at : st.resync_start;
-    c->changed_at = st.resync_start;
-    rq->state = RESYNC_INSTALLING;
     store_resync_install(g->replica->store, c);
+}
+
+static bool all_are_lost(const struct resync_request *rq)
+{
+    bits_for_each(i, rq->c.want, CHUNK_BLOCKS)
+        if (!all_voters_said(rq, i))
+            return false;
+    return true;
+}
+
+/* ---- asking ---- */
+
+static bool may_ask(const struct resync_fill *f, uint64_t now)
+{
+    const struct replica_group *g = f->group;
+    struct replica *r = g->replica;
+    /*
+     * Do not request blocks while a catch-up is making progress. But do not wait for a catch-up
+     * that no peer can serve: the chosen entries may be in logs that cannot learn that they are
+     * chosen until this replica counts again. On a full disk, the catch-up waits for the resync.
+     */
+    bool waits = g->catchup.state == CATCHUP_IDLE || g->catchup.state == CATCHUP_PAUSING ||
+                 store_is_full(r->store);
+    MARK_IF(g->catchup.state == CATCHUP_PAUSING && g->catchup.target.slot > g->acceptor.commit,
+            "resync: continues while catch-up is paused");
+    if (!waits && g->catchup.target.slot > g->acceptor.commit)
+        return false;
+    if (pace_is_gentle(&r->pace, now) && f->n_rounds >= RESYNC_GENTLE_ROUNDS)
+        return false;
+    return pace_allows(&r->pace, now);
+}
+
+/*
+ * Sets the range, `want`, `since` and `most` of a BLOCKS for the peer. After the comparison, every
+ * wanted block needs data, so the range ends with the last block whose data fits into the round.
+ */
+static void choose_blocks(struct resync_request *rq, const struct peer *p, struct msg *m)
+{
+    const struct replica *r = rq->fill->group->replica;
+    uint32_t most = pace_is_gentle(&r->pace, io_now(r->reactor)) ? RESYNC_SMALL_BLOCKS
+                    : rq->compared                               ? CHUNK_BLOCKS
+                                                                 : rq->fill->expected_blocks;
+    uint32_t n = 0;
+    bits_for_each(i, rq->c.want, CHUNK_BLOCKS) {
+        if (bit_get(rq->said_bad[p->index], i) || (rq->compared && n == most))
+            continue;
+        if (n++ == 0)
+            rq->first = i;
+        rq->nblocks = i + 1 - rq->first;
+        bit_set(m->u.blocks.want, i - rq->first);
+    }
+    assert(n > 0);
+    m->u.blocks.block = rq->c.block + rq->first;
+    m->u.blocks.nblocks = rq->nblocks;
+    m->u.blocks.since = rq->compared ? 0 : rq->since;
+    m->u.blocks.most = n < most ? n : most;
+}
+
+static bool ask(struct resync_request *rq, struct peer *p)
+{
+    struct replica_group *g = rq->fill->group;
+    struct msg m = {.type = MSG_BLOCKS, .group = g->id, .target = p->config.identity};
+    memset(&m.u.blocks, 0, sizeof m.u.blocks);
+    choose_blocks(rq, p, &m);
+    if (!begin_round(rq, m.u.blocks.most))
+        return false;
+    m.u.blocks.most = rq->c.most;
+    rq->state = RESYNC_ASKED;
+    rq->peer = p;
+    rq->cookie = m.cookie = g->replica->next_cookie++;
+    rq->fill->source[p->index].asked_bytes += round_bytes(rq->c.most);
+    pace_take(&g->replica->pace, round_bytes(rq->c.most));
+    MARK_IF(rq->newer, "resync: asks for a newer block range");
+    if (!rq->newer || !replica_applied_pos(g, &m.u.blocks.at))
+        resync_confirm(g, &m.u.blocks.at);
+    wire_peer_send(&p->wire, &m);
+    return true;
 }
 
 void resync_blocks_ask(struct resync_request *rq)
 {
-    struct replica_group *g = rq->group;
-    struct replica *r = g->replica;
-    uint64_t now = io_now(r->reactor);
+    struct resync_fill *f = rq->fill;
+    uint64_t now = io_now(f->group->replica->reactor);
     bool exhausted;
-    if (rq->state != RESYNC_TO_ASK)
-        return;
     struct peer *p = choose(rq, &exhausted);
     if (!exhausted)
         rq->exhausted_ns = 0;
     else if (rq->exhausted_ns == 0)
         rq->exhausted_ns = now;
     if (exhausted) {
-        bool everybody = true;
-        for (uint32_t i = 0; i < rq->c.nblocks; i++) {
-            uint32_t at = (uint32_t)(rq->c.block - rq->chunk) + i;
-            everybody = everybody && (!get(rq->want, at) || all_voters_said(rq, at));
-        }
-        if ((everybody || now - rq->exhausted_ns >= EXHAUSTED_NS) && (rq->begun || begin(rq)))
-            settle(rq);
-        return;
+        if (all_are_lost(rq) || now - rq->exhausted_ns >= EXHAUSTED_NS)
+            record_damage(rq);
+    } else if (!p) {
+        /* If some peer has reported damage, that peer can still serve other chunks. */
+        f->blocked |= rq->said_at == 0;
+    } else if (!may_ask(f, now) || !ask(rq, p)) {
+        f->blocked = true;
     }
-    if (!p)
-        give_back(rq);
-    if (!p || (!rq->begun && !begin(rq)))
-        return;
-    rq->state = RESYNC_ASKED;
-    rq->peer = p;
-    rq->cookie = r->next_cookie++;
-    rq->asked_ns = now;
-    g->resync.asked_bytes[p->index] += (uint64_t)rq->c.nblocks * BLOCK_SIZE;
-    struct msg m = {
-        .type = MSG_BLOCKS,
-        .cookie = rq->cookie,
-        .group = g->id,
-        .target = p->config.identity,
-        .u.blocks = {.at = g->acceptor.log.base, .block = rq->c.block, .nblocks = rq->c.nblocks}};
-    MARK_IF(rq->newer, "resync: asks for a newer block range");
-    if (!rq->newer || !replica_applied_pos(g, &m.u.blocks.at))
-        resync_confirm(g, &m.u.blocks.at);
-    wire_peer_send(&p->wire, &m);
 }
 
 /* ---- replies ---- */
 
-static void ask_again(struct resync_request *rq)
-{
-    no_more_asked(rq);
-    rq->state = RESYNC_TO_ASK;
-}
-
 void resync_blocks_failed(struct resync_request *rq, uint64_t avoid_ns)
 {
-    struct replica_group *g = rq->group;
-    resync_avoid(g, rq->peer, avoid_ns);
-    ask_again(rq);
+    resync_avoid(rq->fill, rq->peer, avoid_ns);
+    abandon_round(rq);
 }
 
-/* The store has finished with the request. */
-static void on_installed(struct store_resync *c)
+static void note_damage_at_source(struct resync_request *rq)
 {
-    struct resync_request *rq = c->user;
-    struct replica_group *g = rq->group;
-    /* The blocks are too old or fail their checksums. Do not ask the same source again at once. */
-    bool wrong = c->err == -ERANGE;
-    rq->begun = false;
-    if (c->err == 0) {
-        memset(rq->want, 0, sizeof rq->want);
-        for (uint32_t i = 0; i < c->nblocks; i++) {
-            uint32_t at = (uint32_t)(c->block - rq->chunk) + i;
-            if (!get(c->left, i))
-                continue;
-            set(rq->want, at);
-            wrong |= !get(c->bad, i);
-            if (rq->peer && get(c->bad, i)) {
-                set(rq->said_bad[rq->peer->index], at);
-                rq->said_at =
-                    rq->said_at == 0 || c->blocks_slot < rq->said_at ? c->blocks_slot : rq->said_at;
-            }
-        }
+    const struct store_resync *c = &rq->c;
+    for (uint32_t i = rq->first; i < rq->first + rq->nblocks; i++) {
+        if (!bit_get(c->want, i) || !bit_get(c->bad, i))
+            continue;
+        bit_set(rq->said_bad[rq->peer->index], i);
+        if (rq->said_at == 0 || c->blocks_slot < rq->said_at)
+            rq->said_at = c->blocks_slot;
     }
-    bool done = g->resync.phase != RESYNC_FILLING || g->replica->closing ||
-                (c->err == 0 && !any(rq->want)) || (c->err && c->err != -ERANGE);
-    if (done) {
-        no_more_asked(rq);
-        request_free(rq);
-        if (g->resync.phase == RESYNC_FILLING)
-            resync_fill_soon(g);
-        return;
-    }
-    MARK_IF(c->err == 0, "resync: blocks of a block range could not be used");
-    MARK_IF(c->err == -ERANGE, "resync: a block range from before the resync start");
+}
+
+/* Some blocks were too old or failed their checksums. Do not ask the same source again at once. */
+static void note_rejection(struct resync_request *rq)
+{
     /* Reports as of older slots prove nothing about damage that was found later. */
-    if (wrong && (!rq->newer || !rq->peer)) {
+    if (!rq->newer || !rq->peer) {
         MARK_IF(rq->said_at > 0, "resync: damaged at sources, as of before the damage here");
         memset(rq->said_bad, 0, sizeof rq->said_bad);
         rq->said_at = 0;
         rq->exhausted_ns = 0;
     }
-    rq->newer |= wrong;
-    if (rq->peer && wrong)
-        resync_avoid(g, rq->peer, RESYNC_BEHIND_NS);
-    ask_again(rq);
-    resync_fill_soon(g);
+    rq->newer = true;
+    if (rq->peer)
+        resync_avoid(rq->fill, rq->peer, RESYNC_BEHIND_NS);
+}
+
+/* The store has ended the round. */
+static void on_installed(struct store_resync *c)
+{
+    struct resync_request *rq = c->user;
+    bool too_old = c->err == -ERANGE;
+    bool unfinished = c->err == 0 && bits_any(c->want, CHUNK_BLOCKS);
+    bool again = too_old || (unfinished && (c->most > 0 || c->in_place));
+    if (unfinished && !again)
+        note_skipped(rq->fill);
+    MARK_IF(too_old, "resync: a block range from before the resync start");
+    if (again && !too_old && rq->peer) {
+        MARK("resync: a chunk needs another round");
+        rq->compared = true;
+        note_damage_at_source(rq);
+    }
+    MARK_IF(again && !too_old && c->rejected, "resync: blocks of a block range could not be used");
+    if (again && (too_old || c->rejected))
+        note_rejection(rq);
+    end_round(rq);
+    resync_fill_soon(rq->fill->group);
+    if (!again)
+        resync_blocks_abandon(rq);
+}
+
+/* The expectation rises at once and falls slowly, because a second round costs a round trip. */
+static void expect_blocks(struct resync_fill *f, uint32_t n)
+{
+    f->expected_blocks -= f->expected_blocks / 4;
+    if (f->expected_blocks < n)
+        f->expected_blocks = n;
+    if (f->expected_blocks < RESYNC_SMALL_BLOCKS)
+        f->expected_blocks = RESYNC_SMALL_BLOCKS;
+}
+
+/* Copies a reply, which starts at block rq->first of the chunk, into the store's request. */
+static void copy_reply(struct resync_request *rq, const struct msg *m, struct buf *payload)
+{
+    struct store_resync *c = &rq->c;
+    uint32_t changed = 0;
+    clear_reply(c);
+    c->blocks_slot = m->u.blocks_reply.at.slot;
+    c->buf = payload;
+    for (uint32_t k = 0, i = rq->first; k < rq->nblocks; k++, i++) {
+        bool zero = bit_get(m->u.blocks_reply.zero, k);
+        /* A block that is lost at the source counts as bad. Other peers confirm that or have it. */
+        bool bad = bit_get(m->u.blocks_reply.bad, k) || bit_get(m->u.blocks_reply.lost, k);
+        MARK_IF(bad, "resync: damaged at a source");
+        c->birth[i] = m->u.blocks_reply.birth[k];
+        c->crc[i] = m->u.blocks_reply.crc[k];
+        bit_assign(c->zero, i, zero);
+        bit_assign(c->bad, i, bad);
+        bit_assign(c->omitted, i, bit_get(m->u.blocks_reply.omitted, k));
+        changed += bit_get(c->want, i) && !zero && c->birth[i] > rq->since;
+    }
+    if (!rq->compared)
+        expect_blocks(rq->fill, changed);
 }
 
 static void take(struct resync_request *rq, const struct msg *m, struct buf *payload)
 {
-    struct replica_group *g = rq->group;
-    struct store_resync *c = &rq->c;
-    const struct log_pos *at = &m->u.blocks_reply.at;
-    pace_observe(&g->replica->pace, m->u.blocks_reply.wal_ns, m->u.blocks_reply.wal_quiet_ns,
-                 io_now(g->replica->reactor));
+    struct resync_fill *f = rq->fill;
+    struct replica_group *g = f->group;
+    struct replica *r = g->replica;
+    pace_observe(&r->pace, m->u.blocks_reply.wal_ns, m->u.blocks_reply.wal_quiet_ns,
+                 io_now(r->reactor));
+    /*
+     * Clients are reading at the source, and this replica may share a disk or a network link with
+     * them.
+     */
     if (m->u.blocks_reply.wal_ns > 0)
-        /*
-         * Clients are reading at the source, and this replica may share a disk or a network link
-         * with them.
-         */
-        store_note_client(g->replica->store);
+        store_note_client(r->store);
     g->resync.source_ns = m->u.blocks_reply.wal_ns;
-    c->blocks_slot = at->slot;
-    c->changed_at = m->u.blocks_reply.changed_at;
-    c->buf = payload;
-    c->buf_off = 0;
-    memcpy(c->crc, m->u.blocks_reply.crc, c->nblocks * sizeof c->crc[0]);
-    memcpy(c->zero, m->u.blocks_reply.zero, sizeof c->zero);
-    memset(c->lost, 0, sizeof c->lost);
-    memset(c->unrecoverable, 0, sizeof c->unrecoverable);
-    /* A block that is lost at the source counts as bad. Other peers confirm that or have it. */
-    for (unsigned i = 0; i < CHUNK_BLOCKS / 64; i++)
-        c->bad[i] = m->u.blocks_reply.bad[i] | m->u.blocks_reply.lost[i];
-    for (uint32_t i = 0; i < c->nblocks; i++)
-        g->replica->n_bytes_resynced += get(c->bad, i) || get(c->zero, i) ? 0 : BLOCK_SIZE;
-    MARK_IF(any(c->bad), "resync: damaged at a source");
-    g->resync.asked_bytes[rq->peer->index] -= (uint64_t)c->nblocks * BLOCK_SIZE;
-    rq->cookie = 0;
+    r->n_bytes_resynced += m->u.blocks_reply.payload_len;
+    pace_refund(&r->pace, (uint64_t)rq->c.most * BLOCK_SIZE - m->u.blocks_reply.payload_len);
+    f->source[rq->peer->index].asked_bytes -= round_bytes(rq->c.most);
     rq->state = RESYNC_INSTALLING;
-    if (at->slot > g->acceptor.commit)
-        resync_is_ahead(g, at);
-    store_resync_install(g->replica->store, c);
+    copy_reply(rq, m, payload);
+    store_resync_install(r->store, &rq->c); /* This may free rq. */
+    if (m->u.blocks_reply.at.slot > g->acceptor.commit)
+        resync_is_ahead(f, &m->u.blocks_reply.at);
 }
 
 void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct buf *payload)
 {
-    static const uint64_t avoid_ns[] = {[SOURCE_BEHIND] = RESYNC_BEHIND_NS,
-                                        [SOURCE_INCOMPLETE] = RESYNC_INCOMPLETE_NS,
-                                        [SOURCE_BUSY] = RESYNC_BEHIND_NS};
-    struct replica_group *g = rq->group;
-    if (m->type != MSG_BLOCKS_REPLY) { /* The peer does not have the volume. */
-        g->resync.hopeless_until_ns[rq->peer->index] =
-            io_now(g->replica->reactor) + RESYNC_HOPELESS_NS;
-        resync_blocks_failed(rq, RESYNC_INCOMPLETE_NS);
-    } else if (m->u.blocks_reply.status != SOURCE_OK) {
+    struct resync_fill *f = rq->fill;
+    /* Any other message means that the peer does not have the volume. */
+    uint32_t status = m->type == MSG_BLOCKS_REPLY ? m->u.blocks_reply.status : SOURCE_INCOMPLETE;
+    if (status != SOURCE_OK) {
         MARK("resync: a source that can't give a block range");
-        if (m->u.blocks_reply.status == SOURCE_INCOMPLETE)
-            g->resync.hopeless_until_ns[rq->peer->index] =
-                io_now(g->replica->reactor) + RESYNC_HOPELESS_NS;
-        resync_blocks_failed(rq, avoid_ns[m->u.blocks_reply.status]);
-    } else if (m->u.blocks_reply.block != rq->c.block ||
-               m->u.blocks_reply.nblocks != rq->c.nblocks) {
+        if (status == SOURCE_INCOMPLETE)
+            f->source[rq->peer->index].hopeless_until_ns =
+                io_now(f->group->replica->reactor) + RESYNC_HOPELESS_NS;
+        resync_blocks_failed(rq, resync_avoid_ns(status));
+    } else if (m->u.blocks_reply.block != rq->c.block + rq->first ||
+               m->u.blocks_reply.nblocks != rq->nblocks ||
+               m->u.blocks_reply.payload_len > rq->c.most * BLOCK_SIZE) {
         wire_peer_close(&rq->peer->wire); /* resync_fill_peer_changed follows */
     } else {
         take(rq, m, payload);

@@ -4,23 +4,45 @@
  * address order and from all complete peers in parallel
  * (docs/internals/resync.md#4-fetching-stale-blocks).
  *
- * There are two walks over the stale chunks. The first requests one delta for each region and keeps
- * the chunks that did not change. The second requests blocks as space and the throttle allow, and
- * repeats until no block is stale. All durable progress is in the store. After a restart, both
- * walks begin again with less to do.
+ * There are two kinds of pass over the stale chunks. The first requests the deltas of each region,
+ * which settle the chunks that did not change or are empty. The second requests blocks as space and
+ * the throttle allow, and repeats until no chunk is stale. All durable progress is in the store.
+ * After a restart, both passes begin again with less to do.
+ *
+ * On a full disk, one pass frees the blocks that are zero at the sources. After that, the resync
+ * only tries its first stale chunk now and then. If the reply shows that the sources have moved on
+ * and their entries do not fit, catch-up makes the resync begin again at the newer position.
  */
-#include "replica/replica_internal.h"
+#include "replica/resync/fill.h"
 
 #include <errno.h>
 #include <stdlib.h>
 
 #include "base/util/mark.h"
 
-static void walk(struct replica_group *g);
+#define TICK_NS (50 * NS_PER_MS)
+/* How long to keep blocks that were read as of a slot beyond the local log. */
+#define AHEAD_NS (10 * NS_PER_S)
+#define FULL_RETRY_NS (2 * NS_PER_S)
 
-void resync_avoid(struct replica_group *g, const struct peer *p, uint64_t ns)
+static void walk(struct resync_fill *f);
+
+void resync_avoid(struct resync_fill *f, const struct peer *p, uint64_t ns)
 {
-    g->resync.avoid_until_ns[p->index] = io_now(g->replica->reactor) + ns;
+    f->source[p->index].avoid_until_ns = io_now(f->group->replica->reactor) + ns;
+}
+
+/*
+ * Call it first in a callback of the store. Returns false if the fill was stopped in the meantime,
+ * and frees it then.
+ */
+static bool end_store_call(struct resync_fill *f)
+{
+    f->in_store = false;
+    if (f->group)
+        return true;
+    free(f);
+    return false;
 }
 
 /*
@@ -42,266 +64,221 @@ void resync_confirm(const struct replica_group *g, struct log_pos *ret)
  * A reply is as of a position that this replica has not reached. The stream or a catch-up must
  * deliver the missing entries.
  */
-void resync_is_ahead(struct replica_group *g, const struct log_pos *at)
+void resync_is_ahead(struct resync_fill *f, const struct log_pos *at)
 {
-    struct resync *c = &g->resync;
-    if (at->slot > c->ahead.slot)
-        c->ahead = *at;
-    if (c->ahead_ns == 0)
-        c->ahead_ns = io_now(g->replica->reactor);
+    struct replica_group *g = f->group;
+    if (at->slot > f->ahead.slot)
+        f->ahead = *at;
+    if (f->ahead_ns == 0)
+        f->ahead_ns = io_now(g->replica->reactor);
     if (g->acceptor.stream == ACCEPTOR_NO_LINK) {
         MARK("resync: catches up to a block range");
         catchup_wanted(g, at);
     }
 }
 
-static void look_ahead(struct replica_group *g, uint64_t now)
+/* Catch-up may make the resync begin again, which stops the fill. */
+static void look_ahead(struct resync_fill *f, uint64_t now)
 {
-    struct resync *c = &g->resync;
-    if (c->ahead_ns == 0)
+    if (f->ahead_ns == 0)
         return;
-    if (c->ahead.slot <= g->acceptor.commit) {
-        c->ahead_ns = 0;
+    if (f->ahead.slot <= f->group->acceptor.commit) {
+        f->ahead_ns = 0;
         return;
     }
-    if (now - c->ahead_ns >= NS_PER_S) {
-        c->ahead_ns = now;
-        catchup_wanted(g, &c->ahead);
+    if (now - f->ahead_ns >= NS_PER_S) {
+        struct log_pos ahead = f->ahead;
+        f->ahead_ns = now;
+        catchup_wanted(f->group, &ahead);
     }
 }
 
 /* ---- deltas ---- */
 
-static struct peer *delta_source(struct replica_group *g)
+static struct peer *delta_source(struct resync_fill *f)
 {
+    struct replica_group *g = f->group;
     uint64_t now = io_now(g->replica->reactor);
     struct peer *found = NULL;
     for (unsigned i = 0; i < peers_of_group(g); i++) {
         struct peer *p = peer_of_group(g, i);
         peer_want(p);
-        if (!found && p->state == PEER_UP && now >= g->resync.avoid_until_ns[p->index])
+        if (!found && p->state == PEER_UP && now >= f->source[p->index].avoid_until_ns)
             found = p;
     }
     return found;
 }
 
-static void ask_delta(struct replica_group *g)
+static void ask_delta(struct resync_fill *f)
 {
-    struct resync *c = &g->resync;
-    struct store_resync_state st;
-    struct peer *p = delta_source(g);
+    struct replica_group *g = f->group;
+    struct peer *p = delta_source(f);
     if (!p)
         return; /* The timer tries again. */
-    store_resync_state(g->replica->store, g->id, &st);
-    c->delta.state = DELTA_ASKED;
-    c->delta.peer = p;
-    c->delta.cookie = g->replica->next_cookie++;
-    c->delta.asked_ns = io_now(g->replica->reactor);
+    f->delta.state = DELTA_ASKED;
+    f->delta.peer = p;
+    f->delta.cookie = g->replica->next_cookie++;
+    f->delta.asked_ns = io_now(g->replica->reactor);
     struct msg m = {.type = MSG_CHUNKS,
-                    .cookie = c->delta.cookie,
+                    .cookie = f->delta.cookie,
                     .group = g->id,
                     .target = p->config.identity,
-                    .u.chunks = {.since = st.since, .region = c->delta.region}};
+                    .u.chunks.region = f->delta.chunks.region};
     resync_confirm(g, &m.u.chunks.at);
     wire_peer_send(&p->wire, &m);
 }
 
-static void delta_failed(struct replica_group *g, uint64_t avoid_ns)
+static void delta_failed(struct resync_fill *f, uint64_t avoid_ns)
 {
-    struct resync *c = &g->resync;
-    resync_avoid(g, c->delta.peer, avoid_ns);
-    c->delta.state = DELTA_TO_ASK;
-    c->delta.cookie = 0;
-    ask_delta(g);
+    resync_avoid(f, f->delta.peer, avoid_ns);
+    f->delta.state = DELTA_TO_ASK;
+    ask_delta(f);
 }
 
-static void on_taken(void *user, uint64_t accepted)
+static void on_taken(struct store_chunks *c)
 {
-    struct replica_group *g = user;
-    struct resync *c = &g->resync;
-    if (c->delta.state != DELTA_TAKEN || c->phase != RESYNC_FILLING)
+    struct resync_fill *f = c->user;
+    if (!end_store_call(f))
         return;
-    MARK_IF(accepted != 0, "resync: chunks did not change");
-    c->delta.state = DELTA_NONE;
-    c->cursor = (uint64_t)(c->delta.region + 1) * REGION_BLOCKS;
-    resync_fill_soon(g);
+    MARK_IF(c->settled != 0, "resync: chunks did not change");
+    f->cursor = (uint64_t)(c->region + 1) * REGION_BLOCKS;
+    resync_fill_soon(f->group);
 }
 
-static void on_delta(struct replica_group *g, const struct msg *m)
+static void on_delta(struct resync_fill *f, const struct msg *m)
 {
-    struct resync *c = &g->resync;
-    static const uint64_t avoid_ns[] = {[SOURCE_BEHIND] = RESYNC_BEHIND_NS,
-                                        [SOURCE_INCOMPLETE] = RESYNC_INCOMPLETE_NS,
-                                        [SOURCE_BUSY] = RESYNC_BEHIND_NS};
-    if (m->type != MSG_CHUNKS_REPLY || m->u.chunks_reply.status != SOURCE_OK ||
-        m->u.chunks_reply.region != c->delta.region) {
-        bool told = m->type == MSG_CHUNKS_REPLY && m->u.chunks_reply.status != SOURCE_OK;
-        delta_failed(g, told ? avoid_ns[m->u.chunks_reply.status] : RESYNC_INCOMPLETE_NS);
+    struct store_chunks *c = &f->delta.chunks;
+    if (m->type != MSG_CHUNKS_REPLY || m->u.chunks_reply.region != c->region) {
+        delta_failed(f, RESYNC_INCOMPLETE_NS);
         return;
     }
-    struct store_resync_state st;
-    store_resync_state(g->replica->store, g->id, &st);
-    c->delta.state = DELTA_TAKEN;
-    c->delta.cookie = 0;
-    store_chunks_unchanged(g->replica->store, g->id, c->delta.region, ~m->u.chunks_reply.changed,
-                           st.since, m->u.chunks_reply.at.slot, on_taken, g);
+    if (m->u.chunks_reply.status != SOURCE_OK) {
+        delta_failed(f, resync_avoid_ns(m->u.chunks_reply.status));
+        return;
+    }
+    f->delta.state = DELTA_NONE;
+    c->deltas.applied = m->u.chunks_reply.at.slot;
+    memcpy(c->deltas.zero, m->u.chunks_reply.zero, sizeof c->deltas.zero);
+    memcpy(c->deltas.changed_at, m->u.chunks_reply.changed_at, sizeof c->deltas.changed_at);
+    f->in_store = true;
+    store_take_deltas(f->group->replica->store, c);
 }
 
-/* ---- the walk ---- */
+/* ---- passes ---- */
+
+static void begin_pass(struct resync_fill *f)
+{
+    f->pass = PASS_BLOCKS;
+    f->cursor = 0;
+    f->skipped = false;
+}
+
+static void end_pass(struct resync_fill *f)
+{
+    struct store_stats st;
+    store_get_stats(f->group->replica->store, &st);
+    f->pass = PASS_OVER;
+    f->checkpoints = st.checkpoints_done;
+    f->retry_ns = 0;
+    resync_fill_soon(f->group);
+}
+
+/* Processes the stale chunk that the store has found. */
+static void take_stale(struct resync_fill *f)
+{
+    const struct store_stale *u = &f->stale;
+    if (u->err == -ENOENT && f->pass == PASS_DELTAS) {
+        begin_pass(f);
+    } else if (u->err == -ENOENT) {
+        end_pass(f);
+    } else if (u->err) {
+        f->blocked = true;
+    } else if (f->pass == PASS_DELTAS) {
+        f->delta.state = DELTA_TO_ASK;
+        f->delta.chunks.region = (uint32_t)(u->block / REGION_BLOCKS);
+        ask_delta(f);
+    } else {
+        f->cursor = u->block + CHUNK_BLOCKS;
+        resync_blocks_want(f, u);
+    }
+}
 
 static void on_stale(struct store_stale *u)
 {
-    struct replica_group *g = u->user;
-    struct resync *c = &g->resync;
-    c->walking = false;
-    c->walked = !c->walk_abandoned;
-    c->walk_abandoned = false;
-    if (!c->in_walk && !g->replica->closing)
-        walk(g);
+    struct resync_fill *f = u->user;
+    if (!end_store_call(f))
+        return;
+    take_stale(f);
+    if (f->in_walk)
+        return;
+    walk(f);
+    if (f->blocked)
+        resync_fill_soon(f->group); /* The tick sets the timer for the throttle. */
 }
 
-static bool may_ask(struct replica_group *g)
+static bool may_walk(const struct resync_fill *f)
 {
-    struct resync *c = &g->resync;
-    struct replica *r = g->replica;
-    /*
-     * Do not request blocks while a catch-up is making progress. But do not wait for a catch-up
-     * that no peer can serve: the chosen entries may be in logs that cannot learn that they are
-     * chosen until this replica counts again.
-     */
-    bool waits = g->catchup.state == CATCHUP_IDLE || g->catchup.state == CATCHUP_PAUSING;
-    MARK_IF(g->catchup.state == CATCHUP_PAUSING && g->catchup.target.slot > g->acceptor.commit,
-            "resync: continues while catch-up is paused");
-    bool behind = !waits && g->catchup.target.slot > g->acceptor.commit;
-    unsigned most =
-        pace_is_gentle(&r->pace, io_now(r->reactor)) ? RESYNC_GENTLE_REQUESTS : RESYNC_REQUESTS_MAX;
-    return c->n_requests < most && !behind && pace_allows(&r->pace, io_now(r->reactor));
+    /* A single chunk shows whether the disk is still full. */
+    unsigned most = f->freed && f->group->resync.waits_for_space ? 1 : RESYNC_REQUESTS_MAX;
+    return !f->in_store && !f->blocked && f->pass != PASS_OVER && f->delta.state == DELTA_NONE &&
+           f->n_requests < most;
 }
 
-/*
- * Selects the next blocks to request from the current chunk, starting at the cursor: all stale
- * blocks, or only a few while clients are active. Sets next_cursor after them, and returns the
- * length of the range in blocks.
- */
-static uint32_t choose_blocks(struct replica_group *g)
+static void walk(struct resync_fill *f)
 {
-    struct resync *c = &g->resync;
-    struct store_stale *u = &c->stale;
-    uint32_t most = pace_is_gentle(&g->replica->pace, io_now(g->replica->reactor))
-                        ? RESYNC_GENTLE_BLOCKS
-                        : CHUNK_BLOCKS;
-    uint32_t first = c->cursor > u->block ? (uint32_t)(c->cursor - u->block) : 0, end;
-    while (first < u->nblocks && !(u->want[first / 64] >> (first % 64) & 1))
-        first++;
-    end = first + most < u->nblocks ? first + most : u->nblocks;
-    for (uint32_t i = 0; i < CHUNK_BLOCKS; i++)
-        if (i < first || i >= end)
-            u->want[i / 64] &= ~(UINT64_C(1) << (i % 64));
-    c->next_cursor = u->block + end;
-    return end - first;
-}
-
-/*
- * The store accepts no more blocks until it has written back. Start a checkpoint, because there may
- * be no other trigger soon.
- */
-static void write_back(struct replica_group *g)
-{
-    struct store_stats st;
-    store_get_stats(g->replica->store, &st);
-    if (!st.checkpointing && st.overlay_bytes > 0)
-        store_checkpoint(g->replica->store);
-}
-
-/* Processes the result of a walk step. Returns false if the walk must pause. */
-static bool took(struct replica_group *g)
-{
-    struct resync *c = &g->resync;
-    struct store_stale *u = &c->stale;
-    if (u->err == -ENOENT) {
-        if (c->pass == RESYNC_DELTAS) {
-            c->pass = RESYNC_BLOCKS;
-            c->cursor = 0;
-            return true;
+    f->in_walk = true;
+    while (may_walk(f)) {
+        if (f->freed && f->skipped) {
+            end_pass(f); /* The disk is still full, and the other chunks have nothing to free. */
+            break;
         }
-        struct store_stats st;
-        store_get_stats(g->replica->store, &st);
-        c->round_over = true;
-        c->checkpoints = st.checkpoints_done;
-        return false;
+        f->stale.from = f->cursor;
+        f->stale.chunk_only = f->pass == PASS_DELTAS;
+        f->in_store = true;
+        store_stale_next(f->group->replica->store, &f->stale);
     }
-    if (u->err)
-        return false;
-    if (c->pass == RESYNC_DELTAS) {
-        if (!u->whole) {
-            c->cursor = u->block + u->nblocks;
-            return true;
-        }
-        c->delta.state = DELTA_TO_ASK;
-        c->delta.region = (uint32_t)(u->block / REGION_BLOCKS);
-        ask_delta(g);
-        return false;
-    }
-    if (!may_ask(g))
-        return false; /* The walk finds the chunk again. */
-    uint32_t n = choose_blocks(g);
-    if (n > 0 && !resync_blocks_want(g, u->block, u->want)) {
-        write_back(g);
-        return false;
-    }
-    pace_take(&g->replica->pace, (uint64_t)n * BLOCK_SIZE);
-    c->cursor = c->next_cursor;
-    return true;
+    f->in_walk = false;
+}
+
+static void wait_for_space(struct resync_fill *f, uint64_t now)
+{
+    if (f->retry_ns == 0)
+        f->retry_ns = now + FULL_RETRY_NS;
+    if (now < f->retry_ns)
+        return;
+    f->freed = true; /* Only now, so that the resync begins again at most this often. */
+    begin_pass(f);
 }
 
 /*
- * Runs after a round. It waits until the requested blocks have arrived and are written back. Then
- * it completes the resync if no block is stale, or starts another round.
+ * Runs after a pass. It waits until the requested blocks have arrived and are written back. Then it
+ * completes the resync if no chunk is stale, or starts another pass. It may stop the fill.
  */
-static void rest(struct replica_group *g)
+static void rest(struct resync_fill *f, uint64_t now)
 {
-    struct resync *c = &g->resync;
+    struct store *store = f->group->replica->store;
     struct store_resync_state st;
     struct store_stats stats;
-    if (c->n_requests > 0)
+    if (f->pass != PASS_OVER || f->n_requests > 0)
         return;
-    store_resync_state(g->replica->store, g->id, &st);
-    if (st.stale_leaves == 0) {
-        resync_filled(g);
-        return;
-    }
-    store_get_stats(g->replica->store, &stats);
-    if (stats.checkpoints_done == c->checkpoints) {
-        if (!stats.checkpointing)
-            store_checkpoint(g->replica->store);
-        return;
-    }
-    c->round_over = false;
-    c->cursor = 0;
+    store_resync_state(store, f->group->id, &st);
+    store_get_stats(store, &stats);
+    if (st.stale_chunks == 0)
+        resync_filled(f->group);
+    else if (f->skipped)
+        wait_for_space(f, now);
+    else if (stats.checkpoints_done != f->checkpoints)
+        begin_pass(f);
+    else if (!stats.checkpointing)
+        store_checkpoint(store);
 }
 
-static void walk(struct replica_group *g)
+bool resync_fill_is_freeing(const struct replica_group *g)
 {
-    struct resync *c = &g->resync;
-    for (;;) {
-        if (c->phase != RESYNC_FILLING || c->walking || c->delta.state != DELTA_NONE)
-            return;
-        bool walked = c->walked;
-        c->walked = false;
-        if (walked && !took(g))
-            return;
-        if (c->delta.state != DELTA_NONE || c->phase != RESYNC_FILLING)
-            return;
-        if (c->round_over || (c->pass == RESYNC_BLOCKS && !may_ask(g)))
-            return;
-        c->stale.group = g->id;
-        c->stale.from = c->cursor;
-        c->stale.fn = on_stale;
-        c->stale.user = g;
-        c->walking = c->in_walk = true;
-        store_stale_next(g->replica->store, &c->stale);
-        c->in_walk = false;
-    }
+    const struct resync_fill *f = g->resync.fill;
+    if (!f || f->freed)
+        return false;
+    return f->pass == PASS_DELTAS ? store_is_full(g->replica->store) : g->resync.waits_for_space;
 }
 
 /* ---- events ---- */
@@ -311,19 +288,58 @@ void resync_fill_soon(struct replica_group *g)
     resync_set_timer(g, 0);
 }
 
-static void count(struct replica_group *g, uint64_t now)
+static uint64_t smooth_rate(uint64_t rate, uint64_t bytes, uint64_t ns)
 {
-    struct resync *c = &g->resync;
-    if (now - c->counted_ns < NS_PER_S)
+    uint64_t now = (uint64_t)((unsigned __int128)bytes * NS_PER_S / ns);
+    return rate ? (3 * rate + now) / 4 : now;
+}
+
+static void count(struct resync_fill *f, uint64_t now)
+{
+    struct resync *c = &f->group->resync;
+    uint64_t ns = now - f->counted_ns;
+    if (ns < NS_PER_S)
         return;
     struct store_resync_state st;
-    store_resync_state(g->replica->store, g->id, &st);
-    uint64_t bytes =
-        st.resynced_bytes > c->counted_bytes ? st.resynced_bytes - c->counted_bytes : 0;
-    uint64_t rate = (uint64_t)((unsigned __int128)bytes * NS_PER_S / (now - c->counted_ns));
-    c->rate = c->rate ? (3 * c->rate + rate) / 4 : rate;
-    c->counted_ns = now;
-    c->counted_bytes = st.resynced_bytes;
+    store_resync_state(f->group->replica->store, f->group->id, &st);
+    uint64_t data = st.resynced_bytes - f->counted.resynced_bytes;
+    uint64_t unchanged = st.unchanged_bytes - f->counted.unchanged_bytes;
+    c->rate = smooth_rate(c->rate, data, ns);
+    c->progress_rate = smooth_rate(c->progress_rate, data + unchanged, ns);
+    f->counted_ns = now;
+    f->counted = st;
+}
+
+static void tick_request(struct resync_request *rq, uint64_t now)
+{
+    struct replica_group *g = rq->fill->group;
+    if (rq->state == RESYNC_ASKED && now - rq->asked_ns >= RESYNC_ANSWER_NS) {
+        MARK("resync: a source did not answer in time");
+        peer_timed_out(rq->peer);
+        rq->fill->source[rq->peer->index].hopeless_until_ns = now + RESYNC_HOPELESS_NS;
+        resync_blocks_failed(rq, RESYNC_INCOMPLETE_NS);
+    }
+    /*
+     * The source may be gone, and no other replica may learn that the log is committed that far
+     * until this replica counts again. The blocks of the other peers must then suffice. The next
+     * pass finds the chunk again.
+     */
+    if (rq->state == RESYNC_INSTALLING && now - rq->asked_ns >= AHEAD_NS &&
+        rq->c.blocks_slot > store_applied(g->replica->store, g->id)) {
+        MARK("resync: a block range from too far ahead is discarded");
+        resync_blocks_abandon(rq);
+    } else if (rq->state == RESYNC_TO_ASK) {
+        resync_blocks_ask(rq); /* This may free rq. */
+    }
+}
+
+static uint64_t next_tick(const struct resync_fill *f, uint64_t now)
+{
+    uint64_t next = now + TICK_NS, paced = pace_next(&f->group->replica->pace, now);
+    if (f->pass == PASS_OVER && f->retry_ns != 0)
+        return f->retry_ns;
+    /* Run again sooner if only the throttle delays the resync. */
+    return f->blocked && paced > now && paced < next ? paced : next;
 }
 
 void resync_fill_tick(struct replica_group *g)
@@ -331,71 +347,42 @@ void resync_fill_tick(struct replica_group *g)
     struct resync *c = &g->resync;
     struct replica *r = g->replica;
     uint64_t now = io_now(r->reactor);
+    look_ahead(c->fill, now);
+    if (c->fill)
+        rest(c->fill, now);
+    struct resync_fill *f = c->fill;
+    if (!f)
+        return;
     uint64_t own = latency_of_clients(r);
     pace_observe(&r->pace, own, r->latency.quiet_ns, now);
-    count(g, now);
-    look_ahead(g, now);
-    bool gentle = pace_is_gentle(&r->pace, now);
-    store_set_resync_rate(r->store, gentle ? pace_rate(&r->pace, now) : 0);
-    list_for_each_safe(l, &c->requests) {
-        struct resync_request *rq = container_of(l, struct resync_request, link);
-        if (rq->state == RESYNC_ASKED && now - rq->asked_ns >= RESYNC_ANSWER_NS) {
-            MARK("resync: a source did not answer in time");
-            peer_timed_out(rq->peer);
-            c->hopeless_until_ns[rq->peer->index] = now + RESYNC_HOPELESS_NS;
-            resync_blocks_failed(rq, RESYNC_INCOMPLETE_NS);
-        }
-        /*
-         * The source may be gone, and no other replica may learn that the log is committed that far
-         * until this replica counts again. The blocks of the other peers must then suffice. The
-         * walk finds the range again.
-         */
-        if (rq->state == RESYNC_INSTALLING && rq->c.blocks_slot > store_applied(r->store, g->id) &&
-            now - rq->asked_ns >= RESYNC_AHEAD_NS) {
-            MARK("resync: a block range from too far ahead is discarded");
-            resync_blocks_abandon(rq);
-            continue;
-        }
-        if (rq->state == RESYNC_TO_ASK && !rq->begun && gentle &&
-            rq->c.nblocks > RESYNC_GENTLE_BLOCKS) {
-            MARK("resync: a large request makes way for clients");
-            /* The walk finds the range again and requests it in small pieces. */
-            resync_blocks_abandon(rq);
-            continue;
-        }
-        if (rq->state == RESYNC_TO_ASK)
-            resync_blocks_ask(rq); /* This may free rq. */
+    store_set_resync_rate(r->store, pace_is_gentle(&r->pace, now) ? pace_rate(&r->pace, now) : 0);
+    count(f, now);
+    f->blocked = false;
+    list_for_each_safe(l, &f->requests)
+        tick_request(container_of(l, struct resync_request, link), now);
+    if (f->delta.state == DELTA_ASKED && now - f->delta.asked_ns >= RESYNC_ANSWER_NS) {
+        peer_timed_out(f->delta.peer);
+        delta_failed(f, RESYNC_INCOMPLETE_NS);
+    } else if (f->delta.state == DELTA_TO_ASK) {
+        ask_delta(f);
     }
-    if (c->delta.state == DELTA_ASKED && now - c->delta.asked_ns >= RESYNC_ANSWER_NS) {
-        peer_timed_out(c->delta.peer);
-        delta_failed(g, RESYNC_INCOMPLETE_NS);
-    } else if (c->delta.state == DELTA_TO_ASK) {
-        ask_delta(g);
-    }
-    if (c->round_over)
-        rest(g);
-    walk(g);
-    if (c->phase != RESYNC_FILLING)
-        return;
-    /* Run again sooner if only the throttle delays the resync. */
-    uint64_t next = now + RESYNC_TICK_NS, paced = pace_next(&r->pace, now);
-    if (c->pass == RESYNC_BLOCKS && !c->round_over && paced > now && paced < next)
-        next = paced;
+    walk(f);
+    uint64_t next = next_tick(f, now);
     if (c->timer.heap_index == 0 || c->timer.at_ns > next)
         timer_set(r->reactor, &c->timer, next);
 }
 
 void resync_fill_peer_changed(struct replica_group *g, struct peer *p)
 {
-    struct resync *c = &g->resync;
+    struct resync_fill *f = g->resync.fill;
     if (p->state == PEER_DOWN) {
-        list_for_each(l, &c->requests) {
+        list_for_each(l, &f->requests) {
             struct resync_request *rq = container_of(l, struct resync_request, link);
             if (rq->state == RESYNC_ASKED && rq->peer == p)
                 resync_blocks_failed(rq, 0);
         }
-        if (c->delta.state == DELTA_ASKED && c->delta.peer == p)
-            delta_failed(g, 0);
+        if (f->delta.state == DELTA_ASKED && f->delta.peer == p)
+            delta_failed(f, 0);
     }
     resync_fill_soon(g);
 }
@@ -403,49 +390,58 @@ void resync_fill_peer_changed(struct replica_group *g, struct peer *p)
 void resync_fill_on_msg(struct replica_group *g, struct peer *p, const struct msg *m,
                         struct buf *payload)
 {
-    struct resync *c = &g->resync;
-    if (c->delta.state == DELTA_ASKED && c->delta.peer == p && c->delta.cookie == m->cookie) {
-        on_delta(g, m);
+    struct resync_fill *f = g->resync.fill;
+    if (f->delta.state == DELTA_ASKED && f->delta.peer == p && f->delta.cookie == m->cookie) {
+        on_delta(f, m);
         return;
     }
-    list_for_each(l, &c->requests) {
+    list_for_each(l, &f->requests) {
         struct resync_request *rq = container_of(l, struct resync_request, link);
         if (rq->state != RESYNC_ASKED || rq->peer != p || rq->cookie != m->cookie)
             continue;
-        resync_blocks_on_msg(rq, m, payload); /* This may free rq. */
         resync_fill_soon(g);
+        resync_blocks_on_msg(rq, m, payload); /* This may free rq, and stop the fill. */
         return;
     }
 }
 
 void resync_fill_begin(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
-    struct store_resync_state st;
-    store_resync_state(g->replica->store, g->id, &st);
-    assert(list_empty(&c->requests));
-    c->phase = RESYNC_FILLING;
-    c->pass = RESYNC_DELTAS;
-    c->cursor = 0;
-    c->walked = c->round_over = false;
-    c->delta.state = DELTA_NONE;
-    c->ahead_ns = 0;
-    c->ahead = (struct log_pos){0};
-    c->counted_ns = io_now(g->replica->reactor);
-    c->counted_bytes = st.resynced_bytes;
+    assert(!g->resync.fill);
+    struct resync_fill *f = g->resync.fill = calloc(1, sizeof *f);
+    if (!f)
+        error_out_of_memory();
+    f->group = g;
+    f->pass = PASS_DELTAS;
+    f->stale = (struct store_stale){.group = g->id, .fn = on_stale, .user = f};
+    f->delta.chunks = (struct store_chunks){.group = g->id, .fn = on_taken, .user = f};
+    f->expected_blocks = RESYNC_SMALL_BLOCKS;
+    list_init(&f->requests);
+    f->counted_ns = io_now(g->replica->reactor);
+    store_resync_state(g->replica->store, g->id, &f->counted);
+    g->resync.phase = RESYNC_FILLING;
     status_note_state(g);
     resync_fill_soon(g);
 }
 
 void resync_fill_stop(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
-    list_for_each_safe(l, &c->requests) {
+    struct resync_fill *f = g->resync.fill;
+    timer_cancel(g->replica->reactor, &g->resync.timer);
+    if (!f)
+        return;
+    list_for_each_safe(l, &f->requests)
         resync_blocks_abandon(container_of(l, struct resync_request, link));
-    }
-    c->walked = false;
-    c->walk_abandoned = c->walking; /* The result of a running search is no longer useful. */
-    c->delta.state = DELTA_NONE;
-    c->delta.cookie = 0;
-    timer_cancel(g->replica->reactor, &c->timer);
+    g->resync.fill = NULL;
+    f->group = NULL;
+    if (!f->in_store)
+        free(f);
+}
+
+void resync_fill_free(struct replica_group *g)
+{
+    struct resync_fill *f = g->resync.fill;
+    for (struct list *l; f && (l = list_pop_front(&f->requests));)
+        free(container_of(l, struct resync_request, link));
+    free(f);
 }

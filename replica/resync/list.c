@@ -14,27 +14,18 @@
 
 #include "base/util/mark.h"
 
-static_assert(sizeof(struct store_region) == sizeof(struct listed_region),
-              "a region is listed alike by the store and on the wire");
-static_assert(offsetof(struct store_region, present) == offsetof(struct listed_region, present) &&
-                  offsetof(struct store_region, changed_at) ==
-                      offsetof(struct listed_region, changed_at),
-              "a region is listed alike by the store and on the wire");
-
 void resync_list_drop(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
-    free(c->listing);
-    c->listing = NULL;
-    c->n_listing = c->cap_listing = 0;
-    c->cookie = 0;
-    c->source = NULL;
+    if (g->resync.listing)
+        free(g->resync.listing->region);
+    free(g->resync.listing);
+    g->resync.listing = NULL;
 }
 
 static void ask(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
-    c->n_listing = 0;
+    struct resync_listing *c = g->resync.listing;
+    c->n = 0;
     c->at = (struct log_pos){0};
     c->cookie = g->replica->next_cookie++;
     struct msg m = {.type = MSG_REGIONS,
@@ -48,7 +39,7 @@ static void ask(struct replica_group *g)
 
 static void try_next(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
+    struct resync_listing *c = g->resync.listing;
     unsigned n = peers_of_group(g);
     c->cookie = 0;
     while (c->sources_tried < n) {
@@ -71,21 +62,23 @@ static void try_next(struct replica_group *g)
 void resync_list_begin(struct replica_group *g)
 {
     g->resync.phase = RESYNC_LISTING;
-    g->resync.sources_tried = 0;
+    g->resync.listing = calloc(1, sizeof *g->resync.listing);
+    if (!g->resync.listing)
+        error_out_of_memory();
     try_next(g);
 }
 
 void resync_list_timeout(struct replica_group *g)
 {
     MARK("resync: a source did not list in time");
-    if (g->resync.cookie)
-        peer_timed_out(g->resync.source);
+    if (g->resync.listing->cookie)
+        peer_timed_out(g->resync.listing->source);
     try_next(g);
 }
 
 void resync_list_peer_changed(struct replica_group *g, struct peer *p)
 {
-    struct resync *c = &g->resync;
+    struct resync_listing *c = g->resync.listing;
     if (c->source != p)
         return;
     if (p->state == PEER_UP && c->cookie == 0)
@@ -96,35 +89,35 @@ void resync_list_peer_changed(struct replica_group *g, struct peer *p)
 
 void resync_list_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new)
 {
-    if (g->resync.phase != RESYNC_LISTING || g->resync.source != old)
+    if (g->resync.phase != RESYNC_LISTING || g->resync.listing->source != old)
         return;
-    g->resync.source = new;
+    g->resync.listing->source = new;
     peer_want(new);
 }
 
-static bool take_page(struct resync *c, const struct msg *m)
+static bool take_page(struct resync_listing *c, const struct msg *m)
 {
     uint32_t n = m->u.regions_reply.n;
     const struct listed_region *page = m->u.regions_reply.region;
-    if (c->n_listing > 0 && n > 0 && page[0].region <= c->listing[c->n_listing - 1].region)
+    if (c->n > 0 && n > 0 && page[0].region <= c->region[c->n - 1].region)
         return false;
-    if (c->n_listing + n > c->cap_listing) {
-        uint32_t cap = 2 * (c->n_listing + n);
-        struct store_region *more = realloc(c->listing, cap * sizeof *more);
+    if (c->n + n > c->cap) {
+        uint32_t cap = 2 * (c->n + n);
+        struct listed_region *more = realloc(c->region, cap * sizeof *more);
         if (!more)
             return false;
-        c->listing = more;
-        c->cap_listing = cap;
+        c->region = more;
+        c->cap = cap;
     }
     if (n > 0)
-        memcpy(c->listing + c->n_listing, page, n * sizeof *page);
-    c->n_listing += n;
+        memcpy(c->region + c->n, page, n * sizeof *page);
+    c->n += n;
     return true;
 }
 
 static void listed(struct replica_group *g, const struct msg *m)
 {
-    struct resync *c = &g->resync;
+    struct resync_listing *c = g->resync.listing;
     c->at = m->u.regions_reply.at;
     c->membership = m->u.regions_reply.membership;
     if (c->at.slot <= g->acceptor.commit || c->at.slot > UINT64_MAX - 2 ||
@@ -137,29 +130,29 @@ static void listed(struct replica_group *g, const struct msg *m)
      * A learner is in no membership, so it accepts any listing until it votes. The same holds for a
      * former voter that will vote again, whether or not it knows of its retirement.
      */
-    MARK_IF(c->invited && acceptor_is_voter(&g->acceptor) &&
+    MARK_IF(g->resync.invited && acceptor_is_voter(&g->acceptor) &&
                 !membership_has_voter(&c->membership, &g->acceptor.identity),
             "resync: a former voter is a learner");
-    if (!c->invited && acceptor_is_voter(&g->acceptor) &&
+    if (!g->resync.invited && acceptor_is_voter(&g->acceptor) &&
         !membership_has_voter(&c->membership, &g->acceptor.identity)) {
-        MARK_IF(!c->retired, "resync: retired, the membership names it no more");
-        if (!c->retired)
+        MARK_IF(!g->resync.retired, "resync: retired, the membership names it no more");
+        if (!g->resync.retired)
             log_error("%s: resync stopped, because this replica is no longer a voter; to use this "
                       "disk again, format it and add it with qbd rebuild --add",
                       g->label);
-        c->retired = true;
+        g->resync.retired = true;
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;
     }
-    c->retired = false;
+    g->resync.retired = false;
     c->cookie = 0;
-    timer_cancel(g->replica->reactor, &c->timer);
+    timer_cancel(g->replica->reactor, &g->resync.timer);
     resync_listed(g);
 }
 
 void resync_list_on_msg(struct replica_group *g, struct peer *p, const struct msg *m)
 {
-    struct resync *c = &g->resync;
+    struct resync_listing *c = g->resync.listing;
     if (c->source != p || c->cookie == 0 || m->cookie != c->cookie)
         return;
     if (m->type != MSG_REGIONS_REPLY || m->u.regions_reply.status != SOURCE_OK) {

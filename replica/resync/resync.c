@@ -104,6 +104,8 @@ void resync_wanted(struct replica_group *g)
     }
     if (c->phase != RESYNC_NONE && c->phase != RESYNC_WAITING && c->phase != RESYNC_FILLING)
         return; /* A resync is already beginning. */
+    if (resync_fill_is_freeing(g))
+        return;
     catchup_suspend(g);
     if (c->phase == RESYNC_NONE) {
         MARK("resync: needs resync");
@@ -120,7 +122,7 @@ static void be_complete(struct replica_group *g)
 {
     struct resync *c = &g->resync;
     c->phase = RESYNC_NONE;
-    c->since_ns = 0;
+    c->since_ns = c->rate = c->progress_rate = 0;
     timer_cancel(g->replica->reactor, &c->timer);
     struct acceptor_event ev = {.type = ACCEPTOR_COMPLETE};
     replica_step(g, &ev);
@@ -180,9 +182,10 @@ static void on_resync_started(void *user)
         return;
     assert(g->resync.phase == RESYNC_BEGINNING);
     MARK("resync: started");
-    log_info(
-        "%s: resync started at slot %llu; fetching the changed blocks from peers, no action needed",
-        g->label, (unsigned long long)g->acceptor.commit);
+    if (!g->resync.waits_for_space) /* Otherwise it begins again every few seconds. */
+        log_info("%s: resync started at slot %llu; fetching the changed blocks from peers, no "
+                 "action needed",
+                 g->label, (unsigned long long)g->acceptor.commit);
     resync_fill_begin(g);
     process_deferred_opens(g);
     catchup_release(g, 0);
@@ -196,7 +199,7 @@ static void on_resync_started(void *user)
  */
 static bool is_history_doubtful(const struct replica_group *g)
 {
-    const struct membership *own = &g->acceptor.committed, *now = &g->resync.membership;
+    const struct membership *own = &g->acceptor.committed, *now = &g->resync.listing->membership;
     return !acceptor_is_voter(&g->acceptor) && !membership_same_voters(own, now);
 }
 
@@ -204,7 +207,8 @@ static void resync_start(struct replica_group *g)
 {
     struct resync *c = &g->resync;
     struct replica *r = g->replica;
-    if (c->at.slot <= g->acceptor.commit) { /* A stream has reached the position first. */
+    const struct resync_listing *l = c->listing;
+    if (l->at.slot <= g->acceptor.commit) { /* A stream has reached the position first. */
         MARK("resync: no resync start, the position was reached meanwhile");
         resync_give_way(g, 0);
         return;
@@ -214,11 +218,11 @@ static void resync_start(struct replica_group *g)
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;
     }
-    struct store_resync_start j = {.to = c->at,
-                                   .membership = c->membership,
-                                   .keep_log = paxos_log_holds(&g->acceptor.log, &c->at),
-                                   .listing = c->listing,
-                                   .n = c->n_listing};
+    struct store_resync_start j = {.to = l->at,
+                                   .membership = l->membership,
+                                   .keep_log = paxos_log_holds(&g->acceptor.log, &l->at),
+                                   .listing = l->region,
+                                   .n = l->n};
     j.anew = !j.keep_log && is_history_doubtful(g);
     MARK_IF(j.anew, "resync: of what may be another history nothing is kept");
     int err = store_resync_start_check(r->store, g->id, &j);
@@ -239,7 +243,7 @@ static void resync_start(struct replica_group *g)
     c->refused = NULL;
     c->phase = RESYNC_BEGINNING;
     struct acceptor_event ev = {
-        .type = ACCEPTOR_RESYNC_START, .to = c->at, .membership = &c->membership};
+        .type = ACCEPTOR_RESYNC_START, .to = l->at, .membership = &l->membership};
     replica_step(g, &ev);
     store_resync_start(r->store, g->id, &j, on_resync_started, g);
     resync_list_drop(g);
@@ -290,6 +294,7 @@ void resync_filled(struct replica_group *g)
 {
     resync_fill_stop(g);
     g->resync.phase = RESYNC_COMPLETING;
+    g->resync.waits_for_space = false;
     store_resync_complete(g->replica->store, g->id, on_complete, g);
 }
 
@@ -299,7 +304,8 @@ void resync_filled(struct replica_group *g)
  */
 static void look_at_drain(struct replica_group *g)
 {
-    uint64_t to = g->resync.phase == RESYNC_DRAINING ? g->catchup.target.slot : g->resync.at.slot;
+    uint64_t to =
+        g->resync.phase == RESYNC_DRAINING ? g->catchup.target.slot : g->resync.listing->at.slot;
     if (to > 0 && to <= g->acceptor.commit) {
         MARK("resync: nothing is missing any more, before all was drained");
         resync_give_way(g, 0);
@@ -326,7 +332,6 @@ void resync_init(struct replica_group *g)
     struct resync *c = &g->resync;
     c->timer.fn = on_timer;
     list_init(&c->deferred_opens);
-    list_init(&c->requests);
     if (g->acceptor.needs_resync) {
         c->phase = RESYNC_WAITING;
         c->since_ns = io_now(g->replica->reactor);
@@ -377,4 +382,12 @@ void resync_stop(struct replica_group *g)
     if (c->phase == RESYNC_DRAINING || c->phase == RESYNC_LISTING || c->phase == RESYNC_REDRAINING)
         store_resync_start_cancel(g->replica->store, g->id);
     timer_cancel(g->replica->reactor, &c->timer);
+    c->phase = RESYNC_NONE; /* A completion that the store cancels must not restart the fill. */
+}
+
+void resync_free(struct replica_group *g)
+{
+    resync_fill_free(g);
+    resync_list_drop(g);
+    drop_deferred_opens(g);
 }

@@ -6,7 +6,7 @@
  *   "complete".
  * - list.c fetches the source's list of regions.
  * - fill.c fetches the deltas and chooses the next chunk.
- * - fetch.c handles one request for blocks: it chooses the source and processes the reply.
+ * - fetch.c fetches the blocks of one chunk: it chooses the source and processes the replies.
  * - throttle.c limits the rate.
  */
 #ifndef QBD_REPLICA_RESYNC_H
@@ -15,26 +15,13 @@
 #include "base/daemon/config.h"
 #include "replica/store/store.h"
 
-#define RESYNC_REQUESTS_MAX 64u
-/* The limit on the bytes requested from one source and not yet received. */
-#define RESYNC_PER_SOURCE_BYTES (4u << 20)
-/* The limits on outstanding requests, and on blocks per request, while clients are active. */
-#define RESYNC_GENTLE_REQUESTS 2u
-#define RESYNC_GENTLE_BLOCKS 16u
-#define RESYNC_TICK_NS (50 * NS_PER_MS)
 #define RESYNC_ANSWER_NS (5 * NS_PER_S) /* The timeout for a source's reply. */
-/* How long to keep blocks that were read as of a slot beyond the local log. */
-#define RESYNC_AHEAD_NS (10 * NS_PER_S)
-/* How long to avoid a source that cannot help at the moment. */
-#define RESYNC_BEHIND_NS (200 * NS_PER_MS)
-#define RESYNC_INCOMPLETE_NS (2 * NS_PER_S)
-/* How long not to count on a source that hangs or needs a resync itself. */
-#define RESYNC_HOPELESS_NS (10 * NS_PER_S)
 /* The delay before a refused start of a resync is tried again. */
 #define RESYNC_REFUSED_NS (30 * NS_PER_S)
 
 struct peer;
 struct replica_group;
+struct resync_fill;
 
 enum resync_phase {
     RESYNC_NONE,     /* The group is complete, as far as this replica knows. */
@@ -49,28 +36,18 @@ enum resync_phase {
     RESYNC_UNMARKING, /* The logs suffice, and the removal of the mark is being made durable. */
 };
 
-/* A request for one range of stale blocks within a chunk. */
-struct resync_request {
-    struct list link; /* In resync.requests. */
-    struct replica_group *group;
-    enum { RESYNC_TO_ASK, RESYNC_ASKED, RESYNC_INSTALLING } state;
-    bool begun; /* The store has reserved space. */
-    struct store_resync c;
-    uint64_t chunk; /* The chunk's first block. The bitmaps below start at this block. */
-    uint64_t want[CHUNK_BLOCKS / 64];
-    /* By peer index: the blocks that were damaged there at or after the start slot. */
-    uint64_t said_bad[CONFIG_REPLICAS_MAX][CHUNK_BLOCKS / 64];
-    uint64_t said_at; /* The lowest slot of the replies that reported such damage, or 0. */
-    /*
-     * A reply was older than damage that has since been found here. The next reply must be as of
-     * this replica's applied position or later.
-     */
-    bool newer;
-    struct peer *peer;
-    uint64_t cookie, asked_ns;
-    uint64_t exhausted_ns; /* Since when no peer is left to ask, or 0 if a peer is left. */
+/* A source's list of regions, as of position `at`. */
+struct resync_listing {
+    struct peer *source;
+    uint64_t cookie;
+    unsigned sources_tried;
+    struct listed_region *region;
+    uint32_t n, cap;
+    struct log_pos at;
+    struct membership membership;
 };
 
+/* Every group has this struct, so the larger parts exist only in the phases that need them. */
 struct resync {
     enum resync_phase phase;
     /*
@@ -80,52 +57,20 @@ struct resync {
     bool retired; /* A source's membership no longer includes this replica. */
     /* CREATE named this replica as a learner, so it is resynced even though it was voted out. */
     bool invited;
-    const char *refused; /* Why the resync cannot begin, or NULL. */
-    uint64_t since_ns;   /* When the need for a resync was detected. */
+    bool waits_for_space; /* The disk had no space for the blocks that were last requested. */
+    const char *refused;  /* Why the resync cannot begin, or NULL. */
+    uint64_t since_ns;    /* When the need for a resync was detected. */
     struct timer timer;
-    /* The source's list of regions. */
-    struct peer *source;
-    uint64_t cookie;
-    unsigned sources_tried;
-    struct store_region *listing;
-    uint32_t n_listing, cap_listing;
-    struct log_pos at;
-    struct membership membership;
     /* The OPENs that arrived in RESYNC_BEGINNING. They are answered once the start is durable. */
-    struct list deferred_opens; /* struct deferred_open */
-    /* The deltas, and the walk over the stale chunks. */
-    enum { RESYNC_DELTAS, RESYNC_BLOCKS } pass;
-    uint64_t cursor, next_cursor;
-    struct store_stale stale;
+    struct list deferred_opens;     /* struct deferred_open */
+    struct resync_listing *listing; /* In RESYNC_LISTING and RESYNC_REDRAINING, or else NULL. */
+    struct resync_fill *fill;       /* In RESYNC_FILLING, or else NULL. */
     /*
-     * walking: the store searches for the next stale chunk. in_walk: the call to the store has not
-     * returned. walked: the result has arrived.
+     * For the status, in bytes per second: the data that is installed, and the stale blocks that
+     * are finished, with or without data.
      */
-    bool walking, in_walk, walked;
-    bool walk_abandoned;  /* The pending result belongs to an abandoned walk. */
-    bool round_over;      /* The walk has reached the end. */
-    uint64_t checkpoints; /* The store's checkpoint count when the last round ended. */
-    struct {
-        enum { DELTA_NONE, DELTA_TO_ASK, DELTA_ASKED, DELTA_TAKEN } state;
-        uint32_t region;
-        struct peer *peer;
-        uint64_t cookie, asked_ns;
-    } delta;
-    /* The requests for blocks. */
-    struct list requests;
-    unsigned n_requests;
-    uint64_t asked_bytes[CONFIG_REPLICAS_MAX]; /* Indexed like replica.peers. */
-    uint64_t avoid_until_ns[CONFIG_REPLICAS_MAX];
-    /*
-     * The peer hangs or needs a resync itself. Until this time, no request waits for blocks that
-     * the peer may have later.
-     */
-    uint64_t hopeless_until_ns[CONFIG_REPLICAS_MAX];
-    /* Since when received blocks have waited for slots that are missing here, or 0. */
-    uint64_t ahead_ns;
-    struct log_pos ahead;
-    /* For the status. */
-    uint64_t counted_ns, counted_bytes, rate, source_ns;
+    uint64_t rate, progress_rate;
+    uint64_t source_ns; /* The WAL latency that a source last reported. */
 };
 
 /* The rate limit that all resyncs of this replica share (throttle.c). */
@@ -157,6 +102,8 @@ bool pace_is_gentle(const struct pace *p, uint64_t now_ns);
 uint64_t pace_rate(struct pace *p, uint64_t now_ns);
 bool pace_allows(struct pace *p, uint64_t now_ns);
 void pace_take(struct pace *p, uint64_t bytes);
+/* Returns bytes that were taken for a request, but that its reply did not need. */
+void pace_refund(struct pace *p, uint64_t bytes);
 /* Returns the time at which pace_allows() becomes true. */
 uint64_t pace_next(const struct pace *p, uint64_t now_ns);
 

@@ -12,6 +12,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/util/bits.h"
 #include "base/util/mark.h"
 
 /*
@@ -55,8 +56,8 @@ static void send_listing(struct connection *s, struct replica_group *g, const st
                          const struct log_pos *at)
 {
     struct buf *b = buf_alloc_must(g->replica->reactor->arena,
-                                   REGIONS_PER_MESSAGE * sizeof(struct store_region));
-    struct store_region *page = (void *)b->data;
+                                   REGIONS_PER_MESSAGE * sizeof(struct listed_region));
+    struct listed_region *page = (void *)b->data;
     uint32_t from = 0, n;
     do {
         n = store_list_regions(g->replica->store, g->id, from, page, REGIONS_PER_MESSAGE);
@@ -67,7 +68,7 @@ static void send_listing(struct connection *s, struct replica_group *g, const st
                                                 .more = n == REGIONS_PER_MESSAGE,
                                                 .at = *at,
                                                 .membership = g->acceptor.committed,
-                                                .region = (const void *)page}};
+                                                .region = page}};
         wire_peer_send(&s->peer, &reply);
         from = n > 0 ? page[n - 1].region + 1 : 0;
     } while (n == REGIONS_PER_MESSAGE);
@@ -109,10 +110,11 @@ static void on_chunks(struct store_chunks *c)
                     .cookie = d->cookie,
                     .group = c->group,
                     .u.chunks_reply = {.region = c->region,
-                                       .at.slot = c->applied,
-                                       .changed = ~c->unchanged,
-                                       .changed_at = c->changed_at}};
-    bool ok = g && !c->err && paxos_log_at(&g->acceptor.log, c->applied, &m.u.chunks_reply.at.e);
+                                       .at.slot = c->deltas.applied,
+                                       .changed_at = c->deltas.changed_at,
+                                       .zero = c->deltas.zero}};
+    bool ok =
+        g && !c->err && paxos_log_at(&g->acceptor.log, c->deltas.applied, &m.u.chunks_reply.at.e);
     if (!ok)
         m.u.chunks_reply.status = c->err == -EAGAIN ? SOURCE_INCOMPLETE : SOURCE_BUSY;
     if (s)
@@ -133,14 +135,12 @@ void serve_chunks(struct connection *s, struct replica_group *g, const struct ms
         wire_peer_send(&s->peer, &no);
         return;
     }
-    *d = (struct served_chunks){.replica = g->replica,
-                                .connection = s->id,
-                                .cookie = m->cookie,
-                                .chunks = {.group = g->id,
-                                           .since = m->u.chunks.since,
-                                           .region = m->u.chunks.region,
-                                           .fn = on_chunks}};
-    store_chunks_changed(g->replica->store, &d->chunks);
+    *d = (struct served_chunks){
+        .replica = g->replica,
+        .connection = s->id,
+        .cookie = m->cookie,
+        .chunks = {.group = g->id, .region = m->u.chunks.region, .fn = on_chunks}};
+    store_get_deltas(g->replica->store, &d->chunks);
 }
 
 /* ---- blocks ---- */
@@ -151,6 +151,7 @@ struct served_blocks {
     uint32_t connection;
     uint64_t cookie;
     struct store_read read;
+    struct store_read_filter filter;
 };
 
 static void refuse_blocks(struct connection *s, uint64_t group, uint64_t cookie, uint64_t block,
@@ -169,14 +170,11 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
     struct segment segs[ENTRY_MAX_BLOCKS / 2 + 1];
     uint64_t skip[ENTRY_MAX_BLOCKS / 64];
     uint32_t bytes;
-    for (unsigned i = 0; i < ENTRY_MAX_BLOCKS / 64; i++) {
-        r->lost[i] &= ~r->bad[i];
-        r->zero[i] &= ~(r->bad[i] | r->lost[i]);
-        skip[i] = r->zero[i] | r->bad[i] | r->lost[i];
-    }
+    for (unsigned i = 0; i < ENTRY_MAX_BLOCKS / 64; i++)
+        skip[i] = r->zero[i] | r->bad[i] | r->lost[i] | d->filter.omitted[i];
     for (uint32_t i = 0; i < r->nblocks; i++)
-        if ((r->bad[i / 64] | r->lost[i / 64]) >> (i % 64) & 1)
-            r->crc[i] = 0;
+        if (bit_get(r->bad, i) || bit_get(r->lost, i))
+            d->filter.birth[i] = r->crc[i] = 0;
     unsigned n = serve_payload(s, r, skip, segs, &bytes);
     struct log_pos at = {.slot = r->applied};
     /* The log was emptied during the read, so the blocks do not belong to the current log. */
@@ -191,13 +189,14 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
                                        .nblocks = r->nblocks,
                                        .block = r->block,
                                        .at = at,
-                                       .changed_at = r->changed_at,
                                        .wal_ns = latency_of_clients(d->replica),
                                        .wal_quiet_ns = d->replica->latency.quiet_ns,
+                                       .birth = d->filter.birth,
                                        .crc = r->crc,
                                        .zero = r->zero,
                                        .bad = r->bad,
                                        .lost = r->lost,
+                                       .omitted = d->filter.omitted,
                                        .payload_len = bytes}};
     d->replica->n_blocks_served++;
     if (s->peer.conn)
@@ -231,12 +230,17 @@ void serve_blocks(struct connection *s, struct replica_group *g, const struct ms
                       status == SOURCE_OK ? SOURCE_BUSY : status);
         return;
     }
-    *d = (struct served_blocks){
-        .replica = r,
-        .group = g->id,
-        .connection = s->id,
-        .cookie = m->cookie,
-        .read = {.group = g->id, .block = block, .nblocks = nblocks, .fn = on_blocks_read}};
+    *d = (struct served_blocks){.replica = r,
+                                .group = g->id,
+                                .connection = s->id,
+                                .cookie = m->cookie,
+                                .read = {.group = g->id,
+                                         .block = block,
+                                         .nblocks = nblocks,
+                                         .filter = &d->filter,
+                                         .fn = on_blocks_read},
+                                .filter = {.since = m->u.blocks.since, .most = m->u.blocks.most}};
+    memcpy(d->filter.want, m->u.blocks.want, sizeof d->filter.want);
     reply_budget_add(s, nblocks);
     store_read(r->store, &d->read);
 }

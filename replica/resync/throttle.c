@@ -105,6 +105,11 @@ void pace_take(struct pace *p, uint64_t bytes)
     p->allowance -= (int64_t)bytes;
 }
 
+void pace_refund(struct pace *p, uint64_t bytes)
+{
+    p->allowance += (int64_t)bytes;
+}
+
 uint64_t pace_next(const struct pace *p, uint64_t now_ns)
 {
     if (p->allowance > 0)

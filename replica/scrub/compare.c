@@ -98,8 +98,8 @@ void scrub_compare_begin(struct scrub *sc)
     sc->state = SCRUB_DIGESTS;
     sc->asks = 0;
     sc->waiting = false;
-    sc->todo = UINT64_MAX;
-    sc->differ = 0;
+    memset(sc->todo, 0xff, sizeof sc->todo);
+    memset(sc->differ, 0, sizeof sc->differ);
     sc->next_region = UINT32_MAX;
 }
 
@@ -107,12 +107,12 @@ void scrub_compare_begin(struct scrub *sc)
 
 static void next_chunk(struct scrub *sc)
 {
-    if (sc->differ == 0) {
+    sc->chunk = bits_next(sc->differ, 0, REGION_CHUNKS);
+    if (sc->chunk == REGION_CHUNKS) {
         scrub_region_over(sc);
         return;
     }
-    sc->chunk = (unsigned)__builtin_ctzll(sc->differ);
-    sc->differ &= sc->differ - 1;
+    bit_clear(sc->differ, sc->chunk);
     sc->state = SCRUB_CRCS;
     sc->asks = 0;
     sc->waiting = false;
@@ -125,7 +125,7 @@ static void compare_chunk(struct scrub *sc, unsigned c, uint64_t *later)
     bool compared = false, apart = false;
     for (unsigned i = 0; i < sc->n_answers; i++) {
         const struct scrub_answer *a = &sc->answer[i];
-        if (!a->here || !(a->comparable >> c & 1))
+        if (!a->here || !bit_get(a->comparable, c))
             continue;
         if (!meet(own->chunk[c].changed_at, own->applied, a->chunk[c].changed_at, a->applied)) {
             MARK("scrub: chunks of different slots");
@@ -134,10 +134,10 @@ static void compare_chunk(struct scrub *sc, unsigned c, uint64_t *later)
         }
         compared = true;
         if (own->chunk[c].digest != a->chunk[c].digest)
-            sc->differ |= UINT64_C(1) << c;
+            bit_set(sc->differ, c);
     }
     if (apart && sc->asks < SCRUB_ASKS)
-        *later |= UINT64_C(1) << c;
+        bit_set(later, c);
     else if (compared)
         sc->now.compared_chunks++;
     else if (apart)
@@ -147,14 +147,14 @@ static void compare_chunk(struct scrub *sc, unsigned c, uint64_t *later)
 static void on_own_digest(struct store_digest *d)
 {
     struct scrub *sc = d->user;
-    uint64_t later = 0;
+    uint64_t later[REGION_CHUNKS / 64] = {0};
     if (!scrub_step_ended(sc))
         return;
     for (unsigned c = 0; c < REGION_CHUNKS && !d->err; c++)
-        if (sc->todo >> c & d->comparable >> c & 1)
-            compare_chunk(sc, c, &later);
-    sc->todo = later;
-    if (later != 0)
+        if (bit_get(sc->todo, c) && bit_get(d->comparable, c))
+            compare_chunk(sc, c, later);
+    memcpy(sc->todo, later, sizeof later);
+    if (bits_any(later, REGION_CHUNKS))
         ask_later(sc);
     else
         next_chunk(sc);
@@ -337,7 +337,7 @@ void scrub_on_answer(struct peer *p, const struct msg *m)
         m->u.digests_reply.status == SOURCE_OK && m->u.digests_reply.region == sc->region) {
         a->here = true;
         a->applied = m->u.digests_reply.applied;
-        a->comparable = m->u.digests_reply.comparable;
+        memcpy(a->comparable, m->u.digests_reply.comparable, sizeof a->comparable);
         memcpy(a->chunk, m->u.digests_reply.chunk, sizeof a->chunk);
         if (m->u.digests_reply.next < sc->next_region)
             sc->next_region = m->u.digests_reply.next;
@@ -388,9 +388,9 @@ static void on_asked_digest(struct store_digest *d)
                     .u.digests_reply = {.status = source_status_of(d->err),
                                         .region = d->region,
                                         .applied = d->applied,
-                                        .comparable = d->comparable,
                                         .next = d->next,
                                         .chunk = d->chunk}};
+    memcpy(m.u.digests_reply.comparable, d->comparable, sizeof d->comparable);
     if (s)
         wire_peer_send(&s->peer, &m);
     free(q);

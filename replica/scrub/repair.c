@@ -12,6 +12,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "base/util/bits.h"
 #include "base/util/mark.h"
 
 static void on_timer(struct timer *t)
@@ -37,6 +38,17 @@ static void repair_free(struct repair *rp)
     rp->group->n_repairs--;
     list_remove(&rp->link);
     free(rp);
+}
+
+void repair_forget_group(struct replica_group *g)
+{
+    list_for_each_safe(l, &g->replica->repairs) {
+        struct repair *rp = container_of(l, struct repair, link);
+        if (rp->group != g)
+            continue;
+        assert(rp->open == 0);
+        repair_free(rp);
+    }
 }
 
 static bool is_known(const struct replica *r, const struct replica_group *g, uint64_t block,
@@ -90,7 +102,9 @@ static void ask(struct repair *rp, struct peer *p)
                     .cookie = rp->cookie,
                     .group = rp->group->id,
                     .target = p->config.identity,
-                    .u.blocks = {.block = rp->block, .nblocks = rp->nblocks}};
+                    .u.blocks = {.block = rp->block, .nblocks = rp->nblocks, .most = rp->nblocks}};
+    for (uint32_t i = 0; i < rp->nblocks; i++)
+        bit_set(m.u.blocks.want, i);
     if (!replica_applied_pos(rp->group, &m.u.blocks.at)) {
         rp->cookie = 0; /* The log no longer has the applied position. The timer asks again. */
         return;
@@ -197,8 +211,8 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
     rp->at = m->u.blocks_reply.at;
     repair_denied(rp, rp->peer, m);
     for (uint32_t i = 0; i < rp->nblocks; i++) {
-        bool zero = m->u.blocks_reply.zero[i / 64] >> (i % 64) & 1;
-        if ((m->u.blocks_reply.bad[i / 64] | m->u.blocks_reply.lost[i / 64]) >> (i % 64) & 1) {
+        bool zero = bit_get(m->u.blocks_reply.zero, i);
+        if (bit_get(m->u.blocks_reply.bad, i) || bit_get(m->u.blocks_reply.lost, i)) {
             MARK("repair: damaged at the peer as well");
             rp->unfinished |= !repair_is_lost(rp, i);
             continue;
@@ -216,8 +230,14 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
             break;
         *in = (struct install){.repair = rp, .block = rp->block + i};
         rp->open++;
-        store_repair(r->store, rp->group->id, in->block, m->u.blocks_reply.at.slot, data,
-                     m->u.blocks_reply.crc[i], on_installed, in);
+        store_repair(r->store, &(struct store_repair){.group = rp->group->id,
+                                                      .block = in->block,
+                                                      .blocks_slot = m->u.blocks_reply.at.slot,
+                                                      .birth = m->u.blocks_reply.birth[i],
+                                                      .data = data,
+                                                      .crc = m->u.blocks_reply.crc[i],
+                                                      .done = on_installed,
+                                                      .user = in});
     }
     install_over(rp);
 }
@@ -228,13 +248,15 @@ void repair_on_answer(struct peer *p, const struct msg *m, struct buf *payload)
         struct repair *rp = container_of(l, struct repair, link);
         if (rp->cookie == 0 || rp->cookie != m->cookie || rp->peer != p)
             continue;
-        bool answers = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.block == rp->block &&
-                       m->u.blocks_reply.nblocks == rp->nblocks;
-        if (answers && m->u.blocks_reply.status == SOURCE_OK)
+        bool helps = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.status == SOURCE_OK &&
+                     m->u.blocks_reply.block == rp->block &&
+                     m->u.blocks_reply.nblocks == rp->nblocks &&
+                     !bits_any(m->u.blocks_reply.omitted, ENTRY_MAX_BLOCKS);
+        if (helps)
             install(rp, m, payload);
         else
             rp->cookie = 0; /* The timer asks another peer. */
-        MARK_IF(!answers || m->u.blocks_reply.status != SOURCE_OK, "repair: the peer can't help");
+        MARK_IF(!helps, "repair: the peer can't help");
         return;
     }
 }

@@ -7,6 +7,7 @@
  */
 #include "replica/replica_internal.h"
 
+#include "base/util/bits.h"
 #include "base/util/mark.h"
 
 /* Records which blocks of this repair the peer's reply reports as bad or lost. */
@@ -27,7 +28,7 @@ void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m)
     d->who = p->config.identity;
     d->at = m->u.blocks_reply.at.slot;
     for (uint32_t i = 0; i < rp->nblocks; i++) {
-        bool bad = (m->u.blocks_reply.bad[i / 64] | m->u.blocks_reply.lost[i / 64]) >> (i % 64) & 1;
+        bool bad = bit_get(m->u.blocks_reply.bad, i) || bit_get(m->u.blocks_reply.lost, i);
         if (!bad)
             d->times[i] = 0;
         else if (d->times[i] < REPAIR_DENIALS)

@@ -62,7 +62,7 @@ static uint64_t full_rate(const struct scrub *sc)
         return SCRUB_RATE_NOW;
     struct store_stats st;
     store_get_stats(sc->replica->store, &st);
-    uint64_t weekly = (st.slabs_total - st.slabs_free) * SLAB_BYTES / SCRUB_WEEK_S,
+    uint64_t weekly = (st.provisioned_bytes - st.free_bytes) / SCRUB_WEEK_S,
              rate = sc->background_rate;
     if (rate == 0)
         rate = SCRUB_RATE_NOW / 128; /* The pass was requested, and background scrubs are off. */
@@ -71,9 +71,9 @@ static uint64_t full_rate(const struct scrub *sc)
 
 /*
  * Charges a step's bytes and schedules the next step. The rate adapts to the latency of foreground
- * writes.
+ * writes. other_bytes stands for work that is not a read, and does not count as progress.
  */
-static void pay(struct scrub *sc, uint64_t bytes)
+static void pay(struct scrub *sc, uint64_t bytes, uint64_t other_bytes)
 {
     struct replica *r = sc->replica;
     uint64_t now = now_ns(sc), full = full_rate(sc);
@@ -91,7 +91,7 @@ static void pay(struct scrub *sc, uint64_t bytes)
         sc->rate = least;
     if (sc->next_step_ns < now)
         sc->next_step_ns = now;
-    sc->next_step_ns += bytes * NS_PER_S / sc->rate;
+    sc->next_step_ns += (bytes + other_bytes) * NS_PER_S / sc->rate;
     sc->now.done_bytes += bytes;
     sc->unsaved_bytes += bytes;
     scrub_schedule(sc, sc->next_step_ns);
@@ -121,16 +121,12 @@ static void begin_region(struct scrub *sc, uint32_t region)
     sc->state = SCRUB_VERIFY;
 }
 
-/* Moves to the next group to scrub, or to the first if sc->group is 0. Returns false at the end. */
+/* Moves to the next group to scrub. Returns false at the end. */
 static bool next_group(struct scrub *sc)
 {
-    bool past = sc->group == 0;
-    list_for_each(l, &sc->replica->groups) {
-        struct replica_group *g = container_of(l, struct replica_group, link);
-        if (!past) {
-            past = g->id == sc->group;
-            continue;
-        }
+    while (sc->cursor->next != &sc->replica->groups) {
+        sc->cursor = sc->cursor->next;
+        struct replica_group *g = container_of(sc->cursor, struct replica_group, link);
         if (sc->now.only && g->id != sc->now.only)
             continue;
         if (g->acceptor.needs_resync)
@@ -195,9 +191,10 @@ static void begin_pass(struct scrub *sc)
     list_for_each(l, &sc->replica->groups) {
         const struct replica_group *g = container_of(l, struct replica_group, link);
         if (!sc->now.only || sc->now.only == g->id)
-            sc->now.total_bytes += store_mapped_bytes(sc->replica->store, g->id);
+            sc->now.total_bytes += store_used_bytes(sc->replica->store, g->id);
     }
     sc->group = 0;
+    sc->cursor = &sc->replica->groups;
     sc->rate = full_rate(sc);
     sc->waiting = false;
     sc->stalled = false;
@@ -255,6 +252,10 @@ static void on_meta(struct store_scrub_meta *m)
     struct scrub *sc = m->user;
     if (!scrub_step_ended(sc))
         return;
+    if (m->err == -EAGAIN) {
+        scrub_schedule(sc, now_ns(sc) + SCRUB_AGAIN_NS);
+        return;
+    }
     sc->now.rewritten_pages += m->n_bad;
     if (m->n_bad > 0)
         log_warning("scrub: %u superblock copies or checkpoint pages are damaged on this disk; "
@@ -262,27 +263,27 @@ static void on_meta(struct store_scrub_meta *m)
                     m->n_bad);
     if (m->err && !next_group(sc))
         begin_settling(sc);
-    pay(sc, m->read_bytes);
+    pay(sc, m->read_bytes, 0);
 }
 
 static void note_found(struct scrub *sc, const struct store_scrub *c)
 {
-    for (unsigned i = 0; i < LEAF_BLOCKS; i++) {
-        if (!(c->found[i / 64] >> (i % 64) & 1))
+    for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
+        if (!bit_get(c->found, i))
             continue;
-        bool lost = c->lost[i / 64] >> (i % 64) & 1;
+        bool lost = bit_get(c->lost, i);
         *(lost ? &sc->now.lost_blocks : &sc->now.bad_blocks) += 1;
-        scrub_list_add(&sc->now.found, c->group, c->leaf_block + i, 1, false);
+        scrub_list_add(&sc->now.found, c->group, c->chunk_block + i, 1, false);
         MARK_IF(lost, "scrub: a block that no replica has");
     }
     char label[GROUP_LABEL_BYTES];
-    if (c->leaf_rewritten)
+    if (c->page_rewritten)
         log_warning("%s: the map of blocks %llu to %llu is damaged on this disk; rewriting it from "
                     "memory; replace the disk if this happens often",
                     replica_group_label(sc->replica, c->group, label),
-                    (unsigned long long)c->leaf_block,
-                    (unsigned long long)(c->leaf_block + LEAF_BLOCKS - 1));
-    sc->now.rewritten_pages += c->leaf_rewritten;
+                    (unsigned long long)c->chunk_block,
+                    (unsigned long long)(c->chunk_block + CHUNK_BLOCKS - 1));
+    sc->now.rewritten_pages += c->page_rewritten;
 }
 
 static void on_step(struct store_scrub *c)
@@ -298,7 +299,7 @@ static void on_step(struct store_scrub *c)
     note_found(sc, c);
     if (c->err == -ENOENT)
         scrub_compare_begin(sc);
-    pay(sc, c->read_bytes);
+    pay(sc, c->read_bytes, c->err == -ENOENT ? SCRUB_COMPARE_BYTES : 0);
 }
 
 /* ---- rechecking the findings ---- */
@@ -311,12 +312,12 @@ static void on_reread(struct store_read *rd)
         return;
     }
     for (uint32_t i = 0; i < rd->nblocks; i++) {
-        bool lost = rd->lost[i / 64] >> (i % 64) & 1, bad = rd->bad[i / 64] >> (i % 64) & 1;
-        if (lost || bad || !rd->buf)
+        bool lost = bit_get(rd->lost, i), bad = bit_get(rd->bad, i);
+        if (rd->err != -ENOENT && (lost || bad || !rd->buf)) /* -ENOENT: the group was dropped. */
             scrub_list_add(&sc->still, rd->group, rd->block + i, 1, lost);
     }
     buf_unref(rd->buf);
-    pay(sc, (uint64_t)rd->nblocks * BLOCK_SIZE);
+    pay(sc, (uint64_t)rd->nblocks * BLOCK_SIZE, 0);
 }
 
 static void recheck(struct scrub *sc)
@@ -443,6 +444,15 @@ void scrub_start(struct replica *r)
 void scrub_stop(struct replica *r)
 {
     timer_cancel(r->reactor, &r->scrub->timer);
+}
+
+void scrub_forget_group(struct replica_group *g)
+{
+    struct scrub *sc = g->replica->scrub;
+    if (sc->cursor == &g->link)
+        sc->cursor = g->link.prev;
+    if (sc->group == g->id)
+        sc->group = 0; /* The remaining steps must not meet a new group with the same id. */
 }
 
 bool scrub_is_busy(const struct replica *r)

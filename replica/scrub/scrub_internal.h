@@ -6,6 +6,7 @@
 #ifndef QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 #define QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 
+#include "base/util/bits.h"
 #include "replica/replica_internal.h"
 
 /* Bytes per second, when an operator requests the full rate. */
@@ -15,6 +16,8 @@
 #define SCRUB_WEEK_S UINT64_C(604800)
 #define SCRUB_START_NS (60 * NS_PER_S) /* The delay of the first pass after the daemon starts. */
 #define SCRUB_SAVE_BYTES (UINT64_C(1) << 30)
+/* The comparison of a region is paced like a read of this size, even if the region is empty. */
+#define SCRUB_COMPARE_BYTES (UINT64_C(128) << 10)
 #define SCRUB_PACE_NS (100 * NS_PER_MS)
 #define SCRUB_ANSWER_NS (2 * NS_PER_S)
 #define SCRUB_AGAIN_NS (200 * NS_PER_MS)
@@ -57,7 +60,7 @@ struct scrub_answer {
     struct peer *peer;
     uint64_t cookie; /* 0 if the peer was not asked or cannot answer. */
     bool here;
-    uint64_t applied, comparable;
+    uint64_t applied, comparable[REGION_CHUNKS / 64];
     uint32_t next;
     struct chunk_digest chunk[REGION_CHUNKS];
     uint64_t changed_at; /* This field and those below describe a single chunk. */
@@ -91,7 +94,8 @@ struct scrub {
     bool stalled;
     uint64_t stalled_ns;
     /* The current position. */
-    uint64_t group;
+    struct list *cursor; /* The element of replica.groups after which the pass continues. */
+    uint64_t group;      /* 0 if there is none yet, or it was dropped. */
     uint32_t region, next_region;
     struct store_scrub step;
     struct store_scrub_meta meta;
@@ -106,7 +110,8 @@ struct scrub {
     unsigned n_answers, asks;
     bool waiting;
     uint64_t deadline_ns;
-    uint64_t todo, differ; /* Bitmaps of the region's chunks. */
+    /* The region's chunks that are still to be compared, and those whose digests differ. */
+    uint64_t todo[REGION_CHUNKS / 64], differ[REGION_CHUNKS / 64];
     unsigned chunk;
 };
 

@@ -43,7 +43,7 @@ static json_t *last_json(const struct scrub_report *rep)
     return o;
 }
 
-json_t *scrub_json(const struct replica *r)
+json_t *scrub_json(const struct replica *r, struct replica_group *const *listed, unsigned n)
 {
     const struct scrub *sc = r->scrub;
     json_t *o = json_object(), *groups = json_array();
@@ -59,8 +59,8 @@ json_t *scrub_json(const struct replica *r)
     }
     if (sc->last.id != 0)
         json_object_set_new(o, "last", last_json(&sc->last));
-    list_for_each(l, &r->groups) {
-        const struct replica_group *g = container_of(l, struct replica_group, link);
+    for (unsigned i = 0; i < n; i++) {
+        const struct replica_group *g = listed[i];
         struct store_scrub_place p;
         store_scrub_place(r->store, g->id, &p);
         json_array_append_new(groups, json_pack("{s:I, s:I, s:I}", "group", (json_int_t)g->id,

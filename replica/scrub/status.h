@@ -8,6 +8,6 @@
 #include "replica/replica_internal.h"
 
 /* Returns the scrub's state and results as a JSON object. The caller owns the reference. */
-json_t *scrub_json(const struct replica *r);
+json_t *scrub_json(const struct replica *r, struct replica_group *const *listed, unsigned n);
 
 #endif

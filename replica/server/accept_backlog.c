@@ -12,6 +12,8 @@
  *   entries that it commits.
  * - As a last resort, reading stops on a connection whose backlog is too large. An empty backlog
  *   never stops reading.
+ * - An entry that the other replicas have chosen waits only FULL_WAIT_NS on a full disk. The trims
+ *   that would free space are queued behind it, so the stream ends and catch-up takes over.
  */
 #include "replica/replica_internal.h"
 
@@ -21,9 +23,12 @@
 
 /* One and a half times the data that a front end may have in flight for one volume. */
 #define CONNECTION_BACKLOG_MAX (UINT64_C(24) << 20)
+#define BACKLOG_POLL_NS NS_PER_S
+#define PAUSED_SAY_NS (10 * NS_PER_S)
 
 struct backlog_entry {
     struct list link;
+    uint64_t since_ns;
     struct msg msg; /* Holds a reference to its entry. */
 };
 
@@ -40,54 +45,105 @@ static void forget(struct connection *s, struct backlog_entry *h)
     s->replica->backlog_bytes -= bytes;
     entry_unref(h->msg.u.accept.entry);
     free(h);
+    if (list_empty(&s->backlog))
+        list_remove(&s->backlogged_link);
 }
 
 /*
  * All backlogs share an eighth of the memory, and a connection may use as much as it leaves free.
  * Connections with little traffic can thus continue next to busy connections.
  */
-bool backlog_is_full(const struct connection *s)
+static bool backlog_is_full(const struct connection *s)
 {
     uint64_t most = arena_limit_bytes(s->replica->reactor->arena) / 8;
     return s->backlog_bytes > 0 && (s->backlog_bytes >= CONNECTION_BACKLOG_MAX ||
                                     s->backlog_bytes + s->replica->backlog_bytes >= most);
 }
 
+static void update_pause(struct connection *s)
+{
+    bool pause = backlog_is_full(s);
+    if (pause == s->paused)
+        return;
+    MARK_IF(pause, "replica: a front end is paused because its backlog is full");
+    s->paused = pause;
+    if (s->peer.conn)
+        connection_pause(s);
+}
+
+/* The rate is limited, because a WAL that is slightly too small fills many times a second. */
+static void log_waiting(struct replica *r)
+{
+    MARK("replica: streams are paused for lack of space");
+    bool full = store_is_full(r->store);
+    uint64_t now = io_now(r->reactor), *said = full ? &r->said_full_ns : &r->said_paused_ns;
+    if (*said != 0 && now - *said < PAUSED_SAY_NS)
+        return;
+    *said = now;
+    if (full && store_is_out_of_regions(r->store))
+        log_error("the map's region table is full, so this replica falls behind; replace it with a "
+                  "replica that has more --shards (each shard has its own map)");
+    else if (full)
+        log_error(
+            "no space is left for writes, so this replica falls behind: %s",
+            store_grow_error(r->store)
+                ? store_grow_error(r->store)
+                : "the store has reached its capacity (see --capacity of qbd-replica format)");
+    else if (store_has_room(r->store))
+        log_info("no block is free: new writes wait until the store has grown or a checkpoint "
+                 "frees space; no action needed");
+    else
+        log_info(
+            "the log is full: new writes wait until a checkpoint frees space; no action needed");
+}
+
 /*
- * Returns true if the entry need not wait for a checkpoint to free space for data.
+ * Returns true if the ACCEPT can be processed now. Otherwise backlog_release() is called when that
+ * may have changed.
  *
  * Checkpoints may be waiting for a takeover. So the entries of a takeover use the log's reserve
  * while it lasts: the session start (or new voters), and before it the entries that an earlier
- * session proposed. Trims need no slabs, and they free slabs when the store cannot grow.
+ * session proposed.
  */
 static bool goes_on(const struct connection *s, const struct replica_group *g, const struct msg *m)
 {
-    const struct entry *e = m->u.accept.entry;
-    const struct store *store = s->replica->store;
+    struct entry *e = m->u.accept.entry;
+    struct store *store = s->replica->store;
+    /* The acceptor will refuse the entry or has it already, so the entry needs no space. */
+    if (g->acceptor.stream != s->id || acceptor_holds(&g->acceptor, e))
+        return true;
     bool of_a_start = e->nblocks == 0 || !ballot_equal(&e->e, &m->ballot);
+    /* The volume can do without this replica if the entry is known to be chosen. */
+    bool needed = of_a_start && e->slot > m->u.accept.commit;
     return acceptor_has_room(&g->acceptor) &&
-           ((of_a_start && store_has_reserve(store, e)) ||
-            (e->kind != ENTRY_WRITE && store_has_room_without_slabs(store)));
+           (needed ? store_can_take_recovered(store, e) : store_can_take(store, &e, 1) == 1) &&
+           (store_has_room(store) || (of_a_start && store_has_reserve(store, e)));
 }
 
 bool backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m)
 {
-    struct entry *e = m->u.accept.entry;
-    if (list_empty(&s->backlog) && (!s->replica->no_room || goes_on(s, g, m)))
+    struct replica *r = s->replica;
+    if (list_empty(&s->backlog) && goes_on(s, g, m))
         return false;
-    if (store_is_full(s->replica->store))
-        g->backlog_full = m->ballot;
     struct backlog_entry *h = malloc(sizeof *h);
     if (!h)
         error_out_of_memory();
     MARK("replica: an entry is in the backlog until there is room");
+    h->since_ns = io_now(r->reactor);
     h->msg = *m;
-    entry_ref(e);
+    entry_ref(m->u.accept.entry);
+    if (list_empty(&r->backlogged))
+        timer_set(r->reactor, &r->backlog_timer, h->since_ns + BACKLOG_POLL_NS);
+    if (list_empty(&s->backlog))
+        list_push_back(&r->backlogged, &s->backlogged_link);
     s->backlog_bytes += bytes_of(m);
-    s->replica->backlog_bytes += bytes_of(m);
+    r->backlog_bytes += bytes_of(m);
     list_push_back(&s->backlog, &h->link);
+    g->chosen = max_u64(g->chosen, m->u.accept.commit);
     struct acceptor_event ev = {.type = ACCEPTOR_BACKLOGGED, .link = s->id, .msg = m};
     replica_step(g, &ev);
+    log_waiting(r);
+    update_pause(s);
     return true;
 }
 
@@ -98,21 +154,29 @@ void backlog_drop(struct connection *s, const struct replica_group *g)
         if (!g || h->msg.group == g->id)
             forget(s, h);
     }
+    update_pause(s);
 }
 
-/* Processes one entry. Returns false if the backlog is empty or there is no space for the entry. */
+void backlog_drop_group(const struct replica_group *g)
+{
+    list_for_each_safe(l, &g->replica->backlogged)
+        backlog_drop(container_of(l, struct connection, backlogged_link), g);
+}
+
+static struct backlog_entry *oldest(const struct connection *s)
+{
+    return container_of(s->backlog.next, struct backlog_entry, link);
+}
+
+/* Processes one entry. Returns false if there is no space for it. */
 static bool release_one(struct connection *s)
 {
-    struct replica *r = s->replica;
-    if (list_empty(&s->backlog))
-        return false;
-    struct backlog_entry *h = container_of(s->backlog.next, struct backlog_entry, link);
-    struct replica_group *g = replica_find_group(r, h->msg.group);
-    if (!replica_has_room(r) && !(g && goes_on(s, g, &h->msg)))
+    struct backlog_entry *h = oldest(s);
+    struct replica_group *g = replica_find_group(s->replica, h->msg.group);
+    if (!goes_on(s, g, &h->msg))
         return false;
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->id, .msg = &h->msg};
-    if (g)
-        replica_step(g, &ev);
+    replica_step(g, &ev);
     forget(s, h);
     return true;
 }
@@ -123,10 +187,57 @@ static bool release_one(struct connection *s)
  */
 void backlog_release(struct replica *r)
 {
-    for (uint32_t idle = 0; r->backlog_bytes > 0 && idle < r->n_connections; idle++) {
-        struct list *l = list_pop_front(&r->connections);
-        list_push_back(&r->connections, l);
-        if (release_one(container_of(l, struct connection, link)))
-            idle = UINT32_MAX; /* Restart the count, so that all connections are tried again. */
+    struct list refused;
+    list_init(&refused);
+    for (struct list *l; (l = list_pop_front(&r->backlogged));) {
+        struct connection *s = container_of(l, struct connection, backlogged_link);
+        if (!release_one(s))
+            list_push_back(&refused, l);
+        else if (!list_empty(&s->backlog))
+            list_push_back(&r->backlogged, l);
+        else
+            update_pause(s);
     }
+    for (struct list *l; (l = list_pop_front(&refused));) {
+        list_push_back(&r->backlogged, l);
+        update_pause(container_of(l, struct connection, backlogged_link));
+    }
+}
+
+/* An entry that is not chosen keeps waiting: the volume may need this replica for its quorum. */
+static void end_stream_if_hopeless(struct connection *s, uint64_t now_ns)
+{
+    const struct backlog_entry *h = oldest(s);
+    struct entry *e = h->msg.u.accept.entry;
+    struct replica_group *g = replica_find_group(s->replica, h->msg.group);
+    struct log_pos pos = {.slot = e->slot, .e = e->e};
+    uint64_t since_ns = h->since_ns;
+    if (now_ns - since_ns < FULL_WAIT_NS || pos.slot > g->chosen ||
+        store_can_take(s->replica->store, &e, 1) == 1)
+        return;
+    MARK("replica: a stream ends because the disk is full");
+    backlog_drop(s, g);
+    replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = s->id});
+    catchup_disk_is_full(g, &pos, since_ns);
+}
+
+static void on_timer(struct timer *t)
+{
+    struct replica *r = container_of(t, struct replica, backlog_timer);
+    uint64_t now = io_now(r->reactor);
+    backlog_release(r); /* The store does not report memory that other users have freed. */
+    if (list_empty(&r->backlogged))
+        return;
+    timer_set(r->reactor, t, now + BACKLOG_POLL_NS);
+    log_waiting(r);
+    if (!store_is_full(r->store))
+        return;
+    list_for_each_safe(l, &r->backlogged)
+        end_stream_if_hopeless(container_of(l, struct connection, backlogged_link), now);
+}
+
+void backlog_init(struct replica *r)
+{
+    list_init(&r->backlogged);
+    r->backlog_timer.fn = on_timer;
 }

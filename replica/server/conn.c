@@ -23,39 +23,39 @@ static void leave(struct connection *s)
 {
     struct replica *r = s->replica;
     uint32_t id = s->id;
-    if (s->paused)
-        r->n_paused_connections--;
     backlog_drop(s, NULL);
+    serve_log_leave(s);
     pending_conn_left(&r->pending_conns, &s->pending_conn);
     list_remove(&s->reply_backlog);
     list_remove(&s->link);
-    r->n_connections--;
+    hash_remove(&r->connections_by_id, id);
     s->id = 0;
-    if (r->closing)
-        return;
-    list_for_each(p, &r->groups) {
-        struct replica_group *g = container_of(p, struct replica_group, link);
-        struct acceptor_event ev = {.type = ACCEPTOR_LINK_DOWN, .link = id};
+    for (uint32_t i = 0; i < s->groups.cap && !r->closing; i++) {
+        const struct hash_slot *slot = &s->groups.slot[i];
+        struct replica_group *g = slot->value ? replica_find_group(r, slot->key) : NULL;
+        if (!g)
+            continue;
         reports_disconnected(&g->reports, id);
-        replica_step(g, &ev);
+        replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = id});
     }
+    hash_free(&s->groups);
 }
 
 static void enter(struct connection *s, struct replica *r)
 {
     s->replica = r;
     s->id = r->next_connection_id++;
-    s->group = 0;
     s->paused = s->slow = s->takes_log = false;
     /* Reads that are still running in another shard will not find this connection. */
     s->reading_bytes = 0;
     list_push_back(&r->connections, &s->link);
-    r->n_connections++;
+    hash_put(&r->connections_by_id, s->id, s);
 }
 
 static bool has_room(struct replica *r)
 {
-    return r->n_connections < REPLICA_CONNECTIONS_MAX || pending_conns_make_room(&r->pending_conns);
+    return r->connections_by_id.n < REPLICA_CONNECTIONS_MAX ||
+           pending_conns_make_room(&r->pending_conns);
 }
 
 void connection_pause(struct connection *s)
@@ -70,7 +70,7 @@ void connection_hello(const struct replica *r, struct msg *m)
                                   .role = ROLE_REPLICA,
                                   .cluster = r->superblock.cluster,
                                   .identity = r->superblock.identity}};
-    m->u.hello.features = r->shards ? HELLO_SHARDS : 0;
+    m->u.hello.n_shards = r->shards ? r->shards->n : 1;
     memcpy(m->u.hello.name, r->superblock.name, sizeof m->u.hello.name);
 }
 
@@ -117,7 +117,7 @@ static bool needs_storage(const struct msg *m)
 {
     return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_PREPARE ||
            m->type == MSG_OPEN || m->type == MSG_ACCEPT || m->type == MSG_BEAT ||
-           m->type == MSG_FORCE;
+           m->type == MSG_FORCE || m->type == MSG_DROP;
 }
 
 static void on_hello(struct connection *s, const struct msg *m)
@@ -176,10 +176,21 @@ static void keep_codes_only(json_t *problems)
     }
 }
 
+static bool omit_half(json_t *status, json_t *groups)
+{
+    size_t n = json_array_size(groups);
+    json_t *omitted = json_object_get(status, "groups_omitted");
+    json_integer_set(omitted, json_integer_value(omitted) + (json_int_t)(n - n / 2));
+    for (size_t i = n; i-- > n / 2;) {
+        json_array_remove(groups, i);
+        json_array_remove(json_object_get(json_object_get(status, "scrub"), "groups"), i);
+    }
+    return n > 0;
+}
+
 /*
- * Shortens a status that does not fit into one message. Each step removes more. The last step
- * removes all groups and changes the state, so that the reader does not conclude that a volume is
- * absent. Returns false if no step is left.
+ * Shortens a status that does not fit into one message. Each step removes more. The last steps
+ * list fewer groups. Returns false if no step is left.
  */
 static bool shorten(json_t *status, unsigned step)
 {
@@ -204,12 +215,10 @@ static bool shorten(json_t *status, unsigned step)
     } else if (step == 4) {
         json_array_foreach(groups, i, group)
             reports_keep_essential(json_object_get(group, "frontends"));
-    } else if (step == 5) {
-        json_object_set_new(status, "state", json_string("has too many volumes to list"));
-        json_object_del(status, "groups");
-        json_object_del(scrub, "groups");
+    } else {
+        return omit_half(status, groups);
     }
-    return step < 6;
+    return true;
 }
 
 void connection_send_status(struct connection *s, uint64_t cookie, json_t *status)
@@ -234,7 +243,7 @@ static void on_status(struct connection *s, const struct msg *m)
         shards_status(s, m);
         return;
     }
-    json_t *status = replica_status(s->replica);
+    json_t *status = replica_status_of(s->replica, m->group);
     connection_send_status(s, m->cookie, status);
     json_decref(status);
 }
@@ -283,24 +292,22 @@ static void on_fetch(struct connection *s, struct replica_group *g, const struct
 /*
  * Refuses requests that a full store cannot take, and returns true if it did.
  *
- * Entries that a stream delivered while no slab was left are dropped with the stream, and would
- * arrive again each time the front end opens a new stream. A ballot that delivered no such entries
- * may open a stream: trims free space, and a volume without a holder receives no trims.
+ * A stream is refused while the next chosen entry does not fit, because it could only deliver that
+ * entry again. In all other cases a full store takes a stream, because trims free space.
  *
- * Likewise, each higher ballot uses a page of the log, and failed session starts are retried. After
+ * Each higher ballot uses a page of the log, and failed session starts are retried. After
  * a refusal, the front end retries occasionally, and all other work continues.
  */
 static bool refuse_full(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     const struct store *store = s->replica->store;
     int c = ballot_compare(&m->ballot, &g->acceptor.promised);
-    bool no_slab = m->type == MSG_OPEN && c >= 0 && store_is_full(store) &&
-                   ballot_equal(&m->ballot, &g->backlog_full);
+    bool no_space = m->type == MSG_OPEN && c >= 0 && catchup_waits_for_space(g);
     bool no_page = (m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT) &&
                    c > 0 && !store_can_promise(store);
-    if (!no_slab && !no_page)
+    if (!no_space && !no_page)
         return false;
-    MARK_IF(no_slab, "connection: stream refused, no slab is left");
+    MARK_IF(no_space, "connection: stream refused, the disk is full");
     MARK_IF(no_page, "connection: ballot refused, the log is full");
     s->replica->n_refused++;
     struct msg nack = {.type = MSG_NACK,
@@ -327,21 +334,20 @@ static void on_consensus(struct connection *s, struct replica_group *g, const st
     }
     if (refuse_full(s, g, m))
         return;
+    if (m->type == MSG_OPEN)
+        hash_put(&s->groups, g->id, s);
     if (resync_defers_open(s, g, m))
         return;
     if (m->type == MSG_OPEN)
         backlog_drop(s, g);
-    if (m->type == MSG_ACCEPT && backlog_accept(s, g, m)) {
-        replica_update_pause(s->replica);
+    if (m->type == MSG_ACCEPT && backlog_accept(s, g, m))
         return;
-    }
+    if (m->type == MSG_BEAT)
+        g->chosen = max_u64(g->chosen, m->u.beat.commit.slot);
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->id, .msg = m};
     replica_step(g, &ev);
-    if (m->type != MSG_ACCEPT)
-        return;
-    if (m->u.accept.entry->slot % TRACE_EVERY == 0)
+    if (m->type == MSG_ACCEPT && m->u.accept.entry->slot % TRACE_EVERY == 0)
         trace_accept(g, m->u.accept.entry->slot);
-    replica_update_pause(s->replica);
 }
 
 void connection_send_address_done(struct connection *s, uint64_t cookie, int err)
@@ -384,15 +390,47 @@ static void on_report(struct connection *s, const struct msg *m)
                                  .identity = &s->identity,
                                  .connection = s->id,
                                  .not_before_ns = s->not_before_ns};
-    if (s->role != ROLE_FRONTEND)
+    if (s->role != ROLE_FRONTEND) {
         refuse(s, "only a front end may send a health report");
-    else if (g)
+    } else if (g) {
+        hash_put(&s->groups, g->id, s);
         reports_take(&g->reports, &from, m, io_now(s->replica->reactor));
+    }
 }
 
 static bool is_for_us(struct connection *s, const struct msg *m)
 {
     return uuid_equal(&m->target, &s->replica->superblock.identity);
+}
+
+/* Handles the messages that do not need an existing group. Returns false for all others. */
+static bool dispatch_without_group(struct connection *s, const struct msg *m)
+{
+    switch (m->type) {
+    case MSG_ADDRESS:
+        on_address(s, m);
+        return true;
+    case MSG_PROBE:
+        on_probe(s, m);
+        return true;
+    case MSG_REPORT:
+        on_report(s, m);
+        return true;
+    case MSG_SCRUB:
+        if (s->replica->shards)
+            shards_scrub(s, m);
+        else
+            scrub_on_request(s, m);
+        return true;
+    case MSG_CREATE:
+        replica_create_group(s, m);
+        return true;
+    case MSG_DROP:
+        drop_on_request(s, m);
+        return true;
+    default:
+        return false;
+    }
 }
 
 static void dispatch(struct connection *s, const struct msg *m)
@@ -415,29 +453,8 @@ static void dispatch(struct connection *s, const struct msg *m)
         refuse_without_storage(s);
         return;
     }
-    if (m->type == MSG_ADDRESS) {
-        on_address(s, m);
+    if (dispatch_without_group(s, m))
         return;
-    }
-    if (m->type == MSG_PROBE) {
-        on_probe(s, m);
-        return;
-    }
-    if (m->type == MSG_REPORT) {
-        on_report(s, m);
-        return;
-    }
-    if (m->type == MSG_SCRUB) {
-        if (r->shards)
-            shards_scrub(s, m);
-        else
-            scrub_on_request(s, m);
-        return;
-    }
-    if (m->type == MSG_CREATE) {
-        replica_create_group(s, m);
-        return;
-    }
     struct replica_group *g = replica_find_group(r, m->group);
     if (!g) {
         nack_unknown(s, m);
@@ -548,7 +565,7 @@ static bool arrive(struct connection *s, struct replica *r)
         if (is_new_failure(r, s->name, "too many connections"))
             log_warning("closed the connection from %s: shard %u already has %u connections, which "
                         "is the limit",
-                        s->name, r->shard, r->n_connections - 1);
+                        s->name, r->shard, r->connections_by_id.n - 1);
     }
     if (!room || r->closing)
         wire_peer_close(&s->peer);
@@ -563,36 +580,26 @@ static void on_moved(struct wire_peer *p)
 }
 
 /*
- * A connection belongs to the shard that has the group of its last message. Front ends and replicas
- * use one connection for each group, so their connections move only once.
+ * A connection belongs to the shard of the group of its last message. Front ends and replicas use a
+ * connection for only one shard, so their connections move only once.
  */
 static bool on_header(struct wire_peer *p, const struct wire_header *h)
 {
     struct connection *s = p->user;
-    struct replica *r = s->replica;
-    if (!s->greeted || s->foreign ||
-        (h->group == s->group && h->group != 0 && h->type < MSG_CREATE))
-        return true;
+    struct replica *r = s->replica, *home = shards_home(r, h);
     s->leaving = false;
-    struct replica *home;
-    /* This may take several moves, because the first shard decides where a new group goes. */
-    while ((home = shards_home(r, h)) != r) {
-        if (reply_budget_delays_move(s))
-            return false;
-        MARK("connection: goes to another shard");
-        leave(s);
-        if (home->reactor != r->reactor) {
-            s->replica = home;
-            atomic_fetch_add(&r->shards->moving, 1);
-            wire_peer_move(p, home->reactor, on_moved);
-            return false;
-        }
-        if (!arrive(s, home))
-            return false;
-        r = home;
-    }
-    s->group = replica_find_group(r, h->group) ? h->group : 0;
-    return true;
+    if (!s->greeted || s->foreign || home == r)
+        return true;
+    if (reply_budget_delays_move(s))
+        return false;
+    MARK("connection: goes to another shard");
+    leave(s);
+    if (home->reactor == r->reactor)
+        return arrive(s, home);
+    s->replica = home;
+    atomic_fetch_add(&r->shards->moving, 1);
+    wire_peer_move(p, home->reactor, on_moved);
+    return false;
 }
 
 static const struct wire_handler handler = {.on_msg = on_msg, .on_closed = on_closed};
@@ -608,7 +615,8 @@ void connection_accept(struct listener *l, struct conn *c)
         const char *why = room ? error_text(-ENOMEM) : "too many connections";
         r->n_refused++;
         if (is_new_failure(r, "", why))
-            log_warning("refused %s, with %u connections open: %s", c->peer, r->n_connections, why);
+            log_warning("refused %s, with %u connections open: %s", c->peer, r->connections_by_id.n,
+                        why);
         pending_conn_refuse(c);
         return;
     }
@@ -616,6 +624,9 @@ void connection_accept(struct listener *l, struct conn *c)
     s->accept_error = l->error;
     s->peer.verify_payload = true;
     list_init(&s->backlog);
+    list_init(&s->backlogged_link);
+    list_init(&s->transfers);
+    list_init(&s->transfers_link);
     list_init(&s->reply_backlog);
     enter(s, r);
     wire_peer_accept(&s->peer, c, r->shards ? &shard_handler : &handler, s);

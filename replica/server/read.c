@@ -115,7 +115,8 @@ static bool is_superseded(const struct pending_read *p)
 {
     const struct acceptor *a = &p->group->acceptor;
     struct log_pos last = paxos_log_last(&a->log);
-    return ballot_compare(&p->ballot, &a->promised) < 0 || ballot_compare(&p->ballot, &last.e) < 0;
+    return p->group->life != GROUP_LIVE || ballot_compare(&p->ballot, &a->promised) < 0 ||
+           ballot_compare(&p->ballot, &last.e) < 0;
 }
 
 /* Returns the buffer memory that the request needs, in blocks. BLOCK_STATUS needs none. */
@@ -133,6 +134,14 @@ static void pending_put(struct replica *r, struct pending_read *p)
     }
     r->n_spare_reads++;
     list_push_front(&r->spare_reads, &p->link);
+}
+
+static void end_store_read(struct pending_read *p)
+{
+    struct replica_group *g = p->group;
+    pending_put(g->replica, p);
+    g->n_store_reads--;
+    drop_poll(g);
 }
 
 static void on_read(struct store_read *r)
@@ -155,7 +164,7 @@ static void on_read(struct store_read *r)
             answer_data(s, p);
     }
     buf_unref(r->buf);
-    pending_put(p->group->replica, p);
+    end_store_read(p);
 }
 
 /* ---- block status ---- */
@@ -190,7 +199,7 @@ static void on_block_status(struct store_block_status *x)
     else if (s)
         answer_block_status(s, p, x);
     free(e);
-    pending_put(p->group->replica, p);
+    end_store_read(p);
 }
 
 static void start_block_status(struct pending_read *p)
@@ -200,7 +209,7 @@ static void start_block_status(struct pending_read *p)
         struct connection *s = replica_find_connection(p->group->replica, p->connection);
         if (s)
             answer_status(s, p, DATA_BEHIND);
-        pending_put(p->group->replica, p);
+        end_store_read(p);
         return;
     }
     e->pending = p;
@@ -218,6 +227,7 @@ static void start_block_status(struct pending_read *p)
 static void start(struct pending_read *p)
 {
     store_note_client(p->group->replica->store);
+    p->group->n_store_reads++;
     if (p->type == MSG_BLOCK_STATUS) {
         start_block_status(p);
         return;
@@ -301,6 +311,24 @@ void serve_read(struct connection *s, struct replica_group *g, const struct msg 
     g->n_waiting_reads++;
 }
 
+static void refuse_waiting(struct pending_read *p)
+{
+    struct replica *r = p->group->replica;
+    struct connection *s = replica_find_connection(r, p->connection);
+    if (s) {
+        reply_budget_remove(s, cost(p));
+        answer_status(s, p, DATA_BEHIND);
+    }
+    pending_put(r, p);
+}
+
+void serve_refuse_reads(struct replica_group *g)
+{
+    for (struct list *l; (l = list_pop_front(&g->waiting_reads));)
+        refuse_waiting(container_of(l, struct pending_read, link));
+    g->n_waiting_reads = 0;
+}
+
 void serve_waiting_reads(struct replica_group *g)
 {
     uint64_t applied = store_applied(g->replica->store, g->id);
@@ -314,13 +342,8 @@ void serve_waiting_reads(struct replica_group *g)
             start(p);
             continue;
         }
-        struct connection *s = replica_find_connection(g->replica, p->connection);
-        if (s) {
-            reply_budget_remove(s, cost(p));
-            answer_status(s, p, DATA_BEHIND);
-        }
         MARK("read: superseded while it waited");
-        pending_put(g->replica, p);
+        refuse_waiting(p);
     }
 }
 

@@ -15,6 +15,8 @@
  */
 #include "replica/replica_internal.h"
 
+#include <stdlib.h>
+
 static struct accept_sample *sample_at(struct accept_trace *t, uint64_t i)
 {
     return &t->sample[i % TRACE_KEPT];
@@ -25,6 +27,8 @@ void trace_accept(struct replica_group *g, uint64_t slot)
     struct accept_trace *t = &g->trace;
     if (!g->acceptor.match_valid || g->acceptor.match != slot || g->acceptor.durable >= slot)
         return; /* The entry was refused or was already in the log. */
+    if (!t->sample && !(t->sample = calloc(TRACE_KEPT, sizeof *t->sample)))
+        return;
     if (t->n > 0 && sample_at(t, t->n - 1)->slot >= slot)
         t->durable = t->n; /* The log was truncated, and the earlier entry for this slot is gone. */
     struct accept_sample *s = sample_at(t, t->n++);

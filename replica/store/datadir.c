@@ -11,6 +11,7 @@
 #include <sys/file.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <sys/sysmacros.h>
 #include <sys/vfs.h>
 #include <unistd.h>
@@ -22,10 +23,13 @@
 
 /* The I/O of a killed daemon may still be in flight. The lock is released when it has ended. */
 #define LOCK_WAIT_MS 10000u
-/* 64 MiB of meta, enough for 4 TiB of slabs in 4.8 TiB of regions that were ever written to. */
-#define META_PAGES 8192u
-/* The size that META_PAGES is meant for. A larger bitmap would leave room for fewer regions. */
-#define SHARD_BYTES_MAX (UINT64_C(4) << 40)
+#define SHARD_BYTES_MAX (UINT64_C(64) << 40)
+/* The region table has rows for this multiple of the capacity, because thin volumes use only parts
+ * of their regions. A small disk still gets REGIONS_MIN rows, which cover 8 TiB. */
+#define REGIONS_FACTOR 4u
+#define REGIONS_MIN 32768u
+/* The default size of an extent is doubled until a shard needs no more files than this. */
+#define EXTENTS_PREFERRED 1024u
 #define EXTENTS_MAX 65536u
 #define WAL_BLANK_BYTES (4u << 20)
 
@@ -214,6 +218,7 @@ static void on_created(struct io_op *op)
 static void create(struct format *f, const char *name, uint64_t bytes)
 {
     snprintf(f->what, sizeof f->what, "%s", name);
+    f->create.sparse = f->step == FORMAT_EXTENT;
     f->create.op.fn = on_created;
     dev_create(f->dir, name, bytes, &f->create);
 }
@@ -228,8 +233,7 @@ static void format_step(struct format *f)
         create(f, shard_name("wal", f->at, n, name), f->sb.wal_bytes);
         return;
     case FORMAT_META:
-        create(f, shard_name("meta", f->at, n, name),
-               (2 + 2 * (uint64_t)f->sb.meta_pages) * BLOCK_SIZE);
+        create(f, shard_name("meta", f->at, n, name), meta_bytes(&f->sb.meta));
         return;
     case FORMAT_EXTENT:
         create(f, extent_name(shard_name("extents", f->at, n, name), 0, extent),
@@ -251,7 +255,8 @@ static int check_geometry(const struct datadir_geometry *g, char why[256])
         snprintf(why, 256, "--wal-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
         return -EINVAL;
     }
-    if (g->extent_bytes < min || g->extent_bytes > max || g->extent_bytes % mib) {
+    if (g->extent_bytes &&
+        (g->extent_bytes < min || g->extent_bytes > max || g->extent_bytes % mib)) {
         snprintf(why, 256, "--extent-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
         return -EINVAL;
     }
@@ -259,23 +264,54 @@ static int check_geometry(const struct datadir_geometry *g, char why[256])
         snprintf(why, 256, "--shards must be at most %u", SHARDS_MAX);
         return -EINVAL;
     }
-    if (g->capacity_bytes && g->capacity_bytes / (g->shards ? g->shards : 1) < g->extent_bytes) {
+    uint64_t shard_bytes = g->capacity_bytes / (g->shards ? g->shards : 1);
+    if (g->capacity_bytes && shard_bytes < max_u64(g->extent_bytes, min)) {
         snprintf(why, 256, "--capacity must be at least one extent%s",
                  g->shards > 1 ? " for each shard" : "");
         return -EINVAL;
     }
-    if (g->capacity_bytes / (g->shards ? g->shards : 1) > SHARD_BYTES_MAX) {
-        uint64_t shards = (g->capacity_bytes + SHARD_BYTES_MAX - 1) / SHARD_BYTES_MAX;
-        if (shards > SHARDS_MAX)
-            snprintf(why, 256, "--capacity must be at most %u TiB (%u shards of %u TiB)",
-                     (unsigned)(SHARDS_MAX * (SHARD_BYTES_MAX >> 40)), SHARDS_MAX,
-                     (unsigned)(SHARD_BYTES_MAX >> 40));
-        else
-            snprintf(why, 256, "a shard holds at most %u TiB; use --shards %u for this capacity",
-                     (unsigned)(SHARD_BYTES_MAX >> 40), (unsigned)shards);
+    if (shard_bytes > SHARD_BYTES_MAX) {
+        snprintf(why, 256, "--capacity must be at most %u TiB for each shard; use more --shards",
+                 (unsigned)(SHARD_BYTES_MAX >> 40));
+        return -EINVAL;
+    }
+    if (g->extent_bytes && shard_bytes / g->extent_bytes > EXTENTS_MAX) {
+        snprintf(why, 256, "--capacity needs more than %u extents; raise or omit --extent-size",
+                 EXTENTS_MAX);
         return -EINVAL;
     }
     return 0;
+}
+
+/* Returns the size up to which one shard can grow. Without a capacity, the file system may double
+ * in size before the shard's bitmap becomes the limit. */
+static uint64_t shard_limit(const char *path, const struct superblock *sb)
+{
+    struct statvfs fs;
+    if (sb->capacity_bytes)
+        return sb->capacity_bytes / sb->shard_count;
+    uint64_t bytes = statvfs(path, &fs) == 0 ? (uint64_t)fs.f_blocks * fs.f_frsize : 0;
+    return min_u64(bytes ? 2 * bytes : UINT64_C(1) << 40, SHARD_BYTES_MAX);
+}
+
+void datadir_choose_geometry(struct superblock *sb, uint64_t shard_bytes)
+{
+    if (sb->extent_bytes == 0) {
+        sb->extent_bytes = UINT64_C(1) << 30;
+        while (shard_bytes / sb->extent_bytes > EXTENTS_PREFERRED)
+            sb->extent_bytes *= 2;
+        /* Only whole extents fit into a capacity, so a small capacity needs small extents. */
+        while (sb->extent_bytes > UINT64_C(64) << 20 && shard_bytes / sb->extent_bytes < 16)
+            sb->extent_bytes /= 2;
+    }
+    uint64_t extents = max_u64(min_u64(shard_bytes / sb->extent_bytes, EXTENTS_MAX), 1);
+    uint64_t blocks = extents * (sb->extent_bytes / BLOCK_SIZE);
+    uint64_t regions = max_u64(REGIONS_FACTOR * blocks / REGION_BLOCKS, REGIONS_MIN);
+    sb->meta = (struct meta_geometry){
+        .group_pages = GROUPS_MAX,
+        .bitmap_pages = (uint32_t)((blocks + ZONE_BLOCKS - 1) / ZONE_BLOCKS),
+        .region_pages = (uint32_t)(regions / ROWS_PER_PAGE),
+    };
 }
 
 static int report_in_use(const char *path, int err, char why[256])
@@ -378,7 +414,7 @@ static int format_locked(struct format *f, const char *path, const struct datadi
     f->sb.wal_bytes = g->wal_bytes;
     f->sb.extent_bytes = g->extent_bytes;
     f->sb.capacity_bytes = g->capacity_bytes;
-    f->sb.meta_pages = META_PAGES;
+    datadir_choose_geometry(&f->sb, shard_limit(path, &f->sb));
     f->sb.formatted_at = io_wall_clock(f->reactor) / NS_PER_S;
     f->sb.generation = 1;
     io_random(f->reactor, f->sb.salt, sizeof f->sb.salt);
@@ -518,8 +554,7 @@ static int open_shard(struct datadir *data, unsigned shard, const char *path, ch
         err = open_dev(d->dir, path, shard_name("meta", shard, n, meta), &d->meta, why);
     if (err)
         return err;
-    if (d->wal->size_bytes < sb.wal_bytes ||
-        d->meta->size_bytes < (2 + 2 * (uint64_t)sb.meta_pages) * BLOCK_SIZE) {
+    if (d->wal->size_bytes < sb.wal_bytes || d->meta->size_bytes < meta_bytes(&sb.meta)) {
         snprintf(why, 256, "%s: %s or %s is shorter than the size in the superblock", path, wal,
                  meta);
         return -EBADMSG;
@@ -581,7 +616,7 @@ static int open_dir(struct datadir *d, unsigned shard, struct reactor *r, const 
 static int check_file_size_limit(const struct superblock *sb, const char *path, char why[256])
 {
     struct rlimit limit;
-    uint64_t largest = (2 + 2 * (uint64_t)sb->meta_pages) * BLOCK_SIZE;
+    uint64_t largest = meta_bytes(&sb->meta);
     largest = largest < sb->wal_bytes ? sb->wal_bytes : largest;
     largest = largest < sb->extent_bytes ? sb->extent_bytes : largest;
     if (getrlimit(RLIMIT_FSIZE, &limit) < 0 || limit.rlim_cur >= largest)

@@ -14,10 +14,13 @@ struct datadir {
 
 struct datadir_geometry {
     uint64_t wal_bytes;      /* For each shard: 64 MiB to 64 GiB, a multiple of 1 MiB. */
-    uint64_t extent_bytes;   /* 64 MiB to 64 GiB, a multiple of 1 MiB. */
+    uint64_t extent_bytes;   /* 64 MiB to 64 GiB, a multiple of 1 MiB. 0 selects a size. */
     uint64_t capacity_bytes; /* For all shards together. 0 means until the file system is full. */
     unsigned shards;         /* 0 means 1. */
 };
+
+/* Sets sb->meta for shards that grow up to shard_bytes. Also sets sb->extent_bytes if it is 0. */
+void datadir_choose_geometry(struct superblock *sb, uint64_t shard_bytes);
 
 /* Formats the directory and runs the reactor until the result is durable. No file stays open. The
  * remains of an interrupted format are replaced.

@@ -1,679 +1,260 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The store's main entry points: groups, persistence in the order of the acceptor's effects,
- * durability, apply, values, room and credits. store.h gives the guarantees, and store_internal.h
- * describes the division into files. */
-#include "replica/store/store_internal.h"
-
-#include <errno.h>
-#include <stdio.h>
+/* Connects the store's modules, and runs their background work at the end of each iteration in
+ * which one of them called env_kick(). */
 #include <stdlib.h>
 
-#include "base/util/mark.h"
+#include "base/io/error.h"
+#include "replica/store/store_internal.h"
 
-void *store_calloc(size_t n, size_t size)
+/* ---- the end of an iteration ---- */
+
+static void on_again_timer(struct timer *t)
 {
-    void *p = calloc(n ? n : 1, size);
-    /* A restart is better than an incomplete index. */
-    if (!p)
-        error_out_of_memory();
-    return p;
+    /* The hook runs after the timers. */
 }
 
-void *store_realloc(void *p, size_t size)
-{
-    p = realloc(p, size);
-    if (!p)
-        error_out_of_memory();
-    return p;
-}
+/* A trickle of changes must not put off the checkpoint for ever, because only a checkpoint frees
+ * the blocks that were trimmed or replaced. */
+#define BUSY_PERIODS_MAX 6u
 
-void store_fatal(struct store *s, int err, const char *what)
-{
-    if (s->dead)
-        return;
-    s->dead = true;
-    if (s->cb.on_fatal)
-        s->cb.on_fatal(s->cb.user, err, what);
-}
-
-/* ---- groups ---- */
-
-struct group *store_group(const struct store *s, uint64_t id)
-{
-    for (unsigned i = 0; i < GROUPS_MAX; i++)
-        if (s->group_ids[i] == id)
-            return id ? s->groups[i] : NULL;
-    return NULL;
-}
-
-struct group *store_group_new(struct store *s, const struct wal_group *wg, unsigned page)
-{
-    struct group *g = store_calloc(1, sizeof *g);
-    g->store = s;
-    g->id = wg->group;
-    g->page = page;
-    g->size_blocks = wg->size_blocks;
-    g->committed = wg->membership;
-    for (unsigned i = 0; i < wg->membership.n_learners; i++)
-        g->needs_resync |= uuid_equal(&wg->membership.learner[i], &s->sb.identity);
-    g->since = GROUP_SINCE_NONE;
-    g->image = aligned_alloc(BLOCK_SIZE, sizeof *g->image);
-    if (!g->image)
-        error_out_of_memory();
-    memset(g->image, 0, sizeof *g->image);
-    s->groups[page] = g;
-    if (s->groups_end <= page)
-        s->groups_end = page + 1;
-    s->group_ids[page] = g->id;
-    return g;
-}
-
-bool store_can_create(const struct store *s, uint64_t group)
-{
-    if (group == 0 || store_group(s, group))
-        return false;
-    for (unsigned i = 0; i < GROUPS_MAX; i++)
-        if (!s->groups[i])
-            return true;
-    return false;
-}
-
-/* ---- tokens: the WAL numbers all groups' records in one order ---- */
-
-uint64_t store_next_token(struct store *s)
-{
-    return ++s->token;
-}
-
-static uint64_t token_for(struct store *s, struct group *g, uint64_t seq)
-{
-    uint64_t n = s->fifo_tail - s->fifo_head;
-    if (n == s->fifo_cap) {
-        uint64_t cap = s->fifo_cap ? 2 * s->fifo_cap : 256;
-        struct token_record *f = store_calloc(cap, sizeof *f);
-        for (uint64_t i = 0; i < n; i++)
-            f[(s->fifo_head + i) & (cap - 1)] = s->fifo[(s->fifo_head + i) & (s->fifo_cap - 1)];
-        free(s->fifo);
-        s->fifo = f;
-        s->fifo_cap = cap;
-    }
-    uint64_t token = store_next_token(s);
-    s->fifo[s->fifo_tail++ & (s->fifo_cap - 1)] =
-        (struct token_record){.token = token, .seq = seq, .group = g};
-    return token;
-}
-
-static void needs_resync_durable(struct group *g, uint64_t token)
-{
-    if (!g->needs_resync_fn || g->needs_resync_token > token)
-        return;
-    void (*fn)(void *, int) = g->needs_resync_fn;
-    g->needs_resync_fn = NULL;
-    fn(g->needs_resync_user, 0);
-}
-
-void store_wal_durable(void *user, uint64_t token)
-{
-    struct store *s = user;
-    struct group *changed[GROUPS_MAX];
-    unsigned n = 0;
-    /* If a slab write failed, its entry is durable only when the replacement record in the WAL is
-     * (large.c). */
-    token = large_on_durable(s, token);
-    if (token <= s->durable_token)
-        return;
-    s->durable_token = token;
-    while (s->fifo_head < s->fifo_tail &&
-           s->fifo[s->fifo_head & (s->fifo_cap - 1)].token <= token) {
-        const struct token_record *t = &s->fifo[s->fifo_head++ & (s->fifo_cap - 1)];
-        t->group->durable_seq = t->seq;
-        if (!t->group->durable_reported) {
-            t->group->durable_reported = true;
-            changed[n++] = t->group;
-        }
-    }
-    for (unsigned i = 0; i < n; i++)
-        changed[i]->durable_reported = false;
-    for (unsigned i = 0; i < n && !s->dead; i++)
-        s->cb.on_durable(s->cb.user, changed[i]->id, changed[i]->durable_seq);
-    for (unsigned i = 0; i < s->groups_end && !s->dead; i++)
-        if (s->groups[i])
-            needs_resync_durable(s->groups[i], token);
-    if (s->checkpoint.state == CHECKPOINT_COMMIT || s->checkpoint.state == CHECKPOINT_CONFIRM)
-        checkpoint_advance(s);
-    /* Entries that could not be copied forward before may be copied now. */
-    if (s->told_full)
-        store_schedule_kick(s);
-}
-
-void store_wal_placed(void *user, const struct entry *e, struct wal_place place)
-{
-    struct store *s = user;
-    struct group *g = store_group(s, e->group);
-    large_submit(s);
-    /* The entry was cut in the meantime. */
-    if (!g || e->slot <= g->log.base.slot || e->slot > g->last)
-        return;
-    struct slot_info *i = log_slot(g, e->slot);
-    if (i->entry == e)
-        i->place = place;
-}
-
-void store_wal_error(void *user, int err)
-{
-    /* The batch of these writes will never be closed, and closing the store waits for them. */
-    large_submit(user);
-    store_fatal(user, err, "cannot write the WAL");
-}
-
-/* ---- persistence ---- */
-
-static void touch_group(struct store *s, const struct group *g)
-{
-    store_touch(s);
-    if (g->last - g->log.base.slot > STORE_SLOTS_MAX / 2 || g->log.n > RUNS_MAX / 4 * 3)
-        store_schedule_kick(s);
-}
-
-void store_create_group(struct store *s, const struct wal_group *wg, uint64_t seq)
-{
-    if (s->dead)
-        return;
-    assert(s->ready && store_can_create(s, wg->group));
-    unsigned page = 0;
-    while (s->groups[page])
-        page++;
-    struct group *g = store_group_new(s, wg, page);
-    wal_append_group(s->wal, token_for(s, g, seq), wg);
-    store_touch(s);
-    store_publish(s);
-}
-
-void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns,
-                   uint64_t seq)
-{
-    struct group *g = store_group(s, group);
-    if (s->dead)
-        return;
-    assert(g && ballot_compare(b, &g->promised) >= 0);
-    g->promised = *b;
-    if (max_lease_ns > g->max_lease_ns)
-        g->max_lease_ns = max_lease_ns;
-    wal_append_promise(s->wal, token_for(s, g, seq), group, b, g->max_lease_ns);
-    store_touch(s);
-}
-
-void store_cut(struct store *s, uint64_t group, uint64_t slot, uint64_t seq)
-{
-    struct group *g = store_group(s, group);
-    if (s->dead)
-        return;
-    assert(g && slot > g->applied); /* A4: nothing committed is cut */
-    assert(g->resync_starting == RESYNC_START_NONE);
-    log_cut(g, slot);
-    wal_append_cut(s->wal, token_for(s, g, seq), group, slot);
-    store_touch(s);
-}
-
-static void note_membership(struct group *g, const struct entry *e)
-{
-    if (e->kind != ENTRY_MEMBER)
-        return;
-    g->uncommitted = e->u[0].membership;
-    g->uncommitted.slot = e->slot;
-}
-
-static void log_commit_now(struct store *s, struct group *g)
-{
-    g->commit_logged = g->applied;
-    wal_append_commit(s->wal, store_next_token(s), g->id, store_committed(g));
-}
-
-static void log_membership(struct store *s, struct group *g)
-{
-    log_commit_now(s, g);
-    g->membership_token = s->token;
-}
-
-/* Writes a COMMIT record every so many slots, and not only at checkpoints. After a restart of the
- * whole cluster, a front end must keep in memory all entries above the highest commit that any
- * replica still knows. */
-static void log_commit(struct store *s, struct group *g)
-{
-    if (g->applied >= g->commit_logged + COMMIT_EVERY_SLOTS)
-        log_commit_now(s, g);
-}
-
-void store_append(struct store *s, struct entry *e, uint64_t seq)
-{
-    struct group *g = store_group(s, e->group);
-    if (s->dead)
-        return;
-    assert(g && e->slot == g->last + 1);
-    /* Appends wait until the beginning of a resync is durable
-     * (docs/internals/resync.md#3-beginning-a-resync). */
-    assert(g->resync_starting == RESYNC_START_NONE);
-    log_commit(s, g);
-    log_extend(g, e->slot);
-    *log_slot(g, e->slot) = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
-    runs_append(&g->log, e->slot, &e->e);
-    note_membership(g, e);
-    uint64_t token = token_for(s, g, seq);
-    if (!large_append(s, g, e, token))
-        wal_append_entry(s->wal, token, e, false);
-    slabs_reserve_entry(s, g, e, log_slot(g, e->slot)->ref);
-    if (e->kind == ENTRY_WRITE)
-        slabs_note_write(s, g);
-    touch_group(s, g);
-    if (tails_are_long(s))
-        tails_count(s);
-}
-
-void store_refill(struct store *s, struct entry *e, uint64_t seq)
-{
-    struct group *g = store_group(s, e->group);
-    struct ballot named;
-    if (s->dead)
-        return;
-    assert(g && e->slot > g->applied && paxos_log_at(&g->log, e->slot, &named) &&
-           ballot_equal(&named, &e->e));
-    struct slot_info *i = log_slot(g, e->slot);
-    assert(i->state == SLOT_LOST && g->resync_starting == RESYNC_START_NONE);
-    g->n_lost--;
-    *i = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
-    note_membership(g, e);
-    wal_append_entry(s->wal, token_for(s, g, seq), e, true);
-    slabs_reserve_entry(s, g, e, NULL);
-    touch_group(s, g);
-}
-
-void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(void *user, int err),
-                        void *user)
-{
-    struct group *g = store_group(s, group);
-    if (s->dead)
-        return;
-    assert(g);
-    /* No log can restore the blocks that the resync has marked stale. */
-    if (!on && g->since != GROUP_SINCE_NONE)
-        on = true;
-    g->needs_resync = on;
-    g->needs_resync_token = store_next_token(s);
-    g->needs_resync_fn = fn;
-    g->needs_resync_user = user;
-    wal_append_needs_resync(s->wal, g->needs_resync_token, group, g->applied + 1, on);
-    store_touch(s);
-    if (on)
-        resync_cancel_completion(g);
-}
-
-/* ---- apply ---- */
-
-/* Derives `retired` from the memberships, as the acceptor does. The store keeps the flag so that it
- * outlives those memberships. */
-void store_set_committed(struct store *s, struct group *g, const struct membership *m)
-{
-    bool was = membership_has_voter(&g->committed, &s->sb.identity);
-    g->committed = *m;
-    if (membership_has_voter(m, &s->sb.identity))
-        g->retired = false;
-    else if (was)
-        g->retired = true;
-}
-
-static void apply_membership(struct store *s, struct group *g, const struct entry *e)
-{
-    struct membership m = e->u[0].membership;
-    m.slot = e->slot;
-    store_set_committed(s, g, &m);
-    if (g->uncommitted.n_voters && g->uncommitted.slot <= e->slot)
-        memset(&g->uncommitted, 0, sizeof g->uncommitted);
-}
-
-/* A6: applies entries in slot order. The caller guarantees that they are committed and locally
- * durable. All of them are in memory. */
-void store_apply(struct store *s, struct group *g, uint64_t through)
-{
-    while (g->applied < through && !s->dead) {
-        struct slot_info *i = log_slot(g, g->applied + 1);
-        struct entry *e = i->entry;
-        assert(i->state == SLOT_VALUE && e);
-        if (e->kind == ENTRY_WRITE || e->kind == ENTRY_TRIM || e->kind == ENTRY_ZERO)
-            overlay_apply(s, g, e, i->ref);
-        else if (e->kind == ENTRY_MEMBER)
-            apply_membership(s, g, e);
-        g->applied++;
-        log_history_add(&g->history, &(struct log_pos){.slot = g->applied, .e = e->e});
-        if (i->ref)
-            large_applied(s, g, e, i->ref);
-        if (!i->pinned) {
-            i->entry = NULL;
-            entry_unref(e);
-        }
-    }
-    repairs_on_applied(s, g);
-    resync_on_applied(s, g);
-}
-
-void store_commit(struct store *s, uint64_t group, uint64_t slot)
-{
-    struct group *g = store_group(s, group);
-    assert(g);
-    if (s->dead || slot <= g->applied)
-        return;
-    assert(slot <= g->last && g->resync_starting == RESYNC_START_NONE);
-    uint64_t membership = g->committed.slot;
-    store_apply(s, g, slot);
-    /* Log the commit at once. The voter that is being replaced may be gone, and only a commit
-     * replaces it (docs/internals/resync.md#6-membership). */
-    if (g->committed.slot != membership && !s->dead)
-        log_membership(s, g);
-    store_touch(s);
-    /* The next checkpoint frees the WAL space of these entries. */
-    if (s->told_full)
-        store_schedule_kick(s);
-    if (s->cb.on_applied && !s->dead)
-        s->cb.on_applied(s->cb.user, group, g->applied);
-}
-
-uint64_t store_durable_membership(const struct store *s, uint64_t group)
-{
-    const struct group *g = store_group(s, group);
-    return g && g->resync_starting == RESYNC_START_NONE && g->membership_token <= s->durable_token
-               ? g->committed.slot
-               : 0;
-}
-
-uint64_t store_applied(const struct store *s, uint64_t group)
-{
-    const struct group *g = store_group(s, group);
-    return g ? g->applied : 0;
-}
-
-const struct log_history *store_history(const struct store *s, uint64_t group)
-{
-    return &store_group(s, group)->history;
-}
-
-const struct divergence_record *store_divergence(const struct store *s, uint64_t group)
-{
-    return &store_group(s, group)->divergence;
-}
-
-void store_set_divergence(struct store *s, uint64_t group, const struct divergence_record *d)
-{
-    store_group(s, group)->divergence = *d;
-    if (s->dead)
-        return;
-    store_touch(s);
-    store_checkpoint(s);
-}
-
-/* ---- values ---- */
-
-struct value_read {
-    uint64_t group, slot;
-    struct ballot e;
-    void (*fn)(void *user, struct entry *e, int err);
-    void *user;
-};
-
-static void on_value(void *user, struct entry *e, int err)
-{
-    struct value_read *v = user;
-    /* Values are named by (slot, e). */
-    if (e && (e->group != v->group || e->slot != v->slot || !ballot_equal(&e->e, &v->e))) {
-        entry_unref(e);
-        e = NULL;
-        err = -EIO;
-    }
-    v->fn(v->user, e, e ? 0 : err == -ESTALE ? -ENOENT : err == -ENOMEM ? -ENOMEM : -EIO);
-    free(v);
-}
-
-void store_value(struct store *s, uint64_t group, uint64_t slot,
-                 void (*fn)(void *user, struct entry *e, int err), void *user)
-{
-    struct group *g = store_group(s, group);
-    struct ballot e;
-    if (!g || !paxos_log_at(&g->log, slot, &e) || slot <= g->log.base.slot) {
-        fn(user, NULL, -ENOENT);
-        return;
-    }
-    struct slot_info *i = log_slot(g, slot);
-    if (i->state == SLOT_LOST) {
-        fn(user, NULL, -ENODATA);
-        return;
-    }
-    if (i->entry && !(i->ref && i->ref->compact)) {
-        fn(user, entry_ref(i->entry), 0);
-        return;
-    }
-    if (i->ref) {
-        large_value(s, g, slot, &e, fn, user);
-        return;
-    }
-    struct value_read *v = store_calloc(1, sizeof *v);
-    *v = (struct value_read){.group = group, .slot = slot, .e = e, .fn = fn, .user = user};
-    wal_read_entry(s->wal, i->place, on_value, v);
-}
-
-/* ---- room, credits and the end of an iteration ---- */
-
-/* The WAL space that is kept for records without data that must not stall: promises, commits and
- * session starts. */
-static uint64_t wal_margin(const struct store *s)
-{
-    uint64_t margin = s->wal_dev->size_bytes / 32;
-    return margin < (32u << 20) ? margin : 32u << 20;
-}
-
-static bool has_slots(const struct store *s)
-{
-    for (unsigned i = 0; i < s->groups_end; i++)
-        if (s->groups[i] && s->groups[i]->last - s->groups[i]->log.base.slot >= STORE_SLOTS_MAX)
-            return false;
-    return true;
-}
-
-bool store_log_is_full(const struct store *s)
-{
-    return wal_room(s->wal) < wal_margin(s);
-}
-
-bool store_has_reserve(const struct store *s, const struct entry *e)
-{
-    /* An entry with data must leave room for an entry without data. */
-    uint64_t bytes = e->nblocks > 0 ? entry_payload_bytes(e) + WAL_ENTRY_OVERHEAD : 0;
-    return s->ready && !s->dead && wal_room(s->wal) >= wal_margin(s) / 2 + bytes && has_slots(s) &&
-           (e->nblocks == 0 || !slabs_are_out(s));
-}
-
-/* This much space lets a checkpoint copy forward the entries that block the tail, one batch at a
- * time. */
-bool store_can_promise(const struct store *s)
-{
-    return s->ready && !s->dead && wal_left(s->wal) >= wal_reserve(s->wal) / 4 * 3;
-}
-
-bool store_has_room_without_slabs(const struct store *s)
-{
-    if (s->dead || !s->ready || store_log_is_full(s) || tails_are_long(s))
-        return false;
-    uint64_t overlay = s->overlay_bytes[0] + s->overlay_bytes[1];
-    if (overlay > s->options.overlay_bytes)
-        return false;
-    const struct arena *a = s->reactor->arena;
-    if (overlay > 0 && arena_used_bytes(a) > arena_limit_bytes(a) / 8 * 7)
-        return false;
-    return has_slots(s);
-}
-
-static bool has_room(const struct store *s)
-{
-    return store_has_room_without_slabs(s) && !slabs_are_out(s);
-}
-
-bool store_has_room(const struct store *s)
-{
-    bool room = has_room(s);
-    if (!room && !s->told_full) {
-        struct store *own = (struct store *)(uintptr_t)s;
-        /* These are only notes for checkpoint_wanted() and store_publish(). They do not change the
-         * stored state. */
-        own->told_full = own->kick_set = true;
-    }
-    return room;
-}
-
-bool store_is_full(const struct store *s)
-{
-    return s->ready && slabs_are_out(s);
-}
-
-void store_publish(struct store *s)
-{
-    if (!s->ready || s->dead)
-        return;
-    /* Do not report a full store while it can grow or the next root will free slabs, unless more
-     * slabs would not help. */
-    uint8_t growing = slabs_would_help(s) && (s->growing || slabs_can_grow(s) ||
-                                              (slabs_are_low(s) && slabs_returning(s) > 0));
-    bool all = !s->credits_published || growing != s->growing_told;
-    if (s->told_full && has_room(s)) {
-        s->told_full = false;
-        all = true;
-    }
-    s->credits_published = true;
-    s->growing_told = growing;
-    uint64_t parts = slabs_parts(s);
-    for (unsigned i = 0; i < s->groups_end && s->cb.on_credits; i++) {
-        struct group *g = s->groups[i];
-        if (!g)
-            continue;
-        uint64_t limit = g->log.base.slot + STORE_SLOTS_MAX - STORE_SLOTS_MARGIN;
-        /* A large credit need not be exact. */
-        uint64_t slabs = slabs_share(s, g, parts), old = g->slabs_told, step = old / 64;
-        if (!all && limit == g->slot_limit && (slabs == 0) == (old == 0) && slabs <= old + step &&
-            slabs + step >= old)
-            continue;
-        g->slot_limit = limit;
-        g->slabs_told = slabs;
-        struct credits c = {.slabs = slabs, .slot_limit = limit, .growing = growing};
-        s->cb.on_credits(s->cb.user, g->id, &c);
-    }
-}
-
-static void idle(struct timer *t)
+static void on_idle_timer(struct timer *t)
 {
     struct store *s = container_of(t, struct store, idle_timer);
-    s->idle_set = false;
-    if (s->dead || !store_dirty(s))
-        return;
-    /* Start a checkpoint even in a busy store if writers wait for slabs. The checkpoint either
-     * frees the slabs or shows that it cannot. */
-    bool awaited = slabs_are_low(s) && slabs_returning(s) > 0;
-    MARK_IF(awaited && s->idle_mutations != s->mutations,
-            "store: checkpoint for the slabs that others wait for");
-    if (s->idle_mutations == s->mutations || awaited) {
-        store_checkpoint(s);
-        return;
-    }
-    s->idle_mutations = s->mutations;
-    s->idle_set = true;
-    timer_set(s->reactor, &s->idle_timer, io_now(s->reactor) + s->options.checkpoint_idle_ns);
+    bool due = s->idle_changes == s->env.changes || ++s->busy_periods >= BUSY_PERIODS_MAX;
+    if (due && checkpoint_is_useful(&s->checkpoint))
+        s->env.checkpoint_requested = true;
+    env_kick(&s->env);
 }
 
-void store_touch(struct store *s)
+static void start_checkpoint_if_wanted(struct store *s)
 {
-    s->mutations++;
-    if (!s->idle_set) {
-        s->idle_set = true;
-        s->idle_mutations = s->mutations;
-        timer_set(s->reactor, &s->idle_timer, io_now(s->reactor) + s->options.checkpoint_idle_ns);
+    struct store_env *env = &s->env;
+    struct checkpoint *c = &s->checkpoint;
+    if (!env->closing)
+        resyncs_poll(&s->resyncs);
+    if (env->dead)
+        return;
+    if (env->closing ? checkpoint_is_useful(c)
+                     : env->checkpoint_requested || checkpoint_is_wanted(c)) {
+        s->busy_periods = 0;
+        checkpoint_start(c);
+        env_kick(env); /* It may have nothing to wait for. */
+    } else if (checkpoint_is_useful(c) && s->idle_timer.heap_index == 0) {
+        s->idle_changes = env->changes;
+        timer_set(env->reactor, &s->idle_timer,
+                  io_now(env->reactor) + env->options.checkpoint_idle_ns);
     }
-    if (s->checkpoint.state == CHECKPOINT_IDLE && !s->kick_set && checkpoint_wanted(s, false))
-        s->kick_set = true;
 }
 
-void store_schedule_kick(struct store *s)
+static void adjust_space(struct store *s)
 {
-    s->kick_set = true;
+    if (!s->env.dead)
+        extents_adjust(&s->extents, budget_surplus(&s->budget), budget_wants_slabs(&s->budget));
+}
+
+static void run_background_work(struct store *s)
+{
+    struct store_env *env = &s->env;
+    checkpoint_advance(&s->checkpoint);
+    log_space_recount(&s->log_space);
+    bool retry = env->caller_waits && env->room_changed && !env->dead;
+    env->room_changed = false;
+    if (retry) {
+        env->caller_waits = false;
+        if (s->cb.on_room)
+            s->cb.on_room(s->cb.user);
+    }
+    /* The rest of this function sees all changes up to here. */
+    bool again = env->kicked && s->checkpoint.state != CHECKPOINT_IDLE;
+    env->kicked = again || env->room_changed;
+    adjust_space(s);
+    if (s->checkpoint.state == CHECKPOINT_IDLE)
+        start_checkpoint_if_wanted(s);
+    wal_kick(s->wal); /* The WAL's own hook ran before this hook. */
 }
 
 static void try_close(struct store *s)
 {
-    if (!s->closing || s->checkpoint.state != CHECKPOINT_IDLE || s->growing ||
-        !list_empty(&s->readings) || !list_empty(&s->large_writes) ||
-        !list_empty(&s->value_reads) || s->probing)
+    bool working = !s->env.dead && s->env.ready && s->checkpoint.state != CHECKPOINT_IDLE;
+    if (!s->on_closed || working || s->env.n_operations > 0 || extents_are_busy(&s->extents))
         return;
-    if (s->ready && !s->dead && store_dirty(s)) {
-        checkpoint_start(s);
-        return;
-    }
-    if (s->close_done) {
-        void (*done)(void *) = s->close_done;
-        s->close_done = NULL;
-        timer_cancel(s->reactor, &s->idle_timer);
-        timer_cancel(s->reactor, &s->grow_timer);
-        done(s->close_user);
-    }
+    void (*done)(void *user) = s->on_closed;
+    s->on_closed = NULL;
+    s->env.ready = false;
+    done(s->closed_user);
 }
 
 static void on_iteration(struct iteration_hook *h)
 {
     struct store *s = container_of(h, struct store, hook);
-    if (s->growing)
-        slabs_pace_growth(s);
-    if (!s->kick_set)
+    struct store_env *env = &s->env;
+    if (!env->kicked)
         return;
-    s->kick_set = false;
-    if (s->ready && !s->dead) {
-        slabs_maybe_grow(s);
-        resync_start_poll(s);
-        if (tails_are_long(s))
-            tails_count(s);
-        if (s->checkpoint.state == CHECKPOINT_IDLE &&
-            (s->checkpoint.again || checkpoint_wanted(s, true)) && !slabs_must_grow(s))
-            checkpoint_start(s);
-        store_publish(s);
-        wal_kick(s->wal); /* The WAL's own hook ran before this hook. */
+    env->kicked = false;
+    if (s->opening.provisioning) {
+        adjust_space(s);
+        if (!env->dead && !extents_are_busy(&s->extents))
+            replay_finish(s);
+    } else if (env->ready && !env->dead) {
+        run_background_work(s);
     }
+    if (env->kicked)
+        timer_set(env->reactor, &s->again_timer, io_now(env->reactor));
     try_close(s);
 }
 
-void store_checkpoint(struct store *s)
+/* ---- the modules' callbacks ---- */
+
+static void on_zone_dirty(void *user, uint32_t zone)
 {
-    s->checkpoint.again = true;
-    store_schedule_kick(s);
+    struct store *s = user;
+    meta_mark_dirty(&s->meta, meta_bitmap_page0(&s->meta.geometry) + zone);
 }
 
-/* ---- clients ---- */
-
-void store_note_client(struct store *s)
+static void on_rows_dirty(void *user, uint32_t page)
 {
-    s->clients_until_ns = io_iteration_now(s->reactor) + CLIENTS_NS;
+    struct store *s = user;
+    meta_mark_dirty(&s->meta, meta_regions_page0(&s->meta.geometry) + page);
 }
 
-bool store_has_clients(const struct store *s)
+static void on_chunk_rotten(void *user, uint32_t group_page, uint64_t chunk)
 {
-    return io_iteration_now(s->reactor) < s->clients_until_ns;
+    struct store *s = user;
+    blocks_on_rotten(&s->blocks, group_page, chunk);
+}
+
+static void fill_meta_page(void *user, uint32_t page, void *to)
+{
+    struct store *s = user;
+    const struct meta_geometry *g = &s->meta.geometry;
+    if (page < meta_bitmap_page0(g))
+        memcpy(to, s->groups.by_page[page]->image, BLOCK_SIZE);
+    else if (page < meta_regions_page0(g))
+        allocator_fill_page(&s->allocator, page - meta_bitmap_page0(g), to);
+    else if (page < meta_regions_page0(g) + g->region_pages)
+        map_fill_page(&s->map, page - meta_regions_page0(g), to);
+}
+
+static void on_floor(void *user, struct group *g)
+{
+    struct store *s = user;
+    if (s->cb.on_trimmed && !s->env.dead)
+        s->cb.on_trimmed(s->cb.user, g->id, g->log.base.slot);
+}
+
+/* The callbacks may change the list of resyncing groups, so the walk uses a copy. */
+static void on_root(void *user)
+{
+    struct store *s = user;
+    struct group **resyncing = NULL;
+    uint32_t n = 0, cap = 0;
+    list_for_each(link, &s->groups.resyncing) {
+        resyncing = store_reserve(resyncing, &cap, n + 1, sizeof(struct group *));
+        resyncing[n++] = container_of(link, struct group, resync.link);
+    }
+    for (uint32_t i = 0; i < n && !s->env.dead; i++) {
+        struct group *g = resyncing[i];
+        if (!g->dropped)
+            resync_on_root(&s->resyncs, g);
+        if (g->resync.needed && s->cb.on_resync_room)
+            s->cb.on_resync_room(s->cb.user, g->id);
+    }
+    free(resyncing);
 }
 
 /* ---- opening and closing ---- */
 
-struct dev **store_list_devs(const struct store *s, uint32_t *ret_n)
+static struct store_options with_defaults(struct store_options o)
 {
-    struct dev **devs = store_calloc(s->sb.n_extents + 3, sizeof *devs);
-    uint32_t n = 0;
+    o.overlay_bytes = o.overlay_bytes ? o.overlay_bytes : UINT64_C(256) << 20;
+    o.map_cache_bytes = o.map_cache_bytes ? o.map_cache_bytes : UINT64_C(512) << 20;
+    o.checkpoint_idle_ns = o.checkpoint_idle_ns ? o.checkpoint_idle_ns : 5 * NS_PER_S;
+    o.write_back_depth = o.write_back_depth ? o.write_back_depth : 16;
+    o.write_back_depth = (unsigned)min_u64(o.write_back_depth, WRITE_BACK_DEPTH_MAX);
+    return o;
+}
+
+/* `sb` is the shard's view of the superblock. */
+static void init_disk(struct store *s, const struct store_devices *d, const struct superblock *sb)
+{
+    meta_init(&s->meta, &s->env, d->meta, sb, d->shard,
+              &(struct meta_callbacks){.load_page = opening_load_page,
+                                       .on_loaded = opening_on_loaded,
+                                       .fill_page = fill_meta_page,
+                                       .user = s});
+    prober_init(&s->prober, &s->env, d->meta);
+    s->wal_dev = d->wal;
+    s->wal = wal_new(s->env.reactor, d->wal, sb->salt,
+                     &(struct wal_callbacks){.on_durable = store_on_wal_durable,
+                                             .on_placed = store_on_wal_placed,
+                                             .on_error = store_on_wal_error,
+                                             .user = s});
+    if (!s->wal)
+        error_out_of_memory();
+    if (s->env.options.wal_small_in_flight)
+        wal_set_small_in_flight(s->wal, s->env.options.wal_small_in_flight);
+    allocator_init(&s->allocator, (uint32_t)(sb->extent_bytes / UNIT_BYTES), on_zone_dirty, s);
+    extents_init(&s->extents, &s->env, &s->allocator,
+                 &(struct extents_setup){.dir = d->dir,
+                                         .folder = d->folder[0] ? d->folder : "extents",
+                                         .shard = d->shard,
+                                         .sb = sb,
+                                         .superblock_writer = s->superblock_writer,
+                                         .devs = d->extents});
+}
+
+static void init_contents(struct store *s, const struct superblock *sb)
+{
+    map_init(&s->map, &s->env, &s->extents, &s->prober, &sb->meta,
+             &(struct map_callbacks){
+                 .on_dirty = on_rows_dirty, .on_rotten = on_chunk_rotten, .user = s});
+    overlay_init(&s->overlay);
+    large_init(&s->large, &s->env, s->wal, s->wal_dev->size_bytes, &s->extents, &s->prober,
+               store_on_large_rewritten, s);
+    groups_init(&s->groups, &s->large, &sb->identity, sb->meta.group_pages);
+    s->blocks = (struct blocks){.env = &s->env,
+                                .groups = &s->groups,
+                                .map = &s->map,
+                                .overlay = &s->overlay,
+                                .damage = &s->damage,
+                                .extents = &s->extents,
+                                .on_bad = s->cb.on_bad,
+                                .user = s->cb.user};
+    list_init(&s->blocks.ops);
+}
+
+static void init_background_work(struct store *s)
+{
+    s->budget = (struct budget){.env = &s->env,
+                                .extents = &s->extents,
+                                .overlay = &s->overlay,
+                                .groups = &s->groups,
+                                .map = &s->map,
+                                .large = &s->large};
+    s->log_space = (struct log_space){
+        .env = &s->env, .wal = s->wal, .groups = &s->groups, .ring_bytes = s->wal_dev->size_bytes};
+    write_back_init(&s->write_back, &s->env, &s->overlay, &s->map, &s->extents);
+    s->checkpoint = (struct checkpoint){.env = &s->env,
+                                        .wal = s->wal,
+                                        .meta = &s->meta,
+                                        .extents = &s->extents,
+                                        .large = &s->large,
+                                        .blocks = &s->blocks,
+                                        .budget = &s->budget,
+                                        .log_space = &s->log_space,
+                                        .write_back = &s->write_back,
+                                        .on_floor = on_floor,
+                                        .on_root = on_root,
+                                        .user = s};
+    repairs_init(&s->repairs, &s->blocks, &s->budget);
+    resyncs_init(&s->resyncs, &s->checkpoint, &s->repairs);
+    s->meta_scrub.checkpoint = &s->checkpoint;
     if (s->superblock_writer == &s->own_superblock_writer)
-        devs[n++] = s->superblock_writer->dev;
-    devs[n++] = s->meta;
-    devs[n++] = s->wal_dev;
-    for (uint32_t i = 0; i < s->sb.n_extents; i++)
-        devs[n++] = s->extents[i].dev;
-    *ret_n = n;
-    return devs;
+        s->meta_scrub.superblock_writer = s->superblock_writer;
+    s->again_timer.fn = on_again_timer;
+    s->idle_timer.fn = on_idle_timer;
+    s->hook.fn = on_iteration;
+    reactor_add_hook(s->env.reactor, &s->hook);
 }
 
 int store_open(struct reactor *r, const struct store_devices *d, const struct superblock *sb,
@@ -681,73 +262,64 @@ int store_open(struct reactor *r, const struct store_devices *d, const struct su
 {
     struct superblock own;
     superblock_of_shard(sb, d->shard, &own);
-    if (d->n_extents < own.n_extents || sb->meta_pages <= GROUPS_MAX ||
-        sb->meta_pages > META_PAGES_MAX || d->meta->size_bytes < meta_place(sb->meta_pages, 0) ||
-        sb->extent_bytes == 0 || sb->extent_bytes % SLAB_BYTES)
+    if (!superblock_geometry_is_valid(&own) || d->n_extents < own.n_extents ||
+        d->meta->size_bytes < meta_bytes(&own.meta))
         return -EINVAL;
     struct store *s = store_calloc(1, sizeof *s);
-    s->reactor = r;
-    s->dir = d->dir;
-    snprintf(s->folder, sizeof s->folder, "%s", d->folder[0] ? d->folder : "extents");
-    s->shard = d->shard;
+    s->cb = *cb;
+    s->env = (struct store_env){
+        .reactor = r, .options = with_defaults(*o), .on_fatal = cb->on_fatal, .user = cb->user};
     s->superblock_writer = d->superblock ? &s->own_superblock_writer : d->superblock_writer;
     if (d->superblock)
         superblock_writer_init(s->superblock_writer, d->superblock, sb);
-    s->wal_dev = d->wal;
-    s->meta = d->meta;
-    s->sb = own;
-    s->cb = *cb;
-    s->options = *o;
-    if (!s->options.overlay_bytes)
-        s->options.overlay_bytes = UINT64_C(256) << 20;
-    if (!s->options.leaf_cache_bytes)
-        s->options.leaf_cache_bytes = UINT64_C(512) << 20;
-    if (!s->options.checkpoint_idle_ns)
-        s->options.checkpoint_idle_ns = 5 * NS_PER_S;
-    if (!s->options.write_back_depth)
-        s->options.write_back_depth = 16;
-    if (s->options.write_back_depth > WRITE_BACK_DEPTH_MAX)
-        s->options.write_back_depth = WRITE_BACK_DEPTH_MAX;
-    s->leaf_pages = arena_new(UINT64_MAX);
-    if (!s->leaf_pages)
-        error_out_of_memory();
-    s->leaves_max = s->options.leaf_cache_bytes / CACHED_LEAF_BYTES;
-    s->extents = store_calloc(own.n_extents, sizeof *s->extents);
-    for (uint32_t i = 0; i < own.n_extents; i++)
-        s->extents[i].dev = d->extents[i];
-    s->oleaf_pool.size = sizeof(struct oleaf);
-    s->oslab_pool.size = sizeof(struct oslab);
-    s->reading_pool.size = reading_bytes();
-    s->oleaf_array_pool.size = REGION_LEAVES * sizeof(struct oleaf *);
-    /* The elements point to struct oslab or struct oref. */
-    s->slab_array_pool.size = LEAF_SLABS * sizeof(void *);
-    s->oref_pool.size = sizeof(struct oref);
-    list_init(&s->large_writes);
-    list_init(&s->large_runs);
-    list_init(&s->value_reads);
-    list_init(&s->readings);
-    list_init(&s->disk_probes);
-    list_init(&s->leaf_lru);
-    list_init(&s->repairs);
-    list_init(&s->resyncs);
-    list_init(&s->reserved_regions);
-    list_init(&s->overlay_regions[0]);
-    list_init(&s->overlay_regions[1]);
-    s->idle_timer.fn = idle;
-    struct wal_callbacks wcb = {.on_durable = store_wal_durable,
-                                .on_placed = store_wal_placed,
-                                .on_error = store_wal_error,
-                                .user = s};
-    s->wal = wal_new(r, d->wal, own.salt, &wcb);
-    if (!s->wal)
-        error_out_of_memory();
-    if (s->options.wal_small_in_flight)
-        wal_set_small_in_flight(s->wal, s->options.wal_small_in_flight);
-    s->hook.fn = on_iteration;
-    reactor_add_hook(r, &s->hook);
+    init_disk(s, d, &own);
+    init_contents(s, &own);
+    init_background_work(s);
     *ret = s;
     opening_begin(s);
     return 0;
+}
+
+void store_close(struct store *s, void (*done)(void *user), void *user)
+{
+    s->env.closing = true;
+    s->on_closed = done;
+    s->closed_user = user;
+    env_kick(&s->env);
+}
+
+/* The modules are freed from the top down. */
+void store_free(struct store *s)
+{
+    if (!s)
+        return;
+    struct reactor *r = s->env.reactor;
+    struct iteration_hook **h = &r->hooks;
+    while (*h && *h != &s->hook)
+        h = &(*h)->next;
+    if (*h)
+        *h = s->hook.next;
+    timer_cancel(r, &s->again_timer);
+    timer_cancel(r, &s->idle_timer);
+    s->env.ready = false;
+    replay_free(s);
+    meta_scrub_free(&s->meta_scrub);
+    resyncs_free(&s->resyncs);
+    repairs_free(&s->repairs);
+    write_back_free(&s->write_back);
+    blocks_free(&s->blocks);
+    groups_free(&s->groups);
+    large_free(&s->large);
+    damage_free(&s->damage);
+    overlay_free(&s->overlay);
+    map_free(&s->map);
+    extents_free(&s->extents);
+    allocator_free(&s->allocator);
+    wal_free(s->wal);
+    prober_free(&s->prober);
+    meta_free(&s->meta);
+    free(s->awaited.record);
+    free(s);
 }
 
 struct superblock_writer *store_superblock_writer(struct store *s)
@@ -755,75 +327,86 @@ struct superblock_writer *store_superblock_writer(struct store *s)
     return s->superblock_writer;
 }
 
-void store_close(struct store *s, void (*done)(void *user), void *user)
+struct dev **store_list_devs(const struct store *s, uint32_t *ret_n)
 {
-    s->closing = true;
-    s->close_done = done;
-    s->close_user = user;
-    store_schedule_kick(s);
+    struct dev **devs = store_calloc(s->extents.n + 3, sizeof(struct dev *));
+    uint32_t n = 0;
+    if (s->superblock_writer == &s->own_superblock_writer)
+        devs[n++] = s->superblock_writer->dev;
+    devs[n++] = s->meta.dev;
+    devs[n++] = s->wal_dev;
+    for (uint32_t i = 0; i < s->extents.n; i++)
+        devs[n++] = s->extents.extent[i]->dev;
+    *ret_n = n;
+    return devs;
 }
 
-void store_free(struct store *s)
+/* ---- state ---- */
+
+void store_checkpoint(struct store *s)
 {
-    if (!s)
-        return;
-    struct iteration_hook **h = &s->reactor->hooks;
-    while (*h && *h != &s->hook)
-        h = &(*h)->next;
-    if (*h)
-        *h = s->hook.next;
-    timer_cancel(s->reactor, &s->idle_timer);
-    timer_cancel(s->reactor, &s->grow_timer);
-    write_pace_end(s);
-    wal_free(s->wal);
-    repairs_free(s);
-    resync_free_all(s);
-    disk_probes_free(s);
-    write_back_free(s);
-    map_free(s);
-    free(s->meta_check);
-    for (unsigned i = 0; i < GROUPS_MAX; i++) {
-        if (!s->groups[i])
-            continue;
-        log_free(s->groups[i]);
-        free(s->groups[i]->image);
-        free(s->groups[i]);
-    }
-    opening_free(s);
-    pool_drain(&s->oleaf_pool);
-    pool_drain(&s->oslab_pool);
-    pool_drain(&s->slab_array_pool);
-    pool_drain(&s->reading_pool);
-    pool_drain(&s->oleaf_array_pool);
-    pool_drain(&s->oref_pool);
-    large_free(s);
-    slabs_free_memory(s);
-    free(s->fifo);
-    free(s->root);
-    free(s->checkpoint.root);
-    free(s->extents);
-    free(s);
+    env_request_checkpoint(&s->env);
+}
+
+void store_note_client(struct store *s)
+{
+    s->env.clients_until_ns = io_iteration_now(s->env.reactor) + CLIENTS_NS;
+}
+
+bool store_has_clients(const struct store *s)
+{
+    return env_has_clients(&s->env);
+}
+
+void store_probe_disk(struct store *s)
+{
+    if (s->env.ready && !s->env.dead && !s->env.closing)
+        prober_watch(&s->prober);
+}
+
+uint64_t store_disk_wait_ns(const struct store *s)
+{
+    uint64_t since = wal_oldest_write_ns(s->wal);
+    if (s->prober.watching && (since == 0 || s->prober.watched_ns < since))
+        since = s->prober.watched_ns;
+    return since == 0 ? 0 : io_now(s->env.reactor) - since;
+}
+
+const char *store_grow_error(const struct store *s)
+{
+    return s->extents.error[0] ? s->extents.error : NULL;
 }
 
 void store_get_stats(const struct store *s, struct store_stats *ret)
 {
+    const struct allocator *a = &s->allocator;
+    uint64_t provisioned = (uint64_t)a->units[UNIT_PROVISIONED] * UNIT_BYTES;
     *ret = (struct store_stats){
-        .slabs_total = s->slabs_total,
-        .slabs_free = s->slabs_free,
-        .slabs_reserved = s->slabs_reserved,
-        .slabs_pending_free = s->n_pending,
-        .overlay_bytes = s->overlay_bytes[0] + s->overlay_bytes[1],
-        .overlay_peak_bytes = s->overlay_peak_bytes,
-        .leaf_cache_bytes = s->n_leaves * CACHED_LEAF_BYTES,
-        .dirty_leaves = s->checkpoint.n_leaves,
-        .checkpoint = s->root ? s->root->checkpoint : 0,
-        .checkpoints_done = s->checkpoints_done,
-        .write_back_bytes = s->write_back_bytes,
-        .large_bytes = s->large_bytes,
-        .bad_blocks = s->bad_blocks,
-        .repaired_blocks = s->repaired_blocks,
+        .capacity_bytes = s->extents.n_max * s->extents.extent_blocks * BLOCK_SIZE,
+        .provisioned_bytes = provisioned,
+        .free_bytes = provisioned - allocator_used(a) * BLOCK_SIZE,
+        .reserved_bytes = budget_reserved(&s->budget) * BLOCK_SIZE,
+        .pending_bytes = a->pending_blocks * BLOCK_SIZE,
+        .retired_bytes = s->meta.root->retired_blocks * BLOCK_SIZE,
+        .replaced_pages = s->meta.root->replaced_pages,
+        .groups = s->groups.by_id.n,
+        .dropped_groups = s->groups.n_used - s->groups.by_id.n,
+        .groups_max = s->groups.n_pages,
+        .regions = s->map.n_used,
+        .regions_max = s->map.n_rows,
+        .overlay_bytes = overlay_bytes(&s->overlay),
+        .overlay_peak_bytes = s->overlay.peak_bytes,
+        .map_cache_bytes = s->map.cache.n_pages * CACHED_PAGE_BYTES,
+        .checkpoint = s->meta.root->checkpoint,
+        .checkpoints_done = s->checkpoint.n_done,
+        .write_back_bytes = s->write_back.written_bytes,
+        .map_written_bytes = s->write_back.map_bytes,
+        .large_bytes = s->large.written_bytes,
+        .discarded_bytes = s->extents.discarded_bytes,
+        .bad_blocks = s->damage.found_blocks,
+        .repaired_blocks = s->repairs.repaired_blocks,
         .checkpointing = s->checkpoint.state != CHECKPOINT_IDLE,
-        .growing = s->growing,
+        .can_grow = extents_can_grow(&s->extents),
     };
     wal_get_stats(s->wal, &ret->wal);
 }

@@ -1,26 +1,27 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The store keeps the groups of one shard of a replica on disk. It contains the extents, the map,
- * the overlay, write-back, checkpoints and recovery (docs/internals/store.md#2-on-disk).
+/* The store keeps the groups of one shard of a replica on disk (docs/internals/store.md).
  *
  * The store owns the WAL. The replica (replica.c) passes it entries in the order in which the
  * acceptor wants them persisted, and tells it how far each group may apply. The store reports
  * durability and credits, and serves reads and the values for catch-up.
  *
  * A block number or count refers to the 4 KiB blocks of a group. Errors are negative errno values.
- * After on_fatal the store is "dead".
+ * After on_fatal the store is "dead". common/requests.h describes the structs of the asynchronous
+ * requests.
  *
  * Invariants:
  *  - Entries are applied in slot order, and only when they are committed and locally durable (A6).
  *    An entry is written back only when a COMMIT record for its slot or a later slot is durable.
  *  - A read sees all entries up to the applied slot, and no others.
  *  - Nothing that the current root refers to is overwritten, except data blocks whose newer
- *    contents are in the WAL at or after the redo position.
- *  - A slab is in use if a leaf maps it or if it holds leaves, according to the bitmap of the
- *    current root or to a pending change. All other slabs are free. */
+ *    contents are in the WAL at or after the redo position, or will be fetched again.
+ *  - The cost of an append and of a checkpoint does not depend on the number of idle groups. */
 #ifndef QBD_REPLICA_STORE_STORE_H
 #define QBD_REPLICA_STORE_STORE_H
 
 #include "consensus/paxos.h"
+#include "replica/store/common/env.h"
+#include "replica/store/common/requests.h"
 #include "replica/store/wal/wal.h"
 
 struct store;
@@ -40,18 +41,6 @@ struct store_devices {
     /* As many devices as the superblock counts for this shard. The store copies the array. */
     struct dev **extents;
     uint32_t n_extents;
-};
-
-struct store_options {
-    /* The overlay's size limit. A checkpoint starts at half of it. The default is 256 MiB. */
-    uint64_t overlay_bytes;
-    uint64_t leaf_cache_bytes; /* The default is 512 MiB. */
-    /* A dirty store that is idle for this long starts a checkpoint. The default is 5 s. */
-    uint64_t checkpoint_idle_ns;
-    unsigned write_back_depth; /* The default is 16. */
-    bool direct_reads;         /* Client reads also bypass the host's page cache. */
-    /* See wal_set_small_in_flight(). The default is WAL_IN_FLIGHT_MAX. */
-    unsigned wal_small_in_flight;
 };
 
 /* The recovered state of a group, for acceptor_init(). The pointers are valid only during the
@@ -84,12 +73,14 @@ struct store_callbacks {
     void (*on_applied)(void *user, uint64_t group, uint64_t slot);
     /* The log's floor has risen (ACCEPTOR_TRIM). */
     void (*on_trimmed)(void *user, uint64_t group, uint64_t floor);
-    void (*on_credits)(void *user, uint64_t group, const struct credits *c);
+    /* store_has_room(), store_has_reserve() or store_can_take() has refused something, and may
+     * answer differently now. It may be NULL. */
+    void (*on_room)(void *user);
     /* The blocks that a resync installed have been written back, so there is room for more. */
     void (*on_resync_room)(void *user, uint64_t group);
-    /* Blocks are damaged: their data fails its checksum, or their leaf is unreadable. The receiver
-     * should fetch the blocks from a peer and call store_repair(). Stale blocks are not reported,
-     * because the resync fetches them. */
+    /* Blocks are damaged: their data fails its checksum, or their page of the map is unreadable.
+     * The receiver should fetch the blocks from a peer and call store_repair(). Stale blocks are
+     * not reported, because the resync fetches them. */
     void (*on_bad)(void *user, uint64_t group, uint64_t block, uint32_t nblocks);
     /* A WAL write, a flush or other essential I/O has failed. The daemon must exit. */
     void (*on_fatal)(void *user, int err, const char *what);
@@ -108,9 +99,9 @@ struct superblock_writer *store_superblock_writer(struct store *s);
 /* Returns all devices that this store has open, in an array of *ret_n elements that the caller
  * frees. */
 struct dev **store_list_devs(const struct store *s, uint32_t *ret_n);
-/* Formats the devices, which must be filled with zeroes, and then calls done. It writes the meta
- * pages and the root. If `d` has the superblock, it then writes the superblock with complete = 1,
- * so the shard that has the superblock must be formatted last. */
+/* Formats the devices, which must read as zeroes, and then calls done. It writes the first root. If
+ * `d` has the superblock, it then writes the superblock with complete = 1, so the shard that has
+ * the superblock must be formatted last. */
 void store_format(struct reactor *r, const struct store_devices *d, const struct superblock *sb,
                   void (*done)(void *user, int err), void *user);
 /* store_note_client() records that a client request has arrived. For the next CLIENTS_NS,
@@ -126,11 +117,21 @@ void store_free(struct store *s);
  *
  * Call these functions in the order of the acceptor's effects. `seq` is the effect's sequence
  * number, which on_durable reports later. */
-/* Returns false if the group exists or the store already has GROUPS_MAX groups. */
+/* Returns false if the group exists or all group pages are in use. The page of a dropped group is
+ * in use until its blocks have been freed. */
 bool store_can_create(const struct store *s, uint64_t group);
 /* Creates a group. If this replica is a learner in the membership, the group needs a resync from
  * position 0. */
 void store_create_group(struct store *s, const struct wal_group *g, uint64_t seq);
+/* Drops a group that exists, in any state. From this call on, the group is unknown: no callback
+ * names it, its waiting repairs, resync rounds and completion end with -ECANCELED, its other
+ * requests end with -ENOENT or normally, and the callbacks of its drain, resync start and
+ * store_needs_resync() are never called. A group with the same id may be created at once.
+ *
+ * fn(user, 0) is called when the drop is durable. It may be NULL. The group's blocks, rows and page
+ * are freed in the background, also after a restart. This needs no free space. The caller must have
+ * checked store_can_promise(). */
+void store_drop_group(struct store *s, uint64_t group, void (*fn)(void *user, int err), void *user);
 void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns,
                    uint64_t seq);
 void store_cut(struct store *s, uint64_t group, uint64_t slot, uint64_t seq);
@@ -148,26 +149,36 @@ void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(voi
 /* Applies the entries up to and including `slot`, which must be committed and locally durable.
  * Applied MEMBER entries determine the membership that the next checkpoint records. */
 void store_commit(struct store *s, uint64_t group, uint64_t slot);
-/* Returns false if the WAL, the overlay or the extents are so full that appends must wait. The
- * caller then pauses its streams until on_credits. */
-bool store_has_room(const struct store *s);
-/* Returns true if the reserve can take this entry even without room. It is meant for the few
+
+/* ---- Room and space ----
+ *
+ * An entry may be appended if store_can_take() accepts it, and store_has_room() or
+ * store_has_reserve() is true. After a refusal, on_room follows when something has changed. */
+/* Returns false if the WAL or the overlay is so full that appends must wait for a checkpoint. */
+bool store_has_room(struct store *s);
+/* Returns true if the WAL's reserve can take this entry even without room. It is meant for the few
  * entries that must not wait. */
-bool store_has_reserve(const struct store *s, const struct entry *e);
-/* Like store_has_room(), but for entries that need no slabs. */
-bool store_has_room_without_slabs(const struct store *s);
+bool store_has_reserve(struct store *s, const struct entry *e);
+/* Returns for how many of the n entries, counted from the first, the extents, the region table and
+ * their group's log have space. Each kind of entry has its own limit (write/budget.h). On a full
+ * disk, TRIM, ZERO and ENTRY_FROM_RESERVE wait at most for a checkpoint, and entries without blocks
+ * never wait. */
+uint32_t store_can_take(struct store *s, struct entry *const *e, uint32_t n);
+/* Like store_can_take(), for an entry that a new ballot has recovered. The entry may be chosen, and
+ * the volume is not served until a majority has it. So it may use more of the reserve. */
+bool store_can_take_recovered(struct store *s, struct entry *e);
 /* Returns false if the remaining WAL space is reserved for the work that frees the WAL. */
 bool store_can_promise(const struct store *s);
-/* Returns true if the store has run out of slabs. Only growing or a trim helps then, and a
- * checkpoint does not. */
+/* Returns true if the largest ordinary WRITE does not fit, and waiting will not change that. Only a
+ * trim, a dropped group or more space on the host helps then. */
 bool store_is_full(const struct store *s);
-/* Returns true if the store has no room because the region table is full. Only another disk helps
- * then. */
+/* Returns true if the store is full because its region table is. */
 bool store_is_out_of_regions(const struct store *s);
-
-/* Returns for how many of the n entries, counted from the first, write-back will find slabs.
- * Catch-up needs this check, because its source does not look at this replica's credits. */
-uint32_t store_can_take(const struct store *s, struct entry *const *e, uint32_t n);
+/* Sets the number of groups that have an open stream. The credits are divided among them. */
+void store_set_streams(struct store *s, uint32_t n);
+/* Stores the group's current credits (P10) in *ret. It takes constant time. The credits of an
+ * unknown group are zero. */
+void store_credits(struct store *s, uint64_t group, struct credits *ret);
 
 /* ---- Values ---- */
 /* Gets the entry in a slot. fn receives a reference that it must release, or NULL and an error:
@@ -183,101 +194,23 @@ void store_value(struct store *s, uint64_t group, uint64_t slot,
                  void (*fn)(void *user, struct entry *e, int err), void *user);
 
 /* ---- Reads: the blocks as of the group's applied slot ---- */
-struct store_read {
-    /* Set by the caller. */
-    uint64_t group, block;
-    uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS */
-    /* If true, recently read data may come from the host's page cache. Otherwise all data comes
-     * from the disk, as scrub and resync need. */
-    bool for_client;
-    bool to_cache; /* With for_client: use the page cache regardless of the read's length. */
-    void (*fn)(struct store_read *r);
-    void *user;
-    /* The results, valid when fn is called. The bitmaps have one bit for each block of the read. */
-    /* 0; -EBADMSG if a block is damaged or stale (see `bad`); -EIO if a block is lost or the store
-     * is dead; -ENOENT for an unknown group; -EINVAL for an invalid range; or -ENOMEM. */
-    int err;
-    uint64_t applied; /* The data is as of this slot. */
-    /* An upper bound for the last slot that changed any of the chunks that were read. The source of
-     * a resync sends it with the blocks. */
-    uint64_t changed_at;
-    /* nblocks blocks. The bytes of zero blocks are undefined. The receiver owns the reference. */
-    struct buf *buf;
-    uint32_t crc[ENTRY_MAX_BLOCKS];
-    uint64_t zero[ENTRY_MAX_BLOCKS / 64];
-    uint64_t bad[ENTRY_MAX_BLOCKS / 64];
-    uint64_t lost[ENTRY_MAX_BLOCKS / 64]; /* No replica has the block intact. */
-    uint64_t scratch[16];                 /* Private to the store. */
-};
-/* Reads blocks and verifies the checksums of those that come from the disk. fn may be called before
- * this function returns. */
+/* Reads blocks and verifies the checksums of those that come from the disk. */
 void store_read(struct store *s, struct store_read *r);
-
-/* A query for which blocks occupy space and which read as zeroes, as the next checkpoint will
- * record them. It reads no data. */
-struct store_block_status {
-    /* Set by the caller. */
-    uint64_t group, block;
-    uint32_t nblocks;
-    uint32_t most; /* The capacity of the array `extent`. */
-    struct status_extent *extent;
-    void (*fn)(struct store_block_status *x);
-    /* The results, valid when fn is called. */
-    /* 0; -ENOENT for an unknown group; -EINVAL for an invalid range; -EIO if the store is dead. */
-    int err;
-    /* The number of extents, at least 1. They start at `block`, have no gaps, and may end before
-     * the requested range does. Neighbours have different flags. */
-    uint32_t n;
-    uint64_t applied; /* Each block's status is as of this slot or a later slot. */
-};
-/* fn may be called before this function returns. */
 void store_block_status(struct store *s, struct store_block_status *x);
 
-/* Installs a peer's data for one block that on_bad reported. `data` is NULL for a zero block, and
- * is copied otherwise. `blocks_slot` is the peer's applied slot at the time of its read.
- *
- * The store keeps the data until its own applied slot reaches blocks_slot. It then installs the
- * data unless an entry has overwritten the block since on_bad. The block is therefore exact at
- * every applied slot.
- *
- * done receives 0 or an error, among them -ESTALE if the block was overwritten (which healed it),
- * -ERANGE if the data is older than the discovery of the damage, -EBADMSG for a wrong checksum, and
- * -ECANCELED if a resync began in the meantime. */
-void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot,
-                  const uint8_t *data, uint32_t crc, void (*done)(void *user, int err), void *user);
+/* Installs a peer's version of one block that on_bad reported. The store keeps it until its own
+ * applied slot reaches blocks_slot. It then installs it unless an entry has overwritten the block
+ * since on_bad. The block is therefore exact at every applied slot. */
+void store_repair(struct store *s, const struct store_repair *r);
 
 /* ---- Resync at the source (docs/internals/resync.md) ---- */
-struct store_region {
-    uint32_t region;     /* block / REGION_BLOCKS */
-    uint32_t present;    /* Bit l is set if leaf l exists on disk or in the overlay. */
-    uint64_t changed_at; /* An upper bound for the highest slot that touched the region. */
-};
 /* Stores up to `cap` regions of the group in `array`, in ascending order from number `from`, and
  * returns their count. The list is as of the current applied slot (store_applied()) and needs no
  * I/O. A count below `cap` means that no more regions follow. Returns 0 for an unknown group. */
 uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from,
-                            struct store_region *array, uint32_t cap);
-
-/* A query for the deltas of one region, for a target that has all data up to slot `since`. The
- * caller owns the struct and keeps it valid until fn. The query may read leaves. fn may be called
- * before store_chunks_changed() returns. */
-struct store_chunks {
-    /* Set by the caller. */
-    uint64_t group, since;
-    uint32_t region;
-    void (*fn)(struct store_chunks *c);
-    void *user;
-    /* The results. */
-    /* 0; -ENOENT for an unknown group; -EAGAIN if this replica itself needs a resync; -EIO if the
-     * store is dead. */
-    int err;
-    uint64_t applied; /* The deltas are as of this slot. */
-    /* One bit for each 1 MiB chunk of the region, set if no slot in (since, applied] changed the
-     * chunk. It is never set if the chunk's leaf is absent. */
-    uint64_t unchanged;
-    uint64_t changed_at[64]; /* One slot for each chunk. */
-};
-void store_chunks_changed(struct store *s, struct store_chunks *c);
+                            struct listed_region *array, uint32_t cap);
+/* Fills in c->deltas. */
+void store_get_deltas(struct store *s, struct store_chunks *c);
 
 /* ---- Beginning a resync at the target ---- */
 /* Writes back the group's overlay, with as many checkpoints as needed. From now on the store
@@ -295,22 +228,6 @@ void store_chunks_changed(struct store *s, struct store_chunks *c);
 void store_drain(struct store *s, uint64_t group, void (*fn)(void *user), void *user);
 void store_resync_start_cancel(struct store *s, uint64_t group);
 
-struct store_resync_start {
-    /* Set by the caller. The store needs none of the fields after store_resync_start() returns. */
-    /* The position C: the source's applied position when it produced the last page of the listing.
-     * to.slot must be above this replica's applied slot. */
-    struct log_pos to;
-    struct membership membership; /* The membership that is committed at C, with its slot. */
-    /* True if this replica's log contains `to` with the same ballot. The entries above C then stay.
-     * Otherwise the log is emptied. */
-    bool keep_log;
-    /* True if the local data may belong to another history. All of it then becomes stale,
-     * regardless of when it changed. */
-    bool anew;
-    /* The source's whole listing as of C: n regions in strictly ascending order. */
-    const struct store_region *listing;
-    uint32_t n;
-};
 /* Checks whether store_resync_start() may be called now, and changes nothing. Call it before the
  * acceptor is told about the new position. Returns 0 or:
  *  - -EAGAIN: a checkpoint is running or the group's overlay is not empty. Call store_drain()
@@ -322,12 +239,12 @@ MUST_USE int store_resync_start_check(const struct store *s, uint64_t group,
                                       const struct store_resync_start *j);
 /* Begins the resync (docs/internals/resync.md#step-4-move-the-log-position). It asserts that
  * store_resync_start_check() succeeds. Within this iteration, it:
- *  - marks as stale all blocks that may have changed since this replica's applied slot;
+ *  - marks as stale all chunks that may have changed since this replica's applied slot;
  *  - sets the position to `to`;
  *  - keeps the log above `to`, or empties the log. In the latter case the store itself writes a
  *    CUT(to.slot + 1) record. An earlier store_cut() for the acceptor's effects does no harm;
- *  - starts the checkpoint that makes these changes durable;
- *  - drops the group's waiting repairs and resync requests, whose callbacks get -ECANCELED.
+ *  - requests the checkpoint that makes these changes durable;
+ *  - drops the group's waiting repairs and resync rounds, whose callbacks get -ECANCELED.
  *
  * fn is called when the changes are durable in BOTH roots. Until then the caller must not pass an
  * append, refill, cut or commit of the group (this is asserted), but it may pass promises. After a
@@ -335,202 +252,46 @@ MUST_USE int store_resync_start_check(const struct store *s, uint64_t group,
 void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j,
                         void (*fn)(void *user), void *user);
 
-struct store_resync_state {
-    bool needs_resync;
-    /* The resync has begun, so there are blocks to fetch or it must be completed. */
-    bool resyncing;
-    uint64_t since; /* Request deltas since this slot. Valid only while resyncing. */
-    /* The slot at which the last resync began, or 0 if none ever did. Fetched blocks must not be
-     * older. */
-    uint64_t resync_start;
-    uint64_t stale_leaves; /* If this is 0 while resyncing, call store_resync_complete(). */
-    /* An upper bound: 2 MiB for each stale leaf (less at the end of the volume), minus the blocks
-     * that are installed but not yet written back. */
-    uint64_t stale_bytes;
-    uint64_t resynced_bytes;  /* Installed since the daemon started, including zero blocks. */
-    uint64_t unchanged_bytes; /* Accepted as unchanged since the daemon started. */
-};
 void store_resync_state(const struct store *s, uint64_t group, struct store_resync_state *ret);
 
 /* ---- Fetching stale blocks at the target ---- */
-/* A query for the next chunk with stale blocks at or after block `from`. The caller owns the struct
- * and keeps it valid until fn. The query may read a leaf. fn may be called before
- * store_stale_next() returns. */
-struct store_stale {
-    /* Set by the caller. */
-    uint64_t group, from;
-    void (*fn)(struct store_stale *u);
-    void *user;
-    /* The results. */
-    /* 0; -ENOENT if no such chunk follows (check stale_leaves and start again at 0); -ECANCELED if
-     * the resync began again; -EIO if the store is dead. */
-    int err;
-    uint64_t block;   /* The chunk's first block, a multiple of CHUNK_BLOCKS. */
-    uint32_t nblocks; /* At most CHUNK_BLOCKS. */
-    /* No part of the chunk was written back since the resync began, so a delta that says
-     * "unchanged" can still settle it. */
-    bool whole;
-    /* One bit for each block from `block` on, set if the block is stale and not unrecoverable. This
-     * includes blocks that a request in flight will fill. */
-    uint64_t want[CHUNK_BLOCKS / 64];
-};
+/* Passes a source's c->deltas to the store. They settle the stale chunks that have not changed
+ * since this replica fell behind, and those that are empty at the source, whose blocks are freed.
+ * Deltas that are older than `resync_start` settle nothing. */
+void store_take_deltas(struct store *s, struct store_chunks *c);
 void store_stale_next(struct store *s, struct store_stale *u);
-
-/* Passes a source's deltas for one region to the store. `unchanged` has the layout of
- * store_chunks.unchanged and refers to the slots (since, blocks_slot].
- *
- * The store accepts only chunks that are entirely stale and have no block that is explicitly marked
- * bad. It accepts none unless `since` is at most the resync's `since` and blocks_slot is at least
- * `resync_start`. fn receives the accepted bits, and the caller must fetch the blocks of the other
- * chunks. fn may be called before this function returns. */
-void store_chunks_unchanged(struct store *s, uint64_t group, uint32_t region, uint64_t unchanged,
-                            uint64_t since, uint64_t blocks_slot,
-                            void (*fn)(void *user, uint64_t accepted), void *user);
-
-/* A request for blocks within one chunk. The caller owns and embeds the struct. The store uses it
- * from store_resync_begin() until fn or store_resync_abandon(). */
-struct store_resync {
-    /* Set by the caller before store_resync_begin(). */
-    uint64_t group, block;
-    uint32_t nblocks;
-    void (*fn)(struct store_resync *c);
-    void *user;
-    /* Set by the caller before store_resync_install(). */
-    uint64_t blocks_slot; /* D: the source's applied slot at the time of its read. */
-    uint64_t changed_at;  /* The source's changed_at for the chunk. */
-    /* The data of the blocks that are not in `zero`, `bad`, `lost` or `unrecoverable`, packed from
-     * buf_off on. NULL if there are no such blocks. The store takes its own reference. */
-    struct buf *buf;
-    uint32_t buf_off; /* In bytes. A multiple of 8 is sufficient. */
-    /* The checksums of the data blocks, indexed from `block`. The store checks them against buf and
-     * treats a block that does not match as bad. */
-    uint32_t crc[CHUNK_BLOCKS];
-    uint64_t zero[CHUNK_BLOCKS / 64];
-    uint64_t bad[CHUNK_BLOCKS / 64]; /* The source lacks the block, so nothing is installed. */
-    /* No replica has the block, so reads of it fail with -EIO. The caller decides this
-     * (docs/internals/resync.md#4-fetching-stale-blocks). */
-    uint64_t lost[CHUNK_BLOCKS / 64];
-    /* The block is bad at all peers that can be asked. It becomes an explicit bad block, which does
-     * not delay the end of the resync. */
-    uint64_t unrecoverable[CHUNK_BLOCKS / 64];
-    /* The results, valid when fn is called. */
-    /* 0; -ERANGE if the blocks are older than `resync_start` (request them again); -ECANCELED if
-     * the resync began again in the meantime. */
-    int err;
-    /* The blocks that are still stale. They are bad at this source, have a wrong checksum, or were
-     * found bad here in the meantime and the fetched data is too old for that. */
-    uint64_t left[CHUNK_BLOCKS / 64];
-    uint32_t installed; /* A number of blocks. */
-    void *pending;      /* Private to the store. */
-};
-/* Reserves memory and slabs for the request. Returns false if too much data is in flight or space
- * is short; try again after the next checkpoint or after a delay. It also returns false while the
- * group is being drained or a resync is beginning. */
+/* Begins a round, and reserves memory and space for c->most blocks. Returns false if too much data
+ * is in flight or space is about to come; try again after on_resync_room or after a delay. It also
+ * returns false while the group is being drained or a resync is beginning. */
 MUST_USE bool store_resync_begin(struct store *s, struct store_resync *c);
-/* Passes the fetched blocks to the store. The store keeps them until its applied slot reaches
- * blocks_slot and the leaf is loaded. It then installs each block that is still stale, and skips
- * blocks that an entry has written in the meantime. The data is therefore exact at every applied
- * slot. fn is called at the end, possibly before this function returns. */
+/* Passes the source's reply to the store. The store keeps it until its applied slot reaches
+ * blocks_slot and the leaf is loaded. It then settles each wanted block that the reply allows, and
+ * skips blocks that an entry has written in the meantime. c->fn ends the round. */
 void store_resync_install(struct store *s, struct store_resync *c);
+/* Ends a round whose reply will not arrive or is no longer wanted. A reply that was already passed
+ * to the store is dropped. fn is not called. */
+void store_resync_abandon(struct store *s, struct store_resync *c);
 /* Sets the rate that a resync may reach while clients are active. The store writes the fetched
  * blocks back at twice this rate, so that there is room for the following blocks. */
 void store_set_resync_rate(struct store *s, uint64_t bytes_per_s);
-/* Cancels a request whose blocks will not arrive or are no longer wanted. Blocks that were already
- * passed to the store are dropped. fn is not called. */
-void store_resync_abandon(struct store *s, struct store_resync *c);
 /* Starts the checkpoint whose group page records that the resync is complete. It asserts that no
- * leaf is stale. fn receives 0 when that root is durable, and only then may the acceptor be told.
+ * chunk is stale. fn receives 0 when that root is durable, and only then may the acceptor be told.
  * fn receives -ECANCELED if the resync begins again or store_needs_resync() sets the flag. */
 void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err),
                            void *user);
 
 /* ---- Scrub (docs/internals/resync.md#9-scrub) ---- */
-/* The progress of a group's scrub. Each checkpoint saves it. */
-struct store_scrub_place {
-    uint32_t next;    /* The next region to check. */
-    uint32_t passes;  /* The number of completed passes. */
-    uint64_t done_at; /* The end of the last pass, in seconds since 1970. */
-};
 void store_scrub_place(const struct store *s, uint64_t group, struct store_scrub_place *ret);
 /* Sets the progress. With `soon`, the store becomes dirty, so that a checkpoint will save it. */
 void store_scrub_set_place(struct store *s, uint64_t group, const struct store_scrub_place *place,
                            bool soon);
-/* store_mapped_bytes() returns the size of the slabs that hold the group's data.
- * store_next_region() returns the group's first region at or above number `from`, or UINT32_MAX if
- * there is none. Neither does I/O, but both may look at every region. */
-uint64_t store_mapped_bytes(const struct store *s, uint64_t group);
+/* Returns the space that the group's data takes in the extents, without the overlay and the map. */
+uint64_t store_used_bytes(const struct store *s, uint64_t group);
+/* Returns the group's first region at or above number `from`, or UINT32_MAX if there is none. */
 uint32_t store_next_region(const struct store *s, uint64_t group, uint32_t from);
-
-/* One step of a region's scrub, which reads a leaf or at most 128 KiB of data. The caller owns the
- * struct and keeps it valid until fn, which may be called before store_scrub_next() returns. The
- * store itself reports damaged blocks to on_bad. */
-struct store_scrub {
-    /* Set by the caller before a region's first step. All other fields must be zero then. */
-    uint64_t group, block; /* `block` is the region's first block. */
-    void (*fn)(struct store_scrub *c);
-    void *user;
-    /* The results of the step. */
-    /* 0; -ENOENT at the end of the region; -EAGAIN if the group needs a resync; -EIO if the store
-     * is dead. */
-    int err;
-    uint32_t read_bytes, verified_blocks;
-    uint64_t leaf_block; /* The first block of the current leaf. */
-    /* One bit for each block of the leaf, set if this step was the first to find it bad or lost. */
-    uint64_t found[LEAF_BLOCKS / 64];
-    uint64_t lost[LEAF_BLOCKS / 64]; /* The blocks in `found` that no replica has. */
-    /* The leaf was bad on disk. It is "rewritten" if memory had it, so that a checkpoint will write
-     * it again, and "rotten" otherwise. */
-    bool leaf_rewritten, leaf_rotten;
-    /* Private to the store. */
-    uint64_t seen[LEAF_BLOCKS / 64];
-    bool leaf_seen, was_cached;
-    void *under_way;
-    unsigned slab;
-    struct store_read read;
-};
 void store_scrub_next(struct store *s, struct store_scrub *c);
-
-/* One step of the scrub of the superblock, the root and the meta pages. Ownership and fn are as for
- * struct store_scrub. */
-struct store_scrub_meta {
-    uint32_t page; /* The position. The caller sets it to 0, and each step advances it. */
-    void (*fn)(struct store_scrub_meta *m);
-    void *user;
-    int err; /* 0; -ENOENT after the last page; -EIO if the store is dead. */
-    uint32_t read_bytes;
-    uint32_t n_bad; /* Pages that were bad on disk and are rewritten from memory. */
-};
 void store_scrub_meta_next(struct store *s, struct store_scrub_meta *m);
-
-/* A query for a region's digests, which are all taken at the same instant. The caller owns the
- * struct and keeps it valid until fn, which may be called before store_digest() returns. */
-struct store_digest {
-    /* Set by the caller. */
-    uint64_t group;
-    uint32_t region;
-    void (*fn)(struct store_digest *d);
-    void *user;
-    /* The results. */
-    /* 0; -ENOENT for an unknown group; -EAGAIN if the group needs a resync; -EIO if the store is
-     * dead. */
-    int err;
-    uint64_t applied, comparable;
-    uint32_t next; /* The next higher region that exists, or UINT32_MAX. */
-    struct chunk_digest chunk[REGION_CHUNKS];
-};
 void store_digest(struct store *s, struct store_digest *d);
-
-/* A query for the checksums of one chunk. Ownership and fn are as for struct store_digest. */
-struct store_crcs {
-    /* Set by the caller. */
-    uint64_t group, block; /* `block` is the chunk's first block. */
-    void (*fn)(struct store_crcs *c);
-    void *user;
-    /* The results. */
-    int err; /* As for struct store_digest, or -EBADMSG if the chunk is not comparable. */
-    uint64_t applied, changed_at;
-    uint32_t crc[CHUNK_BLOCKS];
-};
 void store_crcs(struct store *s, struct store_crcs *c);
 
 /* Records that the majority of the replicas has other content in this block, at this replica's
@@ -543,15 +304,29 @@ MUST_USE bool store_mark_divergent(struct store *s, uint64_t group, uint64_t blo
  * overwrites it. Returns false if the block is not damaged, or no longer is. */
 MUST_USE bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot);
 
+/* ---- State ---- */
 struct store_stats {
     struct wal_stats wal;
-    uint64_t slabs_total, slabs_free, slabs_reserved, slabs_pending_free;
+    /* The extents. Of the provisioned bytes, which the host has allocated, some are used and the
+     * rest is free. Reserved bytes are a part of the free bytes, and pending bytes, which the next
+     * root frees, a part of the used bytes. The store never provisions more than capacity_bytes. */
+    uint64_t capacity_bytes, provisioned_bytes, free_bytes, reserved_bytes, pending_bytes;
+    /* Used bytes that hold nothing, because a write to them failed. */
+    uint64_t retired_bytes;
+    /* The number of damaged map pages that were replaced. Each leaves up to 1 MiB (a leaf) or
+     * 257 MiB (a page of heads) used, until the disk is formatted again. */
+    uint64_t replaced_pages;
+    uint32_t groups, dropped_groups, groups_max; /* `groups` does not include the dropped ones. */
+    uint32_t regions, regions_max;
     /* The peak is the maximum since the store was opened. */
-    uint64_t overlay_bytes, overlay_peak_bytes, leaf_cache_bytes, dirty_leaves;
-    /* large_bytes counts the data that large writes put directly into the extents. */
-    uint64_t checkpoint, checkpoints_done, write_back_bytes, large_bytes;
+    uint64_t overlay_bytes, overlay_peak_bytes, map_cache_bytes;
+    uint64_t checkpoint, checkpoints_done;
+    /* Totals since the store was opened: the data and the map pages that write-back wrote, the data
+     * that large writes put directly into the extents, and the space returned to the host. */
+    uint64_t write_back_bytes, map_written_bytes, large_bytes, discarded_bytes;
     uint64_t bad_blocks, repaired_blocks;
-    bool checkpointing, growing;
+    bool checkpointing;
+    bool can_grow; /* The store can take more space from the host. */
 };
 /* Reads one page of the disk in the background, at most once a second, so that an idle disk that
  * hangs is noticed. If several pages in a row cannot be read, on_fatal follows. */
@@ -560,8 +335,8 @@ void store_probe_disk(struct store *s);
  * 0. */
 uint64_t store_disk_wait_ns(const struct store *s);
 void store_get_stats(const struct store *s, struct store_stats *ret);
-/* A sentence that says why the extent file that the store needs cannot be created, or NULL. Valid
- * until the caller returns to the reactor. */
+/* A sentence that says why the store cannot get the space that it needs from the host, or NULL.
+ * Valid until the caller returns to the reactor. */
 const char *store_grow_error(const struct store *s);
 /* Returns the slot of the current membership if it would still be known as committed after a power
  * cut. Returns 0 until then. */
@@ -569,10 +344,10 @@ uint64_t store_durable_membership(const struct store *s, uint64_t group);
 /* Returns the applied slot of a group, or 0 for an unknown group. */
 uint64_t store_applied(const struct store *s, uint64_t group);
 /* The newest runs of the log that this replica has applied. The group must exist. The pointer is
- * valid as long as the store is. */
+ * valid until the group is dropped. */
 const struct log_history *store_history(const struct store *s, uint64_t group);
-/* Gets or sets the group's divergence record. The group must exist, and the pointer is valid as
- * long as the store is. Setting the record starts the checkpoint that makes it durable. */
+/* Gets or sets the group's divergence record. The group must exist, and the pointer is valid until
+ * the group is dropped. Setting the record starts the checkpoint that makes it durable. */
 const struct divergence_record *store_divergence(const struct store *s, uint64_t group);
 void store_set_divergence(struct store *s, uint64_t group, const struct divergence_record *d);
 /* Requests a checkpoint, which starts as soon as possible. */

@@ -87,6 +87,28 @@ def reactor_threads(pid):
     return 1 + sum(name.removeprefix("qbd-").isdigit() for name in names)
 
 
+def cpu_usage(pid):
+    """Returns the main thread's CPU seconds, its sleeps, and its other context switches."""
+    with open(f"/proc/{pid}/schedstat") as f:
+        cpu_s = int(f.read().split()[0]) / 1e9
+    with open(f"/proc/{pid}/status") as f:
+        status = dict(line.split(":", 1) for line in f)
+    return cpu_s, int(status["voluntary_ctxt_switches"]), int(status["nonvoluntary_ctxt_switches"])
+
+
+def is_asleep(name, pid):
+    """Observes a daemon for a second.
+
+    On a busy machine, a polling daemon gets little CPU time. The context switches reveal it there,
+    because it yields the processor instead of sleeping.
+    """
+    before = cpu_usage(pid)
+    time.sleep(1)
+    cpu_s, sleeps, others = (now - was for now, was in zip(cpu_usage(pid), before))
+    say(f"{name}: {cpu_s * 1000:.1f} ms of CPU time, {sleeps} sleeps, {others} other switches")
+    return cpu_s < 0.05 and others < sleeps < 200
+
+
 def fio(uri, name, *args):
     """Returns the command line of fio.
 
@@ -516,7 +538,7 @@ class Test:
     def __init__(self, name):
         self.name = name
         self.random = random.Random(SEED)
-        self.clusters, self.loads, self.processes = [], [], []
+        self.clusters, self.loads, self.processes, self.mounts = [], [], [], []
         # This path also tests long paths: a unix socket address has room for only 107 bytes.
         self.dir = tempfile.mkdtemp(
             prefix=f"qbd-{name}-", dir=os.environ.get("QBD_TEST_DIR", os.getcwd())
@@ -532,6 +554,18 @@ class Test:
 
     def path(self, name):
         return os.path.join(self.dir, name)
+
+    def mount(self, name, size):
+        """Mounts a new file system of `size` bytes until the test ends, and returns its path."""
+        image, at = self.path(name + ".img"), self.path(name)
+        run(["truncate", "-s", str(size), image])
+        run(["mkfs.ext4", "-q", "-F", "-m0", image])
+        os.mkdir(at)
+        if os.geteuid() != 0 or run(["mount", "-o", "loop", image, at], check=False).returncode:
+            print("SKIP: a loop mount needs root and a loop device")
+            raise SystemExit(SKIPPED)
+        self.mounts.append(at)
+        return at
 
     def write_random(self, uri, name, mib):
         """Random bytes at the volume's start, which compare() looks for."""
@@ -576,6 +610,8 @@ class Test:
             except Exception as e:  # the rest must be ended too
                 say(f"FAILED to end {c.dir}: {e}")
                 running = True
+        for at in self.mounts:
+            run(["umount", "--lazy", at], check=False)
         if running or (not good and os.environ.get("QBD_KEEP")):
             print(f"kept: {self.dir}", flush=True)
         else:

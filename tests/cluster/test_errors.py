@@ -203,12 +203,13 @@ def check_running_replica(t, identity):
             replica.log().count(line) == 1, f"'{line}' is not logged exactly once: {replica.log()}"
         )
 
-    os.mkdir(t.path("data/extents/00001.tmp"))
+    # An empty store has three extents of 64 MiB for its reserve and for the next writes.
+    os.mkdir(t.path("data/extents/00003.tmp"))
     port = frontend.log().split("listening on 127.0.0.1:")[1].split()[0]
     with open(t.path("image"), "wb") as f:
         f.write(os.urandom(MIB) * 64)
     t.popen(["nbdcopy", t.path("image"), f"nbd://127.0.0.1:{port}/vol0"], stderr=subprocess.DEVNULL)
-    words = "cannot create the extent file extents/00001 (64 MiB): Is a directory"
+    words = "cannot create the extent file extents/00003: Is a directory"
     replica.expect(words)
     require(words in status(), f"the status lacks the extent file's error: {status()}")
 

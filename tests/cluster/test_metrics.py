@@ -18,12 +18,10 @@ import time
 
 from qbdtest import (
     BIN,
-    BLOCK,
     MIB,
     REPLICAS,
     SCALE,
     Failure,
-    find,
     main,
     require,
     rot,
@@ -482,12 +480,10 @@ def wiped_and_rebuilt(t, c, e):
 
 
 def rotten(c, e, data):
+    # A large write is in the extents at once, but a scrub reads only the chunks that the map has.
     wait_until(
-        "replica-1 wrote it back",
-        lambda: all(
-            find(c, "replica-1", data[b * BLOCK : (b + 1) * BLOCK])
-            for b in (0, len(data) // BLOCK - 1)
-        ),
+        "replica-1 has written its overlay back",
+        lambda: e.page().get("qbd_replica_overlay_bytes", replica="replica-1") == 0,
         60,
         0.5,
     )
@@ -556,8 +552,8 @@ def scenario(t):
     frozen(t, c)
     configuration_breaks(t, c)
     wiped_and_rebuilt(t, c, e)
-    rotten(c, e, data)
     load.finish()
+    rotten(c, e, data)
     c.qbd("stop")
     page = e.page()
     require(

@@ -3,8 +3,7 @@
 """A replica resyncs by itself if its peers' logs no longer hold the writes that it missed.
 
 The volume keeps serving, and the replica does not count toward a majority until it is complete. It
-transfers at most twice the changed data, counted in chunks of 1 MiB. Afterwards the volume survives
-the death of another replica.
+transfers only the changed blocks. Afterwards the volume survives the death of another replica.
 """
 import time
 
@@ -26,6 +25,7 @@ def scenario(t):
     load.wait_progress(100)
     t.write_random(uri, "bulk", 250)
     c.wait_up_to_date()
+    load.wait_progress(100)  # With these writes, the replicas record that the bulk is committed.
     c.kill("replica-3")
     # 100 MiB of the 250 change, more than logs of 64 MiB reach back
     t.write_random(uri, "more", 100)
@@ -48,9 +48,10 @@ def scenario(t):
     load.wait_progress(100)
     c.wait_up_to_date(3, 120)
     say(f"replica-3 is complete; it resynced {resynced_bytes(c, 'replica-3') / MIB:.1f} MiB")
+    # The load changes up to 16 MiB, and the death of a source may repeat the requests in flight.
     require(
-        100 * MIB <= resynced_bytes(c, "replica-3") <= 2 * (100 + 16) * MIB,
-        "more than twice what changed",
+        100 * MIB <= resynced_bytes(c, "replica-3") <= (100 + 16 + 4) * MIB,
+        "not the changed blocks",
     )
     c.kill("replica-2")
     load.wait_progress(100)

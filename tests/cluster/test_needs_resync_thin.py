@@ -3,7 +3,7 @@
 """The cost of a resync depends on the amount of changed data, not on the volume's size.
 
 A replica misses 100 MiB of random 4 KiB writes to a thin volume of 100 GiB. Some writes hit chunks
-that are full of data. The replica may copy at most twice the data in the changed 1 MiB chunks.
+that are full of data. The replica must copy only the changed blocks.
 Afterwards a scrub compares it with its peers, and the volume survives the death of another replica.
 """
 import random
@@ -64,6 +64,11 @@ def content(block, version):
     return (block * 2 + version).to_bytes(8, "little") * (BLOCK // 8)
 
 
+def is_written_back(c, name):
+    store = c.component(name)["status"]["store"]
+    return store["overlay_bytes"] == 0 and not store["checkpointing"]
+
+
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", SIZE, "--wal-size", "64M", "--extent-size", "256M")
@@ -73,6 +78,8 @@ def scenario(t):
         p.write(b"".join(content(b, 0) for b in range(mib * 256, mib * 256 + 256)), mib * MIB)
     p.end()
     c.wait_up_to_date()
+    # Otherwise it does not know after the kill that its last entries are committed.
+    wait_until("replica-3 has written back", lambda: is_written_back(c, "replica-3"), 60, 0.2)
     c.kill("replica-3")
     rnd = random.Random(SEED)
     blocks = [rnd.randrange(full) for _ in range(IN_FULL)] + [
@@ -83,16 +90,13 @@ def scenario(t):
         p.write(content(b, 1), b * BLOCK)
     p.end()
     changed = set(blocks)
-    held = (
-        sum(1 for b in changed if b >= full) * BLOCK
-        + len({b // 256 for b in changed if b < full}) * MIB
-    )
-    say(f"{len(changed)} blocks changed; their chunks hold {held / MIB:.1f} MiB")
+    say(f"{len(changed)} blocks changed")
     c.restart("replica-3")
     c.wait_up_to_date(3, 120)
     resynced = c.component("replica-3")["status"]["counters"]["bytes_resynced"]
     say(f"replica-3 is complete; it resynced {resynced / MIB:.1f} MiB")
-    require(held // 2 <= resynced <= 2 * held, "not what changed")
+    # The last few writes may come from the log.
+    require(len(changed) * 0.9 <= resynced / BLOCK <= len(changed), "not the changed blocks")
     c.tool("scrub", "--now", timeout=300)
     c.kill("replica-1")
     p = Pipe(uri)

@@ -93,17 +93,17 @@ def quoted_errors(t, c):
     fails(restart("echo T r info: stopped; kill -9 $$"), "signal 9", "no error from this start")
     fails(restart("echo r: bad option; echo Try --help; exit 1"), '"r: bad option"')
     for obstacle, action in (
-        (os.path.join(c.dir, "run", "replica-2.pid.new"), "write"),
+        (os.path.join(c.dir, "run", "replica-2.pid"), "write"),
         (os.path.join(c.dir, "logs", "replica-2.log"), "open"),
     ):
         if os.path.exists(obstacle):
             os.unlink(obstacle)
-        os.mkdir(obstacle)
+        os.symlink("missing/file", obstacle)
         fails(
             c.qbd("restart", "replica-2", check=False),
-            f"cannot {action} {obstacle.removesuffix('.new')}: Is a directory",
+            f"cannot {action} {obstacle}: No such file or directory",
         )
-        os.rmdir(obstacle)
+        os.unlink(obstacle)
     programs = fake_replica(t, "")
     os.chmod(os.path.join(programs, "qbd-replica"), 0o644)
     fails(c.qbd("restart", "replica-2", "--bin-dir", programs, check=False), "Permission denied")

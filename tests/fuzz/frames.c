@@ -16,9 +16,9 @@ static uint32_t fill_crc(void)
 }
 
 /* Where the checksums of a payload's blocks begin in the body. */
-static size_t crcs_at(uint16_t type)
+static size_t crcs_at(const struct wire_header *h)
 {
-    switch (type) {
+    switch (h->type) {
     case MSG_ACCEPT:
         return sizeof(struct wire_accept) + sizeof(struct entry_format);
     case MSG_VALUE:
@@ -27,8 +27,10 @@ static size_t crcs_at(uint16_t type)
         return sizeof(struct entry_format);
     case MSG_DATA:
         return sizeof(struct wire_data);
-    case MSG_BLOCKS_REPLY:
-        return sizeof(struct wire_blocks_reply);
+    case MSG_BLOCKS_REPLY: /* The births take two thirds of the rest. */
+        if (h->body_len < sizeof(struct wire_blocks_reply))
+            return SIZE_MAX;
+        return h->body_len - (h->body_len - sizeof(struct wire_blocks_reply)) / 3;
     default:
         return SIZE_MAX;
     }
@@ -39,7 +41,7 @@ void frame_seal(struct frame *f)
     struct wire_header *h = &f->header;
     uint32_t crc = fill_crc();
     if (!(f->flags & FRAME_OLD_CRCS) && h->payload_len)
-        for (size_t at = crcs_at(h->type); at < h->body_len && h->body_len - at >= 4; at += 4) {
+        for (size_t at = crcs_at(h); at < h->body_len && h->body_len - at >= 4; at += 4) {
             uint32_t was;
             memcpy(&was, f->body + at, 4);
             if (was && was != CRC32C_ZERO_BLOCK)
@@ -47,6 +49,9 @@ void frame_seal(struct frame *f)
         }
     if (f->flags & FRAME_AS_IT_IS)
         return;
+    /* Otherwise every input would end at its HELLO once the protocol's version is raised. */
+    if (h->type == MSG_HELLO && !(f->flags & FRAME_OLD_CRCS) && h->body_len >= 4)
+        memcpy(f->body, &(uint32_t){WIRE_VERSION}, 4);
     h->magic = WIRE_MAGIC;
     h->body_crc = crc32c(f->body, h->body_len);
     h->header_crc = 0;

@@ -16,7 +16,7 @@
 enum frame_flag {
     FRAME_LINK = 3,     /* which connection */
     FRAME_AS_IT_IS = 4, /* the checksums of header and body stay */
-    FRAME_OLD_CRCS = 8, /* those of the blocks stay */
+    FRAME_OLD_CRCS = 8, /* those of the blocks stay, and so does the version in a HELLO */
     FRAME_CUT_OFF = 16, /* the connection ends within the frame */
     FRAME_UNASKED = 32, /* talker_answer() leaves it as it is */
     FRAME_FLAGS = 64,   /* the field is sent, too */

@@ -3,7 +3,7 @@
  * other replicas answer when it asks them (2 and 3).
  *
  * Whatever that is, it answers by the rules, its memory stays bounded and is given back, its log
- * can be recovered, and no promise that it gave is forgotten. */
+ * can be recovered, and no promise that it gave is forgotten unless the group is dropped. */
 #include "tests/fuzz/frames.h"
 #include "tests/lib/replica/replica_harness.h"
 
@@ -15,6 +15,7 @@ struct world {
     struct talker talker[FRAME_LINKS];
     struct listener *listener[2];
     uint64_t promised; /* the highest round that it said so of, for RR_GROUP */
+    bool dropped;      /* a DROP of RR_GROUP was sent */
 };
 
 /* Formatted once; each input gets a copy. */
@@ -83,6 +84,7 @@ static void say(struct world *w, struct frame *f)
         return;
     if (link >= 2)
         talker_answer(t, f);
+    w->dropped |= f->header.type == MSG_DROP && f->header.group == RR_GROUP;
     talker_say(t, f);
     rr_run(w->rr, 20000);
     MUST(arena_used_bytes(w->rr->r->arena) <= MEMORY_MAX);
@@ -112,7 +114,7 @@ static void end(struct world *w)
     sim_reactor_crash(rr->sim, SIM_KILL);
     rr_start_ok(rr);
     const struct replica_group *g = rr_group(rr);
-    MUST(w->promised == 0 || (g && g->acceptor.promised.round >= w->promised));
+    MUST(w->promised == 0 || w->dropped || (g && g->acceptor.promised.round >= w->promised));
     rr_free(rr);
 }
 

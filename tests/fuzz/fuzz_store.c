@@ -1,72 +1,98 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Opening a store whose pages are damaged: superblock, roots, groups, bitmap, regions, leaves,
- * data. The input says which bytes of which page changed, and whether the page's checksums were
- * made right afterwards.
+/* Opens a store with damaged pages. The input says which bytes of which pages change, and whether
+ * the checksums above a page are corrected ("forged").
  *
- * It is refused with a sentence, or it opens; then a block is what was written, or is called bad.
- * Where checksums were made right what is read is anybody's guess, but reading and closing go well.
- */
+ * The store must either refuse to open and say why, or work. Each block must then be right or be
+ * reported as bad. After a forgery the contents are undefined, but no request may crash or hang. */
 #include "tests/fuzz/fuzz.h"
 #include "tests/lib/store/store_harness.h"
 
-#define GROUP_BLOCKS 1100u /* three leaves */
+#include "replica/store/disk/superblock.h"
+
+#define GROUP_BLOCKS 1100u
+#define LEAVES 5u
 #define EXTENTS 2u
 #define EDITS_MAX 16u
 
+/* The kinds of pages. The first seven and the leaves are indexes into good.page. */
+enum { SUPERBLOCK, ROOT, INDEX, GROUP, BITMAP, REGIONS, HEADS, LEAF, DATA, KINDS };
+
 struct page {
-    struct sim_disk *disk;
+    const char *disk;
     uint64_t off;
+    unsigned parent; /* The page that has this page's checksum, at the byte offset crc_at. */
+    size_t crc_at;
 };
 
-/* The store as it was left, made once. */
+/* The intact store. It is made once. */
 static struct {
     struct store_test t;
-    struct root root;
-    struct page leaf[8];
-    unsigned n_leaves;
+    struct page page[LEAF + LEAVES];
     uint64_t applied;
     uint8_t (*block)[BLOCK_SIZE];
 } good;
 
-static void find_leaves(void)
+static struct page meta_page(uint32_t page)
 {
-    for (uint64_t block = 0; block < GROUP_BLOCKS; block += LEAF_BLOCKS) {
-        struct page *p = &good.leaf[good.n_leaves];
-        p->disk = t_find_leaf(&good.t, 0, block, &p->off);
-        good.n_leaves += p->disk != NULL;
+    return (struct page){"meta", t_find_meta_page(&good.t, page), INDEX, page * sizeof(uint32_t)};
+}
+
+static void find_pages(void)
+{
+    const size_t crc_at = sizeof(struct pointer) - sizeof(uint32_t);
+    struct store_test *t = &good.t;
+    struct t_audit a;
+    uint64_t off;
+    t_audit(t, &a);
+    MUST(a.leaves == LEAVES);
+    good.page[SUPERBLOCK] = (struct page){.disk = "superblock"};
+    good.page[ROOT] = (struct page){.disk = "meta", .off = meta_root_offset(a.root.checkpoint)};
+    good.page[INDEX] = (struct page){"meta", meta_index_offset(0, bit_get(a.root.index.place, 0)),
+                                     ROOT, offsetof(struct root, index)};
+    good.page[GROUP] = meta_page(0);
+    good.page[BITMAP] = meta_page(meta_bitmap_page0(&t->geometry));
+    good.page[REGIONS] = meta_page(meta_regions_page0(&t->geometry));
+    const char *disk = sim_disk_name(t_find_heads(t, 0, 0, &off));
+    good.page[HEADS] =
+        (struct page){disk, off, REGIONS, offsetof(struct region_row, heads) + crc_at};
+    for (unsigned i = 0; i < LEAVES; i++) {
+        disk = sim_disk_name(t_find_leaf(t, 0, i * CHUNK_BLOCKS, &off));
+        good.page[LEAF + i] = (struct page){disk, off, HEADS, i * sizeof(struct pointer) + crc_at};
     }
 }
 
 static void make_good(void)
 {
     struct store_test *t = &good.t;
-    struct t_audit a;
     t_init(t, 1);
-    t->wal_bytes = 1u << 20;
+    t->wal_bytes = MIB;
+    t_set_extents(t, EXTENTS, 8 * MIB);
     t_format(t);
     t_start_ok(t);
     t_create(t, GROUP_BLOCKS);
     for (uint64_t i = 0; i < 12; i++)
-        t_append(t, 0, i % 5 == 4 ? ENTRY_TRIM : ENTRY_WRITE, i * 95, 3);
+        t_append(t, 0, ENTRY_WRITE, i * 95, i == 3 ? 20 : 3);
+    t_append(t, 0, ENTRY_TRIM, 95, 2);
     t_promise(t, 0, 2);
     t_commit_all(t);
     t_checkpoint(t);
-    t_append(t, 0, ENTRY_WRITE, 7, 2); /* in the log alone */
+    /* These entries are only in the WAL. Their write-back overwrites, replaces and frees blocks. */
+    t_append(t, 0, ENTRY_WRITE, 2, 2);
+    t_append(t, 0, ENTRY_WRITE, 280, 17);
+    t_append(t, 0, ENTRY_TRIM, 512, CHUNK_BLOCKS);
     t_commit_all(t);
     t_append(t, 0, ENTRY_WRITE, 9, 1);
     t_settle(t);
-    t_audit(t, &a);
-    good.root = a.root;
-    find_leaves();
+    find_pages();
     good.applied = store_applied(t->store, t->group[0].id);
     good.block = calloc(GROUP_BLOCKS, sizeof *good.block);
-    MUST(good.block && good.n_leaves == 3);
+    MUST(good.block);
     for (uint64_t i = 0; i < GROUP_BLOCKS; i++)
         t_content(t, 0, i, good.applied, good.block[i]);
     t_crash(t, SIM_KILL);
 }
 
-/* ---- a copy of it, damaged ---- */
+/* ---- a damaged copy ---- */
 
 struct copy {
     struct sim_world *world;
@@ -74,11 +100,12 @@ struct copy {
     struct sim_reactor *sim;
     struct superblock sb;
     struct store *store;
-    bool forged; /* some checksum was made right */
+    bool forged;
     bool ready, closed, dead;
     int err;
-    struct log_pos last; /* of the group's log, as it is found */
-    bool needs_resync;
+    /* The group as recovery found it. */
+    bool found, needs_resync;
+    uint64_t last, first_lost;
 };
 
 static struct sim_disk *disk_of(struct copy *c, const char *name)
@@ -94,111 +121,59 @@ static void copy_disks(struct copy *c)
         sim_disk_copy(sim_disk_new(c->world, c->dir, sim_disk_name(d), sim_disk_size(d)), d);
 }
 
-static uint64_t place_of(uint32_t page)
+/* Writes a page of this kind, and corrects all checksums from it up to the root. */
+static void forge(struct copy *c, unsigned kind, struct page p, uint8_t *bytes)
 {
-    return meta_place(page, good.root.place[page / 8] >> (page % 8) & 1);
-}
-
-/* A logical page changed: the root that is in force speaks for it again. */
-static void forge_root(struct copy *c)
-{
-    static uint32_t crc[META_PAGES_MAX];
-    struct root r = good.root;
-    uint32_t n = r.regions_page0 + r.n_region_pages;
-    for (uint32_t i = 0; i < n; i++) {
-        struct meta_header h;
-        sim_disk_peek(disk_of(c, "meta"), place_of(i), &h, sizeof h);
-        crc[i] = i >= GROUPS_MAX && i < r.bitmap_page0 ? 0 : h.crc;
+    while (kind > ROOT) {
+        uint32_t crc = crc32c(bytes, BLOCK_SIZE);
+        size_t crc_at = p.crc_at;
+        sim_disk_poke(disk_of(c, p.disk), p.off, bytes, BLOCK_SIZE);
+        p = good.page[kind = p.parent];
+        sim_disk_peek(disk_of(c, p.disk), p.off, bytes, BLOCK_SIZE);
+        memcpy(bytes + crc_at, &crc, sizeof crc);
     }
-    r.meta_crc = crc32c(crc, n * sizeof crc[0]);
-    root_seal(&r);
-    sim_disk_poke(disk_of(c, "meta"), (r.checkpoint & 1) * BLOCK_SIZE, &r, sizeof r);
+    if (kind == ROOT)
+        root_seal((void *)bytes);
+    else
+        superblock_seal((void *)bytes);
+    sim_disk_poke(disk_of(c, p.disk), p.off, bytes, BLOCK_SIZE);
+    c->forged = true;
 }
 
-static void forge_meta_page(struct copy *c, uint64_t off, uint32_t page, uint8_t *p)
-{
-    struct meta_header *h = (void *)p;
-    enum meta_kind kind = page < GROUPS_MAX                ? META_GROUP
-                          : page < good.root.regions_page0 ? META_BITMAP
-                                                           : META_REGIONS;
-    page_seal(h, kind,
-              h->checkpoint && h->checkpoint <= good.root.checkpoint ? h->checkpoint
-                                                                     : good.root.checkpoint,
-              0, page);
-    sim_disk_poke(disk_of(c, "meta"), off, p, BLOCK_SIZE);
-    forge_root(c);
-}
-
-/* The region speaks for its leaf. */
-static void forge_leaf(struct copy *c, struct sim_disk *d, unsigned leaf, uint8_t *p)
-{
-    static struct regions_page regions;
-    page_seal((void *)p, META_LEAF, good.root.checkpoint, good.t.group[0].id, leaf);
-    sim_disk_poke(d, good.leaf[leaf].off, p, BLOCK_SIZE);
-    uint32_t page = good.root.regions_page0;
-    sim_disk_peek(disk_of(c, "meta"), place_of(page), &regions, sizeof regions);
-    regions.entry[0].leaf_crc[leaf] = ((struct meta_header *)(void *)p)->crc;
-    forge_meta_page(c, place_of(page), page, (void *)&regions);
-}
-
-enum { SUPERBLOCK, ROOT, GROUP, BITMAP, REGIONS, LEAF, DATA, KINDS };
-
-static void change(struct input *in, uint8_t *p)
-{
-    uint16_t at;
-    uint8_t n = input_byte(in) % 33;
-    input_take(in, &at, sizeof at);
-    at %= BLOCK_SIZE - 32;
-    input_take(in, p + at, n);
-}
-
+/* An edit has these bytes: the kind of page, plus 0x80 to forge it; which page of that kind; the
+ * number of new bytes; their offset (2 bytes); and the new bytes. */
 static void edit(struct copy *c, struct input *in)
 {
-    static _Alignas(8) uint8_t p[BLOCK_SIZE];
-    uint8_t what = input_byte(in), which = input_byte(in);
-    bool forge = what & 0x80;
-    uint32_t page = what % KINDS == GROUP    ? 0
-                    : what % KINDS == BITMAP ? good.root.bitmap_page0
-                                             : good.root.regions_page0;
-    struct sim_disk *d = disk_of(c, "meta");
-    uint64_t off = place_of(page);
-    if (what % KINDS == SUPERBLOCK) {
-        d = disk_of(c, "superblock");
-        off = which % SUPERBLOCK_COPIES * SUPERBLOCK_STRIDE;
-    } else if (what % KINDS == ROOT) {
-        off = which % 2 * BLOCK_SIZE;
-    } else if (what % KINDS >= LEAF) {
-        d = disk_of(c, sim_disk_name(good.leaf[which % good.n_leaves].disk));
-        off = what % KINDS == LEAF ? good.leaf[which % good.n_leaves].off
-                                   : which * (uint64_t)BLOCK_SIZE;
-    }
-    sim_disk_peek(d, off, p, sizeof p);
-    change(in, p);
-    sim_disk_poke(d, off, p, sizeof p);
-    if (!forge || what % KINDS == DATA)
-        return;
-    c->forged = true;
-    if (what % KINDS == SUPERBLOCK) {
-        superblock_seal((void *)p);
-        sim_disk_poke(d, off, p, sizeof p);
-    } else if (what % KINDS == ROOT) {
-        root_seal((void *)p);
-        sim_disk_poke(d, off, p, sizeof p);
-    } else if (what % KINDS == LEAF) {
-        forge_leaf(c, d, which % good.n_leaves, p);
-    } else {
-        forge_meta_page(c, off, page, p);
-    }
+    static _Alignas(8) uint8_t bytes[BLOCK_SIZE];
+    uint8_t what = input_byte(in), which = input_byte(in), n = input_byte(in) % 33;
+    unsigned kind = (what & 0x7f) % KINDS;
+    uint16_t at;
+    struct page p = good.page[kind >= LEAF ? LEAF + which % LEAVES : kind];
+    if (kind == SUPERBLOCK)
+        p.off = which % SUPERBLOCK_COPIES * SUPERBLOCK_STRIDE;
+    else if (kind == ROOT)
+        p.off ^= which % 2 * BLOCK_SIZE;
+    else if (kind == DATA)
+        p.off = which * (uint64_t)BLOCK_SIZE;
+    sim_disk_peek(disk_of(c, p.disk), p.off, bytes, sizeof bytes);
+    input_take(in, &at, sizeof at);
+    input_take(in, bytes + at % (BLOCK_SIZE - 32), n);
+    if (what & 0x80 && kind != DATA)
+        forge(c, kind, p, bytes);
+    else
+        sim_disk_poke(disk_of(c, p.disk), p.off, bytes, sizeof bytes);
 }
 
-/* ---- it is opened ---- */
+/* ---- using the copy ---- */
 
 static void on_group(void *user, const struct store_group_state *s)
 {
     struct copy *c = user;
     if (s->group != good.t.group[0].id)
         return;
-    c->last = paxos_log_last(s->log);
+    c->found = true;
+    c->last = paxos_log_last(s->log).slot;
+    c->first_lost = s->n_lost ? s->lost[0] : UINT64_MAX;
     c->needs_resync = s->needs_resync;
 }
 
@@ -211,14 +186,6 @@ static void on_ready(void *user, int err, const char *why)
 }
 
 static void on_number(void *user, uint64_t group, uint64_t n)
-{
-}
-
-static void on_credits(void *user, uint64_t group, const struct credits *cr)
-{
-}
-
-static void on_bad(void *user, uint64_t group, uint64_t block, uint32_t nblocks)
 {
 }
 
@@ -243,15 +210,15 @@ static bool is_closed(void *user)
     return c->closed || c->dead;
 }
 
-/* As the daemon does it: no device of another size than the superblock says, all extents that it
- * counts. */
+/* Like the daemon, this refuses devices whose sizes differ from those in the superblock. */
 static bool open_devices(struct copy *c, struct store_devices *d)
 {
     static struct dev *extents[EXTENTS];
     struct dev **dev[] = {&d->superblock, &d->wal, &d->meta};
     static const char *const names[] = {"superblock", "wal", "meta"};
     if (c->sb.n_extents != EXTENTS || c->sb.extent_bytes != good.t.extent_bytes ||
-        c->sb.wal_bytes != good.t.wal_bytes || c->sb.meta_pages != good.t.meta_pages)
+        c->sb.wal_bytes != good.t.wal_bytes ||
+        meta_bytes(&c->sb.meta) != meta_bytes(&good.t.geometry))
         return false;
     *d = (struct store_devices){
         .dir = sim_dir_open(c->sim, c->dir), .extents = extents, .n_extents = EXTENTS};
@@ -312,7 +279,7 @@ static void on_crash(void *user)
         store_free(c->store);
 }
 
-static void use(struct copy *c)
+static void use(struct copy *c, bool drop)
 {
     struct store_devices d;
     static uint8_t image[SUPERBLOCK_BYTES];
@@ -323,20 +290,29 @@ static void use(struct copy *c)
     sim_on_crash(c->sim, on_crash, c);
     if (why || !open_devices(c, &d))
         return;
-    struct store_callbacks cb = {on_group,   on_ready, on_number, on_number, on_number,
-                                 on_credits, NULL,     on_bad,    on_fatal,  c};
-    struct store_options o = {.overlay_bytes = 8u << 20, .leaf_cache_bytes = 16u << 10};
+    struct store_callbacks cb = {.on_group = on_group,
+                                 .on_ready = on_ready,
+                                 .on_durable = on_number,
+                                 .on_fatal = on_fatal,
+                                 .user = c};
+    struct store_options o = {.overlay_bytes = 8u << 20, .map_cache_bytes = 16u << 10};
     if (store_open(sim_reactor_io(c->sim), &d, &c->sb, &o, &cb, &c->store))
         return;
     MUST(sim_run_until(c->world, is_ready, c, 600 * NS_PER_S));
     if (c->err)
         return;
-    MUST(c->forged || c->last.slot >= good.applied); /* the log itself is whole */
-    if (c->last.slot > 0 && !c->needs_resync)
-        store_commit(c->store, good.t.group[0].id,
-                     c->last.slot < good.applied ? c->last.slot : good.applied);
-    sim_run_for(c->world, NS_PER_MS);
+    MUST(c->forged || c->last >= good.applied); /* The WAL is intact. */
+    uint64_t group = good.t.group[0].id;
+    if (c->found && !c->needs_resync)
+        store_commit(c->store, group, min_u64(min_u64(c->last, c->first_lost - 1), good.applied));
     read_all(c);
+    store_checkpoint(c->store);
+    sim_run_for(c->world, NS_PER_S);
+    read_all(c);
+    if (c->found && drop && store_can_promise(c->store))
+        store_drop_group(c->store, group, NULL, NULL);
+    sim_run_for(c->world, NS_PER_S);
+    MUST(c->forged || !c->dead);
     store_close(c->store, on_closed, c);
     MUST(sim_run_until(c->world, is_closed, c, 600 * NS_PER_S));
 }
@@ -350,7 +326,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     copy_disks(&c);
     for (unsigned n = 0; in.left && n < EDITS_MAX; n++)
         edit(&c, &in);
-    use(&c);
+    use(&c, size % 2);
     sim_reactor_crash(c.sim, SIM_KILL);
     sim_world_free(c.world);
     return 0;

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Recovery from a damaged log. The input says what became of the bytes of a log that was written by
- * the product: overwritten, zeroed, taken from elsewhere.
+/* Recovery from a damaged log. The input describes how the bytes of a valid log are overwritten,
+ * zeroed or replaced.
  *
- * Recovery refuses with a sentence, or goes on: then it replays nothing that was never appended,
- * and the next recovery finds the same. */
+ * Recovery must refuse with a message or succeed. If it succeeds, it must replay only entries that
+ * were appended, and the next recovery must find the same log. */
 #include "tests/fuzz/fuzz.h"
 #include "tests/lib/store/wal_recovery.h"
 

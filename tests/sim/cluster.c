@@ -11,7 +11,7 @@
 #include "replica/replica_internal.h"
 #include "replica/store/disk/superblock.h"
 
-#define META_PAGES 80u
+#define ROOM_BYTES (1024 * SIM_MIB)
 #define COMPARE_TRIES 20u
 #define NODE_ARENA_BYTES (256 * SIM_MIB)
 
@@ -105,8 +105,8 @@ static void on_formatted(void *user, int err)
 static void make_shard(struct cluster *c, struct sim_dir *dir)
 {
     sim_disk_new(c->world, dir, "wal", c->sizes.wal_bytes);
-    sim_disk_new(c->world, dir, "meta", (2 + 2 * META_PAGES) * (uint64_t)BLOCK_SIZE);
-    sim_disk_new(c->world, dir, "extents/00000", c->sizes.extent_bytes);
+    sim_disk_new(c->world, dir, "meta", meta_bytes(&c->geometry));
+    sim_disk_new_sparse(c->world, dir, "extents/00000", c->sizes.extent_bytes);
 }
 
 struct formatting {
@@ -144,12 +144,11 @@ static void format_shards(struct node *n, const struct superblock *sb)
     store_format(sim_reactor_io(n->reactor), &d, sb, on_second_formatted, f);
 }
 
-/* In an empty directory. Of two shards the founders' second one gets the group, as there is an idle
- * one in the first. */
+/* Formats a disk in an empty directory. */
 static void format_begin(struct node *n, const struct uuid *identity)
 {
     struct cluster *c = n->cluster;
-    n->shard = c->sizes.threads && !n->replaced;
+    n->shard = shard_of_group(SIM_GROUP, c->sizes.threads ? 2 : 1);
     struct superblock sb = {.cluster = c->config.id,
                             .identity = *identity,
                             .generation = 1,
@@ -158,7 +157,8 @@ static void format_begin(struct node *n, const struct uuid *identity)
                             .more_extents = {c->sizes.threads ? 1 : 0},
                             .wal_bytes = c->sizes.wal_bytes,
                             .extent_bytes = c->sizes.extent_bytes,
-                            .meta_pages = META_PAGES};
+                            .capacity_bytes = c->sizes.capacity_bytes[n->index] << c->sizes.threads,
+                            .meta = c->geometry};
     snprintf(sb.name, sizeof sb.name, "replica-%u", n->index + 1);
     n->identity = *identity;
     n->disks++;
@@ -169,6 +169,15 @@ static void format_begin(struct node *n, const struct uuid *identity)
     n->reactor = sim_reactor_new(c->world, n->host, NODE_ARENA_BYTES);
     n->formatting = true;
     format_shards(n, &sb);
+}
+
+void cluster_reset_room(struct node *n)
+{
+    const struct cluster *c = n->cluster;
+    uint64_t extents = c->sizes.host_bytes[n->index];
+    sim_dir_set_capacity(n->dir, extents ? SUPERBLOCK_BYTES + c->sizes.wal_bytes +
+                                               meta_bytes(&c->geometry) + extents
+                                         : ROOM_BYTES);
 }
 
 void cluster_lose_disk(struct node *n)
@@ -261,6 +270,8 @@ void cluster_start_node(struct node *n)
     n->reactor = sim_reactor_new(c->world, n->host, NODE_ARENA_BYTES);
     static uint8_t image[SUPERBLOCK_BYTES];
     struct superblock sb;
+    /* Like the daemon, take the lock first. No write of the previous process lands after that. */
+    sim_dev_close(open_disk(n->reactor, n->dir, "superblock"));
     sim_disk_peek(sim_dir_find(n->dir, "superblock"), 0, image, sizeof image);
     const char *wrong = superblock_pick(image, &sb);
     if (wrong) {
@@ -275,7 +286,7 @@ void cluster_start_node(struct node *n)
         .superblock = &sb,
         .listen_address = address,
         .store = {.overlay_bytes = c->sizes.overlay_bytes,
-                  .leaf_cache_bytes = c->sizes.leaf_cache_bytes,
+                  .map_cache_bytes = c->sizes.map_cache_bytes,
                   .checkpoint_idle_ns = c->sizes.checkpoint_idle_ns,
                   .write_back_depth = 8,
                   .wal_small_in_flight = c->seed % 4 == 0 ? 0 : 2, /* mostly what the daemon does */
@@ -314,9 +325,8 @@ void cluster_crash_node(struct node *n, enum sim_crash how)
     *(how == SIM_KILL ? &c->count.kills : &c->count.power_cuts) += 1;
     sim_reactor_crash(n->reactor, how);
     sim_bury(n->replica);
-    if (n->shards.n)
+    if (c->sizes.threads)
         sim_bury(n->shards.replica[1 - n->shard]);
-    n->shards.n = 0;
     n->reactor = NULL;
     n->replica = NULL;
     n->ready = n->paused = false;
@@ -621,8 +631,7 @@ static void creator_open(struct wire_peer *p)
     wire_peer_send(p, &m);
 }
 
-/* A group that nobody uses, of this replica alone: it is in the first shard, so that the next one
- * comes into the second. */
+/* Gives the first shard a group that nobody uses, with this replica as its only voter. */
 static void create_idle(struct wire_peer *p, const struct uuid *identity)
 {
     struct msg m = {
@@ -692,6 +701,10 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
     c->world = w;
     c->seed = seed;
     c->sizes = *sizes;
+    c->geometry =
+        (struct meta_geometry){.group_pages = sizes->two_index_pages ? INDEX_ENTRIES - 1 : 8,
+                               .bitmap_pages = 2,
+                               .region_pages = 16};
     make_config(c);
     draw_limits(c);
     c->n_nodes = sizes->spares ? SIM_NODES : SIM_REPLICAS;
@@ -700,11 +713,12 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
         n->cluster = c;
         n->index = i;
         snprintf(n->host, sizeof n->host, "r%u", i + 1);
-        n->dir = sim_dir_new(w, n->host, 1024 * SIM_MIB);
+        n->dir = sim_dir_new(w, n->host, ROOM_BYTES);
+        cluster_reset_room(n);
         if (sizes->threads) {
             char idle[sizeof n->host + 8];
             snprintf(idle, sizeof idle, "%s.idle", n->host);
-            n->idle_dir = sim_dir_new(w, idle, 1024 * SIM_MIB);
+            n->idle_dir = sim_dir_new(w, idle, ROOM_BYTES);
         }
         n->absent = i >= SIM_REPLICAS;
         if (n->absent)
@@ -890,6 +904,16 @@ static const char *read_range(struct cluster *c, struct node *n, uint64_t block,
     return text;
 }
 
+const char *cluster_read_crc(struct node *n, uint64_t block, uint32_t *ret_crc)
+{
+    static struct range_read im;
+    const char *wrong = read_range(n->cluster, n, block, 1, &im);
+    *ret_crc = im.read.crc[0];
+    if (im.done)
+        buf_unref(im.read.buf);
+    return wrong;
+}
+
 static bool differs(const struct store_read *a, const struct store_read *b, uint32_t i,
                     uint32_t *crc_a, uint32_t *crc_b)
 {
@@ -948,7 +972,7 @@ const char *cluster_compare_replicas(struct cluster *c)
     uint64_t n_blocks = c->sizes.volume_bytes / BLOCK_SIZE;
     const char *wrong = NULL;
     unsigned tries = 0;
-    for (uint64_t block = 0; block < n_blocks && !wrong;) {
+    for (uint64_t block = c->sizes.unused_bytes / BLOCK_SIZE; block < n_blocks && !wrong;) {
         bool moved = false;
         wrong = compare_range(c, block,
                               n_blocks - block < ENTRY_MAX_BLOCKS ? (uint32_t)(n_blocks - block)

@@ -30,12 +30,16 @@ struct cluster;
  * the WAL, a checkpoint, a log that no longer reaches back). */
 struct cluster_sizes {
     uint64_t volume_bytes, wal_bytes, extent_bytes;
+    uint64_t unused_bytes; /* No client writes data to so many bytes at the volume's start. */
+    uint64_t capacity_bytes[SIM_NODES]; /* The limit for the extents of each shard, or 0. */
+    uint64_t host_bytes[SIM_NODES];     /* The space for extents in the host's file system, or 0. */
+    bool two_index_pages;   /* meta is so large that its rows are in a second index page. */
     uint64_t created_bytes; /* the volume's size at first; 0: volume_bytes, which it may grow to */
-    uint64_t overlay_bytes, leaf_cache_bytes, checkpoint_idle_ns; /* store_options */
-    uint64_t retain_bytes, inflight_bytes;                        /* of front ends */
-    uint64_t scrub_bytes_per_s, scrub_interval_ns;                /* 0: replicas do not scrub */
-    uint64_t resync_ceiling_bytes_per_s;                          /* 0: the daemon's own */
-    uint32_t lease_ms;                                            /* 0: drawn */
+    uint64_t overlay_bytes, map_cache_bytes, checkpoint_idle_ns; /* store_options */
+    uint64_t retain_bytes, inflight_bytes;                       /* of front ends */
+    uint64_t scrub_bytes_per_s, scrub_interval_ns;               /* 0: replicas do not scrub */
+    uint64_t resync_ceiling_bytes_per_s;                         /* 0: the daemon's own */
+    uint32_t lease_ms;                                           /* 0: drawn */
     /* front ends and replicas have two reactors, and the volume is the second's; but on a disk that
      * came later */
     bool threads;
@@ -104,6 +108,7 @@ struct cluster {
                            force */
     uint32_t n_sessions;
     struct cluster_sizes sizes;
+    struct meta_geometry geometry;
     bool beyond; /* damage may hit more than a minority: replicas may forget what they acknowledged,
                     and then differ */
     const char *broken; /* what must not happen, happened */
@@ -138,6 +143,8 @@ struct cluster {
 struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct cluster_sizes *sizes);
 void cluster_free(struct cluster *c);
 
+/* Gives the file system of the replica's host its normal size. */
+void cluster_reset_room(struct node *n);
 void cluster_start_node(struct node *n);
 void cluster_crash_node(struct node *n, enum sim_crash how);
 /* Ends the fault of tests/sim/faults/storage.c. A crash does so too: the operator brings the files
@@ -165,6 +172,8 @@ struct frontend *cluster_serving(struct cluster *c, uint64_t random);
 bool cluster_is_level(struct cluster *c);
 /* Where each replica stands, for a message. */
 void cluster_describe(struct cluster *c, char *to, size_t cap);
+/* Reads one block of a replica, which repairs it if it is damaged. Returns NULL, or what failed. */
+const char *cluster_read_crc(struct node *n, uint64_t block, uint32_t *ret_crc);
 /* NULL, or how two replicas at equal slots differ (reads every block of each). */
 const char *cluster_compare_replicas(struct cluster *c);
 

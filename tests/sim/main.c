@@ -78,7 +78,7 @@ static const struct argp_option options[] = {
      "Front ends have two threads, and clients' connections go from one to the other", 3},
     {"scenario", KEY_SCENARIO, "NAME", 0,
      "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, "
-     "tails, scrub, resync, members, resize, lost, restore or status",
+     "tails, scrub, resync, members, resize, lost, restore, status or full",
      3},
     {0},
 };

@@ -9,6 +9,8 @@
 #include "tests/sim/checks/status.h"
 #include "tests/sim/workload/members.h"
 #include "tests/sim/workload/resizes.h"
+#include "tests/sim/workload/side_groups.h"
+#include "tests/sim/faults/full.h"
 #include "tests/sim/faults/restore.h"
 
 #define LIVENESS_NS (120 * NS_PER_S)
@@ -88,6 +90,7 @@ static void judge_liveness(struct trial *r)
                      (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
         return;
     }
+    full_play(r);
     workload_read_all(r);
     if (!sim_run_until(r->world, all_read, r, LIVENESS_NS)) {
         cluster_describe(c, how, sizeof how);
@@ -103,6 +106,8 @@ static void judge_liveness(struct trial *r)
                      (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
         return;
     }
+    side_groups_finish(r);
+    full_finish(r);
     status_finish(r);
     const char *wrong = c->broken ? NULL : cluster_compare_replicas(c);
     if (wrong)
@@ -194,14 +199,12 @@ static void fill_result(struct trial *r, struct run_result *ret)
 static void draw_small(struct trial *r, struct scale *s)
 {
     struct cluster_sizes *z = &s->sizes;
-    z->volume_bytes = draw(r, 1, 2) * SIM_MIB;
+    z->volume_bytes = draw(r, 1, 3) * SIM_MIB;
     z->wal_bytes = draw(r, 0, 7) == 0 ? 8 * SIM_MIB : SIM_MIB << draw(r, 1, 2);
-    z->extent_bytes =
-        8 * SIM_MIB << draw(
-            r, 0,
-            1); /* a rotten leaf loses its 32 slabs, which only the reserve can replace at once */
+    z->extent_bytes = SIM_MIB << draw(r, 1, 4);
+    z->two_index_pages = draw(r, 0, 7) == 0;
     z->overlay_bytes = 128 * SIM_KIB << draw(r, 0, 4);
-    z->leaf_cache_bytes = 64 * SIM_KIB << draw(r, 0, 3);
+    z->map_cache_bytes = 4 * SIM_KIB << draw(r, 0, 5); /* from no page to all pages */
     z->checkpoint_idle_ns = draw(r, 100, 2000) * NS_PER_MS;
     z->retain_bytes = 64 * SIM_KIB << draw(r, 0, 5);
     z->inflight_bytes = z->wal_bytes >> draw(r, 2, 4);
@@ -220,7 +223,7 @@ static void draw_large(struct trial *r, struct scale *s)
                        : 24 * SIM_MIB; /* in a short one logs do not reach back far */
     z->extent_bytes = 16 * SIM_MIB;
     z->overlay_bytes = 4 * SIM_MIB;
-    z->leaf_cache_bytes = SIM_MIB;
+    z->map_cache_bytes = SIM_MIB;
     z->checkpoint_idle_ns = 3 * NS_PER_S;
     z->retain_bytes = 4 * SIM_MIB;
     s->request_max_bytes = (uint32_t)SIM_MIB;
@@ -261,6 +264,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
         r.checks = checks_new(r.cluster);
     workload_start(&r);
     faults_start(&r);
+    side_groups_start(&r);
     status_start(&r);
     uint64_t length = o->fault_ns ? o->fault_ns : r.scale.fault_ns;
     ret->fault_ns = length;
@@ -274,6 +278,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     fill_result(&r, ret);
     r.cluster->on_session_ended = NULL;
     workload_free(&r);
+    side_groups_free(&r);
     checks_free(r.checks);
     cluster_free(r.cluster);
     sim_world_free(r.world);

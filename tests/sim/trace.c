@@ -151,7 +151,7 @@ static const char *holder_text(const struct trace *t, const struct msg *m)
     if (m->u.holder.unknown)
         return "no such group here";
     if (m->u.holder.full)
-        return "no slab is left for a stream";
+        return "no space is left for a stream";
     if (uuid_is_zero(&m->u.holder.holder)) {
         snprintf(text, sizeof text, "promised %s, free", ballot_text(t, &m->u.holder.promised));
         return text;
@@ -214,16 +214,20 @@ static void describe_phase_2(const struct trace *t, const struct msg *m, char *t
                  LLU(m->u.accept.commit));
         break;
     case MSG_ACCEPTED:
-        snprintf(to, cap, "through slot %llu%s", LLU(m->u.accepted.through),
+        snprintf(to, cap, "through slot %llu, credit %llu%s%s", LLU(m->u.accepted.through),
+                 LLU(m->u.accepted.credits.blocks),
+                 m->u.accepted.credits.growing ? " and growing" : "",
                  m->u.accepted.needs_resync ? ", needs resync" : "");
         break;
     case MSG_BEAT:
         snprintf(to, cap, "commit %s", pos_text(t, &m->u.beat.commit));
         break;
     case MSG_BEAT_ACK:
-        snprintf(to, cap, "lease %.3f s, commit %llu, applied %llu, last %llu%s%s",
+        snprintf(to, cap, "lease %.3f s, commit %llu, applied %llu, last %llu, credit %llu%s%s%s",
                  (double)m->u.beat_ack.lease_ns / 1e9, LLU(m->u.beat_ack.commit),
                  LLU(m->u.beat_ack.applied), LLU(m->u.beat_ack.last),
+                 LLU(m->u.beat_ack.credits.blocks),
+                 m->u.beat_ack.credits.growing ? " and growing" : "",
                  m->u.beat_ack.needs_resync ? ", needs resync" : "",
                  m->u.beat_ack.retired ? ", retired" : "");
         break;
@@ -249,12 +253,11 @@ static void describe_resync(const struct trace *t, const struct msg *m, char *to
                                                                : "?");
         break;
     case MSG_CHUNKS:
-        snprintf(to, cap, "region %u at %s, since %llu", m->u.chunks.region,
-                 pos_text(t, &m->u.chunks.at), LLU(m->u.chunks.since));
+        snprintf(to, cap, "region %u at %s", m->u.chunks.region, pos_text(t, &m->u.chunks.at));
         break;
     case MSG_CHUNKS_REPLY:
-        snprintf(to, cap, "region %u at %s, changed %016llx%s", m->u.chunks_reply.region,
-                 pos_text(t, &m->u.chunks_reply.at), LLU(m->u.chunks_reply.changed),
+        snprintf(to, cap, "region %u at %s%s", m->u.chunks_reply.region,
+                 pos_text(t, &m->u.chunks_reply.at),
                  m->u.chunks_reply.status < ARRAY_LEN(status) ? status[m->u.chunks_reply.status]
                                                               : "?");
         break;

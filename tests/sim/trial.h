@@ -15,6 +15,8 @@ struct scale {
     bool large;
     struct cluster_sizes sizes;
     bool scattered;             /* requests go anywhere, so that what stores hold grows */
+    bool fills;                 /* many writes go through the volume in order, so that disks fill */
+    bool side_groups;           /* see tests/sim/workload/side_groups.h */
     bool never_frees;           /* no request trims or zeroes, so that a full disk stays full */
     uint32_t crowded;           /* nearly all requests go to so many blocks; 0: no */
     uint32_t request_max_bytes; /* no WRITE is longer: a small WAL takes no longer entries */
@@ -25,6 +27,7 @@ struct scale {
 struct workload;
 struct members;
 struct resizes;
+struct side_groups;
 struct status_check;
 
 struct trial {
@@ -37,8 +40,9 @@ struct trial {
     const struct run_options *options;
     struct faults *faults;
     struct workload *workload;
-    struct members *members; /* NULL: who votes never changes */
-    struct resizes *resizes; /* NULL: nor does the size */
+    struct members *members;         /* NULL: who votes never changes */
+    struct resizes *resizes;         /* NULL: nor does the size */
+    struct side_groups *side_groups; /* NULL: the volume is the only group */
     struct status_check *status;
     unsigned n_tools;
     uint32_t n_clients; /* connections that ask; may be made smaller between workload_draw() and
@@ -66,6 +70,10 @@ void workload_session_ended(struct trial *r, uint32_t session);
 void workload_add_requests(struct trial *r, uint32_t n);
 /* No request is under way, no front end is stopping. */
 bool workload_is_idle(const struct trial *r);
+/* After the faults: runs the world until a client has sent this NBD command for n blocks of the
+ * large cells, from their block `first` on, and has its answer. Returns 0 or ENOSPC. The request is
+ * repeated after other errors. The run fails if there is no answer within two minutes. */
+int workload_run_request(struct trial *r, uint16_t type, uint32_t first, uint32_t n);
 /* After the faults: every cell is read once more, by whoever is free. */
 void workload_read_all(struct trial *r);
 bool workload_all_read(const struct trial *r);

@@ -37,6 +37,8 @@ set(rows
   "cluster/tls                 full     nightly  -     40"
   "cluster/two_frontends       full     nightly  -     25"
   "cluster/full                full     -        -     100"
+  "cluster/full_replica        full     -        -     60"
+  "cluster/many_groups         full     -        -     45"
   "cluster/*                   full     -        -     25"
   "kernel/ext4                 full     -        -     120"
   "kernel/attach_tls           full     -        -     120"

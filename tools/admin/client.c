@@ -124,12 +124,12 @@ void client_close(struct client *c)
 }
 
 json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
-                      unsigned timeout_ms, struct why *why)
+                      uint64_t group, unsigned timeout_ms, struct why *why)
 {
     struct client c;
     if (client_open(&c, address, cluster, target, timeout_ms, why) < 0)
         return NULL;
-    struct msg m = {.type = MSG_STATUS, .cookie = 1, .target = *target}, answer;
+    struct msg m = {.type = MSG_STATUS, .cookie = 1, .group = group, .target = *target}, answer;
     json_t *status = NULL;
     if (call(&c, &m, MSG_STATUS_REPLY, &answer, why) == 0) {
         json_error_t e;

@@ -45,10 +45,11 @@ void client_close(struct client *c);
 
 /*
  * Returns the STATUS of the daemon at `address` as a JSON object, or NULL. The caller owns the
- * reference. Takes at most timeout_ms in total, plus the time to resolve a host name.
+ * reference. Takes at most timeout_ms in total, plus the time to resolve a host name. If `group`
+ * is not 0, a replica lists only that group.
  */
 json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
-                      unsigned timeout_ms, struct why *why);
+                      uint64_t group, unsigned timeout_ms, struct why *why);
 
 struct nbd_export {
     uint64_t size_bytes;

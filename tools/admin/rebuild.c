@@ -107,7 +107,7 @@ static void spread_address(struct rebuild *b, const struct replica_config *of)
     }
     for (unsigned i = 0; i < b->n_frontends; i++) {
         struct why ignored;
-        json_t *s = client_status(b->frontend[i], &b->conf.id, &any, ASK_TIMEOUT_MS, &ignored);
+        json_t *s = client_status(b->frontend[i], &b->conf.id, &any, 0, ASK_TIMEOUT_MS, &ignored);
         if (s)
             tell_address(b, b->frontend[i], &any, b->frontend[i], of);
         json_decref(s);
@@ -132,7 +132,7 @@ static int find_frontend(struct rebuild *b, char ret[CONFIG_ADDRESS_MAX], struct
     ret[0] = '\0';
     for (unsigned i = 0; i < b->n_frontends; i++) {
         struct why ignored;
-        json_t *s = client_status(b->frontend[i], &b->conf.id, &any, ASK_TIMEOUT_MS, &ignored),
+        json_t *s = client_status(b->frontend[i], &b->conf.id, &any, 0, ASK_TIMEOUT_MS, &ignored),
                *v = volume_in(s, b->volume->name);
         if (strcmp(json_text_or(v, "state", ""), "attached") == 0)
             snprintf(ret, CONFIG_ADDRESS_MAX, "%s", b->frontend[i]);
@@ -162,7 +162,7 @@ enum rebuild_link rebuild_ask_link(struct rebuild *b, const struct uuid *identit
     size_t i;
     json_t *r;
     json_t *s = find_frontend(b, frontend, &ignored) == 0 && frontend[0]
-                    ? client_status(frontend, &b->conf.id, &any, ASK_TIMEOUT_MS, &ignored)
+                    ? client_status(frontend, &b->conf.id, &any, 0, ASK_TIMEOUT_MS, &ignored)
                     : NULL;
     enum rebuild_link link = REBUILD_LINK_UNKNOWN; /* also when it has the same old file, and does
                                                       not know where that one is */
@@ -346,12 +346,14 @@ static bool learner_is_complete(struct rebuild *b, struct resync_progress *ret)
     }
     json_t *c = json_object_get(r->group, "resync");
     snprintf(ret->state, sizeof ret->state, "%s", json_text_or(r->group, "state", ""));
-    ret->done_bytes = json_number_or(c, "done_bytes", 0);
+    ret->done_bytes = resync_finished_bytes(c);
     ret->left_bytes = json_number_or(c, "left_bytes", -1);
     ret->rate = json_number_or(c, "rate_bytes_per_s", 0);
     ret->eta_s = json_number_or(c, "eta_s", -1);
     ret->latency_us = json_number_or(c, "source_latency_us", -1);
-    snprintf(ret->refused, sizeof ret->refused, "%s", json_text_or(c, "refused", ""));
+    bool full = json_is_true(json_object_get(c, "waits_for_space"));
+    snprintf(ret->refused, sizeof ret->refused, "%s",
+             json_text_or(c, "refused", full ? "its disk is full" : ""));
     return json_is_true(json_object_get(r->group, "complete"));
 }
 

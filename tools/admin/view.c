@@ -29,6 +29,48 @@ const char *json_text_or(json_t *o, const char *key, const char *otherwise)
     return s ? s : otherwise;
 }
 
+static json_t *find_group(json_t *status, uint64_t group)
+{
+    size_t i;
+    json_t *g;
+    json_array_foreach(json_object_get(status, "groups"), i, g)
+        if (json_number_or(g, "group", 0) == (int64_t)group)
+            return g;
+    return NULL;
+}
+
+static void add_groups(json_t *to, json_t *from)
+{
+    json_array_extend(json_object_get(to, "groups"), json_object_get(from, "groups"));
+}
+
+json_t *replica_ask_status(const struct cluster_config *conf, const struct replica_config *r,
+                           unsigned timeout_ms, struct why *why)
+{
+    json_t *status = client_status(r->address, &conf->id, &r->identity, 0, timeout_ms, why);
+    int64_t omitted = json_number_or(status, "groups_omitted", 0);
+    for (uint32_t i = 0; i < conf->n_volumes && omitted > 0; i++) {
+        uint64_t group = conf->volumes[i].group;
+        if (find_group(status, group))
+            continue;
+        json_t *more = client_status(r->address, &conf->id, &r->identity, group, timeout_ms, why);
+        if (!more) {
+            json_decref(status);
+            return NULL;
+        }
+        add_groups(status, more);
+        add_groups(json_object_get(status, "scrub"), json_object_get(more, "scrub"));
+        /* A thread that hangs now must not make the group look absent. */
+        json_object_set(status, "state", json_object_get(more, "state"));
+        omitted -= find_group(more, group) != NULL;
+        json_object_set_new(status, "groups_omitted", json_integer(omitted));
+        json_decref(more);
+        if (strcmp(json_text_or(status, "state", "up"), "up") != 0)
+            break;
+    }
+    return status;
+}
+
 void replica_view_take(struct replica_view *r, const struct cluster_config *conf,
                        const struct replica_config *config, const struct cluster_dir *d,
                        uint64_t group)
@@ -43,19 +85,13 @@ void replica_view_take(struct replica_view *r, const struct cluster_config *conf
         if (r->process.state != PROCESS_RUNNING)
             return;
     }
-    r->status =
-        client_status(config->address, &conf->id, &config->identity, ASK_TIMEOUT_MS, &r->why);
+    r->status = replica_ask_status(conf, config, ASK_TIMEOUT_MS, &r->why);
     replica_view_select(r, group);
 }
 
 void replica_view_select(struct replica_view *r, uint64_t group)
 {
-    size_t i;
-    json_t *g;
-    r->group = NULL;
-    json_array_foreach(json_object_get(r->status, "groups"), i, g)
-        if (json_number_or(g, "group", 0) == (int64_t)group)
-            r->group = g;
+    r->group = find_group(r->status, group);
 }
 
 void replica_view_drop(struct replica_view *r)
@@ -122,11 +158,15 @@ void size_describe(uint64_t bytes, char *buf, size_t cap)
     snprintf(buf, cap, v == (double)(uint64_t)v ? "%.0f %s" : "%.1f %s", v, unit[u]);
 }
 
+int64_t resync_finished_bytes(json_t *resync)
+{
+    return json_number_or(resync, "done_bytes", 0) + json_number_or(resync, "unchanged_bytes", 0);
+}
+
 void replica_view_describe(const struct replica_view *r, const char *state, char *buf, size_t cap)
 {
     json_t *resync = json_object_get(r->group, "resync");
-    int64_t done = json_number_or(resync, "done_bytes", 0),
-            left = json_number_or(resync, "left_bytes", 0),
+    int64_t done = resync_finished_bytes(resync), left = json_number_or(resync, "left_bytes", 0),
             rate = json_number_or(resync, "rate_bytes_per_s", 0),
             eta = json_number_or(resync, "eta_s", -1);
     const char *refused = json_text_or(resync, "refused", "");
@@ -136,6 +176,10 @@ void replica_view_describe(const struct replica_view *r, const char *state, char
         return;
     if (*refused) {
         snprintf(buf + used, cap - (size_t)used, ": %s", refused);
+        return;
+    }
+    if (json_is_true(json_object_get(resync, "waits_for_space"))) {
+        snprintf(buf + used, cap - (size_t)used, ": waits for free space on its disk");
         return;
     }
     if (strcmp(state, "resyncing") != 0 || done + left == 0)

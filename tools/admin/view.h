@@ -61,6 +61,12 @@ struct volume_view {
 };
 
 /*
+ * Like client_status(), but the result lists every volume of the configuration that the replica
+ * has. That takes further requests if the replica has too many groups to list them all.
+ */
+json_t *replica_ask_status(const struct cluster_config *conf, const struct replica_config *r,
+                           unsigned timeout_ms, struct why *why);
+/*
  * Fetches a replica's status and selects `group`. `d` is NULL if the cluster is not local. A local
  * replica is queried only if its process runs and is not paused. Release the view with
  * replica_view_drop.
@@ -79,6 +85,8 @@ void replica_view_drop(struct replica_view *r);
 const char *replica_view_state(const struct replica_view *r, const struct cluster_dir *d);
 /* Formats a size, such as "1.5 GiB". */
 void size_describe(uint64_t bytes, char *buf, size_t cap);
+/* Returns the stale bytes that were fetched or found unchanged, from a status object "resync". */
+int64_t resync_finished_bytes(json_t *resync);
 /* Writes `state` to `buf`, followed by the progress of a resync if there is one. */
 void replica_view_describe(const struct replica_view *r, const char *state, char *buf, size_t cap);
 /* Returns true if the replica is a voter in the membership that it knows itself. */

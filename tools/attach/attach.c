@@ -52,9 +52,8 @@
 #define OPENERS 20u
 #define TIMEOUT_MAX_S 60u
 /*
- * The maximum request size, in place of the driver's 128 KiB. Both ends of each request may be
- * written to disk twice (docs/internals/large-writes.md#10-what-is-not-aligned). Requests longer
- * than a log entry would save little more, and would delay small requests.
+ * The maximum request size, in place of the driver's 128 KiB. Each request costs CPU time in every
+ * daemon. Requests longer than a log entry would save little more, and would delay small requests.
  */
 #define REQUEST_KIB (ENTRY_MAX_BLOCKS * BLOCK_SIZE >> 10)
 /*

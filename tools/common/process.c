@@ -114,17 +114,16 @@ static struct start_failure failed_to(const char *action, const char *object)
 
 /*
  * Runs in the child before exec. The child writes its own pid file, because the parent may die at
- * any moment. Sets errno when it fails.
+ * any moment. It overwrites the file of the previous run in place, which also works on a full disk.
+ * Sets errno when it fails.
  */
 static bool write_pid_file(const char *path, uint64_t start_ticks, const char *boot_id)
 {
-    char new[PATH_MAX];
-    snprintf(new, sizeof new, "%s.new", path);
-    int fd = open(new, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644); /* closed by exec or exit */
-    return fd >= 0 &&
-           dprintf(fd, "%d %llu %s\n", (int)getpid(), (unsigned long long)start_ticks, boot_id) >
-               0 &&
-           rename(new, path) == 0;
+    int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0644); /* closed by exec or exit */
+    if (fd < 0)
+        return false;
+    int n = dprintf(fd, "%d %llu %s\n", (int)getpid(), (unsigned long long)start_ticks, boot_id);
+    return n > 0 && ftruncate(fd, n) == 0;
 }
 
 /* Returns only if the program could not be started. */

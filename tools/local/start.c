@@ -287,7 +287,8 @@ static int wait_component(struct bring_up *b, const char *name, const char *addr
 {
     struct why last = {""};
     for (;;) {
-        json_t *status = client_status(address, &b->d->conf.id, identity, PROBE_TIMEOUT_MS, &last);
+        json_t *status =
+            client_status(address, &b->d->conf.id, identity, 0, PROBE_TIMEOUT_MS, &last);
         if (status)
             return check_not_failed(b, name, status, why);
         if (check_alive(b, name, why) < 0)

@@ -84,7 +84,7 @@ static void frontend_row(struct row *row, const struct cluster_dir *d,
     char address[CONFIG_ADDRESS_MAX], *position = NULL;
     cluster_socket_address(d, f->name, "status", address);
     if (p.state == PROCESS_RUNNING)
-        status = client_status(address, &d->conf.id, &any, ASK_TIMEOUT_MS, &why);
+        status = client_status(address, &d->conf.id, &any, 0, ASK_TIMEOUT_MS, &why);
     size_t i;
     json_t *v;
     json_array_foreach(json_object_get(status, "volumes"), i, v) {

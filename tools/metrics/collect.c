@@ -74,7 +74,7 @@ static json_t *ask_frontend(const struct round *r, const struct frontend_view *f
         because(why, "it is not running");
         return NULL;
     }
-    return client_status(f->address, &r->dir.conf.id, &any, ASK_TIMEOUT_MS, why);
+    return client_status(f->address, &r->dir.conf.id, &any, 0, ASK_TIMEOUT_MS, why);
 }
 
 /*

@@ -2,7 +2,6 @@
 /* Defines all metrics, and the location of each value in the daemons' status. */
 #include "tools/metrics/table.h"
 
-#define SLAB_BYTES 65536
 #define KEY_MAX 32
 
 #define GAUGE(name, path, unit, help)     \
@@ -54,20 +53,33 @@ static const struct told replica_rows[] = {
           "WAL batches that had been durable but were found damaged at startup."),
     GAUGE("qbd_replica_wal_lost_slots", "store.wal.lost_slots", PLAIN,
           "Slots whose entries were in damaged WAL batches at startup."),
-    GAUGE("qbd_replica_store_size_bytes", "store.slabs_total", SLABS,
-          "Total space in the existing extents."),
-    GAUGE("qbd_replica_store_free_bytes", "store.slabs_free", SLABS,
-          "Free space in the existing extents."),
-    GAUGE("qbd_replica_store_reserved_bytes", "store.slabs_reserved", SLABS,
+    GAUGE("qbd_replica_store_capacity_bytes", "store.capacity_bytes", PLAIN,
+          "Most space that the store will take for data and its map."),
+    GAUGE("qbd_replica_store_provisioned_bytes", "store.provisioned_bytes", PLAIN,
+          "Space that the extents take on the host's file system."),
+    GAUGE("qbd_replica_store_used_bytes", "store.used_bytes", PLAIN,
+          "Provisioned space that holds data or the map."),
+    GAUGE("qbd_replica_store_reserved_bytes", "store.reserved_bytes", PLAIN,
           "Free space that is reserved for writes in progress."),
-    GAUGE("qbd_replica_store_growing", "store.growing", PLAIN,
-          "1 while the replica creates another extent."),
+    COUNTER("qbd_replica_store_discarded_bytes_total", "store.discarded_bytes", PLAIN,
+            "Space returned to the host's file system."),
+    GAUGE("qbd_replica_store_can_grow", "store.can_grow", PLAIN,
+          "1 if the store can take more space from the host's file system."),
+    GAUGE("qbd_replica_store_full", "store.full", PLAIN,
+          "1 if a write of 1 MiB does not fit until space is freed."),
+    GAUGE("qbd_replica_store_groups", "store.groups", PLAIN, "Volumes that the store has."),
+    GAUGE("qbd_replica_store_groups_max", "store.groups_max", PLAIN,
+          "Most volumes that the store can have."),
+    GAUGE("qbd_replica_store_regions", "store.regions", PLAIN,
+          "Rows of the region table that are in use."),
+    GAUGE("qbd_replica_store_regions_max", "store.regions_max", PLAIN,
+          "Rows that the region table has."),
     GAUGE("qbd_replica_overlay_bytes", "store.overlay_bytes", PLAIN,
           "Size of the overlay, which holds the applied writes that await write-back."),
     GAUGE("qbd_replica_overlay_peak_bytes", "store.overlay_peak_bytes", PLAIN,
           "Largest size of the overlay since the daemon started. With several shards, this is the "
           "sum of their peaks."),
-    GAUGE("qbd_replica_leaf_cache_bytes", "store.leaf_cache_bytes", PLAIN,
+    GAUGE("qbd_replica_map_cache_bytes", "store.map_cache_bytes", PLAIN,
           "Memory used to cache the leaves of the map."),
     GAUGE("qbd_replica_memory_bytes", "counters.memory_bytes", PLAIN,
           "Buffer memory in use for the overlay, log entries, messages and reads."),
@@ -121,6 +133,8 @@ static const struct told part_rows[] = {
           "1 if the replica has all data up to its applied slot, and 0 while it needs a resync."),
     GAUGE("qbd_replica_in_stream", "in_stream", PLAIN,
           "1 while a front end has an open stream to the replica."),
+    GAUGE("qbd_replica_volume_used_bytes", "used_bytes", PLAIN,
+          "Space that the volume's data takes in the replica's extents."),
     GAUGE("qbd_replica_commit_slot", "commit", PLAIN,
           "Highest slot that is committed at the replica."),
     GAUGE("qbd_replica_applied_slot", "applied", PLAIN,
@@ -237,7 +251,7 @@ static const struct told peer_rows[] = {
           "Highest slot that the replica has reported as applied."),
     GAUGE("qbd_frontend_peer_lag_slots", "lag", PLAIN,
           "Chosen slots that the replica has not acknowledged as received."),
-    GAUGE("qbd_frontend_peer_free_bytes", "free_slabs", SLABS,
+    GAUGE("qbd_frontend_peer_free_bytes", "credit_bytes", PLAIN,
           "Space that the replica has promised for this front end's writes."),
     GAUGE("qbd_frontend_peer_unsent_bytes", "unsent_bytes", PLAIN,
           "Data that waits to be sent to the replica."),
@@ -361,8 +375,7 @@ const struct metric_family
 
 bool metrics_number(json_t *o, const struct told *m, double *ret)
 {
-    static const double scale[] = {
-        [PLAIN] = 1, [MILLI] = 1e-3, [MICRO] = 1e-6, [SLABS] = SLAB_BYTES};
+    static const double scale[] = {[PLAIN] = 1, [MILLI] = 1e-3, [MICRO] = 1e-6};
     const char *p = m->path;
     while (o) {
         char key[KEY_MAX];

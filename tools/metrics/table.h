@@ -12,7 +12,7 @@
 #include <jansson.h>
 
 /* The unit of a number in the status. It is converted to base units (seconds or bytes). */
-enum unit { PLAIN, MILLI, MICRO, SLABS };
+enum unit { PLAIN, MILLI, MICRO };
 
 /*
  * A metric that is read from a status at a path of keys, such as "store.wal.bytes". Booleans count

@@ -9,6 +9,7 @@
 #include "tools/common/table.h"
 
 #include "tools/admin/cluster_args.h"
+#include "tools/admin/view.h"
 
 #include <argp.h>
 #include <errno.h>
@@ -155,8 +156,7 @@ static void mark_failed(struct target *t)
 static void look(const struct cluster_config *conf, struct target *t)
 {
     struct why why = {""};
-    json_t *status =
-        client_status(t->config->address, &conf->id, &t->config->identity, ASK_TIMEOUT_MS, &why);
+    json_t *status = replica_ask_status(conf, t->config, ASK_TIMEOUT_MS, &why);
     if (!status) {
         if (now_ms() - t->answered_ms >= GONE_MS) {
             because(&t->why, "it stopped answering: %s", why.text);

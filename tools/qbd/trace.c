@@ -74,7 +74,7 @@ static void round_take(struct tracing *t, struct round *r)
     static const struct uuid any;
     const struct cluster_config *conf = &t->dir.conf;
     for (uint32_t i = 0; i < t->args->n_frontends; i++)
-        r->frontends[i] = client_status(t->args->frontends[i].address, &conf->id, &any,
+        r->frontends[i] = client_status(t->args->frontends[i].address, &conf->id, &any, 0,
                                         ASK_TIMEOUT_MS, &r->why[i]);
     for (uint32_t i = 0; i < conf->n_replicas; i++)
         replica_view_take(&r->replicas[i], conf, &conf->replicas[i],

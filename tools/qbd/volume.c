@@ -119,7 +119,8 @@ struct found {
 static int check_on(const struct cluster_config *conf, const struct replica_config *r,
                     const struct volume_config *v, struct found *f, struct why *why)
 {
-    json_t *status = client_status(r->address, &conf->id, &r->identity, TIMEOUT_MS, why), *g;
+    json_t *status = client_status(r->address, &conf->id, &r->identity, v->group, TIMEOUT_MS, why),
+           *g;
     size_t i;
     int err = 0;
     bool exists = false;

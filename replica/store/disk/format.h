@@ -6,74 +6,57 @@
  * `extents/00001` and so on. With several shards, it has the last three once for each shard K, as
  * `wal.K`, `meta.K` and `extents.K/00000`.
  *  - superblock has 64 KiB, with 4 copies of one page at 0, 16, 32 and 48 KiB. It is written by
- *    format and when the store grows.
+ *    format and when the store gains an extent.
  *  - wal is a ring of batches. An LSN is a 64-bit byte position that only grows. Its offset in the
  *    file is lsn % wal_bytes.
- *  - meta starts with two root pages, in places 0 and 1. The lowest bit of the checkpoint number
- *    selects the place. Two places follow for each of the meta_pages logical pages. Page p is at
- *    byte (2 + 2 * p + bit) * 4096, where bit is bit p of the root's place map. A current page is
- *    never overwritten.
- *  - extents/N has extent_bytes, divided into slabs of 64 KiB. Slab number s is in extent s /
- *    slabs_per_extent. A slab holds data or leaves.
+ *  - meta holds the two roots, the group pages, the allocation bitmap and the region table.
+ *  - extents/N is a sparse file of extent_bytes. It holds data blocks and the pages of the map. A
+ *    "place" is the number of a block in the concatenation of all extents of a shard.
  *
- * The logical meta pages are the group pages (0 to GROUPS_MAX - 1), then the slab bitmap, and then
- * the region table (see struct root).
- *
- * A region is 64 MiB of a group's address space and has 32 leaves of 2 MiB. Each leaf has two
- * places, and these 64 places are in up to 4 slabs. Leaf l is in leaf_slab[l / 8] at byte ((l % 8)
- * * 2 + bit) * 4096, where bit is bit l of `place`. */
+ * Everything outside the WAL is a tree of checksums: the root has the CRCs of the index pages, they
+ * have the CRCs of the other meta pages, a region's row points to its page of chunk pointers, those
+ * point to leaves, and leaves point to data. Only the root has a header. */
 #ifndef QBD_REPLICA_STORE_DISK_FORMAT_H
 #define QBD_REPLICA_STORE_DISK_FORMAT_H
 
 #include "base/proto/msg.h"
 #include "base/util/version.h"
 
-#define SLAB_BYTES (64u << 10)
-#define SLAB_BLOCKS (SLAB_BYTES / BLOCK_SIZE)
-#define LEAF_BLOCKS 512u
-#define LEAF_SLABS (LEAF_BLOCKS / SLAB_BLOCKS)
-#define CHUNK_BLOCKS 256u /* 1 MiB: the unit of changed_at */
-#define LEAF_CHUNKS (LEAF_BLOCKS / CHUNK_BLOCKS)
-#define REGION_LEAVES 32u
-#define REGION_BLOCKS (REGION_LEAVES * LEAF_BLOCKS)
-static_assert(GROUP_BLOCKS_MAX == (UINT64_C(1) << 32) * REGION_BLOCKS, "32 bits name each region");
-#define REGION_SLABS (REGION_LEAVES * LEAF_SLABS)
-#define LEAVES_PER_SLAB 8u
-#define SLAB_NONE 0xffffffffu
-#define GROUPS_MAX 64u /* For each shard. */
+#define SLAB_BLOCKS 16u /* Large writes take whole, aligned slabs. */
+#define SLAB_BYTES (SLAB_BLOCKS * BLOCK_SIZE)
+/* Space is taken from the host's file system, and returned to it, in aligned units of 1 MiB. */
+#define UNIT_BLOCKS 256u
+#define UNIT_BYTES (UNIT_BLOCKS * BLOCK_SIZE)
+#define ZONE_BLOCKS (BLOCK_SIZE * 8u) /* The 128 MiB that one page of the bitmap covers. */
+#define GROUPS_MAX 4096u              /* For each shard. */
 #define SHARDS_MAX 16u
 
-/* For a WRITE of nblocks blocks at `block`, ref_slabs() returns the number of whole slabs that it
- * covers, and ref_head() the number of blocks before the first slab boundary. */
+/* Returns the number of slabs of a large write of nblocks blocks. Block i of the write is block i %
+ * SLAB_BLOCKS of slab i / SLAB_BLOCKS, so only the last slab can be partly used. */
 #define REF_SLABS_MAX (ENTRY_MAX_BLOCKS / SLAB_BLOCKS)
-static inline uint32_t ref_head(uint64_t block)
+static inline uint32_t ref_slabs(uint32_t nblocks)
 {
-    return (uint32_t)((SLAB_BLOCKS - block % SLAB_BLOCKS) % SLAB_BLOCKS);
+    return (nblocks + SLAB_BLOCKS - 1) / SLAB_BLOCKS;
 }
 
-static inline uint32_t ref_slabs(uint64_t block, uint32_t nblocks)
-{
-    return nblocks > ref_head(block) ? (nblocks - ref_head(block)) / SLAB_BLOCKS : 0;
-}
+/* ---- The superblock ---- */
 
 #define SUPERBLOCK_MAGIC UINT64_C(0x5245505553444251) /* "QBDSUPER" */
 #define SUPERBLOCK_BYTES (64u << 10)
 #define SUPERBLOCK_COPIES 4u
 #define SUPERBLOCK_STRIDE (16u << 10)
 
-/* The feature masks. A daemon refuses a disk with an unknown bit in incompat. An unknown bit in
- * ro_compat forbids writing, so this version refuses that disk too. Unknown bits in compat are
- * ignored. */
+/* The incompatible features that this version knows. A daemon refuses a disk with an unknown bit in
+ * features_incompat. An unknown bit in features_ro_compat forbids writing, so this version refuses
+ * that disk too. Unknown bits in features_compat are ignored. */
+#define FEATURES_INCOMPAT UINT64_C(0)
 
-/* The WAL may hold WRITE_REF records. Without this feature none is written. */
-#define FEATURE_INCOMPAT_WRITE_REF UINT64_C(1)
-/* There is more than one shard. */
-#define FEATURE_INCOMPAT_SHARDS UINT64_C(2)
-/* Each shard's WAL has its own salt. See superblock_of_shard(). */
-#define FEATURE_INCOMPAT_SHARD_SALT UINT64_C(4)
-/* The incompatible features that this version knows. */
-#define FEATURES_INCOMPAT \
-    (FEATURE_INCOMPAT_WRITE_REF | FEATURE_INCOMPAT_SHARDS | FEATURE_INCOMPAT_SHARD_SALT)
+/* The number of logical pages of each kind in a shard's meta. It is fixed by format. */
+struct meta_geometry {
+    uint32_t group_pages; /* 1..GROUPS_MAX */
+    uint32_t bitmap_pages;
+    uint32_t region_pages;
+};
 
 struct superblock {
     uint64_t magic;
@@ -83,76 +66,213 @@ struct superblock {
     struct uuid cluster;
     struct uuid identity;
     char name[NAME_MAX_BYTES];
-    uint8_t salt[16]; /* Seeds the WAL header CRCs. It never leaves the machine. */
+    /* Seeds the WAL header CRCs. It never leaves the machine. Shard K has K XORed into byte 0. */
+    uint8_t salt[16];
     uint64_t features_compat, features_ro_compat, features_incompat;
     uint32_t shard_count; /* 1..SHARDS_MAX */
     /* The number of extent files of the first shard. A file beyond this count is incomplete and
      * will be created again. */
     uint32_t n_extents;
     uint64_t wal_bytes;
-    uint64_t extent_bytes;
+    uint64_t extent_bytes; /* A multiple of UNIT_BYTES. */
     /* The limit for the extents of all shards together. Each shard grows up to an equal share. 0
-     * means until the file system is full. */
+     * means until the file system or the bitmap is full. */
     uint64_t capacity_bytes;
-    uint32_t meta_pages;
+    struct meta_geometry meta;
     uint32_t complete;     /* 1 if the format has finished. */
     uint64_t formatted_at; /* Seconds since 1970, for information only. */
     /* n_extents of the second shard, the third and so on. 0 if the shard does not exist. */
     uint32_t more_extents[SHARDS_MAX - 1];
-    uint8_t pad[3828];
+    uint8_t pad[3820];
 };
 static_assert(sizeof(struct superblock) == BLOCK_SIZE, "superblock is one page");
 
-#define META_MAGIC UINT64_C(0x4154454d44425100) /* Each kind of page adds its meta_kind. */
-enum meta_kind { META_ROOT = 1, META_GROUP = 2, META_BITMAP = 3, META_REGIONS = 4, META_LEAF = 5 };
+/* ---- meta ----
+ *
+ * The file begins with two roots. The lowest bit of the checkpoint number selects the root's place.
+ * Three pages follow that are never written, for the disk probe. After them, each index page and
+ * then each logical page has two adjacent places. A current page is never overwritten.
+ *
+ * The logical pages are the group pages, the bitmap, the region table and META_SPARE_PAGES unused
+ * pages, in this order. */
 
-#define META_PAGES_MAX 16384u
+#define META_PROBE_PAGE 2u
+#define META_PROBE_PAGES 3u
+#define META_SPARE_PAGES 4u
+#define INDEX_ENTRIES 768u
+#define META_PAGES_MAX (INDEX_ENTRIES * INDEX_ENTRIES)
+
+/* Describes INDEX_ENTRIES pages. The root has one for the index pages, and index page i begins with
+ * one for the logical pages from i * INDEX_ENTRIES on. */
+struct page_index {
+    uint32_t crc[INDEX_ENTRIES];          /* The CRC32C of the whole page, or 0 if it is absent. */
+    uint64_t present[INDEX_ENTRIES / 64]; /* An absent page is all zero and is not stored. */
+    uint64_t place[INDEX_ENTRIES / 64]; /* Which of its two places the page was written to last. */
+};
+
+struct index_page {
+    struct page_index index;
+    uint8_t pad[832];
+};
+static_assert(sizeof(struct index_page) == BLOCK_SIZE, "index_page is one page");
+
+static inline uint32_t meta_bitmap_page0(const struct meta_geometry *g)
+{
+    return g->group_pages;
+}
+
+static inline uint32_t meta_regions_page0(const struct meta_geometry *g)
+{
+    return g->group_pages + g->bitmap_pages;
+}
+
+static inline uint32_t meta_pages(const struct meta_geometry *g)
+{
+    return meta_regions_page0(g) + g->region_pages + META_SPARE_PAGES;
+}
+
+static inline uint32_t meta_index_pages(const struct meta_geometry *g)
+{
+    return (meta_pages(g) + INDEX_ENTRIES - 1) / INDEX_ENTRIES;
+}
+
+/* These functions return byte offsets in meta. `place` is the page's bit in its page_index. */
+static inline uint64_t meta_root_offset(uint64_t checkpoint)
+{
+    return (checkpoint & 1) * BLOCK_SIZE;
+}
+
+static inline uint64_t meta_index_offset(uint32_t index, bool place)
+{
+    return (META_PROBE_PAGE + META_PROBE_PAGES + 2 * (uint64_t)index + place) * BLOCK_SIZE;
+}
+
+static inline uint64_t meta_page_offset(const struct meta_geometry *g, uint32_t page, bool place)
+{
+    return meta_index_offset(meta_index_pages(g) + page, place);
+}
+
+static inline uint64_t meta_bytes(const struct meta_geometry *g)
+{
+    return meta_page_offset(g, meta_pages(g), false);
+}
+
+#define ROOT_MAGIC UINT64_C(0x31544f4f52444251) /* "QBDROOT1" */
 
 /* The root of a checkpoint. The current root is the valid root with the higher checkpoint
  * number. */
 struct root {
     uint64_t magic;
     uint32_t version;
-    uint32_t crc;
+    uint32_t crc; /* Computed over the page with crc = 0. */
     uint64_t checkpoint;
     /* Positions in the WAL. Batches are kept from the tail on, for peers that catch up. This
      * checkpoint does not contain the effects of the batches from redo on. */
     uint64_t tail_lsn, tail_seq, tail_prev_lsn;
     uint64_t redo_lsn, redo_seq;
     uint32_t tail_prev_crc; /* The header CRC of the batch before the tail, for the chain. */
-    uint32_t n_groups;
-    uint32_t bitmap_page0, n_bitmap_pages;
-    uint32_t regions_page0, n_region_pages;
-    /* The CRC over the CRCs of all current logical pages, in order. It detects a page write that
-     * never reached its place. */
-    uint32_t meta_crc;
     /* The header CRC of batch durable_seq. It identifies that batch even if the batch is
      * damaged. */
     uint32_t durable_crc;
     /* All WAL batches up to durable_seq are durable, and this checkpoint contains their effects.
      * `incarnation` was the newest incarnation, and its START batch is at start_lsn. */
     uint64_t durable_seq, incarnation, start_lsn;
-    uint8_t place[META_PAGES_MAX / 8];
-    /* The replica and shard that this meta belongs to. The identity is all zero if it was not
-     * recorded. */
-    struct uuid identity;
+    struct uuid identity; /* The replica and shard that this meta belongs to. */
     uint32_t shard;
-    uint8_t pad[1908];
+    /* The number of damaged map pages that were replaced. The blocks that they pointed to stay
+     * allocated, although nothing uses them. */
+    uint32_t replaced_pages;
+    uint64_t retired_blocks; /* Blocks that stay allocated because a write to them failed. */
+    uint8_t reserved[704];
+    struct page_index index;
 };
 static_assert(sizeof(struct root) == BLOCK_SIZE, "root is one page");
 
-/* The header of leaves and of all meta pages other than the root. */
-struct meta_header {
-    uint64_t magic; /* META_MAGIC + kind */
-    uint32_t version;
-    uint32_t crc;        /* Computed over the page with crc = 0. */
-    uint64_t checkpoint; /* The checkpoint that wrote the page. */
-    uint64_t group;      /* The group of a leaf; 0 for other pages. */
-    /* The logical page, or the leaf's number in the group (block / LEAF_BLOCKS). */
-    uint64_t number;
-    uint64_t reserved[3];
+/* ---- The map ---- */
+
+enum pointer_state {
+    POINTER_NEVER = 0, /* The block was never written and reads as zeroes. All fields are 0. */
+    POINTER_DATA = 1,
+    POINTER_HOLE = 2, /* The block reads as zeroes and has no place. */
+    POINTER_ZERO = 3, /* The block reads as zeroes and keeps its place for the next write. */
+    POINTER_LOST = 4, /* No replica has the block intact. Reads give EIO. */
+    /* The block must be fetched from a peer. Its birth is an upper bound. */
+    POINTER_UNKNOWN = 5,
 };
-static_assert(sizeof(struct meta_header) == 64, "meta_header has no padding");
+
+#define BIRTH_MAX ((UINT64_C(1) << 54) - 1)
+
+/* A pointer to a block of data or to a page of the map. The fields are packed from the least
+ * significant bit of a 128-bit little-endian number on.
+ *
+ * A pointer to a page has the state DATA, and the highest birth in that page. A pointer to a chunk
+ * with any other state stands for a leaf whose 256 pointers all equal it. That state is never
+ * ZERO. */
+struct pointer {
+    uint64_t place : 38; /* Only for DATA and ZERO, otherwise 0. */
+    uint64_t state : 4;
+    uint64_t birth : 54; /* The slot of the entry that last set the block. */
+    uint64_t crc : 32;   /* The CRC32C of the block or page. Only for DATA, otherwise 0. */
+} __attribute__((packed, aligned(8)));
+static_assert(sizeof(struct pointer) == 16, "pointer has no padding");
+
+static inline bool pointer_has_place(const struct pointer *p)
+{
+    return p->state == POINTER_DATA || p->state == POINTER_ZERO;
+}
+
+static inline bool pointer_reads_zero(const struct pointer *p)
+{
+    return p->state == POINTER_NEVER || p->state == POINTER_HOLE || p->state == POINTER_ZERO;
+}
+
+static inline bool pointer_equal(const struct pointer *a, const struct pointer *b)
+{
+    return memcmp(a, b, sizeof *a) == 0;
+}
+
+/* A leaf, with a pointer for each block of a chunk, or a region's page of heads, with a pointer for
+ * each chunk. A changed page is written to a new place. */
+#define PAGE_POINTERS 256u
+struct map_page {
+    struct pointer pointer[PAGE_POINTERS];
+};
+static_assert(sizeof(struct map_page) == BLOCK_SIZE && CHUNK_BLOCKS == PAGE_POINTERS &&
+                  REGION_CHUNKS == PAGE_POINTERS,
+              "a leaf maps a chunk, and a page of heads maps a region");
+
+/* A row of the region table. It is free, and all zero, if no chunk is present or stale. */
+struct region_row {
+    uint32_t group_page; /* The owner's logical page. */
+    uint32_t region;     /* block / REGION_BLOCKS */
+    /* The number of places that the region's leaves point to. It is too high after a page of the
+     * map was damaged. */
+    uint32_t used_blocks;
+    uint32_t reserved;
+    uint64_t changed_at;                  /* An upper bound for the births in the region. */
+    struct pointer heads;                 /* DATA, or NEVER if no chunk is present. */
+    struct pointer histories;             /* Reserved for snapshots. */
+    uint64_t present[REGION_CHUNKS / 64]; /* The chunk's pointer is not NEVER. */
+    /* The chunk's blocks that were born at or before the group's resync_start may be out of date
+     * (docs/internals/resync.md). */
+    uint64_t stale[REGION_CHUNKS / 64];
+    uint64_t reserved_flags;
+};
+static_assert(sizeof(struct region_row) == 128, "region_row has no padding");
+
+#define ROWS_PER_PAGE 32u
+struct regions_page {
+    struct region_row row[ROWS_PER_PAGE];
+};
+static_assert(sizeof(struct regions_page) == BLOCK_SIZE, "regions_page is one page");
+
+/* In the n-th bitmap page, bit i is set if place n * ZONE_BLOCKS + i is allocated. */
+struct bitmap_page {
+    uint16_t slab[ZONE_BLOCKS / SLAB_BLOCKS];
+};
+static_assert(sizeof(struct bitmap_page) == BLOCK_SIZE, "bitmap_page is one page");
+
+/* ---- Group pages ---- */
 
 /* The voters whose committed logs contradict this replica's log (D1 to D3 in
  * docs/internals/protocol.md). The record is all zero if there are none. */
@@ -165,36 +285,43 @@ struct divergence_record {
 };
 static_assert(sizeof(struct divergence_record) == 136, "divergence_record has no padding");
 
-#define GROUP_TAIL_RUNS 44u
+#define GROUP_TAIL_RUNS 24u
 #define GROUP_SINCE_NONE UINT64_MAX
 
-/* A group as of checkpoint `header.checkpoint`. It holds all state of ST1 that is not in the WAL
- * from the redo position on. */
+enum group_flags {
+    /* This replica was a voter, and the committed membership no longer has it. */
+    GROUP_FLAG_RETIRED = 1,
+    GROUP_FLAG_NEEDS_RESYNC = 2,
+    GROUP_FLAG_ANEW = 4, /* The current resync keeps no local data. */
+    /* The group was dropped. The page stays until the group's regions are freed. Another page may
+     * have the same group by now. */
+    GROUP_FLAG_DROPPED = 8,
+};
+
+/* A group as of the current checkpoint, which may be later than the checkpoint that wrote the page.
+ * It holds all state of ST1 that is not in the WAL from the redo position on. */
 struct group_page {
-    struct meta_header header;
-    uint64_t group; /* 0 if the page is not in use. */
+    uint64_t group; /* Not 0. An unused page is absent. */
     uint64_t size_blocks;
+    uint64_t flags; /* enum group_flags */
+    /* Earlier WAL batches that name the group refer to a predecessor that was dropped. */
+    uint64_t created_lsn;
     struct ballot promised;
     uint64_t max_lease_ns;
     /* The checkpoint's position ("base"). All entries up to it are in the extents. */
     struct log_pos applied;
-    /* The log position just below the first entry that the WAL holds from its tail on. */
+    /* The WAL holds no usable entry at or below this position. It may lack later entries too,
+     * because the page is not rewritten when the WAL's tail passes them. */
     struct log_pos floor;
-    uint64_t reserved;
     struct membership committed;
     struct membership uncommitted; /* n_voters is 0 if there is none. */
-    /* 1 if this replica was a voter and the committed membership no longer has it. The directory,
-     * not this page, records where the group went. */
-    uint64_t retired;
-    uint32_t needs_resync;
     /* The slots above `applied` at the checkpoint, with their ballots. If the WAL from its tail on
      * lacks one of them, that slot has lost its value. If there are more runs than fit here, the
      * WAL from the redo position on names the rest. */
-    uint32_t n_tail;
+    uint64_t n_tail;
     struct run tail[GROUP_TAIL_RUNS];
     struct log_history history; /* ends at `applied` */
     struct divergence_record divergence;
-    uint64_t reserved_history[2];
     /* The lowest applied slot from which the current resync began, or GROUP_SINCE_NONE if it has
      * not begun. */
     uint64_t since;
@@ -205,62 +332,9 @@ struct group_page {
     uint32_t scrub_passes; /* The number of completed passes. */
     /* The end of the last pass in seconds since 1970, or 0. For information only. */
     uint64_t scrub_done_at;
-    uint8_t pad[184];
+    uint8_t reserved[1064]; /* For the group's label, and the pointers to its table. */
 };
 static_assert(sizeof(struct group_page) == BLOCK_SIZE, "group_page is one page");
-
-#define BITMAP_BITS ((BLOCK_SIZE - sizeof(struct meta_header)) * 8)
-struct bitmap_page {
-    struct meta_header header;
-    /* In the n-th bitmap page, bit i is set if slab n * BITMAP_BITS + i is in use. */
-    uint8_t used[BLOCK_SIZE - sizeof(struct meta_header)];
-};
-static_assert(sizeof(struct bitmap_page) == BLOCK_SIZE, "bitmap_page is one page");
-
-/* The location of one region's leaves. `mapped` shows which slabs exist without reading leaves, so
- * that an append knows how much space it will need. */
-struct region_entry {
-    uint64_t group;  /* 0 if the entry is free. */
-    uint32_t region; /* block / REGION_BLOCKS */
-    /* Bit l is set if leaf l may have stale blocks (docs/internals/resync.md). The leaf need not
-     * exist. */
-    uint32_t stale;
-    uint32_t leaf_slab[REGION_LEAVES / LEAVES_PER_SLAB]; /* SLAB_NONE if not allocated. */
-    uint32_t present;                                    /* Bit l is set if leaf l exists. */
-    uint32_t place; /* Bit l selects the current one of leaf l's two places. */
-    uint8_t mapped[REGION_SLABS / 8];
-    /* The header CRC of each current leaf. It detects an older leaf that is still in that place. */
-    uint32_t leaf_crc[REGION_LEAVES];
-    uint64_t changed_at; /* An upper bound for the highest slot that touched the region. */
-};
-static_assert(sizeof(struct region_entry) == 304, "region_entry has no padding");
-#define REGIONS_PER_PAGE 13u
-struct regions_page {
-    struct meta_header header;
-    struct region_entry entry[REGIONS_PER_PAGE];
-    uint8_t pad[80];
-};
-static_assert(sizeof(struct regions_page) == BLOCK_SIZE, "regions_page is one page");
-
-/* The map of 2 MiB: 32 slabs, 512 blocks. */
-struct leaf {
-    struct meta_header header;
-    /* An upper bound for the slot of the last entry that touched the chunk. It is exact, except in
-     * a new leaf, which takes the region's value. */
-    uint64_t changed_at[LEAF_CHUNKS];
-    /* The `resync_start` for which the chunk's bad bits were set. If the region marks the leaf as
-     * stale and this differs from the group's `resync_start`, the whole chunk is stale. */
-    uint64_t version[LEAF_CHUNKS];
-    uint32_t slab[LEAF_SLABS];     /* SLAB_NONE is a hole, whose blocks are all zero. */
-    uint8_t zero[LEAF_BLOCKS / 8]; /* The block reads as zeroes. */
-    uint8_t lost[LEAF_BLOCKS / 8]; /* No replica has the block intact. Reads give EIO. */
-    uint32_t crc[LEAF_BLOCKS];
-    /* The block's contents must be fetched from a peer. It is stale, or this leaf was rebuilt after
-     * damage, or the block's slab could not be read. */
-    uint8_t bad[LEAF_BLOCKS / 8];
-    uint8_t pad[1632];
-};
-static_assert(sizeof(struct leaf) == BLOCK_SIZE, "leaf is one page");
 
 /* ---- WAL ---- */
 
@@ -316,7 +390,7 @@ static_assert(sizeof(struct wal_batch) == 104, "wal_batch has no padding");
  * For each group, a batch holds at most one contiguous range of appends, all of one ballot e, and a
  * CUT only before them. Otherwise the WAL closes the batch and begins another. Refilled entries
  * have their own summaries, with WAL_SUMMARY_REFILL, in which only group, first, last and e are
- * used. Group creations, NEEDS_RESYNC records and MEMBER entries of the previous batch are repeated
+ * used. GROUP, DROP and NEEDS_RESYNC records and MEMBER entries of the previous batch are repeated
  * in full, as echoes. */
 enum wal_summary_flags { WAL_SUMMARY_REFILL = 1 };
 struct wal_summary {
@@ -327,11 +401,11 @@ struct wal_summary {
     uint64_t first, last; /* The appended slots, or 0. */
     uint64_t e_round;
     uint8_t e_proposer[16];
-    /* As of the end of that batch. 0 if there was no PROMISE since the WAL's tail. */
+    /* The last PROMISE of that batch, or 0. */
     uint64_t promised_round;
     uint8_t promised_proposer[16];
     uint64_t max_lease_ns;
-    /* As of the end of that batch. 0 if there was no COMMIT since the WAL's tail. */
+    /* The highest COMMIT of that batch that no later CUT has undone, or 0. */
     uint64_t commit;
 };
 static_assert(sizeof(struct wal_summary) == 104, "wal_summary has no padding");
@@ -340,14 +414,14 @@ enum wal_record_type {
     /* An entry of any kind: WRITE, TRIM, ZERO, SESSION or MEMBER. The body is an entry_format and
      * then the CRCs or the membership. The payload is in the payload pages. */
     WAL_ENTRY = 1,
-    /* A WRITE whose whole slabs were written to the extents. The body is that of WAL_ENTRY,
-     * followed by the number of each slab (u32). The payload pages hold the blocks outside the
-     * slabs. */
+    /* A WRITE whose blocks were written to slabs of the extents, and that has no payload pages. The
+     * body is that of WAL_ENTRY, followed by the number of each slab (u32). */
     WAL_WRITE_REF = 2,
     WAL_PROMISE = 3, /* wal_promise */
     WAL_CUT = 4,     /* wal_slot: the slots from `slot` on are removed. */
     WAL_COMMIT = 5,  /* wal_slot: the slots up to `slot` are committed. */
-    /* 6 and 7 are free. */
+    WAL_DROP = 6,    /* wal_slot with slot 0: the group was dropped here. */
+    /* 7 is free. */
     WAL_GROUP = 8,        /* wal_group: the group was created here */
     WAL_NEEDS_RESYNC = 9, /* wal_needs_resync */
 };

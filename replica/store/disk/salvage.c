@@ -30,7 +30,7 @@ static int result(const struct salvage *s)
     return s->op.result == (int64_t)s->iov.iov_len ? 0 : -EIO;
 }
 
-static void over(struct salvage *s, int err)
+static void complete(struct salvage *s, int err)
 {
     s->err = err;
     s->fn(s);
@@ -44,7 +44,7 @@ static void on_other(struct io_op *op)
         s->failures++;
         s->silences = 0;
     } else if (!io_is_medium_error(err) || ++s->silences == TRIES) {
-        over(s, err);
+        complete(s, err);
         return;
     }
     read_page(s);
@@ -65,7 +65,7 @@ static void on_page(struct io_op *op)
     struct salvage *s = container_of(op, struct salvage, op);
     int err = result(s);
     if (err && (!io_is_medium_error(err) || s->n_damaged == DAMAGED_MAX)) {
-        over(s, err);
+        complete(s, err);
         return;
     }
     if (err && s->failures < TRIES) {
@@ -82,7 +82,7 @@ static void on_page(struct io_op *op)
     if (s->at < s->len)
         read_page(s);
     else
-        over(s, 0);
+        complete(s, 0);
 }
 
 static void read_page(struct salvage *s)
@@ -97,7 +97,7 @@ static void on_all(struct io_op *op)
     if (io_is_medium_error(err))
         read_page(s);
     else
-        over(s, err);
+        complete(s, err);
 }
 
 void salvage_read(struct salvage *s, struct dev *dev, uint64_t off, void *to, uint64_t len,

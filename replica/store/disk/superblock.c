@@ -39,15 +39,12 @@ void superblock_of_shard(const struct superblock *s, unsigned shard, struct supe
     *ret = *s;
     ret->n_extents = *superblock_extents(ret, shard);
     ret->capacity_bytes = s->capacity_bytes / s->shard_count;
-    if (s->features_incompat &
-        FEATURE_INCOMPAT_SHARD_SALT) /* so that no shard accepts the batches of another shard */
-        ret->salt[0] ^= (uint8_t)shard;
+    ret->salt[0] ^= (uint8_t)shard; /* No shard must accept the batches of another shard. */
 }
 
 static bool shards_are_sane(const struct superblock *s)
 {
-    if (s->shard_count < 1 || s->shard_count > SHARDS_MAX ||
-        (s->shard_count > 1) != !!(s->features_incompat & FEATURE_INCOMPAT_SHARDS))
+    if (s->shard_count < 1 || s->shard_count > SHARDS_MAX)
         return false;
     for (unsigned i = 1; i < SHARDS_MAX; i++)
         if ((s->more_extents[i - 1] > 0) != (i < s->shard_count))
@@ -55,13 +52,28 @@ static bool shards_are_sane(const struct superblock *s)
     return true;
 }
 
+bool superblock_geometry_is_valid(const struct superblock *s)
+{
+    const struct meta_geometry *g = &s->meta;
+    if (g->group_pages < 1 || g->group_pages > GROUPS_MAX || g->bitmap_pages < 1 ||
+        g->region_pages < 1 ||
+        (uint64_t)g->group_pages + g->bitmap_pages + g->region_pages + META_SPARE_PAGES >
+            META_PAGES_MAX)
+        return false;
+    if (s->wal_bytes < BLOCK_SIZE || s->wal_bytes % BLOCK_SIZE != 0 ||
+        s->extent_bytes < UNIT_BYTES || s->extent_bytes % UNIT_BYTES != 0)
+        return false;
+    uint64_t most = (uint64_t)g->bitmap_pages * ZONE_BLOCKS / (s->extent_bytes / BLOCK_SIZE);
+    for (unsigned i = 1; i < SHARDS_MAX; i++)
+        if (s->more_extents[i - 1] > most)
+            return false;
+    return most >= 1 && s->n_extents <= most;
+}
+
 static bool values_are_sane(const struct superblock *s)
 {
     return memchr(s->name, 0, sizeof s->name) && !uuid_is_zero(&s->identity) &&
-           !uuid_is_zero(&s->cluster) && shards_are_sane(s) && s->wal_bytes >= BLOCK_SIZE &&
-           s->wal_bytes % BLOCK_SIZE == 0 && s->extent_bytes >= SLAB_BYTES &&
-           s->extent_bytes % SLAB_BYTES == 0 && s->meta_pages > 0 &&
-           s->meta_pages <= META_PAGES_MAX;
+           !uuid_is_zero(&s->cluster) && shards_are_sane(s) && superblock_geometry_is_valid(s);
 }
 
 /* Returns the reason why a valid copy must not be used, or NULL. The fields that a newer version
@@ -72,7 +84,7 @@ static const char *refusal(const struct superblock *s)
     if (s->version != DISK_VERSION)
         snprintf(why, sizeof why,
                  "format version %" PRIu32
-                 " is not supported; this version of qbd supports only format %u",
+                 " is not supported, only version %u; use the version of qbd that wrote this disk",
                  s->version, DISK_VERSION);
     else if (s->features_incompat & ~FEATURES_INCOMPAT)
         snprintf(why, sizeof why,

@@ -16,6 +16,8 @@ static inline uint32_t *superblock_extents(struct superblock *s, unsigned shard)
 /* Stores in *ret the superblock as one shard's store sees it: with the shard's extent count, its
  * share of the capacity and its salt. With a single shard this is a plain copy. */
 void superblock_of_shard(const struct superblock *s, unsigned shard, struct superblock *ret);
+/* Returns true if the sizes are in range and the bitmap covers the extents of every shard. */
+bool superblock_geometry_is_valid(const struct superblock *s);
 /* Stores in *ret the newest valid copy within the 64 KiB at `image`. Returns NULL on success.
  * Otherwise it returns the reason: no qbd data, damage, an unknown version, an unknown incompatible
  * feature, or an interrupted format. The caller does not free the string. */

@@ -21,7 +21,7 @@ static void on_answer(struct reactor_msg *m)
 
 /* Completes the first request. The next request starts before fn runs, because fn may submit
  * again. */
-static void over(struct superblock_writer *k, int err)
+static void complete(struct superblock_writer *k, int err)
 {
     struct superblock_writer_request *q = first(k);
     list_remove(&q->link);
@@ -42,7 +42,7 @@ static void on_written(void *user, int err)
     struct superblock_writer *k = user;
     if (!err)
         k->now = k->next;
-    over(k, err);
+    complete(k, err);
 }
 
 static void write_next(struct superblock_writer *k)
@@ -52,7 +52,7 @@ static void write_next(struct superblock_writer *k)
 
 static void on_flushed(struct io_op *op)
 {
-    over(container_of(op, struct superblock_writer, op), op->result < 0 ? (int)op->result : 0);
+    complete(container_of(op, struct superblock_writer, op), op->result < 0 ? (int)op->result : 0);
 }
 
 static void on_copies(struct io_op *op)
@@ -70,7 +70,7 @@ static void on_copies(struct io_op *op)
     buf_unref(k->copies);
     k->copies = NULL;
     if (!wrong) {
-        over(k, 0);
+        complete(k, 0);
         return;
     }
     MARK("scrub: superblock written anew");

@@ -1,327 +1,303 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The map: regions, and leaves with their cache (store.md §2 "Map").
- *
- * What always holds:
- *  - a region in memory has its entry in the region table; neither ever goes away.
- *  - a leaf that is being changed is pinned; one that is not pinned equals what stands at its place
- * in force.
- *  - `place` in memory names the newest complete copy; the region table on disk follows with the
- * next root.
- *  - an unreadable leaf is never a hole: it reads as 512 bad blocks until they are overwritten or
- * repaired. What its slabs were is unknown: they stay in use for as long as this disk is a
- * replica's, 2 MiB for such a leaf at most. One that can be read again before it was written anew
- * is what it was. */
-#include "replica/store/store_internal.h"
+/* See map.h. */
+#include "replica/store/map/map.h"
 
 #include <stdlib.h>
 
-#include "base/util/mark.h"
+/* The number of reads that one hold has in flight. */
+#define HOLD_READS_MAX 16u
+
+/* The row tells which chunks of a rotten page of heads were never written. */
+static void on_rotten(void *user, struct cached_page *p)
+{
+    struct map *m = user;
+    if (p->id.chunk != PAGE_OF_HEADS) {
+        m->cb.on_rotten(m->cb.user, p->id.group_page, p->id.chunk);
+        return;
+    }
+    const struct region *r = map_find_region(m, p->id.group_page, p->id.region);
+    for (unsigned i = 0; i < REGION_CHUNKS; i++)
+        if (!bit_get(r->row.present, i))
+            p->page->pointer[i] = (struct pointer){0};
+    bits_for_each(i, r->row.present, REGION_CHUNKS)
+        m->cb.on_rotten(m->cb.user, p->id.group_page, (uint64_t)p->id.region * REGION_CHUNKS + i);
+}
+
+void map_init(struct map *m, struct store_env *env, const struct extents *extents,
+              struct prober *prober, const struct meta_geometry *g, const struct map_callbacks *cb)
+{
+    *m = (struct map){
+        .cb = *cb, .n_groups = g->group_pages, .n_rows = g->region_pages * ROWS_PER_PAGE};
+    m->group = store_calloc(m->n_groups, sizeof *m->group);
+    m->table = store_calloc(m->n_rows, sizeof(struct region *));
+    list_init(&m->holds);
+    page_cache_init(&m->cache, env, extents, prober, on_rotten, m);
+}
+
+void map_free(struct map *m)
+{
+    list_for_each_safe(n, &m->holds)
+        map_release(container_of(n, struct map_hold, link));
+    for (uint32_t i = 0; i < m->n_groups; i++) {
+        for (uint32_t k = 0; k < m->group[i].n; k++)
+            free(m->group[i].ref[k].region);
+        free(m->group[i].ref);
+    }
+    free(m->group);
+    free(m->table);
+    page_cache_free(&m->cache);
+}
 
 /* ---- regions ---- */
 
-static uint64_t region_hash(uint64_t group, uint64_t number)
+static struct region *insert(struct map *m, const struct region_row *row, uint32_t index,
+                             uint32_t at)
 {
-    uint64_t h = (group * UINT64_C(0x9e3779b97f4a7c15)) ^ number;
-    h ^= h >> 29;
-    h *= UINT64_C(0xbf58476d1ce4e5b9);
-    return h ^ h >> 32;
+    struct map_group *group = &m->group[row->group_page];
+    struct region *r = store_calloc(1, sizeof *r);
+    *r = (struct region){.row = *row, .changed_at = row->changed_at, .index = index};
+    group->ref = store_reserve(group->ref, &group->cap, group->n + 1, sizeof *group->ref);
+    memmove(group->ref + at + 1, group->ref + at, (group->n++ - at) * sizeof *group->ref);
+    group->ref[at] = (struct region_ref){row->region, r};
+    group->used_blocks += row->used_blocks;
+    group->stale_chunks += bits_count(row->stale, REGION_CHUNKS);
+    m->table[index] = r;
+    m->n_used++;
+    return r;
 }
 
-static void rehash(struct store *s)
+const char *map_load_page(struct map *m, uint32_t page, const struct regions_page *p)
 {
-    uint64_t size = s->region_hash_size ? 2 * s->region_hash_size : 256;
-    struct region **table = store_calloc(size, sizeof *table);
-    for (uint64_t i = 0; i < s->region_hash_size; i++) {
-        for (struct region *r = s->region_hash[i], *next; r; r = next) {
-            struct region **to =
-                &table[region_hash(r->entry->group, r->entry->region) & (size - 1)];
-            next = r->hash_next;
-            r->hash_next = *to;
-            *to = r;
-        }
+    for (uint32_t i = 0; i < ROWS_PER_PAGE; i++) {
+        const struct region_row *row = &p->row[i];
+        bool present = bits_any(row->present, REGION_CHUNKS);
+        if (!present && !bits_any(row->stale, REGION_CHUNKS))
+            continue;
+        if (row->group_page >= m->n_groups || row->region >= GROUP_BLOCKS_MAX / REGION_BLOCKS ||
+            row->heads.state != (present ? POINTER_DATA : POINTER_NEVER))
+            return "has invalid values";
+        if (present && !allocator_is_mapped(m->cache.allocator, row->heads.place))
+            return "refers to a block that is not in use";
+        insert(m, row, page * ROWS_PER_PAGE + i, m->group[row->group_page].n);
     }
-    free(s->region_hash);
-    s->region_hash = table;
-    s->region_hash_size = size;
-}
-
-struct region *region_find(struct store *s, const struct group *g, uint64_t number)
-{
-    struct region *r = s->last_region;
-    if (r && r->group == g && r->entry->region == number)
-        return r;
-    if (!s->region_hash_size)
-        return NULL;
-    for (r = s->region_hash[region_hash(g->id, number) & (s->region_hash_size - 1)]; r;
-         r = r->hash_next)
-        if (r->group == g && r->entry->region == number)
-            return s->last_region = r;
     return NULL;
 }
 
-static struct region *add(struct store *s, struct group *g, struct region_entry *e)
+static int by_number(const void *a, const void *b)
 {
-    if (s->n_regions >= s->region_hash_size)
-        rehash(s);
-    struct region *r = store_calloc(1, sizeof *r);
-    r->group = g;
-    r->entry = e;
-    list_init(&r->overlay_link[0]);
-    list_init(&r->overlay_link[1]);
-    list_init(&r->reserved_link);
-    struct region **to = &s->region_hash[region_hash(g->id, e->region) & (s->region_hash_size - 1)];
-    r->hash_next = *to;
-    *to = r;
-    s->n_regions++;
-    if (g->end_block < (e->region + UINT64_C(1)) * REGION_BLOCKS)
-        g->end_block = (e->region + UINT64_C(1)) * REGION_BLOCKS;
-    return r;
+    uint32_t x = ((const struct region_ref *)a)->number, y = ((const struct region_ref *)b)->number;
+    return x < y ? -1 : x > y;
 }
 
-struct region *region_adopt(struct store *s, struct group *g, struct region_entry *e)
+const char *map_loaded(struct map *m)
 {
-    return region_find(s, g, e->region) ? NULL : add(s, g, e);
+    for (struct map_group *group = m->group; group < m->group + m->n_groups; group++) {
+        if (group->n > 1)
+            qsort(group->ref, group->n, sizeof *group->ref, by_number);
+        for (uint32_t i = 1; i < group->n; i++)
+            if (group->ref[i].number == group->ref[i - 1].number)
+                return "lists a region twice";
+    }
+    return NULL;
 }
 
-struct region *region_make(struct store *s, struct group *g, uint64_t number)
+void map_fill_page(const struct map *m, uint32_t page, struct regions_page *ret)
 {
-    struct region *r = region_find(s, g, number);
-    if (r || s->regions_used == s->regions_cap || number > UINT32_MAX)
+    for (uint32_t i = 0; i < ROWS_PER_PAGE; i++) {
+        const struct region *r = m->table[page * ROWS_PER_PAGE + i];
+        if (r && !region_is_empty(r))
+            ret->row[i] = r->row;
+    }
+}
+
+uint32_t map_lower_bound(const struct map_group *group, uint64_t number)
+{
+    /* In a volume that was written everywhere, region n has index n. */
+    if (number < group->n && group->ref[number].number == number)
+        return (uint32_t)number;
+    uint32_t low = 0, high = group->n;
+    while (low < high) {
+        uint32_t middle = low + (high - low) / 2;
+        if (group->ref[middle].number < number)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return low;
+}
+
+struct region *map_find_region(const struct map *m, uint32_t group_page, uint64_t number)
+{
+    const struct map_group *group = &m->group[group_page];
+    uint32_t at = map_lower_bound(group, number);
+    return at < group->n && group->ref[at].number == number ? group->ref[at].region : NULL;
+}
+
+struct region *map_make_region(struct map *m, uint32_t group_page, uint64_t number)
+{
+    assert(number < GROUP_BLOCKS_MAX / REGION_BLOCKS);
+    struct region *r = map_find_region(m, group_page, number);
+    if (r || map_free_rows(m) == 0)
         return r;
-    struct region_entry *e = &s->regions[s->regions_used++];
-    *e = (struct region_entry){.group = g->id, .region = (uint32_t)number};
-    memset(e->leaf_slab, 0xff, sizeof e->leaf_slab);
-    r = add(s, g, e);
-    region_dirty(s, r);
-    return r;
+    while (m->table[m->first_free])
+        m->first_free++;
+    struct region_row row = {.group_page = group_page, .region = (uint32_t)number};
+    return insert(m, &row, m->first_free, map_lower_bound(&m->group[group_page], number));
 }
 
-void region_dirty(struct store *s, const struct region *r)
+void map_remove_region(struct map *m, struct region *r)
 {
-    bit_set(s->meta_dirty,
-            s->root->regions_page0 + (uint64_t)(r->entry - s->regions) / REGIONS_PER_PAGE);
+    struct map_group *group = &m->group[r->row.group_page];
+    uint32_t at = map_lower_bound(group, r->row.region);
+    assert(region_is_empty(r) && group->ref[at].region == r);
+    memmove(group->ref + at, group->ref + at + 1, (--group->n - at) * sizeof *group->ref);
+    group->used_blocks -= r->row.used_blocks;
+    if (group->n == 0) {
+        free(group->ref);
+        *group = (struct map_group){0};
+    }
+    m->table[r->index] = NULL;
+    m->n_used--;
+    m->first_free = (uint32_t)min_u64(m->first_free, r->index);
+    free(r);
 }
 
-/* ---- leaves ---- */
-
-uint64_t leaf_own_place(const struct store *s, const struct region *r, unsigned l, unsigned bit)
+void map_mark_dirty(struct map *m, const struct region *r)
 {
-    return (uint64_t)r->entry->leaf_slab[l / LEAVES_PER_SLAB] * SLAB_BYTES + leaf_offset(l, bit);
+    m->cb.on_dirty(m->cb.user, r->index / ROWS_PER_PAGE);
 }
 
-struct dev *leaf_place(const struct store *s, const struct region *r, unsigned l, unsigned bit,
-                       uint64_t *ret_off)
+void map_set_stale(struct map *m, struct region *r, unsigned chunk, bool stale)
 {
-    uint32_t slab = r->entry->leaf_slab[l / LEAVES_PER_SLAB];
-    *ret_off = slab_offset(s, slab) + leaf_offset(l, bit);
-    return slab_dev(s, slab);
-}
-
-static struct cached_leaf *cache_new(struct store *s, struct region *r, unsigned l)
-{
-    struct cached_leaf *c = store_calloc(1, sizeof *c);
-    c->buf = buf_alloc_must(s->leaf_pages, BLOCK_SIZE);
-    c->page = (struct leaf *)c->buf->data;
-    c->store = s;
-    c->region = r;
-    c->number = l;
-    list_init(&c->lru);
-    list_init(&c->waiters);
-    r->cached[l] = c;
-    s->n_leaves++;
-    return c;
-}
-
-static void cache_free(struct store *s, struct cached_leaf *c)
-{
-    list_remove(&c->lru);
-    c->region->cached[c->number] = NULL;
-    s->n_leaves--;
-    buf_unref(c->buf);
-    free(c);
-}
-
-static void pin(struct cached_leaf *c)
-{
-    if (c->pins++ == 0)
-        list_remove(&c->lru);
-}
-
-void leaf_unpin(struct store *s, struct cached_leaf *c)
-{
-    assert(c->pins > 0);
-    if (--c->pins > 0)
+    if (bit_get(r->row.stale, chunk) == stale)
         return;
-    list_push_back(&s->leaf_lru, &c->lru);
-    while (s->n_leaves > s->leaves_max && !list_empty(&s->leaf_lru))
-        cache_free(s, container_of(s->leaf_lru.next, struct cached_leaf, lru));
+    bit_assign(r->row.stale, chunk, stale);
+    m->group[r->row.group_page].stale_chunks += stale ? 1 : UINT64_MAX;
+    map_mark_dirty(m, r);
 }
 
-/* Of those that nobody uses it goes first. */
-void leaf_chill(struct store *s, const struct region *r, unsigned l)
+void map_add_used(struct map *m, struct region *r, int64_t blocks)
 {
-    struct cached_leaf *c = r->cached[l];
-    if (!c || c->loading || c->pins > 0)
+    if (blocks < -(int64_t)r->row.used_blocks) /* The count is only for information. */
+        blocks = -(int64_t)r->row.used_blocks;
+    r->row.used_blocks += (uint32_t)blocks;
+    m->group[r->row.group_page].used_blocks += (uint64_t)blocks;
+}
+
+/* ---- pointers ---- */
+
+struct cached_page *map_leaf(const struct map *m, const struct pointer *head)
+{
+    if (head->state != POINTER_DATA)
+        return NULL;
+    struct cached_page *p = page_cache_find(&m->cache, head->place);
+    assert(p && !p->reading && p->pins > 0);
+    return p;
+}
+
+struct cached_page *map_heads(const struct map *m, const struct region *r)
+{
+    return map_leaf(m, &r->row.heads);
+}
+
+struct pointer map_head(const struct map *m, const struct region *r, unsigned chunk)
+{
+    if (!r || !bit_get(r->row.present, chunk))
+        return (struct pointer){0};
+    return map_heads(m, r)->page->pointer[chunk];
+}
+
+/* A hold has a pin for the heads of its first and its second region, and one for each leaf. */
+static uint32_t n_pins(const struct map_hold *h)
+{
+    return 2 + (h->heads_only ? 0 : h->n_chunks);
+}
+
+static void unpin(const struct map_hold *h, struct held_page *pin)
+{
+    struct page_cache *cache = &h->map->cache;
+    if (!pin->page)
         return;
-    list_remove(&c->lru);
-    list_push_front(&s->leaf_lru, &c->lru);
+    uint64_t place = pin->page->self.place;
+    page_cache_unpin(pin->page);
+    struct cached_page *left = h->once && pin->was_read ? page_cache_find(cache, place) : NULL;
+    if (left)
+        page_cache_chill(left);
 }
 
-struct cached_leaf *leaf_make(struct store *s, struct region *r, unsigned l)
+static struct cached_page *pin_page(struct map_hold *h, uint32_t i, const struct pointer *to,
+                                    const struct page_id *id)
 {
-    assert(!r->cached[l] && !leaf_present(r, l));
-    struct cached_leaf *c = cache_new(s, r, l);
-    memset(c->page, 0, sizeof *c->page);
-    memset(c->page->slab, 0xff, sizeof c->page->slab);
-    memset(c->page->zero, 0xff, sizeof c->page->zero);
-    pin(c);
-    return c;
+    struct held_page *pin = &h->pin[i];
+    if (pin->page && pin->page->listed && pin->page->self.place == to->place)
+        return pin->page;
+    struct cached_page *p = page_cache_get(&h->map->cache, to, id);
+    unpin(h, pin);
+    *pin = (struct held_page){.page = p, .was_read = p->reading};
+    return p;
 }
 
-/* Untrusted bytes: the page's own checks, then that it may be what is looked for, then that what it
- * points to can be.
- */
-static bool leaf_ok(const struct store *s, const struct cached_leaf *c)
+/* Pins the pages of the range, and returns the first that is still being read, or NULL. It begins
+ * from the start each time, because write-back may have changed the map during a wait. */
+static struct cached_page *pin_range(struct map_hold *h)
 {
-    const struct leaf *p = c->page;
-    const struct region *r = c->region;
-    uint64_t newest = s->root->checkpoint + (s->checkpoint.state != CHECKPOINT_IDLE);
-    if (!page_ok(&p->header, META_LEAF, r->entry->group, leaf_number(r, c->number), newest))
-        return false;
-    if (p->header.crc != r->entry->leaf_crc[c->number]) /* good, but not the newest: the write of
-                                                           that one went elsewhere */
-        return false;
-    if (p->header.reserved[0] != leaf_own_place(s, r, c->number, r->entry->place >> c->number & 1))
-        return false;
-    for (unsigned i = 0; i < LEAF_SLABS; i++)
-        if (p->slab[i] != SLAB_NONE &&
-            (p->slab[i] >= s->slabs_total || !bit_get(s->used, p->slab[i])))
-            return false;
-    return true;
-}
-
-static void make_rotten(struct store *s, struct cached_leaf *c)
-{
-    struct leaf *p = c->page;
-    struct region *r = c->region;
-    memset(p, 0, sizeof *p);
-    memset(p->slab, 0xff, sizeof p->slab);
-    memset(p->bad, 0xff, sizeof p->bad);
-    for (unsigned i = 0; i < LEAF_CHUNKS; i++)
-        p->changed_at[i] = r->entry->changed_at; /* no earlier than the truth */
-    /* Its bad bits are explicit, hence no verdict of a donor clears them: what stood here is gone.
-     */
-    for (unsigned i = 0; i < LEAF_CHUNKS; i++)
-        p->version[i] = r->group->resync_start;
-    r->unchanged &= ~(UINT64_C(3) << (c->number * LEAF_CHUNKS));
-    c->rotten = true;
-    for (unsigned i = 0; i < LEAF_SLABS; i++)
-        bit_clear(r->entry->mapped, c->number * LEAF_SLABS + i);
-    uint64_t all[LEAF_BLOCKS / 64];
-    memset(all, 0xff, sizeof all);
-    bad_found(s, r, c->number, all);
-}
-
-/* Its region knows what it maps, unless it could not be read before, perhaps by an earlier process
- * (make_rotten). */
-static void note_mapped(struct store *s, const struct cached_leaf *c)
-{
-    struct region *r = c->region;
-    for (unsigned i = 0; i < LEAF_SLABS; i++) {
-        size_t at = c->number * LEAF_SLABS + i;
-        if (c->page->slab[i] == SLAB_NONE || bit_get(r->entry->mapped, at))
+    struct cached_page *awaited = NULL;
+    uint32_t reads = 0;
+    for (uint32_t i = 0; i < h->n_chunks && reads < HOLD_READS_MAX; i++) {
+        uint64_t chunk = h->chunk + i, number = chunk / REGION_CHUNKS;
+        const struct region *r = map_find_region(h->map, h->group_page, number);
+        if (!r || r->row.heads.state != POINTER_DATA ||
+            !(h->with_heads || bit_get(r->row.present, chunk % REGION_CHUNKS)))
             continue;
-        MARK("map: a leaf can be read again");
-        bit_set(r->entry->mapped, at);
-        region_dirty(s, r);
+        struct page_id id = {h->group_page, r->row.region, PAGE_OF_HEADS};
+        struct cached_page *p = pin_page(h, number != h->chunk / REGION_CHUNKS, &r->row.heads, &id);
+        const struct pointer *head = &p->page->pointer[chunk % REGION_CHUNKS];
+        id.chunk = chunk;
+        if (!p->reading && !h->heads_only && head->state == POINTER_DATA)
+            p = pin_page(h, 2 + i, head, &id);
+        reads += p->reading;
+        if (p->reading && !awaited)
+            awaited = p;
     }
+    return awaited;
 }
 
-static void on_loaded(struct io_op *op);
-
-static void load(struct cached_leaf *c)
+static bool try_hold(struct map_hold *h)
 {
-    uint64_t off;
-    c->op.fn = on_loaded;
-    struct dev *d =
-        leaf_place(c->store, c->region, c->number, c->region->entry->place >> c->number & 1, &off);
-    c->iov = (struct iovec){c->page, BLOCK_SIZE};
-    dev_read(d, &c->iov, 1, off, &c->op);
+    struct cached_page *awaited = pin_range(h);
+    if (awaited)
+        page_cache_wait(awaited, &h->waiter);
+    return !awaited;
 }
 
-static void load_again(void *leaf)
+static void on_page(struct page_waiter *w)
 {
-    load(leaf);
+    struct map_hold *h = container_of(w, struct map_hold, waiter);
+    if (try_hold(h))
+        h->fn(h);
 }
 
-static void on_loaded(struct io_op *op)
+bool map_hold(struct map *m, struct map_hold *h)
 {
-    struct cached_leaf *c = container_of(op, struct cached_leaf, op);
-    struct store *s = c->store;
-    bool ok = op->result >= 0 && leaf_ok(s, c);
-    c->failures += !ok;
-    if (!ok && c->failures == 1) {
-        load(c); /* a transient error would cost 2 MiB of repairs */
+    assert(!h->map && h->n_chunks >= 1 && h->n_chunks <= REGION_CHUNKS);
+    h->map = m;
+    h->pin = n_pins(h) <= ARRAY_LEN(h->few) ? memset(h->few, 0, sizeof h->few)
+                                            : store_calloc(n_pins(h), sizeof *h->pin);
+    h->waiter.fn = on_page;
+    list_init(&h->waiter.link);
+    list_push_back(&m->holds, &h->link);
+    return try_hold(h);
+}
+
+void map_release(struct map_hold *h)
+{
+    if (!h->map)
         return;
-    }
-    if (op->result < 0 && c->failures == 2) {
-        disk_probe_start(s, load_again, c);
-        return;
-    }
-    if (ok)
-        note_mapped(s, c);
-    else
-        make_rotten(s, c);
-    c->loading = false;
-    c->pins++; /* our own, while waiters run */
-    struct list *n;
-    while ((n = list_pop_front(&c->waiters))) {
-        struct leaf_wait *w = container_of(n, struct leaf_wait, link);
-        pin(c);
-        w->leaf = c;
-        w->fn(w);
-    }
-    leaf_unpin(s, c);
-}
-
-bool leaf_get(struct store *s, struct region *r, unsigned l, struct leaf_wait *w)
-{
-    struct cached_leaf *c = r->cached[l];
-    if (c && !c->loading) {
-        pin(c);
-        w->leaf = c;
-        return true;
-    }
-    bool begin = !c;
-    if (begin) {
-        assert(leaf_present(r, l));
-        c = cache_new(s, r, l);
-        c->loading = true;
-    }
-    w->leaf = NULL;
-    list_push_back(&c->waiters, &w->link);
-    if (begin)
-        load(c);
-    return false;
-}
-
-void map_free(struct store *s)
-{
-    for (uint64_t i = 0; i < s->region_hash_size; i++) {
-        for (struct region *r = s->region_hash[i], *next; r; r = next) {
-            next = r->hash_next;
-            for (unsigned l = 0; l < REGION_LEAVES; l++) {
-                overlay_drop_leaf(s, r, 0, l);
-                overlay_drop_leaf(s, r, 1, l);
-                if (r->cached[l])
-                    cache_free(s, r->cached[l]);
-                free(bad_leaf(r, l));
-            }
-            free(r->bad);
-            free(r);
-        }
-    }
-    free(s->region_hash);
-    free(s->regions);
-    arena_free(s->leaf_pages);
+    list_remove(&h->waiter.link);
+    list_remove(&h->link);
+    for (uint32_t i = n_pins(h); i-- > 0;)
+        unpin(h, &h->pin[i]);
+    if (h->pin != h->few)
+        free(h->pin);
+    h->map = NULL;
 }

@@ -1,235 +1,187 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Damaged blocks and their repair (docs/internals/store.md#errors, and store_repair() in store.h).
- *
- * Invariants:
- *  - A block is marked bad from the discovery of its damage until an entry overwrites it or a
- *    peer's block is installed.
- *  - A peer's block as of slot D is installed once the local applied slot has reached D, and only
- *    if D is not older than the discovery of the damage. The block is then exact, because an entry
- *    between D and `applied` that touched it would have cleared the mark.
- *  - A repaired block goes through the overlay and the next checkpoint like any other block. After
- *    a crash before that checkpoint, the next read finds the damage again. */
-#include "replica/store/store_internal.h"
+/* See repair.h. */
+#include "replica/store/repair/repair.h"
 
-#include <errno.h>
 #include <stdlib.h>
 
+#include "base/util/crc32c.h"
 #include "base/util/mark.h"
 
-static void tell(struct store *s, struct region *r, unsigned l,
-                 const uint64_t bits[LEAF_BLOCKS / 64])
+struct waiting_repair {
+    struct list link;
+    struct group *group;
+    struct store_repair request;
+    struct buf *buf; /* The copy of the data, or NULL for a zero block. */
+};
+
+void repairs_init(struct repairs *r, struct blocks *blocks, const struct budget *budget)
 {
-    uint64_t block = leaf_number(r, l) * LEAF_BLOCKS;
-    for (unsigned i = 0; i < LEAF_BLOCKS;) {
-        unsigned n = 0;
-        while (i + n < LEAF_BLOCKS && bit_get(bits, i + n))
-            n++;
-        if (n > 0 && s->cb.on_bad)
-            s->cb.on_bad(s->cb.user, r->group->id, block + i, n);
-        i += n + 1;
-    }
+    *r = (struct repairs){.blocks = blocks, .budget = budget};
+    list_init(&r->waiting);
 }
 
-struct bad_leaf *bad_leaf_make(struct region *r, unsigned l)
+void repairs_free(struct repairs *r)
 {
-    if (!r->bad)
-        r->bad = store_calloc(REGION_LEAVES, sizeof *r->bad);
-    if (!r->bad[l]) {
-        r->bad[l] = store_calloc(1, sizeof *r->bad[l]);
-        r->n_bad++;
-    }
-    return r->bad[l];
-}
-
-void bad_found(struct store *s, struct region *r, unsigned l, const uint64_t bits[LEAF_BLOCKS / 64])
-{
-    uint64_t block = leaf_number(r, l) * LEAF_BLOCKS, told[LEAF_BLOCKS / 64] = {0};
-    const struct opage *page;
-    bool any = false;
-    for (unsigned i = 0; i < LEAF_BLOCKS; i++) {
-        /* A block in the overlay has been overwritten in the meantime, which healed it. That does
-         * not apply to a reference, whose data is on disk. */
-        if (!bit_get(bits, i))
-            continue;
-        enum overlay_state st = overlay_find(s, r, block + i, &page);
-        if (st != OVERLAY_NONE && st != OVERLAY_REF)
-            continue;
-        bit_set(told, i);
-        any = true;
-        struct bad_leaf *b = bad_leaf_make(r, l);
-        if (bit_get(b->bits, i))
-            continue;
-        bit_set(b->bits, i);
-        b->n++;
-        b->since = r->group->applied;
-        MARK("repair: damage found");
-        s->bad_blocks++;
-    }
-    if (any)
-        tell(s, r, l, told);
-}
-
-void bad_cleared(struct store *s, struct region *r, unsigned l, unsigned first, unsigned n)
-{
-    struct bad_leaf *b = bad_leaf(r, l);
-    if (!b)
-        return;
-    for (unsigned i = first; i < first + n; i++) {
-        if (bit_get(b->bits, i)) {
-            bit_clear(b->bits, i);
-            bit_clear(b->unrecoverable, i);
-            r->group->n_divergent -= bit_get(b->divergent, i);
-            bit_clear(b->divergent, i);
-            b->n--;
-        }
-    }
-    if (b->n == 0) {
-        free(b);
-        r->bad[l] = NULL;
-        if (--r->n_bad == 0) {
-            free(r->bad);
-            r->bad = NULL;
-        }
-    }
-}
-
-/* No peer can supply the block to the resync. From now on it is an ordinary bad block. */
-void bad_unrecoverable(struct store *s, struct region *r, unsigned l, unsigned i)
-{
-    struct bad_leaf *b = bad_leaf_make(r, l);
-    bit_set(b->unrecoverable, i);
-    if (bit_get(b->bits, i))
-        return;
-    bit_set(b->bits, i);
-    b->n++;
-    if (b->since < r->group->resync_start)
-        b->since = r->group->resync_start;
-    s->bad_blocks++;
-}
-
-/* Returns 0 if the block was installed. Returns -EAGAIN if `applied` has not reached the block's
- * slot, or if a resync is about to begin. */
-static int try_install(struct store *s, struct repair_wait *w)
-{
-    struct group *g = w->group;
-    if (g->installs_paused)
-        return -EAGAIN;
-    struct region *r = region_find(s, g, w->block / REGION_BLOCKS);
-    unsigned l = w->block % REGION_BLOCKS / LEAF_BLOCKS, i = w->block % LEAF_BLOCKS;
-    const struct bad_leaf *b = r ? bad_leaf(r, l) : NULL;
-    if (!b || !bit_get(b->bits, i))
-        return -ESTALE;
-    /* ST3: an older version of the block must not come back. */
-    if (w->blocks_slot < b->since)
-        return -ERANGE;
-    bool divergent = bit_get(b->divergent, i);
-    if (divergent && b->right_resync_start == g->resync_start &&
-        b->right_crc[i] != (w->buf ? w->crc : CRC32C_ZERO_BLOCK)) {
-        MARK("repair: a peer has what the majority has not, either");
-        return -EBADMSG;
-    }
-    if (g->applied < w->blocks_slot)
-        return -EAGAIN;
-    /* For a divergent block, the local changed_at refers to the write of the wrong content. */
-    uint64_t changed_at = divergent ? w->blocks_slot : 0;
-    bad_cleared(s, r, l, i, 1);
-    if (w->buf) {
-        slabs_reserve_block(s, r, w->block);
-        overlay_put(s, r, w->block, w->buf, 0, w->crc, changed_at);
-    } else {
-        overlay_put_zero(s, r, w->block, false, changed_at);
-    }
-    s->repaired_blocks++;
-    store_touch(s);
-    return 0;
-}
-
-static void finish(struct repair_wait *w, int err)
-{
-    buf_unref(w->buf);
-    if (w->done)
-        w->done(w->user, err);
-    free(w);
-}
-
-void store_repair(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot,
-                  const uint8_t *data, uint32_t crc, void (*done)(void *user, int err), void *user)
-{
-    struct group *g = store_group(s, group);
-    struct repair_wait *w = store_calloc(1, sizeof *w);
-    *w = (struct repair_wait){.group = g,
-                              .block = block,
-                              .blocks_slot = blocks_slot,
-                              .crc = crc,
-                              .done = done,
-                              .user = user};
-    int err = !g                                        ? -ENOENT
-              : s->dead                                 ? -EIO
-              : data && crc32c(data, BLOCK_SIZE) != crc ? -EBADMSG
-                                                        : 0;
-    if (!err && data) {
-        w->buf = buf_alloc(s->reactor->arena, BLOCK_SIZE);
-        if (w->buf)
-            memcpy(w->buf->data, data, BLOCK_SIZE);
-        else
-            err = -ENOMEM;
-    }
-    if (!err)
-        err = try_install(s, w);
-    if (err == -EAGAIN) {
-        MARK("repair: block range waits until applied");
-        g->n_repairs++;
-        list_push_back(&s->repairs, &w->link);
-        return;
-    }
-    finish(w, err);
-}
-
-void repairs_on_applied(struct store *s, struct group *g)
-{
-    if (g->n_repairs == 0 || g->installs_paused)
-        return;
-    struct list ready;
-    list_init(&ready); /* Use a separate list, because done() may submit the next repair. */
-    list_for_each_safe(n, &s->repairs) {
-        struct repair_wait *w = container_of(n, struct repair_wait, link);
-        if (w->group != g || g->applied < w->blocks_slot)
-            continue;
-        list_remove(n);
-        list_push_back(&ready, n);
-        g->n_repairs--;
-    }
-    struct list *n;
-    while ((n = list_pop_front(&ready))) {
-        struct repair_wait *w = container_of(n, struct repair_wait, link);
-        finish(w, try_install(s, w));
-    }
-}
-
-/* Cancels the group's waiting repairs when a resync begins. Their blocks show a state that this
- * replica will never pass through. */
-void repairs_drop(struct store *s, struct group *g)
-{
-    struct list gone;
-    list_init(&gone);
-    list_for_each_safe(n, &s->repairs) {
-        if (container_of(n, struct repair_wait, link)->group != g)
-            continue;
-        list_remove(n);
-        list_push_back(&gone, n);
-        g->n_repairs--;
-    }
-    struct list *n;
-    while ((n = list_pop_front(&gone)))
-        finish(container_of(n, struct repair_wait, link), -ECANCELED);
-}
-
-void repairs_free(struct store *s)
-{
-    struct list *n;
-    while ((n = list_pop_front(&s->repairs))) {
-        struct repair_wait *w = container_of(n, struct repair_wait, link);
+    for (struct list *n; (n = list_pop_front(&r->waiting));) {
+        struct waiting_repair *w = container_of(n, struct waiting_repair, link);
         buf_unref(w->buf);
         free(w);
     }
+}
+
+/* A block and its two pages of the map may need new places. */
+static bool has_space(const struct repairs *r, const struct group *g, uint64_t block)
+{
+    return budget_spare(r->budget, LEVEL_OVERWRITE) >= 1 + CHARGE_MAP_PAGES &&
+           map_make_region(r->blocks->map, g->page, block / REGION_BLOCKS);
+}
+
+/* Returns 0 if the block was installed, and -EAGAIN if it must wait. */
+static int try_install(struct repairs *r, const struct waiting_repair *w)
+{
+    const struct store_repair *q = &w->request;
+    const struct group *g = w->group;
+    const struct chunk_damage *d = damage_find(r->blocks->damage, g->page, q->block / CHUNK_BLOCKS);
+    unsigned i = q->block % CHUNK_BLOCKS;
+    if (g->resync.paused)
+        return -EAGAIN;
+    if (!damage_is_bad(d, i))
+        return -ESTALE;
+    if (q->blocks_slot < d->since || q->blocks_slot < g->resync.start)
+        return -ERANGE;
+    if (damage_is_divergent(d, i) && d->right_crc &&
+        d->right_crc[i] != (w->buf ? q->crc : CRC32C_ZERO_BLOCK)) {
+        MARK("repair: the peer differs from the majority too");
+        return -EBADMSG;
+    }
+    if (g->applied < q->blocks_slot)
+        return -EAGAIN;
+    if (!has_space(r, g, q->block))
+        return -ENOSPC;
+    struct overlay_block to = {.pointer.birth = q->birth, .buf = w->buf};
+    to.pointer.state = w->buf ? POINTER_DATA : q->birth ? POINTER_ZERO : POINTER_NEVER;
+    to.pointer.crc = w->buf ? q->crc : 0;
+    blocks_put(r->blocks, g, q->block, &to);
+    r->repaired_blocks++;
+    return 0;
+}
+
+static void finish(struct waiting_repair *w, int err)
+{
+    buf_unref(w->buf);
+    if (w->request.done)
+        w->request.done(w->request.user, err);
+    free(w);
+}
+
+static int copy_data(struct repairs *r, struct waiting_repair *w)
+{
+    const struct store_repair *q = &w->request;
+    if (q->birth > q->blocks_slot || q->block >= GROUP_BLOCKS_MAX)
+        return -EBADMSG;
+    if (!q->data)
+        return 0;
+    if (q->birth == 0 || crc32c(q->data, BLOCK_SIZE) != q->crc)
+        return -EBADMSG;
+    w->buf = buf_alloc(r->blocks->env->reactor->arena, BLOCK_SIZE);
+    if (!w->buf)
+        return -ENOMEM;
+    memcpy(w->buf->data, q->data, BLOCK_SIZE);
+    return 0;
+}
+
+static void install_or_wait(struct repairs *r, struct waiting_repair *w)
+{
+    int err = w->group->dropped ? -ECANCELED : try_install(r, w);
+    if (err != -EAGAIN) {
+        finish(w, err);
+        return;
+    }
+    MARK("repair: block range waits until applied");
+    w->group->n_repairs++;
+    list_push_back(&r->waiting, &w->link);
+}
+
+void repairs_submit(struct repairs *r, const struct store_repair *request)
+{
+    struct waiting_repair *w = store_calloc(1, sizeof *w);
+    w->group = groups_find(r->blocks->groups, request->group);
+    w->request = *request;
+    int err = blocks_refusal(r->blocks, w->group);
+    if (!err)
+        err = copy_data(r, w);
+    if (err)
+        finish(w, err);
+    else
+        install_or_wait(r, w);
+}
+
+/* Moves the group's repairs up to `slot` to another list, because their callbacks may submit
+ * further repairs. */
+static void take_waiting(struct repairs *r, struct group *g, uint64_t slot, struct list *ret)
+{
+    list_init(ret);
+    list_for_each_safe(n, &r->waiting) {
+        const struct waiting_repair *w = container_of(n, struct waiting_repair, link);
+        if (w->group != g || w->request.blocks_slot > slot)
+            continue;
+        list_remove(n);
+        list_push_back(ret, n);
+        g->n_repairs--;
+    }
+}
+
+void repairs_resume(struct repairs *r, struct group *g)
+{
+    struct list ready;
+    if (g->n_repairs == 0 || g->resync.paused)
+        return;
+    take_waiting(r, g, g->applied, &ready);
+    for (struct list *n; (n = list_pop_front(&ready));)
+        install_or_wait(r, container_of(n, struct waiting_repair, link));
+}
+
+void repairs_cancel(struct repairs *r, struct group *g)
+{
+    struct list cancelled;
+    take_waiting(r, g, UINT64_MAX, &cancelled);
+    for (struct list *n; (n = list_pop_front(&cancelled));)
+        finish(container_of(n, struct waiting_repair, link), -ECANCELED);
+}
+
+/* ---- after a comparison with peers ---- */
+
+bool repairs_mark_divergent(struct repairs *r, uint64_t group, uint64_t block, uint32_t crc)
+{
+    struct blocks *b = r->blocks;
+    struct group *g = groups_find(b->groups, group);
+    struct chunk_view v;
+    if (blocks_refusal_if_incomplete(b, g))
+        return false;
+    blocks_view(b, g, block / CHUNK_BLOCKS, &v);
+    if (view_change(&v, block % CHUNK_BLOCKS) ||
+        !map_make_region(b->map, g->page, block / REGION_BLOCKS))
+        return false;
+    MARK("scrub: block divergent");
+    uint64_t bits[CHUNK_BLOCKS / 64] = {0};
+    bit_set(bits, block % CHUNK_BLOCKS);
+    damage_mark_divergent(b->damage, g->page, block, g->applied, crc);
+    group_touch(b->groups, g); /* Its page must restart the scrub. */
+    blocks_report(b, g, block / CHUNK_BLOCKS, bits);
+    return true;
+}
+
+bool repairs_lose(struct repairs *r, uint64_t group, uint64_t block, uint64_t blocks_slot)
+{
+    struct blocks *b = r->blocks;
+    const struct group *g = groups_find(b->groups, group);
+    if (blocks_refusal_if_incomplete(b, g) || g->resync.paused)
+        return false;
+    const struct chunk_damage *d = damage_find(b->damage, g->page, block / CHUNK_BLOCKS);
+    if (!damage_is_bad(d, block % CHUNK_BLOCKS) || blocks_slot < d->since ||
+        blocks_slot < g->resync.start || !has_space(r, g, block))
+        return false;
+    MARK("repair: no replica has the block");
+    blocks_put(b, g, block, &(struct overlay_block){.pointer.state = POINTER_LOST});
+    return true;
 }

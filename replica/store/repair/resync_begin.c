@@ -1,224 +1,283 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Beginning a resync (docs/internals/resync.md#3-beginning-a-resync). This replica's log does not
- * reach the entries that the peers' logs still hold. It therefore takes over a peer's position C,
- * and every block that may have changed in between becomes stale.
+/* The beginning and the end of a resync (docs/internals/resync.md#3-beginning-a-resync). This
+ * replica's log does not reach the entries that the peers' logs still hold. It therefore takes over
+ * a peer's position C, and every chunk that may have changed in between becomes stale.
  *
  * A drain comes first: the group's overlay is written back, and no more blocks are installed. Then,
- * within one iteration and while no checkpoint is running, the store sets the stale marks, the
- * position and the log, and starts the checkpoint that makes them durable.
+ * while no checkpoint is running, the store sets the stale marks, the position and the log. The
+ * next checkpoint makes them durable, and all groups that begin in the same iteration share it.
  *
  * Invariants:
- *  - No COMMIT record of the group is written before both roots have the new position. With an
- *    older root, that record would apply local entries that were never chosen.
- *  - Until then the store receives no entry above C (asserted in store.c), because a log must not
- *    have a gap.
- *  - A second checkpoint follows the first. If the newest root rots, the other root then has the
- *    new position too.
+ *  - No COMMIT record of the group is written before both roots have the new position.
+ *  - Until then the store receives no entry above C, because a log must not have a gap.
  *  - After a crash before the first root, the group has its old position and log, and needs a
  *    resync. If the log was emptied, the old log is cut above C. */
-#include "replica/store/store_internal.h"
-
-#include <errno.h>
-
 #include "base/util/mark.h"
+#include "replica/store/repair/resync.h"
+
+void resyncs_init(struct resyncs *r, struct checkpoint *checkpoint, struct repairs *repairs)
+{
+    *r = (struct resyncs){.blocks = checkpoint->blocks,
+                          .budget = checkpoint->budget,
+                          .checkpoint = checkpoint,
+                          .repairs = repairs};
+    list_init(&r->draining);
+    list_init(&r->rounds);
+}
+
+static struct map_group *regions_of(const struct resyncs *r, const struct group *g)
+{
+    return &r->blocks->map->group[g->page];
+}
 
 /* ---- the drain ---- */
 
-void store_drain(struct store *s, uint64_t group, void (*fn)(void *user), void *user)
+/* Write-back is not throttled while a group waits for a drain or for its two roots. */
+static void set_waiting(struct resyncs *r, struct group *g, void (*on_drained)(void *user),
+                        enum resync_start_state starting)
 {
-    struct group *g = store_group(s, group);
-    assert(g && g->resync_starting == RESYNC_START_NONE);
-    g->installs_paused = true;
-    g->drain_fn = fn;
-    g->drain_user = user;
-    store_schedule_kick(s);
+    struct group_resync *s = &g->resync;
+    r->checkpoint->n_urgent -= s->on_drained || s->starting != RESYNC_START_NONE;
+    s->on_drained = on_drained;
+    s->starting = starting;
+    r->checkpoint->n_urgent += s->on_drained || s->starting != RESYNC_START_NONE;
+    list_remove(&s->drain_link);
+    if (on_drained)
+        list_push_back(&r->draining, &s->drain_link);
 }
 
-void store_resync_start_cancel(struct store *s, uint64_t group)
+void resync_drain(struct resyncs *r, struct group *g, void (*fn)(void *user), void *user)
 {
-    struct group *g = store_group(s, group);
-    assert(g && g->resync_starting == RESYNC_START_NONE);
-    g->installs_paused = false;
-    g->drain_fn = NULL;
-    if (s->dead)
+    assert(g->resync.starting == RESYNC_START_NONE);
+    g->resync.paused = true;
+    g->resync.user = user;
+    set_waiting(r, g, fn, RESYNC_START_NONE);
+    env_kick(r->blocks->env);
+}
+
+static void unpause(struct resyncs *r, struct group *g)
+{
+    set_waiting(r, g, NULL, RESYNC_START_NONE);
+    g->resync.paused = false;
+    if (r->blocks->env->dead)
         return;
-    repairs_on_applied(s, g);
-    resync_on_applied(s, g);
+    repairs_resume(r->repairs, g);
+    resync_resume_rounds(r, g);
 }
 
-void resync_start_poll(struct store *s)
+void resync_start_cancel(struct resyncs *r, struct group *g)
 {
-    for (unsigned p = 0;
-         p < GROUPS_MAX && s->checkpoint.state == CHECKPOINT_IDLE && !s->dead && !s->closing; p++) {
-        struct group *g = s->groups[p];
-        if (!g || !g->drain_fn)
-            continue;
-        if (overlay_has_group(s, g)) {
-            s->checkpoint.again = true;
+    assert(g->resync.starting == RESYNC_START_NONE);
+    unpause(r, g);
+}
+
+void resyncs_poll(struct resyncs *r)
+{
+    struct store_env *env = r->blocks->env;
+    struct list drained; /* A separate list, because a callback may begin another drain. */
+    list_init(&drained);
+    list_for_each_safe(n, &r->draining) {
+        const struct group *g = container_of(n, struct group, resync.drain_link);
+        if (overlay_has_group(r->blocks->overlay, g->page)) {
+            env->checkpoint_requested = true;
             continue;
         }
-        /* A checkpoint cannot begin now. Growing will schedule another kick. */
-        if (slabs_must_grow(s))
-            continue;
-        void (*fn)(void *) = g->drain_fn;
-        g->drain_fn = NULL;
-        fn(g->drain_user);
+        list_remove(n);
+        list_push_back(&drained, n);
+    }
+    for (struct list *n; (n = list_pop_front(&drained));) {
+        struct group *g = container_of(n, struct group, resync.drain_link);
+        void (*fn)(void *user) = g->resync.on_drained;
+        set_waiting(r, g, NULL, RESYNC_START_NONE);
+        if (!env->dead)
+            fn(g->resync.user);
     }
 }
 
 /* ---- moving the position ---- */
 
-static uint32_t marks_of(const struct group *g, const struct store_resync_start *j,
-                         const struct store_region *listed, const struct region *r)
+static bool may_have_changed(const struct group *g, const struct store_resync_start *j,
+                             const struct listed_region *listed)
 {
-    if (listed && listed->changed_at <= g->applied && !j->anew)
-        return 0;
-    return (listed ? listed->present : 0) | (r ? r->entry->present : 0);
+    return j->anew || listed->changed_at > g->applied;
 }
 
-static int check_listing(const struct store *s, const struct group *g,
+static int check_listing(const struct resyncs *r, const struct group *g,
                          const struct store_resync_start *j)
 {
     uint64_t more = 0;
     for (uint32_t i = 0; i < j->n; i++) {
-        const struct store_region *l = &j->listing[i];
-        if (i > 0 && l->region <= j->listing[i - 1].region)
+        const struct listed_region *l = &j->listing[i];
+        if ((i > 0 && l->region <= l[-1].region) || l->region >= GROUP_BLOCKS_MAX / REGION_BLOCKS ||
+            l->changed_at > j->to.slot)
             return -EINVAL;
-        /* The cast is safe, because region_find() changes only its cache of the last result. */
-        const struct region *r = region_find((struct store *)(uintptr_t)s, g, l->region);
-        more += !r && marks_of(g, j, l, NULL) != 0;
+        more += may_have_changed(g, j, l) && !map_find_region(r->blocks->map, g->page, l->region);
     }
-    bool fits = more == 0 || regions_fit(s, more);
+    bool fits = budget_has_rows(r->budget, more);
     MARK_IF(!fits, "resync start: the region table is too small");
     return fits ? 0 : -ENOSPC;
 }
 
-int store_resync_start_check(const struct store *s, uint64_t group,
-                             const struct store_resync_start *j)
+int resync_start_check(const struct resyncs *r, const struct group *g,
+                       const struct store_resync_start *j)
 {
-    const struct group *g = store_group(s, group);
-    if (!g || !g->needs_resync || !g->installs_paused || g->resync_starting != RESYNC_START_NONE ||
-        j->to.slot <= g->applied)
-        return -EINVAL;
-    if (s->dead || s->closing || s->checkpoint.state != CHECKPOINT_IDLE ||
-        overlay_has_group(s, g) || slabs_must_grow(s))
-        return -EAGAIN;
+    const struct store_env *env = r->blocks->env;
     struct ballot e;
-    if (j->keep_log && !(paxos_log_at(&g->log, j->to.slot, &e) && ballot_equal(&e, &j->to.e)))
+    if (!g || !g->resync.needed || !g->resync.paused || g->resync.starting != RESYNC_START_NONE ||
+        j->to.slot <= g->applied || j->to.slot > BIRTH_MAX)
         return -EINVAL;
-    return check_listing(s, g, j);
+    if (env->dead || env->closing || r->checkpoint->state != CHECKPOINT_IDLE ||
+        overlay_has_group(r->blocks->overlay, g->page))
+        return -EAGAIN;
+    if (j->keep_log && !(slot_index_ballot(&g->log, j->to.slot, &e) && ballot_equal(&e, &j->to.e)))
+        return -EINVAL;
+    return check_listing(r, g, j);
 }
 
-static bool is_listed(const struct store_resync_start *j, uint32_t region)
+/* Marks the chunks that exist here or at the source. `present` may be NULL. */
+static void mark_region(struct map *map, struct region *region, const uint64_t *present,
+                        uint64_t changed_at)
 {
-    uint32_t low = 0, high = j->n;
-    while (low < high) {
-        uint32_t mid = low + (high - low) / 2;
-        if (j->listing[mid].region < region)
-            low = mid + 1;
-        else
-            high = mid;
+    for (unsigned i = 0; i < REGION_CHUNKS; i++)
+        if (bit_get(region->row.present, i) || (present && bit_get(present, i)))
+            map_set_stale(map, region, i, true);
+    region->changed_at = region->row.changed_at = max_u64(region->changed_at, changed_at);
+    map_mark_dirty(map, region);
+}
+
+/* Marks the regions that the source changed since the local applied slot, and the regions that the
+ * source does not have. */
+static void mark(struct resyncs *r, const struct group *g, const struct store_resync_start *j)
+{
+    struct map *map = r->blocks->map;
+    const struct map_group *own = regions_of(r, g);
+    for (uint32_t i = 0, k = 0; i < own->n; i++) {
+        while (k < j->n && j->listing[k].region < own->ref[i].number)
+            k++;
+        if (k < j->n && j->listing[k].region == own->ref[i].number)
+            continue;
+        MARK("resync start: a region that the source does not have");
+        mark_region(map, own->ref[i].region, NULL, j->to.slot);
     }
-    return low < j->n && j->listing[low].region == region;
-}
-
-/* Marks as stale the regions that the source changed since the local applied slot, and the regions
- * that the source does not have. */
-static void mark(struct store *s, struct group *g, const struct store_resync_start *j)
-{
     for (uint32_t i = 0; i < j->n; i++) {
-        const struct store_region *l = &j->listing[i];
-        struct region *r = region_find(s, g, l->region);
-        uint32_t leaves = marks_of(g, j, l, r);
-        if (!r && leaves)
-            r = region_make(s, g, l->region);
-        if (!r)
-            continue;
-        stale_mark(s, r, leaves);
-        region_touch(s, r, l->changed_at);
-    }
-    for (uint64_t i = 0; i < s->regions_used; i++) {
-        if (s->regions[i].group != g->id)
-            continue;
-        struct region *r = region_find(s, g, s->regions[i].region);
-        r->unchanged = 0;
-        for (unsigned l = 0; l < REGION_LEAVES; l++)
-            if (bad_leaf(r, l)) {
-                /* Older blocks from a peer show a different state. */
-                r->bad[l]->since = j->to.slot;
-                /* A peer may have the block now. */
-                memset(r->bad[l]->unrecoverable, 0, sizeof r->bad[l]->unrecoverable);
-            }
-        if (is_listed(j, r->entry->region))
-            continue;
-        MARK_IF(r->entry->present, "resync start: a region that the source has not");
-        stale_mark(s, r, marks_of(g, j, NULL, r));
-        region_touch(s, r, j->to.slot);
+        const struct listed_region *l = &j->listing[i];
+        if (may_have_changed(g, j, l))
+            mark_region(map, map_make_region(map, g->page, l->region), l->present, l->changed_at);
     }
 }
 
-static void move_log(struct store *s, struct group *g, const struct store_resync_start *j)
+static void move_log(struct resyncs *r, struct group *g, const struct store_resync_start *j)
 {
-    uint64_t c = j->to.slot;
-    g->applied = c;
+    struct groups *groups = r->blocks->groups;
+    g->applied = g->logged_commit = j->to.slot;
     if (j->anew)
         memset(&g->history, 0, sizeof g->history);
     log_history_add(&g->history, &j->to);
-    if (j->keep_log) {
-        MARK("resync start: the log's tail stays");
-        log_raise_floor(g, c);
-        if (g->uncommitted.n_voters && g->uncommitted.slot <= c)
-            memset(&g->uncommitted, 0, sizeof g->uncommitted);
-    } else {
-        MARK("resync start: the log is emptied");
-        wal_append_cut(s->wal, store_next_token(s), g->id, c + 1);
-        log_cut(g, g->log.base.slot + 1);
+    MARK_IF(j->keep_log, "resync start: the log's tail stays");
+    MARK_IF(!j->keep_log, "resync start: the log is emptied");
+    if (!j->keep_log) {
+        wal_append_cut(r->checkpoint->wal, env_next_token(r->blocks->env), g->id, j->to.slot + 1);
+        group_cut(groups, g, g->log.base.slot + 1);
+    }
+    group_set_floor(groups, g, &j->to);
+    if (g->uncommitted.slot <= j->to.slot)
         memset(&g->uncommitted, 0, sizeof g->uncommitted);
-        g->log.base = j->to;
-        g->last = c;
-    }
-    store_set_committed(s, g, &j->membership);
-    g->commit_logged = c;
+    group_set_committed(groups, g, &j->membership);
 }
 
-void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j,
-                        void (*fn)(void *user), void *user)
+void resync_start(struct resyncs *r, struct group *g, const struct store_resync_start *j,
+                  void (*fn)(void *user), void *user)
 {
-    struct group *g = store_group(s, group);
-    int err = store_resync_start_check(s, group, j);
+    struct group_resync *s = &g->resync;
+    int err = resync_start_check(r, g, j);
     assert(err == 0);
-    mark(s, g, j);
-    /* No source will report a chunk as unchanged. */
-    if (j->anew)
-        g->since = 0;
-    else if (g->applied < g->since)
-        g->since = g->applied;
-    g->resync_start = g->blocks_floor = j->to.slot;
-    move_log(s, g, j);
-    g->resync_starting = RESYNC_START_FIRST_ROOT;
-    g->resync_start_fn = fn;
-    g->resync_start_user = user;
-    g->drain_fn = NULL;
-    store_touch(s);
-    checkpoint_start(s);
+    mark(r, g, j);
+    damage_move_to(r->blocks->damage, g->page, j->to.slot);
+    s->anew |= j->anew;
+    s->since = j->anew ? 0 : min_u64(s->since, g->applied);
+    s->start = j->to.slot;
+    move_log(r, g, j);
+    s->on_started = fn;
+    s->user = user;
+    set_waiting(r, g, NULL, RESYNC_START_FIRST_ROOT);
+    group_touch(r->blocks->groups, g);
+    env_note_change(r->blocks->env);
+    env_request_checkpoint(r->blocks->env);
     resync_cancel_completion(g);
-    repairs_drop(s, g);
-    resync_drop_all(s, g);
+    repairs_cancel(r->repairs, g);
+    resync_cancel_rounds(r, g);
 }
 
-void resync_start_on_root(struct store *s, struct group *g)
+/* ---- completion ---- */
+
+void resync_complete(struct resyncs *r, struct group *g, struct callback done)
 {
-    if (g->resync_starting == RESYNC_START_NONE)
-        return;
-    if (g->resync_starting == RESYNC_START_FIRST_ROOT) {
-        g->resync_starting = RESYNC_START_SECOND_ROOT;
-        s->checkpoint.again = true;
-        return;
+    struct group_resync *s = &g->resync;
+    assert(s->needed && regions_of(r, g)->stale_chunks == 0 && s->since != GROUP_SINCE_NONE &&
+           s->completing == COMPLETE_NONE && s->starting == RESYNC_START_NONE);
+    s->completing = COMPLETE_WANTED;
+    s->on_complete = done;
+    group_touch(r->blocks->groups, g);
+    env_note_change(r->blocks->env);
+    env_request_checkpoint(r->blocks->env);
+}
+
+static void end_completion(struct group *g, int err)
+{
+    g->resync.completing = COMPLETE_NONE;
+    if (g->resync.on_complete.fn)
+        g->resync.on_complete.fn(g->resync.on_complete.user, err);
+}
+
+void resync_cancel_completion(struct group *g)
+{
+    if (g->resync.completing != COMPLETE_NONE)
+        end_completion(g, -ECANCELED);
+}
+
+void resync_on_root(struct resyncs *r, struct group *g)
+{
+    struct group_resync *s = &g->resync;
+    if (s->starting == RESYNC_START_FIRST_ROOT) {
+        set_waiting(r, g, NULL, RESYNC_START_SECOND_ROOT);
+        env_request_checkpoint(r->blocks->env);
+    } else if (s->starting == RESYNC_START_SECOND_ROOT) {
+        MARK("resync start: durable in both roots");
+        unpause(r, g);
+        if (s->on_started)
+            s->on_started(s->user);
+    } else if (s->completing == COMPLETE_IN_IMAGE) {
+        MARK("resync: complete");
+        group_set_needs_resync(r->blocks->groups, g, false);
+        s->since = GROUP_SINCE_NONE;
+        s->anew = false;
+        end_completion(g, 0);
     }
-    MARK("resync start: durable in both roots");
-    g->resync_starting = RESYNC_START_NONE;
-    g->installs_paused = false;
-    repairs_on_applied(s, g); /* For damage that was found in the meantime. */
-    if (g->resync_start_fn)
-        g->resync_start_fn(g->resync_start_user);
+}
+
+void resync_forget_group(struct resyncs *r, struct group *g)
+{
+    set_waiting(r, g, NULL, RESYNC_START_NONE);
+    g->resync.paused = true;
+    g->resync.on_marked.fn = NULL;
+    resync_cancel_completion(g);
+    repairs_cancel(r->repairs, g);
+    resync_cancel_rounds(r, g);
+}
+
+void resync_get_state(const struct resyncs *r, const struct group *g,
+                      struct store_resync_state *ret)
+{
+    const struct group_resync *s = &g->resync;
+    const struct map_group *regions = regions_of(r, g);
+    uint64_t blocks = minus_u64(regions->stale_chunks, regions->settled_chunks) * CHUNK_BLOCKS;
+    *ret = (struct store_resync_state){
+        .needs_resync = s->needed,
+        .resyncing = s->needed && s->since != GROUP_SINCE_NONE,
+        .resync_start = s->start,
+        .stale_chunks = regions->stale_chunks,
+        .stale_bytes = min_u64(blocks, membership_size(&g->committed, g->size_blocks)) * BLOCK_SIZE,
+        .resynced_bytes = s->resynced_blocks * BLOCK_SIZE,
+        .unchanged_bytes = s->unchanged_blocks * BLOCK_SIZE,
+    };
 }

@@ -1,144 +1,74 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The answers of a complete replica to the target of a resync: its regions, and which chunks have
- * changed since a slot (docs/internals/resync.md#3-beginning-a-resync and
- * docs/internals/resync.md#deltas). The blocks themselves come from ordinary reads (store_read()).
+/* The answers of a complete replica to the target of a resync: its regions, and when each chunk
+ * last changed (docs/internals/resync.md#deltas). The blocks themselves come from reads with a
+ * filter.
  *
- * Invariants:
- *  - An answer describes one instant and names the applied slot of that instant.
- *  - The reported changes are an upper bound. A chunk that changed is never reported as
- *    unchanged. */
-#include "replica/store/store_internal.h"
+ * Invariant: an answer describes one instant, and never reports a change as older than it is. */
+#include "replica/store/repair/resync.h"
 
-#include <errno.h>
-#include <stdlib.h>
-
-#include "base/util/mark.h"
-
-/* ---- the listing ---- */
-
-static int by_number(const void *a, const void *b)
+static void add_changed(const struct overlay_generation *generation, const struct region *r,
+                        uint64_t *present)
 {
-    uint32_t x = ((const struct store_region *)a)->region,
-             y = ((const struct store_region *)b)->region;
-    return x < y ? -1 : x > y;
+    const struct overlay_region *changes =
+        overlay_find_region(generation, r->row.group_page, r->row.region);
+    for (unsigned w = 0; changes && w < REGION_CHUNKS / 64; w++)
+        present[w] |= changes->changed[w];
 }
 
-static uint32_t leaves_here(const struct region *r)
+uint32_t resync_list_regions(const struct blocks *b, const struct group *g, uint32_t from,
+                             struct listed_region *array, uint32_t cap)
 {
-    uint32_t leaves = r->entry->present;
-    for (unsigned l = 0; l < REGION_LEAVES; l++)
-        leaves |= (uint32_t)(overlay_leaf(r, 0, l) || overlay_leaf(r, 1, l) || r->cached[l]) << l;
-    return leaves;
-}
-
-uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from,
-                            struct store_region *array, uint32_t cap)
-{
-    const struct group *g = store_group(s, group);
-    struct store_region *all = store_calloc(s->n_regions, sizeof *all);
+    const struct map_group *regions = &b->map->group[g->page];
     uint32_t n = 0;
-    for (uint64_t i = 0; g && i < s->region_hash_size; i++)
-        for (const struct region *r = s->region_hash[i]; r; r = r->hash_next)
-            if (r->group == g && r->entry->region >= from)
-                all[n++] = (struct store_region){.region = r->entry->region,
-                                                 .present = leaves_here(r),
-                                                 .changed_at = r->entry->changed_at};
-    if (n > 1)
-        qsort(all, n, sizeof *all, by_number);
-    if (n > cap)
-        n = cap;
-    if (n > 0)
-        memcpy(array, all, n * sizeof *all);
-    free(all);
+    for (uint32_t i = map_lower_bound(regions, from); i < regions->n && n < cap; i++) {
+        const struct region *r = regions->ref[i].region;
+        struct listed_region *l = &array[n];
+        *l = (struct listed_region){.region = r->row.region, .changed_at = r->changed_at};
+        memcpy(l->present, r->row.present, sizeof l->present);
+        add_changed(&b->overlay->active, r, l->present);
+        add_changed(&b->overlay->frozen, r, l->present);
+        n += bits_any(l->present, REGION_CHUNKS);
+    }
     return n;
 }
 
-/* ---- deltas ---- */
-
-uint64_t chunk_changed_at(const struct region *r, unsigned l, unsigned c, const struct leaf *p)
-{
-    uint64_t at = p ? p->changed_at[c] : 0;
-    for (unsigned gen = 0; gen < 2; gen++) {
-        const struct oleaf *o = overlay_leaf(r, gen, l);
-        if (o && o->changed_at[c] > at)
-            at = o->changed_at[c];
-    }
-    /* 0 means that the slot of the last change is not known, not that the chunk never changed. */
-    bool unseen = at == 0 || (!p && leaf_present(r, l));
-    return unseen ? r->entry->changed_at : at;
-}
-
-/* All leaves of the region are pinned first, so that the answer describes one instant. */
-struct asking {
-    struct store *store;
+struct query {
+    struct blocks_op op;
     struct store_chunks *c;
-    struct region *region;
-    unsigned loading;
-    bool begun;
-    struct leaf_ask {
-        struct leaf_wait wait;
-        struct asking *asking;
-        bool wanted;
-    } leaf[REGION_LEAVES];
 };
 
-static void answer(struct asking *a)
+static void on_held(struct map_hold *h)
 {
-    struct store *s = a->store;
-    struct store_chunks *c = a->c;
-    const struct region *r = a->region;
-    uint32_t here = leaves_here(r);
-    c->applied = r->group->applied;
-    if (r->group->needs_resync)
-        c->err = -EAGAIN;
-    for (unsigned l = 0; l < REGION_LEAVES; l++) {
-        struct cached_leaf *have = a->leaf[l].wanted ? a->leaf[l].wait.leaf : NULL;
-        for (unsigned k = 0; k < LEAF_CHUNKS; k++) {
-            uint64_t at = chunk_changed_at(r, l, k, have ? have->page : NULL);
-            c->changed_at[l * LEAF_CHUNKS + k] = at;
-            if ((here >> l & 1) && at <= c->since)
-                c->unchanged |= UINT64_C(1) << (l * LEAF_CHUNKS + k);
-        }
-        if (have)
-            leaf_unpin(s, have);
+    struct query *q = container_of(h, struct query, op.hold);
+    struct store_chunks *c = q->c;
+    c->err = blocks_refusal_if_incomplete(q->op.blocks, q->op.group);
+    c->deltas.applied = q->op.group->applied;
+    for (unsigned i = 0; i < REGION_CHUNKS && !c->err; i++) {
+        struct chunk_view v;
+        struct pointer hole;
+        blocks_view_map(q->op.blocks, q->op.group, h->chunk + i, true, &v);
+        bool zero = view_is_one_hole(&v, &hole);
+        bit_assign(c->deltas.zero, i, zero);
+        c->deltas.changed_at[i] = zero ? hole.birth : view_changed_at(&v);
     }
-    if (c->err)
-        c->unchanged = 0;
-    free(a);
+    blocks_op_free(&q->op);
     c->fn(c);
 }
 
-static void on_leaf(struct leaf_wait *w)
+void resync_get_deltas(struct blocks *b, struct store_chunks *c)
 {
-    struct asking *a = container_of(w, struct leaf_ask, wait)->asking;
-    if (--a->loading == 0 && a->begun)
-        answer(a);
-}
-
-void store_chunks_changed(struct store *s, struct store_chunks *c)
-{
-    struct group *g = store_group(s, c->group);
-    struct region *r = g ? region_find(s, g, c->region) : NULL;
-    c->err = !g ? -ENOENT : s->dead ? -EIO : g->needs_resync ? -EAGAIN : 0;
-    c->applied = g ? g->applied : 0;
-    c->unchanged = 0;
-    memset(c->changed_at, 0, sizeof c->changed_at);
-    if (c->err || !r) {
+    struct group *g = groups_find(b->groups, c->group);
+    memset(&c->deltas, 0, sizeof c->deltas);
+    c->err = blocks_refusal_if_incomplete(b, g);
+    if (!c->err && c->region >= GROUP_BLOCKS_MAX / REGION_BLOCKS)
+        c->err = -EINVAL;
+    if (c->err) {
         c->fn(c);
         return;
     }
-    struct asking *a = store_calloc(1, sizeof *a);
-    *a = (struct asking){.store = s, .c = c, .region = r};
-    /* If no entry has touched the region after `since`, the answer needs no leaves. */
-    bool quiet = r->entry->changed_at <= c->since;
-    MARK_IF(quiet, "source: deltas without a leaf");
-    for (unsigned l = 0; l < REGION_LEAVES && !quiet; l++) {
-        if (!leaf_present(r, l) && !r->cached[l])
-            continue;
-        a->leaf[l] = (struct leaf_ask){.wait.fn = on_leaf, .asking = a, .wanted = true};
-        a->loading += !leaf_get(s, r, l, &a->leaf[l].wait);
-    }
-    a->begun = true;
-    if (a->loading == 0)
-        answer(a);
+    struct query *q = blocks_op_new(b, g, sizeof *q);
+    q->c = c;
+    if (blocks_op_hold(&q->op, (uint64_t)c->region * REGION_CHUNKS, REGION_CHUNKS, HOLD_HEADS_ONLY,
+                       on_held))
+        on_held(&q->op.hold);
 }

@@ -1,641 +1,544 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The target's side of a resync: finding stale blocks, accepting deltas, installing blocks and
- * completing (docs/internals/resync.md#4-fetching-stale-blocks).
+/* The target's side of a resync: accepting deltas, finding stale blocks and installing a source's
+ * blocks (docs/internals/resync.md#4-fetching-stale-blocks).
  *
- * Invariants:
- *  - A fetched block as of slot D is installed only if applied >= D and the local block is stale or
- *    bad at that moment. D must not be older than `resync_start` or than the discovery of the
- *    block's damage. No entry between D and applied has touched the block, or it would be neither
- *    stale nor bad. The block is therefore exact (Invariant U).
- *  - The block goes into the overlay and is written back like any other. Until that checkpoint's
- *    root is durable, it is still stale on disk and is fetched again after a crash.
- *  - The blocks that are requested, waiting, or installed but not yet written back take at most a
- *    quarter of the overlay. A single request is always allowed.
- *  - From a drain until the new position is durable, no block is installed and no delta is
- *    accepted. */
-#include "replica/store/store_internal.h"
-
-#include <errno.h>
-#include <stdlib.h>
-
+ * A source's block as of slot D is used only if applied >= D >= resync_start and the local block is
+ * still stale. No entry between D and `applied` has then touched the block, so it is exact. A local
+ * block with the source's birth and checksum is the same version, and stays where it is.
+ *
+ * A full disk may be unable to reach D, so its rounds do not wait for it. They use the blocks that
+ * were born at or before `applied`, which are the same at both slots.
+ *
+ * Only the caller's request knows which blocks of a chunk are finished. The disk records only that
+ * the whole chunk is settled. After a crash, the installed blocks are found to be unchanged. */
+#include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "replica/store/repair/resync.h"
 
-static struct region *region_of(struct store *s, const struct group *g, uint64_t block)
+/* The part of the overlay that resyncs may take. */
+#define OVERLAY_FRACTION 4u
+
+/* The resync waits for the write-back of its blocks, so do not wait until the store is idle. */
+static void write_back_soon(struct resyncs *r)
 {
-    return region_find(s, g, block / REGION_BLOCKS);
+    if (r->checkpoint->state == CHECKPOINT_IDLE && r->blocks->overlay->active.n_chunks > 0)
+        env_request_checkpoint(r->blocks->env);
 }
 
-static unsigned leaf_of(uint64_t block)
+/* Lets write-back clear the stale mark together with the chunk's blocks. */
+static struct overlay_chunk *settle(struct blocks *b, const struct group *g, uint64_t chunk)
 {
-    return block % REGION_BLOCKS / LEAF_BLOCKS;
+    struct overlay_chunk *c = blocks_change(b, g, chunk);
+    c->settled = true;
+    b->map->group[g->page].settled_chunks++;
+    return c;
 }
 
-static unsigned chunk_of(uint64_t block)
+/* ---- deltas ---- */
+
+struct delivery {
+    struct blocks_op op;
+    struct resyncs *resyncs;
+    struct store_chunks *c;
+};
+
+/* Returns true if the chunk can be emptied without a look at its leaf, because no entry has touched
+ * it since the resync began, here or at the source. A region's first page of heads takes its block
+ * for good, so it must not come from the reserve. */
+static bool may_empty(const struct resyncs *r, const struct region *region,
+                      const struct chunk_view *v, uint64_t changed_at)
 {
-    return block % LEAF_BLOCKS / CHUNK_BLOCKS;
+    enum budget_level level =
+        region->row.heads.state == POINTER_DATA ? LEVEL_FREEING : LEVEL_CREDIT;
+    return changed_at <= v->resync_start && !v->newer && !v->older &&
+           v->head.birth <= v->resync_start && budget_spare(r->budget, level) > 0;
 }
 
-static bool leaf_is_here(const struct region *r, unsigned l)
+/* A rotten page of a stale chunk is not reported for repair, so the resync must fetch the chunk. A
+ * rotten leaf that has left the cache is found again by the next read or scrub. */
+static bool is_damaged(const struct blocks *b, const struct chunk_view *v)
 {
-    return leaf_present(r, l) || r->cached[l];
+    const struct cached_page *leaf =
+        v->head.state == POINTER_DATA ? page_cache_find(&b->map->cache, v->head.place) : NULL;
+    return v->damage || v->head.state == POINTER_UNKNOWN || (leaf && leaf->rotten);
 }
 
-void store_resync_state(const struct store *s, uint64_t group, struct store_resync_state *ret)
+/* Returns true if the delta settles the chunk. */
+static bool take_delta(struct delivery *d, uint64_t chunk)
 {
-    const struct group *g = store_group(s, group);
-    *ret = (struct store_resync_state){0};
-    if (!g)
+    struct blocks *b = d->op.blocks;
+    struct group *g = d->op.group;
+    unsigned i = chunk % REGION_CHUNKS;
+    uint64_t changed_at = d->c->deltas.changed_at[i];
+    struct chunk_view v;
+    blocks_view_map(b, g, chunk, true, &v);
+    if (!v.stale)
+        return false;
+    struct region *region = map_find_region(b->map, g->page, d->c->region);
+    if (changed_at > 0 && changed_at <= g->resync.since && !is_damaged(b, &v)) {
+        map_set_stale(b->map, region, i, false);
+        env_note_change(b->env);
+        return true;
+    }
+    if (!bit_get(d->c->deltas.zero, i) || !may_empty(d->resyncs, region, &v, changed_at))
+        return false;
+    MARK_IF(v.head.state == POINTER_DATA, "resync: a delta frees a chunk");
+    struct overlay_chunk *c = settle(b, g, chunk);
+    struct pointer hole = {.state = changed_at ? POINTER_HOLE : POINTER_NEVER, .birth = changed_at};
+    c->essential = true;
+    overlay_set_range(b->overlay, c, 0, CHUNK_BLOCKS, &hole);
+    b->overlay->active.frees_space |= v.head.state == POINTER_DATA;
+    damage_clear(b->damage, g->page, chunk * CHUNK_BLOCKS, CHUNK_BLOCKS);
+    return true;
+}
+
+static void on_delivery_held(struct map_hold *h)
+{
+    struct delivery *d = container_of(h, struct delivery, op.hold);
+    struct store_chunks *c = d->c;
+    struct group *g = d->op.group;
+    c->err = blocks_refusal(d->op.blocks, g);
+    bool usable = !c->err && !g->resync.paused && c->deltas.applied >= g->resync.start;
+    for (unsigned i = 0; i < REGION_CHUNKS && usable; i++)
+        c->settled += take_delta(d, h->chunk + i);
+    g->resync.unchanged_blocks += (uint64_t)c->settled * CHUNK_BLOCKS;
+    blocks_op_free(&d->op);
+    c->fn(c);
+}
+
+void resync_take_deltas(struct resyncs *r, struct store_chunks *c)
+{
+    struct group *g = groups_find(r->blocks->groups, c->group);
+    c->settled = 0;
+    c->err = blocks_refusal(r->blocks, g);
+    if (c->err || !map_find_region(r->blocks->map, g->page, c->region)) {
+        c->fn(c);
         return;
-    uint64_t bytes = g->n_stale * LEAF_BLOCKS * BLOCK_SIZE,
-             end = membership_size(&g->committed, g->size_blocks) * BLOCK_SIZE,
-             clean = (g->clean_blocks[0] + g->clean_blocks[1]) * BLOCK_SIZE;
-    bytes = bytes > end ? end : bytes;
-    *ret = (struct store_resync_state){
-        .needs_resync = g->needs_resync,
-        .resyncing = g->needs_resync && g->since != GROUP_SINCE_NONE,
-        .since = g->since,
-        .resync_start = g->resync_start,
-        .stale_leaves = g->n_stale,
-        .stale_bytes = bytes > clean ? bytes - clean : 0,
-        .resynced_bytes = g->resynced_blocks * BLOCK_SIZE,
-        .unchanged_bytes = g->unchanged_blocks * BLOCK_SIZE,
-    };
+    }
+    struct delivery *d = blocks_op_new(r->blocks, g, sizeof *d);
+    d->resyncs = r;
+    d->c = c;
+    if (blocks_op_hold(&d->op, (uint64_t)c->region * REGION_CHUNKS, REGION_CHUNKS, HOLD_HEADS_ONLY,
+                       on_delivery_held))
+        on_delivery_held(&d->op.hold);
 }
 
 /* ---- finding stale blocks ---- */
 
 struct scan {
-    struct store *store;
-    struct group *group;
+    struct blocks_op op;
+    struct resyncs *resyncs;
     struct store_stale *u;
-    struct leaf_wait wait;
-    struct region *region;
-    uint64_t resync_start, block; /* `block` is where the scan continues. */
+    uint64_t resync_start, chunk;
 };
 
-/* The resync waits for the write-back of the installed blocks, so do not wait until the store is
- * idle. */
-static void write_back_soon(struct store *s)
+static void end_scan(struct scan *s, int err)
 {
-    if (s->checkpoint.state == CHECKPOINT_IDLE && !overlay_is_empty(s, s->gen))
-        store_checkpoint(s);
-}
-
-static void scan_over(struct scan *sc, int err)
-{
-    struct store_stale *u = sc->u;
+    struct store_stale *u = s->u;
     u->err = err;
-    /* All missing blocks are in the overlay. */
-    if (err == -ENOENT && u->from == 0 && sc->group->n_stale > 0 && !sc->group->installs_paused)
-        write_back_soon(sc->store);
-    free(sc);
+    u->block = s->chunk * CHUNK_BLOCKS;
+    if (err == -ENOENT && u->from == 0 && !s->op.group->resync.paused)
+        write_back_soon(s->resyncs); /* All remaining stale chunks are settled in the overlay. */
+    blocks_op_free(&s->op);
     u->fn(u);
 }
 
-/* Fills in the chunk's stale blocks that are neither in the overlay nor unrecoverable. Returns true
- * if there are any. */
-static bool wanted(struct scan *sc, unsigned l, unsigned c, const struct leaf *p)
+/* Advances s->chunk to a stale chunk. Returns false if there is none. */
+static bool find_chunk(struct scan *s)
 {
-    struct store_stale *u = sc->u;
-    struct region *r = sc->region;
-    const struct bad_leaf *b = bad_leaf(r, l);
-    bool any = false;
-    u->block = leaf_number(r, l) * LEAF_BLOCKS + (uint64_t)c * CHUNK_BLOCKS;
-    u->nblocks = CHUNK_BLOCKS;
-    u->whole = chunk_stale(r, l, c, p);
-    memset(u->want, 0, sizeof u->want);
-    for (unsigned k = 0; k < u->nblocks; k++) {
-        const struct opage *page;
-        unsigned i = c * CHUNK_BLOCKS + k;
-        if (!block_stale(r, l, i, p) || (b && bit_get(b->unrecoverable, i)) ||
-            overlay_find(sc->store, r, u->block + k, &page) != OVERLAY_NONE)
-            continue;
-        bit_set(u->want, k);
-        any = true;
+    const struct map_group *regions = &s->op.blocks->map->group[s->op.group->page];
+    for (uint32_t k = map_lower_bound(regions, s->chunk / REGION_CHUNKS); k < regions->n; k++) {
+        uint64_t first = (uint64_t)regions->ref[k].number * REGION_CHUNKS;
+        const uint64_t *stale = regions->ref[k].region->row.stale;
+        uint32_t i = (uint32_t)minus_u64(s->chunk, first);
+        for (; (i = bits_next(stale, i, REGION_CHUNKS)) < REGION_CHUNKS; i++) {
+            struct chunk_view v;
+            blocks_view(s->op.blocks, s->op.group, first + i, &v);
+            s->chunk = first + i;
+            if (v.stale)
+                return true;
+        }
     }
-    return any;
-}
-
-/* Scans one leaf. Returns true if it has a chunk with wanted blocks. */
-static bool scan_leaf(struct scan *sc, const struct leaf *p)
-{
-    unsigned l = leaf_of(sc->block);
-    for (unsigned c = chunk_of(sc->block); c < LEAF_CHUNKS; c++)
-        if (wanted(sc, l, c, p))
-            return true;
-    stale_settle(sc->store, sc->region, l, p);
-    sc->block = (sc->block / LEAF_BLOCKS + 1) * LEAF_BLOCKS;
     return false;
 }
 
-static void on_scan_leaf(struct leaf_wait *w);
-
-static void scan(struct scan *sc)
+/* Looks at the held chunk. Returns true if that has ended the scan. */
+static bool scan_chunk(struct scan *s)
 {
-    struct store *s = sc->store;
-    while (sc->block < sc->group->end_block) {
-        unsigned l = leaf_of(sc->block);
-        sc->region = region_of(s, sc->group, sc->block);
-        if (!sc->region || !(sc->region->entry->stale >> l)) {
-            sc->block = (sc->block / REGION_BLOCKS + 1) * REGION_BLOCKS;
-            continue;
-        }
-        if (!leaf_stale(sc->region, l)) {
-            sc->block = (sc->block / LEAF_BLOCKS + 1) * LEAF_BLOCKS;
-            continue;
-        }
-        if (!leaf_is_here(sc->region, l)) {
-            if (scan_leaf(sc, NULL)) {
-                scan_over(sc, 0);
-                return;
-            }
-            continue;
-        }
-        sc->wait.fn = on_scan_leaf;
-        if (!leaf_get(s, sc->region, l, &sc->wait))
-            return;
-        bool found = scan_leaf(sc, sc->wait.leaf->page);
-        leaf_unpin(s, sc->wait.leaf);
-        if (found) {
-            scan_over(sc, 0);
-            return;
-        }
+    const struct group *g = s->op.group;
+    struct store_stale *u = s->u;
+    struct chunk_view v;
+    int err = blocks_refusal(s->op.blocks, g);
+    if (err || g->resync.paused || g->resync.start != s->resync_start) {
+        end_scan(s, err ? err : -ECANCELED);
+        return true;
     }
-    scan_over(sc, -ENOENT);
+    blocks_view_map(s->op.blocks, g, s->chunk, false, &v);
+    u->since = 0;
+    for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
+        struct block_state b = view_block(&v, i);
+        bit_assign(u->want, i, b.condition == BLOCK_STALE);
+        if (b.condition == BLOCK_STALE && b.pointer.state == POINTER_DATA && !g->resync.anew)
+            u->since = max_u64(u->since, b.pointer.birth);
+    }
+    if (bits_any(u->want, CHUNK_BLOCKS)) {
+        end_scan(s, 0);
+        return true;
+    }
+    MARK_IF(v.stale, "resync: entries have overwritten a whole chunk");
+    if (v.stale)
+        settle(s->op.blocks, g, s->chunk);
+    s->chunk++;
+    return false;
 }
 
-static void on_scan_leaf(struct leaf_wait *w)
+static void on_scan_held(struct map_hold *h);
+
+static void scan(struct scan *s)
 {
-    struct scan *sc = container_of(w, struct scan, wait);
-    bool resync_started = sc->group->resync_start != sc->resync_start, found = false;
-    if (!resync_started && leaf_stale(sc->region, leaf_of(sc->block)))
-        found = scan_leaf(sc, w->leaf->page);
-    leaf_unpin(sc->store, w->leaf);
-    if (resync_started || found)
-        scan_over(sc, resync_started ? -ECANCELED : 0);
-    else
-        scan(sc);
+    while (find_chunk(s)) {
+        if (s->u->chunk_only) {
+            end_scan(s, 0);
+            return;
+        }
+        if (!blocks_op_hold(&s->op, s->chunk, 1, 0, on_scan_held) || scan_chunk(s))
+            return;
+    }
+    end_scan(s, -ENOENT);
 }
 
-void store_stale_next(struct store *s, struct store_stale *u)
+static void on_scan_held(struct map_hold *h)
 {
-    struct group *g = store_group(s, u->group);
-    if (!g || s->dead) {
-        u->err = g ? -EIO : -ENOENT;
+    struct scan *s = container_of(h, struct scan, op.hold);
+    if (!scan_chunk(s))
+        scan(s);
+}
+
+void resync_stale_next(struct resyncs *r, struct store_stale *u)
+{
+    struct group *g = groups_find(r->blocks->groups, u->group);
+    u->err = blocks_refusal(r->blocks, g);
+    if (u->err) {
         u->fn(u);
         return;
     }
-    struct scan *sc = store_calloc(1, sizeof *sc);
-    *sc = (struct scan){
-        .store = s, .group = g, .u = u, .resync_start = g->resync_start, .block = u->from};
-    scan(sc);
+    struct scan *s = blocks_op_new(r->blocks, g, sizeof *s);
+    s->resyncs = r;
+    s->u = u;
+    s->resync_start = g->resync.start;
+    s->chunk = (u->from + CHUNK_BLOCKS - 1) / CHUNK_BLOCKS;
+    scan(s);
 }
 
-/* ---- deltas ---- */
+/* ---- rounds ---- */
 
-struct delta {
-    struct store *store;
-    struct group *group;
-    struct region *region;
-    struct leaf_wait wait;
-    unsigned leaf;
-    uint64_t unchanged, since, blocks_slot, accepted;
-    void (*fn)(void *user, uint64_t accepted);
-    void *user;
+struct round {
+    struct blocks_op op;
+    struct list link;
+    struct resyncs *resyncs;
+    struct store_resync *c;
+    uint32_t most;
+    bool full; /* The round only frees blocks, or replaces blocks that have a place. */
+    enum { ROUND_ASKED, ROUND_WAITING, ROUND_LOADING } state;
+    struct buf *buf; /* The data, aligned to pages from first_page on, or NULL. */
+    uint32_t first_page;
 };
 
-/* Accept only a chunk that is entirely stale. If a chunk was written back since the resync began,
- * its bad bits do not show why they are set. Never accept a chunk with local damage. */
-static bool may_take(const struct delta *v, unsigned c, const struct leaf *p)
+/* Decides how many data blocks the round may have. Returns false if the caller must wait. */
+static bool find_space(struct resyncs *r, struct store_resync *c, bool *ret_full)
 {
-    const struct region *r = v->region;
-    const struct bad_leaf *b = bad_leaf(r, v->leaf);
-    if (!chunk_stale(r, v->leaf, c, p))
+    /* While the store grows, writes of clients get the first new blocks. */
+    bool grows = extents_can_grow(r->budget->extents);
+    uint64_t need = c->most + CHARGE_MAP_PAGES + (grows ? CHARGE_MAX_BLOCKS : 0);
+    *ret_full = c->most == 0 || budget_spare(r->budget, LEVEL_CREDIT) < need;
+    if (!*ret_full)
+        return true;
+    if (c->most > 0 && c->in_place && !grows) {
+        MARK("resync: blocks that have a place borrow from the reserve");
+        c->most = (uint32_t)min_u64(
+            c->most, minus_u64(budget_spare(r->budget, LEVEL_OVERWRITE), CHARGE_MAP_PAGES));
+        return c->most > 0;
+    }
+    bool others = r->requested_bytes > 0 || r->blocks->overlay->active.need > 0 ||
+                  r->checkpoint->state != CHECKPOINT_IDLE;
+    if (c->most > 0 && (grows || (others && budget_expects_space(r->budget))))
         return false;
-    for (unsigned i = c * CHUNK_BLOCKS; i < (c + 1) * CHUNK_BLOCKS; i++)
-        if ((b && bit_get(b->bits, i)) || (p && (bit_get(p->bad, i) || bit_get(p->lost, i))))
-            return false;
-    return true;
+    MARK("resync: the disk is full, so a round only frees blocks");
+    c->most = 0;
+    return budget_spare(r->budget, LEVEL_FREEING) >= CHARGE_MAP_PAGES;
 }
 
-static void judge_leaf(struct delta *v, const struct leaf *p)
+static bool has_memory(const struct resyncs *r, uint64_t bytes)
 {
-    struct group *g = v->group;
-    if (g->installs_paused || v->blocks_slot < g->resync_start || v->since > g->since)
-        return;
-    for (unsigned c = 0; c < LEAF_CHUNKS; c++) {
-        uint64_t bit = UINT64_C(1) << (v->leaf * LEAF_CHUNKS + c);
-        if (!(v->unchanged & bit) || !may_take(v, c, p))
-            continue;
-        v->region->unchanged |= bit;
-        v->accepted |= bit;
-        g->unchanged_blocks += CHUNK_BLOCKS;
-    }
-    stale_settle(v->store, v->region, v->leaf, p);
+    const struct overlay *o = r->blocks->overlay;
+    uint64_t limit = r->blocks->env->options.overlay_bytes;
+    uint64_t taken = r->requested_bytes + o->active.resynced_bytes + o->frozen.resynced_bytes;
+    return overlay_bytes(o) <= limit && (taken == 0 || taken + bytes <= limit / OVERLAY_FRACTION);
 }
 
-static void on_delta_leaf(struct leaf_wait *w);
-
-static void judge(struct delta *v)
+bool resync_round_begin(struct resyncs *r, struct store_resync *c)
 {
-    for (; v->leaf < REGION_LEAVES; v->leaf++) {
-        if (!(v->unchanged >> (v->leaf * LEAF_CHUNKS) & 3) || !leaf_stale(v->region, v->leaf))
-            continue;
-        if (!leaf_is_here(v->region, v->leaf)) {
-            judge_leaf(v, NULL);
-            continue;
-        }
-        v->wait.fn = on_delta_leaf;
-        if (!leaf_get(v->store, v->region, v->leaf, &v->wait))
-            return;
-        judge_leaf(v, v->wait.leaf->page);
-        leaf_unpin(v->store, v->wait.leaf);
-    }
-    if (v->accepted)
-        store_touch(v->store);
-    v->fn(v->user, v->accepted);
-    free(v);
-}
-
-static void on_delta_leaf(struct leaf_wait *w)
-{
-    struct delta *v = container_of(w, struct delta, wait);
-    judge_leaf(v, w->leaf->page);
-    leaf_unpin(v->store, w->leaf);
-    v->leaf++;
-    judge(v);
-}
-
-void store_chunks_unchanged(struct store *s, uint64_t group, uint32_t region, uint64_t unchanged,
-                            uint64_t since, uint64_t blocks_slot,
-                            void (*fn)(void *user, uint64_t accepted), void *user)
-{
-    struct group *g = store_group(s, group);
-    struct region *r = g ? region_find(s, g, region) : NULL;
-    if (!r || s->dead) {
-        fn(user, 0);
-        return;
-    }
-    struct delta *v = store_calloc(1, sizeof *v);
-    *v = (struct delta){.store = s,
-                        .group = g,
-                        .region = r,
-                        .unchanged = unchanged,
-                        .since = since,
-                        .blocks_slot = blocks_slot,
-                        .fn = fn,
-                        .user = user};
-    judge(v);
-}
-
-/* ---- blocks ---- */
-
-/* The store's part of a request. It outlives a request that is abandoned while its leaf is being
- * read. */
-struct pending {
-    struct list link; /* In store.resyncs. */
-    struct store *store;
-    struct group *group;
-    struct store_resync *c; /* NULL if the request was abandoned. */
-    struct leaf_wait wait;
-    struct buf *buf; /* A reference to the aligned data of the blocks, or NULL. */
-    uint32_t buf_off;
-    bool have;    /* The blocks have arrived. */
-    bool loading; /* The leaf is being read. */
-};
-
-static uint64_t resync_bytes(const struct store_resync *c)
-{
-    return (uint64_t)c->nblocks * BLOCK_SIZE;
-}
-
-static void reserve(struct store *s, const struct group *g, const struct store_resync *c)
-{
-    struct region *r = region_of(s, g, c->block);
-    for (uint32_t i = 0; r && i < c->nblocks; i++)
-        slabs_reserve_block(s, r, c->block + i);
-}
-
-void resync_reserve_again(struct store *s)
-{
-    list_for_each(n, &s->resyncs) {
-        const struct pending *p = container_of(n, struct pending, link);
-        if (p->c)
-            reserve(s, p->group, p->c);
-    }
-}
-
-static bool has_space(struct store *s, const struct group *g, const struct store_resync *c)
-{
-    const struct region *r = region_of(s, g, c->block);
-    uint64_t need = r ? slabs_needed(r, c->block, c->nblocks) : 0,
-             keep = RESYNC_CREDIT_MIN / SLAB_BYTES;
-    if (keep > s->slabs_total / 16)
-        keep = s->slabs_total / 16;
-    return need == 0 || slabs_to_spare(s) >= keep + need;
-}
-
-bool store_resync_begin(struct store *s, struct store_resync *c)
-{
-    struct group *g = store_group(s, c->group);
-    assert(c->nblocks >= 1 && c->block % CHUNK_BLOCKS + c->nblocks <= CHUNK_BLOCKS);
-    if (!g || s->dead || s->closing || g->installs_paused)
+    struct group *g = groups_find(r->blocks->groups, c->group);
+    assert(c->block % CHUNK_BLOCKS == 0 && c->most <= CHUNK_BLOCKS);
+    if (blocks_refusal(r->blocks, g) || r->blocks->env->closing || g->resync.paused)
         return false;
-    uint64_t under_way = s->resync_bytes + s->clean_bytes[0] + s->clean_bytes[1];
-    if (under_way > 0 &&
-        under_way + resync_bytes(c) > s->options.overlay_bytes / RESYNC_CLEAN_MOST) {
+    if (!has_memory(r, (uint64_t)c->most * BLOCK_SIZE)) {
         MARK("resync: waits for write-back");
-        write_back_soon(s);
+        write_back_soon(r);
         return false;
     }
-    if (!has_space(s, g, c)) {
+    bool full;
+    if (!find_space(r, c, &full)) {
         MARK("resync: waits for space");
-        store_schedule_kick(s); /* The kick lets the store grow. */
+        if (!extents_can_grow(r->budget->extents))
+            write_back_soon(r);
         return false;
     }
-    struct pending *p = store_calloc(1, sizeof *p);
-    *p = (struct pending){.store = s, .group = g, .c = c};
-    c->pending = p;
-    list_push_back(&s->resyncs, &p->link);
-    s->resync_bytes += resync_bytes(c);
-    reserve(s, g, c);
+    struct round *round = c->pending = blocks_op_new(r->blocks, g, sizeof *round);
+    *round = (struct round){.op = round->op, .resyncs = r, .c = c, .most = c->most, .full = full};
+    list_push_back(&r->rounds, &round->link);
+    r->requested_bytes += (uint64_t)round->most * BLOCK_SIZE;
+    r->budget->resync_reserved += round->most + CHARGE_MAP_PAGES;
+    env_kick(r->blocks->env); /* The store may have to grow. */
     return true;
 }
 
-void store_set_resync_rate(struct store *s, uint64_t bytes_per_s)
+static void round_free(struct round *round)
 {
-    s->resync_bytes_per_s = bytes_per_s;
+    struct resyncs *r = round->resyncs;
+    r->requested_bytes -= (uint64_t)round->most * BLOCK_SIZE;
+    r->budget->resync_reserved -= round->most + CHARGE_MAP_PAGES;
+    round->op.group->resync.n_waiting -= round->state == ROUND_WAITING;
+    env_note_room(r->blocks->env);
+    buf_unref(round->buf);
+    list_remove(&round->link);
+    blocks_op_free(&round->op);
 }
 
-/* Detaches the request from the store. Slabs that it reserved and did not use are counted again at
- * the end of the next checkpoint. */
-static void let_go(struct store *s, struct store_resync *c)
+void resyncs_free(struct resyncs *r)
 {
-    struct pending *p = c->pending;
-    s->resync_bytes -= resync_bytes(c);
-    p->group->n_resync_ranges -= p->have;
-    buf_unref(p->buf);
-    p->buf = NULL;
+    list_for_each_safe(n, &r->rounds)
+        round_free(container_of(n, struct round, link));
+}
+
+void resync_round_abandon(struct store_resync *c)
+{
+    round_free(c->pending);
     c->pending = NULL;
-    p->c = NULL;
-    if (p->loading)
-        return;
-    list_remove(&p->link);
-    free(p);
 }
 
-static void over(struct store *s, struct store_resync *c, int err)
+static void end_round(struct round *round, int err)
 {
+    struct store_resync *c = round->c;
+    resync_round_abandon(c);
     c->err = err;
-    let_go(s, c);
     c->fn(c);
 }
 
-/* Returns true if data as of blocks_slot may be installed for this block. The caller has checked
- * that the slot is not older than `resync_start`. */
-static bool is_new_enough(const struct group *g, const struct region *r, unsigned l, unsigned i,
-                          const struct leaf *p, uint64_t blocks_slot)
+/* ---- installing a reply ---- */
+
+static bool has_data(const struct store_resync *c, unsigned i)
 {
-    const struct bad_leaf *b = bad_leaf(r, l);
-    if (b && bit_get(b->bits, i))
-        return blocks_slot >= b->since;
-    return chunk_stale(r, l, i / CHUNK_BLOCKS, p) || blocks_slot >= g->blocks_floor;
+    return !bit_get(c->zero, i) && !bit_get(c->omitted, i) && !bit_get(c->bad, i) &&
+           !bit_get(c->lost, i) && !bit_get(c->unrecoverable, i);
 }
 
-static void put(struct store *s, struct region *r, struct store_resync *c, uint32_t k, uint32_t off)
+/* An entry after the reply's slot may have written a block whose data or pointer was then
+ * damaged. */
+static bool is_too_old(const struct chunk_view *v, const struct pointer *own, unsigned i,
+                       uint64_t blocks_slot)
 {
-    uint64_t block = c->block + k;
-    unsigned l = leaf_of(block), i = block % LEAF_BLOCKS;
-    bool nothing = bit_get(c->zero, k) || bit_get(c->lost, k);
-    /* 0 means that the source does not know when the chunk changed. */
-    uint64_t changed_at = c->changed_at ? c->changed_at : r->group->resync_start;
-    bad_cleared(s, r, l, i, 1);
-    if (bit_get(c->lost, k)) {
-        overlay_put_lost(s, r, block, changed_at);
-    } else if (bit_get(c->zero, k)) {
-        overlay_put_zero(s, r, block, true, changed_at);
-        s->trimmed = true;
-    } else {
-        slabs_reserve_block(s, r, block);
-        overlay_put(s, r, block, ((struct pending *)c->pending)->buf, off, c->crc[k], changed_at);
+    return (damage_is_bad(v->damage, i) && blocks_slot < v->damage->since) ||
+           (own->state == POINTER_UNKNOWN && blocks_slot < own->birth);
+}
+
+enum outcome { BLOCK_KEPT, BLOCK_REPLACED, BLOCK_STILL_WANTED, BLOCK_REJECTED };
+
+/* Decides about a stale block. `page` is the index of its data, if it has any. For BLOCK_REPLACED,
+ * *ret is its new state. */
+static enum outcome judge(const struct round *round, const struct chunk_view *v, unsigned i,
+                          uint32_t page, struct overlay_block *ret)
+{
+    const struct store_resync *c = round->c;
+    const struct group *g = round->op.group;
+    struct pointer own = view_block(v, i).pointer, *to = &ret->pointer;
+    bool same = !g->resync.anew && !damage_is_bad(v->damage, i) && own.birth == c->birth[i];
+    *ret = (struct overlay_block){.pointer.birth = c->birth[i]};
+    if (bit_get(c->bad, i) && !bit_get(c->unrecoverable, i))
+        return BLOCK_STILL_WANTED;
+    if (!bit_get(c->unrecoverable, i) && is_too_old(v, &own, i, c->blocks_slot))
+        return BLOCK_REJECTED;
+    if (bit_get(c->unrecoverable, i) || bit_get(c->lost, i)) {
+        to->state = bit_get(c->lost, i) ? POINTER_LOST : POINTER_UNKNOWN;
+        to->birth =
+            map_find_region(round->op.blocks->map, g->page, c->block / REGION_BLOCKS)->changed_at;
+        return BLOCK_REPLACED;
     }
-    struct group *g = r->group;
-    g->resynced_blocks++;
-    g->clean_blocks[s->gen]++;
-    s->clean_bytes[s->gen] += nothing ? 0 : BLOCK_SIZE;
-    c->installed++;
+    if (c->birth[i] > c->blocks_slot || (c->birth[i] == 0 && !bit_get(c->zero, i)))
+        return BLOCK_REJECTED;
+    if (c->birth[i] > g->applied)
+        return BLOCK_STILL_WANTED;
+    if (bit_get(c->omitted, i))
+        return same && own.state == POINTER_DATA && own.crc == c->crc[i] ? BLOCK_KEPT
+                                                                         : BLOCK_STILL_WANTED;
+    if (bit_get(c->zero, i)) {
+        to->state = c->birth[i] ? POINTER_HOLE : POINTER_NEVER;
+        if (pointer_reads_zero(&own) && (same || (pointer_equal(&own, to) && !v->damage)))
+            return BLOCK_KEPT;
+        /* On a full disk, a hole that frees nothing must not take a new leaf. */
+        return round->most == 0 && !v->leaf ? BLOCK_STILL_WANTED : BLOCK_REPLACED;
+    }
+    ret->buf = round->buf;
+    to->state = POINTER_DATA;
+    to->place = round->first_page + page;
+    to->crc = c->crc[i];
+    bool good = page < round->most && crc32c(overlay_data(ret), BLOCK_SIZE) == c->crc[i];
+    return good ? BLOCK_REPLACED : BLOCK_REJECTED;
 }
 
-/* Installs the blocks at one instant: nothing else runs between the first and the last block. */
-static void install(struct store *s, struct region *r, struct store_resync *c, const struct leaf *p)
+static void replace(struct round *round, unsigned i, const struct overlay_block *to, bool frees)
 {
-    struct group *g = r->group;
-    const struct pending *received = c->pending;
-    unsigned l = leaf_of(c->block);
-    uint32_t off = received->buf_off;
-    for (uint32_t k = 0; k < c->nblocks; k++) {
-        const struct opage *page;
-        unsigned i = (unsigned)((c->block + k) % LEAF_BLOCKS);
-        bool unrecoverable = bit_get(c->unrecoverable, k),
-             bad = bit_get(c->bad, k) && !unrecoverable,
-             data = !unrecoverable && !bad && !bit_get(c->zero, k) && !bit_get(c->lost, k);
-        uint32_t at = off;
-        off += data ? BLOCK_SIZE : 0;
-        const struct bad_leaf *b = bad_leaf(r, l);
-        bool open = block_stale(r, l, i, p) || (b && bit_get(b->bits, i));
-        /* An entry or another request came first. */
-        if (!open || overlay_find(s, r, c->block + k, &page) != OVERLAY_NONE)
+    struct blocks *b = round->op.blocks;
+    struct group *g = round->op.group;
+    blocks_put(b, g, round->c->block + i, to);
+    b->overlay->active.frees_space |= frees;
+    if (to->pointer.state == POINTER_UNKNOWN)
+        damage_mark(b->damage, g->page, round->c->block + i, g->resync.start);
+    if (!to->buf)
+        return;
+    b->overlay->active.resynced_bytes += BLOCK_SIZE;
+    g->resync.resynced_blocks++;
+    round->c->installed++;
+}
+
+/* Installs the blocks at one instant. */
+static void install(struct round *round)
+{
+    struct store_resync *c = round->c;
+    struct group *g = round->op.group;
+    uint64_t chunk = c->block / CHUNK_BLOCKS;
+    struct chunk_view v;
+    blocks_view_map(round->op.blocks, g, chunk, false, &v);
+    uint32_t unchanged = 0;
+    c->in_place = true;
+    for (uint32_t i = 0, page = 0; i < CHUNK_BLOCKS; page += has_data(c, i++)) {
+        struct overlay_block to;
+        if (!bit_get(c->want, i))
             continue;
-        if (unrecoverable) {
-            bad_unrecoverable(s, r, l, i);
-            /* Use no later slot than the source reported, because other replicas may still have the
-             * block's content. */
-            overlay_touch(s, r, l, i / CHUNK_BLOCKS, r->entry->changed_at);
-            store_touch(s);
+        struct block_state own = view_block(&v, i);
+        enum outcome o = own.condition == BLOCK_STALE ? judge(round, &v, i, page, &to) : BLOCK_KEPT;
+        c->rejected |= o == BLOCK_REJECTED;
+        if (o == BLOCK_STILL_WANTED || o == BLOCK_REJECTED) {
+            bool too_new = !bit_get(c->bad, i) && c->birth[i] > g->applied;
+            c->in_place &= pointer_has_place(&own.pointer) && !too_new;
             continue;
         }
-        if (bad || !is_new_enough(g, r, l, i, p, c->blocks_slot) ||
-            (data && crc32c(received->buf->data + at, BLOCK_SIZE) != c->crc[k]))
-            bit_set(c->left, k);
-        else
-            put(s, r, c, k, at);
+        bit_clear(c->want, i);
+        unchanged += o == BLOCK_KEPT || !to.buf;
+        MARK_IF(o == BLOCK_KEPT && own.pointer.state == POINTER_DATA,
+                "resync: a block is unchanged");
+        if (o == BLOCK_KEPT)
+            continue;
+        replace(round, i, &to, !to.buf && pointer_has_place(&own.pointer));
+        blocks_view_map(round->op.blocks, g, chunk, false, &v);
     }
     MARK_IF(c->installed > 0, "resync: block range installed");
-    /* Only after progress, or useless requests would keep the store from ever being idle. */
-    if (c->installed > 0)
-        store_touch(s);
-    over(s, c, 0);
+    bool finished = !bits_any(c->want, CHUNK_BLOCKS);
+    if (round->most > 0 || c->in_place || finished) /* Otherwise a later request counts them. */
+        g->resync.unchanged_blocks += unchanged;
+    if (v.stale && finished)
+        settle(round->op.blocks, g, chunk);
+    end_round(round, 0);
 }
 
-static void on_resync_leaf(struct leaf_wait *w);
-
-/* Installs the blocks if possible. Otherwise the request keeps waiting. */
-static void try_resync(struct store *s, struct store_resync *c)
+static void set_waiting(struct round *round)
 {
-    struct pending *p = c->pending;
-    struct group *g = p->group;
-    if (!p->have || p->loading || g->installs_paused || g->applied < c->blocks_slot)
-        return;
-    struct region *r = region_of(s, g, c->block);
-    unsigned l = leaf_of(c->block);
-    if (c->blocks_slot < g->resync_start || !r) {
-        over(s, c, r ? -ERANGE : 0);
-        return;
-    }
-    if (!leaf_is_here(r, l)) {
-        install(s, r, c, NULL);
-        return;
-    }
-    p->wait.fn = on_resync_leaf;
-    if (!leaf_get(s, r, l, &p->wait)) {
-        p->loading = true;
-        return;
-    }
-    struct cached_leaf *leaf = p->wait.leaf;
-    install(s, r, c, leaf->page);
-    leaf_unpin(s, leaf);
+    map_release(&round->op.hold);
+    round->state = ROUND_WAITING;
+    round->op.group->resync.n_waiting++;
 }
 
-static void on_resync_leaf(struct leaf_wait *w)
+static bool is_ready(const struct round *round)
 {
-    struct pending *p = container_of(w, struct pending, wait);
-    struct store *s = p->store;
-    struct cached_leaf *leaf = w->leaf;
-    p->loading = false;
-    if (p->c) {
-        try_resync(s, p->c); /* The leaf is pinned, so it is available now. */
-    } else {
-        list_remove(&p->link);
-        free(p);
-    }
-    leaf_unpin(s, leaf);
+    const struct group *g = round->op.group;
+    const struct store_resync *c = round->c;
+    bool may_be_early = round->full && !bits_any(c->lost, CHUNK_BLOCKS) &&
+                        !bits_any(c->unrecoverable, CHUNK_BLOCKS);
+    return !g->resync.paused && !round->op.blocks->env->dead &&
+           (may_be_early || g->applied >= c->blocks_slot);
 }
 
-/* The buffer must be aligned, because write-back passes its pages to the disk without a copy. */
-static void take_buf(struct store *s, struct pending *p, const struct store_resync *c)
+static void on_round_held(struct map_hold *h)
 {
-    uint32_t n = 0;
-    for (uint32_t k = 0; k < c->nblocks; k++)
-        n += !bit_get(c->zero, k) && !bit_get(c->bad, k) && !bit_get(c->lost, k) &&
-             !bit_get(c->unrecoverable, k);
-    if (n == 0)
+    struct round *round = container_of(h, struct round, op.hold);
+    if (is_ready(round))
+        install(round);
+    else
+        set_waiting(round);
+}
+
+/* Ends a waiting round that is ready, or starts to read its pages of the map. */
+static void resume(struct round *round)
+{
+    round->op.group->resync.n_waiting--;
+    round->state = ROUND_LOADING;
+    if (round->c->blocks_slot < round->op.group->resync.start)
+        end_round(round, -ERANGE);
+    else if (blocks_op_hold(&round->op, round->c->block / CHUNK_BLOCKS, 1, 0, on_round_held))
+        install(round);
+}
+
+/* Write-back passes the buffer's pages to the disk without a copy, so they must be aligned. */
+static void take_data(struct round *round)
+{
+    const struct store_resync *c = round->c;
+    size_t bytes = 0;
+    for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
+        bytes += has_data(c, i) ? BLOCK_SIZE : 0;
+    if (bytes == 0)
         return;
     if (c->buf_off % BLOCK_SIZE == 0) {
-        p->buf = buf_ref(c->buf);
-        p->buf_off = c->buf_off;
+        round->buf = buf_ref(c->buf);
+        round->first_page = c->buf_off / BLOCK_SIZE;
         return;
     }
-    p->buf = buf_alloc_must(s->reactor->arena, (size_t)n * BLOCK_SIZE);
-    memcpy(p->buf->data, c->buf->data + c->buf_off, (size_t)n * BLOCK_SIZE);
+    round->buf = buf_alloc_must(round->op.blocks->env->reactor->arena, bytes);
+    memcpy(round->buf->data, c->buf->data + c->buf_off, bytes);
 }
 
-void store_resync_install(struct store *s, struct store_resync *c)
+void resync_round_install(struct store_resync *c)
 {
-    struct pending *p = c->pending;
-    assert(p && !p->have);
-    take_buf(s, p, c);
-    p->have = true;
-    p->group->n_resync_ranges++;
-    memset(c->left, 0, sizeof c->left);
+    struct round *round = c->pending;
+    assert(round && round->state == ROUND_ASKED);
+    c->rejected = false;
     c->installed = 0;
-    MARK_IF(p->group->applied < c->blocks_slot, "resync: block range waits until applied");
-    if (!s->dead)
-        try_resync(s, c);
+    take_data(round);
+    set_waiting(round);
+    MARK_IF(round->op.group->applied < c->blocks_slot, "resync: block range waits until applied");
+    if (is_ready(round))
+        resume(round);
 }
 
-void store_resync_abandon(struct store *s, struct store_resync *c)
+/* Each search begins at the start, because a callback may begin or abandon other rounds. */
+static struct round *find_round(const struct resyncs *r, const struct group *g, bool ready)
 {
-    let_go(s, c);
-}
-
-/* Returns a request that can be installed. Each call searches from the start, because a callback
- * may begin, install or abandon other requests. */
-static struct store_resync *ready_resync(struct store *s, const struct group *g)
-{
-    list_for_each(n, &s->resyncs) {
-        const struct pending *p = container_of(n, struct pending, link);
-        if (p->group == g && p->c && p->have && !p->loading && g->applied >= p->c->blocks_slot)
-            return p->c;
+    list_for_each(n, &r->rounds) {
+        struct round *round = container_of(n, struct round, link);
+        if (round->op.group == g && (!ready || (round->state == ROUND_WAITING && is_ready(round))))
+            return round;
     }
     return NULL;
 }
 
-void resync_on_applied(struct store *s, struct group *g)
+void resync_resume_rounds(struct resyncs *r, struct group *g)
 {
-    struct store_resync *c;
-    /* Afterwards it has ended or its leaf is being read. */
-    while (g->n_resync_ranges > 0 && !g->installs_paused && !s->dead && (c = ready_resync(s, g)))
-        try_resync(s, c);
+    for (struct round *round; g->resync.n_waiting > 0 && (round = find_round(r, g, true));)
+        resume(round);
 }
 
-static struct store_resync *find_resync(struct store *s, const struct group *g)
+void resync_cancel_rounds(struct resyncs *r, struct group *g)
 {
-    list_for_each(n, &s->resyncs) {
-        const struct pending *p = container_of(n, struct pending, link);
-        if (p->group == g && p->c)
-            return p->c;
-    }
-    return NULL;
-}
-
-/* Cancels the group's requests when a resync begins. The loop ends because no new request can begin
- * while g->held is set. */
-void resync_drop_all(struct store *s, struct group *g)
-{
-    struct store_resync *c;
-    while ((c = find_resync(s, g)))
-        over(s, c, -ECANCELED);
-}
-
-void resync_free_all(struct store *s)
-{
-    struct list *n;
-    while ((n = list_pop_front(&s->resyncs))) {
-        struct pending *p = container_of(n, struct pending, link);
-        buf_unref(p->buf);
-        free(p);
-    }
-}
-
-/* ---- completion ---- */
-
-void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err),
-                           void *user)
-{
-    struct group *g = store_group(s, group);
-    assert(g && g->needs_resync && g->n_stale == 0 && g->since != GROUP_SINCE_NONE &&
-           g->completing == COMPLETE_NONE && g->resync_starting == RESYNC_START_NONE);
-    g->completing = COMPLETE_WANTED;
-    g->complete_fn = fn;
-    g->complete_user = user;
-    store_touch(s);
-    store_checkpoint(s);
-}
-
-void resync_cancel_completion(struct group *g)
-{
-    if (g->completing == COMPLETE_NONE)
-        return;
-    g->completing = COMPLETE_NONE;
-    if (g->complete_fn)
-        g->complete_fn(g->complete_user, -ECANCELED);
-}
-
-/* Called when a root is durable. Reports that there is room again, and completes the resync if this
- * root records its completion. */
-void resync_on_root(struct store *s, struct group *g)
-{
-    if (g->needs_resync && s->cb.on_resync_room)
-        s->cb.on_resync_room(s->cb.user, g->id);
-    /* The completion was requested while that checkpoint was running. */
-    if (g->completing == COMPLETE_WANTED)
-        s->checkpoint.again = true;
-    if (g->completing != COMPLETE_IN_GROUP_PAGE)
-        return;
-    MARK("resync: complete");
-    g->completing = COMPLETE_NONE;
-    g->needs_resync = false;
-    g->since = GROUP_SINCE_NONE;
-    if (g->complete_fn)
-        g->complete_fn(g->complete_user, 0);
+    assert(g->resync.paused); /* Otherwise a callback could begin another round. */
+    for (struct round *round; (round = find_round(r, g, false));)
+        end_round(round, -ECANCELED);
 }

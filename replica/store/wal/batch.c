@@ -2,7 +2,7 @@
 /* The bytes of a batch: building fronts, validating batches that were read, iterating over records,
  * and the index of batches.
  *
- * Invariant: the same functions, wal_front_note() and wal_states_note(), see a record when it is
+ * Invariant: the same function, wal_front_note(), sees a record when it is
  * appended and when it is replayed. The START batch after a recovery therefore has the same front
  * as the next batch would have had if the daemon had kept running. */
 #include <stdlib.h>
@@ -18,12 +18,8 @@ static const struct entry_format *record_entry(const struct wal_record *r)
 
 uint32_t wal_record_pages(const struct wal_record *r)
 {
-    if (!wal_record_is_entry(r))
-        return 0;
     const struct entry_format *e = record_entry(r);
-    if (r->type == WAL_WRITE_REF)
-        return e->nblocks - ref_slabs(e->block, e->nblocks) * SLAB_BLOCKS;
-    return e->kind == ENTRY_WRITE ? e->nblocks : 0;
+    return r->type == WAL_ENTRY && e->kind == ENTRY_WRITE ? e->nblocks : 0;
 }
 
 const uint32_t *wal_record_slabs(const struct wal_record *r, uint32_t *ret_n)
@@ -32,16 +28,8 @@ const uint32_t *wal_record_slabs(const struct wal_record *r, uint32_t *ret_n)
     *ret_n = 0;
     if (r->type != WAL_WRITE_REF)
         return NULL;
-    *ret_n = ref_slabs(e->block, e->nblocks);
+    *ret_n = ref_slabs(e->nblocks);
     return (const uint32_t *)(const void *)(wal_record_body(r) + sizeof *e) + e->nblocks;
-}
-
-uint32_t wal_page_block(const struct wal_record *r, uint32_t i)
-{
-    const struct entry_format *e = record_entry(r);
-    return r->type == WAL_WRITE_REF && i >= ref_head(e->block)
-               ? i + ref_slabs(e->block, e->nblocks) * SLAB_BLOCKS
-               : i;
 }
 
 /* Checks the form of a record. Its header and body must lie within the descriptors. */
@@ -72,13 +60,13 @@ static bool record_is_sane(const struct wal_record *r)
         if (e->slot == 0 || e->kind != ENTRY_WRITE || e->nblocks < 1 ||
             e->nblocks > ENTRY_MAX_BLOCKS)
             return false;
-        uint32_t slabs = ref_slabs(e->block, e->nblocks);
-        return slabs > 0 && n - (uint32_t)sizeof *e == (e->nblocks + slabs) * 4;
+        return n - (uint32_t)sizeof *e == (e->nblocks + ref_slabs(e->nblocks)) * 4;
     }
     case WAL_PROMISE:
         return n == sizeof(struct wal_promise);
     case WAL_CUT:
     case WAL_COMMIT:
+    case WAL_DROP:
         return n == sizeof(struct wal_slot);
     case WAL_NEEDS_RESYNC:
         return n == sizeof(struct wal_needs_resync);
@@ -171,6 +159,36 @@ static bool front_note_entry(struct wal_front *f, const struct wal_record *r, ui
     return true;
 }
 
+static void summary_note(struct wal_summary *s, const struct wal_record *r)
+{
+    const struct wal_promise *promise = (const void *)wal_record_body(r);
+    const struct wal_slot *at = (const void *)wal_record_body(r);
+    if (r->type == WAL_PROMISE) {
+        s->promised_round = promise->round;
+        memcpy(s->promised_proposer, promise->proposer, sizeof s->promised_proposer);
+        s->max_lease_ns = promise->max_lease_ns;
+    } else if (r->type == WAL_COMMIT) {
+        s->commit = at->slot > s->commit ? at->slot : s->commit;
+    } else if (at->slot > 0) {
+        s->cut = s->cut == 0 || at->slot < s->cut ? at->slot : s->cut;
+        /* A cut goes below the commit only when a lost entry is discarded, with all entries after
+         * it. */
+        s->commit = s->commit < at->slot ? s->commit : at->slot - 1;
+    }
+}
+
+/* Returns true if the front has an echo of the group's DROP. */
+static bool front_drops(const struct wal_front *f, uint64_t group)
+{
+    for (uint32_t at = 0; at < f->echo_bytes;) {
+        const struct wal_record *r = (const void *)(f->echo + at);
+        if (r->type == WAL_DROP && wal_record_group(r) == group)
+            return true;
+        at += wal_record_bytes(r);
+    }
+    return false;
+}
+
 bool wal_front_note(struct wal_front *f, const struct wal_record *r)
 {
     if (r->flags & WAL_ECHO)
@@ -178,41 +196,24 @@ bool wal_front_note(struct wal_front *f, const struct wal_record *r)
     uint32_t space = WAL_FRONT_MAX_BYTES - wal_front_bytes(f);
     if (wal_record_is_entry(r))
         return front_note_entry(f, r, space);
-    if (r->type == WAL_GROUP || r->type == WAL_NEEDS_RESYNC) {
-        if (wal_record_bytes(r) > space)
+    uint64_t group = wal_record_group(r);
+    if (r->type == WAL_GROUP || r->type == WAL_DROP || r->type == WAL_NEEDS_RESYNC) {
+        /* A group that is created again begins in a later batch, so that the LSN of a batch tells
+         * which of the two groups it means. */
+        if (wal_record_bytes(r) > space || (r->type == WAL_GROUP && front_drops(f, group)))
             return false;
         front_echo(f, r);
         return true;
     }
-    /* PROMISE, COMMIT and CUT records all begin with the group. */
-    const struct wal_slot *at = (const void *)wal_record_body(r);
-    struct wal_summary *s = front_find(f, at->group, 0);
+    struct wal_summary *s = front_find(f, group, 0);
     /* A cut must precede all appends and refills of its batch, because recovery reports the cut
      * first if the batch is damaged. */
-    if (r->type == WAL_CUT &&
-        ((s && s->first != 0) || front_find(f, at->group, WAL_SUMMARY_REFILL)))
+    if (r->type == WAL_CUT && ((s && s->first != 0) || front_find(f, group, WAL_SUMMARY_REFILL)))
         return false;
     if (!s && sizeof *s > space)
         return false;
-    if (!s)
-        s = front_add(f, at->group, 0);
-    if (r->type == WAL_CUT && (s->cut == 0 || at->slot < s->cut))
-        s->cut = at->slot;
+    summary_note(s ? s : front_add(f, group, 0), r);
     return true;
-}
-
-void wal_front_finish(struct wal_front *f, const struct wal_states *states)
-{
-    for (uint32_t i = 0; i < f->n_summaries; i++) {
-        struct wal_summary *s = &f->summary[i];
-        const struct wal_group_state *g = wal_states_find(states, s->group);
-        if (!g || (s->flags & WAL_SUMMARY_REFILL))
-            continue;
-        s->promised_round = g->promised.round;
-        memcpy(s->promised_proposer, g->promised.proposer.b, 16);
-        s->max_lease_ns = g->max_lease_ns;
-        s->commit = g->commit;
-    }
 }
 
 void wal_front_write(const struct wal_front *f, uint8_t *to)
@@ -233,57 +234,6 @@ void wal_front_read(struct wal_front *f, const struct wal_batch *b)
     memcpy(f->echo, from + n, f->echo_bytes);
     for (uint32_t at = 0; at < f->echo_bytes; f->n_echoes++)
         at += wal_record_bytes((const void *)(f->echo + at));
-}
-
-/* ---- group states ---- */
-
-struct wal_group_state *wal_states_find(const struct wal_states *s, uint64_t group)
-{
-    for (uint32_t i = 0; i < s->n; i++)
-        if (s->state[i].group == group)
-            return &s->state[i];
-    return NULL;
-}
-
-struct wal_group_state *wal_states_get(struct wal_states *s, uint64_t group)
-{
-    struct wal_group_state *g = wal_states_find(s, group);
-    if (g)
-        return g;
-    if (s->n == s->cap) {
-        s->cap = s->cap ? s->cap * 2 : 16;
-        s->state = realloc(s->state, s->cap * sizeof s->state[0]);
-        if (!s->state)
-            error_out_of_memory();
-    }
-    g = &s->state[s->n++];
-    *g = (struct wal_group_state){.group = group};
-    return g;
-}
-
-void wal_states_note(struct wal_states *s, const struct wal_record *r)
-{
-    if (r->flags & WAL_ECHO)
-        return;
-    if (r->type == WAL_PROMISE) {
-        const struct wal_promise *p = (const void *)wal_record_body(r);
-        struct wal_group_state *g = wal_states_get(s, p->group);
-        g->promised.round = p->round;
-        memcpy(g->promised.proposer.b, p->proposer, 16);
-        g->max_lease_ns = p->max_lease_ns;
-    } else if (r->type == WAL_COMMIT) {
-        const struct wal_slot *c = (const void *)wal_record_body(r);
-        struct wal_group_state *g = wal_states_get(s, c->group);
-        if (c->slot > g->commit)
-            g->commit = c->slot;
-    } else if (r->type == WAL_CUT) {
-        /* A cut goes below the commit only when a lost entry is discarded, with all entries after
-         * it. */
-        const struct wal_slot *c = (const void *)wal_record_body(r);
-        struct wal_group_state *g = wal_states_find(s, c->group);
-        if (g && c->slot > 0 && g->commit >= c->slot)
-            g->commit = c->slot - 1;
-    }
 }
 
 /* ---- batches ---- */

@@ -14,12 +14,11 @@ struct wal_read {
     struct list link;
     struct wal *w;
     struct io_op op;
-    struct iovec iov[2];
+    struct iovec iov;
     uint32_t bytes; /* The length of the read in flight. */
     struct wal_place place;
     uint64_t batch_lsn;
     uint64_t lsn; /* The start of the read in flight. */
-    bool refers;  /* The record is a WRITE_REF. */
     struct buf *buf;
     struct entry *e;
     void (*fn)(void *user, struct entry *e, int err);
@@ -65,26 +64,19 @@ static void read_end(struct wal_read *rd, int err)
     fn(user, e, err);
 }
 
-/* Reads into a new buffer of `bytes` bytes, but leaves out the `skip` bytes at offset skip_at of
- * the buffer. */
-static void read_begin(struct wal_read *rd, uint64_t lsn, uint32_t bytes, uint32_t skip_at,
-                       uint32_t skip, void (*fn)(struct io_op *op))
+static void read_begin(struct wal_read *rd, uint64_t lsn, uint32_t bytes,
+                       void (*fn)(struct io_op *op))
 {
     rd->buf = buf_alloc(rd->w->reactor->arena, bytes);
     if (!rd->buf) {
         read_end(rd, -ENOMEM);
         return;
     }
-    uint32_t after = bytes - skip_at - skip;
-    unsigned n = 0;
-    if (skip_at > 0)
-        rd->iov[n++] = (struct iovec){rd->buf->data, skip_at};
-    if (after > 0)
-        rd->iov[n++] = (struct iovec){rd->buf->data + skip_at + skip, after};
+    rd->iov = (struct iovec){rd->buf->data, bytes};
     rd->lsn = lsn;
-    rd->bytes = bytes - skip;
+    rd->bytes = bytes;
     rd->op.fn = fn;
-    dev_read(rd->w->dev, rd->iov, n, lsn % rd->w->wal_bytes, &rd->op);
+    dev_read(rd->w->dev, &rd->iov, 1, lsn % rd->w->wal_bytes, &rd->op);
 }
 
 /* Returns 0, or the error that makes the data of the finished read unusable. */
@@ -104,7 +96,7 @@ static void payload_read(struct io_op *op)
     if (!err) {
         rd->e->payload = rd->buf;
         rd->buf = NULL;
-        if (!rd->refers && entry_verify(rd->e) >= 0)
+        if (entry_verify(rd->e) >= 0)
             err = -EBADMSG;
     }
     read_end(rd, err);
@@ -140,7 +132,6 @@ static int take_record(struct wal_read *rd)
     if (!rec)
         return -EBADMSG;
     size_t used;
-    rd->refers = rec->type == WAL_WRITE_REF;
     return entry_decode(w->reactor->arena, wal_record_body(rec), rec->body_bytes, &rd->e, &used);
 }
 
@@ -148,22 +139,13 @@ static void descriptors_read(struct io_op *op)
 {
     struct wal_read *rd = container_of(op, struct wal_read, op);
     int err = take_record(rd);
-    if (err || rd->e->kind != ENTRY_WRITE) {
+    if (err || rd->place.payload_lsn == 0) {
         read_end(rd, err);
         return;
     }
     buf_unref(rd->buf);
     rd->buf = NULL;
-    const struct entry *e = rd->e;
-    uint32_t bytes = entry_payload_bytes(e),
-             head = rd->refers ? ref_head(e->block) * BLOCK_SIZE : 0,
-             slabs = rd->refers ? ref_slabs(e->block, e->nblocks) * SLAB_BYTES : 0;
-    if (slabs < bytes) {
-        read_begin(rd, rd->place.payload_lsn, bytes, head, slabs, payload_read);
-        return;
-    }
-    rd->e->payload = buf_alloc(rd->w->reactor->arena, bytes);
-    read_end(rd, rd->e->payload ? 0 : -ENOMEM);
+    read_begin(rd, rd->place.payload_lsn, entry_payload_bytes(rd->e), payload_read);
 }
 
 void wal_read_entry(struct wal *w, struct wal_place place,
@@ -191,5 +173,5 @@ void wal_read_entry(struct wal *w, struct wal_place place,
     rd->fn = fn;
     rd->user = user;
     list_push_back(&w->reads, &rd->link);
-    read_begin(rd, x->lsn, x->desc_pages * BLOCK_SIZE, 0, 0, descriptors_read);
+    read_begin(rd, x->lsn, x->desc_pages * BLOCK_SIZE, descriptors_read);
 }

@@ -83,9 +83,10 @@ struct wal_recovery {
     } refs;
     struct {
         uint64_t seq, incarnation, start_lsn;
-        uint32_t crc; /* of batch seq */
-    } confirmed;      /* The last batch that the root confirms as durable. */
-    bool covered;     /* The root confirms the batch that is being reported. */
+        uint32_t crc;      /* of batch seq */
+    } confirmed;           /* The last batch that the root confirms as durable. */
+    bool covered;          /* The root confirms the batch that is being reported. */
+    uint64_t reported_lsn; /* The LSN of that batch. */
     uint32_t flush_next;
     /* Some batch refers to slabs. They must be flushed, because the data that was read from them
      * may not be durable yet. */
@@ -239,7 +240,12 @@ bool wal_replay_is_covered(const struct wal *w)
     return w->recovery->covered;
 }
 
-static void tell_lost(struct wal_recovery *r)
+uint64_t wal_replay_lsn(const struct wal *w)
+{
+    return w->recovery->reported_lsn;
+}
+
+static void report_lost(struct wal_recovery *r)
 {
     struct lost_run *l = &r->lost;
     if (l->first == 0)
@@ -260,13 +266,13 @@ static void note_lost(struct wal_recovery *r, const struct entry_format *e)
         l->last = e->slot;
         return;
     }
-    tell_lost(r);
+    report_lost(r);
     *l = (struct lost_run){.group = e->group, .first = e->slot, .last = e->slot, .e = b};
 }
 
 /* Reports an entry. `payload` is its pages, or NULL. Returns false if recovery has failed. */
-static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, struct wal_place place,
-                       const uint8_t *payload)
+static bool report_entry(struct wal_recovery *r, const struct wal_record *rec,
+                         struct wal_place place, const uint8_t *payload)
 {
     uint32_t n_slabs, pages = wal_record_pages(rec);
     struct arena *a = r->w->reactor->arena;
@@ -292,7 +298,7 @@ static bool tell_entry(struct wal_recovery *r, const struct wal_record *rec, str
 }
 
 /* Reports a record that is not an entry. */
-static void tell_record(struct wal_recovery *r, const struct wal_record *rec)
+static void report_record(struct wal_recovery *r, const struct wal_record *rec)
 {
     const struct wal_replay *to = &r->replay;
     const struct wal_slot *s = (const void *)wal_record_body(rec);
@@ -309,6 +315,9 @@ static void tell_record(struct wal_recovery *r, const struct wal_record *rec)
     case WAL_NEEDS_RESYNC:
         to->on_needs_resync(to->user, (const void *)wal_record_body(rec));
         break;
+    case WAL_DROP:
+        to->on_drop(to->user, s->group);
+        break;
     case WAL_GROUP:
         to->on_group(to->user, (const void *)wal_record_body(rec));
         break;
@@ -322,7 +331,7 @@ static bool payload_is_good(const struct wal_record *rec, const uint8_t *payload
     const uint32_t *crc = (const void *)(wal_record_body(rec) + sizeof(struct entry_format));
     uint32_t n = wal_record_pages(rec);
     for (uint32_t i = 0; i < n; i++)
-        if (crc32c(payload + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) != crc[wal_page_block(rec, i)])
+        if (crc32c(payload + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) != crc[i])
             return false;
     return true;
 }
@@ -390,8 +399,8 @@ static void refs_read(struct salvage *v)
      * its value as lost. */
     bool unreadable = v->err != 0;
     MARK_IF(unreadable, "recovery: a slab can't be read");
-    uint32_t first = ref_head(e->block) + r->refs.slab * SLAB_BLOCKS;
-    for (uint32_t i = 0; !unreadable && i < r->refs.n * SLAB_BLOCKS; i++)
+    uint32_t first = r->refs.slab * SLAB_BLOCKS;
+    for (uint32_t i = 0; !unreadable && i < r->refs.n * SLAB_BLOCKS && first + i < e->nblocks; i++)
         if (crc32c(r->refs.buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) != crc[first + i]) {
             refs_over(r, false);
             return;
@@ -445,7 +454,7 @@ static void refs_begin(struct wal_recovery *r, const struct wal_batch *b)
 
 /* ---- a batch with rotten descriptors, reported from its successor's front ---- */
 
-static void tell_summary(struct wal_recovery *r, const struct wal_summary *s)
+static void report_summary(struct wal_recovery *r, const struct wal_summary *s)
 {
     const struct wal_replay *to = &r->replay;
     struct ballot e = {.round = s->e_round};
@@ -459,27 +468,19 @@ static void tell_summary(struct wal_recovery *r, const struct wal_summary *s)
     }
     if (s->flags & WAL_SUMMARY_REFILL)
         return;
-    struct wal_group_state *g = wal_states_get(&r->w->states, s->group);
     if (s->promised_round) {
         struct wal_promise p = {
             .group = s->group, .round = s->promised_round, .max_lease_ns = s->max_lease_ns};
         memcpy(p.proposer, s->promised_proposer, sizeof p.proposer);
-        g->promised.round = p.round;
-        memcpy(g->promised.proposer.b, p.proposer, sizeof p.proposer);
-        g->max_lease_ns = p.max_lease_ns;
         to->on_promise(to->user, &p);
     }
-    if (s->cut && g->commit >= s->cut)
-        g->commit = s->cut - 1;
-    if (s->commit) {
-        g->commit = s->commit;
+    if (s->commit)
         to->on_commit(to->user, s->group, s->commit);
-    }
 }
 
 /* Reports the echoes at the start of b: the group creations if `groups` is set, and all other
  * echoes if not. */
-static bool tell_echoes(struct wal_recovery *r, const struct wal_batch *b, bool groups)
+static bool report_echoes(struct wal_recovery *r, const struct wal_batch *b, bool groups)
 {
     struct wal_cursor c;
     const struct wal_record *rec;
@@ -488,11 +489,11 @@ static bool tell_echoes(struct wal_recovery *r, const struct wal_batch *b, bool 
         if ((rec->type == WAL_GROUP) != groups)
             continue;
         if (rec->type != WAL_ENTRY) {
-            tell_record(r, rec);
+            report_record(r, rec);
             continue;
         }
         uint64_t at = (uint64_t)(wal_record_body(rec) - (const uint8_t *)b);
-        if (!tell_entry(r, rec, (struct wal_place){.desc_lsn = b->lsn + at}, NULL))
+        if (!report_entry(r, rec, (struct wal_place){.desc_lsn = b->lsn + at}, NULL))
             return false;
     }
     return true;
@@ -500,24 +501,25 @@ static bool tell_echoes(struct wal_recovery *r, const struct wal_batch *b, bool 
 
 /* Reports the unreadable batch before b. If the log ends here, the START batch takes over b's
  * front. It then has the same bytes at the same LSN, so the places of echoed entries stay valid. */
-static bool tell_gap(struct wal_recovery *r, const struct wal_batch *b)
+static bool report_gap(struct wal_recovery *r, const struct wal_batch *b)
 {
     struct wal *w = r->w;
     r->gap = false;
     /* The unreadable batch has the incarnation of its predecessor. Otherwise it would be a START,
      * which has no records. */
     r->covered = root_confirms(r, r->next.seq - 1, r->incarnation);
+    r->reported_lsn = r->next.prev_lsn;
     if (b->flags & WAL_AFTER_PAD) { /* The rotten batch was a PAD, so nothing is lost. */
         MARK("recovery: a PAD was rotten");
         wal_front_clear(w->front);
         return true;
     }
     wal_front_read(w->front, b);
-    if (!tell_echoes(r, b, true))
+    if (!report_echoes(r, b, true))
         return false;
     for (uint32_t i = 0; i < w->front->n_summaries; i++)
-        tell_summary(r, &w->front->summary[i]);
-    return tell_echoes(r, b, false);
+        report_summary(r, &w->front->summary[i]);
+    return report_echoes(r, b, false);
 }
 
 /* ---- a readable batch ---- */
@@ -528,6 +530,7 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
     struct wal_cursor c;
     const struct wal_record *rec;
     r->covered = root_confirms(r, b->seq, b->incarnation);
+    r->reported_lsn = b->lsn;
     wal_front_clear(w->open_front);
     wal_cursor_init(&c, b);
     while ((rec = wal_cursor_next(&c))) {
@@ -537,27 +540,25 @@ static bool replay_records(struct wal_recovery *r, const struct wal_batch *b, bo
             refuse(r, -EBADMSG, "the WAL batch at LSN %" PRIu64 " is malformed", b->lsn);
             return false;
         }
-        wal_states_note(&w->states, rec);
         uint32_t pages = wal_record_pages(rec);
         r->refers |= rec->type == WAL_WRITE_REF;
         if (rotten && !payload_is_good(rec, payload_at(b, &c))) {
             note_lost(r, (const void *)wal_record_body(rec));
             continue;
         }
-        tell_lost(r);
+        report_lost(r);
         if (!wal_record_is_entry(rec)) {
-            tell_record(r, rec);
+            report_record(r, rec);
             continue;
         }
         struct wal_place place = {
             .desc_lsn = b->lsn + (uint64_t)(wal_record_body(rec) - (const uint8_t *)b)};
         if (pages)
             place.payload_lsn = b->lsn + (uint64_t)c.payload_page * BLOCK_SIZE;
-        if (!tell_entry(r, rec, place, pages ? payload_at(b, &c) : NULL))
+        if (!report_entry(r, rec, place, pages ? payload_at(b, &c) : NULL))
             return false;
     }
-    tell_lost(r);
-    wal_front_finish(w->open_front, &w->states);
+    report_lost(r);
     struct wal_front *f = w->front;
     w->front = w->open_front;
     w->open_front = f;
@@ -572,7 +573,7 @@ static bool replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool
         refuse_stale_root(r, b->lsn);
         return false;
     }
-    if (r->gap && !tell_gap(r, b))
+    if (r->gap && !report_gap(r, b))
         return false;
     if (!replay_records(r, b, rotten))
         return false;
@@ -799,7 +800,7 @@ static void walk(struct wal_recovery *r)
             /* This refuses, because the front that describes the previous batch is lost. */
             if (r->gap && !ok)
                 skip_rotten(r);
-            else if (!r->gap || tell_gap(r, b))
+            else if (!r->gap || report_gap(r, b))
                 walk_end(r);
             return;
         }

@@ -10,7 +10,7 @@
  * Invariants:
  *  - Positions are assigned in sequence order. [tail, head) is one chain of batches, and the prev
  *    fields of head describe its last batch.
- *  - All batches up to durable_seq are durable, and callers are told in that order. A batch with a
+ *  - All batches up to durable_seq are durable, and they are reported in that order. A batch with a
  *    barrier is not durable.
  *  - No write overlaps a batch at or above the tail, a write in flight or a read in flight. */
 #include "replica/store/wal/wal.h"
@@ -135,7 +135,6 @@ void wal_free(struct wal *w)
     list_drop_writes(&w->writing, true);
     list_drop_writes(&w->spare, false);
     free(w->index.entry);
-    free(w->states.state);
     free(w->front);
     free(w->open_front);
     free(w);
@@ -232,7 +231,6 @@ static void close_open(struct wal *w)
 {
     struct wal_write *b = w->open;
     w->open = NULL;
-    wal_front_finish(w->open_front, &w->states);
     uint32_t desc_pages = pages_of(b->desc_bytes);
     uint64_t rest = pages_to_end(w, w->head.lsn);
     if (desc_pages + b->payload_pages > rest) {
@@ -331,7 +329,7 @@ static void note_latency(struct wal *w, const struct wal_write *b)
     w->stats.write_ns_ewma = w->stats.write_ns_ewma ? (w->stats.write_ns_ewma * 7 + ns) / 8 : ns;
 }
 
-/* Batches complete in any order, but callers are told in sequence order (A5). */
+/* Batches complete in any order, but they are reported in sequence order (A5). */
 static void write_done(struct io_op *op)
 {
     struct wal_write *b = container_of(op, struct wal_write, op);
@@ -425,36 +423,23 @@ static bool open_has_room(const struct wal *w, uint32_t record_bytes, uint32_t p
     uint32_t desc = b->desc_bytes + record_bytes;
     uint32_t pages = pages_of(desc) + 1 + b->payload_pages + payload_pages;
     return desc <= WAL_DESC_MAX_BYTES && pages * BLOCK_SIZE <= w->batch_max_bytes &&
-           b->n_entries < WAL_BATCH_ENTRIES_MAX && b->n_iov + 2 <= WAL_BATCH_IOV_MAX;
+           b->n_entries < WAL_BATCH_ENTRIES_MAX;
 }
 
-static void open_add_pages(struct wal_write *b, const struct entry *e, uint32_t first,
-                           uint32_t pages)
+static void open_add_entry(struct wal_write *b, struct entry *e, uint32_t pages, uint32_t body_at)
 {
+    b->placed[b->n_entries++] = (struct wal_placed){entry_ref(e), body_at, b->payload_pages, pages};
     if (pages == 0)
         return;
     b->payload_pages += pages;
     /* Adjacent payloads in one buffer, as from a large request that was split into entries, share
      * an iovec. */
     struct iovec *last = &b->iov[b->n_iov - 1];
-    uint8_t *from = e->payload->data + e->payload_off + (size_t)first * BLOCK_SIZE;
+    uint8_t *from = e->payload->data + e->payload_off;
     if (b->n_iov > 1 && (uint8_t *)last->iov_base + last->iov_len == from)
         last->iov_len += (size_t)pages * BLOCK_SIZE;
     else
         b->iov[b->n_iov++] = (struct iovec){from, (size_t)pages * BLOCK_SIZE};
-}
-
-/* With `compact`, the payload has only the record's pages, without the blocks of its slabs. */
-static void open_add_entry(struct wal_write *b, struct entry *e, const struct wal_record *r,
-                           uint32_t body_at, bool compact)
-{
-    uint32_t pages = wal_record_pages(r), head = 0;
-    b->placed[b->n_entries++] = (struct wal_placed){entry_ref(e), body_at, b->payload_pages, pages};
-    if (r->type == WAL_WRITE_REF) {
-        head = ref_head(e->block);
-        open_add_pages(b, e, 0, head);
-    }
-    open_add_pages(b, e, head < pages && !compact ? wal_page_block(r, head) : head, pages - head);
 }
 
 static void open_begin(struct wal *w)
@@ -482,8 +467,7 @@ void wal_confirm(struct wal *w, uint64_t token)
 
 /* `r` is the record with its body, padded with zeroes to a multiple of 8 bytes. `e` is the entry of
  * an entry record, and NULL for other records. */
-static void append(struct wal *w, uint64_t token, const struct wal_record *r, struct entry *e,
-                   bool compact)
+static void append(struct wal *w, uint64_t token, const struct wal_record *r, struct entry *e)
 {
     if (w->state == WAL_DEAD)
         return;
@@ -508,20 +492,19 @@ static void append(struct wal *w, uint64_t token, const struct wal_record *r, st
     b->n_records++;
     open_take_token(w, token);
     if (e)
-        open_add_entry(b, e, r, at + (uint32_t)sizeof *r, compact);
-    wal_states_note(&w->states, r);
+        open_add_entry(b, e, pages, at + (uint32_t)sizeof *r);
     w->stats.records++;
 }
 
 /* Appends an ENTRY if n_slabs is 0, and a WRITE_REF otherwise. */
 static void append_entry(struct wal *w, uint64_t token, struct entry *e, const uint32_t *slab,
-                         uint32_t n_slabs, bool refill, bool compact)
+                         uint32_t n_slabs, bool refill)
 {
     uint64_t space[(WAL_RECORD_MAX_BYTES + 7) / 8];
     uint32_t encoded = (uint32_t)entry_encoded_bytes(e), n = encoded + 4 * n_slabs;
     struct wal_record *r = (struct wal_record *)space;
     assert(sizeof *r + n <= sizeof space);
-    assert(e->slot > 0 && (compact || (e->kind == ENTRY_WRITE) == (e->payload != NULL)));
+    assert(e->slot > 0 && (n_slabs > 0 || (e->kind == ENTRY_WRITE) == (e->payload != NULL)));
     space[(sizeof *r + n - 1) / 8] = 0;
     *r = (struct wal_record){.type = n_slabs ? WAL_WRITE_REF : WAL_ENTRY,
                              .flags = refill ? WAL_REFILL : 0,
@@ -529,20 +512,19 @@ static void append_entry(struct wal *w, uint64_t token, struct entry *e, const u
     entry_encode(e, (uint8_t *)(r + 1));
     if (n_slabs)
         memcpy((uint8_t *)(r + 1) + encoded, slab, 4 * n_slabs);
-    append(w, token, r, e, compact);
+    append(w, token, r, e);
 }
 
 void wal_append_entry(struct wal *w, uint64_t token, struct entry *e, bool refill)
 {
-    append_entry(w, token, e, NULL, 0, refill, false);
+    append_entry(w, token, e, NULL, 0, refill);
 }
 
 void wal_append_ref(struct wal *w, uint64_t token, struct entry *e, const uint32_t *slab,
-                    bool refill, bool compact)
+                    bool refill)
 {
-    uint32_t n = ref_slabs(e->block, e->nblocks);
-    assert(e->kind == ENTRY_WRITE && n > 0);
-    append_entry(w, token, e, slab, n, refill, compact);
+    assert(e->kind == ENTRY_WRITE);
+    append_entry(w, token, e, slab, ref_slabs(e->nblocks), refill);
 }
 
 static void append_small(struct wal *w, uint64_t token, uint16_t type, const void *body, uint32_t n)
@@ -552,7 +534,7 @@ static void append_small(struct wal *w, uint64_t token, uint16_t type, const voi
     assert(n % 8 == 0 && sizeof *r + n <= sizeof space);
     *r = (struct wal_record){.type = type, .body_bytes = n};
     memcpy(r + 1, body, n);
-    append(w, token, r, NULL, false);
+    append(w, token, r, NULL);
 }
 
 static void append_slot(struct wal *w, uint64_t token, uint16_t type, uint64_t group, uint64_t slot)
@@ -588,6 +570,11 @@ void wal_append_needs_resync(struct wal *w, uint64_t token, uint64_t group, uint
 void wal_append_group(struct wal *w, uint64_t token, const struct wal_group *g)
 {
     append_small(w, token, WAL_GROUP, g, sizeof *g);
+}
+
+void wal_append_drop(struct wal *w, uint64_t token, uint64_t group)
+{
+    append_slot(w, token, WAL_DROP, group, 0);
 }
 
 /* ---- space and positions ---- */

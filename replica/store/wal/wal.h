@@ -43,11 +43,11 @@ struct wal_callbacks {
 /* The callbacks through which wal_recover() reports the records that it finds, in log order. */
 struct wal_replay {
     void (*on_group)(void *user, const struct wal_group *g);
+    void (*on_drop)(void *user, uint64_t group);
     void (*on_promise)(void *user, const struct wal_promise *p);
     void (*on_cut)(void *user, uint64_t group, uint64_t slot);
     /* Reports an entry. Take a reference to keep it. For a WRITE_REF, `slab` holds the numbers of
-     * its whole slabs, and e->payload has only the blocks outside them, or is NULL if there are
-     * none. For other records `slab` is NULL.
+     * its slabs, and e->payload is NULL. For other records `slab` is NULL.
      *
      * A refill may fill a lost slot, repeat a slot that has its value, or extend the log. The last
      * case is an entry that was copied forward and whose first record has been trimmed. */
@@ -105,6 +105,8 @@ void wal_recover(struct wal *w, const struct root *root, const struct wal_replay
  * The checkpoint then contains all effects of the record, and a later record that undid it may have
  * been lost to damage at the end of the log. */
 bool wal_replay_is_covered(const struct wal *w);
+/* Call this within a replay callback. It returns the LSN of the record's batch. */
+uint64_t wal_replay_lsn(const struct wal *w);
 
 /* Appends an entry and takes a reference to it. `token` numbers the caller's records and must never
  * decrease. Appends cannot fail, because the caller has checked wal_room() before.
@@ -112,12 +114,11 @@ bool wal_replay_is_covered(const struct wal *w);
  * `refill` means that an earlier record named the slot: this is an A4 refill, an A7 fill, or an
  * entry that is copied forward. It is not part of the batch's contiguous range. */
 void wal_append_entry(struct wal *w, uint64_t token, struct entry *e, bool refill);
-/* Appends a WRITE whose whole slabs the caller writes to the slabs with the numbers in `slab`. The
+/* Appends a WRITE whose blocks the caller writes to the slabs with the numbers in `slab`. The
  * batch needs a barrier until those slabs are durable. With `refill` they are durable already, and
- * recovery trusts the record without reading them. With `compact`, e->payload has only the blocks
- * outside the slabs. */
+ * recovery trusts the record without reading them. e->payload is not used. */
 void wal_append_ref(struct wal *w, uint64_t token, struct entry *e, const uint32_t *slab,
-                    bool refill, bool compact);
+                    bool refill);
 /* wal_barrier() puts a barrier on the batch of the last appended record and returns that batch. The
  * batch counts as durable only after one wal_release() for each barrier. */
 struct wal_write;
@@ -129,6 +130,7 @@ void wal_append_cut(struct wal *w, uint64_t token, uint64_t group, uint64_t slot
 void wal_append_commit(struct wal *w, uint64_t token, uint64_t group, uint64_t slot);
 void wal_append_needs_resync(struct wal *w, uint64_t token, uint64_t group, uint64_t slot, bool on);
 void wal_append_group(struct wal *w, uint64_t token, const struct wal_group *g);
+void wal_append_drop(struct wal *w, uint64_t token, uint64_t group);
 /* Appends no record, but ensures that a batch is closed after this call. Its header confirms as
  * durable all batches that are durable by now. */
 void wal_confirm(struct wal *w, uint64_t token);
@@ -165,8 +167,7 @@ void wal_trim(struct wal *w, const struct wal_position *tail, uint64_t redo_lsn)
  * receives NULL and -errno: -EBADMSG for damage, -ESTALE if the tail has passed the entry, or
  * -ENOMEM if the arena is at its limit. fn may be called before this function returns.
  *
- * For a WRITE_REF, only the blocks outside its slabs are read. The rest of the payload is
- * undefined, and none of the payload is verified. */
+ * The entry of a WRITE_REF has no payload. */
 void wal_read_entry(struct wal *w, struct wal_place place,
                     void (*fn)(void *user, struct entry *e, int err), void *user);
 

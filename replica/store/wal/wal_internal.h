@@ -17,7 +17,7 @@
 /* A batch with at least this much payload does not count as small. */
 #define WAL_BULK_BYTES (256u << 10)
 #define WAL_BATCH_ENTRIES_MAX 1000u
-/* One iovec for the descriptors and one for each entry. A WRITE_REF may need two. */
+/* One iovec for the descriptors and one for each entry. */
 #define WAL_BATCH_IOV_MAX (1u + WAL_BATCH_ENTRIES_MAX)
 #define WAL_FRONT_SUMMARIES_MAX (WAL_FRONT_MAX_BYTES / (uint32_t)sizeof(struct wal_summary))
 #define WAL_RECORD_MAX_BYTES                                                                     \
@@ -25,7 +25,6 @@
                 REF_SLABS_MAX * 4))
 
 static_assert(WAL_BATCH_IOV_MAX <= IO_IOV_MAX, "a batch is one write");
-static_assert(WAL_FRONT_SUMMARIES_MAX >= GROUPS_MAX, "every group may be named by one batch");
 static_assert(WAL_DESC_MAX_BYTES / BLOCK_SIZE + 1 <= WAL_DESC_PAGES_MAX,
               "descriptors fit with the page that closing may add");
 static_assert(WAL_BATCH_MAX_BYTES <= BUF_MAX_BYTES, "recovery reads a batch into one buffer");
@@ -43,19 +42,6 @@ struct wal_front {
     uint8_t echo[WAL_FRONT_MAX_BYTES];
 };
 
-/* A group's state for the summaries. It reflects all records since the tail. */
-struct wal_group_state {
-    uint64_t group;
-    struct ballot promised;
-    uint64_t max_lease_ns;
-    uint64_t commit;
-};
-
-struct wal_states {
-    struct wal_group_state *state;
-    uint32_t n, cap;
-};
-
 static inline uint32_t wal_align8(uint32_t n)
 {
     return (n + 7) & ~7u;
@@ -71,14 +57,18 @@ static inline const uint8_t *wal_record_body(const struct wal_record *r)
     return (const uint8_t *)(r + 1);
 }
 
-/* Returns the number of payload pages of a record, which is 0 for all but WRITE entries. For a
- * WRITE_REF these are the blocks outside its slabs. */
+/* Returns the number of payload pages of a record, which is 0 for all but the WAL_ENTRY of a
+ * WRITE. */
 uint32_t wal_record_pages(const struct wal_record *r);
 /* Returns the slab numbers of a WRITE_REF, with their count in *ret_n, or NULL for other
  * records. */
 const uint32_t *wal_record_slabs(const struct wal_record *r, uint32_t *ret_n);
-/* Returns the index of the entry's block that is in payload page i. */
-uint32_t wal_page_block(const struct wal_record *r, uint32_t i);
+
+/* The body of every record begins with its group. */
+static inline uint64_t wal_record_group(const struct wal_record *r)
+{
+    return ((const struct wal_slot *)(const void *)wal_record_body(r))->group;
+}
 
 static inline bool wal_record_is_entry(const struct wal_record *r)
 {
@@ -99,16 +89,9 @@ static inline void wal_front_clear(struct wal_front *f)
  * closed first: the record breaks the rule at struct wal_summary, or the front is full. An empty
  * front accepts any record. */
 MUST_USE bool wal_front_note(struct wal_front *f, const struct wal_record *r);
-/* Sets the summaries' promises and commits to their values at the end of the batch. */
-void wal_front_finish(struct wal_front *f, const struct wal_states *s);
 void wal_front_write(const struct wal_front *f, uint8_t *to);
 /* Reads the front of a valid batch into f. */
 void wal_front_read(struct wal_front *f, const struct wal_batch *b);
-
-/* Returns NULL for an unknown group. */
-struct wal_group_state *wal_states_find(const struct wal_states *s, uint64_t group);
-struct wal_group_state *wal_states_get(struct wal_states *s, uint64_t group);
-void wal_states_note(struct wal_states *s, const struct wal_record *r);
 
 uint32_t wal_header_crc(const uint8_t salt[16], const struct wal_batch *b);
 
@@ -216,7 +199,6 @@ struct wal {
     struct wal_front *open_front; /* The effects of the open batch so far. */
     struct wal_front *front;      /* The effects of the last closed batch, for the next batch. */
     bool after_pad;
-    struct wal_states states;
     struct list queue;   /* closed, not yet submitted, in order */
     struct list writing; /* submitted, in order; removed in order too */
     struct list spare;

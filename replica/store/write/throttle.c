@@ -1,169 +1,74 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* How fast write-back goes: evenly while clients are there, as fast as the disk takes it otherwise.
- *
- * A checkpoint that writes at full speed is a burst in which every append to the log waits behind
- * it, on the same disk, in the same daemon. Nobody needs its end that soon: room for the next
- * writes is there while it runs. So while clients are there, what is written follows what is used
- * up: when the appends since its beginning have taken some part of the room in the log (or in the
- * overlay) after which its end is needed, as large a part of the cycle must have been written; and
- * time alone brings it to an end as well. What a copy brought goes by time alone, twice as fast as
- * the copy: it waits for the room, and does not come in bursts. Operations are small and one at a
- * time, more only when somebody needs the room sooner: a disk that is merely slower than the clock
- * gets no queue, behind which every append would wait.
- *
- * What always holds: no cycle waits for ever (each tick of the clock allows more), none is late for
- * having been paced: where room is short, where nobody is there, for a jump and at the end
- * everything is allowed. */
-#include "replica/store/store_internal.h"
+/* See throttle.h. */
+#include "replica/store/write/throttle.h"
 
-#define SPREAD_NS \
-    (10 * NS_PER_S) /* a cycle that nothing drives takes so long, where the disk allows it, ... */
-#define LEAST_BYTES_PER_S (UINT64_C(8) << 20) /* ... and a small one as long as this takes */
+/* Without appends, a write-back takes at most this long, and runs at least at this rate. */
+#define SPREAD_NS (10 * NS_PER_S)
+#define LEAST_BYTES_PER_S (UINT64_C(8) << 20)
 #define TICK_NS (2 * NS_PER_MS)
-#define LAG_BYTES \
-    (UINT64_C(256) << 10) /* behind by this much: twice as many operations at a time, and so on */
+/* The depth doubles when write-back lags by this much, and again whenever the lag doubles. */
+#define LAG_BYTES (UINT64_C(256) << 10)
 
-static uint64_t part(uint64_t total, uint64_t used, uint64_t of)
+static void on_tick(struct timer *timer)
 {
-    return used >= of ? total : (uint64_t)((unsigned __int128)total * used / of);
+    env_kick(container_of(timer, struct throttle, timer)->env);
 }
 
-/* A cycle is to be over just before the next one is due. Were it over much sooner, clients would
- * have the disk in turns with it. */
-static uint64_t nearly(uint64_t bytes)
+void throttle_begin(struct throttle *t, struct store_env *env, uint64_t total_bytes)
 {
-    return bytes - bytes / 16;
+    assert(t->timer.heap_index == 0);
+    *t = (struct throttle){.env = env,
+                           .total_bytes = total_bytes,
+                           .began_ns = io_now(env->reactor),
+                           .timer.fn = on_tick};
 }
 
-static void on_tick(struct timer *t)
+void throttle_end(struct throttle *t)
 {
-    struct checkpoint *c = container_of(t, struct checkpoint, pace.timer);
-    struct store *s = container_of(c, struct store, checkpoint);
-    checkpoint_advance(s);
+    if (t->env)
+        timer_cancel(t->env->reactor, &t->timer);
 }
 
-void write_pace_begin(struct store *s, uint64_t wal_budget)
+/* Write-back aims to end when 15/16 of the room are used. */
+uint32_t throttle_fraction(uint64_t used, uint64_t room)
 {
-    struct write_pace *p = &s->checkpoint.pace;
-    unsigned frozen = s->gen ^ 1u;
-    uint64_t room = wal_room(s->wal) / 2;
-    p->timer.fn = on_tick;
-    p->done = 0;
-    p->total = s->overlay_bytes[frozen];
-    list_for_each(l, &s->overlay_regions[frozen])
-        p->total +=
-            (uint64_t)container_of(l, struct region, overlay_link[frozen])->n_overlay[frozen] *
-            BLOCK_SIZE;
-    p->began_ns = io_now(s->reactor);
-    p->wal_lsn = s->checkpoint.started_head;
-    p->wal_budget = nearly(wal_budget < room ? wal_budget : room);
-    p->fresh_taken = s->fresh_taken;
-    p->fresh_budget = slabs_to_spare(s) / 8;
+    room -= room / 16;
+    return used >= room ? THROTTLE_ALL : (uint32_t)(used * THROTTLE_ALL / room);
 }
 
-void write_pace_end(struct store *s)
+static uint64_t due_by_room(const struct throttle *t)
 {
-    timer_cancel(s->reactor, &s->checkpoint.pace.timer);
+    return t->total_bytes * t->input.room_used / THROTTLE_ALL;
 }
 
-static bool is_short_of_room(const struct store *s)
+/* Blocks from a resync are written twice as fast as they arrive, so that it finds room. */
+static uint64_t due(const struct throttle *t)
 {
-    const struct arena *a = s->reactor->arena;
-    uint64_t overlay = s->overlay_bytes[0] + s->overlay_bytes[1];
-    if (s->told_full || wal_room(s->wal) < s->wal_dev->size_bytes / 8 ||
-        overlay > s->options.overlay_bytes / 4 * 3 ||
-        arena_used_bytes(a) > arena_limit_bytes(a) / 4 * 3 || slabs_are_short(s))
+    uint64_t ns = minus_u64(io_iteration_now(t->env->reactor), t->began_ns);
+    uint64_t rate = LEAST_BYTES_PER_S + 2 * t->input.resync_bytes_per_s;
+    uint64_t by_time = max_u64(t->total_bytes * throttle_fraction(ns, SPREAD_NS) / THROTTLE_ALL,
+                               ns / NS_PER_MS * (rate / 1000));
+    return max_u64(due_by_room(t), by_time);
+}
+
+bool throttle_allows(struct throttle *t)
+{
+    if (!t->input.gentle || t->done_bytes < due(t))
         return true;
-    for (unsigned i = 0; i < s->groups_end; i++) {
-        const struct group *g = s->groups[i];
-        if (g && g->last - g->log.base.slot > STORE_SLOTS_MAX / 4 * 3)
-            return true;
-    }
+    if (t->timer.heap_index == 0)
+        timer_set(t->env->reactor, &t->timer, io_now(t->env->reactor) + TICK_NS);
     return false;
 }
 
-/* Peers keep their logs for a jump only so long. */
-static bool is_resync_starting(const struct store *s)
+/* A disk that is merely slower than the clock gets no queue, because every append would wait behind
+ * it. The depth grows only if a client or a resync needs the room. */
+unsigned throttle_depth(const struct throttle *t)
 {
-    for (unsigned i = 0; i < s->groups_end; i++)
-        if (s->groups[i] &&
-            (s->groups[i]->drain_fn || s->groups[i]->resync_starting != RESYNC_START_NONE))
-            return true;
-    return false;
-}
-
-/* Large writes come fast, and what they replace is free only when the cycle is over: else they go
- * to the log. It is their cycle, which has little to write but leaves. */
-static bool is_short_of_fresh(const struct store *s)
-{
-    const struct write_pace *p = &s->checkpoint.pace;
-    return s->fresh_taken - p->fresh_taken > p->fresh_budget;
-}
-
-bool write_pace_is_gentle(const struct store *s)
-{
-    return store_has_clients(s) && !s->closing && !is_resync_starting(s) && !is_short_of_room(s) &&
-           !is_short_of_fresh(s);
-}
-
-static uint64_t larger(uint64_t a, uint64_t b)
-{
-    return a > b ? a : b;
-}
-
-/* A copy waits for room, and at its end for a checkpoint, whoever began the cycle that is in the
- * way. */
-static bool is_resyncing(const struct store *s)
-{
-    for (unsigned i = 0; i < s->groups_end; i++)
-        if (s->groups[i] && s->groups[i]->needs_resync)
-            return true;
-    return false;
-}
-
-/* So much is to have been written by now, for the room that appends have taken ... */
-static uint64_t due_by_room(const struct store *s)
-{
-    const struct write_pace *p = &s->checkpoint.pace;
-    uint64_t overlay = s->overlay_bytes[s->gen], copied = s->clean_bytes[s->gen];
-    return larger(part(p->total, wal_head_lsn(s->wal) - p->wal_lsn, p->wal_budget),
-                  part(p->total, overlay > copied ? overlay - copied : 0,
-                       nearly(s->options.overlay_bytes / 2)));
-}
-
-/* ... or for the time that has passed. */
-static uint64_t due(const struct store *s)
-{
-    const struct write_pace *p = &s->checkpoint.pace;
-    uint64_t now = io_iteration_now(s->reactor), ns = now > p->began_ns ? now - p->began_ns : 0;
-    uint64_t rate =
-        LEAST_BYTES_PER_S + (s->clean_bytes[s->gen ^ 1u] > 0 ? 2 * s->resync_bytes_per_s : 0);
-    return larger(due_by_room(s),
-                  larger(part(p->total, ns, SPREAD_NS), ns / NS_PER_MS * (rate / 1000)));
-}
-
-bool write_pace_allows(struct store *s)
-{
-    struct write_pace *p = &s->checkpoint.pace;
-    if (!write_pace_is_gentle(s) || p->done < due(s))
-        return true;
-    if (!p->timer.heap_index)
-        timer_set(s->reactor, &p->timer, io_now(s->reactor) + TICK_NS);
-    return false;
-}
-
-void write_pace_took(struct store *s, uint64_t bytes)
-{
-    s->checkpoint.pace.done += bytes;
-}
-
-unsigned write_pace_depth(const struct store *s)
-{
-    unsigned most = s->options.write_back_depth, n = 1;
-    if (!write_pace_is_gentle(s))
+    unsigned most = t->env->options.write_back_depth, n = 1;
+    if (!t->input.gentle)
         return most;
-    uint64_t want = is_resyncing(s) ? due(s) : due_by_room(s), done = s->checkpoint.pace.done;
-    for (uint64_t lag = want > done ? want - done : 0; lag >= LAG_BYTES && n < most; lag /= 2)
+    uint64_t lag = minus_u64(t->input.resync_waits ? due(t) : due_by_room(t), t->done_bytes);
+    for (; lag >= LAG_BYTES && n < most; lag /= 2)
         n *= 2;
     return n < most ? n : most;
 }

@@ -58,8 +58,10 @@ static struct log_pos some_pos(void)
 
 static struct credits some_credits(void)
 {
-    return (struct credits){
-        .slabs = next_random(), .slot_limit = next_random(), .growing = next_random() & 1};
+    return (struct credits){.blocks = next_random(),
+                            .emergency_blocks = (uint32_t)next_random(),
+                            .slot_limit = next_random(),
+                            .growing = next_random() & 1};
 }
 
 static struct membership some_membership(uint64_t slot, unsigned voters, unsigned learners)
@@ -111,7 +113,9 @@ static void make_session_samples(void)
     struct msg *m = sample(MSG_HELLO);
     m->u.hello.version = WIRE_VERSION;
     m->u.hello.role = ROLE_REPLICA;
-    m->u.hello.features = next_random();
+    uint64_t random = next_random();
+    m->u.hello.features = (uint32_t)random;
+    m->u.hello.n_shards = (uint32_t)(random >> 32);
     m->u.hello.cluster = some_uuid();
     m->u.hello.identity = some_uuid();
     strcpy(m->u.hello.name, "replica-1");
@@ -338,21 +342,25 @@ static void make_read_samples(void)
     m->u.status_reply.len = WIRE_BODY_MAX;
 }
 
+static uint64_t blocks_births[ENTRY_MAX_BLOCKS];
+
 static void blocks_reply(uint32_t nblocks, const uint64_t *zero, const uint64_t *bad,
-                         const uint64_t *lost_blocks, uint32_t blocks_of_payload)
+                         const uint64_t *lost_blocks, const uint64_t *omitted,
+                         uint32_t blocks_of_payload)
 {
     struct msg *m = sample(MSG_BLOCKS_REPLY);
     struct sample *s = &samples[n_samples - 1];
     m->u.blocks_reply.nblocks = nblocks;
     m->u.blocks_reply.block = next_random() >> 20;
     m->u.blocks_reply.at = some_pos();
-    m->u.blocks_reply.changed_at = next_random();
     m->u.blocks_reply.wal_ns = next_random();
     m->u.blocks_reply.wal_quiet_ns = next_random();
+    m->u.blocks_reply.birth = blocks_births;
     m->u.blocks_reply.crc = blocks_crcs;
     m->u.blocks_reply.zero = zero;
     m->u.blocks_reply.bad = bad;
     m->u.blocks_reply.lost = lost_blocks;
+    m->u.blocks_reply.omitted = omitted;
     m->u.blocks_reply.payload_len = s->payload_len = blocks_of_payload * BLOCK_SIZE;
     if (blocks_of_payload) {
         s->payload = buf_alloc(arena, s->payload_len);
@@ -374,23 +382,25 @@ static void make_resync_samples(void)
 {
     struct msg *m = sample(MSG_REGIONS);
     m->u.regions.at = some_pos();
-    for (unsigned i = 0; i < REGIONS_PER_MESSAGE; i++)
-        regions[i] = (struct listed_region){(i ? regions[i - 1].region : 0) + 1 +
-                                                (uint32_t)(next_random() % 999),
-                                            (uint32_t)next_random(), next_random()};
+    for (unsigned i = 0; i < REGIONS_PER_MESSAGE; i++) {
+        regions[i].region = (i ? regions[i - 1].region : 0) + 1 + (uint32_t)(next_random() % 999);
+        regions[i].changed_at = next_random();
+        fill(regions[i].present, sizeof regions[i].present);
+    }
     regions_reply(2);
     regions_reply(REGIONS_PER_MESSAGE);
     m = sample(MSG_REGIONS_REPLY);
     m->u.regions_reply.status = SOURCE_INCOMPLETE;
     m = sample(MSG_CHUNKS);
     m->u.chunks.at = some_pos();
-    m->u.chunks.since = next_random();
     m->u.chunks.region = (uint32_t)next_random();
     fill(changed_at, sizeof changed_at);
     m = sample(MSG_CHUNKS_REPLY);
     m->u.chunks_reply.region = (uint32_t)next_random();
     m->u.chunks_reply.at = some_pos();
-    m->u.chunks_reply.changed = next_random();
+    static uint64_t zero_chunks[REGION_CHUNKS / 64];
+    fill(zero_chunks, sizeof zero_chunks);
+    m->u.chunks_reply.zero = zero_chunks;
     m->u.chunks_reply.changed_at = changed_at;
     m = sample(MSG_CHUNKS_REPLY);
     m->u.chunks_reply.status = SOURCE_BEHIND;
@@ -398,18 +408,23 @@ static void make_resync_samples(void)
     m = sample(MSG_BLOCKS);
     m->u.blocks.at = some_pos();
     m->u.blocks.block = next_random() >> 20;
-    m->u.blocks.nblocks = ENTRY_MAX_BLOCKS;
+    m->u.blocks.nblocks = m->u.blocks.most = ENTRY_MAX_BLOCKS - 1;
+    m->u.blocks.since = next_random();
+    fill(m->u.blocks.want, sizeof m->u.blocks.want);
+    m->u.blocks.want[WIRE_ZERO_WORDS - 1] >>= 1;
+    fill(blocks_births, sizeof blocks_births);
     fill(blocks_crcs, sizeof blocks_crcs);
-    blocks_reply(1, no_zero_map, no_zero_map, no_zero_map,
-                 1); /* before those with maps: the same checksums */
+    blocks_reply(1, no_zero_map, no_zero_map, no_zero_map, no_zero_map, 1);
     bad_map[0] = 2;
     bad_map[2] = UINT64_C(1) << 63;
     lost_map[1] = 1;
     blocks_crcs[0] = blocks_crcs[2] = blocks_crcs[199] = CRC32C_ZERO_BLOCK;
     blocks_crcs[1] = blocks_crcs[64] = blocks_crcs[191] = 0;
-    blocks_reply(200, zero_map, bad_map, lost_map, 194);
+    blocks_births[1] = blocks_births[64] = blocks_births[191] = 0;
+    static uint64_t omitted_map[WIRE_ZERO_WORDS] = {0x30};
+    blocks_reply(200, zero_map, bad_map, lost_map, omitted_map, 192);
     static uint64_t first_only[WIRE_ZERO_WORDS] = {1};
-    blocks_reply(1, first_only, no_zero_map, no_zero_map, 0);
+    blocks_reply(1, first_only, no_zero_map, no_zero_map, no_zero_map, 0);
     m = sample(MSG_BLOCKS_REPLY);
     m->u.blocks_reply.status = SOURCE_BUSY;
     m->u.blocks_reply.nblocks = 12;
@@ -425,8 +440,9 @@ static void make_scrub_samples(void)
     m->u.digests.region = (uint32_t)next_random();
     m = sample(MSG_DIGESTS_REPLY);
     m->u.digests_reply.region = 7;
-    m->u.digests_reply.applied = 1000;
-    m->u.digests_reply.comparable = ~UINT64_C(2);
+    m->u.digests_reply.applied = 3000;
+    memset(m->u.digests_reply.comparable, 0xff, sizeof m->u.digests_reply.comparable);
+    m->u.digests_reply.comparable[0] = ~UINT64_C(2);
     m->u.digests_reply.next = 9;
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
         if (i != 1)
@@ -456,6 +472,7 @@ static void make_scrub_samples(void)
     m->u.history.outvoted = 1;
     m->u.history.log = &history;
     sample(MSG_RECOVER);
+    sample(MSG_DROP);
     m = sample(MSG_SCRUB);
     m->u.scrub.flags = SCRUB_AT_FULL_RATE;
     m = sample(MSG_SCRUB);

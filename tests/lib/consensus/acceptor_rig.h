@@ -14,11 +14,15 @@
 
 #include <cmocka.h>
 
+#include "base/io/error.h"
 #include "consensus/acceptor.h"
 
 #define GROUP 3
 #define MS NS_PER_MS
 #define LEASE (500 * MS)
+
+/* An empty log with room for all runs. It is valid in the enclosing block. */
+#define EMPTY_LOG ((struct paxos_log){.cap = RUNS_MAX, .run = (struct run[RUNS_MAX]){{.last = 0}}})
 
 struct rig {
     struct acceptor a;
@@ -87,7 +91,9 @@ static void begin(struct rig *r, const struct acceptor_state *more)
         s.committed.n_voters = 3;
     r->fx = (struct acceptor_effects){.cap = ARRAY_LEN(r->effect), .effect = r->effect};
     r->now = 1000 * MS;
-    acceptor_init(&r->a, &s, r->now);
+    struct acceptor old = r->a; /* `s` may refer to its log. */
+    acceptor_init(&r->a, &s, realloc_must, r->now);
+    acceptor_free(&old);
 }
 
 static int setup(void **state)
@@ -100,6 +106,7 @@ static int setup(void **state)
 
 static int teardown(void **state)
 {
+    acceptor_free(&((struct rig *)*state)->a);
     free(*state);
     return 0;
 }
@@ -244,8 +251,7 @@ static bool holds(const struct rig *r, uint64_t slot, struct ballot e)
 /* Begins with slots 1..last of one ballot on disk, of which `lost` has lost its value. */
 static void begin_with_lost(struct rig *r, uint64_t last, uint64_t lost, uint64_t commit)
 {
-    static struct paxos_log log;
-    memset(&log, 0, sizeof log);
+    struct paxos_log log = EMPTY_LOG;
     for (uint64_t s = 1; s <= last; s++) {
         struct ballot e = A(1);
         assert_true(paxos_log_append(&log, s, &e));

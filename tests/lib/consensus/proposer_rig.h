@@ -264,7 +264,7 @@ static void promise(struct rig *r, uint32_t i, const struct log_text *t)
     m.u.promise.base = t->base;
     m.u.promise.commit = t->commit;
     m.u.promise.size_blocks = 1000;
-    m.u.promise.credits = (struct credits){.slabs = 1000, .slot_limit = 1000000};
+    m.u.promise.credits = (struct credits){.blocks = 16000, .slot_limit = 1000000};
     m.u.promise.n_runs = t->n_runs;
     m.u.promise.runs = t->run;
     m.u.promise.n_lost = t->n_lost;
@@ -293,7 +293,7 @@ static void opened_as(struct rig *r, uint32_t i, uint64_t slot, bool needs_resyn
 {
     struct msg m = answer(r, MSG_OPENED);
     m.u.opened.m = slot;
-    m.u.opened.credits = (struct credits){.slabs = 1000, .slot_limit = 1000000};
+    m.u.opened.credits = (struct credits){.blocks = 16000, .slot_limit = 1000000};
     m.u.opened.needs_resync = needs_resync;
     say(r, i, m);
 }
@@ -316,14 +316,14 @@ static void received(struct rig *r, uint32_t i, uint64_t through)
 {
     struct msg m = answer(r, MSG_ACCEPTED);
     m.u.accepted.through = through;
-    m.u.accepted.credits = (struct credits){.slabs = 1000, .slot_limit = 1000000};
+    m.u.accepted.credits = (struct credits){.blocks = 16000, .slot_limit = 1000000};
     m.u.accepted.needs_resync = 1;
     say(r, i, m);
 }
 
 static void accepted(struct rig *r, uint32_t i, uint64_t through)
 {
-    accepted_with(r, i, through, (struct credits){.slabs = 1000, .slot_limit = 1000000});
+    accepted_with(r, i, through, (struct credits){.blocks = 16000, .slot_limit = 1000000});
 }
 
 static void beat_ack_as(struct rig *r, uint32_t i, uint64_t t, uint64_t lease, uint64_t commit,
@@ -333,7 +333,7 @@ static void beat_ack_as(struct rig *r, uint32_t i, uint64_t t, uint64_t lease, u
     m.u.beat_ack.t_ns = t;
     m.u.beat_ack.lease_ns = lease;
     m.u.beat_ack.commit = commit;
-    m.u.beat_ack.credits = (struct credits){.slabs = 1000, .slot_limit = 1000000};
+    m.u.beat_ack.credits = (struct credits){.blocks = 16000, .slot_limit = 1000000};
     m.u.beat_ack.needs_resync = needs_resync;
     say(r, i, m);
 }

@@ -129,6 +129,7 @@ void px_free(struct px_cluster *c)
     }
     for (unsigned n = 0; n < c->n_nodes; n++) {
         struct px_node *d = &c->node[n];
+        acceptor_free(&d->a);
         px_queue_free(&d->held);
         px_forget_values(d);
         for (uint32_t i = 0; i < d->n_records; i++)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The nodes: an acceptor and its disk, which is the list of records that it handed out; what of
  * them is durable, a crash, a restart from them, rot. */
+#include "base/io/error.h"
 #include "tests/lib/consensus/px_internal.h"
 
 /* ---- what is chosen ---- */
@@ -262,6 +263,7 @@ void px_crash(struct px_cluster *c, unsigned n, uint32_t landed)
 struct replay {
     struct acceptor_state s;
     struct paxos_log log;
+    struct run runs[RUNS_MAX];
     uint64_t lost[LOST_MAX];
     struct membership known;       /* the committed one, set by a resync */
     struct membership uncommitted; /* s.uncommitted, if any */
@@ -338,7 +340,7 @@ static void replay_membership(struct replay *x, const struct entry *e, bool comm
 static void replay_log(struct replay *x, struct px_cluster *c, struct px_node *d, uint64_t commit)
 {
     struct acceptor_state *s = &x->s;
-    x->log.base = x->base;
+    x->log = (struct paxos_log){.base = x->base, .cap = RUNS_MAX, .run = x->runs};
     s->committed = x->known;
     for (uint64_t k = 1; k <= x->last; k++) {
         struct entry *e = x->entry[k];
@@ -386,8 +388,9 @@ void px_restart(struct px_cluster *c, unsigned n, uint64_t commit)
         d->record[i].seq = 0;
     TRACE(c, "restart node %u: last %" PRIu64 " commit %" PRIu64 " lost %u", n, x.last, x.s.commit,
           x.s.n_lost);
-    acceptor_init(&d->a, &x.s, px_clock_of(c, d->skew_ppm));
-    d->a.credits = (struct credits){.slabs = 1u << 20, .slot_limit = UINT64_MAX};
+    acceptor_free(&d->a);
+    acceptor_init(&d->a, &x.s, realloc_must, px_clock_of(c, d->skew_ppm));
+    d->a.credits = (struct credits){.blocks = 1u << 20, .slot_limit = UINT64_MAX};
     CHECK(c, ballot_compare(&d->a.promised, &d->confirmed) >= 0,
           "node %u forgot a promise that it told", n);
     CHECK(c, d->a.max_lease_ns >= d->lease_told_ns, "node %u forgot a lease that it told", n);

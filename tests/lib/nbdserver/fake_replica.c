@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/util/crc32c.h"
 
 struct fake_connection {
@@ -115,6 +116,8 @@ static void apply(struct fake_replica *f, uint64_t through)
         assert(e && e->slot == f->applied);
         assert(e->kind == ENTRY_SESSION || e->kind == ENTRY_MEMBER ||
                e->block + e->nblocks <= FAKE_BLOCKS);
+        if (f->applying_gives_credit)
+            f->acceptor->credits.blocks += e->nblocks;
         for (uint32_t i = 0; i < e->nblocks; i++) {
             uint64_t b = e->block + i;
             f->zero[b] = e->kind != ENTRY_WRITE;
@@ -514,17 +517,17 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
                                 .size_blocks = FAKE_BLOCKS,
                                 .log = &empty,
                                 .committed = *members};
-    acceptor_init(f->acceptor, &st, io_now(f->reactor));
+    acceptor_init(f->acceptor, &st, realloc_must, io_now(f->reactor));
     fake_replica_set_credits(f, 1u << 20, false);
     snprintf(address, sizeof address, "%s:7000", host);
     int rc = io_listen(f->reactor, address, on_accept, f, &f->listener);
     assert(rc == 0);
 }
 
-void fake_replica_set_credits(struct fake_replica *f, uint64_t slabs, bool growing)
+void fake_replica_set_credits(struct fake_replica *f, uint64_t blocks, bool growing)
 {
     f->acceptor->credits =
-        (struct credits){.slabs = slabs, .slot_limit = UINT64_MAX / 2, .growing = growing};
+        (struct credits){.blocks = blocks, .slot_limit = UINT64_MAX / 2, .growing = growing};
 }
 
 void fake_replica_drop_connections(struct fake_replica *f)
@@ -548,6 +551,7 @@ void fake_replica_close(struct fake_replica *f)
     sim_reactor_crash(f->sim, SIM_KILL);
     for (struct list *l; (l = list_pop_front(&gone));)
         free(container_of(l, struct fake_connection, link));
+    acceptor_free(f->acceptor);
     free(f->acceptor);
     free(f->effects.effect);
     free(f->block);

@@ -40,12 +40,13 @@ struct fake_replica {
     unsigned n_peers;
     /* faults and knobs */
     struct sim_range durable_ns, read_ns;
-    bool bad[FAKE_BLOCKS];                                /* answers BAD */
-    bool corrupt[FAKE_BLOCKS];                            /* answers with a flipped bit */
-    const char *refuses;                                  /* every HELLO, for this reason */
-    bool absent;                                          /* says that it has no such group */
-    bool mute_reads;                                      /* takes READs and never answers */
-    uint32_t behind;                                      /* so many READs are answered BEHIND */
+    bool bad[FAKE_BLOCKS];      /* answers BAD */
+    bool corrupt[FAKE_BLOCKS];  /* answers with a flipped bit */
+    const char *refuses;        /* every HELLO, for this reason */
+    bool absent;                /* says that it has no such group */
+    bool mute_reads;            /* takes READs and never answers */
+    bool applying_gives_credit; /* an applied entry adds its blocks to the credits */
+    uint32_t behind;            /* so many READs are answered BEHIND */
     uint64_t n_reads, n_data, n_status_extents, n_cached; /* n_cached: blocks */
 };
 
@@ -56,7 +57,7 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
                        unsigned n_peers);
 /* Frees what it has; the world's process ends with it. */
 void fake_replica_close(struct fake_replica *f);
-void fake_replica_set_credits(struct fake_replica *f, uint64_t slabs, bool growing);
+void fake_replica_set_credits(struct fake_replica *f, uint64_t blocks, bool growing);
 /* Cuts every connection to it. */
 void fake_replica_drop_connections(struct fake_replica *f);
 

@@ -6,8 +6,6 @@
 #include "replica/store/disk/superblock.h"
 #include "tests/lib/base/record.h"
 
-#define META_PAGES 80u
-
 static void quiet(void *user, enum log_level level, const char *text)
 {
     if (getenv("QBD_TEST_LOG"))
@@ -73,15 +71,16 @@ static bool is_formatted(void *user)
 static void format(struct rr *rr)
 {
     struct store_devices d;
-    rr->sb = (struct superblock){.cluster = rr->config.id,
-                                 .identity = rr->config.replicas[0].identity,
-                                 .name = "replica-1",
-                                 .generation = 1,
-                                 .shard_count = rr->n_shards ? rr->n_shards : 1,
-                                 .wal_bytes = rr->wal_bytes,
-                                 .extent_bytes = 16u << 20,
-                                 .capacity_bytes = rr->capacity_bytes,
-                                 .meta_pages = META_PAGES};
+    rr->sb = (struct superblock){
+        .cluster = rr->config.id,
+        .identity = rr->config.replicas[0].identity,
+        .name = "replica-1",
+        .generation = 1,
+        .shard_count = rr->n_shards ? rr->n_shards : 1,
+        .wal_bytes = rr->wal_bytes,
+        .extent_bytes = 16u << 20,
+        .capacity_bytes = rr->capacity_bytes,
+        .meta = {.group_pages = rr->group_pages, .bitmap_pages = 4, .region_pages = 16}};
     memset(rr->sb.salt, 3, sizeof rr->sb.salt);
     rr->dir = sim_dir_new(rr->world, "data", UINT64_C(1) << 40);
     rr->superblock = sim_disk_new(rr->world, rr->dir, "superblock", SUPERBLOCK_BYTES);
@@ -89,8 +88,8 @@ static void format(struct rr *rr)
         char extent[40];
         snprintf(extent, sizeof extent, "%s/00000", name_of(rr, "extents", i));
         rr->wal = sim_disk_new(rr->world, rr->dir, name_of(rr, "wal", i), rr->wal_bytes);
-        rr->meta = sim_disk_new(rr->world, rr->dir, name_of(rr, "meta", i),
-                                (2 + 2 * META_PAGES) * (uint64_t)BLOCK_SIZE);
+        rr->meta =
+            sim_disk_new(rr->world, rr->dir, name_of(rr, "meta", i), meta_bytes(&rr->sb.meta));
         sim_disk_new(rr->world, rr->dir, extent, rr->sb.extent_bytes);
         *superblock_extents(&rr->sb, i) = 1;
     }
@@ -122,10 +121,11 @@ struct rr *rr_new(uint64_t seed)
         rr->source_identity[i] = c->identity;
     }
     rr->options = (struct store_options){.overlay_bytes = 8u << 20,
-                                         .leaf_cache_bytes = 64u << 10,
+                                         .map_cache_bytes = 64u << 10,
                                          .checkpoint_idle_ns = 5 * NS_PER_S,
                                          .write_back_depth = 4};
     rr->wal_bytes = 8u << 20;
+    rr->group_pages = RR_GROUPS;
     rr->capacity_bytes = 16u << 20;
     rr->others = sim_reactor_new(rr->world, "others", UINT64_C(256) << 20);
     static const struct record_rule rules[] = {
@@ -400,9 +400,20 @@ void rr_say(struct rr_probe *p, struct msg m)
 {
     if (uuid_is_zero(&m.target))
         m.target = p->rr->config.replicas[0].identity;
-    if (m.group == 0)
+    if (m.group == 0 && m.type != MSG_STATUS)
         m.group = p->group ? p->group : RR_GROUP;
     wire_peer_send(&p->peer, &m);
+}
+
+void rr_ask_blocks(struct rr_probe *p, uint64_t cookie, uint64_t block, uint32_t nblocks,
+                   struct log_pos at)
+{
+    struct msg m = {.type = MSG_BLOCKS,
+                    .cookie = cookie,
+                    .u.blocks = {.at = at, .block = block, .nblocks = nblocks, .most = nblocks}};
+    for (uint32_t i = 0; i < nblocks; i++)
+        bit_set(m.u.blocks.want, i);
+    rr_say(p, m);
 }
 
 struct taking {
@@ -548,6 +559,27 @@ void rr_applied(struct rr *rr, uint64_t slot)
                  (int)slot);
 }
 
+void rr_drop(struct rr *rr)
+{
+    struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+    rr_say(p, (struct msg){.type = MSG_DROP});
+    assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error, 0);
+    assert_null(rr_group(rr));
+}
+
+void rr_expect_nothing_left(struct rr *rr)
+{
+    const struct replica *r = rr->replica;
+    struct store_stats st;
+    rr_run(rr, 60 * NS_PER_S);
+    assert_true(list_empty(&r->groups) && list_empty(&r->dropped) && list_empty(&r->peer_users));
+    assert_int_equal(r->n_streams + r->n_repairs, 0);
+    store_get_stats(r->store, &st);
+    assert_int_equal(st.groups + st.dropped_groups + st.regions, 0);
+    assert_int_equal(st.reserved_bytes, 0);
+    assert_int_equal(st.free_bytes, st.provisioned_bytes);
+}
+
 /* ---- as other replicas ---- */
 
 static void source_serve(struct rr_probe *p, const struct msg *m)
@@ -564,7 +596,7 @@ static void source_serve(struct rr_probe *p, const struct msg *m)
                                     .role = ROLE_REPLICA,
                                     .cluster = rr->config.id,
                                     .identity = rr->source_identity[p->index],
-                                    .features = rr->source_features[p->index]}};
+                                    .n_shards = rr->source_shards[p->index]}};
     strcpy(hello.u.hello.name, rr->config.replicas[p->index].name);
     wire_peer_send(&p->peer, &hello);
 }

@@ -11,12 +11,14 @@
 
 #include <cmocka.h>
 
+#include "base/util/bits.h"
 #include "replica/replica_internal.h"
 #include "replica/shards.h"
 #include "tests/sim/world/simio.h"
 
 #define RR_REPLICAS 3
 #define RR_GROUP 5
+#define RR_GROUPS 64u /* the default limit of a shard */
 #define RR_BLOCKS 4096u
 #define RR_GOT_MAX 2048u
 #define RR_THREADS 2u /* of a replica of several shards */
@@ -63,6 +65,7 @@ struct rr {
     struct shards shards;
     struct store_options options;
     uint64_t wal_bytes, capacity_bytes;
+    uint32_t group_pages;
     uint64_t scrub_bytes_per_s, scrub_interval_ns; /* 0: no scrub in the background */
     const char *listen;                            /* the replica's, when not the configuration's */
     bool formatted, ready, closed;
@@ -73,7 +76,7 @@ struct rr {
     void (*serve[RR_REPLICAS])(struct rr_probe *p,
                                const struct msg *m); /* of fake replicas; NULL: the greeting only */
     struct uuid source_identity[RR_REPLICAS];
-    uint64_t source_features[RR_REPLICAS];
+    uint32_t source_shards[RR_REPLICAS];
     struct rr_probe *last_source;
     unsigned n_source_connects;
 };
@@ -95,6 +98,9 @@ struct rr_probe *rr_connect(struct rr *rr);
 struct rr_probe *rr_greet(struct rr *rr, enum node_role role);
 /* target and group are filled in. */
 void rr_say(struct rr_probe *p, struct msg m);
+/* Sends a BLOCKS that asks for the data of all blocks in the range. */
+void rr_ask_blocks(struct rr_probe *p, uint64_t cookie, uint64_t block, uint32_t nblocks,
+                   struct log_pos at);
 /* Runs until a message of this type comes (others are skipped), at most 30 s of simulated time. */
 struct rr_got *rr_take(struct rr_probe *p, enum msg_type type);
 /* Runs until the connection is gone; a REFUSED with this text came before. */
@@ -114,6 +120,10 @@ void rr_accept(struct rr_probe *p, uint64_t round, struct entry *e,
 void rr_beat(struct rr_probe *p, uint64_t round, uint64_t commit);
 /* Runs until the replica has applied it. */
 void rr_applied(struct rr *rr, uint64_t slot);
+/* Drops RR_GROUP as a tool, and waits for the reply. */
+void rr_drop(struct rr *rr);
+/* Lets the background work finish, and checks that the replica has no group and uses no space. */
+void rr_expect_nothing_left(struct rr *rr);
 /* A fake replica listens under that index of the configuration (1, 2). */
 void rr_source(struct rr *rr, unsigned i, void (*serve)(struct rr_probe *p, const struct msg *m));
 

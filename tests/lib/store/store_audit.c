@@ -1,231 +1,437 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* An auditor of a store's disks that shares nothing with the store but the format: see t_audit in
- * store_harness.h. */
+/* The audit of a store's disks. It shares only format.h with the store, so that a bug in the store
+ * cannot hide itself. See t_audit_problem() in store_harness.h. */
 #include "tests/lib/store/store_harness.h"
 
-#include "replica/store/disk/superblock.h"
+#include <inttypes.h>
 
-static bool crc_ok(const void *page, size_t at)
+struct audit {
+    struct store_test *t;
+    struct t_audit *result;
+    jmp_buf failed;
+    struct superblock sb;
+    uint64_t n_places;
+    uint64_t *reached;         /* One bit for each place. */
+    struct group_page **group; /* Indexed by the page. NULL if it is absent. */
+    struct hash regions;       /* The regions that have a row. */
+    /* The current row. The model is NULL if the group has none. */
+    const struct region_row *row;
+    const struct group_page *page;
+    struct t_group *model;
+    uint32_t used_blocks;
+};
+
+static PRINTF_LIKE(2, 3) _Noreturn void refuse(struct audit *a, const char *fmt, ...)
 {
-    uint8_t copy[BLOCK_SIZE];
-    uint32_t crc;
-    memcpy(copy, page, sizeof copy);
-    memcpy(&crc, copy + at, 4);
-    memset(copy + at, 0, 4);
-    return crc32c(copy, sizeof copy) == crc;
+    va_list args;
+    va_start(args, fmt);
+    vsnprintf(a->result->problem, sizeof a->result->problem, fmt, args);
+    va_end(args);
+    longjmp(a->failed, 1);
+}
+
+#define REQUIRE(a, condition, ...)  \
+    do {                            \
+        if (!(condition))           \
+            refuse(a, __VA_ARGS__); \
+    } while (0)
+
+static bool is_zero(const void *bytes, size_t n)
+{
+    const uint8_t *p = bytes;
+    return p[0] == 0 && memcmp(p, p + 1, n - 1) == 0;
+}
+
+/* ---- finding pages ---- */
+
+/* The superblock and the root have their CRC at the same offset. */
+static bool is_sealed(const void *page, uint64_t magic)
+{
+    struct root copy;
+    memcpy(&copy, page, sizeof copy);
+    uint32_t crc = copy.crc;
+    copy.crc = 0;
+    return copy.magic == magic && copy.version == DISK_VERSION && crc32c(&copy, sizeof copy) == crc;
+}
+
+static void read_superblock(struct store_test *t, struct superblock *ret)
+{
+    ret->generation = 0;
+    for (unsigned i = 0; i < SUPERBLOCK_COPIES; i++) {
+        struct superblock copy;
+        sim_disk_peek(t->superblock, i * SUPERBLOCK_STRIDE, &copy, sizeof copy);
+        if (is_sealed(&copy, SUPERBLOCK_MAGIC) && copy.generation > ret->generation)
+            *ret = copy;
+    }
+    assert_true(ret->generation > 0);
 }
 
 static void read_root(struct store_test *t, struct root *ret)
 {
-    struct root r[2];
-    bool found = false;
-    sim_disk_peek(t->meta, 0, r, sizeof r);
+    ret->checkpoint = 0;
     for (unsigned i = 0; i < 2; i++) {
-        if (!crc_ok(&r[i], offsetof(struct root, crc)) || r[i].magic != META_MAGIC + META_ROOT ||
-            (found && r[i].checkpoint < ret->checkpoint))
-            continue;
-        *ret = r[i];
-        found = true;
+        struct root r;
+        sim_disk_peek(t->meta, i * BLOCK_SIZE, &r, sizeof r);
+        if (is_sealed(&r, ROOT_MAGIC) && r.checkpoint % 2 == i && r.checkpoint > ret->checkpoint)
+            *ret = r;
     }
-    assert_true(found);
+    assert_true(ret->checkpoint > 0);
 }
 
-static void read_page(struct store_test *t, const struct root *r, uint32_t page,
-                      enum meta_kind kind, void *to)
+uint64_t t_find_meta_page(struct store_test *t, uint32_t page)
 {
-    sim_disk_peek(t->meta,
-                  (2 + 2 * (uint64_t)page + (r->place[page / 8] >> (page % 8) & 1)) * BLOCK_SIZE,
-                  to, BLOCK_SIZE);
-    const struct meta_header *h = to;
-    assert_true(crc_ok(to, offsetof(struct meta_header, crc)));
-    assert_true(h->magic == META_MAGIC + (uint64_t)kind && h->number == page &&
-                h->checkpoint <= r->checkpoint);
+    struct root root;
+    struct index_page p;
+    uint32_t i = page / INDEX_ENTRIES, k = page % INDEX_ENTRIES;
+    read_root(t, &root);
+    if (!bit_get(root.index.present, i))
+        return 0;
+    sim_disk_peek(t->meta, meta_index_offset(i, bit_get(root.index.place, i)), &p, sizeof p);
+    return bit_get(p.index.present, k)
+               ? meta_page_offset(&t->geometry, page, bit_get(p.index.place, k))
+               : 0;
 }
 
-struct sim_disk *t_extent(struct store_test *t, uint64_t slab, uint64_t *ret_off)
+struct sim_disk *t_extent(struct store_test *t, uint32_t number)
 {
-    uint64_t per = t->extent_bytes / SLAB_BYTES;
     char name[32];
-    snprintf(name, sizeof name, "extents/%05u", (unsigned)(slab / per));
-    *ret_off = slab % per * SLAB_BYTES;
-    struct sim_disk *d = sim_dir_find(t->dir, name);
-    assert_non_null(d);
-    return d;
+    snprintf(name, sizeof name, "extents/%05u", number);
+    return sim_dir_find(t->dir, name);
 }
 
-static struct sim_disk *leaf_at(struct store_test *t, const struct region_entry *e, unsigned l,
-                                uint64_t *ret_off)
+struct sim_disk *t_find_place(struct store_test *t, uint64_t place, uint64_t *ret_off)
 {
-    struct sim_disk *d = t_extent(t, e->leaf_slab[l / LEAVES_PER_SLAB], ret_off);
-    *ret_off += ((l % LEAVES_PER_SLAB) * 2 + (e->place >> l & 1)) * BLOCK_SIZE;
-    return d;
+    *ret_off = place * BLOCK_SIZE % t->extent_bytes;
+    return t_extent(t, (uint32_t)(place * BLOCK_SIZE / t->extent_bytes));
 }
 
-static void claim(uint8_t *reached, uint64_t slabs, uint32_t slab, struct t_audit *a)
+static bool belongs_to(struct store_test *t, const struct region_row *row, const struct t_group *g)
 {
-    assert_true(slab < slabs);
-    assert_false(reached[slab]); /* one owner */
-    reached[slab] = 1;
-    a->reachable++;
+    struct group_page p;
+    sim_disk_peek(t->meta, t_find_meta_page(t, row->group_page), &p, sizeof p);
+    return p.group == g->id && p.size_blocks == g->size_blocks;
 }
 
-static void audit_leaf(struct store_test *t, const struct region_entry *e, unsigned l,
-                       uint8_t *reached, uint64_t slabs, struct t_audit *a)
+struct sim_disk *t_find_heads(struct store_test *t, unsigned g, uint64_t block, uint64_t *ret_off)
 {
-    struct leaf p;
-    uint64_t off;
-    struct sim_disk *d = leaf_at(t, e, l, &off);
-    static uint8_t block[BLOCK_SIZE];
-    sim_disk_peek(d, off, &p, sizeof p);
-    assert_true(crc_ok(&p, offsetof(struct leaf, header.crc)));
-    assert_true(p.header.magic == META_MAGIC + META_LEAF && p.header.group == e->group &&
-                p.header.number == (uint64_t)e->region * REGION_LEAVES + l &&
-                p.header.checkpoint <= a->root.checkpoint);
-    a->leaves++;
-    assert_true(e->changed_at >= p.changed_at[0] && e->changed_at >= p.changed_at[1]);
-    bool stale = e->stale >> l & 1;
-    for (unsigned i = 0; i < LEAF_SLABS; i++) {
-        assert_int_equal(p.slab[i] != SLAB_NONE,
-                         e->mapped[(l * LEAF_SLABS + i) / 8] >> ((l * LEAF_SLABS + i) % 8) & 1);
-        if (p.slab[i] != SLAB_NONE) {
-            claim(reached, slabs, p.slab[i], a);
-            a->mapped++;
-        }
-        for (unsigned k = 0; k < SLAB_BLOCKS; k++) {
-            unsigned b = i * SLAB_BLOCKS + k;
-            bool zero = p.zero[b / 8] >> (b % 8) & 1, bad = p.bad[b / 8] >> (b % 8) & 1,
-                 lost = p.lost[b / 8] >> (b % 8) & 1;
-            a->bad_blocks += bad;
-            if (p.slab[i] == SLAB_NONE)
-                assert_true(zero || bad || lost);
-            if (zero || bad || lost || stale)
-                continue;
-            d = t_extent(t, p.slab[i], &off);
-            sim_disk_peek(d, off + k * BLOCK_SIZE, block, sizeof block);
-            assert_int_equal(crc32c(block, sizeof block), p.crc[b]);
-        }
+    for (uint32_t i = 0; i < t->geometry.region_pages; i++) {
+        struct regions_page p;
+        uint64_t off = t_find_meta_page(t, meta_regions_page0(&t->geometry) + i);
+        if (off == 0)
+            continue;
+        sim_disk_peek(t->meta, off, &p, sizeof p);
+        for (const struct region_row *row = p.row; row < p.row + ROWS_PER_PAGE; row++)
+            if (row->heads.state == POINTER_DATA && row->region == block / REGION_BLOCKS &&
+                belongs_to(t, row, &t->group[g]))
+                return t_find_place(t, row->heads.place, ret_off);
     }
+    return NULL;
 }
 
-void t_audit(struct store_test *t, struct t_audit *ret)
+/* Follows pointer i of the map page at *off. */
+static struct sim_disk *follow(struct store_test *t, struct sim_disk *d, unsigned i, uint64_t *off)
 {
-    static uint8_t page[BLOCK_SIZE];
-    memset(ret, 0, sizeof *ret);
-    struct root *r = &ret->root;
-    read_root(t, r);
-    static uint8_t image[SUPERBLOCK_BYTES];
-    struct superblock sb; /* it may have grown since its start */
-    sim_disk_peek(t->superblock, 0, image, sizeof image);
-    assert_null(superblock_pick(image, &sb));
-    uint64_t slabs = sb.n_extents * (t->extent_bytes / SLAB_BYTES);
-    uint8_t *reached = calloc(slabs, 1), *used = calloc(slabs, 1);
-    for (uint32_t i = 0; i < r->n_bitmap_pages; i++) {
-        read_page(t, r, r->bitmap_page0 + i, META_BITMAP, page);
-        const struct bitmap_page *b = (const void *)page;
-        for (uint64_t k = 0; k < BITMAP_BITS; k++) {
-            uint64_t slab = i * BITMAP_BITS + k;
-            bool set = b->used[k / 8] >> (k % 8) & 1;
-            if (slab >= slabs) {
-                assert_false(set);
-                continue;
-            }
-            used[slab] = set;
-            ret->used += set;
-        }
-    }
-    static uint8_t regions[BLOCK_SIZE];
-    for (uint32_t i = 0; i < r->n_region_pages; i++) {
-        read_page(t, r, r->regions_page0 + i, META_REGIONS, regions);
-        for (unsigned k = 0; k < REGIONS_PER_PAGE; k++) {
-            const struct region_entry *e =
-                &((const struct regions_page *)(const void *)regions)->entry[k];
-            if (e->group == 0)
-                continue;
-            for (unsigned q = 0; q < REGION_LEAVES / LEAVES_PER_SLAB; q++)
-                if (e->leaf_slab[q] != SLAB_NONE)
-                    claim(reached, slabs, e->leaf_slab[q], ret);
-            for (unsigned l = 0; l < REGION_LEAVES; l++)
-                if (e->present >> l & 1)
-                    audit_leaf(t, e, l, reached, slabs, ret);
-        }
-    }
-    for (uint64_t i = 0; i < slabs; i++)
-        assert_true(used[i] || !reached[i]);
-    free(reached);
-    free(used);
-}
-
-static bool find_region(struct store_test *t, unsigned g, uint64_t block, struct region_entry *ret)
-{
-    static uint8_t page[BLOCK_SIZE];
-    struct root r;
-    read_root(t, &r);
-    for (uint32_t i = 0; i < r.n_region_pages; i++) {
-        read_page(t, &r, r.regions_page0 + i, META_REGIONS, page);
-        for (unsigned k = 0; k < REGIONS_PER_PAGE; k++) {
-            const struct region_entry *e =
-                &((const struct regions_page *)(const void *)page)->entry[k];
-            if (e->group != t->group[g].id || e->region != block / REGION_BLOCKS)
-                continue;
-            *ret = *e;
-            return true;
-        }
-    }
-    return false;
+    struct pointer p = {0};
+    if (d)
+        sim_disk_peek(d, *off + i * sizeof p, &p, sizeof p);
+    return pointer_has_place(&p) ? t_find_place(t, p.place, off) : NULL;
 }
 
 struct sim_disk *t_find_leaf(struct store_test *t, unsigned g, uint64_t block, uint64_t *ret_off)
 {
-    struct region_entry e;
-    unsigned l = block % REGION_BLOCKS / LEAF_BLOCKS;
-    if (!find_region(t, g, block, &e) || !(e.present >> l & 1))
-        return NULL;
-    return leaf_at(t, &e, l, ret_off);
+    unsigned chunk = block / CHUNK_BLOCKS % REGION_CHUNKS;
+    return follow(t, t_find_heads(t, g, block, ret_off), chunk, ret_off);
 }
 
 struct sim_disk *t_find_data(struct store_test *t, unsigned g, uint64_t block, uint64_t *ret_off)
 {
-    struct leaf p;
-    uint64_t off;
-    struct sim_disk *d = t_find_leaf(t, g, block, &off);
-    if (!d)
-        return NULL;
-    sim_disk_peek(d, off, &p, sizeof p);
-    unsigned b = block % LEAF_BLOCKS;
-    if (p.slab[b / SLAB_BLOCKS] == SLAB_NONE)
-        return NULL;
-    d = t_extent(t, p.slab[b / SLAB_BLOCKS], ret_off);
-    *ret_off += b % SLAB_BLOCKS * BLOCK_SIZE;
-    return d;
+    return follow(t, t_find_leaf(t, g, block, ret_off), block % CHUNK_BLOCKS, ret_off);
 }
 
-void t_check_changed(struct store_test *t, unsigned gi)
+/* ---- the map ---- */
+
+static const uint8_t *read_place(struct audit *a, uint64_t place)
 {
-    struct t_group *g = &t->group[gi];
-    for (uint64_t chunk = 0; chunk * CHUNK_BLOCKS < g->size_blocks; chunk++) {
-        uint64_t off, last_write = 0, from = chunk * CHUNK_BLOCKS, to = from + CHUNK_BLOCKS;
-        struct leaf p;
-        for (uint64_t slot = 1; slot <= g->saved_applied; slot++) {
-            const struct t_spec *s = &g->spec[g->log[slot]];
-            if (s->nblocks == 0 || s->block >= to || s->block + s->nblocks <= from)
-                continue;
-            if (s->kind == ENTRY_WRITE)
-                last_write = slot;
-        }
-        struct sim_disk *d = t_find_leaf(t, gi, from, &off);
-        if (!d) { /* what was written and trimmed again within the overlay left its slot to the
-                     region alone */
-            struct region_entry e;
-            assert_true(last_write == 0 ||
-                        (find_region(t, gi, from, &e) && e.changed_at >= last_write));
-            continue;
-        }
-        sim_disk_peek(d, off, &p, sizeof p);
-        uint64_t changed = p.changed_at[chunk % LEAF_CHUNKS];
-        /* Trims of what was never written leave no trace. A new leaf takes its region's word for
-         * what came and went there. */
-        assert_true(changed >= last_write && changed <= g->saved_applied);
+    uint64_t off;
+    struct sim_disk *d = t_find_place(a->t, place, &off);
+    return sim_disk_page(d, off, false);
+}
+
+/* Checks the pointer's fields, and records that its place is in use. */
+static void claim(struct audit *a, const struct pointer *p)
+{
+    uint64_t place = p->place;
+    REQUIRE(a, p->state <= POINTER_UNKNOWN, "a pointer has an unknown state");
+    REQUIRE(a,
+            (place == 0 || pointer_has_place(p)) && (p->crc == 0 || p->state == POINTER_DATA) &&
+                (p->birth == 0 || p->state != POINTER_NEVER),
+            "a pointer of state %d has a field that is not zero", (int)p->state);
+    if (!pointer_has_place(p))
+        return;
+    REQUIRE(a, place < a->n_places, "place %" PRIu64 " is beyond the last extent", place);
+    REQUIRE(a, !bit_get(a->reached, place), "N5: place %" PRIu64 " is used twice", place);
+    bit_set(a->reached, place);
+    a->result->reachable++;
+}
+
+static void read_map_page(struct audit *a, const struct pointer *p, struct map_page *ret)
+{
+    uint64_t birth = 0;
+    memcpy(ret, read_place(a, p->place), sizeof *ret);
+    REQUIRE(a, crc32c(ret, sizeof *ret) == p->crc,
+            "the map page at place %" PRIu64 " has a wrong checksum", (uint64_t)p->place);
+    for (unsigned i = 0; i < PAGE_POINTERS; i++)
+        birth = max_u64(birth, ret->pointer[i].birth);
+    REQUIRE(a, p->birth == birth, "N2: a pointer to a page lacks the page's highest birth");
+}
+
+static bool covers(const struct t_group *g, uint64_t slot, uint64_t block)
+{
+    const struct t_spec *s = &g->spec[g->log[slot]];
+    return block >= s->block && block - s->block < s->nblocks;
+}
+
+/* An unfinished checkpoint may have overwritten a block in place. */
+static bool may_be_overwritten(const struct audit *a, uint64_t block)
+{
+    if (!a->model || a->model->dropped)
+        return true;
+    for (uint64_t slot = a->page->applied.slot + 1; slot <= a->model->committed; slot++)
+        if (covers(a->model, slot, block))
+            return true;
+    return false;
+}
+
+static void compare_with_model(struct audit *a, uint64_t block, const struct pointer *p)
+{
+    static uint8_t want[BLOCK_SIZE];
+    struct t_block b = t_model_block(a->model, block);
+    uint64_t birth = p->birth;
+    /* An entry after b.birth that covers the block is a TRIM or ZERO that the store may ignore. */
+    REQUIRE(a,
+            birth == b.birth || (birth > b.birth && birth <= a->page->applied.slot &&
+                                 covers(a->model, birth, block)),
+            "N2: block %" PRIu64 " has the birth %" PRIu64 " instead of %" PRIu64, block, birth,
+            b.birth);
+    if (b.content)
+        t_pattern(b.content, want);
+    REQUIRE(a,
+            b.content ? p->state == POINTER_DATA && p->crc == crc32c(want, BLOCK_SIZE)
+                      : pointer_reads_zero(p),
+            "block %" PRIu64 " differs from the model", block);
+}
+
+static void audit_block(struct audit *a, uint64_t block, const struct pointer *p, bool stale)
+{
+    if (p->state == POINTER_UNKNOWN || p->state == POINTER_LOST) {
+        a->result->bad_blocks += !stale;
+        return;
     }
+    if (stale && p->birth <= a->page->resync_start)
+        return;
+    if (a->model)
+        compare_with_model(a, block, p);
+    REQUIRE(a,
+            p->state != POINTER_DATA || crc32c(read_place(a, p->place), BLOCK_SIZE) == p->crc ||
+                may_be_overwritten(a, block),
+            "the data of block %" PRIu64 " has a wrong checksum", block);
+}
+
+static void audit_chunk(struct audit *a, unsigned index, const struct pointer *head)
+{
+    struct map_page leaf;
+    uint64_t chunk = (uint64_t)a->row->region * REGION_CHUNKS + index;
+    bool has_leaf = head->state == POINTER_DATA;
+    REQUIRE(a, head->state != POINTER_ZERO, "a head has the state ZERO");
+    REQUIRE(a, bit_get(a->row->present, index) == (head->state != POINTER_NEVER),
+            "the present bit of chunk %" PRIu64 " contradicts its head", chunk);
+    claim(a, head);
+    if (head->state == POINTER_NEVER) /* audit_model() checks these chunks. */
+        return;
+    if (has_leaf)
+        read_map_page(a, head, &leaf);
+    a->result->leaves += has_leaf;
+    for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
+        const struct pointer *p = has_leaf ? &leaf.pointer[i] : head;
+        claim(a, p);
+        a->used_blocks += pointer_has_place(p);
+        audit_block(a, chunk * CHUNK_BLOCKS + i, p, bit_get(a->row->stale, index));
+    }
+}
+
+/* ---- meta ---- */
+
+/* Returns the model of a group that is not dropped on disk, at the page's applied slot. */
+static struct t_group *model_of(struct audit *a, const struct group_page *p)
+{
+    if ((p->flags & GROUP_FLAG_DROPPED) || p->group >= T_UNMODELLED_ID)
+        return NULL;
+    for (struct t_group *g = a->t->group; g < a->t->group + a->t->n_groups; g++) {
+        if (g->id != p->group || g->size_blocks != p->size_blocks)
+            continue;
+        REQUIRE(a, p->applied.slot <= g->committed, "the page has applied an uncommitted slot");
+        t_model_move(g, p->applied.slot);
+        return g;
+    }
+    refuse(a, "group %" PRIu64 " was never created", p->group);
+}
+
+static uint64_t region_key(uint32_t group_page, uint64_t region)
+{
+    return (uint64_t)group_page << 32 | region;
+}
+
+static void audit_row(struct audit *a, const struct region_row *row)
+{
+    struct map_page heads = {0};
+    uint64_t key = region_key(row->group_page, row->region);
+    bool present = bits_any(row->present, REGION_CHUNKS);
+    REQUIRE(a, present || bits_any(row->stale, REGION_CHUNKS), "an empty row is not zero");
+    REQUIRE(a, row->group_page < a->sb.meta.group_pages && a->group[row->group_page],
+            "a row has no group");
+    REQUIRE(a, !hash_get(&a->regions, key), "a region has two rows");
+    REQUIRE(a, row->heads.state == (present ? POINTER_DATA : POINTER_NEVER),
+            "a row's pointer contradicts its present bits");
+    REQUIRE(a, !row->reserved && !row->reserved_flags && is_zero(&row->histories, 16),
+            "a reserved field of a row is not zero");
+    hash_put(&a->regions, key, memcpy(store_calloc(1, sizeof *row), row, sizeof *row));
+    a->row = row;
+    a->page = a->group[row->group_page];
+    a->model = model_of(a, a->page);
+    a->used_blocks = 0;
+    claim(a, &row->heads);
+    if (present)
+        read_map_page(a, &row->heads, &heads);
+    REQUIRE(a, row->changed_at >= row->heads.birth, "N2: a row's changed_at is below a birth");
+    REQUIRE(a, row->changed_at <= a->page->applied.slot || !a->model,
+            "N2: a row's changed_at is above the applied slot");
+    for (unsigned i = 0; i < REGION_CHUNKS; i++)
+        audit_chunk(a, i, &heads.pointer[i]);
+    REQUIRE(a,
+            row->used_blocks == a->used_blocks ||
+                (row->used_blocks > a->used_blocks && a->result->root.replaced_pages > 0),
+            "N5: a row counts %u blocks instead of %u", row->used_blocks, a->used_blocks);
+    a->result->regions++;
+    a->result->mapped += a->used_blocks;
+    a->result->stale_chunks += bits_count(row->stale, REGION_CHUNKS);
+}
+
+static void audit_regions(struct audit *a, uint32_t index, const void *bytes)
+{
+    const struct regions_page *p = bytes;
+    for (const struct region_row *row = p->row; row < p->row + ROWS_PER_PAGE; row++)
+        if (!is_zero(row, sizeof *row))
+            audit_row(a, row);
+}
+
+static void load_group(struct audit *a, uint32_t index, const void *bytes)
+{
+    const struct group_page *p = bytes;
+    REQUIRE(a, p->group != 0 && p->floor.slot <= p->applied.slot, "a group page is invalid");
+    a->group[index] = memcpy(store_calloc(1, sizeof *p), p, sizeof *p);
+    *(p->flags & GROUP_FLAG_DROPPED ? &a->result->dropped_groups : &a->result->groups) += 1;
+}
+
+/* Clears the bitmap's places in a->reached, so that only places that it lacks remain. */
+static void audit_bitmap(struct audit *a, uint32_t index, const void *bytes)
+{
+    bits_for_each(i, bytes, ZONE_BLOCKS) {
+        uint64_t place = (uint64_t)index * ZONE_BLOCKS + i;
+        REQUIRE(a, place < a->n_places, "the bitmap has a place beyond the last extent");
+        bit_clear(a->reached, place);
+        a->result->used++;
+    }
+}
+
+/* Reads page k of a page_index. Returns false if it is absent. */
+static bool read_indexed(struct audit *a, const struct page_index *index, uint32_t k, uint64_t off,
+                         void *to)
+{
+    if (!bit_get(index->present, k)) {
+        REQUIRE(a, index->crc[k] == 0, "an absent page of meta has a checksum");
+        return false;
+    }
+    sim_disk_peek(a->t->meta, off + bit_get(index->place, k) * BLOCK_SIZE, to, BLOCK_SIZE);
+    REQUIRE(a, crc32c(to, BLOCK_SIZE) == index->crc[k], "a page of meta has a wrong checksum");
+    return true;
+}
+
+/* Calls fn for each stored page among n logical pages. */
+static void for_each_page(struct audit *a, uint32_t first, uint32_t n,
+                          void (*fn)(struct audit *a, uint32_t index, const void *bytes))
+{
+    struct index_page index = {0};
+    uint64_t bytes[BLOCK_SIZE / 8];
+    for (uint32_t page = first; page < first + n; page++) {
+        uint32_t i = page / INDEX_ENTRIES, k = page % INDEX_ENTRIES;
+        if ((page == first || k == 0) &&
+            !read_indexed(a, &a->result->root.index, i, meta_index_offset(i, false), &index))
+            memset(&index, 0, sizeof index);
+        if (read_indexed(a, &index.index, k, meta_page_offset(&a->sb.meta, page, false), bytes))
+            fn(a, page - first, bytes);
+    }
+}
+
+/* The map must have every chunk that was ever written, because it records the births. */
+static void audit_model(struct audit *a, uint32_t page)
+{
+    const struct group_page *p = a->group[page];
+    const struct t_group *g = p ? model_of(a, p) : NULL;
+    for (uint32_t i = 0; g && i < g->chunks.cap; i++) {
+        uint64_t chunk = g->chunks.slot[i].key;
+        if (!g->chunks.slot[i].value)
+            continue;
+        const struct region_row *row =
+            hash_get(&a->regions, region_key(page, chunk / REGION_CHUNKS));
+        unsigned index = chunk % REGION_CHUNKS;
+        REQUIRE(a, row && (bit_get(row->present, index) || bit_get(row->stale, index)),
+                "N2: the map lacks chunk %" PRIu64 ", which was written", chunk);
+    }
+}
+
+static void audit_all(struct audit *a)
+{
+    const struct meta_geometry *g = &a->sb.meta;
+    const struct t_audit *r = a->result;
+    for_each_page(a, 0, g->group_pages, load_group);
+    for_each_page(a, meta_regions_page0(g), g->region_pages, audit_regions);
+    for_each_page(a, meta_bitmap_page0(g), g->bitmap_pages, audit_bitmap);
+    for (uint32_t page = 0; page < g->group_pages; page++)
+        audit_model(a, page);
+    REQUIRE(a, is_zero(a->reached, a->n_places / 8), "N5: the bitmap lacks a place that is used");
+    uint64_t known = r->reachable + r->root.retired_blocks;
+    REQUIRE(a, r->used == known || (r->used > known && r->root.replaced_pages > 0),
+            "N5: the bitmap has %" PRIu64 " places instead of %" PRIu64, r->used, known);
+}
+
+const char *t_audit_problem(struct store_test *t, struct t_audit *ret)
+{
+    struct audit *a = store_calloc(1, sizeof *a);
+    *ret = (struct t_audit){0};
+    a->t = t;
+    a->result = ret;
+    read_superblock(t, &a->sb);
+    read_root(t, &ret->root);
+    a->n_places = a->sb.n_extents * (a->sb.extent_bytes / BLOCK_SIZE);
+    a->reached = store_calloc(a->n_places / 64, sizeof(uint64_t));
+    a->group = store_calloc(a->sb.meta.group_pages, sizeof(struct group_page *));
+    if (setjmp(a->failed) == 0)
+        audit_all(a);
+    for (uint32_t i = 0; i < a->sb.meta.group_pages; i++)
+        free(a->group[i]);
+    for (uint32_t i = 0; i < a->regions.cap; i++)
+        free(a->regions.slot[i].value);
+    hash_free(&a->regions);
+    free(a->group);
+    free(a->reached);
+    free(a);
+    return ret->problem[0] ? ret->problem : NULL;
+}
+
+void t_audit(struct store_test *t, struct t_audit *ret)
+{
+    if (t_audit_problem(t, ret))
+        fail_msg("audit: %s (seed %d)", ret->problem, (int)t->seed);
 }
 
 void t_audit_clean(struct store_test *t)

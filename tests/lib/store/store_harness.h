@@ -1,10 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A store on simulated disks, with a model of every group: what was appended, cut, promised and
- * committed, and so what every block reads as at every slot.
+/* A store on simulated disks, with a model of each group. The model records every append, cut,
+ * promise and commit, so it knows the contents of each block at each slot.
  *
- * A recovery is held against the model: each group's log must be what some number of its operations
- * gives, at least as many as were reported durable; applied may not be behind the last finished
- * checkpoint; every value and every block must be the model's. */
+ * After a recovery, the harness compares the store with the model:
+ *  - Each group's log must result from a prefix of its operations. That prefix must include all
+ *    operations that were reported as durable.
+ *  - The applied slot must not be below that of the last finished checkpoint.
+ *  - Every value and every block must equal the model's.
+ *
+ * A parameter `g` is an index into store_test.group. The operations do nothing after the process
+ * has crashed, so a test can run the same sequence with a crash at any point. */
 #ifndef QBD_TESTS_LIB_STORE_STORE_HARNESS_H
 #define QBD_TESTS_LIB_STORE_STORE_HARNESS_H
 
@@ -15,13 +20,18 @@
 
 #include <cmocka.h>
 
+#include "base/util/crc32c.h"
 #include "replica/store/store_internal.h"
 #include "tests/sim/world/simio.h"
 
+#define MIB (UINT64_C(1) << 20)
 #define T_GROUPS 8u
-#define T_EXTENTS 16u
+#define T_EXTENTS 64u
+/* A test may create groups with ids from here on by itself. They have no model. */
+#define T_UNMODELLED_ID 1000u
 
-struct t_spec { /* an entry's content, by (slot, e) */
+/* An entry. Its `id` determines its data. */
+struct t_spec {
     uint64_t slot, e, id, block;
     uint32_t nblocks;
     uint8_t kind;
@@ -29,10 +39,24 @@ struct t_spec { /* an entry's content, by (slot, e) */
 
 enum t_op_type { T_APPEND, T_CUT, T_PROMISE, T_REFILL, T_CREATE, T_RESYNC_START };
 
+/* T_RESYNC_START moves the committed slot from `round` to `slot`. The n specs from `spec` on are
+ * the last entries up to `slot`, which the replica has missed. */
 struct t_op {
     enum t_op_type type;
-    uint64_t seq, slot, round; /* a jump: to slot, from `round` */
-    uint32_t spec, n;          /* a jump: the specs of the n slots up to `slot` that came with it */
+    uint64_t seq, slot, round;
+    uint32_t spec, n;
+};
+
+/* A block of the model. */
+struct t_block {
+    uint64_t content; /* The argument for t_pattern(), or 0 if the block reads as zeroes. */
+    /* The slot of the last entry that set the block. It ignores a TRIM or ZERO in a chunk that had
+     * only zeroes, because the store need not record it (N2). */
+    uint64_t birth;
+};
+
+struct t_chunk {
+    struct t_block block[CHUNK_BLOCKS];
 };
 
 struct t_group {
@@ -42,115 +66,207 @@ struct t_group {
     struct t_op *op;
     uint32_t n_ops, cap_ops;
     uint64_t seq, durable_seq;
-    uint32_t *log; /* spec of each slot, 1..last */
+    uint32_t *log; /* The index of the spec of each slot from 1 to `last`. */
     uint64_t last, cap_log;
     uint64_t e, promised, committed, durable_last;
-    uint64_t floor, saved_applied; /* of the last finished checkpoint */
-    uint64_t *content;             /* content of each block at blocks_slot; 0: zero */
-    uint64_t blocks_slot;
-    /* recovery's word */
+    uint64_t floor, saved_applied; /* As of the last finished checkpoint. */
+    struct hash chunks;            /* The chunks that were ever written, as of chunks_slot. */
+    uint64_t chunks_slot;
+    /* The group was dropped, or a crash has undone its creation. A crash may undo the drop unless
+     * it is durable. */
+    bool dropped, drop_is_durable;
+    /* The results of the last recovery. */
     bool found;
     struct paxos_log found_log;
+    struct run found_runs[RUNS_MAX];
     uint64_t found_promised, found_commit, n_lost, *lost;
     bool found_needs_resync;
     struct membership found_committed, found_uncommitted;
-    struct credits credits;
 };
 
 struct store_test {
+    /* A test may change these fields between t_init() and t_format(). */
     uint64_t seed, wal_bytes, extent_bytes, capacity_bytes, memory_bytes;
-    uint32_t n_extents, meta_pages;
+    uint32_t n_extents;
+    struct meta_geometry geometry;
     struct store_options options;
+
+    /* A test may change these fields at any time. */
+    bool reads_for_client;
+    bool may_lose;             /* A slot may have lost its value. */
+    bool may_be_bad;           /* t_check_image() skips the blocks that the store calls bad. */
+    bool write_twice;          /* Large writes get no slabs, so their data goes to the WAL. */
+    bool room_comes_by_itself; /* t_append() fails instead of committing to make room. */
+    uint8_t entry_flags;       /* For the following WRITE entries. */
+    /* The process crashes when `events` reaches crash_at, unless that is 0. An event is the
+     * submission or the completion of an I/O operation. Reads count only with count_reads. */
+    uint64_t crash_at, events;
+    bool count_reads;
+    enum sim_crash crash_how;
+
     struct sim_world *world;
     struct sim_dir *dir;
     struct sim_disk *superblock, *wal, *meta;
-    struct superblock sb;
+    struct superblock sb; /* As of the last start. */
     struct sim_reactor *sim;
     struct reactor *r;
     struct store *store;
     struct t_group group[T_GROUPS];
     unsigned n_groups;
+    unsigned unmodelled_found; /* By the last recovery. */
     uint64_t next_id;
-    bool ready, closed, formatted, crashed;
-    bool reads_for_client; /* those that begin from now on */
+    bool ready, closed, formatted, crashed, room;
     int ready_err, fatal;
     char why[256];
-    uint64_t bad_reported; /* blocks named by on_bad */
-    bool may_lose;         /* LOST slots are no failure */
-    bool write_twice;      /* as a store that was formatted before large writes went to disk once */
-    bool room_comes_by_itself; /* t_append never commits to get it */
-    bool may_be_bad;           /* nor are blocks that say they are bad, when the image is checked */
-    unsigned reads;            /* in flight */
-    /* crash at the nth event of any disk; 0: never */
-    uint64_t crash_at, events;
-    bool count_reads;
-    enum sim_crash crash_how;
+    uint64_t bad_reported; /* The number of blocks that on_bad has named. */
+    struct list readings;
+    unsigned reads; /* In flight. */
 };
 
+/* ---- The process ---- */
+
 void t_init(struct store_test *t, uint64_t seed);
+/* Sets a geometry of n extents that cannot grow. */
+void t_set_extents(struct store_test *t, uint32_t n, uint64_t extent_bytes);
 void t_format(struct store_test *t);
 void t_free(struct store_test *t);
-/* A process opens the store. 0, store_open's or on_ready's error, -ECANCELED when it crashed
- * meanwhile. */
+/* Starts a process that opens the store. Returns 0, the error of store_open() or on_ready, or
+ * -ECANCELED if the process has crashed. */
 int t_start(struct store_test *t);
-/* t_start, then everything is held against the model, and what was committed is committed again. */
+/* Calls t_start(), compares the store with the model, and repeats the commits that it lacks. */
 void t_start_ok(struct store_test *t);
-void t_begin(struct store_test *t, uint64_t seed); /* t_init, t_format, t_start_ok */
-void t_stop(struct store_test *t);                 /* an orderly end, with its checkpoint */
+void t_begin(struct store_test *t, uint64_t seed); /* t_init(), t_format() and t_start_ok() */
+void t_stop(struct store_test *t);                 /* Closes the store, with a checkpoint. */
+void t_end(struct store_test *t);                  /* t_stop(), t_audit_clean() and t_free() */
 void t_crash(struct store_test *t, enum sim_crash how);
 void t_run(struct store_test *t, uint64_t ns);
-/* Until all that was appended is durable, or the process is gone. */
+/* Waits until all operations are durable. */
 void t_settle(struct store_test *t);
-/* Until a checkpoint that began now is over, or the process is gone. */
+/* Starts a checkpoint and waits for its end. */
 void t_checkpoint(struct store_test *t);
+struct store_stats t_stats(const struct store_test *t);
+struct credits t_credits(struct store_test *t, unsigned g);
+/* Returns the number of operations of this kind that all disks have seen. */
+uint64_t t_count_io(const struct store_test *t, enum sim_io kind);
+/* Sets the time that a plain write to meta takes. A long time stops a checkpoint before its root.
+ */
+void t_set_meta_write_ns(struct store_test *t, uint64_t ns);
+/* These functions look into the store. */
+struct group *t_store_group(const struct store_test *t, unsigned g);
+const struct slot_info *t_slot(const struct store_test *t, unsigned g, uint64_t slot);
 
-unsigned t_create(struct store_test *t, uint64_t size_blocks); /* its index */
+/* ---- Operations ---- */
+
+/* Creates a group and returns its index. Its id is the index plus 1. */
+unsigned t_create(struct store_test *t, uint64_t size_blocks);
+/* Creates a group with the id of a dropped group. The size must differ, because it tells the two
+ * apart after a recovery. */
+unsigned t_create_again(struct store_test *t, unsigned dropped, uint64_t size_blocks);
+void t_drop(struct store_test *t, unsigned g);
+/* Returns true if the store would accept this entry now. */
+bool t_fits(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block,
+            uint32_t nblocks);
+/* Waits until the entry fits, and appends it. The test fails if on_room does not end the wait. */
 void t_append(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block,
               uint32_t nblocks);
-/* ... even where the store has no room: what a front end may have sent before it knew. */
+/* Appends the entry without asking for room. */
 void t_append_anyway(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block,
                      uint32_t nblocks);
-/* Appends somebody else's entry; its slot is the next one. */
+/* Appends an entry of another store's model. It must be for the next slot. */
 void t_append_spec(struct store_test *t, unsigned g, const struct t_spec *s);
 void t_cut(struct store_test *t, unsigned g, uint64_t slot);
-/* The model's part of a jump to `slot`, whose last n entries (0: the own log has them) are
- * `missed`; then, that it is durable. */
+/* Tells the model that a resync has moved the log position to `slot`. `missed` has the last n
+ * entries up to that slot. n is 0 if the group's own log has them. */
 void t_note_resync_start(struct store_test *t, unsigned g, uint64_t slot,
                          const struct t_spec *missed, uint32_t n);
 void t_resync_start_is_durable(struct store_test *t, unsigned g);
 void t_promise(struct store_test *t, unsigned g, uint64_t round);
 void t_refill(struct store_test *t, unsigned g, uint64_t slot);
-void t_commit(struct store_test *t, unsigned g, uint64_t slot); /* at most what is durable */
-void t_commit_all(struct store_test *t);                        /* settles first */
-/* Something of everything. */
+void t_commit(struct store_test *t, unsigned g, uint64_t slot); /* At most the durable slots. */
+void t_commit_all(struct store_test *t);                        /* It calls t_settle() first. */
+/* Passes the model's version of a block at this slot to store_repair(). *ret_err is 1 until the
+ * repair has ended. */
+void t_repair(struct store_test *t, unsigned g, uint64_t block, uint64_t slot, int *ret_err);
+/* Performs one random operation on a random group. */
 void t_random(struct store_test *t, uint32_t max_blocks);
 
-/* Reads now, compares with the model at the read's applied slot when it comes. */
+/* ---- Comparing the store with the model (store_check.c) ---- */
+
+/* Starts a read. Its result is compared with the model at the read's applied slot. */
 void t_read(struct store_test *t, unsigned g, uint64_t block, uint32_t nblocks);
 void t_read_settle(struct store_test *t);
-void t_check_image(struct store_test *t, unsigned g);
-void t_check_values(struct store_test *t, unsigned g);
-/* The result of one read, run to its end. */
+/* Reads and returns the result unchecked. The caller releases ret->buf. */
 void t_read_now(struct store_test *t, unsigned g, uint64_t block, uint32_t nblocks,
-                struct store_read *r);
+                struct store_read *ret);
+/* Reads, and returns only the error. */
+int t_read_error(struct store_test *t, unsigned g, uint64_t block, uint32_t nblocks);
+/* Frees the reads of a crashed process. */
+void t_forget_reads(struct store_test *t);
+/* Reads all blocks. In a group of more than 64 MiB, it skips the chunks that no entry wrote. */
+void t_check_image(struct store_test *t, unsigned g);
+/* Returns the error of store_value(). */
+int t_value_error(struct store_test *t, unsigned g, uint64_t slot);
+void t_check_values(struct store_test *t, unsigned g);
+
+/* ---- The model (store_model.c) ---- */
+
+void t_pattern(uint64_t content, uint8_t *to);
+struct ballot t_ballot(uint64_t round);
+struct membership t_membership(uint64_t id);
+struct entry *t_make_entry(struct store_test *t, const struct t_group *g, const struct t_spec *s);
+uint32_t t_model_add_spec(struct t_group *g, const struct t_spec *s);
+/* Records and performs an operation, and returns its sequence number. */
+uint64_t t_model_add_op(struct t_group *g, struct t_op op);
+/* Removes the operations that the last recovery did not find. The test fails if no prefix of the
+ * operations explains the recovered log. */
+void t_model_recover(struct t_group *g);
+void t_model_free(struct t_group *g);
+/* Brings g->chunks to this slot. Going back starts again at slot 0. */
+void t_model_move(struct t_group *g, uint64_t slot);
+/* Returns a block as of g->chunks_slot. */
+struct t_block t_model_block(const struct t_group *g, uint64_t block);
+/* Returns the content of a block at any slot. */
+uint64_t t_model_content(const struct t_group *g, uint64_t block, uint64_t slot);
+/* Stores the block's bytes at this slot in `to`. */
 void t_content(struct store_test *t, unsigned g, uint64_t block, uint64_t slot, uint8_t *to);
 
-/* The stopped store's leaves against the model: changed_at is no lower than the slot of the last
- * entry that wrote to the chunk. */
-void t_check_changed(struct store_test *t, unsigned g);
+/* ---- The audit (store_audit.c) ---- */
 
 struct t_audit {
-    uint64_t used, reachable, leaves, mapped, bad_blocks;
     struct root root;
+    uint64_t used, reachable; /* The places in the bitmap, and those that the root refers to. */
+    uint64_t groups, dropped_groups, regions, leaves;
+    uint64_t mapped;     /* The places of data blocks. */
+    uint64_t bad_blocks; /* UNKNOWN or LOST, in chunks that are not stale. */
+    uint64_t stale_chunks;
+    char problem[256];
 };
-/* Reads the disks by itself: the newest root, and everything reachable from it. No slab is used
- * twice, every reachable one is in the bitmap, every block matches its checksum; used - reachable
- * is what leaked. */
+/* Reads the newest root and everything that it refers to, without the store's code. It checks the
+ * format, the contents and births against the model (N2), and the bitmap (N5). It may be called
+ * after a crash, too. Returns NULL, or the first problem. */
+const char *t_audit_problem(struct store_test *t, struct t_audit *ret);
+/* The test fails if there is a problem. */
 void t_audit(struct store_test *t, struct t_audit *ret);
-void t_audit_clean(struct store_test *t); /* all that is used can be reached, and nothing is bad */
-/* Where a block's data or its leaf stands. NULL: nowhere. */
+/* The test also fails if a block is bad, retired or leaked. */
+void t_audit_clean(struct store_test *t);
+
+/* These functions return a disk and store a byte offset in it. They follow the newest root, and
+ * return NULL if the block has no such page. */
 struct sim_disk *t_find_data(struct store_test *t, unsigned g, uint64_t block, uint64_t *ret_off);
 struct sim_disk *t_find_leaf(struct store_test *t, unsigned g, uint64_t block, uint64_t *ret_off);
-struct sim_disk *t_extent(struct store_test *t, uint64_t slab, uint64_t *ret_off);
+struct sim_disk *t_find_heads(struct store_test *t, unsigned g, uint64_t block, uint64_t *ret_off);
+struct sim_disk *t_find_place(struct store_test *t, uint64_t place, uint64_t *ret_off);
+/* Returns the offset of a logical page in meta, or 0 if the page is absent. */
+uint64_t t_find_meta_page(struct store_test *t, uint32_t page);
+struct sim_disk *t_extent(struct store_test *t, uint32_t number); /* NULL if it does not exist. */
+
+/* ---- Damage with valid checksums (store_forge.c) ---- */
+
+/* Replaces a logical page of meta, and corrects the checksums of its index page and the root. */
+void t_forge_meta_page(struct store_test *t, uint32_t page, const void *bytes);
+/* These functions replace the page of heads or the leaf of a block, and correct the checksums above
+ * it. The block's region must have the first row of the region table. */
+void t_forge_heads(struct store_test *t, const struct map_page *heads);
+void t_forge_leaf(struct store_test *t, uint64_t block, const struct map_page *leaf);
 
 #endif

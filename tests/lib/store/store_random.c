@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Something of everything: see t_random in store_harness.h. */
+/* Random operations. See t_random() in store_harness.h. */
 #include "tests/lib/store/store_harness.h"
 
 static uint64_t rnd(struct store_test *t, uint64_t n)
@@ -13,6 +13,8 @@ void t_random(struct store_test *t, uint32_t max_blocks)
         return;
     unsigned gi = (unsigned)rnd(t, t->n_groups);
     struct t_group *g = &t->group[gi];
+    if (g->dropped)
+        return;
     uint64_t block = rnd(t, g->size_blocks);
     uint64_t max = rnd(t, 4) ? 8 : max_blocks;
     uint32_t n = (uint32_t)(1 + rnd(t, max));
@@ -40,10 +42,9 @@ void t_random(struct store_test *t, uint32_t max_blocks)
         t_append(t, gi, ENTRY_ZERO, block, n);
         break;
     case 7:
-        t_append(t, gi, ENTRY_TRIM, block / 512 * 512,
-                 (uint32_t)(g->size_blocks - block / 512 * 512 < 1024
-                                ? g->size_blocks - block / 512 * 512
-                                : 1024));
+        block -= block % CHUNK_BLOCKS;
+        t_append(t, gi, rnd(t, 4) ? ENTRY_TRIM : ENTRY_ZERO, block,
+                 (uint32_t)min_u64(g->size_blocks - block, 2 * CHUNK_BLOCKS));
         break;
     case 8:
     case 9:

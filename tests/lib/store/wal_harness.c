@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See wal_harness.h. What always holds: t.rec[0, durable) was reported durable; the list is never
+/* See wal_harness.h. Invariant: t.rec[0, durable) was reported as durable, and the list is never
  * shorter than that. */
 #include "tests/lib/store/wal_harness.h"
 
@@ -158,6 +158,13 @@ void t_group(struct wal_test *t, uint64_t group, uint64_t size)
     wal_append_group(t->wal, t->n, &g);
 }
 
+void t_drop(struct wal_test *t, uint64_t group)
+{
+    *list_add(&t->rec, &t->n, &t->cap) = (struct rec){.type = WAL_DROP, .group = group};
+    wal_append_drop(t->wal, t->n, group);
+    t->last[group] = t->committed[group] = 0;
+}
+
 void t_random(struct wal_test *t, uint32_t max_blocks)
 {
     uint64_t g = 1 + sim_rand(t->world) % 3;
@@ -203,6 +210,8 @@ void t_random(struct wal_test *t, uint32_t max_blocks)
             }
         break;
     case 10:
+        if (sim_chance(t->world, 2))
+            t_drop(t, g);
         t_group(t, g, 1 + sim_rand(t->world) % 1000);
         break;
     default:
@@ -210,7 +219,7 @@ void t_random(struct wal_test *t, uint32_t max_blocks)
     }
 }
 
-/* ---- what is heard ---- */
+/* ---- callbacks ---- */
 
 static void on_durable(void *user, uint64_t token)
 {
@@ -248,6 +257,7 @@ static struct rec *got(struct wal_test *t, unsigned type, uint64_t group, uint64
     r->type = type;
     r->group = group;
     r->slot = slot;
+    r->batch_lsn = wal_replay_lsn(t->wal);
     return r;
 }
 
@@ -256,6 +266,11 @@ static void got_group(void *user, const struct wal_group *g)
     got(user, WAL_GROUP, g->group, 0)->id = g->size_blocks;
     struct uuid voter = proposer(g->size_blocks);
     assert_true(uuid_equal(&g->membership.voter[0], &voter));
+}
+
+static void got_drop(void *user, uint64_t group)
+{
+    got(user, WAL_DROP, group, 0);
 }
 
 static void got_promise(void *user, const struct wal_promise *p)
@@ -371,6 +386,7 @@ int t_start_crashing(struct wal_test *t, uint64_t nth, enum sim_crash how)
 {
     static const struct wal_replay replay = {
         .on_group = got_group,
+        .on_drop = got_drop,
         .on_promise = got_promise,
         .on_cut = got_cut,
         .on_entry = got_entry,
@@ -425,11 +441,13 @@ static void set_ends(struct wal_test *t)
             t->last[r->group] = r->slot;
         else if (r->type == WAL_CUT)
             t->last[r->group] = r->slot - 1;
+        else if (r->type == WAL_DROP)
+            t->last[r->group] = t->committed[r->group] = 0;
         else if (r->type == WAL_COMMIT && r->slot > t->committed[r->group])
             t->committed[r->group] = r->slot;
     }
     for (unsigned g = 0; g < T_GROUPS; g++) {
-        t->e[g]++; /* whoever appends next is another */
+        t->e[g]++; /* The next proposer has another ballot. */
         if (t->committed[g] > t->last[g])
             t->committed[g] = t->last[g];
     }
@@ -679,6 +697,9 @@ void model_apply(struct model *m, const struct rec *r)
         break;
     case WAL_NEEDS_RESYNC:
         g->needs_resync = r->slot;
+        break;
+    case WAL_DROP:
+        memset(g, 0, sizeof *g);
         break;
     case WAL_GROUP:
         g->created = true;

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A WAL on a simulated disk, with a list of what was appended, for the WAL's tests.
+/* A WAL on a simulated disk, with a list of the appended records, for the WAL's tests.
  *
- * Every record appended is kept as a `rec`; its token is its number in the list (from 1). A
- * recovery is held against the list: what it replays must be exactly the list's records from the
- * tail on, to an end that lies at or behind the last one reported durable. What lay behind that end
- * is dropped from the list, so that a later recovery that brings it back fails. */
+ * A record's token is its number in the list, counted from 1. A recovery must replay exactly the
+ * list's records from the tail on, at least up to the last record that was reported as durable.
+ * Records that it does not replay are removed from the list, so that the test fails if a later
+ * recovery brings them back. */
 #ifndef QBD_TESTS_LIB_STORE_WAL_HARNESS_H
 #define QBD_TESTS_LIB_STORE_WAL_HARNESS_H
 
@@ -29,9 +29,10 @@ struct rec {
     uint8_t kind;
     bool refill;
     struct wal_place place; /* not compared when desc_lsn is 0 */
+    uint64_t batch_lsn;     /* of a replayed record: wal_replay_lsn() */
 };
 
-#define T_GROUPS 65u
+#define T_GROUPS (GROUPS_MAX + 1)
 #define T_SLOTS 4096u
 #define MODEL_GROUPS 8u
 #define T_CUTS 256u
@@ -70,17 +71,17 @@ struct wal_test {
 
 void t_init(struct wal_test *t, uint64_t seed, uint64_t wal_bytes);
 void t_free(struct wal_test *t);
-/* A process starts and recovers; returns its error. The replay is in got. */
+/* Starts a process, recovers into `got`, and returns the recovery's error. */
 int t_start(struct wal_test *t);
 /* The same, crashing the process at its nth disk operation of the recovery (0: never). -ECANCELED
  * when it crashed. */
 int t_start_crashing(struct wal_test *t, uint64_t nth, enum sim_crash how);
-/* got against the list; then the list ends where the replay did. */
+/* Compares `got` with the list, and then ends the list where the replay ended. */
 void t_check(struct wal_test *t);
 void t_start_ok(struct wal_test *t); /* t_start, t_check */
 void t_crash(struct wal_test *t, enum sim_crash how);
 void t_settle(struct wal_test *t);    /* until all that was appended is durable */
-void t_iteration(struct wal_test *t); /* one turn, no time for completions */
+void t_iteration(struct wal_test *t); /* leaves no time for completions */
 
 void t_entry_kind(struct wal_test *t, uint64_t group, enum entry_kind kind, uint32_t blocks,
                   bool refill, uint64_t slot, uint64_t e);
@@ -91,8 +92,9 @@ void t_promise(struct wal_test *t, uint64_t group, uint64_t round, uint64_t leas
 void t_cut(struct wal_test *t, uint64_t group, uint64_t slot);
 void t_slot(struct wal_test *t, enum wal_record_type type, uint64_t group, uint64_t slot);
 void t_group(struct wal_test *t, uint64_t group, uint64_t size);
+void t_drop(struct wal_test *t, uint64_t group);
 void t_random(struct wal_test *t, uint32_t max_blocks); /* a sensible random record */
-/* The position after the last record, remembered. */
+/* Stores the position after the last record in `cut`, and returns its index. */
 uint32_t t_cut_position(struct wal_test *t);
 void t_trim(struct wal_test *t, uint32_t cut);
 
@@ -116,14 +118,14 @@ struct t_batch {
 uint32_t t_batches(const struct wal_test *t, const uint8_t *image, uint64_t lsn,
                    struct t_batch *ret, uint32_t max);
 
-/* ---- a model: what records amount to ---- */
+/* ---- a model of the state that records produce ---- */
 
 struct model_slot {
     uint64_t e, id;
     bool lost;
 };
 struct model_group {
-    uint64_t base; /* slot before the first one told */
+
     uint64_t last;
     struct model_slot slot[T_SLOTS];
     uint64_t promised, lease, commit, needs_resync, size;
@@ -134,7 +136,7 @@ struct model {
 };
 struct model *model_new(void);
 void model_apply(struct model *m, const struct rec *r);
-/* Equal but for slots that b has lost. Returns how many these are. */
+/* Asserts that the models are equal, except for slots that b has lost. Returns their number. */
 uint32_t model_check(const struct model *a, const struct model *b);
 
 #endif

@@ -88,7 +88,7 @@ void fly_free(struct flight *x)
     t_free(&x->t);
 }
 
-void resync_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes)
+void copy_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes)
 {
     memcpy(to + lsn % RING, from + lsn % RING, bytes);
 }
@@ -96,7 +96,6 @@ void resync_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes
 void make_rotten(struct rotten *x, uint64_t seed)
 {
     struct wal_test *t = &x->t;
-    x->full = NULL;
     t_init(t, seed, RING);
     t_start_ok(t);
     for (unsigned g = 1; g <= 3; g++)
@@ -134,15 +133,6 @@ uint32_t rot_is_told(struct rotten *x, struct wal_test *f, uint32_t rotten_batch
         if (t_start(f))
             fail_msg("refused: %s", f->why);
         struct model *m = model_of(f->got, f->n_got);
-        /* Summaries tell promises and commits of before the tail too. */
-        for (unsigned g = 0; x->full && g < MODEL_GROUPS; g++) {
-            struct model_group *y = &m->g[g];
-            const struct model_group *want = &x->model->g[g], *old = &x->full->g[g];
-            if (want->commit == 0 && y->commit == old->commit)
-                y->commit = 0;
-            if (want->promised == 0 && y->promised == old->promised && y->lease == old->lease)
-                y->promised = y->lease = 0;
-        }
         uint32_t now = model_check(x->model, m);
         free(m);
         assert_true(life == 0 || now == lost);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the tests of the WAL's recovery share. Most of them make two images of a disk, before and
+/* Helpers for the tests of the WAL's recovery. Most of them make two images of a disk, before and
  * after some batches were written, and recover from every mixture. */
 #ifndef QBD_TESTS_LIB_STORE_WAL_RECOVERY_H
 #define QBD_TESTS_LIB_STORE_WAL_RECOVERY_H
@@ -23,7 +23,7 @@ static inline void *must(void *p)
 
 uint8_t *image_copy(const uint8_t *image);
 struct model *model_of(const struct rec *r, uint32_t n);
-/* Two lives on an image: what the first found, plus what it appends, is what the second finds. */
+/* Appends, crashes and recovers twice, and checks each recovery. */
 void goes_on_living(struct wal_test *f);
 
 /* ---- torn tails ---- */
@@ -40,7 +40,7 @@ enum shape {
     SHAPES
 };
 
-/* A log of a few batches; where its end lies is the shape's. */
+/* Writes a log of a few batches. The shape decides where it ends. */
 void begin(struct wal_test *t, uint64_t seed, enum shape shape);
 
 /* ---- several in flight ---- */
@@ -53,30 +53,29 @@ struct flight {
     struct t_batch b[WAL_IN_FLIGHT_MAX];
 };
 
-/* Four batches, all in flight at once: none vouches for another. */
+/* Writes four batches that are in flight together, so none confirms another as durable. */
 void fly(struct flight *x, uint64_t seed);
 void fly_free(struct flight *x);
-/* What lies at [lsn, lsn + bytes) of the log, from one image to another. */
-void resync_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes);
+/* Copies the bytes [lsn, lsn + bytes) of the log from one image to another. */
+void copy_range(uint8_t *to, const uint8_t *from, uint64_t lsn, uint64_t bytes);
 
 /* ---- rot ---- */
 
 struct rotten {
     struct wal_test t;
     uint8_t *image;
-    struct model *model; /* what all records from the tail on amount to */
-    struct model *full;  /* and with those before it; or NULL: there are none */
+    struct model *model; /* The result of all records from the tail on. */
     struct t_batch b[64];
-    uint32_t n; /* the last is a START, which vouches for all before it */
+    uint32_t n; /* The last batch is a START, which confirms all others as durable. */
 };
 
 /* Batches of all kinds, all durable, then a restart. */
 void make_rotten(struct rotten *x, uint64_t seed);
 void rotten_free(struct rotten *x);
-/* A bit of the byte at `at` of the batch. */
+/* Flips one bit of the batch's byte `at`. */
 void flip(struct wal_test *f, const struct t_batch *b, uint64_t at);
-/* Recovers with rot in it: nothing but values is lost, and the same is found again. Returns how
- * many values. */
+/* Recovers twice from a damaged log. Only values may be lost, and both recoveries must lose the
+ * same number, which is returned. */
 uint32_t rot_is_told(struct rotten *x, struct wal_test *f, uint32_t rotten_batches);
 
 #endif

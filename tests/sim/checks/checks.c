@@ -93,33 +93,40 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
 
 /* ---- writes ---- */
 
+/* Returns the view of the replica that has this disk, or NULL if the disk is not watched. */
+static struct ck_view *view_of_disk(struct checks *ck, const struct sim_disk *d)
+{
+    for (unsigned i = 0; i < ck->cluster->n_nodes && !ck->cluster->broken; i++) {
+        const struct node *n = &ck->cluster->node[i];
+        if (n->dir != sim_disk_dir(d) || n->formatting)
+            continue;
+        struct ck_view *v = ck_view_of(ck, i);
+        ck_view_alive(v);
+        return v->gone ? NULL : v;
+    }
+    return NULL;
+}
+
 static void on_written(void *user, struct sim_disk *d, uint64_t off, const uint8_t *data,
                        uint64_t len, unsigned flags)
 {
-    struct checks *ck = user;
-    (void)flags;
-    if (ck->cluster->broken)
+    struct ck_view *v = view_of_disk(user, d);
+    if (!v)
         return;
-    for (unsigned i = 0; i < ck->cluster->n_nodes; i++) {
-        const struct node *n = &ck->cluster->node[i];
-        if (n->dir != sim_disk_dir(d))
-            continue;
-        if (n->formatting)
-            return;
-        struct ck_view *v = ck_view_of(ck, i);
-        ck_view_alive(v);
-        if (v->gone)
-            return;
-        ck_sample_tail(v);
-        if (d == v->wal)
-            ck_wal_written(v, data, len);
-        else if (d == v->meta && off < 2 * BLOCK_SIZE)
-            ck_look_at_root(v); /* check each root before the next is written, so that no resync
-                                   start is missed */
-        else if (strncmp(sim_disk_name(d), "extents/", 8) == 0)
-            ck_extent_written(v, d, off, data, len);
-        return;
-    }
+    ck_sample_tail(v);
+    if (d == v->wal)
+        ck_wal_written(v, data, len);
+    else if (d == v->meta && off < 2 * BLOCK_SIZE)
+        ck_look_at_root(v); /* Each root is checked before the next is written. */
+    else if (image_is_extent(d))
+        ck_extent_written(v, d, off, data, len, flags);
+}
+
+static void on_discarded(void *user, struct sim_disk *d, uint64_t off, uint64_t len)
+{
+    struct ck_view *v = view_of_disk(user, d);
+    if (v)
+        ck_extent_discarded(v, d, off, len);
 }
 
 /* ---- what a client was told ---- */
@@ -143,8 +150,8 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
         !(write || q->op == EXPORT_TRIM || q->op == EXPORT_ZERO))
         return;
     uint64_t end = q->offset + q->length;
-    for (uint64_t block = q->offset / BLOCK_SIZE; block * BLOCK_SIZE < end && block < ck->n_blocks;
-         block++) {
+    for (uint64_t block = max_u64(q->offset / BLOCK_SIZE, ck->first_block);
+         block * BLOCK_SIZE < end && block < ck->end_block; block++) {
         bool whole = block * BLOCK_SIZE >= q->offset && (block + 1) * BLOCK_SIZE <= end;
         if (!whole && q->op == EXPORT_TRIM)
             continue;
@@ -152,7 +159,7 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
             whole && write ? whole_block(q, block * BLOCK_SIZE - q->offset) : NULL;
         bool known = data || (whole && !write);
         uint32_t crc = data ? crc32c(data, BLOCK_SIZE) : CRC32C_ZERO_BLOCK;
-        const struct ck_block *b = &ck->block[block];
+        const struct ck_block *b = ck_block(ck, block);
         bool found = false;
         for (uint32_t i = b->n; i-- > 0 && b->version[i].chosen_ns >= began_ns && !found;)
             found = !known || b->version[i].crc == crc;
@@ -200,14 +207,16 @@ struct checks *checks_new(struct cluster *c)
     struct checks *ck = calloc(1, sizeof *ck);
     assert(ck);
     ck->cluster = c;
-    ck->n_blocks = c->sizes.volume_bytes / BLOCK_SIZE;
-    ck->block = calloc(ck->n_blocks, sizeof *ck->block);
+    ck->first_block = c->sizes.unused_bytes / BLOCK_SIZE;
+    ck->end_block = c->sizes.volume_bytes / BLOCK_SIZE;
+    ck->block = calloc(ck->end_block - ck->first_block, sizeof *ck->block);
     assert(ck->block);
     ck->members[0].m = c->members;
     ck->n_members = 1;
     for (unsigned i = 0; i < SIM_REPLICAS; i++)
         ck_view_of(ck, i);
-    struct sim_tap tap = {.sent = on_sent, .written = on_written, .user = ck};
+    struct sim_tap tap = {
+        .sent = on_sent, .written = on_written, .discarded = on_discarded, .user = ck};
     sim_set_tap(c->world, &tap);
     sample(ck);
     return ck;
@@ -240,6 +249,21 @@ uint64_t checks_durable_commit(struct checks *ck, unsigned node)
     struct ck_view *v = ck_view_of(ck, node);
     ck_view_advance(v);
     return v->commit;
+}
+
+void checks_voters_know(struct checks *ck, const struct membership *m)
+{
+    unsigned know = 0;
+    for (unsigned i = 0; i < m->n_voters; i++) {
+        const struct node *n = cluster_node_of(ck->cluster, &m->voter[i]);
+        struct ck_view *v = n ? ck_view_of(ck, n->index) : NULL;
+        if (v)
+            ck_look_at_root(v);
+        know += !v || v->damaged || v->commit >= m->slot;
+    }
+    if (know < membership_majority(m) && !ck->over)
+        CK_FAIL(ck, "membership: qbd rebuild is done, and %u of %u voters durably know slot %llu",
+                know, m->n_voters, LLU(m->slot));
 }
 
 void checks_audit(struct checks *ck)

@@ -21,6 +21,8 @@
  *   the replica's applied slot.
  * - WAL space is reused only after a durable root has released it. Only the blocks of committed
  *   entries reach the extents.
+ * - Every durable root has the births of the chosen log, and its bitmap has exactly the blocks that
+ *   its map uses. No space that a root or the log refers to is reused or returned to the host.
  * - A slot is assigned only within a quorum's credits. No replica refuses an entry that has a slot
  *   for lack of space.
  * - A replica with undamaged disks reports no damaged block, and its scrub finds nothing.
@@ -57,6 +59,9 @@ void checks_state_lost(struct checks *ck, unsigned node, const char *how);
 bool checks_is_damaged(struct checks *ck, unsigned node);
 /* How far the log of this replica is committed by what is durable there. */
 uint64_t checks_durable_commit(struct checks *ck, unsigned node);
+/* `qbd rebuild` reports that these voters are in force. A majority of them must know that durably.
+ */
+void checks_voters_know(struct checks *ck, const struct membership *m);
 /* The replicas' disks as they stand, read independently: maps, bitmap, checksums. For the end of a
  * run, while the processes run or after. */
 void checks_audit(struct checks *ck);

@@ -16,16 +16,17 @@ static void announced_is_chosen(struct checks *ck, const char *host, uint64_t sl
                 host, what, LLU(slot), LLU(ck->chosen_through));
 }
 
-/* The slabs that a write may need, each of its own. */
-static uint64_t slabs_of(const struct entry_format *f)
+/* The blocks that a write may need: its own, and a leaf and a page of heads for each chunk. */
+static uint64_t charge_of(const struct entry_format *f)
 {
     if (f->kind != ENTRY_WRITE || f->nblocks == 0)
         return 0;
-    return (f->block + f->nblocks - 1) / SLAB_BLOCKS - f->block / SLAB_BLOCKS + 1;
+    uint64_t chunks = (f->block + f->nblocks - 1) / CHUNK_BLOCKS - f->block / CHUNK_BLOCKS + 1;
+    return f->nblocks + 2 * chunks;
 }
 
 /* Of what ballot b sent for the slot. */
-static uint64_t slabs_sent(struct checks *ck, const struct ck_ballot *b, uint64_t slot)
+static uint64_t charge_sent(struct checks *ck, const struct ck_ballot *b, uint64_t slot)
 {
     uint64_t hash = ck_sent(b, slot);
     const struct ck_name *n = hash ? ck_slot(ck, slot)->names : NULL;
@@ -35,7 +36,7 @@ static uint64_t slabs_sent(struct checks *ck, const struct ck_ballot *b, uint64_
     if (!n)
         return 0;
     memcpy(&f, n->data, sizeof f);
-    return slabs_of(&f);
+    return charge_of(&f);
 }
 
 static const struct proposer *proposer_at(const struct checks *ck, const char *host)
@@ -64,11 +65,13 @@ static void within_credits(struct checks *ck, const char *host, const struct bal
     uint32_t have = 0; /* disks */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];
-        uint64_t need = slabs_of(&e->f);
+        uint64_t need = charge_of(&e->f);
         for (uint64_t s = (r->acked > p->floor ? r->acked : p->floor) + 1;
              need > 0 && s < e->f.slot; s++)
-            need += slabs_sent(ck, b, s);
-        bool fits = r->stream == STREAM_OPEN && !r->needs_resync && r->credits.slabs >= need &&
+            need += charge_sent(ck, b, s);
+        uint64_t limit =
+            e->f.flags & ENTRY_FROM_RESERVE ? PROPOSER_RESERVE_BLOCKS : r->credits.blocks;
+        bool fits = r->stream == STREAM_OPEN && !r->needs_resync && limit >= need &&
                     r->credits.slot_limit >= e->f.slot;
         for (unsigned k = 0; k < ck->n_views && fits; k++)
             have |= (uint32_t)uuid_equal(&ck->view[k]->identity, &p->params.identity[i]) << k;

@@ -2,7 +2,8 @@
 /*
  * Declarations that the checkers share: checks.c (observation), messages.c (replicas' messages),
  * frontend.c (front ends' messages), members.c (voters), resync.c (resyncs), slots.c (proposed and
- * chosen entries), wal.c (durable logs), disk.c (maps and extents) and memory.c.
+ * chosen entries), wal.c (durable logs), audit.c (roots and maps), disk.c (writes to extents) and
+ * memory.c.
  *
  * A replica is its disk: each disk has an identity and a view of its own, and what was counted of a
  * disk that is gone is not counted of the one that took its place.
@@ -11,8 +12,8 @@
 #define QBD_TESTS_SIM_CHECKS_INTERNAL_H
 
 #include "base/proto/format.h"
-#include "replica/store/disk/format.h"
 #include "tests/sim/checks/checks.h"
+#include "tests/sim/checks/image.h"
 
 #define CK_STREAMS 1024u
 #define CK_ASKED 1024u
@@ -69,6 +70,7 @@ struct ck_version {
     uint64_t slot;
     uint64_t chosen_ns;
     uint32_t crc;
+    bool has_data; /* It comes from a WRITE. */
 };
 
 struct ck_block {
@@ -84,11 +86,14 @@ struct ck_view_slot {
     uint64_t lsn;  /* of the batch that holds its newest record */
 };
 
-/* What a root uses a slab for. */
+enum ck_use { CK_DATA, CK_SIDE_DATA, CK_MAP };
+
+/* The last use of a place by a durable root. */
 struct ck_owner {
-    enum { CK_FREE, CK_DATA, CK_LEAVES } use;
-    uint64_t block;    /* DATA: its first block */
-    uint32_t in_force; /* LEAVES: pages that are, as bits */
+    uint64_t checkpoint; /* 0 if no root has used the place. */
+    uint64_t block;      /* For CK_DATA. */
+    uint32_t audit;      /* The number of the audit that found this use. */
+    enum ck_use use;
 };
 
 /* Whose value a slab holds that a record in the WAL refers to (docs/internals/large-writes.md). */
@@ -112,7 +117,7 @@ struct ck_view {
     uint32_t prev_crc;
     uint64_t incarnation, start_lsn;
     /* what they say */
-    bool created;
+    bool created, has_side_group;
     uint64_t created_lsn;
     struct ballot promised;
     uint64_t promised_lsn, max_lease_ns;
@@ -139,8 +144,8 @@ struct ck_view {
     uint64_t caught_up_at; /* as messages were counted when it last asked to catch up */
     /* the newest durable root, as last looked at */
     uint64_t root_checkpoint, root_tail_lsn;
-    struct ck_owner *owner; /* by slab: what that root uses it for */
-    uint32_t n_owners;
+    struct ck_owner *owner; /* by place */
+    uint32_t n_owners, audits;
     struct ck_reference *reference; /* by slab: the newest durable record that refers to it */
     uint32_t n_references;
     unsigned starts;
@@ -194,8 +199,8 @@ struct checks {
     uint64_t chosen_through, names_floor;
     struct ballot serving; /* highest ballot whose session start is chosen */
     uint64_t forced_until_ns;
-    struct ck_block *block;
-    uint64_t n_blocks;
+    struct ck_block *block; /* See ck_block(). */
+    uint64_t first_block, end_block;
     bool blocks_stale; /* a chosen value could not be seen: what the blocks are is not known any
                           more */
     struct {
@@ -227,6 +232,12 @@ struct ck_name *ck_seen(struct checks *ck, const struct ck_entry *e, const char 
                         const char *what);
 /* Slot chosen_through + 1 is chosen. */
 void ck_choose(struct checks *ck, uint64_t slot, uint64_t hash, uint32_t ballot);
+/* Returns the versions of a block, or NULL if no client writes data to it. */
+static inline struct ck_block *ck_block(const struct checks *ck, uint64_t block)
+{
+    return block >= ck->first_block && block < ck->end_block ? &ck->block[block - ck->first_block]
+                                                             : NULL;
+}
 /* The block's checksum at an applied slot. */
 enum ck_known ck_block_at(const struct checks *ck, uint64_t block, uint64_t slot,
                           uint32_t *ret_crc);
@@ -309,25 +320,21 @@ static inline struct ck_asked *ck_asked_of(struct checks *ck, uint32_t conn, uin
 void ck_from_frontend(struct checks *ck, const char *host, uint32_t conn,
                       const struct wire_header *h, const uint8_t *body);
 
+/* ---- tests/sim/checks/audit.c ---- */
+/* Checks a durable root and notes what it uses each place for. It reads a sample of the data, or
+ * all data if `thorough` is true. */
+void ck_audit_root(struct ck_view *v, const struct root *r, bool thorough);
+void ck_audit_view(struct ck_view *v);
+
 /* ---- tests/sim/checks/disk.c ---- */
-uint32_t
-ck_page_crc(const uint8_t *page); /* with its crc field, which is at byte 12, taken as zero */
-const struct root *ck_root(struct sim_disk *meta, bool durable);
-const struct group_page *ck_group_page(struct sim_disk *meta, const struct root *r, bool durable);
-/* Is each page that the root refers to the one that was written for it? */
-bool ck_is_whole(struct sim_disk *meta, const struct root *r, bool durable);
-/* Notes what the new durable root uses every slab for: leaves, and data (a sample of it), are
- * durable too. */
-void ck_owners_load(struct ck_view *v, const struct root *r,
-                    const struct group_page *g); /* g: NULL: none of the group yet */
-/* The page of a slab, or NULL. */
-const uint8_t *ck_extent_page(const struct ck_view *v, uint32_t slab, uint32_t page, bool durable);
+/* The pointer is valid until the next call. */
+struct ck_owner *ck_owner(struct ck_view *v, uint64_t place);
 /* A durable record refers to the slab. */
 void ck_refer(struct ck_view *v, uint32_t slab, uint64_t slot, uint64_t hash, uint64_t block);
 void ck_refer_no_more(struct ck_view *v, uint64_t slot);
 void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off,
-                       const uint8_t *data, uint64_t len);
-void ck_audit_view(struct ck_view *v);
+                       const uint8_t *data, uint64_t len, unsigned flags);
+void ck_extent_discarded(struct ck_view *v, const struct sim_disk *d, uint64_t off, uint64_t len);
 
 /* ---- tests/sim/checks/memory.c ---- */
 void ck_sample_memory(struct checks *ck);

@@ -162,7 +162,8 @@ void ck_range_chosen(struct checks *ck, const struct entry_format *f)
 static void check_beyond(struct checks *ck, uint64_t slot)
 {
     uint32_t crc;
-    for (uint64_t b = size_blocks(ck, ck_members(ck)); b < ck->n_blocks; b++)
+    uint64_t size = size_blocks(ck, ck_members(ck));
+    for (uint64_t b = max_u64(size, ck->first_block); b < ck->end_block; b++)
         if (ck_block_at(ck, b, slot, &crc) == CK_KNOWN && crc != CRC32C_ZERO_BLOCK) {
             CK_FAIL(ck,
                     "size: the volume ends before block %llu from slot %llu on, and something "

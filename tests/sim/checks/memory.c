@@ -41,56 +41,63 @@ static void sample_scrub(struct checks *ck, const struct node *n)
      * A replica with undamaged disks finds no damage, except for blocks that no source could supply
      * during a resync.
      */
-    const struct group *g = store_group(n->replica->store, SIM_GROUP);
+    const struct group *g = groups_find(&n->replica->store->groups, SIM_GROUP);
     uint64_t bad = sc->now.bad_blocks + sc->last.bad_blocks,
              pages = sc->now.rewritten_pages + sc->last.rewritten_pages;
     if (!ck_view_of(ck, n->index)->damaged && !n->io_failed &&
-        (pages > 0 || (bad > 0 && g && g->resync_start == 0)))
+        (pages > 0 || (bad > 0 && g && g->resync.start == 0)))
         CK_FAIL(ck, "scrub: %s finds %llu bad blocks and %llu bad pages on disks that are intact",
                 n->host, LLU(bad), LLU(pages));
 }
 
-/* What large writes took and no leaf maps (docs/internals/large-writes.md): somebody knows of each,
- * or its space would be gone until the next restart. */
+static uint64_t count_loose(const struct store *s, uint32_t slab)
+{
+    uint64_t n = 0;
+    for (uint32_t i = 0; i < SLAB_BLOCKS; i++)
+        n += allocator_is_loose(&s->allocator, (uint64_t)slab * SLAB_BLOCKS + i);
+    return n;
+}
+
+/* Each loose block belongs to an unapplied entry or to a generation of the overlay
+ * (docs/internals/large-writes.md). Otherwise its space would be gone until the next restart. */
 static void sample_loose(struct checks *ck, const struct node *n)
 {
     const struct store *s = n->replica->store;
+    const struct loose_list *lists[] = {&s->large.active, &s->large.frozen};
     uint64_t known = 0;
-    if (s->dead || !s->ready || s->n_loose == 0 || !list_empty(&s->large_writes))
+    if (s->env.dead || s->allocator.loose_blocks == 0 || !list_empty(&s->large.writes))
         return;
-    uint8_t *seen = calloc(s->slabs_total / 8 + 1, 1);
-    assert(seen);
-    for (unsigned gen = 0; gen < 2; gen++) {
-        list_for_each(l, &s->overlay_regions[gen]) {
-            const struct region *r = container_of(l, struct region, overlay_link[gen]);
-            for (unsigned k = 0; k < REGION_LEAVES; k++) {
-                const struct oleaf *o = overlay_leaf(r, gen, k);
-                for (unsigned i = 0; o && o->ref && i < LEAF_SLABS; i++)
-                    if (o->ref[i])
-                        bit_set(seen, o->ref[i]->slab);
-            }
-        }
-        for (uint32_t i = 0; i < s->n_dropped[gen]; i++)
-            bit_set(seen, s->dropped[gen][i]);
-    }
-    for (uint64_t i = 0; i < s->n_pending; i++)
-        bit_set(seen, s->pending_list[i]);
-    for (unsigned p = 0; p < GROUPS_MAX; p++) {
-        struct group *g = s->groups[p];
-        for (uint64_t slot = g ? g->applied + 1 : 1; g && slot <= g->last; slot++) {
-            const struct slot_ref *ref = log_slot(g, slot)->ref;
-            for (uint32_t i = 0; ref && i < ref->n; i++)
-                bit_set(seen, ref->slab[i]);
+    for (unsigned k = 0; k < ARRAY_LEN(lists); k++)
+        for (uint32_t i = 0; i < lists[k]->n; i++)
+            known += count_loose(s, lists[k]->slab[i].slab);
+    groups_for_each_active(g, &s->groups)
+    {
+        for (uint64_t slot = g->applied + 1; slot <= g->log.last; slot++) {
+            const struct large_value *v = slot_at(&g->log, slot)->large;
+            for (uint32_t i = 0; v && i < v->n; i++)
+                known += count_loose(s, v->slab[i]);
         }
     }
-    for (uint64_t i = 0; i < s->slabs_total; i++)
-        known += bit_get(s->loose, i) && bit_get(seen, i);
-    free(seen);
-    if (known != s->n_loose)
-        CK_FAIL(
-            ck,
-            "%s: %llu slabs are kept for large writes, and only %llu of them are known to anybody",
-            n->host, LLU(s->n_loose), LLU(known));
+    if (known != s->allocator.loose_blocks)
+        CK_FAIL(ck, "%s: %llu blocks are kept for large writes, and %llu of them have an owner",
+                n->host, LLU(s->allocator.loose_blocks), LLU(known));
+}
+
+/* Only pinned pages may exceed the cache's limit. A page is pinned while an operation uses it, and
+ * while it waits to replace its damaged copy on disk. */
+static void sample_map_cache(struct checks *ck, const struct node *n)
+{
+    const struct store *s = n->replica->store;
+    const struct page_cache *c = &s->map.cache;
+    uint64_t most = s->env.options.map_cache_bytes / CACHED_PAGE_BYTES, pinned = 0;
+    list_for_each(l, &c->pinned) {
+        pinned++;
+        if (list_empty(&s->map.holds) && s->env.n_operations == 0 &&
+            !container_of(l, struct cached_page, link)->bad_on_disk)
+            CK_FAIL(ck, "%s: a page of the map is pinned, and no operation uses it", n->host);
+    }
+    if (c->n_pages > most + pinned || pinned > 64)
+        CK_FAIL(ck, "%s: the cache of the map holds %llu pages", n->host, LLU(c->n_pages));
 }
 
 static void sample_node(struct checks *ck, const struct node *n)
@@ -104,11 +111,9 @@ static void sample_node(struct checks *ck, const struct node *n)
         return;
     const struct store *s = n->replica->store;
     store_get_stats(s, &st);
-    if (st.overlay_bytes > s->options.overlay_bytes + OVERLAY_SLACK)
+    if (st.overlay_bytes > s->env.options.overlay_bytes + OVERLAY_SLACK)
         CK_FAIL(ck, "%s: the overlay holds %llu bytes", n->host, LLU(st.overlay_bytes));
-    /* Dirty and pinned leaves can't go before a checkpoint. */
-    if (st.leaf_cache_bytes > s->options.leaf_cache_bytes + (st.dirty_leaves + 64) * BLOCK_SIZE)
-        CK_FAIL(ck, "%s: the leaf cache holds %llu bytes", n->host, LLU(st.leaf_cache_bytes));
+    sample_map_cache(ck, n);
     sample_scrub(ck, n);
     sample_loose(ck, n);
     const struct replica_group *g = replica_find_group(n->replica, SIM_GROUP);

@@ -8,6 +8,7 @@
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "tests/sim/checks/internal.h"
+#include "tests/sim/workload/side_groups.h"
 
 #define VIEW_FAIL(v, fmt, ...) CK_FAIL((v)->ck, "%s: " fmt, (v)->node->host, __VA_ARGS__)
 
@@ -412,7 +413,7 @@ static void speaks_for_itself(struct ck_view *v, const struct wire_header *h, co
     }
     bool votes = h->type == MSG_PROMISE || h->type == MSG_OPENED || h->type == MSG_ACCEPTED ||
                  h->type == MSG_BEAT_ACK;
-    if (votes && !v->created && !v->damaged)
+    if (votes && h->group == SIM_GROUP && !v->created && !v->damaged)
         VIEW_FAIL(v, "identity: it sends %s, and the group is not durable there",
                   wire_type_name(h->type));
 }
@@ -426,6 +427,13 @@ static void votes_with_storage(struct ck_view *v, const struct wire_header *h)
     if (vote && since && now - since > STORAGE_NOTICED_NS)
         VIEW_FAIL(v, "durability: it sends %s %llu ms after its storage has gone",
                   wire_type_name(h->type), LLU((now - since) / NS_PER_MS));
+}
+
+static void drop_is_durable(struct ck_view *v, const struct wire_header *h, const uint8_t *body)
+{
+    if (h->type == MSG_DONE && h->group == SIDE_GROUP && h->body_len >= sizeof(struct wire_done) &&
+        ((const struct wire_done *)body)->error == 0 && v->has_side_group && !v->damaged)
+        VIEW_FAIL(v, "durability: it answers a %s that is not durable", "DROP");
 }
 
 static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_header *h,
@@ -445,6 +453,9 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
         ck_view_started(v, wire_type_name(h->type) ? wire_type_name(h->type) : "a message");
     speaks_for_itself(v, h, body);
     votes_with_storage(v, h);
+    drop_is_durable(v, h, body);
+    if (h->group > SIM_GROUP)
+        return;
     switch (h->type) {
     case MSG_PROMISE:
         on_promise(v, h, body);

@@ -52,8 +52,8 @@ static void gives_blocks(struct ck_view *v, const struct wire_header *h,
                          const struct wire_blocks_reply *r)
 {
     struct checks *ck = v->ck;
-    const uint32_t *crc = (const void *)(r + 1);
-    if (r->nblocks > ENTRY_MAX_BLOCKS || h->body_len < sizeof *r + r->nblocks * 4)
+    const uint32_t *crc = (const void *)((const uint64_t *)(r + 1) + r->nblocks);
+    if (r->nblocks > ENTRY_MAX_BLOCKS || h->body_len < WIRE_BLOCKS_REPLY_BYTES(r->nblocks))
         return;
     ck_committed_is_chosen(v, r->at.slot, "BLOCKS_REPLY");
     for (uint32_t i = 0; i < r->nblocks && !ck->cluster->broken; i++) {

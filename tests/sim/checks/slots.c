@@ -12,6 +12,7 @@
 #include "base/util/crc32c.h"
 #include "tests/sim/checks/internal.h"
 
+#define EMERGENCY_BLOCKS 16u /* The largest write that may use emergency space. */
 #define BLOCK_VERSIONS 256u
 #define NAMES_KEPT 4096u
 #define WRITES_COMPARED 512u /* more than are ever under way */
@@ -233,11 +234,8 @@ struct ck_name *ck_seen(struct checks *ck, const struct ck_entry *e, const char 
 
 /* ---- what is chosen ---- */
 
-static void block_set(struct checks *ck, uint64_t block, uint64_t slot, uint32_t crc)
+static void add_version(struct ck_block *b, struct ck_version version)
 {
-    if (block >= ck->n_blocks)
-        return;
-    struct ck_block *b = &ck->block[block];
     if (b->n == BLOCK_VERSIONS) {
         b->n /= 2;
         memmove(b->version, b->version + b->n, b->n * sizeof *b->version);
@@ -248,8 +246,24 @@ static void block_set(struct checks *ck, uint64_t block, uint64_t slot, uint32_t
         b->version = realloc(b->version, b->cap * sizeof *b->version);
         assert(b->version);
     }
-    b->version[b->n++] =
-        (struct ck_version){.slot = slot, .chosen_ns = sim_now(ck->cluster->world), .crc = crc};
+    b->version[b->n++] = version;
+}
+
+/* P10: only an overwrite or a small write may use the replicas' reserve. A replica with a damaged
+ * map cannot tell which blocks hold data. */
+static void may_use_reserve(struct checks *ck, const struct entry_format *f)
+{
+    if (f->nblocks <= EMERGENCY_BLOCKS || ck->blocks_stale)
+        return;
+    for (unsigned i = 0; i < ck->n_views; i++)
+        if (ck->view[i]->damaged || ck->view[i]->node->io_failed)
+            return;
+    for (uint64_t block = f->block; block < f->block + f->nblocks; block++) {
+        const struct ck_block *b = ck_block(ck, block);
+        if (!b || b->n == 0 || !b->version[b->n - 1].has_data)
+            CK_FAIL(ck, "space: slot %llu uses the reserve, and its block %llu holds no data",
+                    LLU(f->slot), LLU(block));
+    }
 }
 
 static void apply(struct checks *ck, const struct ck_name *n)
@@ -259,8 +273,17 @@ static void apply(struct checks *ck, const struct ck_name *n)
     bool write = f.kind == ENTRY_WRITE;
     if (!write && f.kind != ENTRY_TRIM && f.kind != ENTRY_ZERO)
         return;
-    for (uint32_t i = 0; i < f.nblocks; i++)
-        block_set(ck, f.block + i, f.slot, write ? entry_crc(n->data, i) : CRC32C_ZERO_BLOCK);
+    if (f.flags & ENTRY_FROM_RESERVE)
+        may_use_reserve(ck, &f);
+    for (uint64_t block = max_u64(f.block, ck->first_block);
+         block < f.block + f.nblocks && block < ck->end_block; block++)
+        add_version(ck_block(ck, block),
+                    (struct ck_version){.slot = f.slot,
+                                        .chosen_ns = sim_now(ck->cluster->world),
+                                        .crc = write
+                                                   ? entry_crc(n->data, (uint32_t)(block - f.block))
+                                                   : CRC32C_ZERO_BLOCK,
+                                        .has_data = write});
 }
 
 /* P7: a write that is in the log is not proposed again. The workload never writes the same twice,
@@ -331,10 +354,10 @@ void ck_choose(struct checks *ck, uint64_t slot, uint64_t hash, uint32_t ballot)
 
 enum ck_known ck_block_at(const struct checks *ck, uint64_t block, uint64_t slot, uint32_t *ret_crc)
 {
-    if (block >= ck->n_blocks || ck->blocks_stale)
-        return CK_UNKNOWN;
-    const struct ck_block *b = &ck->block[block];
+    const struct ck_block *b = ck_block(ck, block);
     *ret_crc = CRC32C_ZERO_BLOCK;
+    if (!b || ck->blocks_stale)
+        return b ? CK_UNKNOWN : CK_KNOWN;
     for (uint32_t i = b->n; i-- > 0;)
         if (b->version[i].slot <= slot) {
             *ret_crc = b->version[i].crc;
@@ -351,7 +374,7 @@ void ck_slots_free(struct checks *ck)
             free(n);
         }
     free(ck->slot);
-    for (uint64_t b = 0; b < ck->n_blocks; b++)
+    for (uint64_t b = 0; b < ck->end_block - ck->first_block; b++)
         free(ck->block[b].version);
     free(ck->block);
     for (uint32_t i = 0; i < ck->n_ballots; i++) {

@@ -37,7 +37,8 @@ struct status_check {
     struct {
         uint64_t since_ns, last_ns;
     } failing[SIM_FRONTENDS];
-    uint64_t written_ns; /* when the newest write that succeeded was sent */
+    uint64_t paused_ns[SIM_FRONTENDS]; /* when it was last seen to be paused */
+    uint64_t written_ns;               /* when the newest write that succeeded was sent */
     /* the scenario */
     struct fault_rng g;
     enum lasting_fault fault;
@@ -158,7 +159,11 @@ static void look(void *user)
     if (f && s->promised && !s->run->faults_over && s->fault != DISK_FULL)
         cluster_fail(c, "status: it said that any replica may fail; one failed, and a request has "
                         "waited for more than 10 s");
-    if (f)
+    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+        if (c->frontend[i].paused)
+            s->paused_ns[i] = now;
+    /* After a pause, a front end may report before it has read the requests that waited for it. */
+    if (f && (f->paused || now - s->paused_ns[f->index] > REPORT_INTERVAL_NS + LOOK_NS))
         require_said(s, f, "waited");
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
         if (s->failing[i].last_ns - s->failing[i].since_ns > LIMIT_NS &&
@@ -226,7 +231,7 @@ static void inject(struct fault_action *a)
 
 static bool has_no_space(struct node *n)
 {
-    return n->ready && replica_find_group(n->replica, SIM_GROUP)->acceptor.credits.slabs == 0;
+    return n->ready && store_is_full(n->replica->store);
 }
 
 /* A front end that reaches no replica can only be seen to be silent. */
@@ -248,6 +253,9 @@ static void require_cause(struct status_check *s)
         if (s->fault == DISK_FULL && !has_no_space(victim(s, i)))
             continue;
         MARK_IF(s->fault == DISK_FULL, "status: a disk is full");
+        if (s->fault == DISK_FULL && h->may_fail > 0)
+            cluster_fail(c, "status: the disk of %s is full, and it says that a replica may fail",
+                         name);
         const struct health_problem *p = find(h, code[s->fault], name);
         if (!p)
             cluster_fail(c, "status: it does not name the cause (%s of %s); it says: %s",
@@ -313,10 +321,10 @@ void status_draw_scenario(struct faults *f, struct fault_rng *g)
     z->fault_ns = FAULT_AT_NS + LIMIT_NS + TRIAL_NS + NS_PER_S;
     z->requests = 600;
     if (s->fault == DISK_FULL) {
-        z->sizes.extent_bytes = 8 * SIM_MIB;
+        z->sizes.extent_bytes = 2 * SIM_MIB;
         z->sizes.volume_bytes = fault_draw(&s->g, 16, 24) * SIM_MIB;
-        z->scattered = z->never_frees = true;
-        z->requests = 2000;
+        z->scattered = z->fills = z->never_frees = true;
+        z->requests = 1200;
         z->fault_ns += LIMIT_NS; /* so that the last ENOSPC can be long ago */
     }
 }

@@ -11,6 +11,7 @@
 #include "base/util/mark.h"
 #include "replica/store/disk/superblock.h"
 #include "tests/sim/checks/internal.h"
+#include "tests/sim/workload/side_groups.h"
 
 #include <stdlib.h>
 
@@ -40,8 +41,7 @@ void ck_view_alive(struct ck_view *v)
     if (superblock_pick(image, &sb))
         return;
     memcpy(v->salt, sb.salt, sizeof v->salt);
-    if (sb.features_incompat & FEATURE_INCOMPAT_SHARD_SALT)
-        v->salt[0] ^= (uint8_t)v->node->shard;
+    v->salt[0] ^= (uint8_t)v->node->shard;
     v->gone = v->gone || !uuid_equal(&sb.identity, &v->identity);
     v->told = true; /* whoever starts has read it */
 }
@@ -168,7 +168,7 @@ static void look_at_root(struct ck_view *v);
 
 static uint32_t slabs_of(const struct ck_entry *e)
 {
-    return e->f.kind == ENTRY_WRITE ? ref_slabs(e->f.block, e->f.nblocks) : 0;
+    return e->f.kind == ENTRY_WRITE ? ref_slabs(e->f.nblocks) : 0;
 }
 
 static uint32_t number_at(const uint8_t *p, uint32_t i)
@@ -182,11 +182,10 @@ static uint32_t number_at(const uint8_t *p, uint32_t i)
 static bool slabs_are_durable(const struct ck_view *v, const struct ck_entry *e)
 {
     const uint8_t *crcs = e->data + sizeof e->f, *slabs = e->data + e->bytes;
-    uint32_t head = ref_head(e->f.block);
-    for (uint32_t i = 0; i < slabs_of(e) * SLAB_BLOCKS; i++) {
-        const uint8_t *page =
-            ck_extent_page(v, number_at(slabs, i / SLAB_BLOCKS), i % SLAB_BLOCKS, true);
-        if (!page || crc32c(page, BLOCK_SIZE) != number_at(crcs, head + i))
+    for (uint32_t i = 0; i < e->f.nblocks; i++) {
+        uint64_t slab = number_at(slabs, i / SLAB_BLOCKS);
+        const void *page = image_block(v->node, slab * SLAB_BLOCKS + i % SLAB_BLOCKS);
+        if (!page || crc32c(page, BLOCK_SIZE) != number_at(crcs, i))
             return false;
     }
     return true;
@@ -229,7 +228,7 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
                                       whole or not, is nobody's after a restart */
     for (uint32_t i = 0; r->type == WAL_WRITE_REF && e.hash && i < slabs_of(&e); i++)
         ck_refer(v, number_at(e.data + e.bytes, i), slot, e.hash,
-                 e.f.block + ref_head(e.f.block) + (uint64_t)i * SLAB_BLOCKS);
+                 e.f.block + (uint64_t)i * SLAB_BLOCKS);
     if (v->slot[slot].hash != e.hash && v->agreed >= slot)
         v->agreed = slot - 1;
     for (uint64_t s = v->last + 1; s < slot; s++)
@@ -329,6 +328,10 @@ static void take_record(struct ck_view *v, const struct wal_batch *b, const stru
     case WAL_GROUP:
         if (((const struct wal_group *)body)->group == SIM_GROUP)
             take_creation(v, b, body);
+        v->has_side_group |= ((const struct wal_group *)body)->group == SIDE_GROUP;
+        break;
+    case WAL_DROP:
+        v->has_side_group &= s->group != SIDE_GROUP;
         break;
     case WAL_NEEDS_RESYNC:
         if (((const struct wal_needs_resync *)body)->group == SIM_GROUP && !(r->flags & WAL_ECHO))
@@ -408,10 +411,7 @@ static bool payload_is_durable(const struct ck_view *v, const struct wal_batch *
         if (refers && !(r->flags & WAL_REFILL) && !slabs_are_durable(v, &e) &&
             !(v->node->io_failed && is_confirmed(v, b)))
             return false;
-        uint32_t head = ref_head(e.f.block), slabs = refers ? slabs_of(&e) : 0;
-        for (uint32_t i = 0; i < e.f.nblocks; i++) {
-            if (i >= head && i < head + slabs * SLAB_BLOCKS)
-                continue;
+        for (uint32_t i = 0; i < e.f.nblocks && !refers; i++) {
             uint32_t crc;
             memcpy(&crc, e.data + sizeof e.f + 4 * (size_t)i, 4);
             if (at >= end || crc32c(sim_disk_page(v->wal, at, true), BLOCK_SIZE) != crc)
@@ -496,14 +496,14 @@ static void take_resync_start(struct ck_view *v, const struct group_page *g)
  * said. */
 static void root_check(struct ck_view *v, const struct root *r)
 {
-    const struct group_page *g = ck_group_page(v->meta, r, true);
+    const struct group_page *g = image_group(v->node, r, SIM_GROUP);
     v->root_checkpoint = r->checkpoint;
     v->root_tail_lsn = r->tail_lsn;
     v->ck->stats.roots++;
-    ck_owners_load(v, r, g);
+    ck_audit_root(v, r, false);
     /* a write of it went elsewhere, and an older page stands there: no restart would take this
      * checkpoint either */
-    if (v->damaged && !ck_is_whole(v->meta, r, true)) {
+    if (v->damaged && !image_is_whole(v->node, r)) {
         MARK_IF(g && g->resync_start > v->resync_start,
                 "checker: a resync start in a checkpoint with damaged pages");
         if (g && g->resync_start > v->resync_start)
@@ -512,7 +512,7 @@ static void root_check(struct ck_view *v, const struct root *r)
     }
     if (g) {
         take_resync_start(v, g);
-        v->root_incomplete = g->needs_resync;
+        v->root_incomplete = g->flags & GROUP_FLAG_NEEDS_RESYNC;
         v->root_applied = g->applied.slot;
     }
     if (!v->created || v->damaged || v->ck->cluster->broken)
@@ -542,7 +542,7 @@ static void root_check(struct ck_view *v, const struct root *r)
 
 static void look_at_root(struct ck_view *v)
 {
-    const struct root *r = ck_root(v->meta, true);
+    const struct root *r = image_root(v->meta);
     if (r && r->checkpoint > v->root_checkpoint)
         root_check(v, r);
 }

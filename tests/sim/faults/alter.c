@@ -6,14 +6,14 @@
  * peers. Nobody reads meanwhile: whoever read there first would be answered wrongly, which is no
  * bug of a scrub.
  */
-#include <stdio.h>
-
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/scrub/scrub_internal.h"
 #include "replica/store/store_internal.h"
+#include "tests/sim/checks/image.h"
 #include "tests/sim/trial.h"
 
+#define LOOK_NS (250 * NS_PER_MS)
 #define HEAL_NS (120 * NS_PER_S)
 
 struct altered {
@@ -28,51 +28,65 @@ static struct store *store_of(const struct node *n)
     return n->replica->store;
 }
 
-static bool is_plain(struct store *s, struct region *r, const struct cached_leaf *c, unsigned i)
+static const struct group *group_of(const struct node *n)
 {
-    const struct opage *page;
-    const struct leaf *p = c->page;
-    const struct bad_leaf *b = bad_leaf(r, c->number);
-    uint64_t block = r->entry->region * (uint64_t)REGION_BLOCKS + c->number * LEAF_BLOCKS + i;
-    return p->slab[i / SLAB_BLOCKS] != SLAB_NONE && !bit_get(p->zero, i) && !bit_get(p->bad, i) &&
-           !bit_get(p->lost, i) && !(b && bit_get(b->bits, i)) &&
-           overlay_find(s, r, block, &page) == OVERLAY_NONE;
+    return groups_find(&store_of(n)->groups, SIM_GROUP);
+}
+
+/* Returns the page that `to` points to if it is in memory and intact, or NULL. */
+static struct map_page *cached_page(const struct node *n, const struct pointer *to)
+{
+    const struct cached_page *p =
+        to->state == POINTER_DATA ? page_cache_find(&store_of(n)->map.cache, to->place) : NULL;
+    return p && !p->rotten && (!p->reading || p->check_buf) ? p->page : NULL;
+}
+
+/* Returns the block's pointer in the cache of the map, or NULL. */
+static struct pointer *cached_pointer(const struct node *n, uint64_t block)
+{
+    const struct region *r =
+        map_find_region(&store_of(n)->map, group_of(n)->page, block / REGION_BLOCKS);
+    const struct map_page *heads = r ? cached_page(n, &r->row.heads) : NULL;
+    struct map_page *leaf =
+        heads ? cached_page(n, &heads->pointer[block / CHUNK_BLOCKS % REGION_CHUNKS]) : NULL;
+    return leaf ? &leaf->pointer[block % CHUNK_BLOCKS] : NULL;
+}
+
+static bool is_changed_or_bad(const struct node *n, uint64_t block)
+{
+    struct chunk_view v;
+    blocks_view(&store_of(n)->blocks, group_of(n), block / CHUNK_BLOCKS, &v);
+    return view_change(&v, block % CHUNK_BLOCKS) || damage_is_bad(v.damage, block % CHUNK_BLOCKS);
 }
 
 /* Another content, with its checksum where the replica keeps it in memory. */
-static bool alter_block(struct altered *a, struct region *r, struct cached_leaf *c, unsigned i)
+static bool alter_block(struct altered *a, uint64_t block)
 {
+    struct pointer *p = cached_pointer(a->node, block);
     uint8_t data[BLOCK_SIZE];
-    char name[32];
-    struct store *s = store_of(a->node);
-    uint32_t per = (uint32_t)(a->run->scale.sizes.extent_bytes / SLAB_BYTES),
-             slab = c->page->slab[i / SLAB_BLOCKS];
-    uint64_t at = slab % per * (uint64_t)SLAB_BYTES + i % SLAB_BLOCKS * (uint64_t)BLOCK_SIZE;
-    snprintf(name, sizeof name, "extents/%05u", slab / per);
-    struct sim_disk *d = sim_dir_find(a->node->dir, name);
-    if (!d || s->checkpoint.state != CHECKPOINT_IDLE)
+    uint64_t off;
+    if (!p || p->state != POINTER_DATA || is_changed_or_bad(a->node, block))
         return false;
-    sim_disk_peek(d, at, data, sizeof data);
-    if (crc32c(data, sizeof data) != c->page->crc[i])
+    struct sim_disk *d = image_locate(a->node, p->place, &off);
+    sim_disk_peek(d, off, data, sizeof data);
+    if (crc32c(data, sizeof data) != p->crc)
         return false; /* rotten already */
     data[0] ^= 1;
-    sim_disk_poke(d, at, data, sizeof data);
-    a->crc = c->page->crc[i] = crc32c(data, sizeof data);
-    a->block = r->entry->region * (uint64_t)REGION_BLOCKS + c->number * LEAF_BLOCKS + i;
+    sim_disk_poke(d, off, data, sizeof data);
+    a->crc = p->crc = crc32c(data, sizeof data);
+    a->block = block;
     return true;
 }
 
 static bool alter_any(struct altered *a)
 {
-    struct store *s = store_of(a->node);
-    struct group *g = store_group(s, SIM_GROUP);
-    struct region *r = g && !g->needs_resync ? region_find(s, g, 0) : NULL;
-    for (unsigned l = 0; r && l < REGION_LEAVES; l++) {
-        struct cached_leaf *c = r->cached[l];
-        for (unsigned i = 0; c && !c->loading && !c->rotten && i < LEAF_BLOCKS; i++)
-            if (is_plain(s, r, c, i) && alter_block(a, r, c, i))
-                return true;
-    }
+    const struct cluster_sizes *z = &a->run->scale.sizes;
+    const struct group *g = group_of(a->node);
+    if (!g || g->resync.needed || store_of(a->node)->checkpoint.state != CHECKPOINT_IDLE)
+        return false;
+    for (uint64_t b = z->unused_bytes / BLOCK_SIZE; b < z->volume_bytes / BLOCK_SIZE; b++)
+        if (alter_block(a, b))
+            return true;
     return false;
 }
 
@@ -84,24 +98,20 @@ static bool is_not_reading(void *user)
     return a->run->cluster->broken || !a->node->ready || !a->node->replica->scrub->busy;
 }
 
-static bool is_over(void *user)
+/* A read returns the altered data as long as its checksum is in the map, so it does not help the
+ * scrub. If the leaf has left memory, the read finds ordinary damage. */
+static const char *await_repair(struct altered *a)
 {
-    struct altered *a = user;
-    const struct scrub *sc = a->node->ready ? a->node->replica->scrub : NULL;
-    if (a->run->cluster->broken || !sc || sc->now.divergent_blocks + sc->last.divergent_blocks > 0)
-        return true;
-    struct store *s = store_of(a->node);
-    struct region *r = region_find(s, store_group(s, SIM_GROUP), a->block / REGION_BLOCKS);
-    const struct cached_leaf *c = r->cached[a->block % REGION_BLOCKS / LEAF_BLOCKS];
-    const struct opage *page;
-    if (!c || c->loading)
-        return true; /* it went from memory, and with it the wrong checksum */
-    /* Somebody else who was reading found that data and checksum differ, and the block is repaired
-     * for that; or a client that had been resting has written there. */
-    MARK_IF(overlay_find(s, r, a->block, &page) != OVERLAY_NONE,
-            "checker: an altered block is rewritten before a scrub finds it");
-    return overlay_find(s, r, a->block, &page) != OVERLAY_NONE ||
-           c->page->crc[a->block % LEAF_BLOCKS] != a->crc;
+    struct cluster *c = a->run->cluster;
+    uint32_t crc = a->crc;
+    const char *wrong = NULL;
+    for (uint64_t ns = 0; crc == a->crc && !wrong && !c->broken; ns += LOOK_NS) {
+        if (ns > HEAL_NS)
+            return "a block was changed under a good checksum, and no scrub finds it";
+        sim_run_for(c->world, LOOK_NS);
+        wrong = a->node->ready ? cluster_read_crc(a->node, a->block, &crc) : "a replica has ended";
+    }
+    return wrong;
 }
 
 /* What is damaged there may still have to be repaired: from this replica, too, and then two of
@@ -134,9 +144,8 @@ const char *alter_and_scrub(struct trial *r)
             !alter_any(&a))
             continue;
         MARK("operator: a block changes under a good checksum");
-        if (!sim_run_until(r->world, is_over, &a, HEAL_NS))
-            return "a block was changed under a good checksum, and no scrub finds it";
-        return c->broken ? NULL : cluster_compare_replicas(c);
+        const char *wrong = await_repair(&a);
+        return wrong || c->broken ? wrong : cluster_compare_replicas(c);
     }
     return NULL;
 }

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tests/sim/faults/atlas.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "replica/replica_internal.h"
@@ -246,7 +245,7 @@ unsigned atlas_wal_newest(struct node *n, unsigned want, struct spot *ret)
  * there cannot be distinguished from a torn write.
  */
 struct stakes {
-    uint8_t slab[1 << 16];
+    uint8_t slab[1 << 13];
 };
 
 static void set_stake(struct stakes *s, uint32_t slab, bool is)
@@ -280,19 +279,19 @@ static void stakes_of_batch(struct sim_disk *wal, uint64_t off, struct stakes *s
     }
 }
 
-/* All that no leaf maps, but for what the log refers to in batches below proven_lsn. */
+/* All loose slabs, except those that the log refers to in batches below proven_lsn. */
 static void stakes_in_memory(const struct store *st, uint64_t proven_lsn, struct stakes *s)
 {
-    for (uint32_t i = 0; i < st->slabs_total; i++)
-        set_stake(s, i, bit_get(st->loose, i));
-    for (unsigned p = 0; p < GROUPS_MAX; p++) {
-        struct group *g = st->groups[p];
-        for (uint64_t slot = g ? g->log.base.slot + 1 : 1; g && slot <= g->last; slot++) {
-            const struct slot_info *i = log_slot(g, slot);
-            bool proven = i->ref && i->ref->written && !i->ref->gone && i->place.desc_lsn > 0 &&
-                          i->place.desc_lsn < proven_lsn;
-            for (uint32_t k = 0; proven && k < i->ref->n; k++)
-                set_stake(s, i->ref->slab[k], false);
+    for (uint32_t i = 0; i < st->allocator.n_units * (UNIT_BLOCKS / SLAB_BLOCKS); i++)
+        set_stake(s, i, allocator_is_loose(&st->allocator, (uint64_t)i * SLAB_BLOCKS));
+    groups_for_each_active(g, &st->groups)
+    {
+        for (uint64_t slot = g->log.base.slot + 1; slot <= g->log.last; slot++) {
+            const struct slot_info *i = slot_at(&g->log, slot);
+            bool proven = i->large && !i->large->write && large_is_intact(&st->large, i->large) &&
+                          i->place.desc_lsn > 0 && i->place.desc_lsn < proven_lsn;
+            for (uint32_t k = 0; proven && k < i->large->n; k++)
+                set_stake(s, i->large->slab[k], false);
         }
     }
 }
@@ -303,7 +302,7 @@ static void find_stakes(struct node *n, struct stakes *s)
     struct batches all = {0};
     struct sim_disk *wal = sim_dir_find(n->dir, "wal");
     const struct store *st =
-        n->replica && n->replica->store && n->replica->store->ready ? n->replica->store : NULL;
+        n->replica && n->replica->store && n->replica->store->env.ready ? n->replica->store : NULL;
     memset(s, 0, sizeof *s);
     if (read_superblock(n, &sb))
         find_batches(wal, sb.salt, &all);
@@ -323,59 +322,87 @@ static void find_stakes(struct node *n, struct stakes *s)
 
 static uint32_t slab_of(const struct sim_disk *d, uint64_t off)
 {
-    return (uint32_t)(strtoul(sim_disk_name(d) + 8, NULL, 10) * (sim_disk_size(d) / SLAB_BYTES) +
-                      off / SLAB_BYTES);
+    return (uint32_t)(image_place(d, off) / SLAB_BLOCKS);
 }
 
-/* The next page, round and round over all extents from a drawn one on, that is a leaf or that is
- * data. */
-static bool find_in_extents(struct node *n, struct fault_rng *g, bool leaf, struct spot *ret)
+static struct spot spot_at(const struct node *n, uint64_t place, uint32_t nblocks)
 {
-    struct sim_disk *extent[64];
-    unsigned n_extents = 0;
-    for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d)) && n_extents < ARRAY_LEN(extent);)
-        if (strncmp(sim_disk_name(d), "extents/", 8) == 0)
-            extent[n_extents++] = d;
-    if (n_extents == 0)
-        return false;
-    static struct stakes stakes;
-    find_stakes(n, &stakes);
-    uint64_t pages = sim_disk_size(extent[0]) / BLOCK_SIZE, all = pages * n_extents,
-             first = fault_draw(g, 0, all - 1);
-    for (uint64_t i = 0; i < all; i++) {
-        uint64_t p = (first + i) % all;
-        struct sim_disk *d = extent[p / pages];
-        if (sim_disk_is_blank(d, p % pages * BLOCK_SIZE))
-            continue;
-        const struct meta_header *h = (const void *)sim_disk_page(d, p % pages * BLOCK_SIZE, false);
-        if ((h->magic == META_MAGIC + META_LEAF) != leaf ||
-            stakes.slab[slab_of(d, p % pages * BLOCK_SIZE)])
-            continue;
-        *ret = (struct spot){.disk = d, .off = p % pages * BLOCK_SIZE, .len = BLOCK_SIZE};
-        return true;
-    }
-    return false;
+    struct spot s = {.len = (uint64_t)nblocks * BLOCK_SIZE};
+    s.disk = image_locate(n, place, &s.off);
+    return s;
+}
+
+/* The blocks of one kind that may be damaged. */
+struct candidates {
+    const struct node *node;
+    bool of_map;
+    struct stakes stakes;
+    uint64_t *place;
+    uint32_t n, cap;
+};
+
+static void add_candidate(struct candidates *c, uint64_t place)
+{
+    if (c->stakes.slab[place / SLAB_BLOCKS])
+        return;
+    c->place = store_reserve(c->place, &c->cap, c->n + 1, sizeof *c->place);
+    c->place[c->n++] = place;
+}
+
+static void on_pointer(void *user, const struct image_item *item)
+{
+    struct candidates *c = user;
+    if (item->pointer->state == POINTER_DATA && (item->level != IMAGE_BLOCK) == c->of_map)
+        add_candidate(c, item->pointer->place);
+}
+
+/* This also finds the blocks of a running checkpoint, and free slabs that peers may ask for. */
+static void add_all_written(struct candidates *c)
+{
+    for (struct sim_disk *d = NULL; (d = sim_dir_next(c->node->dir, d));)
+        for (uint64_t off = 0; image_is_extent(d) && off < sim_disk_size(d); off += BLOCK_SIZE)
+            if (!sim_disk_is_blank(d, off) &&
+                image_looks_like_map(sim_disk_page(d, off, false)) == c->of_map)
+                add_candidate(c, image_place(d, off));
+}
+
+/* The caller frees ret->place. */
+static void find_candidates(struct node *n, bool of_map, bool in_use, struct candidates *ret)
+{
+    struct sim_disk *meta = sim_dir_find(n->dir, "meta");
+    const struct root *root = meta ? image_root(meta) : NULL;
+    *ret = (struct candidates){.node = n, .of_map = of_map};
+    if (!root)
+        return;
+    find_stakes(n, &ret->stakes);
+    if (in_use)
+        image_walk(n, root, on_pointer, ret);
+    if (ret->n == 0)
+        add_all_written(ret);
+}
+
+static bool find_in_extents(struct node *n, struct fault_rng *g, bool of_map, struct spot *ret)
+{
+    struct candidates c;
+    find_candidates(n, of_map, !fault_chance(g, 3), &c);
+    if (c.n > 0)
+        *ret = spot_at(n, c.place[fault_draw(g, 0, c.n - 1)], 1);
+    free(c.place);
+    return c.n > 0;
 }
 
 unsigned atlas_all_data(struct node *n, struct spot *ret, unsigned cap)
 {
+    struct candidates c;
     unsigned count = 0;
-    static struct stakes stakes;
-    find_stakes(n, &stakes);
-    for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d));) {
-        if (strncmp(sim_disk_name(d), "extents/", 8) != 0)
-            continue;
-        for (uint64_t off = 0; off < sim_disk_size(d) && count < cap; off += BLOCK_SIZE) {
-            const struct meta_header *h = (const void *)sim_disk_page(d, off, false);
-            if (!sim_disk_is_blank(d, off) && h->magic != META_MAGIC + META_LEAF &&
-                !stakes.slab[slab_of(d, off)])
-                ret[count++] = (struct spot){.disk = d, .off = off, .len = BLOCK_SIZE};
-        }
-    }
+    find_candidates(n, false, true, &c);
+    for (; count < c.n && count < cap; count++)
+        ret[count] = spot_at(n, c.place[count], 1);
+    free(c.place);
     return count;
 }
 
-bool atlas_leaf(struct node *n, struct fault_rng *g, struct spot *ret)
+bool atlas_map_page(struct node *n, struct fault_rng *g, struct spot *ret)
 {
     return find_in_extents(n, g, true, ret);
 }
@@ -385,23 +412,25 @@ bool atlas_data(struct node *n, struct fault_rng *g, struct spot *ret)
     return find_in_extents(n, g, false, ret);
 }
 
-/* ---- what large writes brought ---- */
-
-static struct spot slab_spot(struct node *n, uint32_t slab)
+bool atlas_next_free(struct node *n, struct fault_rng *g, struct spot *ret)
 {
-    char name[32];
-    uint32_t per = (uint32_t)(sim_disk_size(sim_dir_find(n->dir, "extents/00000")) / SLAB_BYTES);
-    snprintf(name, sizeof name, "extents/%05u", slab / per);
-    return (struct spot){.disk = sim_dir_find(n->dir, name),
-                         .off = slab % per * (uint64_t)SLAB_BYTES,
-                         .len = SLAB_BYTES};
+    if (!n->ready)
+        return false;
+    const struct allocator *a = &n->replica->store->allocator;
+    uint64_t stream = fault_draw(g, 0, ALLOCATOR_STREAMS);
+    uint64_t slab = stream < ALLOCATOR_STREAMS ? a->open_slab[stream] : a->cursor[FREE_SLABS];
+    if (slab >= a->n_units * (UNIT_BLOCKS / SLAB_BLOCKS))
+        return false;
+    *ret = spot_at(n, (slab + 1) * SLAB_BLOCKS - fault_draw_log(g, 1, SLAB_BLOCKS), 1);
+    return true;
 }
+
+/* ---- what large writes brought ---- */
 
 static bool holds_value(const struct spot *s, const uint32_t *crc)
 {
-    for (uint32_t i = 0; i < SLAB_BLOCKS; i++)
-        if (crc32c(sim_disk_page(s->disk, s->off + i * (uint64_t)BLOCK_SIZE, false), BLOCK_SIZE) !=
-            crc[i])
+    for (uint64_t i = 0; i < s->len / BLOCK_SIZE; i++)
+        if (crc32c(sim_disk_page(s->disk, s->off + i * BLOCK_SIZE, false), BLOCK_SIZE) != crc[i])
             return false;
     return true;
 }
@@ -418,9 +447,10 @@ unsigned atlas_references_of(struct node *n, const struct spot *batch, struct sp
         const uint32_t *slab = wal_record_slabs(r, &n_slabs);
         const struct entry_format *e = (const void *)wal_record_body(r);
         for (uint32_t i = 0; i < n_slabs && count < cap; i++) {
-            struct spot s = slab_spot(n, slab[i]);
-            if (s.disk && holds_value(&s, (const uint32_t *)(const void *)(e + 1) +
-                                              ref_head(e->block) + i * SLAB_BLOCKS))
+            struct spot s = spot_at(n, (uint64_t)slab[i] * SLAB_BLOCKS,
+                                    (uint32_t)min_u64(SLAB_BLOCKS, e->nblocks - i * SLAB_BLOCKS));
+            if (s.disk &&
+                holds_value(&s, (const uint32_t *)(const void *)(e + 1) + i * SLAB_BLOCKS))
                 ret[count++] = s;
         }
     }
@@ -473,22 +503,18 @@ bool atlas_superblock(struct atlas *a, struct node *n, struct fault_rng *g, stru
     return true;
 }
 
+/* Each page that was ever written is equally likely, and the roots are more likely. */
 bool atlas_meta(struct node *n, struct fault_rng *g, struct spot *ret)
 {
     struct sim_disk *meta = sim_dir_find(n->dir, "meta");
-    uint64_t pages = sim_disk_size(meta) / BLOCK_SIZE,
-             first = fault_chance(g, 3) ? fault_draw(g, 0, 1) : fault_draw(g, 0, pages - 1);
-    for (uint64_t i = 0; i < pages; i++) {
-        uint64_t p = (first + i) % pages;
-        if (sim_disk_is_blank(meta, p * BLOCK_SIZE))
-            continue;
-        *ret = (struct spot){.disk = meta, .off = p * BLOCK_SIZE, .len = BLOCK_SIZE};
-        return true;
-    }
-    return false;
+    uint64_t end = fault_chance(g, 4) ? 2 * BLOCK_SIZE : sim_disk_size(meta), found = 0;
+    for (uint64_t off = 0; off < end; off += BLOCK_SIZE)
+        if (!sim_disk_is_blank(meta, off) && fault_chance(g, (uint32_t)++found))
+            *ret = (struct spot){.disk = meta, .off = off, .len = BLOCK_SIZE};
+    return found > 0;
 }
 
-void atlas_damaged(struct atlas *a, const struct node *n, enum damage what)
+void atlas_damaged(struct atlas *a, const struct node *n, enum damage_kind what)
 {
     a->damage[n->index] |= what;
 }

@@ -14,14 +14,15 @@
 #ifndef QBD_TESTS_SIM_FAULTS_ATLAS_H
 #define QBD_TESTS_SIM_FAULTS_ATLAS_H
 
+#include "tests/sim/checks/image.h"
 #include "tests/sim/faults/internal.h"
 
-enum damage {
+enum damage_kind {
     DAMAGE_WAL = 1,
     DAMAGE_META = 2,
     DAMAGE_SUPERBLOCK = 4, /* all copies */
     DAMAGE_DATA = 8,
-    DAMAGE_LEAF = 16,
+    DAMAGE_MAP = 16,
     DAMAGE_STATE = 32, /* tests/sim/faults/lost.c */
 };
 
@@ -29,7 +30,7 @@ struct atlas {
     struct cluster *cluster;
     bool beyond;
     unsigned victim;
-    unsigned damage[SIM_NODES];            /* enum damage, for the rest of the run */
+    unsigned damage[SIM_NODES];            /* enum damage_kind, for the rest of the run */
     unsigned superblock_copies[SIM_NODES]; /* bit: damaged */
     bool disk_lost;
 };
@@ -58,10 +59,11 @@ bool atlas_wal_batch(struct node *n, struct fault_rng *g,
                      struct spot *ret); /* a whole batch that was proven durable */
 unsigned atlas_wal_newest(struct node *n, unsigned want,
                           struct spot *ret); /* the youngest ones of these; returns how many */
-bool atlas_leaf(struct node *n, struct fault_rng *g,
-                struct spot *ret); /* one of a leaf's two places */
-bool atlas_data(struct node *n, struct fault_rng *g,
-                struct spot *ret); /* a block of an extent that is no leaf */
+/* A leaf or a page of heads, and a block of data. Most of them are in use by the durable root. */
+bool atlas_map_page(struct node *n, struct fault_rng *g, struct spot *ret);
+bool atlas_data(struct node *n, struct fault_rng *g, struct spot *ret);
+/* A free block that the running replica is about to use. */
+bool atlas_next_free(struct node *n, struct fault_rng *g, struct spot *ret);
 /* A slab with the value that a large write brought, whose batch was proven durable. */
 bool atlas_reference(struct node *n, struct fault_rng *g, struct spot *ret);
 /* Those of one such batch that have their value still; returns how many. */
@@ -69,12 +71,12 @@ unsigned atlas_references_of(struct node *n, const struct spot *batch, struct sp
                              unsigned cap);
 /* May something else come to stand there? */
 bool atlas_may_overwrite(struct node *n, const struct spot *s);
-/* All such blocks, the first `cap` of them; returns how many. */
+/* The data blocks of the durable root, the first `cap` of them; returns how many. */
 unsigned atlas_all_data(struct node *n, struct spot *ret, unsigned cap);
 bool atlas_superblock(struct atlas *a, struct node *n, struct fault_rng *g, struct spot *ret);
 bool atlas_meta(struct node *n, struct fault_rng *g, struct spot *ret);
 /* Notes what was done. */
-void atlas_damaged(struct atlas *a, const struct node *n, enum damage what);
+void atlas_damaged(struct atlas *a, const struct node *n, enum damage_kind what);
 /* May a replica refuse to start with what was done to it? */
 bool atlas_excuses_refusal(const struct atlas *a, const struct node *n);
 

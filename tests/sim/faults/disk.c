@@ -10,9 +10,10 @@
 #include "replica/store/wal/wal_internal.h"
 #include "tests/sim/faults/atlas.h"
 
-#define ROOM_BYTES (1024 * SIM_MIB)
-#define GROW_GRACE_NS (40 * NS_PER_S) /* a store that found no room tries again after 30 s */
+#define GROW_GRACE_NS (15 * NS_PER_S) /* a store that found no room tries again after 5 s */
 #define FAILED_STARTS_MAX 5u
+/* A store may give up a disk on which every new place that it tries is bad too. */
+#define WORN_AHEAD_MAX 3u
 
 /* A process that will crash at one of its operations. */
 struct armed {
@@ -33,6 +34,7 @@ struct faults_disk {
     uint64_t errors[SIM_NODES];  /* operations that failed since the process started */
     uint64_t refused[SIM_NODES]; /* sim_dir_refused() as counted */
     uint32_t slow[SIM_NODES];
+    uint32_t worn_ahead[SIM_NODES]; /* free blocks that were worn out just before their use */
     uint32_t failed_starts[SIM_NODES];
     uint64_t full_until_ns;
     uint32_t tears[SIM_NODES]; /* how often it will die in its WAL yet */
@@ -117,7 +119,7 @@ static struct armed draw_armed(struct fault_rng *g, enum fault kind, uint32_t mo
     static const char *const disks[] = {"",     "",         "wal",      "wal",
                                         "meta", "extents/", "extents/", "superblock"};
     struct armed a = {.kind = kind,
-                      .io = fault_chance(g, 3) ? (enum sim_io)fault_draw(g, 0, SIM_CREATE)
+                      .io = fault_chance(g, 3) ? (enum sim_io)fault_draw(g, 0, SIM_IO_KINDS - 1)
                                                : SIM_IO_KINDS,
                       .complete = fault_chance(g, 2),
                       .left = (uint32_t)fault_draw_log(g, 1, most) - 1,
@@ -158,24 +160,26 @@ static void arm_crash(struct faults *f, struct fault_rng *g, enum fault kind)
 
 /* ---- errors ---- */
 
+/* Half of the draws give an extent, and they prefer the extents that are written most. */
 static struct sim_disk *any_disk(struct node *n, struct fault_rng *g)
 {
-    unsigned count = 0;
-    for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d));)
-        count++;
-    uint64_t i = fault_draw(g, 0, count - 1);
-    struct sim_disk *d = sim_dir_next(n->dir, NULL);
-    while (i-- > 0)
-        d = sim_dir_next(n->dir, d);
-    return d;
+    bool extent = fault_chance(g, 2);
+    struct sim_disk *chosen = NULL;
+    uint64_t total = 0;
+    for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d));) {
+        uint64_t weight = extent ? sim_disk_count(d, SIM_WRITE) + 1 : 1;
+        if (image_is_extent(d) == extent && fault_draw(g, 1, total += weight) <= weight)
+            chosen = d;
+    }
+    return chosen;
 }
 
-/* A sector that can't be written any more, for whoever comes back to it: after a crash, or, where a
- * leaf stands, with every second checkpoint. */
+/* A block that cannot be written any more. It is overwritten in place, or is about to be taken. */
 static void wear_out(struct faults *f, struct fault_rng *g, struct node *n)
 {
     struct spot s;
-    if (!(fault_chance(g, 2) ? atlas_leaf(n, g, &s) : atlas_data(n, g, &s)))
+    bool ahead = fault_chance(g, 2) && f->disk->worn_ahead[n->index]++ < WORN_AHEAD_MAX;
+    if (!(ahead ? atlas_next_free(n, g, &s) : atlas_data(n, g, &s)))
         return;
     fault_say(f, "%s: %s: %llu can't be written any more", n->host, sim_disk_name(s.disk),
               (unsigned long long)s.off);
@@ -206,7 +210,7 @@ static void plant_error(struct faults *f, struct fault_rng *g, enum fault kind)
 
 /* Before it is done: from then on nobody may expect of this replica that all that was durable is
  * there. */
-static void note_damage(struct faults *f, struct node *n, enum damage what)
+static void note_damage(struct faults *f, struct node *n, enum damage_kind what)
 {
     atlas_damaged(&f->disk->atlas, n, what);
     n->io_failed = true;
@@ -229,17 +233,17 @@ static void flip_bits(struct spot *s, struct fault_rng *g)
 }
 
 static bool find_spot(struct faults *f, struct node *n, struct fault_rng *g, enum fault kind,
-                      struct spot *s, enum damage *what)
+                      struct spot *s, enum damage_kind *what)
 {
     switch (kind) {
     case FAULT_FLIP_WAL:
     case FAULT_LATENT_WAL:
         *what = DAMAGE_WAL;
         return atlas_wal_batch(n, g, s);
-    case FAULT_FLIP_LEAF:
-    case FAULT_LATENT_LEAF:
-        *what = DAMAGE_LEAF;
-        return atlas_leaf(n, g, s);
+    case FAULT_FLIP_MAP:
+    case FAULT_LATENT_MAP:
+        *what = DAMAGE_MAP;
+        return atlas_map_page(n, g, s);
     case FAULT_FLIP_DATA:
     case FAULT_LATENT_DATA:
         *what = DAMAGE_DATA;
@@ -258,11 +262,10 @@ static bool find_spot(struct faults *f, struct node *n, struct fault_rng *g, enu
 static void damage_node(struct faults *f, struct node *n, struct fault_rng *g, enum fault kind,
                         uint64_t times)
 {
-    bool latent =
-        kind == FAULT_LATENT_WAL || kind == FAULT_LATENT_DATA || kind == FAULT_LATENT_LEAF;
+    bool latent = kind == FAULT_LATENT_WAL || kind == FAULT_LATENT_DATA || kind == FAULT_LATENT_MAP;
     for (uint64_t i = 0; i < times; i++) {
         struct spot s;
-        enum damage what;
+        enum damage_kind what;
         if (!find_spot(f, n, g, kind, &s, &what))
             return;
         fault_say(f, "%s: %s: %s in %llu + %llu", n->host, sim_disk_name(s.disk), fault_name(kind),
@@ -281,8 +284,8 @@ static void damage(struct faults *f, struct fault_rng *g, enum fault kind)
 {
     struct node *n = atlas_choose(&f->disk->atlas, g);
     uint64_t times = fault_chance(g, 3) ? fault_draw_log(g, 1, 30) : 1;
-    bool extents = kind == FAULT_FLIP_DATA || kind == FAULT_LATENT_DATA ||
-                   kind == FAULT_FLIP_LEAF || kind == FAULT_LATENT_LEAF;
+    bool extents = kind == FAULT_FLIP_DATA || kind == FAULT_LATENT_DATA || kind == FAULT_FLIP_MAP ||
+                   kind == FAULT_LATENT_MAP;
     if (f->run->options->beyond && extents &&
         fault_chance(g, 3)) { /* so much that no copy of some blocks is left */
         for (unsigned i = 0; i < f->run->cluster->n_nodes; i++)
@@ -315,7 +318,7 @@ static unsigned rot_references(struct faults *f, struct node *n, struct fault_rn
         note_damage(f, n, DAMAGE_DATA);
         fault_say(f, "%s: %s: a large write's slab at %llu rots", n->host, sim_disk_name(s[i].disk),
                   (unsigned long long)s[i].off);
-        sim_disk_flip(s[i].disk, s[i].off + fault_draw(g, 0, SLAB_BYTES - 1),
+        sim_disk_flip(s[i].disk, s[i].off + fault_draw(g, 0, s[i].len - 1),
                       (unsigned)fault_draw(g, 0, 7));
         rotten++;
     }
@@ -403,7 +406,9 @@ static void misdirect_wal(struct faults *f, struct fault_rng *g)
  */
 static bool may_misdirect(void *user, struct sim_disk *d, const struct sim_io_info *io, uint64_t to)
 {
-    if (strncmp(sim_disk_name(d), "extents/", 8) != 0)
+    if (to + io->len > sim_disk_size(d))
+        return false;
+    if (!image_is_extent(d))
         return true;
     return !(io->flags & IO_DURABLE) &&
            atlas_may_overwrite(user, &(struct spot){.disk = d, .off = to, .len = io->len});
@@ -425,11 +430,11 @@ static bool misdirect_slab(struct faults *f, struct node *n, struct fault_rng *g
         return false;
     fault_say(f, "%s: %s: the slab at %llu, of a large write, stands at %llu", n->host,
               sim_disk_name(from.disk), (unsigned long long)from.off, (unsigned long long)to.off);
-    note_damage(f, n, DAMAGE_DATA | DAMAGE_LEAF);
-    sim_disk_peek(from.disk, from.off, slab, sizeof slab);
-    sim_disk_peek(to.disk, to.off, old, sizeof old);
-    sim_disk_poke(to.disk, to.off, slab, sizeof slab);
-    sim_disk_poke(from.disk, from.off, old, sizeof old);
+    note_damage(f, n, DAMAGE_DATA | DAMAGE_MAP);
+    sim_disk_peek(from.disk, from.off, slab, from.len);
+    sim_disk_peek(to.disk, to.off, old, from.len);
+    sim_disk_poke(to.disk, to.off, slab, from.len);
+    sim_disk_poke(from.disk, from.off, old, from.len);
     fault_count(f, FAULT_MISDIRECTED_DATA);
     return true;
 }
@@ -443,7 +448,7 @@ static void misdirect_data(struct faults *f, struct fault_rng *g)
     if (!n || !(meta ? atlas_meta(n, g, &s) : atlas_data(n, g, &s)))
         return;
     uint64_t nth = sim_disk_count(s.disk, SIM_WRITE) + fault_draw_log(g, 1, 100),
-             most = sim_disk_size(s.disk) - 256 * SIM_KIB;
+             most = sim_disk_size(s.disk) - BLOCK_SIZE;
     uint64_t to = s.off < most && fault_chance(g, 2)
                       ? s.off
                       : fault_draw(g, 0, most / BLOCK_SIZE) * BLOCK_SIZE;
@@ -451,7 +456,7 @@ static void misdirect_data(struct faults *f, struct fault_rng *g)
         return;
     fault_say(f, "%s: %s: write %llu will go to %llu", n->host, sim_disk_name(s.disk),
               (unsigned long long)nth, (unsigned long long)to);
-    note_damage(f, n, meta ? DAMAGE_META : DAMAGE_DATA | DAMAGE_LEAF);
+    note_damage(f, n, meta ? DAMAGE_META : DAMAGE_DATA | DAMAGE_MAP);
     sim_disk_set_misdirect(s.disk, may_misdirect, n);
     sim_disk_misdirect(s.disk, nth, to);
 }
@@ -519,7 +524,7 @@ void faults_slow_slabs(struct faults *f, struct node *n, uint64_t late_ns, uint6
 {
     f->disk->slow[n->index]++;
     for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d));)
-        if (strncmp(sim_disk_name(d), "extents/", 8) == 0)
+        if (image_is_extent(d))
             sim_disk_timing(d)->durable_ns = (struct sim_range){late_ns / 2, late_ns};
     fault_later(f, ns, end_slow, n->index, 0, 0);
 }
@@ -558,7 +563,7 @@ static void make_room(struct fault_action *a)
     note_refused(f, n);
     if (sim_now(f->run->world) + GROW_GRACE_NS >=
         f->disk->full_until_ns) /* it is not full for another reason, longer */
-        sim_dir_set_capacity(n->dir, ROOM_BYTES);
+        cluster_reset_room(n);
 }
 
 void faults_fill_disk(struct faults *f, struct node *n, uint64_t ns)
@@ -601,11 +606,11 @@ bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g)
         return true;
     case FAULT_LATENT_WAL:
     case FAULT_LATENT_DATA:
-    case FAULT_LATENT_LEAF:
+    case FAULT_LATENT_MAP:
     case FAULT_FLIP_WAL:
     case FAULT_FLIP_SUPERBLOCK:
     case FAULT_FLIP_META:
-    case FAULT_FLIP_LEAF:
+    case FAULT_FLIP_MAP:
     case FAULT_FLIP_DATA:
         damage(f, g, kind);
         return true;
@@ -630,12 +635,13 @@ bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g)
     }
 }
 
-/* What an unreadable leaf had mapped is used by nobody for ever (docs/guide/troubleshooting.md
- * "Effects of failures"). Beyond, all leaves of a tiny store are hit again and again. */
+/* What an unreadable page of the map pointed to is used by nobody for ever
+ * (docs/guide/troubleshooting.md "Effects of failures"). Beyond, all such pages of a tiny store are
+ * hit again and again. */
 static bool is_out_of_space(const struct faults *f, const struct node *n, bool refused, int err)
 {
     return f->run->options->beyond && !refused && err == -ENOSPC &&
-           f->disk->atlas.damage[n->index] & DAMAGE_LEAF;
+           f->disk->atlas.damage[n->index] & DAMAGE_MAP;
 }
 
 /* A replica ended by itself. It is started again, as a service manager would do; but a disk that it
@@ -684,12 +690,12 @@ void faults_disk_stop(struct faults *f)
         struct node *n = &f->run->cluster->node[i];
         set_speed(f, n, 1, 0);
         note_refused(f, n);
-        sim_dir_set_capacity(n->dir, ROOM_BYTES);
+        cluster_reset_room(n);
         for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d));)
             for (unsigned io = 0; io < SIM_IO_KINDS; io++)
                 sim_disk_fail(d, io, 0, 0, EIO);
     }
-    if (f->run->may_be_full) {
+    if (f->run->may_be_full && f->scenario_kind != SCENARIO_FULL) {
         f->disk->full_until_ns = sim_now(f->run->world) + GROW_GRACE_NS;
         fault_surely(f, GROW_GRACE_NS, end_full_grace, 0, 0, 0);
     }

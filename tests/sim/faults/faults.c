@@ -49,11 +49,11 @@ static const char *const names[FAULT_KINDS] = {
     [FAULT_READ_ERROR] = "read error",
     [FAULT_LATENT_WAL] = "latent error in the WAL",
     [FAULT_LATENT_DATA] = "latent error in data",
-    [FAULT_LATENT_LEAF] = "latent error in a leaf",
+    [FAULT_LATENT_MAP] = "latent error in the map",
     [FAULT_FLIP_WAL] = "flip in the WAL",
     [FAULT_FLIP_SUPERBLOCK] = "flip in the superblock",
     [FAULT_FLIP_META] = "flip in meta",
-    [FAULT_FLIP_LEAF] = "flip in a leaf",
+    [FAULT_FLIP_MAP] = "flip in the map",
     [FAULT_FLIP_DATA] = "flip in data",
     [FAULT_MISDIRECTED_WAL] = "misdirected WAL write",
     [FAULT_MISDIRECTED_DATA] = "misdirected write",
@@ -426,12 +426,12 @@ static bool is_drawn(unsigned kind)
 }
 
 /* A full disk is noticed where stores must grow: the volume is larger than what they begin with.
- * Without the kinds of damage that cost slabs at once: their replacement is what a reserve is kept
+ * Without the kinds of damage that cost blocks at once: their replacement is what a reserve is kept
  * for, which is none of so small a store. */
 static void make_room_scarce(struct faults *f, struct fault_rng *g)
 {
     static const enum fault costly[] = {
-        FAULT_LATENT_DATA,      FAULT_LATENT_LEAF, FAULT_FLIP_LEAF, FAULT_FLIP_DATA,
+        FAULT_LATENT_DATA,      FAULT_LATENT_MAP,  FAULT_FLIP_MAP,  FAULT_FLIP_DATA,
         FAULT_MISDIRECTED_DATA, FAULT_WRITE_ERROR, FAULT_READ_ERROR};
     if (f->weight[FAULT_FULL_DISK] == 0 || f->run->scale.large || fault_chance(g, 3))
         return;
@@ -441,10 +441,9 @@ static void make_room_scarce(struct faults *f, struct fault_rng *g)
     }
     f->weight[FAULT_FULL_DISK] += 50;
     f->total += 50;
-    f->run->scale.sizes.extent_bytes =
-        8 * SIM_MIB; /* smaller ones would hold less in reserve than a single entry may need */
+    f->run->scale.sizes.extent_bytes = 2 * SIM_MIB;
     f->run->scale.sizes.volume_bytes = fault_draw(g, 10, 20) * SIM_MIB;
-    f->run->scale.scattered = true;
+    f->run->scale.scattered = f->run->scale.fills = true;
     if (f->run->scale.requests < 600)
         f->run->scale.requests = 600;
 }
@@ -483,6 +482,21 @@ static void draw_timing(struct trial *r)
     cfg->cuts_spoil = fault_chance(&g, 8);
 }
 
+/* Moves the part of the volume that clients write, so that it begins within a chunk or lies in two
+ * regions. The volume is thin, so the unused part before it costs nothing. */
+static void draw_position(struct faults *f)
+{
+    struct fault_rng g = fault_stream(f, UINT64_MAX - 50);
+    struct cluster_sizes *z = &f->run->scale.sizes;
+    uint64_t shape = fault_draw(&g, 0, 2), blocks = z->volume_bytes / BLOCK_SIZE;
+    if (shape == 1)
+        z->unused_bytes = fault_draw(&g, 1, CHUNK_BLOCKS - 1) * BLOCK_SIZE;
+    if (shape == 2 && f->scenario_kind != SCENARIO_RESTORE)
+        z->unused_bytes =
+            (fault_draw(&g, 1, 3) * REGION_BLOCKS - fault_draw_log(&g, 1, blocks - 1)) * BLOCK_SIZE;
+    z->volume_bytes += z->unused_bytes;
+}
+
 void faults_draw(struct trial *r)
 {
     struct faults *f = calloc(1, sizeof *f);
@@ -494,6 +508,7 @@ void faults_draw(struct trial *r)
     draw_timing(r);
     draw_weights(f);
     faults_draw_scenario(f);
+    draw_position(f);
     members_draw(f);
     resizes_draw(f);
     faults_storage_draw(f);

@@ -39,11 +39,11 @@ enum fault {
     FAULT_READ_ERROR,
     FAULT_LATENT_WAL, /* can't be read any more, until written */
     FAULT_LATENT_DATA,
-    FAULT_LATENT_LEAF,
+    FAULT_LATENT_MAP,
     FAULT_FLIP_WAL,
     FAULT_FLIP_SUPERBLOCK,
     FAULT_FLIP_META,
-    FAULT_FLIP_LEAF,
+    FAULT_FLIP_MAP,
     FAULT_FLIP_DATA,
     FAULT_MISDIRECTED_WAL,
     FAULT_MISDIRECTED_DATA,
@@ -104,6 +104,8 @@ enum scenario_kind {
                          drawn: the usual checkers cannot hold */
     SCENARIO_STATUS,  /* one lasting fault, which the status must show. A share of the ordinary runs
                          has this scenario */
+    SCENARIO_FULL,    /* disks are too small for the volume. A share of the ordinary runs has this
+                         scenario */
     SCENARIO_KINDS
 };
 

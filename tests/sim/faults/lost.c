@@ -8,7 +8,7 @@
 #include <stdlib.h>
 
 #include "tests/sim/faults/atlas.h"
-#include "tests/sim/checks/internal.h"
+#include "tests/sim/checks/image.h"
 #include "tests/sim/world/disk.h"
 
 #define CONFIRMED_MAX 1024u
@@ -73,7 +73,7 @@ static bool ends_before_checkpoint(const struct sim_disk *wal, const struct root
 static bool wal_is_newer(struct node *n, struct sim_disk *meta)
 {
     struct spot s;
-    const struct root *root = ck_root(meta, true);
+    const struct root *root = image_root(meta);
     if (!root || atlas_wal_newest(n, 1, &s) == 0 || sim_media_spoiled(s.disk, s.off, s.len))
         return false;
     return header_at(s.disk, s.off)->redo_lsn > root->redo_lsn;
@@ -89,7 +89,7 @@ static bool lose(struct faults_lost *l, struct node *n)
 {
     struct sim_disk *file = file_of(n, l->kind), *meta = sim_dir_find(n->dir, "meta");
     const struct node *other = &n->cluster->node[(n->index + 1) % SIM_REPLICAS];
-    const struct root *root = ck_root(meta, true);
+    const struct root *root = image_root(meta);
     if (!root || sim_media_spoiled(meta, 0, 2 * BLOCK_SIZE)) /* recovery might use the other root */
         return false;
     bool confirms = root->tail_seq < root->durable_seq,

@@ -128,7 +128,7 @@ static void on_digest(struct store_digest *d)
     *(bool *)d->user = true;
 }
 
-/* The volume fits into one region. */
+/* In this scenario, the volume fits into one region. */
 static bool take_digest(struct trial *r, struct node *n, struct store_digest *ret)
 {
     static bool done;
@@ -140,7 +140,8 @@ static bool take_digest(struct trial *r, struct node *n, struct store_digest *re
 
 static bool has_same_data(const struct store_digest *a, const struct store_digest *b)
 {
-    bool same = !a->err && !b->err && a->applied == b->applied && a->comparable == b->comparable;
+    bool same = !a->err && !b->err && a->applied == b->applied &&
+                memcmp(a->comparable, b->comparable, sizeof a->comparable) == 0;
     for (unsigned i = 0; same && i < REGION_CHUNKS; i++)
         same = a->chunk[i].digest == b->chunk[i].digest;
     return same;

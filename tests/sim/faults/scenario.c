@@ -8,6 +8,7 @@
  * file.
  */
 #include "tests/sim/checks/status.h"
+#include "tests/sim/faults/full.h"
 
 static const char *const names[SCENARIO_KINDS] = {
     [SCENARIO_NONE] = "none",       [SCENARIO_ROT] = "rot",
@@ -18,6 +19,7 @@ static const char *const names[SCENARIO_KINDS] = {
     [SCENARIO_RESYNC] = "resync",   [SCENARIO_MEMBERS] = "members",
     [SCENARIO_RESIZE] = "resize",   [SCENARIO_LOST] = "lost",
     [SCENARIO_RESTORE] = "restore", [SCENARIO_STATUS] = "status",
+    [SCENARIO_FULL] = "full",
 };
 
 const char *scenario_name(unsigned scenario_kind)
@@ -36,6 +38,8 @@ static enum scenario_kind choose(const struct trial *r, struct fault_rng *g)
     struct fault_rng own = fault_stream(r->faults, UINT64_MAX - 40);
     if (!plain && !any && fault_chance(&own, 16))
         return SCENARIO_STATUS;
+    if (!plain && !any && fault_chance(&own, 24))
+        return SCENARIO_FULL;
     return any && !plain ? drawn : SCENARIO_NONE;
 }
 
@@ -59,13 +63,11 @@ static void crowd(struct faults *f, struct fault_rng *g)
     f->run->scale.crowded = (uint32_t)fault_draw(g, 1, 4);
 }
 
-static void draw_slow_reads(struct faults *f, struct fault_rng *g)
+static void slow_down_reads(struct faults *f, struct fault_rng *g)
 {
     struct sim_config *cfg = sim_config(f->run->world);
     uint64_t most = fault_draw_log(g, 2 * NS_PER_MS, 40 * NS_PER_MS);
     cfg->read_ns = (struct sim_range){most / 8, most};
-    memset(f->weight, 0, sizeof f->weight);
-    f->total = 0;
 }
 
 /* Replicas scrub in an eighth of the small runs, and then all the time: from a stream of its own,
@@ -84,7 +86,7 @@ static void draw_scrub(struct faults *f)
 /* Things rot in every place where a scrub looks. */
 static void rot_everywhere(struct faults *f)
 {
-    static const enum fault kinds[] = {FAULT_FLIP_DATA, FAULT_LATENT_DATA, FAULT_FLIP_LEAF,
+    static const enum fault kinds[] = {FAULT_FLIP_DATA, FAULT_LATENT_DATA, FAULT_FLIP_MAP,
                                        FAULT_FLIP_META, FAULT_FLIP_SUPERBLOCK};
     only(f, FAULT_FLIP_DATA, 100 * NS_PER_MS);
     f->total = 0;
@@ -107,9 +109,9 @@ static void draw_resync(struct faults *f, struct fault_rng *g)
                                        FAULT_RESET,
                                        FAULT_SLOW_LINK,
                                        FAULT_SLOW_DISK,
-                                       FAULT_LATENT_LEAF,
+                                       FAULT_LATENT_MAP,
                                        FAULT_FLIP_DATA,
-                                       FAULT_FLIP_LEAF,
+                                       FAULT_FLIP_MAP,
                                        FAULT_FLIP_WAL};
     struct scale *s = &f->run->scale;
     memset(f->weight, 0, sizeof f->weight);
@@ -126,7 +128,6 @@ static void draw_resync(struct faults *f, struct fault_rng *g)
     s->scattered = true;
     s->sizes.volume_bytes = fault_draw(g, 3, 12) * SIM_MIB;
     s->sizes.wal_bytes = SIM_MIB << fault_draw(g, 0, 1);
-    s->sizes.extent_bytes = 8 * SIM_MIB;
     s->sizes.inflight_bytes = s->sizes.wal_bytes >> fault_draw(g, 3, 4);
     s->sizes.retain_bytes = 16 * SIM_KIB << fault_draw(g, 0, 3);
     s->sizes.overlay_bytes = 256 * SIM_KIB << fault_draw(g, 0, 6);
@@ -137,11 +138,8 @@ static void draw_resync(struct faults *f, struct fault_rng *g)
     s->fault_ns = fault_draw(g, 1500, 6000) * NS_PER_MS;
 }
 
-/*
- * Processes and links fail all the time, and disks are slow or lost. No data rots, so that disks
- * can be retired repeatedly.
- */
-static void draw_members(struct faults *f, struct fault_rng *g)
+/* Processes and links fail all the time, and disks are slow. No data rots. */
+static void draw_outages(struct faults *f, struct fault_rng *g)
 {
     static const enum fault kinds[] = {FAULT_KILL,
                                        FAULT_POWER,
@@ -163,7 +161,6 @@ static void draw_members(struct faults *f, struct fault_rng *g)
                                        FAULT_SLOW_LINK,
                                        FAULT_SLOW_DISK,
                                        FAULT_DRIFT};
-    struct scale *s = &f->run->scale;
     memset(f->weight, 0, sizeof f->weight);
     f->total = 0;
     for (unsigned i = 0; i < ARRAY_LEN(kinds); i++)
@@ -172,6 +169,13 @@ static void draw_members(struct faults *f, struct fault_rng *g)
         f->weight[FAULT_KILL] = f->total = 1;
     uint64_t mean = fault_draw_log(g, 50 * NS_PER_MS, 2 * NS_PER_S);
     f->gap_ns = (struct sim_range){mean / 10, 2 * mean};
+}
+
+/* Without rot, disks can be retired repeatedly. */
+static void draw_members(struct faults *f, struct fault_rng *g)
+{
+    struct scale *s = &f->run->scale;
+    draw_outages(f, g);
     if (fault_chance(g, 2)) { /* logs that reach back to the beginning cause no resync */
         s->sizes.wal_bytes = SIM_MIB;
         s->sizes.inflight_bytes = s->sizes.wal_bytes >> fault_draw(g, 3, 4);
@@ -183,15 +187,25 @@ static void draw_members(struct faults *f, struct fault_rng *g)
     s->fault_ns = fault_draw(g, 3000, 12000) * NS_PER_MS;
 }
 
+/* Side groups would change what the other scenarios concentrate on. */
+static void draw_side_groups(struct faults *f)
+{
+    struct fault_rng g = fault_stream(f, UINT64_MAX - 51);
+    enum scenario_kind k = f->scenario_kind;
+    f->run->scale.side_groups =
+        (k == SCENARIO_NONE || k == SCENARIO_TORN || k == SCENARIO_RESYNC) && fault_chance(&g, 4);
+}
+
 void faults_draw_scenario(struct faults *f)
 {
     draw_scrub(f);
     struct fault_rng g = fault_stream(f, UINT64_MAX - 2);
     struct scale *s = &f->run->scale;
     f->scenario_kind = choose(f->run, &g);
+    draw_side_groups(f);
     if (f->scenario_kind == SCENARIO_NONE)
         return;
-    s->scattered = false;
+    s->scattered = s->fills = false;
     s->sizes.volume_bytes =
         s->sizes.volume_bytes < 2 * SIM_MIB ? s->sizes.volume_bytes : 2 * SIM_MIB;
     s->sizes.lease_ms = (uint32_t)fault_draw(&g, 20, 80);
@@ -204,6 +218,10 @@ void faults_draw_scenario(struct faults *f)
     case SCENARIO_STALE:
         only(f, FAULT_STALE_STREAM, 100 * NS_PER_MS);
         s->sizes.retain_bytes = 16 * SIM_KIB << fault_draw(&g, 0, 2);
+        if (fault_chance(&g, 3)) { /* Write-back meets the values that catch-up reads. */
+            small_overlay(f, &g);
+            slow_down_reads(f, &g);
+        }
         break;
     case SCENARIO_ANSWERS:
         only(f, FAULT_LATE_ANSWERS, 100 * NS_PER_MS);
@@ -229,7 +247,9 @@ void faults_draw_scenario(struct faults *f)
     case SCENARIO_SLOW_READS:
         small_overlay(f, &g);
         crowd(f, &g);
-        draw_slow_reads(f, &g);
+        slow_down_reads(f, &g);
+        memset(f->weight, 0, sizeof f->weight);
+        f->total = 0;
         break;
     case SCENARIO_SCRUB:
         rot_everywhere(f);
@@ -244,6 +264,10 @@ void faults_draw_scenario(struct faults *f)
     case SCENARIO_MEMBERS:
     case SCENARIO_RESIZE:
         draw_members(f, &g);
+        break;
+    case SCENARIO_FULL:
+        draw_outages(f, &g);
+        full_draw(f, &g);
         break;
     case SCENARIO_LOST:
         only(f, FAULT_FRONTEND_KILL, 500 * NS_PER_MS);

@@ -101,6 +101,8 @@ static void go_on(void *user)
     }
     t->over = true;
     sim_reactor_crash(t->reactor, SIM_KILL);
+    if (!t->err)
+        checks_voters_know(t->run->checks, &t->b.members);
     t->ended(t->user, t->err, t->why.text);
 }
 
@@ -241,7 +243,7 @@ void client_close(struct client *c)
 }
 
 json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
-                      unsigned timeout_ms, struct why *why)
+                      uint64_t group, unsigned timeout_ms, struct why *why)
 {
     struct client c;
     struct msg ask = {.type = MSG_STATUS, .target = *target}, answer;

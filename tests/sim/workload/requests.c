@@ -32,21 +32,24 @@ void requests_draw(struct workload *w)
 {
     struct trial *r = w->run;
     struct cell_area *large = &w->cells.area[0], *bytes = &w->cells.area[1];
-    uint32_t blocks = (uint32_t)(r->scale.sizes.volume_bytes / BLOCK_SIZE);
+    uint32_t unused = (uint32_t)(r->scale.sizes.unused_bytes / BLOCK_SIZE),
+             blocks = (uint32_t)(r->scale.sizes.volume_bytes / BLOCK_SIZE) - unused;
     draw_bytes_area(r, bytes);
     blocks -= bytes->n_blocks;
-    bool tiny = draw(r, 0, 5) == 0;
+    bool tiny = draw(r, 0, 5) == 0 && !r->scale.fills;
     large->bytes = large->stride = tiny ? 8 : 512;
     if (tiny)
         large->n_blocks = (uint32_t)draw(r, 1, 8);
     else
-        large->n_blocks = draw(r, 0, 1) ? blocks : (uint32_t)draw(r, 4, blocks);
+        large->n_blocks = draw(r, 0, 1) || r->scale.fills ? blocks : (uint32_t)draw(r, 4, blocks);
     large->phase = draw(r, 0, 1) ? (uint32_t)draw(r, 0, large->bytes - 1) : 0;
-    large->per_block = (BLOCK_SIZE - large->phase) / large->bytes;
-    large->block = (uint32_t)draw(r, 0, 1) ? (uint32_t)draw(r, 0, blocks - large->n_blocks) : 0;
+    if (r->scale.fills) /* These volumes are large, so they have fewer cells. */
+        large->stride = BLOCK_SIZE - large->phase;
+    large->per_block = (BLOCK_SIZE - large->phase) / large->stride;
+    large->block = unused + (draw(r, 0, 1) ? (uint32_t)draw(r, 0, blocks - large->n_blocks) : 0);
     bytes->block = large->block + large->n_blocks;
     cells_init(&w->cells);
-    w->slabs_one_in = draw(r, 0, 3) ? (uint32_t)draw(r, 2, 20) : 0;
+    w->large_one_in = draw(r, 0, 3) ? (uint32_t)draw(r, 2, 20) : 0;
     w->hot = (uint32_t)draw(r, 1, large->n < 4096 ? large->n : 4096);
     if (r->scale.crowded && r->scale.crowded < large->n_blocks)
         w->hot = r->scale.crowded * large->per_block;
@@ -91,30 +94,38 @@ static void choose_range(struct request *q, const struct cell_area *a, uint32_t 
     q->io.length = (uint32_t)(to - from);
 }
 
-/* Whole slabs, often with a few adjacent blocks. Replicas store these as large writes. */
-static bool choose_slabs(struct request *q, const struct cell_area *a, uint32_t max_bytes)
+/* Makes the request cover n whole blocks of the large cells, from their block `first` on. */
+static void set_blocks(struct request *q, uint32_t first, uint32_t n)
+{
+    const struct cell_area *a = &q->lane->workload->cells.area[0];
+    q->first = a->first + first * a->per_block;
+    q->n = n * a->per_block;
+    q->io.offset = (uint64_t)(a->block + first) * BLOCK_SIZE;
+    q->io.length = n * BLOCK_SIZE;
+}
+
+/* At least one slab's worth of blocks, at any address. Replicas store these as large writes. */
+static bool choose_large(struct request *q, const struct cell_area *a, uint32_t max_bytes)
 {
     struct trial *r = q->lane->workload->run;
-    uint32_t first = (a->block + SLAB_BLOCKS - 1) / SLAB_BLOCKS,
-             end = (a->block + a->n_blocks) / SLAB_BLOCKS, most = max_bytes / SLAB_BYTES;
-    if (most == 0 || first >= end)
+    uint32_t most = max_bytes / BLOCK_SIZE < a->n_blocks ? max_bytes / BLOCK_SIZE : a->n_blocks;
+    if (most < SLAB_BLOCKS)
         return false;
-    uint32_t slab = (uint32_t)draw(r, first, end - 1),
-             n = (uint32_t)draw(r, 1, most < end - slab ? most : end - slab);
-    uint32_t from = slab * SLAB_BLOCKS, to = from + n * SLAB_BLOCKS,
-             area_end = a->block + a->n_blocks, more = (uint32_t)draw(r, 0, 3);
-    if (more & 1 && (to - from) * BLOCK_SIZE < max_bytes)
-        from -= from - a->block < 3 ? from - a->block : (uint32_t)draw(r, 1, 3);
-    if (more & 2 && (to - from) * BLOCK_SIZE < max_bytes)
-        to += area_end - to < 5 ? area_end - to : (uint32_t)draw(r, 1, 5);
-    if ((to - from) * BLOCK_SIZE > max_bytes)
-        return false;
-    MARK("client: writes whole slabs");
-    q->first = a->first + (from - a->block) * a->per_block;
-    q->n = (to - from) * a->per_block;
-    q->io.offset = (uint64_t)from * BLOCK_SIZE;
-    q->io.length = (to - from) * BLOCK_SIZE;
+    uint32_t n = (uint32_t)draw(r, SLAB_BLOCKS, most);
+    MARK("client: makes a large write");
+    n -= draw(r, 0, 1) ? n % SLAB_BLOCKS : 0;
+    set_blocks(q, (uint32_t)draw(r, 0, a->n_blocks - n), n);
     return true;
+}
+
+/* The next piece of a pass through the volume. */
+static void choose_next_piece(struct request *q, const struct cell_area *a, uint32_t max_bytes)
+{
+    struct workload *w = q->lane->workload;
+    uint32_t n = (uint32_t)draw(w->run, max_bytes / BLOCK_SIZE / 2, max_bytes / BLOCK_SIZE);
+    n = n < a->n_blocks - w->filled ? n : a->n_blocks - w->filled;
+    set_blocks(q, w->filled, n);
+    w->filled = (w->filled + n) % a->n_blocks;
 }
 
 static void choose_place(struct request *q)
@@ -122,13 +133,17 @@ static void choose_place(struct request *q)
     struct workload *w = q->lane->workload;
     struct trial *r = w->run;
     const struct cell_area *large = &w->cells.area[0], *bytes = &w->cells.area[1];
+    if (q->io.type == NBD_CMD_WRITE && r->scale.fills && draw(r, 0, 2) > 0) {
+        choose_next_piece(q, large, r->scale.request_max_bytes);
+        return;
+    }
     if (bytes->n > 0 && draw(r, 0, 2) == 0) {
         choose_range(q, bytes, bytes->n, draw(r, 0, 7) ? 0 : 4 * KIB, false);
         return;
     }
     uint32_t max = q->io.type == NBD_CMD_WRITE ? r->scale.request_max_bytes : (uint32_t)SIM_MIB;
-    if (q->io.type == NBD_CMD_WRITE && w->slabs_one_in && draw(r, 1, w->slabs_one_in) == 1 &&
-        choose_slabs(q, large, max))
+    if (q->io.type == NBD_CMD_WRITE && w->large_one_in && draw(r, 1, w->large_one_in) == 1 &&
+        choose_large(q, large, max))
         return;
     choose_range(q, large,
                  draw(r, 0, 99) < (r->scale.scattered ? 20
@@ -269,7 +284,7 @@ static bool take_all(struct request *q)
     struct trial *r = w->run;
     if ((q->io.type != NBD_CMD_TRIM && q->io.type != NBD_CMD_WRITE_ZEROES &&
          q->io.type != NBD_CMD_BLOCK_STATUS) ||
-        draw(r, 0, 19))
+        draw(r, 0, r->scale.fills ? 199 : 19))
         return false;
     MARK_IF(q->io.type == NBD_CMD_BLOCK_STATUS, "client: asks for the status of the whole volume");
     MARK_IF(q->io.type != NBD_CMD_BLOCK_STATUS, "client: zeroes the whole volume");
@@ -298,6 +313,18 @@ bool request_make(struct lane *l)
     }
     submit(q);
     return true;
+}
+
+void request_make_scripted(struct lane *l)
+{
+    struct scripted_request *s = &l->workload->scripted;
+    struct request *q = request_new(l);
+    s->state = SCRIPTED_SENT;
+    q->scripted = true;
+    q->io.type = s->type;
+    set_blocks(q, s->first, s->n);
+    record(q);
+    submit(q);
 }
 
 void request_make_probe(struct lane *l)
@@ -331,8 +358,14 @@ bool request_make_final(struct lane *l)
 
 /* ---- answers ---- */
 
-static void request_free(struct request *q)
+static void request_end(struct request *q, bool answered)
 {
+    struct scripted_request *s = &q->lane->workload->scripted;
+    if (q->scripted) {
+        bool decided = answered && (q->io.error == 0 || q->io.error == NBD_ENOSPC);
+        s->state = decided ? SCRIPTED_NONE : SCRIPTED_WANTED;
+        s->error = q->io.error ? ENOSPC : 0;
+    }
     free(q->io.told);
     free(q->io.data);
     free(q);
@@ -436,7 +469,7 @@ static const char *check_error(const struct request *q)
         MARK("client: beyond the end of a volume that shrank");
         return NULL;
     }
-    if (error == NBD_ENOSPC && q->write) {
+    if (error == NBD_ENOSPC && q->write && grows) {
         MARK("client: ENOSPC");
         return r->may_be_full ? NULL : "ENOSPC, but no disk is full";
     }
@@ -498,7 +531,7 @@ void request_replied(struct request *q)
         take_error(q);
     else
         take_success(q);
-    request_free(q);
+    request_end(q, true);
 }
 
 void request_lost(struct request *q)
@@ -507,5 +540,5 @@ void request_lost(struct request *q)
     if (!q->probe)
         q->lane->workload->run->lost++;
     final_again(q);
-    request_free(q);
+    request_end(q, false);
 }

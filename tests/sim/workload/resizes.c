@@ -109,12 +109,20 @@ static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
     z->fenced = f->fenced;
 }
 
+/* Most sizes end within the part of the volume that clients write. */
+static uint64_t draw_size(struct resizes *z)
+{
+    const struct cluster_sizes *sizes = &z->run->scale.sizes;
+    uint64_t least = fault_chance(&z->g, 8) ? 0 : sizes->unused_bytes / BLOCK_SIZE;
+    return fault_draw(&z->g, least + 1, sizes->volume_bytes / BLOCK_SIZE) * BLOCK_SIZE;
+}
+
 static uint64_t choose_size(struct resizes *z)
 {
     uint64_t full = z->run->cluster->sizes.volume_bytes;
     if (z->over || z->shrinks == 0 || fault_chance(&z->g, 3))
         return full;
-    return fault_draw(&z->g, 1, full / BLOCK_SIZE) * BLOCK_SIZE;
+    return draw_size(z);
 }
 
 static void step(struct fault_action *a)
@@ -154,8 +162,7 @@ void resizes_draw(struct faults *f)
     z->g = g;
     z->shrinks = (unsigned)fault_draw(&z->g, 1, SHRINKS_MAX);
     if (fault_chance(&z->g, 2)) /* it was not always as large */
-        r->scale.sizes.created_bytes =
-            fault_draw(&z->g, 1, r->scale.sizes.volume_bytes / BLOCK_SIZE) * BLOCK_SIZE;
+        r->scale.sizes.created_bytes = draw_size(z);
 }
 
 void resizes_start(struct trial *r)

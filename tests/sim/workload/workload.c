@@ -12,6 +12,7 @@
 #include "tests/sim/faults/internal.h"
 
 #define WATCH_NS NS_PER_S
+#define SCRIPTED_NS (120 * NS_PER_S)
 #define PROBE_NS (4 * NS_PER_S)
 
 static void lane_event(void *user);
@@ -70,6 +71,8 @@ static void lane_submit_some(struct lane *l)
     struct workload *w = l->workload;
     struct trial *r = w->run;
     while (l->nbd.state == NBD_CLIENT_READY && !l->nbd.disc_sent && l->nbd.n_pending < l->depth) {
+        if (w->scripted.state == SCRIPTED_WANTED)
+            request_make_scripted(l);
         if (r->reading_all) {
             if (!request_make_final(l))
                 return;
@@ -165,7 +168,7 @@ static void lane_event(void *user)
     if (!l->up || r->cluster->broken)
         return;
     if (l->nbd.state == NBD_CLIENT_DOWN) {
-        if (!r->faults_over || r->reading_all)
+        if (!r->faults_over || r->reading_all || l->workload->scripted.state != SCRIPTED_NONE)
             lane_connect(l);
     } else {
         lane_submit_some(l);
@@ -437,6 +440,28 @@ bool workload_is_idle(const struct trial *r)
         if (r->cluster->frontend[i].draining)
             return false;
     return true;
+}
+
+static bool has_scripted_answer(void *user)
+{
+    const struct trial *r = user;
+    trace_look(r->trace);
+    return r->cluster->broken || r->workload->scripted.state == SCRIPTED_NONE;
+}
+
+int workload_run_request(struct trial *r, uint16_t type, uint32_t first, uint32_t n)
+{
+    struct workload *w = r->workload;
+    char how[300];
+    w->scripted = (struct scripted_request){SCRIPTED_WANTED, type, first, n, 0};
+    for (uint32_t i = 0; i < w->n_lanes; i++)
+        lane_plan(&w->lane[i], 0);
+    if (sim_run_until(r->world, has_scripted_answer, r, SCRIPTED_NS))
+        return w->scripted.error;
+    cluster_describe(r->cluster, how, sizeof how);
+    cluster_fail(r->cluster, "liveness: command %u for %u blocks was not answered in %llu s: %s",
+                 type, n, (unsigned long long)(SCRIPTED_NS / NS_PER_S), how);
+    return 0;
 }
 
 void workload_read_all(struct trial *r)

@@ -62,7 +62,7 @@ struct request {
     uint32_t write;    /* its number in the history; 0: none */
     uint32_t expect;   /* the error that it must get; 0: none */
     bool one_block;    /* one operation: an error says that nothing of it happened */
-    bool probe, final;
+    bool probe, final, scripted;
 };
 
 struct operators {
@@ -73,11 +73,21 @@ struct operators {
     bool may_reset; /* the network resets clients' connections in this run */
 };
 
+/* The request of workload_run_request(). */
+struct scripted_request {
+    enum { SCRIPTED_NONE, SCRIPTED_WANTED, SCRIPTED_SENT } state;
+    uint16_t type;
+    uint32_t first, n;
+    int error;
+};
+
 struct workload {
     struct trial *run;
     struct cells cells;
-    uint32_t slabs_one_in; /* writes are of whole slabs; 0: none on purpose */
-    uint32_t hot;          /* of the large cells, those that most requests go to */
+    uint32_t large_one_in; /* writes are large; 0: none on purpose */
+    uint32_t
+        filled;   /* with scale.fills: the blocks of the large cells that were written in order */
+    uint32_t hot; /* of the large cells, those that most requests go to */
     uint32_t n_hosts, n_lanes;
     struct host host[HOSTS_MAX];
     struct lane lane[LANES_MAX];
@@ -88,6 +98,7 @@ struct workload {
     uint64_t *session_over; /* when it ended */
     uint32_t cap_sessions;
     struct operators operators;
+    struct scripted_request scripted;
 };
 
 /* ---- requests.c ---- */
@@ -95,6 +106,7 @@ void requests_draw(struct workload *w); /* the cells */
 /* One more request of a lane that is READY. False: nothing is left to ask. */
 bool request_make(struct lane *l);
 bool request_make_final(struct lane *l);
+void request_make_scripted(struct lane *l);
 void request_make_probe(struct lane *l);
 void request_replied(struct request *q);
 void request_lost(struct request *q);

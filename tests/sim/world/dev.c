@@ -388,7 +388,10 @@ void sim_dev_discard(struct dev *dev, uint64_t off, uint64_t len, struct io_op *
     struct sim_dev *d = sim_dev_of(dev);
     if (d->reactor->gone)
         return;
-    submit(d, (struct sim_io_info){.kind = SIM_DISCARD, .off = off, .len = len}, NULL, 0, op);
+    const struct sim_tap *tap = &d->reactor->world->tap;
+    if (submit(d, (struct sim_io_info){.kind = SIM_DISCARD, .off = off, .len = len}, NULL, 0, op) &&
+        tap->discarded)
+        tap->discarded(tap->user, d->disk, off, len);
 }
 
 /* ---- opening ---- */

@@ -86,6 +86,8 @@ struct sim_tap {
     /* A write at its submission: off, len, flags and all its bytes. */
     void (*written)(void *user, struct sim_disk *d, uint64_t off, const uint8_t *data, uint64_t len,
                     unsigned flags);
+    /* A discard at its submission. It may be NULL. */
+    void (*discarded)(void *user, struct sim_disk *d, uint64_t off, uint64_t len);
     void *user;
 };
 void sim_set_tap(struct sim_world *w, const struct sim_tap *tap); /* copied */

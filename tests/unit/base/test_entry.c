@@ -207,7 +207,8 @@ static void test_malformed(void **state)
     BAD(f.kind = 0);
     BAD(f.kind = ENTRY_MEMBER + 1);
     BAD(f.kind = 255);
-    BAD(f.flags = 1);
+    BAD(f.flags = 2);
+    BAD(f.kind = ENTRY_TRIM; f.flags = ENTRY_FROM_RESERVE);
     BAD(f.reserved = 1);
     BAD(f.slot = 0);
     BAD(f.e_round = 0);

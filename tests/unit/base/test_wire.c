@@ -69,15 +69,22 @@ static void assert_same(const struct msg *a, const struct msg *b)
         x.u.regions_reply.region = y.u.regions_reply.region = NULL;
         break;
     case MSG_CHUNKS_REPLY:
-        if (a->u.chunks_reply.status == SOURCE_OK)
+        if (a->u.chunks_reply.status == SOURCE_OK) {
+            assert_memory_equal(a->u.chunks_reply.zero, b->u.chunks_reply.zero, REGION_CHUNKS / 8);
             assert_memory_equal(a->u.chunks_reply.changed_at, b->u.chunks_reply.changed_at,
                                 REGION_CHUNKS * sizeof(uint64_t));
-        else
+        } else {
             assert_null(b->u.chunks_reply.changed_at);
+        }
+        x.u.chunks_reply.zero = y.u.chunks_reply.zero = NULL;
         x.u.chunks_reply.changed_at = y.u.chunks_reply.changed_at = NULL;
         break;
     case MSG_BLOCKS_REPLY:
         if (a->u.blocks_reply.status == SOURCE_OK) {
+            assert_memory_equal(a->u.blocks_reply.birth, b->u.blocks_reply.birth,
+                                a->u.blocks_reply.nblocks * sizeof(uint64_t));
+            assert_memory_equal(a->u.blocks_reply.omitted, b->u.blocks_reply.omitted,
+                                ENTRY_MAX_BLOCKS / 8);
             assert_memory_equal(a->u.blocks_reply.crc, b->u.blocks_reply.crc,
                                 a->u.blocks_reply.nblocks * sizeof(uint32_t));
             assert_memory_equal(a->u.blocks_reply.zero, b->u.blocks_reply.zero,
@@ -90,6 +97,8 @@ static void assert_same(const struct msg *a, const struct msg *b)
             assert_null(b->u.blocks_reply.crc);
             assert_null(b->u.blocks_reply.zero);
         }
+        x.u.blocks_reply.birth = y.u.blocks_reply.birth = NULL;
+        x.u.blocks_reply.omitted = y.u.blocks_reply.omitted = NULL;
         x.u.blocks_reply.crc = y.u.blocks_reply.crc = NULL;
         x.u.blocks_reply.zero = y.u.blocks_reply.zero = NULL;
         x.u.blocks_reply.bad = y.u.blocks_reply.bad = NULL;
@@ -150,7 +159,7 @@ static void every_type_has_a_sample(void **state)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 49);
+    assert_int_equal(types, 50);
 }
 
 static void every_message_comes_back_as_it_was(void **state)

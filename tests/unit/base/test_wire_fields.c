@@ -125,16 +125,19 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_REGIONS_REPLY, 2, wire_regions_reply, at.slot, 1),
     BAD(MSG_REGIONS_REPLY, 2, wire_regions_reply, more, 1),
     BAD(MSG_REGIONS_REPLY, 2, wire_regions_reply, status, SOURCE_OK),
+    BAD_BYTE(MSG_REGIONS_REPLY, 0,
+             sizeof(struct wire_regions_reply) + offsetof(struct listed_region, reserved), 1),
     BAD(MSG_CHUNKS, 0, wire_chunks, reserved, 1),
     BAD(MSG_CHUNKS_REPLY, 0, wire_chunks_reply, status, SOURCE_BUSY + 1),
     BAD(MSG_CHUNKS_REPLY, 0, wire_chunks_reply, status, SOURCE_BUSY),
     BAD(MSG_CHUNKS_REPLY, 1, wire_chunks_reply, status, SOURCE_OK),
-    BAD(MSG_CHUNKS_REPLY, 1, wire_chunks_reply, changed, 1),
+    BAD(MSG_CHUNKS_REPLY, 1, wire_chunks_reply, zero[3], 1),
     BAD(MSG_CHUNKS_REPLY, 1, wire_chunks_reply, at.e.round, 1),
     BAD(MSG_BLOCKS, 0, wire_blocks, nblocks, 0),
     BAD(MSG_BLOCKS, 0, wire_blocks, nblocks, ENTRY_MAX_BLOCKS + 1),
     BAD(MSG_BLOCKS, 0, wire_blocks, block, UINT64_MAX),
-    BAD(MSG_BLOCKS, 0, wire_blocks, reserved, 1),
+    BAD(MSG_BLOCKS, 0, wire_blocks, most, ENTRY_MAX_BLOCKS),
+    BAD(MSG_BLOCKS, 0, wire_blocks, want[3], UINT64_C(1) << 63), /* outside of the range */
     BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, status, SOURCE_BUSY + 1),
     BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, status, SOURCE_BEHIND),
     BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, bad[0], 1),  /* another payload length */
@@ -146,10 +149,14 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_BLOCKS_REPLY, 1, wire_blocks_reply, zero[0], 9), /* block 3 is not one of zeroes */
     BAD(MSG_BLOCKS_REPLY, 1, wire_blocks_reply, bad[1], 1),  /* block 64 is lost as well */
     BAD(MSG_BLOCKS_REPLY, 1, wire_blocks_reply, bad[0], 8),  /* block 3 has a checksum */
+    BAD(MSG_BLOCKS_REPLY, 1, wire_blocks_reply, omitted[0], 0x10), /* another payload length */
+    BAD(MSG_BLOCKS_REPLY, 1, wire_blocks_reply, omitted[0], 0x31), /* block 0 is zero as well */
+    BAD_BYTE(MSG_BLOCKS_REPLY, 1, sizeof(struct wire_blocks_reply) + 8,
+             1), /* a bad block's birth */
     BAD(MSG_BLOCKS_REPLY, 3, wire_blocks_reply, status, SOURCE_OK),
     BAD(MSG_BLOCKS_REPLY, 3, wire_blocks_reply, nblocks, 0),
     BAD(MSG_BLOCKS_REPLY, 3, wire_blocks_reply, wal_ns, 1),
-    BAD(MSG_BLOCKS_REPLY, 3, wire_blocks_reply, changed_at, 1),
+    BAD(MSG_BLOCKS_REPLY, 3, wire_blocks_reply, omitted[3], 1),
     BAD(MSG_BLOCKS_REPLY, 3, wire_blocks_reply, lost[3], 1),
     BAD(MSG_DIGESTS, 0, wire_digests, reserved, 1),
     BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, status, SOURCE_BUSY + 1),
@@ -157,13 +164,13 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, next, 7),
     BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, next, 0),
     BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, reserved, 1),
-    BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, applied, 629), /* the last chunk changed at 630 */
-    BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, comparable, 1), /* the others have content */
+    BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, applied, 2549),    /* a chunk changed at 2550 */
+    BAD(MSG_DIGESTS_REPLY, 0, wire_digests_reply, comparable[3], 1), /* the others have content */
     {MSG_DIGESTS_REPLY, 0, sizeof(struct wire_digests_reply) + sizeof(struct chunk_digest) + 8, 8,
      1},
     BAD(MSG_DIGESTS_REPLY, 1, wire_digests_reply, status, SOURCE_OK),
     BAD(MSG_DIGESTS_REPLY, 1, wire_digests_reply, applied, 1),
-    BAD(MSG_DIGESTS_REPLY, 1, wire_digests_reply, comparable, 1),
+    BAD(MSG_DIGESTS_REPLY, 1, wire_digests_reply, comparable[3], 1),
     BAD(MSG_DIGESTS_REPLY, 1, wire_digests_reply, next, 1),
     BAD(MSG_CRCS, 0, wire_crcs, block, 1),
     BAD(MSG_CRCS, 0, wire_crcs, block, UINT64_C(0) - ENTRY_MAX_BLOCKS),

@@ -207,8 +207,7 @@ static void with_lost(struct rig *r, uint64_t last, uint32_t n, const uint64_t *
                       const struct membership *committed, const struct membership *uncommitted,
                       uint64_t commit)
 {
-    static struct paxos_log log;
-    memset(&log, 0, sizeof log);
+    struct paxos_log log = EMPTY_LOG;
     for (uint64_t s = 1; s <= last; s++) {
         struct ballot e = A(1);
         assert_true(paxos_log_append(&log, s, &e));
@@ -315,8 +314,8 @@ static void a_restart_knows_what_its_checkpoint_knew(void **state)
     assert_int_equal(r->a.committed.n_voters, 3);
     assert_true(r->a.has_uncommitted);
 
-    static struct paxos_log log; /* what the floor covers is committed, whatever else is known */
-    memset(&log, 0, sizeof log);
+    struct paxos_log log =
+        EMPTY_LOG; /* what the floor covers is committed, whatever else is known */
     log.base = pos(7, A(1));
     begin(r,
           &(struct acceptor_state){.promised = A(1), .log = &log, .commit = 2, .restarted = true});
@@ -358,9 +357,7 @@ static void malformed_logs_are_told_from_logs(void **state)
     assert_true(paxos_lost_valid(LOST_MAX, lost, 0, LOST_MAX + 1));
     assert_false(paxos_lost_valid(LOST_MAX + 1, lost, 0, LOST_MAX + 1));
 
-    static struct paxos_log a, b; /* not even the beginning in common */
-    memset(&a, 0, sizeof a);
-    memset(&b, 0, sizeof b);
+    struct paxos_log a = EMPTY_LOG, b = EMPTY_LOG; /* not even the beginning in common */
     a.base.e = A(1);
     struct log_pos m;
     assert_false(paxos_log_match(&a, &b, &m));

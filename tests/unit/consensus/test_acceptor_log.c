@@ -127,10 +127,10 @@ static void test_no_credit_is_no_reason_to_refuse(void **state)
 {
     struct rig *r = *state;
     stream(r, A(1), pos(0, A(0)));
-    r->a.credits = (struct credits){.slabs = 0, .slot_limit = 0};
+    r->a.credits = (struct credits){.blocks = 0, .slot_limit = 0};
     fill(r, A(1), 1, 3, A(1));
     assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.through, 3);
-    assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.credits.slabs, 0);
+    assert_int_equal(sent(r, MSG_ACCEPTED)->msg.u.accepted.credits.blocks, 0);
 }
 
 /* ---- A5: durability ---- */

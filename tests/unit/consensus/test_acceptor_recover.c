@@ -9,8 +9,7 @@ static const struct uuid two = {{2}}, three = {{3}};
 /* Slots 1 to 5 of A(1) on disk, and this replica is one of three voters; `s` says more. */
 static void survivor(struct rig *r, struct acceptor_state s)
 {
-    static struct paxos_log log;
-    log = (struct paxos_log){.n = 1, .run = {{A(1), 1, 5}}};
+    struct paxos_log log = {.n = 1, .cap = 1, .run = (struct run[]){{A(1), 1, 5}}};
     s.promised = A(1);
     s.restarted = true;
     if (!s.log)
@@ -152,7 +151,7 @@ static void test_who_has_nothing_to_say_is_not_recovered(void **state)
     survivor(r, (struct acceptor_state){0});
     assert_null(acceptor_may_recover(&r->a, r->now));
     acceptor_set_needs_resync(&r->a, true);
-    assert_true(refused_for(r, "complete copy"));
+    assert_true(refused_for(r, "needs a resync"));
     acceptor_set_needs_resync(&r->a, false);
     assert_null(acceptor_may_recover(&r->a, r->now));
     survivor(r, (struct acceptor_state){.committed = {.n_voters = 2, .voter = {two, three}},
@@ -190,8 +189,7 @@ static void test_not_while_somebody_may_hold_a_lease(void **state)
 static void test_not_while_a_table_is_full(void **state)
 {
     struct rig *r = *state;
-    static struct paxos_log log;
-    memset(&log, 0, sizeof log);
+    struct paxos_log log = EMPTY_LOG;
     for (uint64_t s = 1; s <= RUNS_MAX; s++) {
         struct ballot e = A(s);
         assert_true(paxos_log_append(&log, s, &e));

@@ -265,7 +265,7 @@ static void test_a_resync_start_brings_the_membership(void **state)
     static struct paxos_log empty;
     struct membership uncommitted = with;
     uncommitted.slot = 3;
-    struct paxos_log log = {.n = 1, .run = {{A(1), 1, 4}}};
+    struct paxos_log log = {.n = 1, .cap = 1, .run = (struct run[]){{A(1), 1, 4}}};
     begin(r, &(struct acceptor_state){.promised = A(1),
                                       .log = &log,
                                       .committed = with,
@@ -301,7 +301,7 @@ static void test_a_resync_start_below_an_uncommitted_membership_keeps_it(void **
                       next = committed;
     next.slot = 5;
     next.voter[2] = (struct uuid){{4}};
-    struct paxos_log log = {.n = 1, .run = {{A(1), 1, 6}}};
+    struct paxos_log log = {.n = 1, .cap = 1, .run = (struct run[]){{A(1), 1, 6}}};
     begin(r, &(struct acceptor_state){.promised = A(1),
                                       .log = &log,
                                       .committed = committed,

@@ -7,7 +7,7 @@
 
 static void test_log_match(void **state)
 {
-    struct paxos_log *a = calloc(1, sizeof *a), *b = calloc(1, sizeof *b);
+    struct paxos_log *a = &EMPTY_LOG, *b = &EMPTY_LOG;
     struct log_pos m;
     assert_true(paxos_log_match(a, b, &m));
     assert_int_equal(m.slot, 0);
@@ -36,8 +36,6 @@ static void test_log_match(void **state)
     assert_false(paxos_log_match(a, b, &m));
     assert_true(paxos_log_match(a, a, &m));
     assert_int_equal(m.slot, 5);
-    free(a);
-    free(b);
 }
 
 /* Wrong rule 1: the ballot of the last entry decides, then the length; not the length, not the last

@@ -95,7 +95,7 @@ static void test_an_incomplete_replica_gives_no_credit(void **state)
     struct rig *r = *state;
     serving(r);
     beat_ack_as(r, 1, r->now, LEASE, 0, true);
-    accepted_with(r, 0, 1, (struct credits){.slabs = 0, .slot_limit = 100});
+    accepted_with(r, 0, 1, (struct credits){.blocks = 0, .slot_limit = 100});
     struct entry *e = entry_at(r, ENTRY_WRITE, 0, zero);
     assert_int_equal(submit(r, e), -ENOSPC);
     down(r, 2);

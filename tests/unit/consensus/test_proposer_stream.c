@@ -185,11 +185,11 @@ static void test_slots_within_the_space_of_a_majority(void **state)
 {
     struct rig *r = *state;
     serving(r);
-    accepted_with(r, 0, 1, (struct credits){.slabs = 2, .slot_limit = 100});
-    accepted_with(r, 1, 1, (struct credits){.slabs = 2, .slot_limit = 100});
-    accepted_with(r, 2, 1, (struct credits){.slabs = 0, .slot_limit = 100});
+    accepted_with(r, 0, 1, (struct credits){.blocks = 6, .slot_limit = 100});
+    accepted_with(r, 1, 1, (struct credits){.blocks = 6, .slot_limit = 100});
+    accepted_with(r, 2, 1, (struct credits){.blocks = 0, .slot_limit = 100});
     struct entry *e = entry_at(r, ENTRY_WRITE, 0, zero);
-    e->block = 15; /* two slabs: it lies across a border */
+    e->block = CHUNK_BLOCKS - 1; /* It costs two blocks, and the map pages of two chunks. */
     e->nblocks = 2;
     assert_int_equal(submit(r, e), 0);
     struct entry *f = entry_at(r, ENTRY_WRITE, 0, zero);
@@ -197,15 +197,15 @@ static void test_slots_within_the_space_of_a_majority(void **state)
     struct entry *t = entry_at(r, ENTRY_TRIM, 0, zero);
     t->nblocks = 100;
     assert_int_equal(submit(r, t), 0); /* asks for none */
-    accepted_with(r, 0, 3, (struct credits){.slabs = 0, .slot_limit = 100, .growing = 1});
-    accepted_with(r, 1, 3, (struct credits){.slabs = 1, .slot_limit = 100});
+    accepted_with(r, 0, 3, (struct credits){.blocks = 0, .slot_limit = 100, .growing = 1});
+    accepted_with(r, 1, 3, (struct credits){.blocks = 3, .slot_limit = 100});
     assert_int_equal(submit(r, f), -EAGAIN); /* one is growing */
-    accepted_with(r, 0, 3, (struct credits){.slabs = 0, .slot_limit = 100});
+    accepted_with(r, 0, 3, (struct credits){.blocks = 0, .slot_limit = 100});
     assert_int_equal(submit(r, f), -ENOSPC);
-    accepted_with(r, 0, 3, (struct credits){.slabs = 1, .slot_limit = 3});
+    accepted_with(r, 0, 3, (struct credits){.blocks = 3, .slot_limit = 3});
     assert_int_equal(submit(r, f),
                      -EAGAIN); /* space, but no room in the log: a checkpoint brings it */
-    accepted_with(r, 0, 3, (struct credits){.slabs = 1, .slot_limit = 4});
+    accepted_with(r, 0, 3, (struct credits){.blocks = 3, .slot_limit = 4});
     assert_int_equal(submit(r, f), 0);
 }
 
@@ -214,12 +214,114 @@ static void test_a_write_of_no_blocks_needs_no_space(void **state)
     struct rig *r = *state;
     serving(r);
     for (unsigned i = 0; i < N; i++)
-        accepted_with(r, i, 1, (struct credits){.slabs = 0, .slot_limit = 100});
+        accepted_with(r, i, 1, (struct credits){.blocks = 0, .slot_limit = 100});
     struct entry *e = entry_at(r, ENTRY_WRITE, 0, zero);
     assert_int_equal(submit(r, e), -ENOSPC);
     e->nblocks = 0;
     assert_int_equal(submit(r, e), 0);
-    assert_int_equal(r->p.slabs_total, 0);
+    assert_int_equal(r->p.charge_total, 0);
+}
+
+static void offer(struct rig *r, uint32_t i, uint64_t through, uint32_t emergency_blocks)
+{
+    accepted_with(r, i, through,
+                  (struct credits){.slot_limit = 100, .emergency_blocks = emergency_blocks});
+}
+
+static struct entry *from_reserve(struct rig *r, uint32_t nblocks)
+{
+    struct entry *e = entry_at(r, ENTRY_WRITE, 0, zero);
+    e->nblocks = nblocks;
+    e->flags = ENTRY_FROM_RESERVE;
+    return e;
+}
+
+static void test_writes_from_the_reserve_are_bounded(void **state)
+{
+    struct rig *r = *state;
+    serving(r);
+    for (unsigned i = 0; i < N; i++)
+        offer(r, i, 1, 0);
+    for (unsigned k = 0; k < PROPOSER_RESERVE_BLOCKS / CHARGE_MAX_BLOCKS; k++)
+        assert_int_equal(submit(r, from_reserve(r, ENTRY_MAX_BLOCKS)), 0);
+    struct entry *e = from_reserve(r, ENTRY_MAX_BLOCKS);
+    assert_int_equal(submit(r, e), -EAGAIN);
+    assert_int_equal(submit(r, entry_at(r, ENTRY_TRIM, 0, zero)), 0);
+    /* Entries in flight do not put off the answer to a write that needs credit. */
+    assert_int_equal(submit(r, entry_at(r, ENTRY_WRITE, 0, zero)), -ENOSPC);
+    offer(r, 0, 2, 0);
+    assert_int_equal(submit(r, e), -EAGAIN);
+    offer(r, 1, 2, 0);
+    assert_int_equal(submit(r, e), 0);
+}
+
+static int emergency(struct rig *r, uint32_t charge)
+{
+    return proposer_check_credit(&r->p, r->now, CREDIT_EMERGENCY, charge);
+}
+
+static void test_emergency_credit_needs_a_majority(void **state)
+{
+    struct rig *r = *state;
+    serving(r);
+    offer(r, 0, 1, 20);
+    offer(r, 1, 1, 0);
+    offer(r, 2, 1, 0);
+    assert_int_equal(emergency(r, 3), -ENOSPC);
+    offer(r, 1, 1, 20);
+    assert_int_equal(emergency(r, 20), 0);
+    assert_int_equal(emergency(r, 21), -ENOSPC);
+    assert_int_equal(submit(r, from_reserve(r, 16)), 0);
+    assert_int_equal(emergency(r, 3), -EAGAIN);
+    /* Replica 1 acknowledges nothing more, and must not keep the write waiting. */
+    offer(r, 0, 2, 20);
+    offer(r, 2, 2, 0);
+    assert_int_equal(emergency(r, 3), -ENOSPC);
+}
+
+static void wait_for_timeout(struct rig *r)
+{
+    for (unsigned k = 0; k < 3; k++) {
+        r->now += r->p.params.timeout_ns / 2;
+        proposer_step(&r->p, &(struct proposer_event){.type = PROPOSER_TICK, .now_ns = r->now},
+                      &r->sink);
+    }
+}
+
+static void test_a_write_without_space_leads_to_a_new_ballot(void **state)
+{
+    struct rig *r = *state;
+    serving(r);
+    write_one(r);
+    offer(r, 0, 1, 0);
+    wait_for_timeout(r); /* The other replicas have space, and are only slow. */
+    assert_int_equal(r->p.state, PROPOSER_SERVING);
+    offer(r, 1, 1, 0);
+    wait_for_timeout(r);
+    assert_int_equal(r->p.state, PROPOSER_QUERYING);
+}
+
+static void report_applied(struct rig *r, uint32_t i, uint64_t slot)
+{
+    struct msg m = answer(r, MSG_BEAT_ACK);
+    m.u.beat_ack.commit = m.u.beat_ack.applied = slot;
+    say(r, i, m);
+}
+
+static void test_credits_reflect_a_slot_one_beat_later(void **state)
+{
+    struct rig *r = *state;
+    serving(r);
+    write_one(r);
+    accepted(r, 0, 2);
+    accepted(r, 1, 2);
+    unsigned beats = n_sent(r, MSG_BEAT);
+    for (unsigned k = 0; k < 4; k++) {
+        assert_false(proposer_refresh_credits(&r->p, r->now, 2, &r->sink));
+        assert_int_equal(n_sent(r, MSG_BEAT), k == 0 ? beats + 2 * N : 0);
+        report_applied(r, k % 2, 2);
+    }
+    assert_true(proposer_refresh_credits(&r->p, r->now, 2, &r->sink));
 }
 
 static void test_half_the_ring_may_be_under_way(void **state)
@@ -372,6 +474,10 @@ int main(void)
         T(test_entries_carry_the_commit),
         T(test_slots_within_the_space_of_a_majority),
         T(test_a_write_of_no_blocks_needs_no_space),
+        T(test_writes_from_the_reserve_are_bounded),
+        T(test_emergency_credit_needs_a_majority),
+        T(test_a_write_without_space_leads_to_a_new_ballot),
+        T(test_credits_reflect_a_slot_one_beat_later),
         T(test_half_the_ring_may_be_under_way),
         T(test_bytes_under_way_are_bounded),
         T(test_chosen_entries_wait_for_a_replica_that_is_away),

@@ -265,7 +265,7 @@ static void the_operators_socket_takes_nothing_else(void **state)
             (struct msg){.type = MSG_HELLO,
                          .u.hello = {.version = WIRE_VERSION + 7, .role = ROLE_TOOL}});
     assert_int_equal(m->type, MSG_REFUSED);
-    assert_non_null(strstr(m->u.refused.reason, "protocol version 4, not 11"));
+    assert_non_null(strstr(m->u.refused.reason, "protocol version 5, not 12"));
     let_go(&f, &a);
 
     asker_connect(&f, &a); /* of another cluster: it may look, and change nothing */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The volume session, with the real proposer, the real wire, simulated connections, and replicas
- * made of the real acceptor: what clients see of sizes, edges, majorities that come and go, and
- * space. Virtual time. */
+ * made of the real acceptor: what clients see of sizes, edges, and majorities that come and go.
+ * Virtual time. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -315,50 +315,6 @@ static void test_abandoned_requests_get_no_slot(void **state)
     rig_free(rig);
 }
 
-/* ---- space ---- */
-
-static void test_no_space(void **state)
-{
-    struct rig *rig = rig_attached(140);
-    struct rig_frontend *f = &rig->frontend[0];
-    write_value(rig, 0, MIB, 1);
-    for (unsigned i = 0; i < 2; i++)
-        fake_replica_set_credits(&rig->replica[i], 0, false);
-    sim_run_for(rig->world, 2 * NS_PER_S);
-    struct request *w = submit(f, EXPORT_WRITE, MIB, 3 * 1048576, NULL, 2, 0);
-    struct request *s = submit(f, EXPORT_WRITE, 2 * MIB + 5, 100, NULL, 2, 0);
-    assert_int_equal(await(rig, w), ENOSPC);
-    assert_int_equal(await(rig, s), ENOSPC);
-    check_value(rig, MIB, 3 * 1048576, 0); /* no entry of them got a slot */
-    check_value(rig, 0, MIB, 1);
-    for (unsigned i = 0; i < 2; i++)
-        fake_replica_set_credits(&rig->replica[i], 1000, false);
-    sim_run_for(rig->world, 2 * NS_PER_S);
-    write_value(rig, MIB, 3 * 1048576, 3);
-    check_value(rig, MIB, 3 * 1048576, 3);
-    rig_free(rig);
-}
-
-/* One full replica of three is none of the clients' business; while space is being made, writes
- * wait. */
-static void test_space_at_a_majority_and_growing(void **state)
-{
-    struct rig *rig = rig_attached(141);
-    fake_replica_set_credits(&rig->replica[0], 0, false);
-    sim_run_for(rig->world, 2 * NS_PER_S);
-    write_value(rig, 0, MIB, 1);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        fake_replica_set_credits(&rig->replica[i], 0, true);
-    sim_run_for(rig->world, 2 * NS_PER_S);
-    struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, MIB, MIB, NULL, 2, 0);
-    sim_run_for(rig->world, 5 * NS_PER_S);
-    assert_false(w->done);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        fake_replica_set_credits(&rig->replica[i], 1000, false);
-    assert_int_equal(await(rig, w), 0);
-    rig_free(rig);
-}
-
 /* ---- what the log says ---- */
 
 struct said {
@@ -501,8 +457,6 @@ int main(void)
         cmocka_unit_test(test_fail_after),
         cmocka_unit_test(test_a_sleep_is_no_outage),
         cmocka_unit_test(test_abandoned_requests_get_no_slot),
-        cmocka_unit_test(test_no_space),
-        cmocka_unit_test(test_space_at_a_majority_and_growing),
         cmocka_unit_test(test_volume_that_was_never_created),
         cmocka_unit_test(test_majority_lost_and_found_is_said_once),
         cmocka_unit_test(test_wrong_identity_is_not_used),

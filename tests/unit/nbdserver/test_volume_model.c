@@ -13,8 +13,8 @@
 
 /* ---- the model: many overlapping requests at once, any order of completion ---- */
 
-#define REGION_BLOCKS 12u
-#define REGION (REGION_BLOCKS * BLOCK_SIZE)
+#define AREA_BLOCKS 12u
+#define REGION (AREA_BLOCKS * BLOCK_SIZE)
 #define REGION_START (EDGE - 6 * BLOCK_SIZE) /* entries are cut in its middle */
 #define PHASE_OPS 220u
 
@@ -222,7 +222,7 @@ static void rot(struct load *l)
         for (unsigned i = 0; i < REPLICAS; i++)
             l->rig->replica[i].bad[b] = l->rig->replica[i].corrupt[b] = false;
     for (unsigned k = 0; k < 4; k++) {
-        unsigned b = (unsigned)(REGION_START / BLOCK_SIZE + draw(l, REGION_BLOCKS)),
+        unsigned b = (unsigned)(REGION_START / BLOCK_SIZE + draw(l, AREA_BLOCKS)),
                  i = (unsigned)draw(l, REPLICAS);
         l->rig->replica[i].bad[b] = draw(l, 2);
         l->rig->replica[(i + 1) % REPLICAS].corrupt[b] = draw(l, 2);
@@ -239,6 +239,31 @@ static void test_model_rot(void **state)
         run_load(seed, 2, 16, rot);
 }
 
+/* The replicas become full and get space again, while connections break. Trims pass writes then,
+ * and writes wait for their block status. */
+static void fill_up(struct load *l)
+{
+    bool last = l->n == PHASE_OPS; /* The next phase begins with a write that must succeed. */
+    if (!last && draw(l, 10) != 0)
+        return;
+    l->faults++;
+    uint64_t blocks = last || draw(l, 4) == 0 ? 1000 : 0;
+    for (unsigned i = 0; i < REPLICAS; i++) {
+        fake_replica_set_credits(&l->rig->replica[i], blocks, false);
+        l->rig->replica[i].acceptor->credits.emergency_blocks = draw(l, 2) ? 128 : 0;
+        if (draw(l, 6) == 0)
+            fake_replica_drop_connections(&l->rig->replica[i]);
+    }
+    if (last)
+        sim_run_for(l->rig->world, NS_PER_S);
+}
+
+static void test_model_full(void **state)
+{
+    for (uint64_t seed = 60; seed < 68; seed++)
+        run_load(seed, 3, 20, fill_up);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -246,6 +271,7 @@ int main(void)
         cmocka_unit_test(test_model_replicas_come_and_go),
         cmocka_unit_test(test_model_all_links_break),
         cmocka_unit_test(test_model_rot),
+        cmocka_unit_test(test_model_full),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -22,7 +22,6 @@
 #define BOXES 4u /* the last one is the spare */
 #define GROUP 5
 #define BLOCKS 2048u
-#define META_PAGES 80u
 #define WAL_BYTES (UINT64_C(8) << 20)
 #define EXTENT_BYTES (UINT64_C(16) << 20)
 #define OPEN_MAX 6u
@@ -153,14 +152,14 @@ static void format(struct box *x)
                                 .wal_bytes = WAL_BYTES,
                                 .extent_bytes = EXTENT_BYTES,
                                 .capacity_bytes = 4 * EXTENT_BYTES,
-                                .meta_pages = META_PAGES};
+                                .meta = {.group_pages = 8, .bitmap_pages = 4, .region_pages = 16}};
     snprintf(x->sb.name, sizeof x->sb.name, "replica-%u", x->index + 1);
     memset(x->sb.salt, 3 + (int)x->index, sizeof x->sb.salt);
     snprintf(path, sizeof path, "data-%u", x->index + 1);
     x->dir = sim_dir_new(b->world, path, UINT64_C(1) << 40);
     sim_disk_new(b->world, x->dir, "superblock", SUPERBLOCK_BYTES);
     sim_disk_new(b->world, x->dir, "wal", WAL_BYTES);
-    sim_disk_new(b->world, x->dir, "meta", (2 + 2 * META_PAGES) * (uint64_t)BLOCK_SIZE);
+    sim_disk_new(b->world, x->dir, "meta", meta_bytes(&x->sb.meta));
     sim_disk_new(b->world, x->dir, "extents/00000", EXTENT_BYTES);
     boot(x);
     open_devices(x, &d);
@@ -203,7 +202,7 @@ static void start_box(struct box *x)
                                 .listen_address = x->bench->config.replicas[x->index].address,
                                 .pid = (int)x->index + 1,
                                 .store = {.overlay_bytes = 8u << 20,
-                                          .leaf_cache_bytes = 64u << 10,
+                                          .map_cache_bytes = 64u << 10,
                                           .checkpoint_idle_ns = 2 * NS_PER_S,
                                           .write_back_depth = 4}};
     open_devices(x, &o.devices);

@@ -168,11 +168,11 @@ static void groups_are_created_once_and_stay(void **state)
     p = rr_greet(rr, ROLE_TOOL);
     assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS, &m), 0);
     assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS + 1, &m), EEXIST);
-    for (uint64_t group = 100; group < 100 + GROUPS_MAX - 1; group++)
+    for (uint64_t group = 100; group < 100 + RR_GROUPS - 1; group++)
         assert_int_equal(create_error(p, group, RR_BLOCKS, &m), 0);
     assert_int_equal(create_error(p, 999, RR_BLOCKS, &m), ENOSPC);
     json_t *o = parsed(rr_status(rr)); /* all of them fit a status */
-    assert_int_equal(json_array_size(json_object_get(o, "groups")), GROUPS_MAX);
+    assert_int_equal(json_array_size(json_object_get(o, "groups")), RR_GROUPS);
     json_decref(o);
     rr_free(rr);
 }
@@ -360,9 +360,9 @@ static struct rr_got *take_block_status(struct rr_probe *p, uint64_t cookie,
 static void block_status_are_told_as_reads_are_answered(void **state)
 {
     static const struct status_extent want[] = {
-        {10, STATUS_EXTENT_ZERO},
+        {10, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO},
         {2, 0},
-        {2, STATUS_EXTENT_ZERO},
+        {2, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO},
         {2, 0},
         {RR_BLOCKS - 16, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO}};
     struct rr *rr = begin(29);
@@ -399,14 +399,6 @@ static void caching_answers_without_data(void **state)
     rr_free(rr);
 }
 
-static void say_blocks(struct rr_probe *p, uint64_t cookie, uint64_t block, uint32_t n,
-                       struct log_pos at)
-{
-    rr_say(p, (struct msg){.type = MSG_BLOCKS,
-                           .cookie = cookie,
-                           .u.blocks = {.block = block, .nblocks = n, .at = at}});
-}
-
 static struct rr_got *take_blocks(struct rr_probe *p, uint64_t cookie, enum source_status status)
 {
     struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
@@ -424,7 +416,7 @@ static void blocks_are_given_to_other_replicas(void **state)
     struct rr *rr = begin(27);
     struct rr_probe *p = written(rr);
     struct rr_probe *peer = rr_greet(rr, ROLE_REPLICA);
-    say_blocks(peer, 51, 10, 6, (struct log_pos){.slot = 2, .e = rr_ballot(3)});
+    rr_ask_blocks(peer, 51, 10, 6, (struct log_pos){.slot = 2, .e = rr_ballot(3)});
     struct rr_got *g = take_blocks(peer, 51, SOURCE_OK);
     assert_int_equal(g->m.u.blocks_reply.at.slot, 3);
     assert_true(ballot_equal(&g->m.u.blocks_reply.at.e,
@@ -433,7 +425,7 @@ static void blocks_are_given_to_other_replicas(void **state)
     assert_int_equal(g->bad[0] | g->lost[0], 0);
     assert_int_equal(g->data_len, 4 * BLOCK_SIZE);
     assert_int_equal(g->data[3 * BLOCK_SIZE], 3);
-    say_blocks(peer, 52, 15, 1, (struct log_pos){.slot = 5, .e = rr_ballot(3)});
+    rr_ask_blocks(peer, 52, 15, 1, (struct log_pos){.slot = 5, .e = rr_ballot(3)});
     take_blocks(peer, 52, SOURCE_BEHIND); /* it has heard of no such slot */
 
     /*
@@ -444,15 +436,15 @@ static void blocks_are_given_to_other_replicas(void **state)
     rr_accept(p, 3, rr_entry(rr, 5, 3, 15, 1, 5), 3);
     rr_take(p, MSG_ACCEPTED);
     rr_run(rr, NS_PER_S);
-    say_blocks(peer, 53, 15, 1, (struct log_pos){.slot = 4, .e = rr_ballot(2)});
+    rr_ask_blocks(peer, 53, 15, 1, (struct log_pos){.slot = 4, .e = rr_ballot(2)});
     take_blocks(peer, 53, SOURCE_BEHIND);
     assert_int_equal(rr_group(rr)->acceptor.commit, 3);
-    say_blocks(peer, 54, 15, 1, (struct log_pos){.slot = 4, .e = rr_ballot(3)});
+    rr_ask_blocks(peer, 54, 15, 1, (struct log_pos){.slot = 4, .e = rr_ballot(3)});
     assert_int_equal(take_blocks(peer, 54, SOURCE_OK)->data[0], 4);
     assert_int_equal(rr_group(rr)->acceptor.commit, 4);
 
     acceptor_set_needs_resync(&rr_group(rr)->acceptor, true);
-    say_blocks(peer, 55, 15, 1, (struct log_pos){0});
+    rr_ask_blocks(peer, 55, 15, 1, (struct log_pos){0});
     take_blocks(peer, 55, SOURCE_INCOMPLETE);
     rr_free(rr);
 }
@@ -523,6 +515,14 @@ static struct rr *with_slow_checkpoints(uint64_t seed, uint64_t ns, struct rr_pr
     return rr;
 }
 
+static unsigned count_paused(struct rr *rr)
+{
+    unsigned n = 0;
+    list_for_each(l, &rr->replica->connections)
+        n += container_of(l, struct connection, link)->paused;
+    return n;
+}
+
 static void accept_session(struct rr *rr, struct rr_probe *p, uint64_t slot, uint64_t round)
 {
     struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, ENTRY_SESSION, 0, 0, NULL, 0);
@@ -554,7 +554,7 @@ static void a_full_log_delays_only_entries(void **state)
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(slot < 1000);
     }
-    assert_true(rr->replica->no_room && rr->replica->n_paused_connections == 0);
+    assert_true(!store_has_room(rr->replica->store) && count_paused(rr) == 0);
     uint64_t applied = store_applied(rr->replica->store, RR_GROUP),
              backlogged = rr_group(rr)->acceptor.match + 1;
     assert_true(applied > 4 && backlogged < slot);
@@ -565,7 +565,7 @@ static void a_full_log_delays_only_entries(void **state)
      * The replica stops reading from a connection whose backlog is full. The other volume has its
      * lease and its reads.
      */
-    for (uint64_t i = 1; rr->replica->n_paused_connections == 0; i++) {
+    for (uint64_t i = 1; count_paused(rr) == 0; i++) {
         rr_accept(p, 3, rr_entry(rr, slot + i, 3, 0, 256, 1), slot);
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(i < 100);
@@ -577,7 +577,7 @@ static void a_full_log_delays_only_entries(void **state)
     rr_accept(other, 3, rr_entry(rr, 2, 3, 0, 1, 78), 1); /* in the backlog: */
     rr_beat(other, 3, 1);
     rr_take(other, MSG_BEAT_ACK);
-    assert_int_equal(rr->replica->n_paused_connections, 1);
+    assert_int_equal(count_paused(rr), 1);
 
     /* Another one takes over: what the first one's connection brought is of no use any more. */
     rr_run(rr, 2 * NS_PER_S);
@@ -589,7 +589,7 @@ static void a_full_log_delays_only_entries(void **state)
     accept_session(rr, q, backlogged, 5);
     while (rr_take(q, MSG_ACCEPTED)->m.u.accepted.through < backlogged)
         ;
-    assert_true(rr->replica->no_room);
+    assert_false(store_has_room(rr->replica->store));
     for (slot = backlogged + 1; slot < backlogged + 6; slot++)
         rr_accept(q, 5, rr_entry(rr, slot, 5, slot % 8 * 64, 4, (uint8_t)(100 + slot)), slot - 1);
     rr_run(rr, NS_PER_S);
@@ -610,11 +610,13 @@ static void a_successor_frees_the_log(void **state)
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 4, (uint8_t)slot), 0);
         rr_run(rr, 10 * NS_PER_MS);
+        if (rr->replica->backlog_bytes > 0) /* A checkpoint may pack the entries more tightly. */
+            rr_run(rr, 60 * NS_PER_S);
         assert_true(slot < 1000);
     }
     wire_peer_close(&p->peer);
     rr_run(rr, 60 * NS_PER_S);
-    assert_false(replica_has_room(rr->replica));
+    assert_false(store_has_room(rr->replica->store));
     struct rr_probe *q = rr_greet(rr, ROLE_FRONTEND);
     rr_prepare(q, 5, NS_PER_S);
     rr_open(q, 5, (struct log_pos){.slot = slot - 1, .e = rr_ballot(3)});
@@ -700,61 +702,6 @@ static void the_backlog_is_accepted_in_order_when_there_is_room(void **state)
         say_read(p, 3, 100 + k, k % 8 * 64, 1, slot);
         assert_int_equal(take_data(p, 100 + k, DATA_OK)->data[0], (uint8_t)k);
     }
-    rr_free(rr);
-}
-
-static struct entry *without_data(struct rr *rr, uint64_t slot, uint64_t round,
-                                  enum entry_kind kind, uint32_t nblocks)
-{
-    struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, kind, 0, nblocks, NULL, 0);
-    e->group = RR_GROUP;
-    e->slot = slot;
-    e->e = rr_ballot(round);
-    return e;
-}
-
-/* No slab is left and none can be made: only trims give some back, so they get through, also those
- * of a front end that comes now. */
-static void a_full_replica_takes_trims(void **state)
-{
-    struct rr *rr = begin(34);
-    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND), *q = rr_greet(rr, ROLE_FRONTEND);
-    struct store *store = rr->replica->store;
-    uint64_t slot = 0;
-    rr_create(rr, p);
-    rr_prepare(p, 3, NS_PER_S);
-    rr_open(p, 3, (struct log_pos){0});
-    for (; !store_is_full(store); slot++) {
-        rr_accept(p, 3, rr_entry(rr, slot + 1, 3, slot * SLAB_BLOCKS, 1, 1), slot);
-        rr_run(rr, 10 * NS_PER_MS);
-    }
-    slot++;
-    rr_accept(p, 3, without_data(rr, slot, 3, ENTRY_TRIM, SLAB_BLOCKS), slot - 1);
-    while (rr_take(p, MSG_ACCEPTED)->m.u.accepted.through < slot)
-        ;
-    rr_accept(p, 3, rr_entry(rr, slot + 1, 3, 0, 1, 1), slot - 1); /* the trim is not chosen yet */
-    rr_run(rr, 2 * NS_PER_S);
-    assert_true(rr->replica->backlog_bytes > 0 && rr_group(rr)->acceptor.match == slot);
-
-    struct log_pos last = {.slot = slot, .e = rr_ballot(3)};
-    rr_say(p, (struct msg){.type = MSG_OPEN,
-                           .ballot = rr_ballot(3),
-                           .u.open = {.at = last}}); /* it would bring the same again */
-    assert_int_equal(rr_take(p, MSG_NACK)->m.u.holder.full, 1);
-    rr_prepare(q, 5, NS_PER_S);
-    rr_open(q, 5, last);
-    rr_accept(q, 5, without_data(rr, slot + 1, 5, ENTRY_SESSION, 0), slot);
-    slot += 2;
-    rr_accept(q, 5, without_data(rr, slot, 5, ENTRY_TRIM, 64 * SLAB_BLOCKS), slot - 1);
-    while (rr_take(q, MSG_ACCEPTED)->m.u.accepted.through < slot)
-        ;
-    rr_beat(q, 5, slot);
-    rr_applied(rr, slot);
-    rr_run(rr, 5 * NS_PER_S);
-    assert_true(store_has_room(store));
-    rr_accept(q, 5, rr_entry(rr, slot + 1, 5, 0, 1, 1), slot);
-    while (rr_take(q, MSG_ACCEPTED)->m.u.accepted.through <= slot)
-        ;
     rr_free(rr);
 }
 
@@ -913,7 +860,6 @@ int main(void)
         cmocka_unit_test(a_successor_frees_the_log),
         cmocka_unit_test(starts_that_fail_do_not_fill_the_log),
         cmocka_unit_test(commit_numbers_in_the_backlog_make_room),
-        cmocka_unit_test(a_full_replica_takes_trims),
         cmocka_unit_test(the_backlog_is_accepted_in_order_when_there_is_room),
         cmocka_unit_test(unanswered_reads_are_forgotten),
         cmocka_unit_test(fetch_gives_the_entry_that_was_named_only),

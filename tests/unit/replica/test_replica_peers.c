@@ -95,11 +95,12 @@ static void give_blocks(struct rr_probe *p, const struct msg *m)
         return;
     }
     uint32_t crc[ENTRY_MAX_BLOCKS], n = m->u.blocks.nblocks;
-    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0},
-                                     lost[ENTRY_MAX_BLOCKS / 64] = {0};
+    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
+    uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, birth[ENTRY_MAX_BLOCKS];
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     memset(b->data, source.fill, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
+        birth[i] = blocks_reply != BLOCKS_OLD && blocks_reply != BLOCKS_BAD;
         crc[i] = source.zero ? CRC32C_ZERO_BLOCK : crc32c(b->data, BLOCK_SIZE);
         if (source.zero)
             zero[i / 64] |= UINT64_C(1) << (i % 64);
@@ -125,10 +126,12 @@ static void give_blocks(struct rr_probe *p, const struct msg *m)
                                  : blocks_reply == BLOCKS_AHEAD
                                      ? (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)}
                                      : m->u.blocks.at,
+                           .birth = birth,
                            .crc = crc,
                            .zero = zero,
                            .bad = bad,
-                           .lost = lost,
+                           .lost = none,
+                           .omitted = none,
                            .payload_len = source.zero ? 0 : bytes}};
     struct segment seg = {.buf = b, .ptr = b->data, .len = bytes};
     if (d.u.blocks_reply.status != SOURCE_OK)
@@ -196,11 +199,7 @@ static void check_content(struct rr *rr)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
     for (uint64_t slot = 1; slot <= BEHIND; slot++) {
-        rr_say(p, (struct msg){.type = MSG_BLOCKS,
-                               .cookie = slot,
-                               .u.blocks = {.block = slot * 4,
-                                            .nblocks = 2,
-                                            .at = {.slot = BEHIND, .e = rr_ballot(3)}}});
+        rr_ask_blocks(p, slot, slot * 4, 2, (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)});
         struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
         assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
         assert_int_equal(g->m.u.blocks_reply.at.slot, BEHIND);
@@ -762,10 +761,7 @@ static struct rr *rotten(uint64_t seed, uint8_t *ret_fill)
 static bool is_damaged(struct rr *rr, uint8_t *ret_first)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
-    rr_say(p,
-           (struct msg){
-               .type = MSG_BLOCKS,
-               .u.blocks = {.block = 40, .nblocks = 2, .at = {.slot = BEHIND, .e = rr_ballot(3)}}});
+    rr_ask_blocks(p, 0, 40, 2, (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)});
     struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
     assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
     assert_true(g->bad[0] == 0 || g->bad[0] == 3);
@@ -884,8 +880,7 @@ static void blocks_from_a_later_slot_start_a_catch_up(void **state)
     rr_source(rr, 1, serve);
     rr_source(rr, 2, serve);
     struct rr_probe *q = rr_greet(rr, ROLE_REPLICA);
-    rr_say(q,
-           (struct msg){.type = MSG_BLOCKS, .u.blocks = {.block = 40, .nblocks = 2, .at = last}});
+    rr_ask_blocks(q, 0, 40, 2, last);
     assert_int_equal(rr_take(q, MSG_BLOCKS_REPLY)->bad[0], 3);
     check_repaired(rr, source.fill);
     rr_free(rr);
@@ -1027,6 +1022,39 @@ static void a_contradicting_front_end_is_reported_without_peers(void **state)
     rr_free(rr);
 }
 
+/* ---- idle groups ---- */
+
+static unsigned histories[RR_REPLICAS];
+
+static void answer_history(struct rr_probe *p, const struct msg *m)
+{
+    if (m->type != MSG_HISTORY)
+        return;
+    histories[p->index]++;
+    wire_peer_send(&p->peer, m);
+}
+
+static void histories_are_compared_once_for_each_change(void **state)
+{
+    struct rr_probe *p;
+    struct rr *rr = with_log(90, &p);
+    const struct timer *timer = &rr_group(rr)->divergence.timer;
+    rr_source(rr, 1, answer_history);
+    rr_run(rr, 60 * NS_PER_S);
+    assert_true(histories[1] == 1 && timer->heap_index != 0); /* It waits for the other peer. */
+    rr_source(rr, 2, answer_history);
+    rr_run(rr, 60 * NS_PER_S);
+    assert_true(histories[1] == 1 && histories[2] == 1 && timer->heap_index == 0);
+    rr_beat(p, 3, BEHIND);
+    rr_run(rr, 60 * NS_PER_S);
+    assert_true(histories[1] == 2 && histories[2] == 2 && timer->heap_index == 0);
+    rr_stop(rr);
+    rr_start_ok(rr);
+    rr_run(rr, 60 * NS_PER_S);
+    assert_true(histories[1] == 3 && histories[2] == 3);
+    rr_free(rr);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -1056,6 +1084,7 @@ int main(void)
         cmocka_unit_test(a_replica_that_both_peers_contradict_stops_voting),
         cmocka_unit_test(one_contradicting_peer_is_reported_and_outvotes_no_replica),
         cmocka_unit_test(a_contradicting_front_end_is_reported_without_peers),
+        cmocka_unit_test(histories_are_compared_once_for_each_change),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -4,6 +4,7 @@
  * start of the resync, the transfer, sources that are damaged, lying, silent or dying, and a
  * shutdown of the replica at any point.
  */
+#include "replica/resync/fill.h"
 #include "replica/store/store_internal.h"
 #include "tests/lib/replica/replica_harness.h"
 
@@ -14,8 +15,25 @@
 #define BASE 150u /* where the sources' logs begin */
 #define POS 200u  /* where they are */
 #define CHUNKS (RR_BLOCKS / CHUNK_BLOCKS)
+#define SCRIPT_SLOTS 300u
 
-enum { GOOD, SILENT, DIES, CORRUPT, SAYS_BUSY, SAYS_INCOMPLETE, OTHER_RANGE, TOO_OLD_BLOCKS };
+enum {
+    GOOD,
+    SILENT,
+    DIES,
+    CORRUPT,
+    SAYS_BUSY,
+    SAYS_INCOMPLETE,
+    OTHER_RANGE,
+    TOO_MUCH,
+    TOO_OLD_BLOCKS
+};
+
+struct change {
+    uint64_t block;
+    uint32_t nblocks;
+    bool trim;
+};
 
 /* The sources' data and behavior. Sources 1 and 2 are those in the configuration. */
 static struct {
@@ -23,6 +41,7 @@ static struct {
     struct {
         int how;
         unsigned wrong;            /* this many replies are sent that way, then correct ones */
+        unsigned answers;          /* if not 0, it is silent after this many replies */
         uint64_t bad_from, bad_to; /* blocks that are damaged there */
         unsigned block_requests, listings, deltas;
     } source[RR_REPLICAS];
@@ -30,39 +49,55 @@ static struct {
     unsigned most_blocks, most_requests; /* the most blocks in a request, and requests in flight */
     bool grow;                           /* one more slot with each reply */
     bool trim_at_listing; /* the logs' floor rises above the position that was listed, once */
+    bool ahead_if_full;   /* replies without data are as of the next slot, which no log has */
     bool drop_member;     /* the sources' membership does not name the replica */
     bool list_in_two, list_two_positions;
     struct membership membership;
+    struct change
+        script[SCRIPT_SLOTS]; /* By slot. It replaces the usual entry if nblocks is set. */
+    unsigned sent_blocks;     /* The blocks of data in all replies. */
 } model;
 
 static uint8_t fill_of(uint64_t slot)
 {
-    return (uint8_t)(slot * 11 + 1);
+    return (uint8_t)(slot * 11 % 255 + 1);
 }
 
-/* The first ones everywhere; what the replica misses, in chunks 3 and 5 of 16 alone. */
-static uint64_t block_of(uint64_t slot)
+/* The known slots write all over chunks 0 to 7. The later slots write only to chunks 3 and 5. */
+static struct change change_of(uint64_t slot)
 {
+    if (slot < SCRIPT_SLOTS && model.script[slot].nblocks > 0)
+        return model.script[slot];
     if (slot <= KNOWN)
-        return slot * 100;
-    return (slot % 2 ? 3 : 5) * CHUNK_BLOCKS + slot * 7 % 250;
+        return (struct change){.block = slot * 100, .nblocks = 2};
+    return (struct change){.block = (slot % 2 ? 3 : 5) * CHUNK_BLOCKS + slot * 7 % 250,
+                           .nblocks = 2};
+}
+
+/* Returns the last slot up to `slot` that changed any of n blocks, or 0. */
+static uint64_t changed_at(uint64_t first, uint64_t n, uint64_t slot)
+{
+    for (uint64_t s = slot; s > 0; s--) {
+        struct change c = change_of(s);
+        if (c.block < first + n && c.block + c.nblocks > first)
+            return s;
+    }
+    return 0;
 }
 
 static uint8_t fill_at(uint64_t block, uint64_t slot)
 {
-    uint8_t fill = 0;
-    for (uint64_t s = 1; s <= slot; s++)
-        if (block >= block_of(s) && block < block_of(s) + 2)
-            fill = fill_of(s);
-    return fill;
+    uint64_t birth = changed_at(block, 1, slot);
+    return birth == 0 || change_of(birth).trim ? 0 : fill_of(birth);
 }
 
-static uint64_t changed_at(uint64_t first, uint64_t n, uint64_t slot)
+/* Returns the number of blocks that have data at the sources and were written after `slot`. */
+static unsigned written_after(uint64_t slot)
 {
-    for (uint64_t s = slot; s > 0; s--)
-        if (block_of(s) < first + n && block_of(s) + 2 > first)
-            return s;
-    return 0;
+    unsigned n = 0;
+    for (uint64_t block = 0; block < RR_BLOCKS; block++)
+        n += changed_at(block, 1, model.pos) > slot && fill_at(block, model.pos) != 0;
+    return n;
 }
 
 static struct log_pos pos_of(uint64_t slot)
@@ -72,7 +107,16 @@ static struct log_pos pos_of(uint64_t slot)
 
 static struct entry *entry_of(struct rr *rr, uint64_t slot)
 {
-    return rr_entry(rr, slot, 3, block_of(slot), 2, fill_of(slot));
+    struct change c = change_of(slot);
+    if (!c.trim)
+        return rr_entry(rr, slot, 3, c.block, c.nblocks, fill_of(slot));
+    struct entry *e =
+        entry_new(sim_reactor_io(rr->others)->arena, ENTRY_TRIM, c.block, c.nblocks, NULL, 0);
+    assert_non_null(e);
+    e->group = RR_GROUP;
+    e->slot = slot;
+    e->e = rr_ballot(3);
+    return e;
 }
 
 /* ---- sources ---- */
@@ -88,8 +132,10 @@ static void give_log(struct rr_probe *p, const struct msg *m)
         wire_peer_send(&p->peer, &end);
         return;
     }
-    for (unsigned n = 0; n < 8 && slot < model.pos; n++) {
+    uint64_t bytes = 0;
+    for (unsigned n = 0; n < 8 && slot < model.pos && bytes < m->u.catchup.max_bytes; n++) {
         struct entry *e = entry_of(p->rr, ++slot);
+        bytes += entry_payload_bytes(e);
         wire_peer_send(&p->peer, &(struct msg){.type = MSG_CATCHUP_ENTRY,
                                                .cookie = m->cookie,
                                                .group = m->group,
@@ -100,18 +146,11 @@ static void give_log(struct rr_probe *p, const struct msg *m)
     wire_peer_send(&p->peer, &end);
 }
 
-static uint32_t present(void)
-{
-    uint32_t map = 0;
-    for (uint32_t l = 0; l < RR_BLOCKS / LEAF_BLOCKS; l++)
-        if (changed_at((uint64_t)l * LEAF_BLOCKS, LEAF_BLOCKS, model.pos))
-            map |= UINT32_C(1) << l;
-    return map;
-}
-
 static void give_listing(struct rr_probe *p, const struct msg *m)
 {
-    struct listed_region region = {.region = 0, .present = present(), .changed_at = model.pos};
+    struct listed_region region = {.region = 0, .changed_at = model.pos};
+    for (uint64_t i = 0; i < CHUNKS; i++)
+        bit_assign(region.present, i, changed_at(i * CHUNK_BLOCKS, CHUNK_BLOCKS, model.pos) > 0);
     model.source[p->index].listings++;
     struct membership members = model.membership;
     if (model.drop_member)
@@ -140,20 +179,23 @@ static void give_listing(struct rr_probe *p, const struct msg *m)
 
 static void give_delta(struct rr_probe *p, const struct msg *m)
 {
-    uint64_t at[REGION_CHUNKS] = {0}, changed = UINT64_MAX;
+    uint64_t at[REGION_CHUNKS] = {0}, zero[REGION_CHUNKS / 64] = {0};
     model.source[p->index].deltas++;
-    for (unsigned i = 0; i < CHUNKS; i++) {
-        at[i] = changed_at((uint64_t)i * CHUNK_BLOCKS, CHUNK_BLOCKS, model.pos);
-        if (at[i] <= m->u.chunks.since && present() >> (i / 2) & 1)
-            changed &= ~(UINT64_C(1) << i);
+    for (uint64_t i = 0; i < REGION_CHUNKS; i++) {
+        uint64_t first = i * CHUNK_BLOCKS;
+        at[i] = changed_at(first, CHUNK_BLOCKS, model.pos);
+        struct change c = change_of(at[i]);
+        bit_assign(zero, i,
+                   at[i] == 0 ||
+                       (c.trim && c.block <= first && c.block + c.nblocks >= first + CHUNK_BLOCKS));
     }
     assert_int_equal(m->u.chunks.region, 0);
-    wire_peer_send(&p->peer, &(struct msg){.type = MSG_CHUNKS_REPLY,
-                                           .cookie = m->cookie,
-                                           .group = m->group,
-                                           .u.chunks_reply = {.at = pos_of(model.pos),
-                                                              .changed = changed,
-                                                              .changed_at = at}});
+    wire_peer_send(
+        &p->peer,
+        &(struct msg){.type = MSG_CHUNKS_REPLY,
+                      .cookie = m->cookie,
+                      .group = m->group,
+                      .u.chunks_reply = {.at = pos_of(model.pos), .zero = zero, .changed_at = at}});
 }
 
 static void refuse(struct rr_probe *p, const struct msg *m, enum source_status status)
@@ -169,38 +211,46 @@ static void refuse(struct rr_probe *p, const struct msg *m, enum source_status s
 static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
 {
     uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.blocks.nblocks, bytes = 0;
-    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0},
-                                     none[ENTRY_MAX_BLOCKS / 64] = {0};
+    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
+    uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, omitted[ENTRY_MAX_BLOCKS / 64] = {0};
+    uint64_t pos = model.pos + (model.ahead_if_full && m->u.blocks.most == 0);
+    uint64_t birth[ENTRY_MAX_BLOCKS] = {0};
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
         uint64_t block = m->u.blocks.block + i;
-        uint8_t fill = fill_at(block, model.pos);
         if (block >= model.source[p->index].bad_from && block < model.source[p->index].bad_to) {
-            bad[i / 64] |= UINT64_C(1) << (i % 64);
-        } else if (fill == 0) {
-            zero[i / 64] |= UINT64_C(1) << (i % 64);
-            crc[i] = CRC32C_ZERO_BLOCK;
-        } else {
-            memset(b->data + bytes, fill, BLOCK_SIZE);
-            crc[i] = crc32c(b->data + bytes, BLOCK_SIZE);
-            if (how == CORRUPT)
-                b->data[bytes + 100] ^= 1;
-            bytes += BLOCK_SIZE;
+            bit_set(bad, i);
+            continue;
         }
+        uint8_t fill = fill_at(block, pos);
+        birth[i] = changed_at(block, 1, pos);
+        memset(b->data + bytes, fill, BLOCK_SIZE);
+        crc[i] = crc32c(b->data + bytes, BLOCK_SIZE);
+        if (how == CORRUPT)
+            b->data[bytes + 100] ^= 1;
+        if (fill == 0)
+            bit_set(zero, i);
+        else if (!bit_get(m->u.blocks.want, i) || birth[i] <= m->u.blocks.since ||
+                 (bytes == m->u.blocks.most * BLOCK_SIZE && how != TOO_MUCH))
+            bit_set(omitted, i);
+        else
+            bytes += BLOCK_SIZE;
     }
+    model.sent_blocks += bytes / BLOCK_SIZE;
     struct msg r = {.type = MSG_BLOCKS_REPLY,
                     .cookie = m->cookie,
                     .group = m->group,
                     .u.blocks_reply = {.nblocks = n,
                                        .block = m->u.blocks.block + (how == OTHER_RANGE),
-                                       .at = how == TOO_OLD_BLOCKS ? pos_of(1) : pos_of(model.pos),
-                                       .changed_at = model.pos,
+                                       .at = how == TOO_OLD_BLOCKS ? pos_of(1) : pos_of(pos),
                                        .wal_ns = model.clients ? 300000 : 0,
                                        .wal_quiet_ns = 100000,
+                                       .birth = birth,
                                        .crc = crc,
                                        .zero = zero,
                                        .bad = bad,
                                        .lost = none,
+                                       .omitted = omitted,
                                        .payload_len = bytes}};
     struct segment seg = {.buf = b, .ptr = b->data, .len = bytes};
     wire_send(p->peer.conn, &r, &seg, bytes ? 1 : 0);
@@ -211,11 +261,12 @@ static void on_blocks(struct rr_probe *p, const struct msg *m)
 {
     typeof(model.source[0]) *d = &model.source[p->index];
     int how = d->block_requests++ < d->wrong ? d->how : GOOD;
+    if (d->answers > 0 && d->block_requests > d->answers)
+        how = SILENT;
     struct replica_group *g =
         p->rr->replica ? rr_group(p->rr) : NULL; /* it may have ended since it asked */
-    unsigned requests = g ? g->resync.n_requests : 0;
-    model.most_blocks =
-        m->u.blocks.nblocks > model.most_blocks ? m->u.blocks.nblocks : model.most_blocks;
+    unsigned requests = g && g->resync.fill ? g->resync.fill->n_rounds : 0;
+    model.most_blocks = m->u.blocks.most > model.most_blocks ? m->u.blocks.most : model.most_blocks;
     model.most_requests = requests > model.most_requests ? requests : model.most_requests;
     if (model.grow)
         model.pos++;
@@ -251,14 +302,20 @@ static void serve(struct rr_probe *p, const struct msg *m)
 
 /* ---- the replica ---- */
 
-/* It has KNOWN slots, and its peers' logs begin far above. */
-static struct rr *left_behind(uint64_t seed)
+static void new_model(void)
 {
-    struct rr *rr = rr_new(seed);
     memset(&model, 0, sizeof model);
     model.base = BASE;
     model.pos = POS;
-    rr->capacity_bytes = 64u << 20;
+}
+
+/* Returns a replica that has the first KNOWN slots of the model. Its peers' logs begin far above.
+ */
+static struct rr *left_behind_with(uint64_t seed, uint64_t capacity_bytes)
+{
+    struct rr *rr = rr_new(seed);
+    rr->capacity_bytes = capacity_bytes;
+    rr->wal_bytes = WAL_MIN_BYTES; /* for entries of a whole chunk */
     rr_start_ok(rr);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_create(rr, p);
@@ -272,6 +329,12 @@ static struct rr *left_behind(uint64_t seed)
     wire_peer_close(&p->peer);
     rr_run(rr, NS_PER_MS);
     return rr;
+}
+
+static struct rr *left_behind(uint64_t seed)
+{
+    new_model();
+    return left_behind_with(seed, 64u << 20);
 }
 
 static void tell_target(struct rr *rr)
@@ -300,7 +363,7 @@ static void wait_complete(struct rr *rr)
     struct replica_group *g = rr_group(rr);
     fail_msg("phase %d, catch-up %d, applied %d of %d, %u requests", g->resync.phase,
              g->catchup.state, (int)store_applied(rr->replica->store, RR_GROUP), (int)model.pos,
-             g->resync.n_requests);
+             g->resync.fill ? g->resync.fill->n_requests : 0);
 }
 
 /* What it would give to others: every block is the model's; those in [bad_from, bad_to) are damaged
@@ -309,10 +372,7 @@ static void check_blocks(struct rr *rr, uint64_t bad_from, uint64_t bad_to, bool
 {
     struct rr_probe *p = rr_greet(rr, ROLE_REPLICA);
     for (uint64_t block = 0; block < RR_BLOCKS; block += ENTRY_MAX_BLOCKS) {
-        rr_say(p, (struct msg){.type = MSG_BLOCKS,
-                               .u.blocks = {.block = block,
-                                            .nblocks = ENTRY_MAX_BLOCKS,
-                                            .at = pos_of(model.pos)}});
+        rr_ask_blocks(p, 0, block, ENTRY_MAX_BLOCKS, pos_of(model.pos));
         struct rr_got *g = rr_take(p, MSG_BLOCKS_REPLY);
         assert_int_equal(g->m.u.blocks_reply.status, SOURCE_OK);
         const uint8_t *next = g->data;
@@ -347,23 +407,36 @@ static struct store_resync_state await_resync(struct rr *rr)
     return st;
 }
 
+static unsigned block_requests(void)
+{
+    return model.source[1].block_requests + model.source[2].block_requests;
+}
+
 /* ---- the course of a resync ---- */
 
 static void only_changed_blocks_are_fetched(void **state)
 {
-    struct rr *rr = left_behind(1);
+    new_model();
+    model.script[1] = (struct change){3 * CHUNK_BLOCKS, CHUNK_BLOCKS, false};
+    model.script[2] = (struct change){5 * CHUNK_BLOCKS, CHUNK_BLOCKS, false};
+    struct rr *rr = left_behind_with(1, 64u << 20);
     rr_run(rr, 2 * CLIENTS_NS);
     with_sources(rr);
     tell_target(rr);
     wait_complete(rr);
     check_content(rr);
     struct store_resync_state st = await_resync(rr);
-    /* Two chunks changed; chunks 8 to 15 are nowhere, neither here nor there. */
-    assert_int_equal(st.resynced_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
-    assert_int_equal(st.unchanged_bytes, 6 * CHUNK_BLOCKS * BLOCK_SIZE);
+    /* Two chunks are full of data, and a part of each has changed. Chunks 1 to 7 exist. */
+    unsigned changed = written_after(KNOWN);
+    assert_in_range(changed, 1, 2 * CHUNK_BLOCKS - 100);
+    assert_int_equal(model.sent_blocks, changed);
+    assert_int_equal(st.resynced_bytes, changed * BLOCK_SIZE);
+    assert_int_equal(st.unchanged_bytes, (7 * CHUNK_BLOCKS - changed) * BLOCK_SIZE);
     assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
     assert_int_equal(model.source[1].deltas + model.source[2].deltas, 1);
-    assert_int_equal(model.source[1].block_requests + model.source[2].block_requests, 2);
+    assert_in_range(block_requests(), 2, 4); /* At most two rounds for each chunk. */
+    assert_null(rr_group(rr)->resync.fill);
+    assert_null(rr_group(rr)->resync.listing);
     assert_int_equal(rr_group(rr)->acceptor.log.base.slot, POS);
 
     rr_crash(rr, SIM_POWER); /* all of it is durable */
@@ -387,11 +460,11 @@ static void clients_are_not_disturbed(void **state)
     store_note_client(rr->replica->store); /* as of the last iteration, which is now */
     wait_complete(rr);
     check_content(rr);
-    assert_int_equal(await_resync(rr).resynced_bytes, 2 * CHUNK_BLOCKS * BLOCK_SIZE);
-    assert_int_equal(model.most_blocks, RESYNC_GENTLE_BLOCKS);
-    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_REQUESTS);
-    assert_int_equal(model.source[1].block_requests + model.source[2].block_requests,
-                     2 * CHUNK_BLOCKS / RESYNC_GENTLE_BLOCKS);
+    assert_int_equal(await_resync(rr).resynced_bytes, written_after(KNOWN) * BLOCK_SIZE);
+    assert_int_equal(model.most_blocks, RESYNC_SMALL_BLOCKS);
+    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_ROUNDS);
+    assert_int_equal(model.sent_blocks, written_after(KNOWN));
+    assert_in_range(block_requests(), 1, written_after(KNOWN) / RESYNC_SMALL_BLOCKS + 2);
     assert_int_equal(rr->replica->pace.rate, rr->replica->pace.floor); /* their logs are slow */
     assert_true(store_has_clients(rr->replica->store));
     rr_free(rr);
@@ -421,17 +494,15 @@ static void a_log_that_is_waited_for_is_given_way_to(void **state)
     tell_target(rr);
     wait_complete(rr);
     check_content(rr);
-    assert_int_equal(model.most_blocks, RESYNC_GENTLE_BLOCKS);
-    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_REQUESTS);
+    assert_int_equal(model.most_blocks, RESYNC_SMALL_BLOCKS);
+    assert_in_range(model.most_requests, 1, RESYNC_GENTLE_ROUNDS);
     rr_free(rr);
 }
 
 static void an_empty_replica_fetches_all_blocks(void **state)
 {
     struct rr *rr = rr_new(2);
-    memset(&model, 0, sizeof model);
-    model.base = BASE;
-    model.pos = POS;
+    new_model();
     rr->capacity_bytes = 64u << 20;
     rr_start_ok(rr);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -442,9 +513,55 @@ static void an_empty_replica_fetches_all_blocks(void **state)
     tell_target(rr);
     wait_complete(rr);
     check_content(rr);
-    assert_int_equal(await_resync(rr).unchanged_bytes, 0);
+    assert_int_equal(model.sent_blocks, written_after(0));
     /* Several at a time, of both. */
     assert_true(model.source[1].block_requests > 0 && model.source[2].block_requests > 0);
+    rr_free(rr);
+}
+
+/* A round that reserved a whole chunk would let only two chunks into this replica's overlay. */
+static void many_sparse_chunks_are_in_flight(void **state)
+{
+    new_model();
+    for (uint64_t slot = KNOWN + 1; slot <= POS; slot++)
+        model.script[slot] = (struct change){slot % CHUNKS * CHUNK_BLOCKS + 77, 1, false};
+    struct rr *rr = left_behind_with(27, 64u << 20);
+    rr_run(rr, 2 * CLIENTS_NS);
+    with_sources(rr);
+    tell_target(rr);
+    wait_complete(rr);
+    check_content(rr);
+    assert_int_equal(model.sent_blocks, CHUNKS);
+    assert_int_equal(block_requests(), CHUNKS);
+    assert_in_range(model.most_requests, CHUNKS / 2, CHUNKS);
+    rr_free(rr);
+}
+
+static bool has_installed(void *user)
+{
+    return await_resync(user).resynced_bytes > 0;
+}
+
+/*
+ * The replica restarts with a part of a chunk's new blocks. Their births are higher than those of
+ * some missing blocks, so the source omits the missing blocks from its first reply.
+ */
+static void an_omitted_block_that_differs_is_requested_again(void **state)
+{
+    struct rr *rr = left_behind(28);
+    for (unsigned d = 1; d <= 2; d++)
+        model.source[d].answers = 1;
+    with_sources(rr);
+    tell_target(rr);
+    assert_true(sim_run_until(rr->world, has_installed, rr, 30 * NS_PER_S));
+    rr_run(rr, 10 * NS_PER_MS);
+    rr_stop(rr);
+    assert_in_range(model.sent_blocks, 1, written_after(KNOWN) / 2);
+    model.source[1].answers = model.source[2].answers = 0;
+    rr_start_ok(rr);
+    wait_complete(rr);
+    check_content(rr);
+    assert_int_equal(model.sent_blocks, written_after(KNOWN));
     rr_free(rr);
 }
 
@@ -465,7 +582,8 @@ static void who_has_nobody_to_ask_takes_no_room(void **state)
     unsigned idle = 0;
     for (unsigned i = 0; i < 100; i++) {
         rr_run(rr, 20 * NS_PER_MS);
-        idle += rr_group(rr)->resync.n_requests > 0 && rr->replica->store->resync_bytes == 0;
+        idle += rr_group(rr)->resync.fill->n_requests > 0 &&
+                rr->replica->store->resyncs.requested_bytes == 0;
     }
     assert_true(idle > 50);
     for (unsigned i = 1; i < RR_REPLICAS; i++)
@@ -570,12 +688,187 @@ static void opens_wait_until_the_resync_start_is_durable(void **state)
     rr_free(rr);
 }
 
+/* ---- a full disk ---- */
+
+/* A disk of 16 MiB keeps 4 MiB in reserve. The known slots fill chunks 6 to 15. */
+static struct rr *nearly_full(uint64_t seed)
+{
+    new_model();
+    for (uint64_t slot = 1; slot <= KNOWN; slot++)
+        model.script[slot] =
+            (struct change){(slot + 11) * CHUNK_BLOCKS / 2, CHUNK_BLOCKS / 2, false};
+    return left_behind_with(seed, 16u << 20);
+}
+
+/* From `slot` on, six entries fill chunks 0 to 5. */
+static void fill_first_chunks(uint64_t slot)
+{
+    for (uint64_t i = 0; i < 6; i++)
+        model.script[slot + i] = (struct change){i * CHUNK_BLOCKS, CHUNK_BLOCKS, false};
+}
+
+/* From `slot` on, ten entries trim chunk 6, and all but the first block of chunks 7 to 15. */
+static void trim_last_chunks(uint64_t slot)
+{
+    for (uint64_t i = 0; i < 10; i++)
+        model.script[slot + i] =
+            (struct change){(6 + i) * CHUNK_BLOCKS + (i > 0), CHUNK_BLOCKS - (i > 0), .trim = true};
+}
+
+static uint64_t checkpoints_done(struct rr *rr)
+{
+    struct store_stats st;
+    store_get_stats(rr->replica->store, &st);
+    return st.checkpoints_done;
+}
+
+static bool status_says_waiting(struct rr *rr)
+{
+    char *json = rr_status(rr);
+    bool waits = strstr(json, "\"waits_for_space\":true") != NULL;
+    free(json);
+    return waits;
+}
+
+/* The chunks that need space come before the chunks that free it. */
+static void a_full_target_frees_trimmed_blocks_and_completes(void **state)
+{
+    struct rr *rr = nearly_full(30);
+    fill_first_chunks(KNOWN + 1);
+    trim_last_chunks(KNOWN + 7);
+    with_sources(rr);
+    tell_target(rr);
+    wait_complete(rr);
+    check_content(rr);
+    assert_int_equal(model.sent_blocks, 6 * CHUNK_BLOCKS);
+    assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
+    rr_free(rr);
+}
+
+static void a_full_target_frees_nothing_for_a_trim_that_it_has_not_applied(void **state)
+{
+    struct rr *rr = nearly_full(34);
+    fill_first_chunks(KNOWN + 1);
+    trim_last_chunks(KNOWN + 7);
+    model.script[POS + 1] = (struct change){7 * CHUNK_BLOCKS, 1, true};
+    model.ahead_if_full = true;
+    with_sources(rr);
+    tell_target(rr);
+    wait_complete(rr);
+    assert_int_equal(store_applied(rr->replica->store, RR_GROUP), POS);
+    check_content(rr);
+    rr_free(rr);
+}
+
+/*
+ * The trims come later, after writes for which the target has no space. The sources may go on
+ * writing, so that every reply is as of a slot that the target cannot reach.
+ */
+static void a_full_target_waits_for_later_trims(void **state)
+{
+    for (unsigned grow = 0; grow < 2; grow++) {
+        struct rr *rr = nearly_full(31 + grow);
+        fill_first_chunks(KNOWN + 1);
+        with_sources(rr);
+        tell_target(rr);
+        rr_run(rr, 20 * NS_PER_S);
+        unsigned requests = block_requests();
+        uint64_t checkpoints = checkpoints_done(rr);
+        rr_run(rr, 20 * NS_PER_S);
+        assert_true(status_says_waiting(rr));
+        assert_in_range(block_requests() - requests, 1, 20);
+        assert_int_equal(checkpoints_done(rr), checkpoints);
+        assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
+
+        fill_first_chunks(POS + 1);
+        trim_last_chunks(POS + 7);
+        model.pos = POS + 16;
+        model.grow = grow;
+        wait_complete(rr);
+        check_content(rr);
+        assert_true(model.source[1].listings + model.source[2].listings > 1);
+        assert_false(rr_group(rr)->resync.waits_for_space);
+        rr_free(rr);
+    }
+}
+
+/*
+ * Overwrites go on at sources that are full too, so their target must be able to follow. While they
+ * go on, every reply is ahead of the target.
+ */
+static void a_full_target_takes_blocks_that_have_a_place(void **state)
+{
+    for (unsigned grow = 0; grow < 2; grow++) {
+        new_model();
+        for (uint64_t slot = 1; slot <= POS; slot++)
+            model.script[slot] = (struct change){slot % KNOWN * 156, 156, false};
+        struct rr *rr = left_behind_with(33, 16u << 20);
+        rr_run(rr, 20 * NS_PER_S);
+        assert_true(store_is_full(rr->replica->store));
+        model.grow = grow;
+        with_sources(rr);
+        tell_target(rr);
+        wait_complete(rr);
+        check_content(rr);
+        if (!grow)
+            assert_int_equal(model.sent_blocks, KNOWN * 156);
+        rr_free(rr);
+    }
+}
+
+/* The sources' logs reach back, but the trims come after writes for which there is no space. */
+static void a_resync_skips_entries_that_do_not_fit(void **state)
+{
+    struct rr *rr = nearly_full(34);
+    fill_first_chunks(KNOWN + 1);
+    trim_last_chunks(KNOWN + 7);
+    model.base = 0;
+    with_sources(rr);
+    tell_target(rr);
+    wait_complete(rr);
+    check_content(rr);
+    assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
+    rr_free(rr);
+}
+
+/* ---- DROP ---- */
+
+static enum resync_phase awaited_phase;
+
+static bool is_in_awaited_phase(void *user)
+{
+    return rr_group(user)->resync.phase == awaited_phase;
+}
+
+/* The request is passed on directly, because some phases are shorter than a round trip. */
+static void a_group_can_be_dropped_in_every_phase(void **state)
+{
+    static const enum resync_phase phases[] = {RESYNC_MARKING, RESYNC_DRAINING,
+                                               RESYNC_LISTING, RESYNC_BEGINNING,
+                                               RESYNC_FILLING, RESYNC_COMPLETING};
+    for (unsigned i = 0; i < 10 * ARRAY_LEN(phases); i++) {
+        struct rr *rr = left_behind(200 + i);
+        struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+        struct connection *s = container_of(rr->replica->connections.prev, struct connection, link);
+        awaited_phase = phases[i % ARRAY_LEN(phases)];
+        with_sources(rr);
+        tell_target(rr);
+        assert_true(sim_run_until(rr->world, is_in_awaited_phase, rr, 60 * NS_PER_S));
+        rr_run(rr, i / ARRAY_LEN(phases) * 300000);
+        drop_on_request(s, &(struct msg){.type = MSG_DROP, .group = RR_GROUP});
+        rr_say(tool, (struct msg){.type = MSG_QUERY}); /* It makes the replica's loop run. */
+        assert_int_equal(rr_take(tool, MSG_DONE)->m.u.done.error, 0);
+        rr_expect_nothing_left(rr);
+        rr_free(rr);
+    }
+}
+
 /* ---- faulty sources ---- */
 
 static void wrong_blocks_are_asked_elsewhere(void **state)
 {
-    static const int how[] = {SILENT,          DIES,        CORRUPT,       SAYS_BUSY,
-                              SAYS_INCOMPLETE, OTHER_RANGE, TOO_OLD_BLOCKS};
+    static const int how[] = {SILENT,          DIES,        CORRUPT,  SAYS_BUSY,
+                              SAYS_INCOMPLETE, OTHER_RANGE, TOO_MUCH, TOO_OLD_BLOCKS};
     for (unsigned i = 0; i < ARRAY_LEN(how); i++) {
         for (unsigned both = 0; both < 2; both++) {
             struct rr *rr = left_behind(100 + i);
@@ -709,7 +1002,7 @@ static void a_retired_replica_is_not_resynced(void **state)
     char *json = rr_status(rr);
     assert_non_null(strstr(json, "\"state\":\"not a member\""));
     free(json);
-    assert_int_equal(model.source[1].block_requests + model.source[2].block_requests, 0);
+    assert_int_equal(block_requests(), 0);
     rr_free(rr);
 }
 
@@ -843,12 +1136,20 @@ int main(void)
         cmocka_unit_test(clients_are_not_disturbed),
         cmocka_unit_test(a_log_that_is_waited_for_is_given_way_to),
         cmocka_unit_test(an_empty_replica_fetches_all_blocks),
+        cmocka_unit_test(many_sparse_chunks_are_in_flight),
+        cmocka_unit_test(an_omitted_block_that_differs_is_requested_again),
         cmocka_unit_test(who_has_nobody_to_ask_takes_no_room),
         cmocka_unit_test(the_others_go_on_meanwhile),
         cmocka_unit_test(a_listing_may_come_in_parts_but_of_one_position),
         cmocka_unit_test(a_resync_start_that_came_too_late_is_repeated),
         cmocka_unit_test(it_does_not_wait_for_what_nobody_can_give),
         cmocka_unit_test(opens_wait_until_the_resync_start_is_durable),
+        cmocka_unit_test(a_full_target_frees_trimmed_blocks_and_completes),
+        cmocka_unit_test(a_full_target_frees_nothing_for_a_trim_that_it_has_not_applied),
+        cmocka_unit_test(a_full_target_waits_for_later_trims),
+        cmocka_unit_test(a_resync_skips_entries_that_do_not_fit),
+        cmocka_unit_test(a_group_can_be_dropped_in_every_phase),
+        cmocka_unit_test(a_full_target_takes_blocks_that_have_a_place),
         cmocka_unit_test(wrong_blocks_are_asked_elsewhere),
         cmocka_unit_test(damage_at_one_source_is_asked_of_the_other),
         cmocka_unit_test(what_no_voter_has_is_lost),

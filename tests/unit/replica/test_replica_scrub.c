@@ -12,7 +12,7 @@
 /* What the fake replicas say. */
 static struct fake {
     unsigned digests_asked, crcs_asked, blocks_asked;
-    uint64_t applied, comparable;
+    uint64_t applied, comparable[REGION_CHUNKS / 64];
     struct chunk_digest chunk[REGION_CHUNKS];
     uint64_t changed_at; /* of chunk 0, in CRCS */
     uint32_t crc[ENTRY_MAX_BLOCKS];
@@ -25,11 +25,13 @@ static void reply_blocks(struct rr_probe *p, const struct msg *m, const struct f
 {
     uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.blocks.nblocks;
     uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
+    uint64_t birth[ENTRY_MAX_BLOCKS];
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     memset(b->data, f->fill, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
+        birth[i] = f->bad ? 0 : m->u.blocks.at.slot;
         if (f->bad)
-            bad[i / 64] |= UINT64_C(1) << (i % 64);
+            bit_set(bad, i);
         else
             crc[i] = crc32c(b->data, BLOCK_SIZE);
     }
@@ -40,11 +42,12 @@ static void reply_blocks(struct rr_probe *p, const struct msg *m, const struct f
                                        .nblocks = n,
                                        .block = m->u.blocks.block,
                                        .at = m->u.blocks.at,
-                                       .changed_at = m->u.blocks.at.slot,
+                                       .birth = birth,
                                        .crc = crc,
                                        .zero = none,
                                        .bad = bad,
                                        .lost = none,
+                                       .omitted = none,
                                        .payload_len = f->bad ? 0 : n * BLOCK_SIZE}};
     struct segment seg = {.buf = b, .ptr = b->data, .len = d.u.blocks_reply.payload_len};
     wire_send(p->peer.conn, &d, &seg, f->bad ? 0 : 1);
@@ -64,7 +67,7 @@ static void serve(struct rr_probe *p, const struct msg *m)
         a.u.digests_reply.status = f->refuses ? SOURCE_INCOMPLETE : SOURCE_OK;
         a.u.digests_reply.region = m->u.digests.region;
         a.u.digests_reply.applied = f->applied;
-        a.u.digests_reply.comparable = f->comparable;
+        memcpy(a.u.digests_reply.comparable, f->comparable, sizeof f->comparable);
         a.u.digests_reply.next = UINT32_MAX;
         a.u.digests_reply.chunk = f->chunk;
         wire_peer_send(&p->peer, &a);
@@ -90,7 +93,7 @@ static void learn(struct rr_probe *p, const struct msg *m)
         if (m->type == MSG_DIGESTS_REPLY) {
             assert_int_equal(m->u.digests_reply.status, SOURCE_OK);
             fake[i].applied = m->u.digests_reply.applied;
-            fake[i].comparable = m->u.digests_reply.comparable;
+            memcpy(fake[i].comparable, m->u.digests_reply.comparable, sizeof fake[i].comparable);
             memcpy(fake[i].chunk, m->u.digests_reply.chunk, sizeof fake[i].chunk);
         } else if (m->type == MSG_CRCS_REPLY) {
             assert_int_equal(m->u.crcs_reply.status, SOURCE_OK);
@@ -440,7 +443,8 @@ static void unequal_slots_are_not_compared(void **state)
         rr_source(rr, 2, serve);
         for (unsigned i = 1; i < RR_REPLICAS; i++) {
             alter(&fake[i], 41, 0x66);
-            fake[i].comparable = 1;
+            memset(fake[i].comparable, 0, sizeof fake[i].comparable);
+            bit_set(fake[i].comparable, 0);
             if (how == 0) { /* they are behind, before the chunk's last change */
                 fake[i].applied = SLOTS - 1;
                 fake[i].chunk[0].changed_at = fake[i].changed_at = SLOTS - 3;

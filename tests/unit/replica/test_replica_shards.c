@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica of three shards on two threads: each group lives in one of them, whoever connects comes
+/* A replica of four shards on two threads: each group lives in one of them, whoever connects comes
  * to where his group is, and operators see one replica. */
 #include <errno.h>
 #include <jansson.h>
@@ -8,7 +8,8 @@
 #include "replica/store/disk/superblock.h"
 #include "tests/lib/replica/replica_harness.h"
 
-#define SHARDS 3u /* the second is on the second thread, the others are on the first */
+#define SHARDS 4u /* the odd ones are on the second thread, the others are on the first */
+#define FIRST_SHARDS_GROUP 4u
 
 static struct rr *begin(uint64_t seed)
 {
@@ -54,7 +55,7 @@ static unsigned count(const struct list *l)
     return n;
 }
 
-static void groups_go_to_the_emptiest_shard_and_stay(void **state)
+static void the_id_of_a_group_names_its_shard(void **state)
 {
     struct rr *rr = begin(1);
     struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
@@ -62,7 +63,7 @@ static void groups_go_to_the_emptiest_shard_and_stay(void **state)
         assert_int_equal(create(tool, g, 8), 0);
     for (unsigned life = 0; life < 3; life++) {
         for (uint64_t g = 1; g <= 7; g++)
-            assert_int_equal(shard_of(rr, g), (g - 1) % SHARDS);
+            assert_int_equal(shard_of(rr, g), g % SHARDS);
         tool = rr_greet(rr, ROLE_TOOL);
         assert_int_equal(create(tool, 2, 8), 0); /* the same again is fine, ... */
         assert_int_equal(create(tool, 3, 9), EEXIST);
@@ -75,7 +76,7 @@ static void groups_go_to_the_emptiest_shard_and_stay(void **state)
     }
     tool = rr_greet(rr, ROLE_TOOL);
     assert_int_equal(create(tool, 8, 8), 0); /* ... and who was refused may come again */
-    assert_int_equal(shard_of(rr, 8), 1);
+    assert_int_equal(shard_of(rr, 8), 0);
     rr_free(rr);
 }
 
@@ -84,7 +85,7 @@ static struct rr *with_group(uint64_t seed, struct rr_probe **ret)
 {
     struct rr *rr = begin(seed);
     struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
-    assert_int_equal(create(p, 1, 8), 0);
+    assert_int_equal(create(p, FIRST_SHARDS_GROUP, 8), 0);
     rr_create(rr, p);
     assert_int_equal(shard_of(rr, RR_GROUP), 1);
     *ret = rr_greet(rr, ROLE_FRONTEND);
@@ -93,27 +94,27 @@ static struct rr *with_group(uint64_t seed, struct rr_probe **ret)
 
 static void count_warnings(void *user, enum log_level level, const char *text)
 {
-    if (level != LOG_WARNING || !strstr(text, "but a WAL of only"))
+    if (level != LOG_WARNING || !strstr(text, "a WAL of only"))
         return;
-    assert_non_null(strstr(text, "has 2 volumes but a WAL of only 64 MiB"));
+    assert_non_null(strstr(text, "serves 2 volumes but has a WAL of only 64 MiB"));
     assert_non_null(strstr(text, "--wal-size 80M"));
     ++*(unsigned *)user;
 }
 
-static void a_shard_with_too_many_groups_for_its_log_says_so(void **state)
+static void a_shard_with_too_many_streams_for_its_log_says_so(void **state)
 {
     struct rr *rr = begin(1);
     unsigned warnings = 0;
     log_set_sink(count_warnings, &warnings);
     struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
-    for (uint64_t g = 1; g <= SHARDS + 2; g++) {
+    for (uint64_t g = 1; g <= 3 * SHARDS; g++)
         assert_int_equal(create(tool, g, 8), 0);
+    for (uint64_t g = 1; g <= SHARDS + 2; g++) { /* Idle groups use no space in the log. */
+        struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
+        p->group = g;
+        rr_open(p, 1, (struct log_pos){0});
         assert_int_equal(warnings, g > SHARDS ? g - SHARDS : 0);
     }
-    rr_stop(rr);
-    rr_start_ok(rr);
-    rr_run(rr, NS_PER_S);
-    assert_int_equal(warnings, 4); /* both shards once more */
     rr_free(rr);
 }
 
@@ -239,18 +240,18 @@ static void the_status_is_of_all_shards(void **state)
     assert_int_equal(number(o, "threads"), RR_THREADS);
     assert_int_equal(json_array_size(json_object_get(o, "missing_threads")), 0);
     assert_int_equal(json_array_size(groups), 2);
-    assert_int_equal(number(json_array_get(groups, 0), "group"), 1);
+    assert_int_equal(number(json_array_get(groups, 0), "group"), FIRST_SHARDS_GROUP);
     assert_int_equal(number(json_array_get(groups, 1), "group"), RR_GROUP);
     assert_int_equal(number(json_array_get(groups, 1), "commit"), 1);
     assert_int_equal(number(json_object_get(o, "counters"), "accepts"), 1);
     struct store_stats st;
-    uint64_t slabs = 0, batches = 0;
+    uint64_t bytes = 0, batches = 0;
     for (unsigned i = 0; i < SHARDS; i++) {
         store_get_stats(rr->shards.replica[i]->store, &st);
-        slabs += st.slabs_total;
+        bytes += st.provisioned_bytes;
         batches += st.wal.batches;
     }
-    assert_int_equal(number(json_object_get(o, "store"), "slabs_total"), slabs);
+    assert_int_equal(number(json_object_get(o, "store"), "provisioned_bytes"), bytes);
     assert_int_equal(number(json_object_get(json_object_get(o, "store"), "wal"), "batches"),
                      batches);
     json_decref(o);
@@ -268,7 +269,7 @@ static void the_status_is_of_all_shards(void **state)
     rr_free(rr);
 }
 
-/* One message has room for so much; what says of each volume whether it is here goes last. */
+/* The status counts all groups, and lists some of them: first those that are in use. */
 static void the_status_of_many_volumes_fits(void **state)
 {
     struct rr *rr = begin(13);
@@ -276,13 +277,22 @@ static void the_status_of_many_volumes_fits(void **state)
     uint64_t n = 0;
     while (create(tool, n + 1, 8) == 0)
         n++;
-    assert_int_equal(n, SHARDS * GROUPS_MAX);
-    char *text = rr_status(rr);
-    assert_true(strlen(text) <= WIRE_BODY_MAX);
-    json_t *status = json_loads(text, 0, NULL);
-    assert_int_equal(json_array_size(json_object_get(status, "groups")), n);
-    json_decref(status);
-    free(text);
+    assert_int_equal(n, SHARDS * RR_GROUPS);
+    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
+    p->group = n;
+    rr_open(p, 1, (struct log_pos){0});
+    json_t *o = status(rr), *groups = json_object_get(o, "groups");
+    assert_int_equal(json_array_size(groups), STATUS_GROUPS_MAX);
+    assert_int_equal(number(json_array_get(groups, 0), "group"), n);
+    assert_int_equal(number(o, "groups_omitted"), n - STATUS_GROUPS_MAX);
+    assert_int_equal(number(json_object_get(o, "group_states"), "up to date"), n);
+    json_decref(o);
+    rr_say(tool, (struct msg){.type = MSG_STATUS, .group = n - 1});
+    o = json_loads(rr_take(tool, MSG_STATUS_REPLY)->json, 0, NULL);
+    groups = json_object_get(o, "groups");
+    assert_int_equal(json_array_size(groups), 1);
+    assert_int_equal(number(json_array_get(groups, 0), "group"), n - 1);
+    json_decref(o);
     rr_free(rr);
 }
 
@@ -439,7 +449,7 @@ static void a_shard_has_no_more_connections_than_a_replica(void **state)
         p = rr_greet(rr, ROLE_FRONTEND);
     }
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr->shards.replica[1]->n_connections, REPLICA_CONNECTIONS_MAX);
+    assert_int_equal(rr->shards.replica[1]->connections_by_id.n, REPLICA_CONNECTIONS_MAX);
     assert_int_equal(rr->shards.replica[1]->n_refused, 21); /* who made the group is there, too */
     assert_false(p->closed);
     rr_free(rr);
@@ -466,20 +476,22 @@ static void take_nothing(struct rr *rr, struct rr_probe *p)
  * as a copy. */
 static void nobody_takes_his_debts_to_another_shard(void **state)
 {
-    for (unsigned home = 1; home < SHARDS; home++) { /* on the other thread, and on the same */
+    for (unsigned home = 1; home <= 2; home++) { /* on the other thread, and on the same */
         struct rr_probe *p;
         struct rr *rr = with_group(104, &p);
-        assert_int_equal(create(rr_greet(rr, ROLE_TOOL), 9, RR_BLOCKS), 0);
-        p->group = home == 1 ? RR_GROUP : 9;
+        assert_int_equal(create(rr_greet(rr, ROLE_TOOL), 6, RR_BLOCKS), 0);
+        p->group = home == 1 ? RR_GROUP : 6;
         assert_int_equal(shard_of(rr, p->group), home);
         take_nothing(rr, p);
-        uint32_t there = rr->shards.replica[home]->n_connections;
+        uint32_t there = rr->shards.replica[home]->connections_by_id.n;
         for (unsigned i = 0; i < 5; i++) {
-            assert_int_equal(rr->shards.replica[home]->n_connections, i < 4 ? there : there - 1);
-            rr_say(p, (struct msg){.type = MSG_QUERY, .group = i % 2 ? p->group : 1});
+            assert_int_equal(rr->shards.replica[home]->connections_by_id.n,
+                             i < 4 ? there : there - 1);
+            rr_say(p,
+                   (struct msg){.type = MSG_QUERY, .group = i % 2 ? p->group : FIRST_SHARDS_GROUP});
             rr_run(rr, 8 * NS_PER_S);
         }
-        assert_int_equal(rr->shards.replica[0]->n_connections, 0);
+        assert_int_equal(rr->shards.replica[0]->connections_by_id.n, 0);
         rr_free(rr);
     }
 }
@@ -489,7 +501,7 @@ static void who_takes_them_goes_then(void **state)
     struct rr_probe *p;
     struct rr *rr = with_group(105, &p);
     take_nothing(rr, p);
-    rr_say(p, (struct msg){.type = MSG_QUERY, .group = 1, .cookie = 9});
+    rr_say(p, (struct msg){.type = MSG_QUERY, .group = FIRST_SHARDS_GROUP, .cookie = 9});
     rr_run(rr, 20 * NS_PER_S);
     wire_peer_pause(&p->peer, false);
     for (unsigned i = 0; i < 40; i++)
@@ -507,10 +519,11 @@ static void every_shard_grows_by_its_own_extents(void **state)
     static uint8_t image[SUPERBLOCK_BYTES];
     struct rr *rr = begin(91);
     struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
-    const uint64_t groups[] = {1, RR_GROUP}; /* in the shards 0 and 1 */
+    const uint64_t groups[] = {FIRST_SHARDS_GROUP, RR_GROUP}; /* in the shards 0 and 1 */
     struct rr_probe *p[2];
+    uint32_t initial = rr->replica->store->extents.n;
     for (unsigned i = 0; i < 2; i++) {
-        assert_int_equal(create(tool, groups[i], RR_BLOCKS), 0);
+        assert_int_equal(create(tool, groups[i], 3 * RR_BLOCKS), 0);
         p[i] = rr_greet(rr, ROLE_FRONTEND);
         rr_say(p[i], (struct msg){.type = MSG_PREPARE,
                                   .group = groups[i],
@@ -520,7 +533,7 @@ static void every_shard_grows_by_its_own_extents(void **state)
         rr_say(p[i], (struct msg){.type = MSG_OPEN, .group = groups[i], .ballot = rr_ballot(1)});
         rr_take(p[i], MSG_OPENED);
     }
-    for (uint64_t slot = 1; slot <= 12; slot++)
+    for (uint64_t slot = 1; slot <= 40; slot++)
         for (unsigned i = 0; i < 2; i++) {
             struct entry *e = rr_entry(rr, slot, 1, (slot - 1) * ENTRY_MAX_BLOCKS, ENTRY_MAX_BLOCKS,
                                        (uint8_t)(slot + i));
@@ -539,11 +552,10 @@ static void every_shard_grows_by_its_own_extents(void **state)
         struct superblock sb;
         assert_null(superblock_pick(image, &sb));
         assert_int_equal(sb.shard_count, SHARDS);
-        assert_true(sb.n_extents >= 2 && sb.more_extents[0] >= 2);
-        assert_int_equal(sb.more_extents[1], 1);
+        assert_true(sb.n_extents > initial && sb.more_extents[0] > initial);
+        assert_int_equal(sb.more_extents[1], initial);
         for (unsigned i = 0; i < SHARDS; i++)
-            assert_int_equal(rr->shards.replica[i]->store->sb.n_extents,
-                             *superblock_extents(&sb, i));
+            assert_int_equal(rr->shards.replica[i]->store->extents.n, *superblock_extents(&sb, i));
         rr_crash(rr, SIM_POWER);
         rr_start_ok(rr);
     }
@@ -557,22 +569,25 @@ static void a_capacity_is_for_all_shards(void **state)
     rr->n_shards = 2;
     rr->capacity_bytes = 64u << 20; /* of extents of 16 MiB: two for each */
     rr_start_ok(rr);
-    for (unsigned i = 0; i < 2; i++)
-        assert_int_equal(rr->shards.replica[i]->store->sb.capacity_bytes, 32u << 20);
+    for (unsigned i = 0; i < 2; i++) {
+        struct store_stats st;
+        store_get_stats(rr->shards.replica[i]->store, &st);
+        assert_int_equal(st.capacity_bytes, 32u << 20);
+    }
     rr_free(rr);
 }
 
-static void a_group_in_two_shards_is_refused(void **state)
+static void a_group_in_the_wrong_shard_is_refused(void **state)
 {
     struct rr_probe *p;
     struct rr *rr = with_group(93, &p);
-    atomic_store(&rr->shards.n_places, 0); /* as if nobody had looked where it is */
-    memset(rr->shards.n_groups, 0, sizeof rr->shards.n_groups);
-    p = rr_greet(rr, ROLE_TOOL);
-    rr_create(rr, p);
+    struct wal_group stray = {
+        .group = RR_GROUP, .size_blocks = 8, .membership = rr_group(rr)->acceptor.committed};
+    store_create_group(rr->replica->store, &stray, 1);
+    rr_run(rr, NS_PER_S);
     rr_stop(rr);
     assert_int_equal(rr_start(rr), -EBADMSG);
-    if (!strstr(rr->why, "group 5 is in shard 0 and in shard 1"))
+    if (!strstr(rr->why, "shard 0: it has group 5, which belongs to shard 1"))
         fail_msg("%s", rr->why);
     rr_free(rr);
 }
@@ -592,36 +607,37 @@ static void damage_in_one_shard_keeps_the_replica_from_serving(void **state)
 
 /* ---- other replicas ---- */
 
-/* To a replica whose groups live apart each group has a connection of its own, also when it said so
- * only at the first one. */
-static void replicas_with_shards_are_asked_for_each_group_apart(void **state)
+/* The peer's first HELLO tells how many shards it has, when all groups already wait for it. */
+static void each_shard_of_a_peer_has_one_connection(void **state)
 {
+    enum { PEER_SHARDS = 3, GROUPS = 24 };
     for (unsigned n_shards = 1; n_shards <= SHARDS; n_shards += SHARDS - 1) {
         struct rr *rr = rr_new(95);
         rr->n_shards = n_shards;
         rr->capacity_bytes = 0;
         rr_start_ok(rr);
         struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
-        for (uint64_t g = 1; g <= 4; g++)
+        for (uint64_t g = 1; g <= GROUPS; g++)
             assert_int_equal(create(p, g, 8), 0);
         rr_stop(rr);
-        rr->source_features[1] = HELLO_SHARDS;
+        rr->source_shards[1] = PEER_SHARDS;
         rr_source(rr, 1, NULL);
         rr_start_ok(rr); /* each group asks whether it is behind */
         rr_run(rr, 3 * NS_PER_S);
-        unsigned asked[5] = {0};
+        unsigned asked[GROUPS + 1] = {0};
         for (p = rr->probes; p; p = p->next_probe) {
             uint64_t group = 0;
             for (unsigned i = 0; i < p->n_got; i++) {
                 if (p->got[i].m.type != MSG_CATCHUP)
                     continue;
-                assert_true(group == 0 || group == p->got[i].m.group);
+                assert_true(group == 0 || group % PEER_SHARDS == p->got[i].m.group % PEER_SHARDS);
                 group = p->got[i].m.group;
+                asked[group]++;
             }
-            asked[group]++;
         }
-        for (uint64_t g = 1; g <= 4; g++)
+        for (uint64_t g = 1; g <= GROUPS; g++)
             assert_int_equal(asked[g], 1);
+        assert_int_equal(rr->n_source_connects, n_shards * PEER_SHARDS);
         rr_free(rr);
     }
 }
@@ -629,8 +645,8 @@ static void replicas_with_shards_are_asked_for_each_group_apart(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(groups_go_to_the_emptiest_shard_and_stay),
-        cmocka_unit_test(a_shard_with_too_many_groups_for_its_log_says_so),
+        cmocka_unit_test(the_id_of_a_group_names_its_shard),
+        cmocka_unit_test(a_shard_with_too_many_streams_for_its_log_says_so),
         cmocka_unit_test(a_front_end_comes_to_its_group),
         cmocka_unit_test(a_tool_goes_from_group_to_group),
         cmocka_unit_test(a_connection_may_break_on_its_way),
@@ -647,9 +663,9 @@ int main(void)
         cmocka_unit_test(who_takes_them_goes_then),
         cmocka_unit_test(every_shard_grows_by_its_own_extents),
         cmocka_unit_test(a_capacity_is_for_all_shards),
-        cmocka_unit_test(a_group_in_two_shards_is_refused),
+        cmocka_unit_test(a_group_in_the_wrong_shard_is_refused),
         cmocka_unit_test(damage_in_one_shard_keeps_the_replica_from_serving),
-        cmocka_unit_test(replicas_with_shards_are_asked_for_each_group_apart),
+        cmocka_unit_test(each_shard_of_a_peer_has_one_connection),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

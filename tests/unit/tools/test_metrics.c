@@ -19,7 +19,7 @@ static const char full_replica[] =
     "{\"name\":\"replica-2\",\"role\":\"replica\",\"version\":\"0.1.0\",\"state\":"
     "\"up\",\"uptime_ms\":90500,\"groups\":[{\"group\":7,\"size_bytes\":1073741824,"
     "\"state\":\"resyncing\",\"promised_round\":5,\"commit\":900,\"applied\":800,\"last\":"
-    "905,\"durable\":890,\"floor\":100,\"behind_slots\":12,\"lost_slots\":2,"
+    "905,\"durable\":890,\"floor\":100,\"behind_slots\":12,\"lost_slots\":2,\"used_bytes\":4096,"
     "\"in_stream\":true,\"holder\":{\"name\":\"fe-1\",\"id\":\"x\",\"remaining_ms\":"
     "1500},\"state_ms\":2500,\"complete\":false,\"membership_slot\":3,"
     "\"voters\":[\"00000000-0000-0000-0000-000000000001\",\"00000000-0000-0000-0000-"
@@ -32,11 +32,13 @@ static const char full_replica[] =
     "it\"}}],\"store\":{\"wal\":{\"head_lsn\":9000,\"durable_lsn\":8000,\"redo_lsn\":"
     "7000,\"tail_lsn\":1000,\"batches\":11,\"bytes\":12288,"
     "\"write_us\":1250,\"torn_batches\":1,\"rotten_batches\":2,\"lost_slots\":3},"
-    "\"slabs_total\":1024,\"slabs_free\":512,\"slabs_reserved\":8,\"overlay_bytes\":77,\"overlay_"
+    "\"capacity_bytes\":134217728,\"provisioned_bytes\":67108864,\"used_bytes\":33554432,"
+    "\"reserved_bytes\":8192,\"discarded_bytes\":0,\"groups\":1,\"groups_max\":4096,"
+    "\"regions\":3,\"regions_max\":32768,\"full\":false,\"overlay_bytes\":77,\"overlay_"
     "peak_bytes\":78,"
-    "\"leaf_cache_bytes\":88,\"checkpoint\":4,\"checkpoints_done\":6,\"write_back_"
+    "\"map_cache_bytes\":88,\"checkpoint\":4,\"checkpoints_done\":6,\"write_back_"
     "bytes\":99,\"bad_blocks\":5,\"repaired_blocks\":4,\"checkpointing\":true,"
-    "\"growing\":false},\"counters\":{\"accepts\":1,\"reads\":2,\"catchup_entries\":3,"
+    "\"can_grow\":false},\"counters\":{\"accepts\":1,\"reads\":2,\"catchup_entries\":3,"
     "\"served_entries\":4,\"repairs_open\":5,\"refused\":6,\"blocks_served\":7,"
     "\"bytes_resynced\":8,\"bytes_unchanged\":9,\"memory_bytes\":10,\"memory_reserved_bytes\":11,"
     "\"log_"
@@ -70,8 +72,8 @@ static const char full_frontend[] =
     "\"no_space\":false,\"chosen\":1000,\"in_flight\":4,\"retained_bytes\":123,\"replicas\":["
     "{\"name\":\"replica-2\",\"link\":\"waiting\",\"stream\":\"down\",\"acked\":1,\"connects\":9},"
     "{\"name\":\"replica-2\",\"link\":\"up\",\"stream\":\"open\",\"acked\":999,\"applied\":998,"
-    "\"lag\":1,\"free_"
-    "slabs\":2,\"unsent_bytes\":3,\"connects\":4,\"reads\":5,"
+    "\"lag\":1,"
+    "\"credit_bytes\":131072,\"unsent_bytes\":3,\"connects\":4,\"reads\":5,"
     "\"reads_outstanding\":6,\"reads_bad\":7,\"reads_hedged\":8,\"read_us\":900,"
     "\"traced_acks\":9,\"traced_ack_us\":1700,\"traced_decided\":3}]},{\"name\":\"vol "
     "\\\"0\\\"\",\"state\":\"held\"}]}";
@@ -258,9 +260,9 @@ static void says_what_the_statuses_say(void **state)
         {"qbd_replica_wal_live_bytes", "replica=\"replica-2\"", "8000"},
         {"qbd_replica_wal_redo_bytes", "replica=\"replica-2\"", "2000"},
         {"qbd_replica_wal_write_latency_seconds", "replica=\"replica-2\"", "0.00125"},
-        {"qbd_replica_store_size_bytes", "replica=\"replica-2\"", "67108864"},
+        {"qbd_replica_store_provisioned_bytes", "replica=\"replica-2\"", "67108864"},
         {"qbd_replica_checkpoint_running", "replica=\"replica-2\"", "1"},
-        {"qbd_replica_store_growing", "replica=\"replica-2\"", "0"},
+        {"qbd_replica_store_can_grow", "replica=\"replica-2\"", "0"},
         {"qbd_replica_last_disk_error_age_seconds", "", "60"},
         {"qbd_replica_memory_bytes", "replica=\"replica-2\"", "10"},
         {"qbd_replica_memory_reserved_bytes", "replica=\"replica-2\"", "11"},
@@ -411,7 +413,7 @@ static void nonsense_makes_a_valid_page(void **state)
         "{\"groups\":[7,null,{\"group\":\"7\"},{\"group\":7,\"voters\":[1,2],\"resync\":[],"
         "\"holder\":3,\"commit\":\"9\"}"
         "]}",
-        "{\"groups\":[{\"group\":7},{\"group\":7}],\"store\":{\"wal\":null,\"slabs_total\":-1,"
+        "{\"groups\":[{\"group\":7},{\"group\":7}],\"store\":{\"wal\":null,\"used_bytes\":-1,"
         "\"bad_blocks\":1e300}}",
         "{\"groups\":[{\"group\":7,\"state\":\"a\\nb\",\"commit\":-5,\"holder\":{\"name\":"
         "\"x\\\"y\\\\\\nz\\u0001\"}}],"

@@ -141,7 +141,7 @@ static json_t *frontend_says(void)
 }
 
 json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
-                      unsigned timeout_ms, struct why *why)
+                      uint64_t group, unsigned timeout_ms, struct why *why)
 {
     int i = index_of(address);
     (void)cluster, (void)target, (void)timeout_ms;

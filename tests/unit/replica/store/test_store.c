@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The store against its model: entries of all kinds and sizes, reads at every applied slot,
- * checkpoints, restarts. */
+/* Compares the store with its model, for entries of all kinds and sizes, and across checkpoints and
+ * restarts. */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
@@ -13,7 +13,7 @@ static void test_write_read_restart(void **state)
     t_append(&t, 0, ENTRY_WRITE, 10, 20);
     t_append(&t, 0, ENTRY_WRITE, 15, 1);
     t_append(&t, 0, ENTRY_TRIM, 16, 2);
-    t_append(&t, 0, ENTRY_WRITE, 500, 60); /* over the edge of a leaf */
+    t_append(&t, 0, ENTRY_WRITE, 500, 60); /* It spans two chunks. */
     t_commit_all(&t);
     assert_int_equal(store_applied(t.store, 1), 4);
     t_check_image(&t, 0);
@@ -25,9 +25,7 @@ static void test_write_read_restart(void **state)
     t_free(&t);
 }
 
-/* What is committed but in no checkpoint comes back from the WAL: the COMMIT is learned again, the
- * entries are there.
- */
+/* Replay restores the committed entries that no checkpoint contains. */
 static void test_power_cut_without_checkpoint(void **state)
 {
     struct store_test t;
@@ -40,23 +38,21 @@ static void test_power_cut_without_checkpoint(void **state)
     t_append(&t, 0, ENTRY_WRITE, 0, 64);
     t_crash(&t, SIM_POWER);
     t_start_ok(&t);
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-static void random_life(uint64_t seed, unsigned n_groups, unsigned lives, unsigned ops)
+static void run_at_random(uint64_t seed, unsigned n_groups, unsigned runs, unsigned ops)
 {
     struct store_test t;
     t_init(&t, seed);
-    t.n_extents = n_groups > 3 ? 14 : 4;
-    t.capacity_bytes = t.n_extents * t.extent_bytes;
+    t.n_extents = 1;
+    t.capacity_bytes = 8 * t.extent_bytes;
     t_format(&t);
     t_start_ok(&t);
     for (unsigned i = 0; i < n_groups; i++)
         t_create(&t, 700 + 600 * i);
     t_settle(&t);
-    for (unsigned life = 0; life < lives; life++) {
+    for (unsigned run = 0; run < runs; run++) {
         for (unsigned i = 0; i < ops; i++) {
             t_random(&t, 64);
             assert_int_equal(t.fatal, 0);
@@ -71,26 +67,54 @@ static void random_life(uint64_t seed, unsigned n_groups, unsigned lives, unsign
             t_stop(&t);
         else
             t_crash(&t, how == 1 ? SIM_KILL : SIM_POWER);
-        if (how == 0)
-            t_audit_clean(&t);
-        for (unsigned i = 0; i < n_groups && how == 0; i++)
-            t_check_changed(&t, i);
+        t_audit_clean(&t);
         t_start_ok(&t);
     }
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-static void test_random_lives(void **state)
+static void test_random_operations(void **state)
 {
     for (uint64_t seed = 100; seed < 108; seed++)
-        random_life(seed, 1 + (unsigned)(seed % 3), 5, 300);
+        run_at_random(seed, 1 + (unsigned)(seed % 3), 5, 300);
+}
+
+/* The process crashes at a random I/O operation, with reads and checkpoints in flight. The variable
+ * QBD_STORE_SEEDS sets the number of seeds. */
+static void test_random_crashes(void **state)
+{
+    const char *more = getenv("QBD_STORE_SEEDS");
+    for (uint64_t seed = 300; seed < 300 + (more ? strtoull(more, NULL, 10) : 12); seed++) {
+        struct store_test t;
+        t_init(&t, seed);
+        t_set_extents(&t, 1, 4 * MIB);
+        t.wal_bytes = seed % 3 ? 4 * MIB : WAL_MIN_BYTES; /* A batch must fit the largest write. */
+        t.capacity_bytes = seed % 2 ? 16 * MIB : 64 * MIB;
+        t_format(&t);
+        t_start_ok(&t);
+        t_create(&t, 700);
+        t_create(&t, 2200); /* The smaller store is nearly full with these groups. */
+        t_settle(&t);
+        for (unsigned run = 0; run < 6; run++) {
+            t.crash_how = sim_chance(t.world, 3) ? SIM_KILL : SIM_POWER;
+            t.crash_at = t.events + 1 + sim_rand(t.world) % 600;
+            while (!t.crashed) {
+                t_random(&t, seed % 3 ? 64 : ENTRY_MAX_BLOCKS);
+                assert_int_equal(t.fatal, 0);
+                if (!t.crashed && sim_chance(t.world, 30))
+                    store_checkpoint(t.store);
+            }
+            t_crash(&t, t.crash_how);
+            t_audit_clean(&t);
+            t_start_ok(&t);
+        }
+        t_end(&t);
+    }
 }
 
 static void test_many_groups(void **state)
 {
-    random_life(200, T_GROUPS, 4, 400);
+    run_at_random(200, T_GROUPS, 4, 400);
 }
 
 static void test_can_create(void **state)
@@ -106,34 +130,33 @@ static void test_can_create(void **state)
     t_free(&t);
 }
 
-/* A checkpoint gives back memory as it goes, and what came in its place has to be replayed with all
- * that it had: more than fits. */
+/* Write-back frees memory before its root is durable, and new entries take that memory. After a
+ * crash, replay must hold both generations, which exceeds the limit. */
 static void test_more_is_replayed_than_fits(void **state)
 {
     struct store_test t;
     t_init(&t, 31);
     t.wal_bytes = 32u << 20;
     t.memory_bytes = 8u << 20;
-    t.n_extents = 8;
-    t.capacity_bytes = t.n_extents * t.extent_bytes;
+    t_set_extents(&t, 4, 16 * MIB);
     t_format(&t);
     t_start_ok(&t);
     unsigned g = t_create(&t, 16384);
     t_settle(&t);
     struct sim_disk_timing *meta = sim_disk_timing(t.meta), fast = *meta;
     meta->durable_ns =
-        (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S}; /* no root from now on */
+        (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S}; /* No root becomes durable. */
     uint64_t bytes = 0;
     for (uint64_t block = 0; store_has_room(t.store); block += 16, bytes += 15 * BLOCK_SIZE) {
         t_append_anyway(&t, g, ENTRY_WRITE, block, 15);
         t_commit_all(&t);
         t_run(&t, 10 * NS_PER_MS);
     }
-    assert_true(bytes > t.memory_bytes && t.store->checkpoint.state == CHECKPOINT_ROOT);
+    assert_true(bytes > t.memory_bytes && t.store->checkpoint.state == CHECKPOINT_META);
     *meta = fast;
     t_crash(&t, SIM_POWER);
     assert_int_equal(t_start(&t), 0);
-    t_checkpoint(&t); /* until then there is no memory for reads */
+    t_checkpoint(&t); /* It frees the memory that reads need. */
     assert_true(store_has_room(t.store));
     t_crash(&t, SIM_POWER);
     t_start_ok(&t);
@@ -144,12 +167,13 @@ static void test_more_is_replayed_than_fits(void **state)
 
 int main(int argc, char **argv)
 {
-    if (argc > 1) /* one test, by name or pattern */
+    if (argc > 1) /* The name of a test, or a pattern. */
         cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_write_read_restart),
         cmocka_unit_test(test_power_cut_without_checkpoint),
-        cmocka_unit_test(test_random_lives),
+        cmocka_unit_test(test_random_operations),
+        cmocka_unit_test(test_random_crashes),
         cmocka_unit_test(test_many_groups),
         cmocka_unit_test(test_can_create),
         cmocka_unit_test(test_more_is_replayed_than_fits),

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the store tells the block status, against its model: zero is what reads as zeroes, room is
- * what the slabs say, and a checkpoint changes nothing of it. */
+/* Compares the block status with the model. It must say which blocks read as zeroes and which have
+ * a place, and a checkpoint must not change it. */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
@@ -35,8 +35,7 @@ static void ask(struct store_test *t, unsigned g, uint64_t block, uint64_t nbloc
     assert_true(sim_run_until(t->world, is_done, ret, 10 * NS_PER_S));
 }
 
-/* The flags of each block, asked for in pieces as the store likes; in pieces of at most `most`
- * spans. */
+/* Stores the flags of each block. Each query asks for at most `most` extents. */
 static void flags_of(struct store_test *t, unsigned g, uint32_t most, uint8_t *to)
 {
     static struct listing l;
@@ -70,60 +69,55 @@ static void begin(struct store_test *t, uint64_t seed, uint64_t size_blocks)
     t_create(t, size_blocks);
 }
 
-static void test_what_takes_room(void **state)
+static void test_which_blocks_have_a_place(void **state)
 {
     enum { HOLE = STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO };
     struct store_test t;
     uint8_t flags[4096];
     begin(&t, 1, sizeof flags);
-    t_append(&t, 0, ENTRY_WRITE, 100, 1);  /* slab 96..111 */
-    t_append(&t, 0, ENTRY_WRITE, 160, 32); /* two slabs, */
-    t_append(&t, 0, ENTRY_TRIM, 160, 20);  /* of which one is given back */
+    t_append(&t, 0, ENTRY_WRITE, 100, 1);
+    t_append(&t, 0, ENTRY_WRITE, 160, 32);
+    t_append(&t, 0, ENTRY_TRIM, 160, 20);
     t_append(&t, 0, ENTRY_WRITE, 320, 8);
-    t_append(&t, 0, ENTRY_ZERO, 320, 8); /* never on disk: nothing to keep */
+    t_append(&t, 0, ENTRY_ZERO, 320, 8); /* These blocks get a place all the same. */
     t_append(&t, 0, ENTRY_WRITE, 1000, 100);
     t_commit_all(&t);
     for (unsigned again = 0; again < 3; again++) {
         flags_of(&t, 0, again ? STATUS_EXTENTS_PER_MESSAGE : 1, flags);
-        assert_flags(flags, 0, 96, HOLE);
-        assert_flags(flags, 96, 100, STATUS_EXTENT_ZERO);
+        assert_flags(flags, 0, 100, HOLE);
         assert_flags(flags, 100, 101, 0);
-        assert_flags(flags, 101, 112, STATUS_EXTENT_ZERO);
-        assert_flags(flags, 112, 176, HOLE);
-        assert_flags(flags, 176, 180, STATUS_EXTENT_ZERO);
+        assert_flags(flags, 101, 180, HOLE);
         assert_flags(flags, 180, 192, 0);
-        assert_flags(flags, 192, 992, HOLE);
-        assert_flags(flags, 992, 1000, STATUS_EXTENT_ZERO);
+        assert_flags(flags, 192, 320, HOLE);
+        assert_flags(flags, 320, 328, STATUS_EXTENT_ZERO);
+        assert_flags(flags, 328, 1000, HOLE);
         assert_flags(flags, 1000, 1100, 0);
-        assert_flags(flags, 1104, 4096, HOLE);
+        assert_flags(flags, 1100, 4096, HOLE);
         if (again == 0)
             t_checkpoint(&t);
         if (again == 1) {
             t_stop(&t);
-            t_start_ok(&t); /* no leaf is in memory */
+            assert_int_equal(t_start(&t), 0); /* No leaf is in memory. */
         }
     }
-    t_append(&t, 0, ENTRY_ZERO, 1000, 100); /* these are: their room stays */
+    t_append(&t, 0, ENTRY_ZERO, 990, 120); /* The blocks that have a place keep it. */
     t_commit_all(&t);
     for (unsigned again = 0; again < 2; again++) {
         flags_of(&t, 0, 2, flags);
-        assert_flags(flags, 992, 1104, STATUS_EXTENT_ZERO);
+        assert_flags(flags, 328, 1000, HOLE);
+        assert_flags(flags, 1000, 1100, STATUS_EXTENT_ZERO);
+        assert_flags(flags, 1100, 4096, HOLE);
         t_checkpoint(&t);
     }
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-/* Slabs that are mapped are those of which some block takes room. */
+/* Returns the size of the blocks that have a place. */
 static uint64_t bytes_of(const uint8_t *flags, uint64_t n)
 {
     uint64_t bytes = 0;
-    for (uint64_t i = 0; i < n; i += SLAB_BLOCKS) {
-        bool room = false;
-        for (uint64_t k = i; k < i + SLAB_BLOCKS && k < n; k++)
-            room |= !(flags[k] & STATUS_EXTENT_HOLE);
-        bytes += room ? SLAB_BYTES : 0;
-    }
+    for (uint64_t i = 0; i < n; i++)
+        bytes += flags[i] & STATUS_EXTENT_HOLE ? 0 : BLOCK_SIZE;
     return bytes;
 }
 
@@ -132,46 +126,44 @@ static void check_against_model(struct store_test *t, unsigned gi)
     struct t_group *g = &t->group[gi];
     uint8_t *before = malloc(g->size_blocks), *after = malloc(g->size_blocks);
     assert_true(before && after);
-    t_check_image(t, gi); /* leaves the model's image at the committed slot */
+    t_check_image(t, gi); /* It moves the model to the applied slot. */
     flags_of(t, gi, 7, before);
     for (uint64_t i = 0; i < g->size_blocks; i++)
-        if ((g->content[i] == 0) != !!(before[i] & STATUS_EXTENT_ZERO))
-            fail_msg("block %llu is told as %u and %s", (unsigned long long)i, before[i],
-                     g->content[i] ? "has data" : "is zero");
+        if ((t_model_block(g, i).content == 0) != !!(before[i] & STATUS_EXTENT_ZERO))
+            fail_msg("block %llu has the flags %u and %s", (unsigned long long)i, before[i],
+                     t_model_block(g, i).content ? "has data" : "is zero");
     t_checkpoint(t);
     flags_of(t, gi, STATUS_EXTENTS_PER_MESSAGE, after);
     assert_memory_equal(before, after, g->size_blocks);
-    assert_int_equal(bytes_of(after, g->size_blocks), store_mapped_bytes(t->store, g->id));
+    assert_int_equal(bytes_of(after, g->size_blocks), store_used_bytes(t->store, g->id));
     free(before);
     free(after);
 }
 
-static void test_random_lives(void **state)
+static void test_random_operations(void **state)
 {
     for (uint64_t seed = 400; seed < 410; seed++) {
         struct store_test t;
         begin(&t, seed, 3000);
         t_create(&t, 700);
-        for (unsigned life = 0; life < 4; life++) {
+        for (unsigned run = 0; run < 4; run++) {
             for (unsigned i = 0; i < 200; i++)
                 t_random(&t, 64);
             t_read_settle(&t);
             t_commit_all(&t);
             for (unsigned g = 0; g < t.n_groups; g++)
                 check_against_model(&t, g);
-            if (life % 2)
+            if (run % 2)
                 t_stop(&t);
             else
                 t_crash(&t, SIM_POWER);
             t_start_ok(&t);
         }
-        t_stop(&t);
-        t_free(&t);
+        t_end(&t);
     }
 }
 
-/* Asked while entries are applied and checkpoints made: whatever comes was true at some moment
- * since. Blocks that always hold data are never told to be zero, those that never do always. */
+/* The queries run while checkpoints move the blocks from the overlay to the map. */
 static void test_while_it_changes(void **state)
 {
     static struct listing l;
@@ -179,7 +171,7 @@ static void test_while_it_changes(void **state)
     begin(&t, 420, 8192);
     for (unsigned i = 0; i < 300; i++) {
         uint64_t slab = sim_rand(t.world) % 500;
-        t_append(&t, 0, ENTRY_WRITE, slab * SLAB_BLOCKS, 4); /* 4..15 of each slab stay zero */
+        t_append(&t, 0, ENTRY_WRITE, slab * SLAB_BLOCKS, 4); /* The other 12 blocks stay zero. */
         t_settle(&t);
         t_commit(&t, 0, t.group[0].last);
         if (i % 10 == 0)
@@ -190,32 +182,30 @@ static void test_while_it_changes(void **state)
         assert_true(l.extent[1].flags & STATUS_EXTENT_ZERO);
         assert_in_range(l.extent[1].nblocks, 12, 60);
     }
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-static void test_one_answer_has_an_end(void **state)
+static void test_one_query_does_bounded_work(void **state)
 {
     static struct listing l;
-    const uint64_t leaves = 140;
+    const uint64_t leaves = 270;
     struct store_test t;
-    begin(&t, 430, leaves * LEAF_BLOCKS);
+    begin(&t, 430, leaves * CHUNK_BLOCKS);
     for (uint64_t i = 0; i < leaves; i++)
-        t_append(&t, 0, ENTRY_WRITE, i * LEAF_BLOCKS, 1);
+        t_append(&t, 0, ENTRY_WRITE, i * CHUNK_BLOCKS, 1);
     t_commit_all(&t);
     t_checkpoint(&t);
-    ask(&t, 0, 0, leaves * LEAF_BLOCKS, STATUS_EXTENTS_PER_MESSAGE, &l);
-    uint64_t told = 0;
+    ask(&t, 0, 0, leaves * CHUNK_BLOCKS, STATUS_EXTENTS_PER_MESSAGE, &l);
+    uint64_t listed = 0;
     for (uint32_t i = 0; i < l.x.n; i++)
-        told += l.extent[i].nblocks;
-    assert_int_equal(told, 128 * LEAF_BLOCKS);
-    ask(&t, 0, told, leaves * LEAF_BLOCKS - told, STATUS_EXTENTS_PER_MESSAGE, &l);
-    assert_int_equal(l.x.n, 3 * (leaves - 128)); /* data, room, hole */
-    t_stop(&t);
-    t_free(&t);
+        listed += l.extent[i].nblocks;
+    assert_int_equal(listed, 256 * CHUNK_BLOCKS);
+    ask(&t, 0, listed, leaves * CHUNK_BLOCKS - listed, STATUS_EXTENTS_PER_MESSAGE, &l);
+    assert_int_equal(l.x.n, 2 * (leaves - 256)); /* Data and a hole in each chunk. */
+    t_end(&t);
 }
 
-/* What can't be read is no hole. */
+/* A block with an unreadable leaf is not a hole. */
 static void test_rotten_leaf(void **state)
 {
     struct store_test t;
@@ -231,9 +221,8 @@ static void test_rotten_leaf(void **state)
     assert_int_equal(t_start(&t), 0);
     flags_of(&t, 0, STATUS_EXTENTS_PER_MESSAGE, flags);
     assert_flags(flags, 0, 512, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO);
-    assert_flags(flags, 512, 1024, 0);
-    assert_flags(flags, 1024, 2048, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO);
-    t_stop(&t);
+    assert_flags(flags, 512, 768, 0);
+    assert_flags(flags, 768, 2048, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO);
     t_free(&t);
 }
 
@@ -250,16 +239,20 @@ static void test_refused(void **state)
     ask(&t, 0, 0, 1, 1, &l);
     assert_int_equal(l.x.err, -ENOENT);
     t.group[0].id = 1;
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
+    if (argc > 1) /* The name of a test, or a pattern. */
+        cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_what_takes_room),  cmocka_unit_test(test_random_lives),
-        cmocka_unit_test(test_while_it_changes), cmocka_unit_test(test_one_answer_has_an_end),
-        cmocka_unit_test(test_rotten_leaf),      cmocka_unit_test(test_refused),
+        cmocka_unit_test(test_which_blocks_have_a_place),
+        cmocka_unit_test(test_random_operations),
+        cmocka_unit_test(test_while_it_changes),
+        cmocka_unit_test(test_one_query_does_bounded_work),
+        cmocka_unit_test(test_rotten_leaf),
+        cmocka_unit_test(test_refused),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Clients' small reads go through the host's page cache; the disk's word counts, and whoever looks
- * for damage asks only the disk. */
+/* Small client reads go through the host's page cache. If the cache and the disk differ, the disk
+ * decides. Reads that look for damage always go to the disk. */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
 
-/* Five blocks and sixty, on disk; the process is stopped. */
+/* Writes 5 and 60 blocks, and restarts the store. */
 static void with_data(struct store_test *t, bool direct)
 {
     t_init(t, 1);
@@ -22,11 +22,8 @@ static void with_data(struct store_test *t, bool direct)
 
 static int read_as(struct store_test *t, bool client, uint64_t block, uint32_t n)
 {
-    struct store_read r;
     t->reads_for_client = client;
-    t_read_now(t, 0, block, n, &r);
-    buf_unref(r.buf);
-    return r.err;
+    return t_read_error(t, 0, block, n);
 }
 
 static void rot(struct store_test *t, uint64_t block)
@@ -46,25 +43,23 @@ static void a_client_need_not_wait_for_the_disk_and_a_scrub_does(void **state)
     assert_int_equal(t.bad_reported, 0);
     assert_int_equal(read_as(&t, false, 100, 5), -EBADMSG);
     assert_int_equal(t.bad_reported, 1);
-    t_stop(&t);
     t_free(&t);
 }
 
-/* The page behind one that is read comes along, unseen. */
-static void what_does_not_fit_in_the_cache_is_read_from_the_disk(void **state)
+/* Read-ahead puts the following page into the cache without a check. */
+static void a_cached_block_with_a_wrong_checksum_is_read_from_the_disk(void **state)
 {
     struct store_test t;
     with_data(&t, false);
     rot(&t, 102);
     assert_int_equal(read_as(&t, true, 101, 1), 0);
-    rot(&t, 102); /* the same bit: the disk is as it was */
+    rot(&t, 102); /* It restores the bit. */
     assert_int_equal(read_as(&t, true, 102, 1), 0);
     assert_int_equal(read_as(&t, true, 100, 5), 0);
     assert_int_equal(t.bad_reported, 0);
     rot(&t, 102);
     assert_int_equal(read_as(&t, true, 102, 1), -EBADMSG);
     assert_int_equal(t.bad_reported, 1);
-    t_stop(&t);
     t_free(&t);
 }
 
@@ -81,7 +76,6 @@ static void one_unreadable_block_is_found_among_its_neighbours(void **state)
     assert_int_equal(r.err, -EBADMSG);
     assert_int_equal(r.bad[0], 1u << 3);
     buf_unref(r.buf);
-    t_stop(&t);
     t_free(&t);
 }
 
@@ -94,13 +88,11 @@ static void long_reads_and_those_of_a_direct_store_bypass_the_cache(void **state
         assert_int_equal(read_as(&t, true, 1000, n), 0);
         rot(&t, 1002);
         assert_int_equal(read_as(&t, true, 1000, n), -EBADMSG);
-        t_stop(&t);
         t_free(&t);
     }
 }
 
-/* Overwritten, written back, and read again, block by block: never the old contents, whatever the
- * cache kept. */
+/* A read never returns a block's old contents, even if the cache has them. */
 static void a_written_block_is_read_as_it_was_written(void **state)
 {
     struct store_test t;
@@ -114,15 +106,16 @@ static void a_written_block_is_read_as_it_was_written(void **state)
         assert_int_equal(t_start(&t), 0);
     }
     assert_int_equal(t.bad_reported, 0);
-    t_stop(&t);
     t_free(&t);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
+    if (argc > 1) /* The name of a test, or a pattern. */
+        cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_client_need_not_wait_for_the_disk_and_a_scrub_does),
-        cmocka_unit_test(what_does_not_fit_in_the_cache_is_read_from_the_disk),
+        cmocka_unit_test(a_cached_block_with_a_wrong_checksum_is_read_from_the_disk),
         cmocka_unit_test(one_unreadable_block_is_found_among_its_neighbours),
         cmocka_unit_test(long_reads_and_those_of_a_direct_store_bypass_the_cache),
         cmocka_unit_test(a_written_block_is_read_as_it_was_written),

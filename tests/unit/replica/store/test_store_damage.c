@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The store: damage to data, leaves and pages, and repair. */
+/* Damage to data, to the map and to meta, its repair, and writes that fail. */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
 
-/* Five blocks of data in slot 1, on disk and in a checkpoint; the process is stopped. */
+/* Writes 5 blocks in slot 1 and 60 blocks in slot 2, and stops the store. */
 static void with_data(struct store_test *t, uint64_t seed)
 {
     t_begin(t, seed);
@@ -15,18 +15,23 @@ static void with_data(struct store_test *t, uint64_t seed)
     t_stop(t);
 }
 
-static int repair_result;
-static void on_repaired(void *user, int err)
+static void write_and_checkpoint(struct store_test *t, uint64_t block)
 {
-    repair_result = err;
+    t_append(t, 0, ENTRY_WRITE, block, 1);
+    t_commit_all(t);
+    t_checkpoint(t);
 }
+
+static int repair_result;
 
 static void repair(struct store_test *t, uint64_t block, uint64_t slot)
 {
-    uint8_t data[BLOCK_SIZE];
-    t_content(t, 0, block, slot, data);
-    repair_result = 1;
-    store_repair(t->store, 1, block, slot, data, crc32c(data, sizeof data), on_repaired, NULL);
+    t_repair(t, 0, block, slot, &repair_result);
+}
+
+static void on_repaired(void *user, int err)
+{
+    repair_result = err;
 }
 
 static void test_rotten_data_is_found_and_repaired(void **state)
@@ -43,11 +48,18 @@ static void test_rotten_data_is_found_and_repaired(void **state)
     assert_int_equal(r.bad[0], 1u << 2);
     buf_unref(r.buf);
     assert_int_equal(t.bad_reported, 1);
-    /* Not an older image, not a wrong one, not for a block that is fine. */
+    /* The store refuses data that is too old or has a wrong checksum, and data for an intact block.
+     */
     repair(&t, 102, 1);
     assert_int_equal(repair_result, -ERANGE);
     uint8_t zero[BLOCK_SIZE] = {0};
-    store_repair(t.store, 1, 102, 2, zero, 1, on_repaired, NULL);
+    store_repair(t.store, &(struct store_repair){.group = 1,
+                                                 .block = 102,
+                                                 .blocks_slot = 2,
+                                                 .birth = 1,
+                                                 .data = zero,
+                                                 .crc = 1,
+                                                 .done = on_repaired});
     assert_int_equal(repair_result, -EBADMSG);
     repair(&t, 101, 2);
     assert_int_equal(repair_result, -ESTALE);
@@ -57,12 +69,11 @@ static void test_rotten_data_is_found_and_repaired(void **state)
     t_stop(&t);
     t_audit_clean(&t);
     t_start_ok(&t);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-/* An image from a peer that is ahead waits until this replica is there; an entry that overwrites
- * the block first makes it superfluous. */
+/* A block from a peer that is ahead waits until this replica has applied the peer's slot. It is not
+ * needed if an entry overwrites the block first. */
 static void test_repair_waits_and_yields(void **state)
 {
     for (unsigned overwritten = 0; overwritten < 2; overwritten++) {
@@ -76,15 +87,13 @@ static void test_repair_waits_and_yields(void **state)
         t_read_now(&t, 0, 102, 1, &r);
         assert_int_equal(r.err, -EBADMSG);
         buf_unref(r.buf);
-        t_append(&t, 0, ENTRY_WRITE, overwritten ? 102 : 103, 1); /* slot 3 */
+        t_append(&t, 0, ENTRY_WRITE, overwritten ? 102 : 103, 1); /* Slot 3. */
         repair(&t, 102, 3);
         assert_int_equal(repair_result, 1);
         t_commit_all(&t);
         assert_int_equal(repair_result, overwritten ? -ESTALE : 0);
         t_check_image(&t, 0);
-        t_stop(&t);
-        t_audit_clean(&t);
-        t_free(&t);
+        t_end(&t);
     }
 }
 
@@ -99,53 +108,40 @@ static void test_unreadable_block(void **state)
     struct store_read r;
     t_read_now(&t, 0, 1000, 60, &r);
     assert_int_equal(r.err, -EBADMSG);
-    assert_int_equal(r.bad[0], 1u << 3); /* only that one, though one read covered many */
+    assert_int_equal(r.bad[0], 1u << 3); /* One read covered all blocks. */
     buf_unref(r.buf);
     repair(&t, 1003, 2);
     assert_int_equal(repair_result, 0);
     t_stop(&t);
     t_start_ok(&t);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-/* Every second block: few operations, and nothing but zeroes is written over, nothing else is read
- * for them. */
+/* Blocks with holes between them are packed on disk. Damage to one affects no other. */
 static void test_every_second_block(void **state)
 {
     struct store_test t;
     struct store_read r;
+    uint64_t off;
     t_begin(&t, 34);
     t_create(&t, 1024);
     for (unsigned i = 0; i < 256; i++)
         t_append(&t, 0, ENTRY_WRITE, 2 * i, 1);
     t_commit_all(&t);
-    uint64_t off;
     t_checkpoint(&t);
-    struct sim_disk *d = t_find_data(&t, 0, 0, &off);
-    /* 511 blocks with the gaps, 128 at a time, and the leaf */
-    assert_in_range(sim_disk_count(d, SIM_WRITE), 4, 8);
-    uint64_t reads = sim_disk_count(d, SIM_READ);
-    t_read_now(&t, 0, 0, 256, &r);
-    buf_unref(r.buf);
-    assert_in_range(sim_disk_count(d, SIM_READ) - reads, 1, 2);
-    for (unsigned i = 0; i < 256; i++)
-        assert_int_equal(r.zero[i / 64] >> (i % 64) & 1, i % 2);
+    struct sim_disk *d = t_find_data(&t, 0, 100, &off);
+    assert_in_range(sim_disk_count(d, SIM_WRITE), 2, 4);
     t_check_image(&t, 0);
-    /* A block that can't be read, in the middle: it alone is bad, and what lies between is still
-     * zero. */
-    sim_disk_spoil(d, off + 100 * BLOCK_SIZE, BLOCK_SIZE);
-    t.may_be_bad = true;
+    sim_disk_spoil(d, off, BLOCK_SIZE);
     t_read_now(&t, 0, 0, 256, &r);
     buf_unref(r.buf);
     assert_int_equal(r.err, -EBADMSG);
     for (unsigned i = 0; i < 256; i++) {
-        assert_int_equal(r.bad[i / 64] >> (i % 64) & 1, i == 100);
-        assert_int_equal(r.zero[i / 64] >> (i % 64) & 1, i % 2);
+        assert_int_equal(bit_get(r.bad, i), i == 100);
+        assert_int_equal(bit_get(r.zero, i), i % 2);
     }
     t_append(&t, 0, ENTRY_WRITE, 100, 1);
-    /* What stands between is never written over when it is data: every third of them, and their
-     * neighbours again. */
+    /* Fill some of the holes, and then mix overwrites with new blocks. */
     for (unsigned i = 0; i < 85; i++)
         t_append(&t, 0, ENTRY_WRITE, 6 * i + 1, 1);
     t_commit_all(&t);
@@ -154,74 +150,85 @@ static void test_every_second_block(void **state)
         t_append(&t, 0, ENTRY_WRITE, 6 * i + (i % 2 ? 0 : 3), 1);
     t_commit_all(&t);
     t_checkpoint(&t);
-    t.may_be_bad = false;
     t_crash(&t, SIM_POWER);
-    t_start_ok(&t); /* reads everything back */
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_free(&t);
+    t_start_ok(&t);
+    t_end(&t);
 }
 
-/* A rotten leaf is never a hole. What is overwritten or repaired is good again, the rest stays bad
- * through checkpoints and restarts. */
-static void test_rotten_leaf(void **state)
+/* Repairs the bad blocks of a range. After a restart, only a read finds them again. */
+static void repair_range(struct store_test *t, uint64_t block, uint64_t n)
 {
-    for (unsigned how = 0; how < 3; how++) {
-        struct store_test t;
-        with_data(&t, 12);
-        uint64_t off;
-        struct sim_disk *d = t_find_leaf(&t, 0, 100, &off);
-        if (how == 0)
-            sim_disk_flip(d, off + offsetof(struct leaf, zero) + 12,
-                          4); /* a zero bit: block 100 would be a hole */
-        else if (how == 1)
-            sim_disk_spoil(d, off, BLOCK_SIZE);
-        else
-            sim_disk_poke(d, off, (uint8_t[BLOCK_SIZE]){0}, BLOCK_SIZE); /* never arrived */
-        assert_int_equal(t_start(&t), 0);
-        struct store_read r;
-        t_read_now(&t, 0, 90, 20, &r);
-        assert_int_equal(r.err, -EBADMSG);
-        assert_int_equal(r.bad[0], (1u << 20) - 1);
-        buf_unref(r.buf);
-        assert_true(t.bad_reported >= 512);
-        t_append(&t, 0, ENTRY_WRITE, 90, 4);
-        t_commit_all(&t);
-        repair(&t, 100, 3);
+    for (uint64_t b = block; b < block + n; b++) {
+        if (t_read_error(t, 0, b, 1) == 0)
+            continue;
+        repair(t, b, t->group[0].committed);
         assert_int_equal(repair_result, 0);
-        t_stop(&t);
-        assert_int_equal(t_start(&t), 0);
-        t_read_now(&t, 0, 90, 20, &r);
-        assert_int_equal(r.err, -EBADMSG);
-        assert_int_equal(r.bad[0], ((1u << 20) - 1) & ~0xfu & ~(1u << 10));
-        buf_unref(r.buf);
-        for (uint64_t b = 0; b < 512; b++) {
-            repair(&t, b, 3);
-            assert_true(repair_result == 0 || repair_result == -ESTALE);
-            if (repair_result == -ESTALE) { /* not known yet in this life: found by reading */
-                t_read_now(&t, 0, b, 1, &r);
-                buf_unref(r.buf);
-                if (r.err == -EBADMSG) {
-                    repair(&t, b, 3);
-                    assert_int_equal(repair_result, 0);
-                }
-            }
-        }
-        t_check_image(&t, 0);
-        t_stop(&t);
-        struct t_audit a;
-        t_audit(&t, &a);
-        assert_int_equal(a.bad_blocks, 0);
-        assert_int_equal(a.used - a.reachable, 1); /* the one slab that the rotten leaf mapped */
-        t_free(&t);
     }
 }
 
-/* A leaf that could not be read, and was left alone, is what it was once it can be read again: what
- * it maps is mapped, for the scrub too, and no slab is lost. */
+/* The blocks under a rotten leaf or page of heads are bad, and never holes. They stay bad across
+ * checkpoints and restarts, until they are overwritten or repaired. */
+static void check_rotten_page(bool heads, unsigned how)
+{
+    struct store_test t;
+    struct store_read r;
+    struct t_audit a;
+    uint64_t off;
+    with_data(&t, 12);
+    struct sim_disk *d = (heads ? t_find_heads : t_find_leaf)(&t, 0, 100, &off);
+    if (how == 0) /* The pointer's state changes from DATA to NEVER. */
+        sim_disk_flip(d, off + (heads ? 0 : 100) * sizeof(struct pointer) + 4, 6);
+    else if (how == 1)
+        sim_disk_spoil(d, off, BLOCK_SIZE);
+    else /* The write was lost. */
+        sim_disk_poke(d, off, (uint8_t[BLOCK_SIZE]){0}, BLOCK_SIZE);
+    assert_int_equal(t_start(&t), 0);
+    t_read_now(&t, 0, 90, 20, &r);
+    assert_int_equal(r.err, -EBADMSG);
+    assert_int_equal(r.bad[0], (1u << 20) - 1);
+    buf_unref(r.buf);
+    /* The row tells that only three chunks were written. */
+    assert_int_equal(t.bad_reported, (heads ? 3 : 1) * CHUNK_BLOCKS + 20);
+    assert_int_equal(t_read_error(&t, 0, 300, 1), 0);
+    t_append(&t, 0, ENTRY_WRITE, 90, 4);
+    t_commit_all(&t);
+    repair(&t, 100, 3);
+    assert_int_equal(repair_result, 0);
+    t_stop(&t);
+    assert_int_equal(t_start(&t), 0);
+    t_read_now(&t, 0, 90, 20, &r);
+    assert_int_equal(r.err, -EBADMSG);
+    assert_int_equal(r.bad[0], ((1u << 20) - 1) & ~0xfu & ~(1u << 10));
+    buf_unref(r.buf);
+    assert_int_equal(t_read_error(&t, 0, 1000, 1), heads ? -EBADMSG : 0);
+    repair_range(&t, 0, 5 * CHUNK_BLOCKS);
+    t_check_image(&t, 0);
+    t_stop(&t);
+    t_audit(&t, &a);
+    assert_int_equal(a.bad_blocks, 0);
+    assert_int_equal(a.root.replaced_pages, 1);
+    /* The blocks and leaves under the rotten page have leaked. */
+    assert_int_equal(a.used - a.reachable, heads ? 5 + 60 + 3 : 5);
+    t_free(&t);
+}
+
+static void test_rotten_leaf(void **state)
+{
+    for (unsigned how = 0; how < 3; how++)
+        check_rotten_page(false, how);
+}
+
+static void test_rotten_heads(void **state)
+{
+    for (unsigned how = 0; how < 3; how++)
+        check_rotten_page(true, how);
+}
+
+/* A leaf that could not be read, and was not replaced, is used again when it can be read. No block
+ * leaks. */
 static void test_unreadable_leaf_comes_back(void **state)
 {
-    for (unsigned restart = 0; restart < 2; restart++) {
+    for (unsigned other_write = 0; other_write < 2; other_write++) {
         struct store_test t;
         with_data(&t, 13);
         struct t_audit before, after;
@@ -231,15 +238,15 @@ static void test_unreadable_leaf_comes_back(void **state)
         struct sim_disk *d = t_find_leaf(&t, 0, 100, &off);
         sim_disk_peek(d, off, page, sizeof page);
         sim_disk_poke(d, off, (uint8_t[BLOCK_SIZE]){0},
-                      BLOCK_SIZE); /* as good as unreadable, and can be undone */
+                      BLOCK_SIZE); /* Unlike a bad sector, this can be undone. */
         assert_int_equal(t_start(&t), 0);
-        uint64_t mapped = store_mapped_bytes(t.store, 1);
+        uint64_t mapped = store_used_bytes(t.store, 1);
         struct store_read r;
         t_read_now(&t, 0, 90, 20, &r);
         assert_int_equal(r.err, -EBADMSG);
         buf_unref(r.buf);
-        assert_true(store_mapped_bytes(t.store, 1) < mapped);
-        if (restart) { /* the checkpoint has its region's entry, for another leaf's sake */
+
+        if (other_write) { /* The region's page of heads is written again. */
             t_append(&t, 0, ENTRY_WRITE, 1000, 1);
             t_commit_all(&t);
             t_checkpoint(&t);
@@ -248,7 +255,7 @@ static void test_unreadable_leaf_comes_back(void **state)
         sim_disk_poke(d, off, page, sizeof page);
         t_start_ok(&t);
         t_check_image(&t, 0);
-        assert_int_equal(store_mapped_bytes(t.store, 1), mapped);
+        assert_int_equal(store_used_bytes(t.store, 1), mapped);
         t_append(&t, 0, ENTRY_WRITE, 1000, 1);
         t_commit_all(&t);
         t_checkpoint(&t);
@@ -260,37 +267,45 @@ static void test_unreadable_leaf_comes_back(void **state)
     }
 }
 
-/* A whole page that went to the wrong place is valid in itself, and is not believed. */
-static void test_misdirected_leaf(void **state)
+/* A lost or misdirected write leaves an older version of the leaf, or another leaf, in its place.
+ * That page is well-formed, but the store must not use it. */
+static void test_wrong_leaf(void **state)
 {
-    for (unsigned how = 0; how < 2; how++) {
+    for (unsigned other = 0; other < 2; other++) {
         struct store_test t;
+        uint64_t off;
+        uint8_t page[BLOCK_SIZE];
         with_data(&t, 30);
+        struct sim_disk *d = t_find_leaf(&t, 0, other ? 1000 : 100, &off);
+        sim_disk_peek(d, off, page, sizeof page);
         t_start_ok(&t);
         t_append(&t, 0, ENTRY_WRITE, 101, 1);
         t_commit_all(&t);
         t_stop(&t);
-        uint64_t off, other;
-        uint8_t page[BLOCK_SIZE];
-        struct sim_disk *d = t_find_leaf(&t, 0, 100, &off);
-        if (how == 0)
-            other = off ^ BLOCK_SIZE; /* the leaf's other place: as of a checkpoint before */
-        else
-            t_find_leaf(&t, 0, 1000, &other); /* another leaf */
-        sim_disk_peek(d, other, page, sizeof page);
+        d = t_find_leaf(&t, 0, 100, &off);
         sim_disk_poke(d, off, page, sizeof page);
         assert_int_equal(t_start(&t), 0);
-        struct store_read r;
-        t_read_now(&t, 0, 100, 1, &r);
-        assert_int_equal(r.err, -EBADMSG);
-        buf_unref(r.buf);
-        assert_int_equal(t.bad_reported, 512 + 1);
-        t_stop(&t);
+        assert_int_equal(t_read_error(&t, 0, 100, 1), -EBADMSG);
+        assert_int_equal(t.bad_reported, CHUNK_BLOCKS + 1);
         t_free(&t);
     }
 }
 
-/* Two checkpoints, after which a page that each of them writes stands where it stood before. */
+/* The kinds of stored pages in meta. */
+enum { INDEX_PAGE, GROUP_PAGE, BITMAP_PAGE, REGIONS_PAGE, PAGE_KINDS };
+
+/* Returns the current offset of the first page of this kind. */
+static uint64_t find_meta(struct store_test *t, const struct root *root, unsigned kind)
+{
+    const struct meta_geometry *g = &t->geometry;
+    if (kind == INDEX_PAGE)
+        return meta_index_offset(0, bit_get(root->index.place, 0));
+    return t_find_meta_page(t, kind == GROUP_PAGE    ? 0
+                               : kind == BITMAP_PAGE ? meta_bitmap_page0(g)
+                                                     : meta_regions_page0(g));
+}
+
+/* Writes both roots. */
 static void two_checkpoints(struct store_test *t)
 {
     for (unsigned i = 0; i < 2; i++) {
@@ -300,75 +315,32 @@ static void two_checkpoints(struct store_test *t)
     }
 }
 
-/* A write that never came to its place leaves a page there that is good in itself, and older than
- * the one that is in force. */
-static void test_stale_leaf(void **state)
-{
-    struct store_test t;
-    uint64_t off, again;
-    uint8_t page[BLOCK_SIZE];
-    with_data(&t, 31);
-    t_start_ok(&t);
-    two_checkpoints(&t);
-    struct sim_disk *d = t_find_leaf(&t, 0, 100, &off);
-    sim_disk_peek(d, off, page, sizeof page);
-    t_append(&t, 0, ENTRY_WRITE, 100, 1);
-    t_commit_all(&t);
-    t_checkpoint(&t);
-    two_checkpoints(&t);
-    t_append(&t, 0, ENTRY_WRITE, 102, 1);
-    t_commit_all(&t);
-    t_checkpoint(&t);
-    t_find_leaf(&t, 0, 100, &again);
-    assert_int_equal(off, again);
-    t_crash(&t, SIM_POWER);
-    sim_disk_poke(d, off, page, sizeof page);
-    assert_int_equal(t_start(&t), 0);
-    struct store_read r;
-    t_read_now(&t, 0, 100, 1, &r);
-    assert_int_equal(r.err, -EBADMSG);
-    buf_unref(r.buf);
-    t_stop(&t);
-    t_free(&t);
-}
-
-static void test_stale_meta_is_refused(void **state)
+/* A lost write leaves an older version of a page in meta. */
+static void test_older_meta_page_is_refused(void **state)
 {
     struct store_test t;
     struct t_audit a;
+    uint8_t was[PAGE_KINDS][BLOCK_SIZE], is[BLOCK_SIZE];
     t_begin(&t, 32);
     t_create(&t, 8 * REGION_BLOCKS);
-    two_checkpoints(&t);
+    write_and_checkpoint(&t, 0);
     t_audit(&t, &a);
-    const uint32_t pages[] = {0, a.root.bitmap_page0, a.root.regions_page0};
-    uint8_t was[ARRAY_LEN(pages)][BLOCK_SIZE];
-    for (unsigned i = 0; i < ARRAY_LEN(pages); i++)
-        sim_disk_peek(t.meta, meta_place(pages[i], bit_get(a.root.place, pages[i])), was[i],
-                      BLOCK_SIZE);
-    for (unsigned i = 0; i < 6; i++) {
-        t_append(&t, 0, ENTRY_WRITE, (i + 1) * REGION_BLOCKS, 1); /* a slab more, a region more */
-        t_commit_all(&t);
-        t_checkpoint(&t);
-    }
+    for (unsigned kind = 0; kind < PAGE_KINDS; kind++)
+        sim_disk_peek(t.meta, find_meta(&t, &a.root, kind), was[kind], BLOCK_SIZE);
+    for (unsigned i = 1; i <= 6; i++)
+        write_and_checkpoint(&t, i * REGION_BLOCKS);
     t_audit(&t, &a);
     t_crash(&t, SIM_POWER);
-    unsigned tried = 0;
-    for (unsigned i = 0; i < ARRAY_LEN(pages); i++) {
-        uint64_t off = meta_place(pages[i], bit_get(a.root.place, pages[i]));
-        uint8_t is[BLOCK_SIZE];
+    for (unsigned kind = 0; kind < PAGE_KINDS; kind++) {
+        uint64_t off = find_meta(&t, &a.root, kind);
         sim_disk_peek(t.meta, off, is, BLOCK_SIZE);
-        if (memcmp(is, was[i], BLOCK_SIZE) == 0)
-            continue;
-        sim_disk_poke(t.meta, off, was[i], BLOCK_SIZE);
+        sim_disk_poke(t.meta, off, was[kind], BLOCK_SIZE);
         assert_int_equal(t_start(&t), -EBADMSG);
         t_crash(&t, SIM_KILL);
         sim_disk_poke(t.meta, off, is, BLOCK_SIZE);
-        tried++;
     }
-    assert_int_equal(tried, ARRAY_LEN(pages));
     t_start_ok(&t);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
 static void test_rotten_meta_is_refused(void **state)
@@ -377,10 +349,8 @@ static void test_rotten_meta_is_refused(void **state)
     with_data(&t, 13);
     struct t_audit a;
     t_audit(&t, &a);
-    const uint32_t pages[] = {0, 5, a.root.bitmap_page0, a.root.regions_page0,
-                              a.root.regions_page0 + 1};
-    for (unsigned i = 0; i < ARRAY_LEN(pages); i++) {
-        uint64_t off = meta_place(pages[i], bit_get(a.root.place, pages[i])) + 2000;
+    for (unsigned i = 0; i < PAGE_KINDS; i++) {
+        uint64_t off = find_meta(&t, &a.root, i) + 2000;
         sim_disk_flip(t.meta, off, 1);
         assert_int_equal(t_start(&t), -EBADMSG);
         assert_non_null(strstr(t.why, "damaged"));
@@ -396,25 +366,21 @@ static void test_rotten_meta_is_refused(void **state)
     t_crash(&t, SIM_KILL);
     sim_disk_poke(t.meta, 0, roots, sizeof roots);
     t_start_ok(&t);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-/* A bad sector costs a start only where a page of the checkpoint in force stands. */
+/* A bad sector prevents the start only if it holds a page of the current checkpoint. */
 static void test_unreadable_meta(void **state)
 {
-    for (unsigned i = 0; i < 10; i++) {
+    for (unsigned i = 0; i < 2 * PAGE_KINDS; i++) {
         struct store_test t;
         struct t_audit a;
         with_data(&t, 35);
         t_audit(&t, &a);
-        const uint32_t pages[] = {0, 5, a.root.bitmap_page0, a.root.regions_page0,
-                                  a.root.regions_page0 + 1};
-        uint32_t page = pages[i / 2];
-        bool in_force = i % 2;
-        sim_disk_spoil(t.meta, meta_place(page, bit_get(a.root.place, page) == in_force),
-                       BLOCK_SIZE);
-        if (in_force) {
+        bool current = i % 2;
+        uint64_t off = find_meta(&t, &a.root, i / 2), first = meta_index_offset(0, false);
+        sim_disk_spoil(t.meta, current ? off : first + ((off - first) ^ BLOCK_SIZE), BLOCK_SIZE);
+        if (current) {
             assert_int_equal(t_start(&t), -EBADMSG);
             assert_non_null(strstr(t.why, "damaged"));
         } else {
@@ -426,7 +392,7 @@ static void test_unreadable_meta(void **state)
     }
 }
 
-/* Either of the two, the newest as well: the log reaches back to the other one. */
+/* One root may be unreadable, even the newest, because the WAL reaches back to the other. */
 static void test_unreadable_root(void **state)
 {
     for (unsigned place = 0; place < 2; place++) {
@@ -446,193 +412,133 @@ static void test_unreadable_root(void **state)
     }
 }
 
-/* Writing a slab fails: what it holds moves elsewhere, also what is not being written. */
-static void test_relocation(void **state)
-{
-    struct store_test t;
-    with_data(&t, 14);
-    t_start_ok(&t);
-    uint64_t off;
-    struct sim_disk *d = t_find_data(&t, 0, 1000, &off);
-    t_append(&t, 0, ENTRY_WRITE, 1002, 3);
-    t_append(&t, 0, ENTRY_WRITE, 1006, 1);
-    t_commit_all(&t);
-    sim_disk_fail(d, SIM_WRITE, 0, 1, EIO);
-    t_checkpoint(&t);
-    assert_int_equal(t.fatal, 0);
-    uint64_t now;
-    struct sim_disk *to = t_find_data(&t, 0, 1000, &now);
-    assert_true(to != d || now != off);
-    t_check_image(&t, 0);
-    t_stop(&t);
-    struct t_audit a;
-    t_audit(&t, &a);
-    assert_int_equal(a.used - a.reachable, 1); /* nobody uses the bad one again */
-    t_start_ok(&t);
-    t_stop(&t);
-    t_free(&t);
-}
+/* ---- writes that fail ---- */
 
-/* The other place of the block's leaf, where the next checkpoint would write it, can't be written
- * any more. */
-static void refuse_leaf(struct store_test *t, uint64_t block)
-{
-    uint64_t off;
-    struct sim_disk *d = t_find_leaf(t, 0, block, &off);
-    assert_non_null(d);
-    sim_disk_refuse(d, off ^ BLOCK_SIZE, BLOCK_SIZE);
-}
-
-static void write_and_checkpoint(struct store_test *t, uint64_t block)
-{
-    t_append(t, 0, ENTRY_WRITE, block, 1);
-    t_commit_all(t);
-    t_checkpoint(t);
-}
-
-/* The same for a leaf. Others stand in its slab, and move with it: `lost` slabs are out of use
- * afterwards. */
-static void check_moved(struct store_test *t, uint64_t block, uint64_t lost)
+/* Checks that the store goes on without the retired places, also after a restart. */
+static void check_retired(struct store_test *t, uint64_t least, uint64_t most)
 {
     struct t_audit a;
-    for (unsigned i = 0; i < 3; i++) { /* to both of its new places */
-        write_and_checkpoint(t, block);
-        assert_int_equal(t->fatal, 0);
-    }
-    t_check_image(t, 0);
-    t_stop(t);
-    t_audit(t, &a);
-    assert_int_equal(a.used - a.reachable, lost);
-    assert_int_equal(a.bad_blocks, 0);
-    t_start_ok(t);
-    write_and_checkpoint(t, block);
+    for (unsigned i = 0; i < 3; i++)
+        write_and_checkpoint(t, 1000);
     assert_int_equal(t->fatal, 0);
+    assert_in_range(t_stats(t).retired_bytes / BLOCK_SIZE, least, most);
     t_check_image(t, 0);
     t_stop(t);
+    t_start_ok(t);
+    write_and_checkpoint(t, 1000);
+    t_stop(t);
+    assert_int_equal(t->fatal, 0);
+    t_audit(t, &a);
+    assert_in_range(a.root.retired_blocks, least, most);
+    assert_int_equal(a.bad_blocks, 0);
     t_free(t);
 }
 
-static void test_relocation_of_leaves(void **state)
+static void refuse_data(struct store_test *t, uint64_t block)
 {
-    for (unsigned both = 0; both < 2; both++) {
-        struct store_test t;
-        with_data(&t, 40 + both);
-        assert_int_equal(t_start(&t), 0); /* no leaf is in memory */
-        refuse_leaf(&t, 1000);
-        if (both) {
-            refuse_leaf(&t, 100);
-            t_append(&t, 0, ENTRY_WRITE, 101, 1);
-        }
-        check_moved(&t, 1000, 1);
-    }
+    uint64_t off;
+    struct sim_disk *d = t_find_data(t, 0, block, &off);
+    sim_disk_refuse(d, off, BLOCK_SIZE);
 }
 
-/* One that was never written stands in the slab of those before it. */
-static void test_relocation_of_a_new_leaf(void **state)
+/* The blocks of a failed write get other places, and their neighbours stay. */
+static void test_blocks_get_other_places(void **state)
 {
     struct store_test t;
-    uint64_t off;
-    with_data(&t, 42);
+    uint64_t before[2], after[2];
+    with_data(&t, 14);
     t_start_ok(&t);
-    struct sim_disk *d = t_find_leaf(&t, 0, 1000, &off);
-    sim_disk_refuse(d, off / SLAB_BYTES * SLAB_BYTES + 4 * BLOCK_SIZE, 2 * BLOCK_SIZE);
-    check_moved(&t, 1024, 1);
+    t_find_data(&t, 0, 1003, &before[0]);
+    t_find_data(&t, 0, 1006, &before[1]);
+    refuse_data(&t, 1003);
+    t_append(&t, 0, ENTRY_WRITE, 1002, 3);
+    write_and_checkpoint(&t, 1006);
+    t_find_data(&t, 0, 1003, &after[0]);
+    t_find_data(&t, 0, 1006, &after[1]);
+    assert_true(after[0] != before[0] && after[1] == before[1]);
+    check_retired(&t, 3, 3);
 }
 
-/* The new place can't be written either. */
-static void test_relocation_of_leaves_is_tried_again(void **state)
+/* The data is written first. Then the write of the leaf and the page of heads fails several times,
+ * each time at other places. */
+static void test_map_pages_get_other_places(void **state)
 {
-    for (unsigned times = 2; times < 6; times++) {
+    for (unsigned times = 1; times <= 5; times++) {
         struct store_test t;
-        uint64_t off;
         with_data(&t, 43);
-        t_start_ok(&t);
-        struct sim_disk *d = t_find_leaf(&t, 0, 1000, &off);
-        sim_disk_fail(d, SIM_WRITE, 1, times, EIO); /* data comes first */
+        assert_int_equal(t_start(&t), 0);
+        sim_disk_fail(t_extent(&t, 0), SIM_WRITE, 1, times == 5 ? UINT32_MAX : times, EIO);
         write_and_checkpoint(&t, 1000);
-        if (times <= RELOCATE_TRIES) {
-            assert_int_equal(t.fatal, 0);
-            check_moved(&t, 1000, times);
+        if (times < 5) {
+            check_retired(&t, times, 2 * times);
             continue;
         }
         assert_int_equal(t.fatal, -EIO);
+        sim_disk_fail(t_extent(&t, 0), SIM_WRITE, 0, 0, EIO);
         t_crash(&t, SIM_POWER);
         t_start_ok(&t);
-        check_moved(&t, 1000, 0);
+        check_retired(&t, 0, 0);
     }
 }
 
-/* What can't be read of the others is damage that peers repair, and keeps nothing from moving. */
-static void test_relocation_beside_a_rotten_leaf(void **state)
+/* An unreadable leaf is damage that peers repair. It does not stop the checkpoint. */
+static void test_failed_write_beside_an_unreadable_leaf(void **state)
 {
     struct store_test t;
     uint64_t off;
     with_data(&t, 44);
     assert_int_equal(t_start(&t), 0);
-    refuse_leaf(&t, 1000);
+    refuse_data(&t, 1000);
     struct sim_disk *d = t_find_leaf(&t, 0, 100, &off);
     sim_disk_spoil(d, off, BLOCK_SIZE);
-    sim_disk_spoil(t.meta, (t.store->root->checkpoint & 1) * BLOCK_SIZE,
-                   BLOCK_SIZE); /* the first that is asked whether the disk is silent */
+    /* One bad page for the disk probe does not mean that the disk has failed. */
+    sim_disk_spoil(t.meta, META_PROBE_PAGE * BLOCK_SIZE, BLOCK_SIZE);
+    t_append(&t, 0, ENTRY_WRITE, 101, 1);
     write_and_checkpoint(&t, 1000);
     assert_int_equal(t.fatal, 0);
-    assert_int_equal(t.bad_reported, 512);
-    for (uint64_t b = 0; b < 512; b++) {
-        repair(&t, b, t.group[0].last);
-        assert_int_equal(repair_result, 0);
-    }
-    check_moved(&t, 1000, 2); /* and the one slab that the rotten leaf mapped */
+    assert_int_equal(t.bad_reported, CHUNK_BLOCKS - 1);
+    repair_range(&t, 0, CHUNK_BLOCKS);
+    check_retired(&t, 1, 1);
 }
 
-/* A disk that gives nothing for a while has lost nothing. */
-static void test_a_silent_disk_is_not_damaged(void **state)
+/* If the whole disk fails to read for a while, the store stops instead of replacing the map. */
+static void test_a_failed_disk_is_not_damage(void **state)
 {
-    for (unsigned leaves = 0; leaves < 2; leaves++) {
-        struct store_test t;
-        uint64_t off;
-        with_data(&t, 46 + leaves);
-        assert_int_equal(t_start(&t), 0);
-        struct sim_disk *d = t_find_data(&t, 0, 1000, &off);
-        if (leaves) {
-            refuse_leaf(&t, 1000);
-        } else {
-            struct store_read r;
-            t_read_now(&t, 0, 1000, 1, &r); /* the leaf is in memory */
-            buf_unref(r.buf);
-            sim_disk_refuse(d, off, BLOCK_SIZE);
-        }
-        t_append(&t, 0, ENTRY_WRITE, 1000, 1);
-        t_commit_all(&t);
-        sim_disk_fail(d, SIM_READ, 0, UINT32_MAX, EIO);
-        sim_disk_fail(t.meta, SIM_READ, 0, UINT32_MAX, EIO);
-        t_checkpoint(&t);
-        assert_int_equal(t.fatal, -EIO);
-        assert_int_equal(t.bad_reported, 0);
-        sim_disk_fail(d, SIM_READ, 0, 0, EIO);
-        sim_disk_fail(t.meta, SIM_READ, 0, 0, EIO);
-        t_crash(&t, SIM_POWER);
-        t_start_ok(&t);
-        check_moved(&t, 1000, 1);
-    }
+    struct store_test t;
+    with_data(&t, 46);
+    assert_int_equal(t_start(&t), 0);
+    t_append(&t, 0, ENTRY_WRITE, 1000, 1);
+    t_commit_all(&t);
+    sim_disk_fail(t_extent(&t, 0), SIM_READ, 0, UINT32_MAX, EIO);
+    sim_disk_fail(t.meta, SIM_READ, 0, UINT32_MAX, EIO);
+    t_checkpoint(&t);
+    assert_int_equal(t.fatal, -EIO);
+    t_run(&t, NS_PER_S);
+    assert_int_equal(t.bad_reported, 0);
+    sim_disk_fail(t_extent(&t, 0), SIM_READ, 0, 0, EIO);
+    sim_disk_fail(t.meta, SIM_READ, 0, 0, EIO);
+    t_crash(&t, SIM_POWER);
+    t_start_ok(&t);
+    t_end(&t);
 }
 
-static void test_crash_while_leaves_move(void **state)
+static void test_crash_while_blocks_get_other_places(void **state)
 {
     unsigned crashes = 0;
     for (bool crashed = true; crashed; crashes += crashed) {
         struct store_test t;
         with_data(&t, 50 + crashes);
         t_start_ok(&t);
-        refuse_leaf(&t, 1000);
-        t.events = 0;
-        t.crash_at = crashes + 1;
+        refuse_data(&t, 1000);
+        t.crash_at = t.events + crashes + 1;
         write_and_checkpoint(&t, 1000);
         crashed = t.crashed;
         t.crash_at = 0;
         assert_int_equal(t.fatal, 0);
         t_crash(&t, SIM_POWER);
+        t_audit(&t, &(struct t_audit){0});
         t_start_ok(&t);
-        check_moved(&t, 1000, 1);
+        check_retired(&t, 1, 1);
     }
     assert_true(crashes > 20);
 }
@@ -660,36 +566,32 @@ static void test_fatal_errors(void **state)
         t_crash(&t, SIM_POWER);
         t_start_ok(&t);
         t_check_image(&t, 0);
-        t_stop(&t);
-        t_audit_clean(&t);
-        t_free(&t);
+        t_end(&t);
     }
 }
 
 int main(int argc, char **argv)
 {
-    if (argc > 1) /* one test, by name or pattern */
+    if (argc > 1) /* The name of a test, or a pattern. */
         cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_every_second_block),
         cmocka_unit_test(test_rotten_data_is_found_and_repaired),
         cmocka_unit_test(test_repair_waits_and_yields),
         cmocka_unit_test(test_unreadable_block),
+        cmocka_unit_test(test_every_second_block),
         cmocka_unit_test(test_rotten_leaf),
+        cmocka_unit_test(test_rotten_heads),
         cmocka_unit_test(test_unreadable_leaf_comes_back),
-        cmocka_unit_test(test_misdirected_leaf),
-        cmocka_unit_test(test_stale_leaf),
-        cmocka_unit_test(test_stale_meta_is_refused),
+        cmocka_unit_test(test_wrong_leaf),
+        cmocka_unit_test(test_older_meta_page_is_refused),
         cmocka_unit_test(test_rotten_meta_is_refused),
         cmocka_unit_test(test_unreadable_meta),
         cmocka_unit_test(test_unreadable_root),
-        cmocka_unit_test(test_relocation),
-        cmocka_unit_test(test_relocation_of_leaves),
-        cmocka_unit_test(test_relocation_of_a_new_leaf),
-        cmocka_unit_test(test_relocation_of_leaves_is_tried_again),
-        cmocka_unit_test(test_relocation_beside_a_rotten_leaf),
-        cmocka_unit_test(test_a_silent_disk_is_not_damaged),
-        cmocka_unit_test(test_crash_while_leaves_move),
+        cmocka_unit_test(test_blocks_get_other_places),
+        cmocka_unit_test(test_map_pages_get_other_places),
+        cmocka_unit_test(test_failed_write_beside_an_unreadable_leaf),
+        cmocka_unit_test(test_a_failed_disk_is_not_damage),
+        cmocka_unit_test(test_crash_while_blocks_get_other_places),
         cmocka_unit_test(test_fatal_errors),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,49 +1,40 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Large writes go to disk once (docs/internals/large-writes.md): what is written where, crashes at
- * every event, slabs that can't be written, entries that are cut, values for peers, space. What
- * rots: test_store_large_rot.c. */
+/* Large writes go to disk once (docs/internals/large-writes.md). These tests cover crashes, failed
+ * writes, cuts, values for peers, and space. test_store_large_rot.c covers rot. */
 #include "tests/lib/store/large_harness.h"
 
 #include <errno.h>
-
-static uint64_t wal_bytes(struct store_test *t)
-{
-    struct store_stats st;
-    store_get_stats(t->store, &st);
-    return st.wal.bytes;
-}
 
 static void test_written_once(void **state)
 {
     struct store_test t;
     large_begin(&t, 1);
-    uint64_t wal = wal_bytes(&t);
+    uint64_t wal = t_stats(&t).wal.bytes;
     t_append(&t, 0, ENTRY_WRITE, 32, 64);
+    t_append(&t, 0, ENTRY_WRITE, 250, 61); /* Neither end is aligned, and it spans two chunks. */
+    t_append(&t, 0, ENTRY_WRITE, 1001, 16);
     t_settle(&t);
-    assert_int_equal(t.store->large_bytes, 4 * SLAB_BYTES);
-    assert_true(wal_bytes(&t) - wal <= 2 * BLOCK_SIZE);
-    t_append(&t, 0, ENTRY_WRITE, 150, 60); /* 10 blocks, 3 slabs, 2 blocks */
-    t_settle(&t);
-    assert_int_equal(large_slot(&t, 2)->ref->n, 3);
-    assert_int_equal(t.store->large_bytes, 7 * SLAB_BYTES);
-    t_append(&t, 0, ENTRY_WRITE, 1001, 20); /* no whole slab is in it */
-    assert_null(large_slot(&t, 3)->ref);
+    assert_int_equal(large_slabs(&t, 2)->n, 4);
+    assert_int_equal(t_stats(&t).large_bytes, (64 + 61 + 16) * BLOCK_SIZE);
+    assert_true(t_stats(&t).wal.bytes - wal <= 2 * BLOCK_SIZE);
+    t_append(&t, 0, ENTRY_WRITE, 1024, 15);
+    assert_null(large_slabs(&t, 4));
     t_commit_all(&t);
-    t_check_image(&t, 0); /* from the slabs, before any leaf maps them */
+    t_check_image(&t, 0); /* No leaf refers to the slabs yet. */
     t_check_values(&t, 0);
-    t_append(&t, 0, ENTRY_WRITE, 33, 2); /* in place, later */
-    t_append(&t, 0, ENTRY_ZERO, 160, 3);
+    t_append(&t, 0, ENTRY_WRITE, 33, 2);
+    t_append(&t, 0, ENTRY_ZERO, 260, 3);
     t_commit_all(&t);
     t_check_image(&t, 0);
-    uint64_t before = t.store->write_back_bytes;
     t_checkpoint(&t);
-    assert_true(t.store->write_back_bytes - before < 4 * SLAB_BYTES);
-    t_check_image(&t, 0);
-    t_check_changed(&t, 0);
+    assert_int_equal(t_stats(&t).write_back_bytes, (15 + 2) * BLOCK_SIZE);
+    /* The unused rest of a slab is free again. */
+    assert_int_equal(store_used_bytes(t.store, 1), (64 + 61 + 16 + 15) * BLOCK_SIZE);
     large_end(&t);
 }
 
-/* Writes over large ones in small, in large, in part, by trims; cut ones; over checkpoints. */
+/* Large writes are overwritten by small and large writes, trimmed and cut, across three
+ * checkpoints. */
 static void history(struct store_test *t)
 {
     t_append(t, 0, ENTRY_WRITE, 0, 64);
@@ -52,10 +43,10 @@ static void history(struct store_test *t)
     t_checkpoint(t);
     t_append(t, 0, ENTRY_WRITE, 16, 32);
     t_append(t, 0, ENTRY_WRITE, 20, 2);
-    t_append(t, 0, ENTRY_WRITE, 16, 16); /* the same slab twice in one generation */
-    t_append(t, 0, ENTRY_WRITE, 3, 1);   /* in place */
+    t_append(t, 0, ENTRY_WRITE, 16, 16); /* The same blocks twice in one generation. */
+    t_append(t, 0, ENTRY_WRITE, 3, 1);   /* It is written in place. */
     t_commit_all(t);
-    t_append(t, 0, ENTRY_WRITE, 40, 40); /* waits */
+    t_append(t, 0, ENTRY_WRITE, 40, 40); /* It stays uncommitted. */
     t_checkpoint(t);
     t_append(t, 0, ENTRY_WRITE, 320, 16);
     t_settle(t);
@@ -81,8 +72,9 @@ static void crash_everywhere(enum sim_crash how, uint64_t seed, uint64_t step)
         bool crashed = t.crashed;
         t.crash_at = 0;
         t_crash(&t, how);
+        t_audit_clean(&t);
         t_start_ok(&t);
-        t_crash(&t, SIM_POWER); /* what was read is durable by now */
+        t_crash(&t, SIM_POWER); /* The state that recovery found must be durable. */
         t_start_ok(&t);
         crashes += crashed;
         large_end(&t);
@@ -105,49 +97,49 @@ static void test_kill_at_every_other_event(void **state)
 static unsigned runs_in_flight(const struct store_test *t)
 {
     unsigned n = 0;
-    list_for_each(l, &t->store->large_runs)
+    list_for_each(l, &t->store->large.runs)
         n++;
-    return n - (t->store->open_run != NULL);
+    return n - (t->store->large.open_run != NULL);
 }
 
-/* Wherever in the volume they belong. A long one waits for nobody. */
+/* Adjacent slabs are written together, regardless of their addresses in the volume. A long run is
+ * submitted at once. */
 static void test_the_slabs_of_a_batch_are_one_write(void **state)
 {
     struct store_test t;
     large_begin(&t, 3);
     large_set_durable_ns(&t, NS_PER_S);
     for (unsigned i = 0; i < 5; i++)
-        t_append(&t, 0, ENTRY_WRITE, 500 * i, 31);
+        t_append(&t, 0, ENTRY_WRITE, 500 * i, 16);
     assert_int_equal(runs_in_flight(&t), 0);
     t_run(&t, 10 * NS_PER_MS);
-    assert_true(runs_in_flight(&t) == 1 && !t.store->open_run);
+    assert_true(runs_in_flight(&t) == 1 && !t.store->large.open_run);
     for (unsigned i = 0; i < 9; i++)
         t_append(&t, 0, ENTRY_WRITE, 32 * i, 16);
-    assert_true(runs_in_flight(&t) == 2 && t.store->open_run);
-    t.store->slab_cursor++; /* the next one is no neighbour */
+    assert_true(runs_in_flight(&t) == 2 && t.store->large.open_run);
+    t.store->allocator.cursor[FREE_SLABS]++; /* The next slab is not adjacent. */
     t_append(&t, 0, ENTRY_WRITE, 1600, 16);
     assert_int_equal(runs_in_flight(&t), 3);
     t_settle(&t);
-    assert_int_equal(t.store->large_bytes, 15 * SLAB_BYTES);
+    assert_int_equal(t_stats(&t).large_bytes, 15 * SLAB_BYTES);
     t_crash(&t, SIM_POWER);
     t_start_ok(&t);
     assert_true(t.group[0].last == 15 && t.group[0].n_lost == 0);
     large_end(&t);
 }
 
-/* All of them go to the WAL after all, but for one that was cut before its slab was even submitted.
- */
+/* The values go to the WAL, except that of the entry that was cut before its slab was submitted. */
 static void test_one_write_fails_for_several_entries(void **state)
 {
     struct store_test t;
     large_begin(&t, 4);
-    sim_disk_fail(sim_dir_find(t.dir, "extents/00000"), SIM_WRITE, 0, 1, EIO);
+    sim_disk_fail(t_extent(&t, 0), SIM_WRITE, 0, 1, EIO);
     for (unsigned i = 0; i < 3; i++)
-        t_append(&t, 0, ENTRY_WRITE, 160 * i, 18);
+        t_append(&t, 0, ENTRY_WRITE, 160 * i, 16);
     assert_int_equal(runs_in_flight(&t), 0);
     t_cut(&t, 0, 3);
     t_settle(&t);
-    assert_true(!large_slot(&t, 1)->ref && !large_slot(&t, 2)->ref && t.store->large_bytes == 0);
+    assert_true(!large_slabs(&t, 1) && !large_slabs(&t, 2) && t_stats(&t).large_bytes == 0);
     t_crash(&t, SIM_POWER);
     t_start_ok(&t);
     assert_true(t.group[0].last == 2 && t.group[0].n_lost == 0);
@@ -156,22 +148,23 @@ static void test_one_write_fails_for_several_entries(void **state)
     t_check_image(&t, 0);
     t_stop(&t);
     assert_int_equal(t.fatal, 0);
+    t_audit(&t, &(struct t_audit){0});
     t_free(&t);
 }
 
-/* The value goes to the WAL after all; the slab is never used again. */
+/* The value goes to the WAL, and its slabs are retired. */
 static void test_slab_that_cannot_be_written(void **state)
 {
     struct store_test t;
     large_begin(&t, 2);
-    struct sim_disk *extent = sim_dir_find(t.dir, "extents/00000");
+    struct sim_disk *extent = t_extent(&t, 0);
     sim_disk_fail(extent, SIM_WRITE, 0, 1, EIO);
-    t_append(&t, 0, ENTRY_WRITE, 8, 40);
-    t.store->slab_cursor++; /* the same batch, another write */
+    t_append(&t, 0, ENTRY_WRITE, 8, 48);
+    t.store->allocator.cursor[FREE_SLABS]++; /* The same batch gets a second write. */
     t_append(&t, 0, ENTRY_WRITE, 100, 40);
     t_settle(&t);
-    assert_null(large_slot(&t, 1)->ref);
-    assert_non_null(large_slot(&t, 2)->ref);
+    assert_null(large_slabs(&t, 1));
+    assert_non_null(large_slabs(&t, 2));
     t_check_values(&t, 0);
     t_crash(&t, SIM_POWER);
     t_start_ok(&t);
@@ -180,20 +173,20 @@ static void test_slab_that_cannot_be_written(void **state)
     t_check_image(&t, 0);
     sim_disk_fail(extent, SIM_WRITE, 0, 1, EIO);
     t_append(&t, 0, ENTRY_WRITE, 200, 64);
-    t_cut(&t, 0, t.group[0].last); /* while it is written */
+    t_cut(&t, 0, t.group[0].last); /* Its slabs are still being written. */
     t_append(&t, 0, ENTRY_WRITE, 200, 33);
     t_commit_all(&t);
     t_check_image(&t, 0);
     t_stop(&t);
     struct t_audit a;
     t_audit(&t, &a);
-    assert_true(a.used >= a.reachable);
+    assert_in_range(a.root.retired_blocks, 64, 48 + 64);
     assert_int_equal(t.fatal, 0);
     t_free(&t);
 }
 
-/* ... while the entry before it is still being written: it comes again in a batch that vouches for
- * its first record. */
+/* The write fails while an earlier entry is still being written. The value must go to a batch that
+ * confirms its first record. */
 static void test_slab_that_cannot_be_written_behind_another(void **state)
 {
     for (unsigned crash = 0; crash < 2; crash++) {
@@ -203,12 +196,12 @@ static void test_slab_that_cannot_be_written_behind_another(void **state)
         t_append(&t, 0, ENTRY_WRITE, 0, 64);
         t_run(&t, 5 * NS_PER_MS);
         large_set_durable_ns(&t, NS_PER_MS);
-        sim_disk_fail(sim_dir_find(t.dir, "extents/00000"), SIM_WRITE, 0, 1, EIO);
+        sim_disk_fail(t_extent(&t, 0), SIM_WRITE, 0, 1, EIO);
         t_append(&t, 0, ENTRY_WRITE, 100, 40);
         t_run(&t, 20 * NS_PER_MS);
-        assert_true(t.store->n_failed == 1 && large_slot(&t, 2)->ref);
+        assert_true(t.store->large.barrier.n_failed == 1 && large_slabs(&t, 2));
         t_settle(&t);
-        assert_true(t.store->n_failed == 0 && !large_slot(&t, 2)->ref);
+        assert_true(t.store->large.barrier.n_failed == 0 && !large_slabs(&t, 2));
         t_crash(&t, crash ? SIM_KILL : SIM_POWER);
         t_start_ok(&t);
         assert_int_equal(t.group[0].n_lost, 0);
@@ -221,11 +214,12 @@ static void test_slab_that_cannot_be_written_behind_another(void **state)
         t_check_image(&t, 0);
         t_stop(&t);
         assert_int_equal(t.fatal, 0);
+        t_audit(&t, &(struct t_audit){0});
         t_free(&t);
     }
 }
 
-/* Whatever became of it, its space comes back. */
+/* The slabs of an entry that is cut become free, whenever the cut arrives. */
 static void test_cut_slabs_come_back(void **state)
 {
     for (unsigned variant = 0; variant < 3; variant++) {
@@ -234,19 +228,19 @@ static void test_cut_slabs_come_back(void **state)
         t_append(&t, 0, ENTRY_WRITE, 0, 64);
         t_commit_all(&t);
         t_checkpoint(&t);
-        uint64_t free_slabs = t.store->slabs_free;
+        uint64_t free_bytes = t_stats(&t).free_bytes;
         t_append(&t, 0, ENTRY_WRITE, 0, 64);
         t_append(&t, 0, ENTRY_WRITE, 16, 16);
         if (variant > 0)
             t_settle(&t);
         if (variant > 1)
-            t_checkpoint(&t); /* it waits for its commit over a root */
+            t_checkpoint(&t); /* The entries stay uncommitted across a root. */
         t_cut(&t, 0, 2);
         t_settle(&t);
         t_checkpoint(&t);
         t_checkpoint(&t);
-        assert_int_equal(t.store->n_loose, 0);
-        assert_int_equal(t.store->slabs_free, free_slabs);
+        assert_int_equal(t.store->allocator.loose_blocks, 0);
+        assert_int_equal(t_stats(&t).free_bytes, free_bytes);
         large_end(&t);
     }
 }
@@ -254,10 +248,10 @@ static void test_cut_slabs_come_back(void **state)
 static bool is_over(void *user)
 {
     struct store_test *t = user;
-    return t->crashed || list_empty(&t->store->large_writes);
+    return t->crashed || list_empty(&t->store->large.writes);
 }
 
-static bool is_one_of(uint32_t slab, const struct slot_ref *ref)
+static bool is_one_of(uint32_t slab, const struct large_value *ref)
 {
     for (uint32_t i = 0; i < ref->n; i++)
         if (ref->slab[i] == slab)
@@ -265,9 +259,8 @@ static bool is_one_of(uint32_t slab, const struct slot_ref *ref)
     return false;
 }
 
-/* Cut while its slabs are being written: they are nobody else's until that is over, whoever needs
- * some, and free with the next root. A crash meanwhile lets the write land in slabs that are free,
- * or nobody's yet. */
+/* An entry is cut while its slabs are being written. They must not be reused before that write has
+ * ended, and become free with the next root. After a crash, the late write must do no harm. */
 static void test_cut_while_it_is_written(void **state)
 {
     for (unsigned variant = 0; variant < 4; variant++) {
@@ -276,62 +269,64 @@ static void test_cut_while_it_is_written(void **state)
         t_append(&t, 0, ENTRY_WRITE, 0, 64);
         t_commit_all(&t);
         t_checkpoint(&t);
-        uint64_t free_slabs = t.store->slabs_free;
+        uint64_t free_bytes = t_stats(&t).free_bytes;
         large_set_durable_ns(&t, 3 * NS_PER_S);
         t_append(&t, 0, ENTRY_WRITE, 0, 64);
-        struct slot_ref old = *large_slot(&t, 2)->ref;
+        struct large_value old = *large_slabs(&t, 2);
         t_run(&t, 10 * NS_PER_MS);
         large_set_durable_ns(&t, NS_PER_MS);
-        assert_false(list_empty(&t.store->large_writes));
+        assert_false(list_empty(&t.store->large.writes));
         t_cut(&t, 0, 2);
-        t.store->slab_cursor = old.slab[0]; /* where the allocator looks next */
+        t.store->allocator.cursor[FREE_SLABS] = old.slab[0]; /* The allocator looks there next. */
         store_checkpoint(t.store);
         for (unsigned i = 0; i < 8; i++) {
             t_append(&t, 0, ENTRY_WRITE, 16 * i, 20);
-            const struct slot_ref *ref = large_slot(&t, 2 + i)->ref;
+            const struct large_value *ref = large_slabs(&t, 2 + i);
             assert_non_null(ref);
             for (uint32_t k = 0; k < ref->n; k++)
                 assert_false(is_one_of(ref->slab[k], &old));
         }
         t_run(&t, NS_PER_S);
-        assert_false(list_empty(
-            &t.store->large_writes)); /* still on its way, and so none of these is durable */
+        assert_false(list_empty(&t.store->large.writes));
         for (uint32_t k = 0; k < old.n; k++)
-            assert_true(bit_get(t.store->used, old.slab[k]));
+            assert_true(allocator_is_loose(&t.store->allocator, old.slab[k] * SLAB_BLOCKS));
         if (variant > 1) {
             t_crash(&t, variant == 2 ? SIM_POWER : SIM_KILL);
             t_start_ok(&t);
         } else {
             assert_true(sim_run_until(t.world, is_over, &t, 10 * NS_PER_S));
-            assert_true(bit_get(t.store->used, old.slab[0])); /* with the next root */
+            assert_true(allocator_is_loose(&t.store->allocator,
+                                           old.slab[0] * SLAB_BLOCKS)); /* It needs another root. */
         }
         t_commit_all(&t);
         t_check_image(&t, 0);
         t_checkpoint(&t);
         t_checkpoint(&t);
-        assert_int_equal(t.store->n_loose, 0);
-        assert_true(t.store->slabs_free >=
-                    free_slabs - 8); /* what is mapped for the first time since */
+        assert_int_equal(t.store->allocator.loose_blocks, 0);
+        assert_true(t_stats(&t).free_bytes >= free_bytes - (16 * 7 + 20 - 64) * BLOCK_SIZE);
         large_end(&t);
     }
 }
 
-/* Committed, written over in place by newer blocks whose checkpoint never came to its end: no rot,
- * and nothing is undone. */
+/* Newer blocks overwrite the slabs in place, but their checkpoint does not finish. Recovery must
+ * not take that for rot or for a torn write. */
 static void test_written_over_in_place_before_the_root(void **state)
 {
     struct store_test t;
     large_begin(&t, 22);
     t_append(&t, 0, ENTRY_WRITE, 0, 64);
+    t_commit_all(&t);
+    t_checkpoint(&t);
     t_append(&t, 0, ENTRY_WRITE, 7, 3);
     t_append(&t, 0, ENTRY_WRITE, 31, 2);
     t_commit_all(&t);
-    sim_disk_timing(t.meta)->write_ns = (struct sim_range){100 * NS_PER_S, 100 * NS_PER_S};
+    t_set_meta_write_ns(&t, 100 * NS_PER_S);
     store_checkpoint(t.store);
-    t_run(&t, 2 * NS_PER_S); /* the data is there, the checkpoint is not */
-    assert_true(t.store->write_back_bytes >= 5 * BLOCK_SIZE && t.store->checkpoints_done == 0);
+    t_run(&t, 2 * NS_PER_S); /* The data is written, but the root is not. */
+    assert_true(t_stats(&t).write_back_bytes >= 5 * BLOCK_SIZE &&
+                t_stats(&t).checkpoints_done == 1);
     t_crash(&t, SIM_KILL);
-    sim_disk_timing(t.meta)->write_ns = (struct sim_range){NS_PER_MS, NS_PER_MS};
+    t_set_meta_write_ns(&t, NS_PER_MS);
     t_start_ok(&t);
     assert_int_equal(t.group[0].n_lost, 0);
     assert_int_equal(store_applied(t.store, 1), 3);
@@ -339,8 +334,8 @@ static void test_written_over_in_place_before_the_root(void **state)
     large_end(&t);
 }
 
-/* A peer gets a value that was replaced as long as nobody needs its slabs; not one that newer
- * blocks were written into, which is the end of the log. */
+/* A peer can get a replaced value until its slabs are needed. If a block is overwritten in place,
+ * the floor rises above the value. */
 static void test_values_of_what_was_replaced(void **state)
 {
     struct store_test t;
@@ -354,159 +349,163 @@ static void test_values_of_what_was_replaced(void **state)
     t_commit_all(&t);
     t_checkpoint(&t);
     for (uint64_t n = 1; n <= 4; n++)
-        assert_int_equal(large_value_of(&t, n), 0);
+        assert_int_equal(t_value_error(&t, 0, n), 0);
     t_append(&t, 0, ENTRY_WRITE, 70, 1);
     t_commit_all(&t);
-    assert_int_equal(large_value_of(&t, 2), 0); /* not yet in place */
+    assert_int_equal(t_value_error(&t, 0, 2), 0); /* The new block is still in the overlay. */
     t_checkpoint(&t);
     assert_int_equal(t.group[0].floor, 2);
-    assert_int_equal(large_value_of(&t, 2), -ENOENT);
-    assert_int_equal(large_value_of(&t, 3), 0);
+    assert_int_equal(t_value_error(&t, 0, 2), -ENOENT);
+    assert_int_equal(t_value_error(&t, 0, 3), 0);
     t_crash(&t, SIM_POWER);
     t_start_ok(&t);
-    assert_int_equal(large_value_of(&t, 3), 0);
-    assert_int_equal(large_value_of(&t, 4), 0);
+    assert_int_equal(t_value_error(&t, 0, 3), 0);
+    assert_int_equal(t_value_error(&t, 0, 4), 0);
     large_end(&t);
 }
 
-/* No slabs to spare: as before, and nothing is refused. */
+/* Small writes fill the unused rest of a large write's last slab. Its value stays in the log. */
+static void test_the_rest_of_a_slab_is_reused(void **state)
+{
+    struct store_test t;
+    uint64_t slab, off;
+    large_begin(&t, 19);
+    t_append(&t, 0, ENTRY_WRITE, 0, 17);
+    t_commit_all(&t);
+    t_checkpoint(&t);
+    large_slab_at(&t, 1, 1, &slab);
+    t_append(&t, 0, ENTRY_WRITE, 100, 15);
+    t_append(&t, 0, ENTRY_WRITE, 200, 15);
+    t_commit_all(&t);
+    t_checkpoint(&t);
+    t_find_data(&t, 0, 100, &off);
+    assert_in_range(off, slab + BLOCK_SIZE, slab + SLAB_BYTES - 1);
+    t_append(&t, 0, ENTRY_WRITE, 100, 1); /* It is written in place. */
+    t_commit_all(&t);
+    t_checkpoint(&t);
+    assert_int_equal(t_value_error(&t, 0, 1), 0);
+    large_end(&t);
+}
+
+/* Without spare slabs, a large write goes through the WAL instead of being refused. */
 static void test_nearly_full(void **state)
 {
     struct store_test t;
     t_init(&t, 24);
-    t.n_extents = 1;
-    t.capacity_bytes = t.extent_bytes;
+    t.wal_bytes = WAL_MIN_BYTES;
+    t_set_extents(&t, 1, 16 * MIB);
     t_format(&t);
     t_start_ok(&t);
     t_create(&t, 3000);
     t_settle(&t);
-    for (unsigned i = 0; i < 5; i++) {
+    for (unsigned i = 0; i < 11; i++) {
         t_append(&t, 0, ENTRY_WRITE, 256 * i, 256);
         t_commit_all(&t);
     }
-    uint64_t once = t.store->large_bytes;
+    uint64_t once = t_stats(&t).large_bytes;
     for (unsigned i = 0; i < 30; i++) {
-        t_append(&t, 0, ENTRY_WRITE, 64 * (i % 20), 64);
+        t_append(&t, 0, ENTRY_WRITE, 256 * (i % 11), 256);
         t_commit_all(&t);
-        assert_true(t.group[0].credits.slabs > 0);
     }
-    assert_true(once > 0 && t.store->large_bytes < once + 30 * 4 * SLAB_BYTES);
+    assert_true(once > 0 && t_stats(&t).large_bytes < once + 30 * MIB);
     large_end(&t);
 }
 
-/* What large writes hold until the next root is nobody's end: whoever needs slabs waits for it, and
- * is told that there are none only when there are none. */
+/* Starts a store of 32 MiB, whose group 0 has 4 MiB of data. */
+static void begin_32_mib(struct store_test *t, uint64_t seed)
+{
+    t_init(t, seed);
+    t->wal_bytes = 64 * MIB;
+    t_format(t);
+    t_start_ok(t);
+    t_create(t, 16384);
+    for (unsigned i = 0; i < 4; i++)
+        t_append(t, 0, ENTRY_WRITE, 256 * i, 256);
+    t_commit_all(t);
+    t_checkpoint(t);
+}
+
+/* The blocks that large writes replace become free with the next root. Until then the credits say
+ * that space is coming, and they stop saying so only when the disk is really full. */
 static void test_full_only_when_it_is(void **state)
 {
     struct store_test t;
-    t_init(&t, 26);
-    t.wal_bytes = 64u << 20;
-    t.n_extents = 1;
-    t.extent_bytes = 32u << 20; /* 512 slabs, 64 of them the reserve */
-    t.capacity_bytes = t.extent_bytes;
-    t_format(&t);
-    t_start_ok(&t);
-    t_create(&t, 16384);
-    t_settle(&t);
-    for (unsigned i = 0; i < 4; i++)
-        t_append(&t, 0, ENTRY_WRITE, 256 * i, 256);
-    t_commit_all(&t);
-    t_checkpoint(&t);
-    sim_disk_timing(t.meta)->write_ns = (struct sim_range){20 * NS_PER_MS, 20 * NS_PER_MS};
-    uint64_t n = 0, most = 0;
-    for (unsigned i = 0, waited = 0; waited < 100; i++) {
-        const struct credits *c = &t.group[0].credits;
-        if (c->slabs == 0 && !c->growing)
+    begin_32_mib(&t, 26);
+    t_set_meta_write_ns(&t, 20 * NS_PER_MS);
+    uint64_t end = 1024, most_loose = 0;
+    for (unsigned i = 0, waited = 0;; i++) {
+        struct credits c = t_credits(&t, 0);
+        most_loose = max_u64(most_loose, t.store->allocator.loose_blocks);
+        if (c.blocks < CHARGE_MAX_BLOCKS && !c.growing)
             break;
-        most = t.store->n_loose > most ? t.store->n_loose : most;
-        if (c->slabs == 0) {
+        if (c.blocks < CHARGE_MAX_BLOCKS) {
+            assert_true(++waited < 100);
             t_run(&t, 20 * NS_PER_MS);
-            waited++;
             continue;
         }
         waited = 0;
-        if (c->slabs > 32 && i % 2) {
-            t_append(&t, 0, ENTRY_WRITE, 256 * (i / 2 % 4), 256);
-            t_commit_all(&t);
-            continue;
-        }
-        t_append(&t, 0, ENTRY_WRITE, 1024 + 16 * n++, 1); /* a slab each */
+        t_append(&t, 0, ENTRY_WRITE, i % 2 ? 256 * (i / 2 % 4) : end, i % 2 ? 256 : 64);
+        end += i % 2 ? 0 : 64;
         t_commit_all(&t);
     }
-    assert_int_equal(t.group[0].credits.growing, 0);
-    assert_int_equal(t.store->n_loose + t.store->n_pending, 0);
-    assert_true(most > 32);
-    assert_in_range(t.store->slabs_free - t.store->slabs_reserved, 60,
-                    64); /* nothing but the reserve */
-    assert_true(n > 512 - 64 - 64 - 24);
-    sim_disk_timing(t.meta)->write_ns = (struct sim_range){NS_PER_MS, NS_PER_MS};
+    assert_true(most_loose > 512);
+    t_checkpoint(&t);
+    t_checkpoint(&t);
+    assert_true(store_is_full(t.store));
+    /* Only the reserve of about 4 MiB, the map and less than one large write are not data. */
+    assert_in_range(end * BLOCK_SIZE, 26 * MIB, 28 * MIB);
     large_end(&t);
 }
 
-/* Entries of a volume that nobody attaches any more wait for their commit, and hold slabs. They are
- * no reason to let the writers of another one wait for space: there is none. */
-static void test_full_beside_what_waits_for_ever(void **state)
+/* The entries of a volume without a front end stay uncommitted and keep their slabs. The writes of
+ * another volume must get ENOSPC instead of waiting for those slabs. */
+static void test_full_beside_uncommitted_entries(void **state)
 {
     struct store_test t;
-    t_init(&t, 28);
-    t.wal_bytes = 64u << 20;
-    t.n_extents = 1;
-    t.extent_bytes = 32u << 20;
-    t.capacity_bytes = t.extent_bytes;
-    t_format(&t);
-    t_start_ok(&t);
-    t_create(&t, 4096);
+    begin_32_mib(&t, 28);
     t_create(&t, 16384);
     for (unsigned i = 0; i < 4; i++)
         t_append(&t, 0, ENTRY_WRITE, 256 * i, 256);
-    t_commit_all(&t);
-    t_checkpoint(&t);
-    for (unsigned i = 0; i < 4; i++)
-        t_append(&t, 0, ENTRY_WRITE, 256 * i, 256);
     t_settle(&t);
-    assert_int_equal(t.store->n_loose, 64);
-    for (unsigned i = 0; t.group[1].credits.slabs > 0; i++) {
-        t_append(&t, 1, ENTRY_WRITE, 16 * i, 1);
+    assert_int_equal(t.store->allocator.loose_blocks, 1024);
+    for (unsigned i = 0; !store_is_full(t.store); i++) {
+        t_append(&t, 1, ENTRY_WRITE, 64 * i, 64);
         t_settle(&t);
         t_commit(&t, 1, t.group[1].last);
+        t_run(&t, 100 * NS_PER_MS);
     }
     t_run(&t, 30 * NS_PER_S);
-    assert_int_equal(t.group[1].credits.slabs, 0);
-    assert_int_equal(t.group[1].credits.growing, 0);
-    t_commit_all(&t); /* it was attached after all: what is replaced comes back */
-    assert_int_equal(t.group[1].credits.slabs, 0);
-    t_run(&t, 30 * NS_PER_S);
-    assert_true(t.group[1].credits.slabs > 0);
+    assert_true(t_credits(&t, 1).blocks < CHARGE_MAX_BLOCKS && !t_credits(&t, 1).growing);
+    t_commit_all(&t); /* Now the replaced blocks will become free. */
+    assert_true(t_credits(&t, 1).blocks < CHARGE_MAX_BLOCKS && t_credits(&t, 1).growing);
+    t_run(&t, NS_PER_S);
+    assert_true(t_credits(&t, 1).blocks >= 1024);
     large_end(&t);
 }
 
-/* Over and over a volume in sequence, clients being there, with some requests under way all the
- * time: what goes to the log is next to nothing, and checkpoints keep up with what is taken. */
+/* Clients overwrite a volume sequentially several times. Almost nothing goes to the WAL, because
+ * checkpoints free slabs fast enough. */
 static void test_in_sequence_for_long(void **state)
 {
     struct store_test t;
     t_init(&t, 25);
     t.wal_bytes = 64u << 20;
-    t.extent_bytes = 128u << 20;
-    t.n_extents = 3;
-    t.capacity_bytes = t.n_extents * t.extent_bytes;
-    t.options = (struct store_options){.overlay_bytes = 32u << 20, .leaf_cache_bytes = 1u << 20};
+    t_set_extents(&t, 3, 128 * MIB);
+    t.options = (struct store_options){.overlay_bytes = 32u << 20, .map_cache_bytes = 1u << 20};
     t_format(&t);
     t_start_ok(&t);
     uint64_t size = 32768; /* 128 MiB */
     t_create(&t, size);
     t_settle(&t);
-    for (uint32_t i = 0; i < t.n_extents; i++) { /* leaves are slow, one by one, on a busy disk */
-        char name[32];
-        snprintf(name, sizeof name, "extents/%05u", i);
-        sim_disk_timing(sim_dir_find(t.dir, name))->write_ns =
+    for (uint32_t i = 0; i < t.n_extents; i++) { /* The disk is busy, so write-back is slow. */
+        sim_disk_timing(t_extent(&t, i))->write_ns =
             (struct sim_range){20 * NS_PER_MS, 20 * NS_PER_MS};
     }
     uint64_t large = 0, wal = 0;
     for (unsigned i = 0; i < 4 * size / 256; i++) {
         if (i == size / 256) {
-            large = t.store->large_bytes;
-            wal = wal_bytes(&t);
+            large = t_stats(&t).large_bytes;
+            wal = t_stats(&t).wal.bytes;
         }
         store_note_client(t.store);
         t_append(&t, 0, ENTRY_WRITE, i * UINT64_C(256) % size, 256);
@@ -514,29 +513,27 @@ static void test_in_sequence_for_long(void **state)
         if (i % 8 == 7)
             t_commit_all(&t);
     }
-    large = t.store->large_bytes - large;
-    wal = wal_bytes(&t) - wal;
+    large = t_stats(&t).large_bytes - large;
+    wal = t_stats(&t).wal.bytes - wal;
     assert_true(large >= UINT64_C(3) * size * BLOCK_SIZE / 100 * 98);
     assert_true(wal <= UINT64_C(3) * size * BLOCK_SIZE / 100 * 5);
     large_end(&t);
 }
 
-/* Large writes that begin and end within slabs, and small ones of which the next leaves one block:
- * neither stays in memory as a whole. */
+/* The overlay keeps no data of large writes. Of a small write that is mostly overwritten, it keeps
+ * only the remaining blocks. */
 static void test_overlay_holds_what_it_counts(void **state)
 {
     struct store_test t;
     t_init(&t, 27);
     t.wal_bytes = 64u << 20;
-    t.extent_bytes = 128u << 20;
-    t.n_extents = 2;
-    t.capacity_bytes = t.n_extents * t.extent_bytes;
-    t.options = (struct store_options){.overlay_bytes = 32u << 20, .leaf_cache_bytes = 1u << 20};
+    t_set_extents(&t, 2, 128 * MIB);
+    t.options = (struct store_options){.overlay_bytes = 32u << 20, .map_cache_bytes = 1u << 20};
     t_format(&t);
     t_start_ok(&t);
     t_create(&t, 8192);
     t_settle(&t);
-    uint64_t before = arena_used_bytes(t.store->reactor->arena);
+    uint64_t before = arena_used_bytes(t.r->arena);
     for (unsigned i = 0; i < 8; i++)
         t_append(&t, 0, ENTRY_WRITE, i * 256 + 1, 254);
     for (unsigned i = 0; i < 64; i++)
@@ -546,9 +543,8 @@ static void test_overlay_holds_what_it_counts(void **state)
     t_run(&t, 100 * NS_PER_MS);
     struct store_stats full, empty;
     store_get_stats(t.store, &full);
-    assert_true(full.overlay_bytes >= (8 * 30 + 71) * BLOCK_SIZE);
-    assert_in_range(arena_used_bytes(t.store->reactor->arena) - before, 0,
-                    full.overlay_bytes + (128u << 10));
+    assert_true(full.overlay_bytes >= 71 * BLOCK_SIZE && full.overlay_bytes < 2 * 71 * BLOCK_SIZE);
+    assert_in_range(arena_used_bytes(t.r->arena) - before, 0, full.overlay_bytes + (128u << 10));
 
     store_checkpoint(t.store);
     t_run(&t, NS_PER_S);
@@ -558,8 +554,8 @@ static void test_overlay_holds_what_it_counts(void **state)
     large_end(&t);
 }
 
-/* Each volume's log keeps slabs that were replaced, for peers. Where several do, these are most of
- * what is free, and the store grows for large writes all the same. */
+/* The log of each volume keeps replaced slabs for peers. With several volumes these are most of the
+ * free space, so the store must grow for further large writes. */
 static void test_several_volumes_for_long(void **state)
 {
     struct store_test t;
@@ -568,7 +564,7 @@ static void test_several_volumes_for_long(void **state)
     t.extent_bytes = 32u << 20;
     t.n_extents = 3;
     t.capacity_bytes = 8 * t.extent_bytes;
-    t.options = (struct store_options){.overlay_bytes = 32u << 20, .leaf_cache_bytes = 1u << 20};
+    t.options = (struct store_options){.overlay_bytes = 32u << 20, .map_cache_bytes = 1u << 20};
     t_format(&t);
     t_start_ok(&t);
     for (unsigned g = 0; g < 3; g++)
@@ -577,58 +573,58 @@ static void test_several_volumes_for_long(void **state)
     uint64_t large = 0, entries = 1500;
     for (unsigned i = 0; i < 2 * entries; i++) {
         if (i == entries)
-            large = t.store->large_bytes;
+            large = t_stats(&t).large_bytes;
         store_note_client(t.store);
         t_append(&t, i % 3, ENTRY_WRITE, i / 3 * UINT64_C(256) % 1024, 256);
         t_run(&t, 2 * NS_PER_MS);
         if (i % 8 == 7)
             t_commit_all(&t);
     }
-    assert_true(t.store->large_bytes - large >= entries * 256 * BLOCK_SIZE / 100 * 98);
+    assert_true(t_stats(&t).large_bytes - large >= entries * 256 * BLOCK_SIZE / 100 * 98);
     large_end(&t);
 }
 
-/* Where others have nearly all of the memory, a small overlay takes the rest, and only a checkpoint
- * gives it back. */
+/* Other users have nearly all memory, and a small overlay takes the rest. Only a checkpoint frees
+ * it. */
 static void test_small_overlay_takes_the_last_memory(void **state)
 {
     struct store_test t;
     t_init(&t, 29);
     t.wal_bytes = 64u << 20;
-    t.extent_bytes = 16u << 20;
-    t.n_extents = T_EXTENTS;
-    t.capacity_bytes = t.n_extents * t.extent_bytes;
+
     t.options.overlay_bytes = 64u << 20;
     t_format(&t);
     t_start_ok(&t);
     t_create(&t, 50 * 256);
     t_settle(&t);
-    struct buf *others[111]; /* reads, say */
+    struct buf *others[111]; /* They stand for reads in flight. */
     for (unsigned i = 0; i < ARRAY_LEN(others); i++)
         others[i] = buf_alloc_must(t.r->arena, BUF_MAX_BYTES);
     unsigned n = 0;
     for (; store_has_room(t.store); n++) {
         assert_true(n < 50);
-        t_append_anyway(&t, 0, ENTRY_WRITE, n * 256, 2 * SLAB_BLOCKS - 1);
+        t_append_anyway(&t, 0, ENTRY_WRITE, n * 256, SLAB_BLOCKS - 1);
         t_commit_all(&t);
     }
     assert_true(n > 10);
-    assert_int_equal(t.store->checkpoints_done, 0);
-    t_run(&t, NS_PER_S); /* sooner than it would be made anyway */
-    assert_true(store_has_room(t.store));
+    assert_int_equal(t_stats(&t).checkpoints_done, 0);
+    uint64_t began_ns = sim_now(t.world);
+    t_append(&t, 0, ENTRY_WRITE, 0, 1);
+    assert_true(sim_now(t.world) - began_ns < NS_PER_S); /* This is less than checkpoint_idle_ns. */
     for (unsigned i = 0; i < ARRAY_LEN(others); i++)
         buf_unref(others[i]);
     t_check_image(&t, 0);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
 int main(int argc, char **argv)
 {
-    if (argc > 1) /* one test, by name or pattern */
+    if (argc > 1) /* The name of a test, or a pattern. */
         cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_written_once),
+        cmocka_unit_test(test_power_cut_at_every_event),
+        cmocka_unit_test(test_kill_at_every_other_event),
         cmocka_unit_test(test_the_slabs_of_a_batch_are_one_write),
         cmocka_unit_test(test_one_write_fails_for_several_entries),
         cmocka_unit_test(test_slab_that_cannot_be_written),
@@ -637,15 +633,14 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_cut_while_it_is_written),
         cmocka_unit_test(test_written_over_in_place_before_the_root),
         cmocka_unit_test(test_values_of_what_was_replaced),
+        cmocka_unit_test(test_the_rest_of_a_slab_is_reused),
         cmocka_unit_test(test_nearly_full),
         cmocka_unit_test(test_full_only_when_it_is),
-        cmocka_unit_test(test_full_beside_what_waits_for_ever),
+        cmocka_unit_test(test_full_beside_uncommitted_entries),
         cmocka_unit_test(test_in_sequence_for_long),
+        cmocka_unit_test(test_overlay_holds_what_it_counts),
         cmocka_unit_test(test_several_volumes_for_long),
         cmocka_unit_test(test_small_overlay_takes_the_last_memory),
-        cmocka_unit_test(test_overlay_holds_what_it_counts),
-        cmocka_unit_test(test_power_cut_at_every_event),
-        cmocka_unit_test(test_kill_at_every_other_event),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,22 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The store refuses to open when its files show that durable state is lost, and only then (store.md
- * §2 "Lost state"). */
+/* The store refuses to open if its files show that durable state is lost, and only then
+ * (docs/internals/store.md, "Lost state"). */
 #include "tests/lib/store/store_harness.h"
 
 #include <errno.h>
 
 #include "replica/store/disk/superblock.h"
 
+/* The writes are shorter than a slab, so their data goes to the WAL. */
 static void write_some(struct store_test *t, unsigned n)
 {
     for (unsigned i = 0; i < n; i++) {
-        t_append(t, 0, ENTRY_WRITE, i % 8 * 100 + 1,
-                 14); /* no whole slab: all of it goes to the WAL */
+        t_append(t, 0, ENTRY_WRITE, i % 8 * 100 + 1, 14);
         t_commit_all(t);
     }
 }
 
-/* A running store with one checkpoint. */
+/* Starts a store and writes one checkpoint. */
 static void begin(struct store_test *t, uint64_t seed)
 {
     t_begin(t, seed);
@@ -39,7 +39,7 @@ static void zero_wal(struct store_test *t, uint64_t from_lsn, uint64_t to_lsn)
         sim_disk_poke(t->wal, lsn % t->wal_bytes, zeroes, BLOCK_SIZE);
 }
 
-/* Twice, because a refusal must not destroy the evidence. */
+/* It starts the store twice, because a refusal must not destroy the evidence. */
 static void assert_lost(struct store_test *t, const char *evidence)
 {
     for (unsigned i = 0; i < 2; i++) {
@@ -77,8 +77,8 @@ static void test_older_wal(void **state)
     assert_lost(&t, "are missing");
 }
 
-/* Also the meta of a new store, which vouches for no batch, beside a WAL that is several laps
- * ahead. */
+/* This includes the meta of a new store, which confirms no batch, with a WAL that has wrapped
+ * around several times. */
 static void test_older_meta(void **state)
 {
     for (unsigned writes = 1; writes <= 256; writes *= 16) {
@@ -100,14 +100,14 @@ static void test_older_superblock(void **state)
 {
     struct store_test t;
     t_init(&t, 4);
-    t.n_extents = 1;
-    t.capacity_bytes = 4 * t.extent_bytes;
+    t_set_extents(&t, 1, 4 * MIB);
+    t.capacity_bytes = 8 * t.extent_bytes;
     t_format(&t);
     struct sim_disk *older = copy_of(&t, t.superblock);
     t_start_ok(&t);
     t_create(&t, 4096);
     for (uint64_t block = 0; block < 2560; block += SLAB_BLOCKS) {
-        t_append(&t, 0, ENTRY_WRITE, block, 1);
+        t_append(&t, 0, ENTRY_WRITE, block, SLAB_BLOCKS);
         t_commit_all(&t);
     }
     t_stop(&t);
@@ -120,7 +120,7 @@ static void test_foreign_meta(void **state)
     for (unsigned shard = 0; shard < 2; shard++) {
         struct store_test t;
         begin(&t, 5);
-        struct root root = *t.store->root;
+        struct root root = *t.store->meta.root;
         t_crash(&t, SIM_POWER);
         root.identity.b[0] ^= !shard;
         root.shard = shard;
@@ -130,7 +130,7 @@ static void test_foreign_meta(void **state)
     }
 }
 
-/* The same batches at the same places, sealed with another salt. */
+/* The WAL has the same batches at the same places, but their checksums have another salt. */
 static void foreign_wal(bool checkpoint)
 {
     struct store_test t, other;
@@ -160,14 +160,10 @@ static void test_foreign_wal(void **state)
 
 static void test_shards_have_different_salts(void **state)
 {
-    struct superblock all = {.shard_count = 2, .features_incompat = FEATURE_INCOMPAT_SHARD_SALT},
-                      first, second;
+    struct superblock all = {.shard_count = 2}, first, second;
     superblock_of_shard(&all, 0, &first);
     superblock_of_shard(&all, 1, &second);
     assert_memory_not_equal(first.salt, second.salt, sizeof first.salt);
-    all.features_incompat = 0;
-    superblock_of_shard(&all, 1, &second);
-    assert_memory_equal(all.salt, second.salt, sizeof all.salt);
 }
 
 /* The root knows nothing of these batches, but a ring that has been written once has no long run of
@@ -208,13 +204,14 @@ static void test_bad_sector_in_the_last_batch_is_no_loss(void **state)
         else
             sim_disk_flip(t.wal, last, 1);
         t_start_ok(&t);
-        t_stop(&t);
-        t_free(&t);
+        t_end(&t);
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
+    if (argc > 1) /* The name of a test, or a pattern. */
+        cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_wal_zeroed_from_any_page_before_the_checkpoint),
         cmocka_unit_test(test_older_wal),

@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The scrub of a store: whatever rots is found where it is and healed from memory when memory has
- * it; digests say whether two replicas hold the same; what the majority disowns, and what nobody
- * has. */
-#include <errno.h>
-
+/* The scrub of a store. It finds rot at the right address, and rewrites pages that memory still
+ * has. Digests show whether two replicas have the same contents. Divergent and unrecoverable blocks
+ * are not served. */
 #include "tests/lib/store/store_harness.h"
 
-#define BLOCKS 40000u /* three regions, the last of which ends within a chunk */
+#include <errno.h>
+
+#include "replica/store/disk/superblock.h"
+
+#define BLOCKS (2 * REGION_BLOCKS + 7232) /* The last region ends within a chunk. */
 
 static void begin(struct store_test *t, uint64_t seed)
 {
@@ -24,7 +26,7 @@ struct pass {
     struct store_scrub_meta meta;
     bool stepped;
     uint64_t read_bytes, verified, n_steps;
-    uint32_t meta_bad, leaves_rewritten, leaves_rotten;
+    uint32_t meta_bad, pages_rewritten, pages_rotten;
     uint64_t n_found, n_lost, first_found;
 };
 
@@ -41,13 +43,13 @@ static void on_step(struct store_scrub *c)
     p->n_steps++;
     p->read_bytes += c->read_bytes;
     p->verified += c->verified_blocks;
-    p->leaves_rewritten += c->leaf_rewritten;
-    p->leaves_rotten += c->leaf_rotten;
-    for (unsigned i = 0; i < LEAF_BLOCKS && !c->err; i++) {
+    p->pages_rewritten += c->page_rewritten;
+    p->pages_rotten += c->page_rotten;
+    for (unsigned i = 0; i < CHUNK_BLOCKS && !c->err; i++) {
         if (!bit_get(c->found, i))
             continue;
         if (p->n_found++ == 0)
-            p->first_found = c->leaf_block + i;
+            p->first_found = c->chunk_block + i;
         p->n_lost += bit_get(c->lost, i);
     }
 }
@@ -68,7 +70,9 @@ static void pass(struct store_test *t, struct pass *p)
         p->stepped = false;
         store_scrub_meta_next(t->store, &p->meta);
         assert_true(sim_run_until(t->world, has_stepped, p, NS_PER_S));
-    } while (p->meta.err == 0);
+        if (p->meta.err == -EAGAIN)
+            t_run(t, NS_PER_MS);
+    } while (p->meta.err == 0 || p->meta.err == -EAGAIN);
     assert_int_equal(p->meta.err, -ENOENT);
     for (uint32_t r = 0; (r = store_next_region(t->store, 1, r)) != UINT32_MAX; r++) {
         p->step = (struct store_scrub){
@@ -82,20 +86,20 @@ static void pass(struct store_test *t, struct pass *p)
     }
 }
 
-/* Data in all regions, with holes, neighbours and the last block; on disk, the process stopped. */
+/* Writes data in all regions, across a boundary and at the end, and stops the store. */
 static void with_data(struct store_test *t, uint64_t seed)
 {
     begin(t, seed);
     t_append(t, 0, ENTRY_WRITE, 100, 5);
     t_append(t, 0, ENTRY_WRITE, 1000, 60);
-    t_append(t, 0, ENTRY_WRITE, 16384 - 7, 20);
+    t_append(t, 0, ENTRY_WRITE, REGION_BLOCKS - 7, 20);
     t_append(t, 0, ENTRY_WRITE, BLOCKS - 3, 3);
     t_append(t, 0, ENTRY_TRIM, 1010, 2);
     t_commit_all(t);
     t_stop(t);
 }
 
-static void all_that_is_there_is_read_and_no_more(void **state)
+static void a_pass_reads_exactly_the_stored_blocks(void **state)
 {
     struct store_test t;
     struct pass p;
@@ -103,9 +107,9 @@ static void all_that_is_there_is_read_and_no_more(void **state)
     t_start_ok(&t);
     pass(&t, &p);
     assert_int_equal(p.verified, 5 + 60 - 2 + 20 + 3);
-    assert_int_equal(p.n_found + p.meta_bad + p.leaves_rewritten, 0);
-    assert_true(p.read_bytes <= store_mapped_bytes(t.store, 1) + 16 * BLOCK_SIZE);
-    /* The place goes with the checkpoint. */
+    assert_int_equal(p.n_found + p.meta_bad + p.pages_rewritten, 0);
+    assert_true(p.read_bytes <= store_used_bytes(t.store, 1) + 16 * BLOCK_SIZE);
+    /* A checkpoint saves the progress. */
     struct store_scrub_place place = {.next = 2, .passes = 7, .done_at = 1234567};
     store_scrub_set_place(t.store, 1, &place, true);
     t_stop(&t);
@@ -115,8 +119,7 @@ static void all_that_is_there_is_read_and_no_more(void **state)
     assert_int_equal(place.next, 2);
     assert_int_equal(place.passes, 7);
     assert_int_equal(place.done_at, 1234567);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
 static void on_repaired(void *user, int err)
@@ -126,17 +129,38 @@ static void on_repaired(void *user, int err)
 
 static int repair(struct store_test *t, uint64_t block)
 {
-    uint8_t data[BLOCK_SIZE];
-    int result = 1;
-    uint64_t slot = store_applied(t->store, 1);
-    t_content(t, 0, block, slot, data);
-    store_repair(t->store, 1, block, slot, data, crc32c(data, sizeof data), on_repaired, &result);
+    int result;
+    t_repair(t, 0, block, store_applied(t->store, 1), &result);
     return result;
+}
+
+static int repair_with(struct store_test *t, uint64_t block, uint64_t birth, const uint8_t *data)
+{
+    int result = 1;
+    store_repair(t->store, &(struct store_repair){.group = 1,
+                                                  .block = block,
+                                                  .blocks_slot = store_applied(t->store, 1),
+                                                  .birth = birth,
+                                                  .data = data,
+                                                  .crc = crc32c(data, BLOCK_SIZE),
+                                                  .done = on_repaired,
+                                                  .user = &result});
+    return result;
+}
+
+/* Returns true if exactly one chunk is not comparable, or none for REGION_CHUNKS. */
+static bool compares_all_but(const struct store_digest *d, unsigned chunk)
+{
+    for (unsigned i = 0; i < REGION_CHUNKS; i++)
+        if (bit_get(d->comparable, i) != (i != chunk))
+            return false;
+    return true;
 }
 
 static void rotten_data_is_found_by_its_address(void **state)
 {
-    static const uint64_t where[] = {100, 104, 1000, 1059, 16384 - 7, 16384, BLOCKS - 1};
+    static const uint64_t where[] = {100,           104,       1000, 1059, REGION_BLOCKS - 7,
+                                     REGION_BLOCKS, BLOCKS - 1};
     for (unsigned i = 0; i < 2 * ARRAY_LEN(where); i++) {
         struct store_test t;
         struct pass p;
@@ -157,14 +181,15 @@ static void rotten_data_is_found_by_its_address(void **state)
         assert_int_equal(p.n_found, 0);
         t_stop(&t);
         t_start_ok(&t);
-        t_stop(&t);
-        t_free(&t);
+        t_end(&t);
     }
 }
 
-static void a_rotten_leaf_is_written_anew_when_memory_has_it(void **state)
+static void a_rotten_map_page_is_rewritten_if_memory_has_it(void **state)
 {
-    for (unsigned cached = 0; cached < 2; cached++) {
+    for (unsigned i = 0; i < 4; i++) {
+        bool cached = i % 2, heads = i / 2;
+        uint64_t n_bad = (heads ? 4 : 1) * CHUNK_BLOCKS; /* The region has four chunks. */
         struct store_test t;
         struct store_read r;
         struct pass p;
@@ -175,49 +200,52 @@ static void a_rotten_leaf_is_written_anew_when_memory_has_it(void **state)
             t_read_now(&t, 0, 100, 5, &r);
             buf_unref(r.buf);
         }
-        struct sim_disk *d = t_find_leaf(&t, 0, 100, &off);
+        struct sim_disk *d = (heads ? t_find_heads : t_find_leaf)(&t, 0, 100, &off);
         sim_disk_flip(d, off + 2000, 3);
         pass(&t, &p);
-        assert_int_equal(p.leaves_rewritten, cached);
-        assert_int_equal(p.leaves_rotten, !cached);
-        assert_int_equal(p.n_found, cached ? 0 : LEAF_BLOCKS);
+        assert_int_equal(p.pages_rewritten, cached);
+        assert_int_equal(p.pages_rotten, !cached);
+        assert_int_equal(p.n_found, cached ? 0 : n_bad);
         if (cached) {
             t_checkpoint(&t);
             pass(&t, &p);
-            assert_int_equal(p.leaves_rewritten + p.n_found, 0);
+            assert_int_equal(p.pages_rewritten + p.n_found, 0);
             t_stop(&t);
             t_start_ok(&t);
-        } else { /* and is found again, until it is repaired: in the cache, after a checkpoint,
-                    after a restart */
+        } else { /* The damage is found again until it is repaired, also after a checkpoint and a
+                    restart. */
             t_checkpoint(&t);
             pass(&t, &p);
-            assert_int_equal(p.n_found, LEAF_BLOCKS);
+            assert_int_equal(p.n_found, n_bad);
             t_stop(&t);
             assert_int_equal(t_start(&t), 0);
             pass(&t, &p);
-            assert_int_equal(p.n_found, LEAF_BLOCKS);
-            for (uint64_t b = 0; b < LEAF_BLOCKS; b++)
-                assert_int_equal(repair(&t, b), 0);
+            assert_int_equal(p.n_found, n_bad);
+            for (uint64_t b = 0; b < REGION_BLOCKS; b++)
+                n_bad -= repair(&t, b) == 0;
+            assert_int_equal(n_bad, 0);
             pass(&t, &p);
             assert_int_equal(p.n_found, 0);
             t_check_image(&t, 0);
         }
         t_stop(&t);
+        t_audit(&t, &(struct t_audit){0});
         t_free(&t);
     }
 }
 
-static void rotten_meta_is_written_anew(void **state)
+static void rotten_meta_is_rewritten(void **state)
 {
     for (unsigned how = 0; how < 7; how++) {
         struct store_test t;
         struct pass p;
         with_data(&t, 4);
         t_start_ok(&t);
-        const struct root *r = t.store->root;
-        uint32_t page[] = {0, 5, r->bitmap_page0, r->regions_page0};
+        const struct root *r = t.store->meta.root;
+        uint32_t page[] = {0, meta_bitmap_page0(&t.geometry), meta_regions_page0(&t.geometry)};
         struct sim_disk *d = how < 5 ? t.meta : t.superblock;
-        uint64_t off = how < 4    ? meta_place(page[how], bit_get(r->place, page[how]))
+        uint64_t off = how < 3    ? t_find_meta_page(&t, page[how])
+                       : how == 3 ? meta_index_offset(0, bit_get(r->index.place, 0))
                        : how == 4 ? (r->checkpoint & 1) * BLOCK_SIZE
                        : how == 5 ? 0
                                   : 2 * SUPERBLOCK_STRIDE;
@@ -233,20 +261,19 @@ static void rotten_meta_is_written_anew(void **state)
         assert_int_equal(p.meta_bad, 0);
         t_crash(&t, SIM_POWER);
         t_start_ok(&t);
-        t_stop(&t);
-        t_free(&t);
+        t_end(&t);
     }
 }
 
-/* A process that died while it wrote the superblock leaves older copies: they are written anew, and
- * are no damage. */
+/* A crash during a write of the superblock leaves older copies. The scrub rewrites them without
+ * reporting damage. */
 static void an_older_superblock_is_no_damage(void **state)
 {
     struct store_test t;
     struct pass p;
     with_data(&t, 4);
     t_start_ok(&t);
-    struct superblock older = t.store->sb;
+    struct superblock older = t.sb;
     older.generation--;
     superblock_seal(&older);
     sim_disk_poke(t.superblock, SUPERBLOCK_STRIDE, (const uint8_t *)&older, sizeof older);
@@ -255,47 +282,46 @@ static void an_older_superblock_is_no_damage(void **state)
     t_run(&t, NS_PER_S);
     struct superblock now;
     sim_disk_peek(t.superblock, SUPERBLOCK_STRIDE, (uint8_t *)&now, sizeof now);
-    assert_memory_equal(&now, &t.store->sb, sizeof now);
-    t_stop(&t);
-    t_free(&t);
+    assert_memory_equal(&now, &t.sb, sizeof now);
+    t_end(&t);
 }
 
-/* While everything is written all the time, nothing intact is called damaged. */
+/* The scrub reports no damage while checkpoints change the blocks that it reads. */
 static void a_busy_store_gives_no_false_alarm(void **state)
 {
     for (uint64_t seed = 10; seed < 16; seed++) {
         struct store_test t;
         struct pass p = {0};
         with_data(&t, seed);
-        t.options.leaf_cache_bytes = seed % 2 ? 4 * BLOCK_SIZE : 64 * BLOCK_SIZE;
+        t.options.map_cache_bytes = seed % 2 ? 4 * BLOCK_SIZE : 64 * BLOCK_SIZE;
         t_start_ok(&t);
         for (unsigned i = 0; i < 300; i++) {
             for (unsigned k = 0; k < 3; k++)
-                t_append(&t, 0, k < 2 ? ENTRY_WRITE : ENTRY_TRIM, 15000 + sim_rand(t.world) % 3000,
+                t_append(&t, 0, k < 2 ? ENTRY_WRITE : ENTRY_TRIM,
+                         REGION_BLOCKS - 1500 + sim_rand(t.world) % 3000,
                          1 + (uint32_t)(sim_rand(t.world) % 64));
             t_commit_all(&t);
             if (i % 5 == 0)
-                store_checkpoint(t.store); /* goes on while the scrub reads */
+                store_checkpoint(t.store); /* It runs while the scrub reads. */
             if (i % 20 == 0) {
                 pass(&t, &p);
-                assert_int_equal(p.n_found + p.meta_bad + p.leaves_rewritten + p.leaves_rotten, 0);
+                assert_int_equal(p.n_found + p.meta_bad + p.pages_rewritten + p.pages_rotten, 0);
             }
         }
         assert_true(p.verified > 1000);
         assert_int_equal(t.bad_reported, 0);
-        t_stop(&t);
-        t_free(&t);
+        t_end(&t);
     }
 }
 
-/* io.h forbids reading what is being written, and the simulated disks hold callers to that: reads
- * that take longer than two checkpoints must hold back the third write of their place. */
+/* A read must not overlap a write to the same place, which the simulated disks assert. A read that
+ * takes longer than two checkpoints must therefore delay the reuse of its place. */
 static void checkpoints_wait_for_slow_reads(void **state)
 {
     struct store_test t;
     struct pass p = {0};
     with_data(&t, 20);
-    t.options.leaf_cache_bytes = 4 * BLOCK_SIZE;
+    t.options.map_cache_bytes = 4 * BLOCK_SIZE;
     t_start_ok(&t);
     struct sim_range slow = {40 * NS_PER_MS, 40 * NS_PER_MS};
     uint64_t off;
@@ -311,7 +337,7 @@ static void checkpoints_wait_for_slow_reads(void **state)
         }
         assert_true(sim_run_until(t.world, has_stepped, &p, NS_PER_S));
     }
-    uint64_t before = t.store->checkpoints_done;
+    uint64_t before = t_stats(&t).checkpoints_done;
     p.stepped = false;
     p.step = (struct store_scrub){.group = 1, .fn = on_step, .user = &p};
     store_scrub_next(t.store, &p.step);
@@ -320,11 +346,10 @@ static void checkpoints_wait_for_slow_reads(void **state)
         t_commit_all(&t);
         t_checkpoint(&t);
     }
-    assert_true(t.store->checkpoints_done >= before + 4);
+    assert_true(t_stats(&t).checkpoints_done >= before + 4);
     assert_true(sim_run_until(t.world, has_stepped, &p, NS_PER_S));
-    assert_int_equal(p.n_found + p.meta_bad + p.leaves_rewritten + p.leaves_rotten, 0);
-    t_stop(&t);
-    t_free(&t);
+    assert_int_equal(p.n_found + p.meta_bad + p.pages_rewritten + p.pages_rotten, 0);
+    t_end(&t);
 }
 
 /* ---- digests ---- */
@@ -370,7 +395,7 @@ static void assert_equal_digests(const struct asked *a, const struct asked *b)
 {
     assert_int_equal(a->d.err, 0);
     assert_int_equal(b->d.err, 0);
-    assert_true(a->d.comparable == b->d.comparable);
+    assert_memory_equal(a->d.comparable, b->d.comparable, sizeof a->d.comparable);
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
         assert_true(a->d.chunk[i].digest == b->d.chunk[i].digest);
 }
@@ -382,7 +407,8 @@ static void mark_divergent_block_1100(struct store_crcs *c)
     ((struct asked *)c->user)->done = true;
 }
 
-/* In the overlay, on disk, after a restart; never written, trimmed, zeroed, a page of zeroes. */
+/* The digest does not depend on whether the blocks are in the overlay or on disk, or on how zeroes
+ * are stored. */
 static void equal_contents_have_equal_digests(void **state)
 {
     struct store_test t;
@@ -393,7 +419,7 @@ static void equal_contents_have_equal_digests(void **state)
     t_append(&t, 0, ENTRY_ZERO, 1100, 1);
     t_commit_all(&t);
     digest(&t, 1, 0, &then);
-    assert_true(then.d.comparable == UINT64_MAX);
+    assert_true(compares_all_but(&then.d, REGION_CHUNKS));
     assert_int_equal(then.d.next, 1);
     assert_int_equal(then.d.applied, 7);
     assert_int_equal(then.d.chunk[0].changed_at, 6);
@@ -404,7 +430,7 @@ static void equal_contents_have_equal_digests(void **state)
     t_start_ok(&t);
     digest(&t, 1, 0, &now);
     assert_equal_digests(&now, &then);
-    /* Block 1100 as a page of zeroes: what no entry does, an image may. */
+    /* A repair can store block 1100 as a page of zeroes. */
     diverging = &t;
     memset(&other, 0, sizeof other);
     other.c = (struct store_crcs){
@@ -412,20 +438,19 @@ static void equal_contents_have_equal_digests(void **state)
     store_crcs(t.store, &other.c);
     assert_true(sim_run_until(t.world, is_done, &other, NS_PER_S));
     digest(&t, 1, 0, &now);
-    assert_true(now.d.comparable ==
-                (UINT64_MAX & ~(UINT64_C(1) << 4))); /* bad: nothing to compare */
+    assert_true(compares_all_but(&now.d, 4));
     crcs(&t, 1, 1024, &other);
     assert_int_equal(other.c.err, -EBADMSG);
-    assert_int_equal(repair(&t, 1100), 0);
+    assert_int_equal(repair_with(&t, 1100, 7, (uint8_t[BLOCK_SIZE]){0}), 0);
     for (unsigned i = 0; i < 2; i++) {
         digest(&t, 1, 0, &now);
         assert_equal_digests(&now, &then);
         t_checkpoint(&t);
     }
     t_check_image(&t, 0);
-    t_append(&t, 0, ENTRY_TRIM, 0,
-             16384); /* all of region 0 is zero now, like a region that is not there */
-    t_append(&t, 0, ENTRY_TRIM, 16384, 16384);
+    /* A trimmed region equals a region that does not exist. */
+    for (uint64_t block = 0; block < 2 * REGION_BLOCKS; block += ENTRY_MAX_RANGE_BLOCKS)
+        t_append(&t, 0, ENTRY_TRIM, block, ENTRY_MAX_RANGE_BLOCKS);
     t_commit_all(&t);
     t_create(&t, BLOCKS);
     t_settle(&t);
@@ -436,16 +461,14 @@ static void equal_contents_have_equal_digests(void **state)
         assert_equal_digests(&now, &other);
         t_checkpoint(&t);
     }
-    digest(&t, 1, 2, &now); /* the volume ends in the last region; beyond it all is zero, for
-                               another replica may know of a larger one */
-    assert_true(now.d.comparable == UINT64_MAX);
+    digest(&t, 1, 2, &now); /* Blocks beyond the end count as zeroes, because another replica may
+                               know a larger size. */
+    assert_true(compares_all_but(&now.d, REGION_CHUNKS));
     assert_true(now.d.chunk[REGION_CHUNKS - 1].digest == other.d.chunk[0].digest);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-/* The same entries, one block of which has another bit: the checksum matches, the digest does not.
- */
+/* One bit of a block differs, and its checksum matches. Only the digest shows it. */
 static void one_bit_under_a_good_checksum_is_seen(void **state)
 {
     struct store_test t;
@@ -461,8 +484,13 @@ static void one_bit_under_a_good_checksum_is_seen(void **state)
     sim_disk_peek(d, off, data, sizeof data);
     data[1000] ^= 1;
     sim_disk_poke(d, off, data, sizeof data);
-    struct region *r = region_find(t.store, store_group(t.store, 1), 0);
-    r->cached[0]->page->crc[333] = crc32c(data, sizeof data);
+    t_stop(&t);
+    struct map_page leaf;
+    d = t_find_leaf(&t, 0, 333, &off);
+    sim_disk_peek(d, off, &leaf, sizeof leaf);
+    leaf.pointer[333 % CHUNK_BLOCKS].crc = crc32c(data, sizeof data);
+    t_forge_leaf(&t, 333, &leaf);
+    assert_int_equal(t_start(&t), 0);
     struct pass p;
     pass(&t, &p);
     assert_int_equal(p.n_found, 0);
@@ -484,12 +512,11 @@ static void one_bit_under_a_good_checksum_is_seen(void **state)
     assert_int_equal(c.c.err, 0);
     assert_int_equal(c.c.changed_at, 2);
     assert_true(c.c.crc[0] == CRC32C_ZERO_BLOCK && c.c.crc[333 - 256] != CRC32C_ZERO_BLOCK);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-/* Digests of one store at many slots, as those of replicas that are not equally far: whenever the
- * intervals meet they are equal, and where contents differ they never meet. */
+/* The digests of one store at many slots stand for replicas that have applied different slots.
+ * Whenever their intervals of slots overlap, the digests must be equal. */
 static void only_equal_slots_are_compared(void **state)
 {
     enum { TIMES = 60 };
@@ -528,15 +555,10 @@ static void only_equal_slots_are_compared(void **state)
         }
     }
     assert_true(met > 1000 && apart > 1000);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-/* ---- what the majority says ---- */
-
-static void on_chunks(struct store_chunks *c)
-{
-}
+/* ---- divergent and unrecoverable blocks ---- */
 
 static struct store_test *t_of;
 static uint64_t the_block;
@@ -575,27 +597,20 @@ static uint64_t bad_of(struct store_test *t, uint64_t block, uint32_t n, int *re
     return bad;
 }
 
-/* A peer may have the same wrong block; and whoever copies from here later is told of the repair.
- */
-static void a_divergent_block_is_repaired_with_what_the_majority_has(void **state)
+/* A peer may have the same wrong data. */
+static void a_divergent_block_is_repaired_only_with_the_data_of_the_majority(void **state)
 {
     struct store_test t;
-    struct store_chunks c = {.group = 1, .region = 0, .fn = on_chunks};
-    int result = 1;
+
     uint8_t wrong[BLOCK_SIZE] = {1};
     with_data(&t, 31);
     t_start_ok(&t);
     assert_true(mark_divergent(&t, 102));
-    uint64_t slot = store_applied(t.store, 1);
-    store_repair(t.store, 1, 102, slot, wrong, crc32c(wrong, sizeof wrong), on_repaired, &result);
-    assert_int_equal(result, -EBADMSG);
+    assert_int_equal(repair_with(&t, 102, 1, wrong), -EBADMSG);
     assert_int_equal(repair(&t, 102), 0);
-    c.since = slot - 1;
-    store_chunks_changed(t.store, &c);
-    assert_int_equal(c.unchanged & 1, 0);
+
     t_check_image(&t, 0);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
 static void a_divergent_block_is_not_served(void **state)
@@ -605,7 +620,7 @@ static void a_divergent_block_is_not_served(void **state)
     with_data(&t, 30);
     t_start_ok(&t);
     assert_true(mark_divergent(&t, 102));
-    assert_true(mark_divergent(&t, 5000)); /* a leaf that is not there: zeroes */
+    assert_true(mark_divergent(&t, 5000)); /* Its chunk has no leaf. */
     assert_int_equal(t.bad_reported, 2);
     assert_int_equal(bad_of(&t, 100, 5, &err), 4);
     assert_int_equal(err, -EBADMSG);
@@ -616,17 +631,16 @@ static void a_divergent_block_is_not_served(void **state)
     assert_int_equal(bad_of(&t, 4999, 3, &err), 0);
     t_append(&t, 0, ENTRY_WRITE, 102, 1);
     t_commit_all(&t);
-    assert_false(mark_divergent(&t, 102)); /* in memory: written back first */
+    assert_false(mark_divergent(&t, 102)); /* The block is in the overlay. */
     t_checkpoint(&t);
     assert_true(mark_divergent(&t, 102));
-    t_append(&t, 0, ENTRY_WRITE, 102, 1); /* an entry heals it */
+    t_append(&t, 0, ENTRY_WRITE, 102, 1); /* An overwrite repairs it. */
     t_commit_all(&t);
     assert_int_equal(bad_of(&t, 100, 5, &err), 0);
     t_check_image(&t, 0);
     t_stop(&t);
     t_start_ok(&t);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
 static uint32_t place_after_restart(struct store_test *t, uint32_t place)
@@ -642,8 +656,9 @@ static uint32_t place_after_restart(struct store_test *t, uint32_t place)
     return p.next;
 }
 
-/* That a block was disowned is in memory alone. Who restarts before it is repaired looks again. */
-static void what_was_divergent_is_found_again_after_a_restart(void **state)
+/* Only memory knows that a block is divergent. A restart before the repair must therefore begin the
+ * scrub again. */
+static void a_divergent_block_is_found_again_after_a_restart(void **state)
 {
     struct store_test t;
     with_data(&t, 32);
@@ -654,13 +669,12 @@ static void what_was_divergent_is_found_again_after_a_restart(void **state)
     assert_int_equal(place_after_restart(&t, 4), 0);
     assert_true(mark_divergent(&t, 102));
     assert_int_equal(repair(&t, 102), 0);
-    assert_int_equal(place_after_restart(&t, 4), 4); /* the repair is in the same checkpoint */
+    assert_int_equal(place_after_restart(&t, 4), 4); /* The same checkpoint has the repair. */
     t_check_image(&t, 0);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-static void what_nobody_has_is_lost_alone(void **state)
+static void an_unrecoverable_block_affects_no_other(void **state)
 {
     int err;
     uint64_t off;
@@ -670,9 +684,9 @@ static void what_nobody_has_is_lost_alone(void **state)
     struct sim_disk *d = t_find_data(&t, 0, 102, &off);
     sim_disk_flip(d, off + 77, 3);
     assert_int_equal(t_start(&t), 0);
-    assert_false(store_lose(t.store, 1, 102, 5)); /* nobody found it damaged yet */
+    assert_false(store_lose(t.store, 1, 102, 5)); /* No read has found the damage yet. */
     assert_int_equal(bad_of(&t, 100, 5, &err), 4);
-    assert_false(store_lose(t.store, 1, 102, 4)); /* what others said of an earlier slot */
+    assert_false(store_lose(t.store, 1, 102, 4)); /* The peers' replies are too old. */
     assert_false(store_lose(t.store, 1, 101, 5));
     assert_true(store_lose(t.store, 1, 102, 5));
     for (unsigned i = 0; i < 3; i++) {
@@ -683,7 +697,7 @@ static void what_nobody_has_is_lost_alone(void **state)
         assert_int_equal(bad_of(&t, 103, 2, &err), 0);
         struct asked a;
         digest(&t, 1, 0, &a);
-        assert_true(a.d.comparable == (UINT64_MAX & ~UINT64_C(1)));
+        assert_true(compares_all_but(&a.d, 0));
         if (i == 0)
             t_checkpoint(&t);
         if (i == 1) {
@@ -691,14 +705,14 @@ static void what_nobody_has_is_lost_alone(void **state)
             assert_int_equal(t_start(&t), 0);
         }
     }
-    /* Each pass names it and asks again; somebody who came back may have it. */
+    /* Each pass reports the block again, because a replica that has come back may have it. */
     t.bad_reported = 0;
     pass(&t, &p);
     assert_int_equal(p.n_found, 1);
     assert_int_equal(p.n_lost, 1);
     assert_int_equal(p.first_found, 102);
     assert_int_equal(t.bad_reported, 1);
-    assert_true(store_lose(t.store, 1, 102, 5)); /* still nobody */
+    assert_true(store_lose(t.store, 1, 102, 5));
     t_checkpoint(&t);
     pass(&t, &p);
     assert_int_equal(p.n_lost, 1);
@@ -708,13 +722,12 @@ static void what_nobody_has_is_lost_alone(void **state)
     t_check_image(&t, 0);
     t_stop(&t);
     t_start_ok(&t);
-    t_stop(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-/* The others had something where this one has nothing, and lost it: that is no block of zeroes,
- * with a checkpoint or without. */
-static void what_nobody_has_is_lost_where_nothing_was_written(void **state)
+/* The other replicas had data where this replica has none, and have lost it. The block must not
+ * read as zeroes. */
+static void an_unwritten_block_can_be_unrecoverable(void **state)
 {
     int err;
     struct store_test t;
@@ -731,28 +744,29 @@ static void what_nobody_has_is_lost_where_nothing_was_written(void **state)
         t_stop(&t);
         assert_int_equal(t_start(&t), 0);
     }
-    t_stop(&t);
     t_free(&t);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
+    if (argc > 1) /* The name of a test, or a pattern. */
+        cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(all_that_is_there_is_read_and_no_more),
+        cmocka_unit_test(a_pass_reads_exactly_the_stored_blocks),
         cmocka_unit_test(rotten_data_is_found_by_its_address),
-        cmocka_unit_test(a_rotten_leaf_is_written_anew_when_memory_has_it),
-        cmocka_unit_test(rotten_meta_is_written_anew),
+        cmocka_unit_test(a_rotten_map_page_is_rewritten_if_memory_has_it),
+        cmocka_unit_test(rotten_meta_is_rewritten),
         cmocka_unit_test(an_older_superblock_is_no_damage),
         cmocka_unit_test(a_busy_store_gives_no_false_alarm),
         cmocka_unit_test(checkpoints_wait_for_slow_reads),
         cmocka_unit_test(equal_contents_have_equal_digests),
         cmocka_unit_test(one_bit_under_a_good_checksum_is_seen),
         cmocka_unit_test(only_equal_slots_are_compared),
+        cmocka_unit_test(a_divergent_block_is_repaired_only_with_the_data_of_the_majority),
         cmocka_unit_test(a_divergent_block_is_not_served),
-        cmocka_unit_test(a_divergent_block_is_repaired_with_what_the_majority_has),
-        cmocka_unit_test(what_was_divergent_is_found_again_after_a_restart),
-        cmocka_unit_test(what_nobody_has_is_lost_alone),
-        cmocka_unit_test(what_nobody_has_is_lost_where_nothing_was_written),
+        cmocka_unit_test(a_divergent_block_is_found_again_after_a_restart),
+        cmocka_unit_test(an_unrecoverable_block_affects_no_other),
+        cmocka_unit_test(an_unwritten_block_can_be_unrecoverable),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

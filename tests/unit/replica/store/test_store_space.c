@@ -1,543 +1,365 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The store: space, which is promised, runs out, grows, comes back. */
+/* Credits, reservations and the reserve (replica/store/write/budget.h), and a store whose blocks or
+ * region table are full. test_store_growth.c tests the space that the store takes from the host. */
 #include "tests/lib/store/store_harness.h"
 
-#include <errno.h>
+#define SIZE_BLOCKS 8192u
+
+/* Starts a store of 16 MiB that cannot grow. Its reserve is 4 MiB and 1/128 of the used space. */
+static void begin(struct store_test *t, uint64_t seed)
+{
+    t_init(t, seed);
+    t->wal_bytes = WAL_MIN_BYTES;
+    t_set_extents(t, 1, 16 * MIB);
+    t_format(t);
+    t_start_ok(t);
+    t_create(t, SIZE_BLOCKS);
+    t_settle(t);
+    t->room_comes_by_itself = true;
+}
 
 static uint64_t credit(struct store_test *t)
 {
-    t_run(t, NS_PER_MS);
-    return t->group[0].credits.slabs;
+    return t_credits(t, 0).blocks;
+}
+
+static uint64_t reserved_blocks(const struct store_test *t)
+{
+    return t_stats(t).reserved_bytes / BLOCK_SIZE;
+}
+
+/* Writes as a front end does: it spends its credit, and waits while more space is coming. Returns
+ * the number of blocks that were written from block 0 on. */
+static uint64_t fill(struct store_test *t, uint32_t nblocks)
+{
+    uint64_t end = 0;
+    for (unsigned waited = 0; waited < 1000; waited++) {
+        for (; credit(t) >= write_charge(end, nblocks); end += nblocks) {
+            t_append(t, 0, ENTRY_WRITE, end, nblocks);
+            t_commit_all(t);
+        }
+        if (!t_credits(t, 0).growing && reserved_blocks(t) == 0)
+            break;
+        t_run(t, 20 * NS_PER_MS);
+    }
+    assert_true(store_is_full(t->store) && !t_credits(t, 0).growing);
+    return end;
 }
 
 static void test_full_and_trimmed(void **state)
 {
     struct store_test t;
-    t_init(&t, 4);
-    t.n_extents = 1; /* 128 slabs, 16 of them the reserve */
-    t.capacity_bytes = t.extent_bytes;
-    t_format(&t);
-    t_start_ok(&t);
-    t_create(&t, 4096);
-    t_settle(&t);
-    uint64_t all = credit(&t);
-    assert_int_equal(all, 128 - 16);
-    assert_int_equal(t.group[0].credits.growing, 0);
-    unsigned n = 0;
-    while (credit(&t) > 0) {
-        t_append(&t, 0, ENTRY_WRITE, 16 * n, 1); /* a slab each */
-        t_commit_all(&t);
-        n++;
-        assert_true(n < 200);
-    }
-    assert_int_equal(n, all - 1); /* one slab of leaves */
-    /* P10: what was assigned before credits were seen is never refused: the reserve takes it. */
-    assert_true(store_has_room(t.store));
-    for (unsigned i = 0; i < 8; i++, n++)
-        t_append(&t, 0, ENTRY_WRITE, 16 * n, 16);
-    /* With half of it used up a stream that lives from others' credits must wait. */
-    assert_true(store_is_full(t.store) && !store_has_room(t.store));
-    t_append_anyway(&t, 0, ENTRY_WRITE, 16 * n++, 16);
+    begin(&t, 4);
+    assert_int_equal(credit(&t), 12 * MIB_BLOCKS);
+    assert_false(store_is_full(t.store));
+    uint64_t end = fill(&t, 8);
+    /* The map and the larger reserve take less than 2 %. */
+    assert_in_range(end, 12 * MIB_BLOCKS * 98 / 100, 12 * MIB_BLOCKS);
+    /* P10: the reserve takes the writes of front ends with old credits, up to a quarter of it. */
+    uint64_t credited = end;
+    for (; t_fits(&t, 0, ENTRY_WRITE, end, 16); end += 16)
+        t_append_anyway(&t, 0, ENTRY_WRITE, end, 16);
+    assert_in_range(end - credited, 200, 280);
     t_commit_all(&t);
     t_checkpoint(&t);
-    assert_int_equal(t.fatal, 0);
-    assert_int_equal(credit(&t), 0);
+    assert_true(credit(&t) == 0 && t_credits(&t, 0).emergency_blocks > 0);
     t_check_image(&t, 0);
-    /* A zeroed range keeps its space, a trimmed one gives it back. */
-    t_append_anyway(&t, 0, ENTRY_ZERO, 0, 16 * n);
+    /* ZERO keeps the places, and TRIM frees them. */
+    t_append(&t, 0, ENTRY_ZERO, 0, SIZE_BLOCKS);
     t_commit_all(&t);
     t_checkpoint(&t);
+    assert_int_equal(store_used_bytes(t.store, 1), end * BLOCK_SIZE);
     assert_int_equal(credit(&t), 0);
-    t_append_anyway(&t, 0, ENTRY_TRIM, 0, 16 * n);
+    t_append(&t, 0, ENTRY_TRIM, 0, SIZE_BLOCKS);
     t_commit_all(&t);
     t_checkpoint(&t);
-    assert_int_equal(credit(&t), all - 1);
+    assert_int_equal(credit(&t), 12 * MIB_BLOCKS - 1); /* The page of heads keeps the births. */
     t_check_image(&t, 0);
     t_stop(&t);
     t_audit_clean(&t);
     t_start_ok(&t);
-    t_settle(&t);
-    assert_int_equal(credit(&t), all - 1);
-    t_stop(&t);
-    t_free(&t);
+    assert_int_equal(credit(&t), 12 * MIB_BLOCKS - 1);
+    t_end(&t);
 }
 
-/* Front ends of several groups know nothing of each other: what they are told of may all be spent,
- * and is enough to come to the end of the space. */
+/* Takes all blocks that ordinary writes can get, and returns the end of the data. */
+static uint64_t fill_to_the_limit(struct store_test *t)
+{
+    uint64_t end = fill(t, 64);
+    while (t_fits(t, 0, ENTRY_WRITE, end, 1)) {
+        for (; t_fits(t, 0, ENTRY_WRITE, end, 1); end++)
+            t_append_anyway(t, 0, ENTRY_WRITE, end, 1);
+        t_commit_all(t);
+        t_checkpoint(t);
+    }
+    return end;
+}
+
+/* Overwrites of every size go on, although no ordinary write fits. They take no space for good. */
+static void test_overwrites_on_a_full_disk(void **state)
+{
+    struct store_test t;
+    begin(&t, 9);
+    uint64_t end = fill_to_the_limit(&t), free_bytes = t_stats(&t).free_bytes;
+    t.entry_flags = ENTRY_FROM_RESERVE;
+    for (unsigned i = 0; i < 600; i++) {
+        uint32_t n = i % 20 ? 1 + i % 8 : ENTRY_MAX_BLOCKS;
+        t_append(&t, 0, ENTRY_WRITE, sim_rand(t.world) % (end - n), n);
+        t_commit_all(&t);
+        if (i % 250 == 249) {
+            t_crash(&t, SIM_POWER);
+            t_start_ok(&t);
+        }
+    }
+    t_checkpoint(&t);
+    assert_int_equal(t_stats(&t).free_bytes, free_bytes);
+    t_check_image(&t, 0);
+    t_end(&t);
+}
+
+/* A file system empties a full volume with small trims, between which it overwrites its metadata.
+ * The writes with ENTRY_FROM_RESERVE have first taken all that they can. */
+static void test_a_full_disk_can_be_emptied(void **state)
+{
+    for (uint64_t seed = 10; seed < 13; seed++) {
+        struct store_test t;
+        begin(&t, seed);
+        uint64_t end = fill_to_the_limit(&t);
+        t.entry_flags = ENTRY_FROM_RESERVE;
+        for (; t_fits(&t, 0, ENTRY_WRITE, end, 8); end += 8) {
+            t_append_anyway(&t, 0, ENTRY_WRITE, end, 8);
+            t_commit_all(&t);
+            t_checkpoint(&t);
+        }
+        for (unsigned i = 0; i < 1024; i++) {
+            t_append(&t, 0, ENTRY_TRIM, 4 + i * 389 % 1024 * 4, 4);
+            t_commit_all(&t);
+            if (i % 4 == 3)
+                t_append(&t, 0, ENTRY_WRITE, 0, 4);
+            if (sim_chance(t.world, 200)) {
+                t_crash(&t, SIM_POWER);
+                t_start_ok(&t);
+            }
+        }
+        t_commit_all(&t);
+        t_checkpoint(&t);
+        assert_int_equal(store_used_bytes(t.store, 1), 4 * BLOCK_SIZE);
+        assert_true(credit(&t) > 12 * MIB_BLOCKS - 32 && !store_is_full(t.store));
+        t_check_image(&t, 0);
+        t_end(&t);
+    }
+}
+
+/* After a trim of every second block, no slab is free beyond the reserve. Large writes can still
+ * use all of that space. */
+static void test_large_writes_into_scattered_space(void **state)
+{
+    struct store_test t;
+    begin(&t, 14);
+    uint64_t end = fill(&t, 64), full = store_used_bytes(t.store, 1);
+    for (uint64_t block = 0; block < end; block += 2) {
+        t_append(&t, 0, ENTRY_TRIM, block, 1);
+        if (block % 64 == 0)
+            t_commit_all(&t);
+    }
+    t_commit_all(&t);
+    t_checkpoint(&t);
+    for (uint64_t block = end; block < end + end / 2 - 64; block += 64) {
+        t_append(&t, 0, ENTRY_WRITE, block, 64);
+        t_commit_all(&t);
+    }
+    t_checkpoint(&t);
+    assert_true(store_used_bytes(t.store, 1) >= full - 128 * BLOCK_SIZE);
+    t_check_image(&t, 0);
+    t_end(&t);
+}
+
+/* The front ends of several groups do not know about each other. All may spend their credits at
+ * once, and together they can use nearly all space. */
 static void test_credit_is_shared(void **state)
 {
     struct store_test t;
-    t_init(&t, 27);
-    t.n_extents = 1;
-    t.capacity_bytes = t.extent_bytes;
-    t_format(&t);
-    t_start_ok(&t);
-    for (unsigned g = 0; g < 3; g++)
-        t_create(&t, 4096);
-    t_settle(&t);
-    uint64_t all = slabs_credit(t.store), n[2] = {0};
-    for (uint64_t left = all, told[2]; left > 2; left = slabs_credit(t.store)) {
-        for (unsigned g = 0; g < 2; g++)
-            told[g] = t.group[g].credits.slabs;
-        assert_true(told[0] + told[1] > 0);
-        for (unsigned g = 0; g < 2; g++)
-            for (; told[g] > 0; told[g]--)
-                t_append_anyway(&t, g, ENTRY_WRITE, SLAB_BLOCKS * n[g]++, 1);
-        assert_true(store_has_room(t.store));
+    uint64_t end[2] = {0};
+    begin(&t, 27);
+    t_create(&t, SIZE_BLOCKS);
+    t_create(&t, SIZE_BLOCKS);
+    store_set_streams(t.store, 3);
+    for (bool spent = true; spent;) {
+        uint64_t left[2] = {t_credits(&t, 0).blocks, t_credits(&t, 1).blocks};
+        uint64_t all = left[0] + left[1] + t_credits(&t, 2).blocks;
+        assert_true(all <= budget_spare(&t.store->budget, LEVEL_CREDIT));
+        spent = false;
+        for (unsigned g = 0; g < 2; g++) {
+            for (; left[g] >= write_charge(0, 8); left[g] -= write_charge(0, 8), end[g] += 8) {
+                assert_true(t_fits(&t, g, ENTRY_WRITE, end[g], 8));
+                t_append_anyway(&t, g, ENTRY_WRITE, end[g], 8);
+                spent = true;
+            }
+        }
         t_commit_all(&t);
-        t_settle(&t);
+        t_checkpoint(&t);
     }
-    assert_true(n[0] > all / 3 && n[1] > all / 3);
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_free(&t);
+    assert_true(end[0] > 5 * MIB_BLOCKS && end[1] > 5 * MIB_BLOCKS);
+    t_end(&t);
 }
 
-/* Writes are refused while there are no credits: what a TRIM gives back is there at once, not when
- * the store is idle. */
+/* Writes fail while there is no credit, so a trim starts a checkpoint at once. */
 static void test_trim_when_full(void **state)
 {
     struct store_test t;
-    t_init(&t, 8);
-    t.n_extents = 1;
-    t.capacity_bytes = t.extent_bytes;
-    t_format(&t);
-    t_start_ok(&t);
-    t_create(&t, 4096);
-    t_settle(&t);
-    uint64_t all = credit(&t);
-    for (unsigned n = 0; credit(&t) > 0; n++) {
-        assert_true(n < 200);
-        t_append(&t, 0, ENTRY_WRITE, 16 * n, 1);
-        t_commit_all(&t);
-    }
-    t_checkpoint(&t);
-    assert_int_equal(credit(&t), 0);
-    uint64_t checkpoints = t.store->checkpoints_done;
-    t_append(&t, 0, ENTRY_TRIM, 0, 16 * 40);
+    begin(&t, 8);
+    fill(&t, 8);
+    uint64_t checkpoints = t_stats(&t).checkpoints_done;
+    uint64_t soon_ns = t.store->env.options.checkpoint_idle_ns / 4;
+    t_append(&t, 0, ENTRY_TRIM, 0, 640);
     t_commit_all(&t);
-    t_run(&t, t.store->options.checkpoint_idle_ns / 4);
-    assert_int_equal(t.store->checkpoints_done, checkpoints + 1);
-    assert_int_equal(credit(&t), 40);
-    /* With room again there is no hurry. */
-    t_append(&t, 0, ENTRY_TRIM, 16 * 40, 16 * 4);
+    assert_true(t_credits(&t, 0).growing);
+    t_run(&t, soon_ns);
+    assert_int_equal(t_stats(&t).checkpoints_done, checkpoints + 1);
+    uint64_t before = credit(&t);
+    assert_in_range(before, 640, 660);
+    /* The next trim is not urgent. */
+    t_append(&t, 0, ENTRY_TRIM, 640, 64);
     t_commit_all(&t);
-    t_run(&t, t.store->options.checkpoint_idle_ns / 4);
-    assert_int_equal(t.store->checkpoints_done, checkpoints + 1);
+    t_run(&t, soon_ns);
+    assert_int_equal(t_stats(&t).checkpoints_done, checkpoints + 1);
     t_checkpoint(&t);
-    assert_int_equal(credit(&t), 44);
-    assert_true(all > 44);
+    assert_in_range(credit(&t) - before, 64, 65);
     t_check_image(&t, 0);
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-/* Reservations follow what the log needs: a cut gives them back at the next checkpoint, a crash
- * changes nothing. */
+/* Reservations follow the log. A cut returns them, and a restart computes them again. */
 static void test_reservations(void **state)
 {
     struct store_test t;
-    t_begin(&t, 5);
-    t_create(&t, 4096);
-    t_settle(&t);
-    uint64_t all = credit(&t);
+    begin(&t, 5);
+    uint64_t all = credit(&t), charge = write_charge(0, 8);
     for (unsigned i = 0; i < 10; i++)
-        t_append(&t, 0, ENTRY_WRITE, 16 * i + 8, 16); /* 11 slabs and one of leaves */
-    assert_int_equal(t.store->slabs_reserved, 12);
+        t_append(&t, 0, ENTRY_WRITE, 16 * i, 8);
+    assert_int_equal(reserved_blocks(&t), 10 * charge);
     t_settle(&t);
     t_cut(&t, 0, 6);
-    t_settle(&t);
+    assert_int_equal(credit(&t), all - 5 * charge);
     t_checkpoint(&t);
-    assert_int_equal(t.store->slabs_reserved, 7);
-    assert_int_equal(credit(&t), all - 7);
     t_crash(&t, SIM_POWER);
     t_start_ok(&t);
-    assert_int_equal(t.store->slabs_reserved, 7);
-    t_commit_all(&t);
+    assert_int_equal(reserved_blocks(&t), 5 * charge);
+    t_commit_all(&t); /* The overlay knows that the entries share their pages of the map. */
+    assert_int_equal(reserved_blocks(&t), 5 * 8 + CHARGE_MAP_PAGES);
     t_checkpoint(&t);
-    assert_int_equal(t.store->slabs_reserved, 0);
-    assert_int_equal(credit(&t), all - 7);
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_free(&t);
+    assert_int_equal(reserved_blocks(&t), 0);
+    assert_int_equal(credit(&t), all - 5 * 8 - CHARGE_MAP_PAGES);
+    t_end(&t);
 }
 
-/* Writes of so many blocks from *at on, each in slabs of its own, until there are n more extents.
- * Did the last get zeroes? */
-static bool grows_with_zeroes(struct store_test *t, uint64_t *at, uint32_t nblocks, unsigned n)
+/* Returns how many of n entries the store takes. The entries are `step` blocks apart. */
+static uint32_t count_taken(struct store_test *t, struct entry first, uint64_t step, uint32_t n)
 {
-    for (uint64_t extents = t->store->sb.n_extents + n; t->store->sb.n_extents < extents;
-         *at += nblocks < 16 ? 16 : nblocks) {
-        t_append(t, 0, ENTRY_WRITE, *at, nblocks);
-        t_commit_all(t);
-        t_run(t, 50 * NS_PER_MS);
+    struct entry **e = store_calloc(n, sizeof(struct entry *));
+    for (uint32_t i = 0; i < n; i++) {
+        e[i] = memcpy(store_calloc(1, sizeof first), &first, sizeof first);
+        e[i]->group = t->group[0].id;
+        e[i]->slot = t->group[0].last + 1 + i;
+        e[i]->block += i * step;
     }
-    return !t->store->create_op.allocate_only;
+    uint32_t taken = store_can_take(t->store, e, n);
+    for (uint32_t i = 0; i < n; i++)
+        free(e[i]);
+    free(e);
+    return taken;
 }
 
-static void test_only_small_writes_get_zeroes(void **state)
+/* Each kind of entry may use the reserve down to its own level. */
+static void test_can_take(void **state)
 {
     struct store_test t;
-    uint64_t at = 0;
-    t_init(&t, 61);
-    t.wal_bytes = 64u << 20;
-    t.n_extents = 1;
-    t.capacity_bytes = 12 * t.extent_bytes;
-    t_format(&t);
-    t_start_ok(&t);
-    t_create(&t, 24576);
-    t_settle(&t);
-    assert_false(grows_with_zeroes(&t, &at, 16, 1));
-    assert_true(grows_with_zeroes(&t, &at, 1, 2));
-    assert_true(grows_with_zeroes(&t, &at, 128, 1)); /* a few large ones change nothing */
-    assert_false(grows_with_zeroes(&t, &at, 128, 6));
-    t_crash(&t, SIM_POWER);
-    t_start_ok(&t);
-    t_commit_all(&t);
-    t_check_image(&t, 0);
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_free(&t);
+    begin(&t, 27);
+    struct entry write = {.kind = ENTRY_WRITE, .nblocks = 62}; /* It is charged 64 blocks. */
+    assert_int_equal(count_taken(&t, write, 0, 100), (16 - 3) * MIB_BLOCKS / 64);
+    assert_int_equal(count_taken(&t, write, 0, 9), 9);
+    write.flags = ENTRY_FROM_RESERVE;
+    assert_int_equal(count_taken(&t, write, 0, 100), (16 - 1) * MIB_BLOCKS / 64);
+    struct entry trim = {.kind = ENTRY_TRIM, .nblocks = 1}; /* It is charged 2 blocks. */
+    assert_int_equal(count_taken(&t, trim, 0, 3000), (16 * MIB_BLOCKS - MIB_BLOCKS / 2) / 2);
+    assert_int_equal(count_taken(&t, (struct entry){.kind = ENTRY_SESSION}, 0, 5000), 5000);
+    t_end(&t);
 }
 
-static void test_growth(void **state)
-{
-    struct store_test t;
-    t_init(&t, 6);
-    t.n_extents = 1;
-    t.capacity_bytes = 3 * t.extent_bytes;
-    t_format(&t);
-    t_start_ok(&t);
-    t_create(&t, 8192);
-    t_settle(&t);
-    t_run(&t, 10 * NS_PER_S);
-    assert_int_equal(t.store->sb.n_extents, 1); /* there is credit for half an extent */
-    for (unsigned i = 0; i < 300; i++) {
-        t_append(&t, 0, ENTRY_WRITE, 16 * i, 3);
-        t_commit_all(&t);
-        t_run(&t, 50 * NS_PER_MS);
-        if (t.store->sb.n_extents < 3)
-            assert_true(t.group[0].credits.growing || t.group[0].credits.slabs > 0);
-    }
-    assert_int_equal(t.store->sb.n_extents, 3);
-    t_run(&t, 10 * NS_PER_S);
-    assert_int_equal(t.group[0].credits.growing, 0); /* the capacity is reached */
-    t_check_image(&t, 0);
-    t_crash(&t, SIM_POWER);
-    t_start_ok(&t);
-    assert_int_equal(t.sb.n_extents, 3);
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_free(&t);
-}
-
-/* A piece of catch-up may ask for more slabs than there are: its entries are committed and can't be
- * refused. The checkpoint that would place them waits for the extents that are being made. */
-static void test_more_than_there_is(void **state)
-{
-    struct store_test t;
-    t_init(&t, 25);
-    t.n_extents = 1;
-    t.extent_bytes = 2u << 20; /* 32 slabs */
-    t.capacity_bytes = 4 * t.extent_bytes;
-    t_format(&t);
-    t_start_ok(&t);
-    unsigned g = t_create(&t, 4096);
-    for (uint64_t slab = 0; slab < 40; slab++)
-        t_append_anyway(&t, g, ENTRY_WRITE, slab * SLAB_BLOCKS, 1);
-    t_commit_all(&t);
-    assert_true(t.store->slabs_free < t.store->slabs_reserved && t.store->sb.n_extents == 1);
-    t_checkpoint(&t);
-    assert_int_equal(t.fatal, 0);
-    assert_true(t.store->sb.n_extents > 1 && t.store->checkpoints_done > 0);
-    t_check_image(&t, g);
-    t_stop(&t);
-    t_free(&t);
-}
-
-/* The region table does not grow with the extents. Nobody waits in vain for room there, and what
- * comes without a look at this replica's credit is held back while it can still be applied. */
+/* The region table does not grow. When it is full, writes fail instead of waiting, and the store
+ * takes no entry that it could not apply. */
 static void test_no_region_is_left(void **state)
 {
     struct store_test t;
     t_init(&t, 29);
-    t.meta_pages = GROUPS_MAX + 2; /* one page of the bitmap, and one of regions */
+    t.geometry.region_pages = 4;
     t.capacity_bytes = 8 * t.extent_bytes;
     t_format(&t);
     t_start_ok(&t);
-    unsigned g = t_create(&t, 40 * REGION_BLOCKS);
-    t_settle(&t);
+    t_create(&t, UINT64_C(1000) * REGION_BLOCKS);
     uint64_t n = 0;
-    for (; credit(&t) > 0; n++) {
-        t_append(&t, g, ENTRY_WRITE, n * REGION_BLOCKS, 1);
+    for (; credit(&t) >= write_charge(0, 1); n++) {
+        t_append(&t, 0, ENTRY_WRITE, n * REGION_BLOCKS, 1);
         t_commit_all(&t);
-        assert_true(n < REGIONS_PER_PAGE);
     }
-    assert_int_equal(n, REGIONS_PER_PAGE - REGIONS_SPARE);
-    assert_true(slabs_can_grow(t.store));
-    assert_int_equal(t.group[g].credits.growing, 0);
-    for (; store_has_room(t.store); n++) {
-        t_append_anyway(&t, g, ENTRY_WRITE, (n + 1) * REGION_BLOCKS - 1, 2); /* in two regions */
-        t_commit_all(&t);
-        assert_int_equal(t.fatal, 0);
-    }
-    assert_true(store_is_full(t.store));
-    /* Of a piece of catch-up as much is taken as fits. */
-    struct entry *e[REGIONS_PER_PAGE];
-    for (unsigned i = 0; i < REGIONS_PER_PAGE; i++) {
-        e[i] = entry_new(t.r->arena, ENTRY_WRITE, (20 + i) * REGION_BLOCKS, 1,
-                         buf_alloc_must(t.r->arena, BLOCK_SIZE), 0);
-        e[i]->group = t.group[g].id;
-    }
-    assert_int_equal(store_can_take(t.store, e, REGIONS_PER_PAGE),
-                     t.store->regions_cap - t.store->regions_used);
-    for (unsigned i = 0; i < REGIONS_PER_PAGE; i++)
-        entry_unref(e[i]);
+    assert_int_equal(n, 4 * ROWS_PER_PAGE - 8); /* The rest is for front ends with old credits. */
+    assert_true(t_stats(&t).can_grow && !t_credits(&t, 0).growing);
+    assert_true(store_is_full(t.store) && store_is_out_of_regions(t.store));
+    struct entry write = {.kind = ENTRY_WRITE, .block = n * REGION_BLOCKS, .nblocks = 1};
+    assert_in_range(count_taken(&t, write, REGION_BLOCKS, 100), 4, 8);
+    /* Each of these writes spans two new regions. */
+    for (; t_fits(&t, 0, ENTRY_WRITE, (n + 1) * REGION_BLOCKS - 1, 2); n += 2)
+        t_append_anyway(&t, 0, ENTRY_WRITE, (n + 1) * REGION_BLOCKS - 1, 2);
+    assert_int_equal(t_stats(&t).regions, t_stats(&t).regions_max);
+    /* Entries that need no row still fit. */
+    t_append(&t, 0, ENTRY_WRITE, 7, 1);
+    t_append(&t, 0, ENTRY_TRIM, 900 * REGION_BLOCKS, 1);
+    t_commit_all(&t);
     t_checkpoint(&t);
-    t_check_image(&t, g);
     t_crash(&t, SIM_POWER);
     t_start_ok(&t);
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_free(&t);
+    t_end(&t);
 }
 
-/* Several front ends spend the same credit: what they have assigned by then is taken. */
-static void test_regions_are_kept_for_what_is_assigned(void **state)
-{
-    struct store_test t;
-    t_init(&t, 30);
-    t.meta_pages = GROUPS_MAX + 514;
-    t_format(&t);
-    t_start_ok(&t);
-    uint32_t used = t.store->regions_used, cap = t.store->regions_cap;
-    t.store->regions_used = cap - cap / 64;
-    assert_int_equal(slabs_credit(t.store), 0);
-    t.store->regions_used = cap - REGIONS_SPARE;
-    assert_true(store_has_room(t.store));
-    t.store->regions_used = used;
-    t_stop(&t);
-    t_free(&t);
-}
-
-/* Of what nobody asked for only so much is taken as write-back finds slabs for. */
-static void test_can_take(void **state)
-{
-    struct store_test t;
-    t_init(&t, 27);
-    t.n_extents = 1;
-    t.extent_bytes = 2u << 20; /* 32 slabs */
-    t.capacity_bytes = t.extent_bytes;
-    t_format(&t);
-    t_start_ok(&t);
-    unsigned g = t_create(&t, 4096);
-    t_append(&t, g, ENTRY_WRITE, 0, 1);
-    t_commit_all(&t);
-    t_checkpoint(&t); /* a slab, and one for leaves */
-    struct entry *e[40];
-    for (unsigned i = 0; i < 40; i++) {
-        struct buf *payload = i % 4 ? NULL : buf_alloc_must(t.r->arena, 2 * BLOCK_SIZE);
-        e[i] = i % 4 ? entry_new(t.r->arena, ENTRY_TRIM, 0, 4096, NULL, 0)
-                     : entry_new(t.r->arena, ENTRY_WRITE, i * SLAB_BLOCKS + 15, 2, payload,
-                                 0); /* two slabs each */
-        e[i]->group = 1;
-    }
-    assert_int_equal(t.store->slabs_free, 30);
-    assert_int_equal(store_can_take(t.store, e, 40), 40); /* 10 * 2 - 1 */
-    t.store->slabs_free -= 15;
-    assert_int_equal(store_can_take(t.store, e, 40), 32); /* 1 + 7 * 2 */
-    assert_int_equal(store_can_take(t.store, e, 9), 9);
-    t.store->slabs_reserved += 15;
-    assert_int_equal(store_can_take(t.store, e, 40), 0);
-    t.store->slabs_reserved -= 15;
-    t.store->slabs_free += 15;
-    for (unsigned i = 0; i < 40; i++)
-        entry_unref(e[i]);
-    t_stop(&t);
-    t_free(&t);
-}
-
-/* A crash at each moment of growing: the extent is there or not, the superblock counts it or not.
- * The next process grows all the same. */
-static void test_growth_cut_short(void **state)
-{
-    bool left = false, counted = false;
-    for (unsigned i = 0; i < 40; i++) {
-        struct store_test t;
-        t_init(&t, 100 + i);
-        t.n_extents = 1;
-        t.capacity_bytes = 3 * t.extent_bytes;
-        t_format(&t);
-        t_start_ok(&t);
-        t_create(&t, 8192);
-        t_settle(&t);
-        for (unsigned k = 0; k < 100 && !t.store->growing; k++) {
-            t_append(&t, 0, ENTRY_WRITE, 16 * k, 3);
-            t_commit_all(&t);
-        }
-        assert_true(t.store->growing && t.store->sb.n_extents == 1);
-        sim_disk_timing(t.superblock)->write_ns = (struct sim_range){2 * NS_PER_MS, 4 * NS_PER_MS};
-        while (i % 4 && !sim_dir_find(t.dir, "extents/00001"))
-            t_run(&t, NS_PER_MS);
-        t_run(&t, sim_rand(t.world) % (20 * NS_PER_MS));
-        t_crash(&t, i % 3 ? SIM_POWER : SIM_KILL);
-        struct sim_disk *extent = sim_dir_find(t.dir, "extents/00001");
-        t_start_ok(&t);
-        left |= extent && t.sb.n_extents == 1;
-        counted |= t.sb.n_extents == 2;
-        assert_true(extent || t.sb.n_extents == 1);
-        for (unsigned k = 0; k < 300; k++) {
-            t_append(&t, 0, ENTRY_WRITE, 16 * k, 3);
-            t_commit_all(&t);
-            t_run(&t, 50 * NS_PER_MS);
-        }
-        assert_int_equal(t.store->sb.n_extents, 3);
-        t_check_image(&t, 0);
-        t.sb = t.store->sb;
-        t_stop(&t);
-        t_audit_clean(&t);
-        t_free(&t);
-    }
-    assert_true(left && counted);
-}
-
-static bool lands(void *user, struct sim_disk *d, uint64_t nth, uint64_t off)
-{
-    return *(const bool *)user;
-}
-
-static bool is_volatile(const struct sim_disk *d)
-{
-    for (uint64_t off = 0; off < sim_disk_size(d); off += BLOCK_SIZE)
-        if (memcmp(sim_disk_page(d, off, false), sim_disk_page(d, off, true), BLOCK_SIZE) != 0)
-            return true;
-    return false;
-}
-
-/* A killed process's last writes can be read by the next one and are not durable: a root, or a
- * superblock that counts one more extent. Then the power fails. */
-static void test_what_was_read_is_made_durable(void **state)
-{
-    unsigned roots = 0, superblocks = 0;
-    for (unsigned i = 0; i < 120; i++) {
-        struct store_test t;
-        bool all = true;
-        t_init(&t, 500 + i);
-        t.n_extents = 1;
-        t.capacity_bytes = 4 * t.extent_bytes;
-        t_format(&t);
-        struct sim_disk *disks[] = {t.superblock, t.meta};
-        for (unsigned k = 0; k < ARRAY_LEN(disks); k++) {
-            sim_disk_set_landing(disks[k], lands, &all);
-            sim_disk_timing(disks[k])->durable_ns =
-                (struct sim_range){2 * NS_PER_MS, 2 * NS_PER_MS};
-        }
-        t_start_ok(&t);
-        t_create(&t, 8192);
-        t_settle(&t);
-        for (unsigned k = 0; k < 100 && (i % 2 ? !t.store->growing : k < 10); k++) {
-            t_append(&t, 0, ENTRY_WRITE, 16 * k, 3);
-            t_commit_all(&t);
-        }
-        while (i % 2 && !sim_dir_find(t.dir, "extents/00001"))
-            t_run(&t, NS_PER_MS / 10);
-        uint64_t flushes = sim_disk_count(t.meta, SIM_FLUSH);
-        if (i % 2 == 0)
-            store_checkpoint(t.store);
-        while (i % 2 == 0 && sim_disk_count(t.meta, SIM_FLUSH) == flushes)
-            t_run(&t, NS_PER_MS / 10);
-        t_run(&t, i * NS_PER_MS / 20);
-        t_crash(&t, SIM_KILL);
-        roots += is_volatile(t.meta);
-        superblocks += is_volatile(t.superblock);
-        t_start_ok(&t);
-        t_append(&t, 0, ENTRY_WRITE, 5, 3); /* what it builds on them */
-        t_settle(&t);
-        all = false;
-        t_crash(&t, SIM_POWER);
-        t_start_ok(&t);
-        t_check_image(&t, 0);
-        t.sb = t.store->sb;
-        t_stop(&t);
-        t_audit_clean(&t);
-        t_free(&t);
-    }
-    assert_true(roots > 0 && superblocks > 0);
-}
-
-static void test_growth_without_room(void **state)
-{
-    struct store_test t;
-    t_init(&t, 7);
-    t.n_extents = 1;
-    t.capacity_bytes = 0;
-    t_format(&t);
-    sim_dir_set_capacity(t.dir, 0);
-    t_start_ok(&t);
-    t_create(&t, 8192);
-    t_settle(&t);
-    for (unsigned i = 0; i < 100; i++) /* credit for less than half an extent is left */
-        t_append(&t, 0, ENTRY_WRITE, 16 * i, 16);
-    t_commit_all(&t);
-    t_run(&t, 3 * NS_PER_S); /* the attempt takes up to two */
-    assert_int_equal(t.store->sb.n_extents, 1);
-    assert_int_equal(t.group[0].credits.growing, 0);
-    sim_dir_set_capacity(t.dir, UINT64_C(1) << 30); /* somebody made room */
-    t_run(&t, 120 * NS_PER_S);
-    assert_true(t.store->sb.n_extents > 1);
-    t_stop(&t);
-    t_audit_clean(&t);
-    t_free(&t);
-}
-
-/* mkfs trims everything first. Nothing was ever written: it costs nothing; and over what was
- * written a few bits. */
+/* mkfs trims the whole volume first. That takes no memory and no space where nothing was written.
+ */
 static void test_trim_of_everything(void **state)
 {
     struct store_test t;
-    t_begin(&t, 8);
-    t_create(&t, 1u << 20);
-    t_append(&t, 0, ENTRY_WRITE, 5, 1);
-    t_append(&t, 0, ENTRY_WRITE, (1u << 20) - 3, 3);
-    t_commit_all(&t);
-    uint64_t before = t.store->overlay_bytes[0] + t.store->overlay_bytes[1];
-    uint64_t regions = t.store->n_regions;
-    for (uint64_t b = 0; b < 1u << 20; b += 16384)
-        t_append(&t, 0, ENTRY_TRIM, b, 16384);
-    t_commit_all(&t);
-    assert_true(t.store->overlay_bytes[0] + t.store->overlay_bytes[1] <= before);
-    assert_int_equal(t.store->n_regions, regions);
-    struct store_read r;
-    t_read_now(&t, 0, 0, 256, &r);
-    for (unsigned i = 0; i < 256; i++)
-        assert_true(bit_get(r.zero, i));
-    buf_unref(r.buf);
-    t_stop(&t);
     struct t_audit a;
+    const uint64_t size = 1u << 20;
+    t_begin(&t, 8);
+    t_create(&t, size);
+    t_append(&t, 0, ENTRY_WRITE, 5, 1);
+    t_append(&t, 0, ENTRY_WRITE, size - 3, 3);
+    t_commit_all(&t);
+    struct store_stats before = t_stats(&t);
+    for (uint64_t b = 0; b < size; b += ENTRY_MAX_RANGE_BLOCKS)
+        t_append(&t, 0, ENTRY_TRIM, b, ENTRY_MAX_RANGE_BLOCKS);
+    t_commit_all(&t);
+    assert_true(t_stats(&t).overlay_bytes <= before.overlay_bytes);
+    assert_int_equal(t_stats(&t).regions, before.regions);
+    t_check_image(&t, 0);
+    t_stop(&t);
     t_audit(&t, &a);
-    assert_int_equal(a.mapped, 0);
+    assert_true(a.mapped == 0 && a.leaves == 0 && a.used == 2);
     t_free(&t);
 }
 
 int main(int argc, char **argv)
 {
-    if (argc > 1) /* one test, by name or pattern */
+    if (argc > 1) /* The name of a test, or a pattern. */
         cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_full_and_trimmed),
+        cmocka_unit_test(test_overwrites_on_a_full_disk),
+        cmocka_unit_test(test_a_full_disk_can_be_emptied),
+        cmocka_unit_test(test_large_writes_into_scattered_space),
         cmocka_unit_test(test_credit_is_shared),
         cmocka_unit_test(test_trim_when_full),
         cmocka_unit_test(test_reservations),
-        cmocka_unit_test(test_growth),
-        cmocka_unit_test(test_only_small_writes_get_zeroes),
-        cmocka_unit_test(test_more_than_there_is),
         cmocka_unit_test(test_can_take),
         cmocka_unit_test(test_no_region_is_left),
-        cmocka_unit_test(test_regions_are_kept_for_what_is_assigned),
-        cmocka_unit_test(test_growth_cut_short),
-        cmocka_unit_test(test_what_was_read_is_made_durable),
-        cmocka_unit_test(test_growth_without_room),
         cmocka_unit_test(test_trim_of_everything),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

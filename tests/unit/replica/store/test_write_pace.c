@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* How fast write-back goes (replica/store/write/throttle.c), in simulated time: at once when nobody
- * is there, evenly while clients are, never too late, and never for longer than it must. */
+/* The pace of write-back (replica/store/write/throttle.h), in simulated time. It runs at full speed
+ * without clients, and evenly with clients. It always ends before the WAL is full. */
 #include "tests/lib/store/store_harness.h"
 
-#define SIZE 16384u /* blocks: 64 MiB */
+#define SIZE 16384u /* 64 MiB */
 
 static void begin(struct store_test *t, uint64_t seed)
 {
@@ -11,8 +11,8 @@ static void begin(struct store_test *t, uint64_t seed)
     t->wal_bytes = 128u << 20;
     t->extent_bytes = 64u << 20;
     t->capacity_bytes = t->n_extents * t->extent_bytes;
-    t->options = (struct store_options){.overlay_bytes = 64u << 20, .leaf_cache_bytes = 1u << 20};
-    t->write_twice = true; /* what is written back is what this is about */
+    t->options = (struct store_options){.overlay_bytes = 64u << 20, .map_cache_bytes = 1u << 20};
+    t->write_twice = true; /* Large writes would need no write-back. */
     t_format(t);
     t_start_ok(t);
     t_create(t, SIZE);
@@ -22,13 +22,8 @@ static void begin(struct store_test *t, uint64_t seed)
 
 static void end(struct store_test *t)
 {
-    struct t_audit a;
     t_check_image(t, 0);
-    t_stop(t);
-    t_audit(t, &a);
-    assert_int_equal(a.used, a.reachable);
-    assert_int_equal(a.bad_blocks, 0);
-    t_free(t);
+    t_end(t);
 }
 
 static void fill(struct store_test *t, unsigned mib)
@@ -38,38 +33,38 @@ static void fill(struct store_test *t, unsigned mib)
     t_commit_all(t);
 }
 
-/* Runs in steps of 10 ms, with a client's request in each; until checkpoints_done reaches `until`
- * or that time is over. Returns how long it took; *ret_most: what a step wrote back at most. */
+/* Runs in steps of 10 ms with a client request in each, until checkpoints_done reaches `until` or
+ * `ns` have passed. Returns the time taken, and stores the most bytes that one step wrote back. */
 static uint64_t serve(struct store_test *t, uint64_t until, uint64_t ns, uint64_t *ret_most)
 {
-    uint64_t begin_ns = io_now(t->r), before = t->store->write_back_bytes;
+    uint64_t begin_ns = io_now(t->r), before = t_stats(t).write_back_bytes;
     *ret_most = 0;
-    while (t->store->checkpoints_done < until && io_now(t->r) - begin_ns < ns) {
+    while (t_stats(t).checkpoints_done < until && io_now(t->r) - begin_ns < ns) {
         store_note_client(t->store);
         t_run(t, 10 * NS_PER_MS);
-        uint64_t wrote = t->store->write_back_bytes - before;
-        before = t->store->write_back_bytes;
+        uint64_t wrote = t_stats(t).write_back_bytes - before;
+        before = t_stats(t).write_back_bytes;
         *ret_most = wrote > *ret_most ? wrote : *ret_most;
     }
     return io_now(t->r) - begin_ns;
 }
 
-/* From here a cycle of so much is under way; returns the checkpoint that it makes. */
+/* Starts a checkpoint of this size, and returns the value of checkpoints_done at its end. */
 static uint64_t begin_checkpoint(struct store_test *t, unsigned mib)
 {
     fill(t, mib);
     assert_int_equal(t->store->checkpoint.state, CHECKPOINT_IDLE);
-    uint64_t done = t->store->checkpoints_done;
+    uint64_t done = t_stats(t).checkpoints_done;
     store_checkpoint(t->store);
     return done + 1;
 }
 
-static void test_at_once_when_nobody_is_there(void **state)
+static void test_full_speed_without_clients(void **state)
 {
     struct store_test t;
     begin(&t, 1);
     uint64_t until = begin_checkpoint(&t, 8), from = io_now(t.r);
-    while (t.store->checkpoints_done < until && io_now(t.r) - from < 10 * NS_PER_S)
+    while (t_stats(&t).checkpoints_done < until && io_now(t.r) - from < 10 * NS_PER_S)
         t_run(&t, 10 * NS_PER_MS);
     assert_in_range(io_now(t.r) - from, 0, NS_PER_S / 2);
     end(&t);
@@ -81,38 +76,35 @@ static void test_evenly_while_clients_are_there(void **state)
     uint64_t most;
     begin(&t, 2);
     uint64_t until = begin_checkpoint(&t, 8), ns = serve(&t, until, 20 * NS_PER_S, &most);
-    assert_int_equal(t.store->checkpoints_done, until);
-    assert_in_range(ns, NS_PER_S * 8 / 10,
-                    NS_PER_S * 15 / 10); /* 8 MiB a second, as little as it is */
+    assert_int_equal(t_stats(&t).checkpoints_done, until);
+    assert_in_range(ns, NS_PER_S * 8 / 10, NS_PER_S * 15 / 10); /* The lowest rate is 8 MiB/s. */
     assert_in_range(most, 1, 256 << 10);
     end(&t);
 }
 
-/* They go: so does the reason to wait. */
-static void test_the_rest_at_once_when_clients_go(void **state)
+static void test_full_speed_after_the_clients_leave(void **state)
 {
     struct store_test t;
     uint64_t most;
     begin(&t, 3);
     uint64_t until = begin_checkpoint(&t, 12);
     serve(&t, until, NS_PER_S / 5, &most);
-    assert_in_range(t.store->write_back_bytes, 1, 4 << 20);
+    assert_in_range(t_stats(&t).write_back_bytes, 1, 4 << 20);
     t_run(&t, CLIENTS_NS);
-    assert_in_range(t.store->checkpoints_done, until - 1, until);
+    assert_in_range(t_stats(&t).checkpoints_done, until - 1, until);
     t_run(&t, NS_PER_S / 2);
-    assert_int_equal(t.store->checkpoints_done, until);
+    assert_int_equal(t_stats(&t).checkpoints_done, until);
     end(&t);
 }
 
-/* What fills the log drives the write-back of what stands in its way: there is always room, at any
- * rate of writes, though clients are there all the time. */
+/* Write-back follows the appends, so the WAL always has room at any rate of writes. */
 static void check_never_too_late(uint64_t seed, uint64_t pause_ns)
 {
     struct store_test t;
     uint32_t state = (uint32_t)seed;
     begin(&t, seed);
     uint64_t laps = 4 * t.wal_bytes, from = wal_head_lsn(t.store->wal),
-             checkpoints = t.store->checkpoints_done;
+             checkpoints = t_stats(&t).checkpoints_done;
     while (wal_head_lsn(t.store->wal) - from < laps) {
         store_note_client(t.store);
         for (unsigned i = 0; i < 4; i++) {
@@ -124,7 +116,7 @@ static void check_never_too_late(uint64_t seed, uint64_t pause_ns)
         if (pause_ns)
             t_run(&t, pause_ns);
     }
-    assert_true(t.store->checkpoints_done - checkpoints >= 4);
+    assert_true(t_stats(&t).checkpoints_done - checkpoints >= 4);
     end(&t);
 }
 
@@ -135,14 +127,13 @@ static void test_never_too_late(void **state)
     check_never_too_late(6, 40 * NS_PER_MS);
 }
 
-/* Under a steady load each 2 MiB that come are met by about as much that is written back: not by
- * nothing for a while, and then by twice as much. */
+/* Under a steady load, about 2 MiB are written back for each 2 MiB that arrive. */
 static void test_as_evenly_as_writes_come(void **state)
 {
     struct store_test t;
     begin(&t, 9);
     for (unsigned round = 0, block = 0; round < 64; round++) {
-        uint64_t before = t.store->write_back_bytes;
+        uint64_t before = t_stats(&t).write_back_bytes;
         for (unsigned i = 0; i < 16; i++, block = (block + 32) % SIZE) {
             store_note_client(t.store);
             t_append(&t, 0, ENTRY_WRITE, block, 32);
@@ -150,47 +141,46 @@ static void test_as_evenly_as_writes_come(void **state)
             t_run(&t, 2 * NS_PER_MS);
         }
         if (round >= 16)
-            assert_in_range(t.store->write_back_bytes - before, 512 << 10, 3 << 20);
+            assert_in_range(t_stats(&t).write_back_bytes - before, 512 << 10, 3 << 20);
     }
     end(&t);
 }
 
-/* For so long with clients who write nothing. Returns the most operations that the cycle had under
- * way. */
+/* Runs with clients that write nothing. Returns the largest number of writes that were in flight.
+ */
 static unsigned deepest(struct store_test *t, uint64_t ns)
 {
     unsigned most = 0;
     for (uint64_t end_ns = io_now(t->r) + ns; io_now(t->r) < end_ns;) {
         store_note_client(t->store);
         t_run(t, 10 * NS_PER_MS);
-        most = t->store->checkpoint.in_flight > most ? t->store->checkpoint.in_flight : most;
+        most = t->store->write_back.in_flight > most ? t->store->write_back.in_flight : most;
     }
     return most;
 }
 
-/* The log shares its disk with the extents: a queue there is what every append waits behind.
- * Falling behind the clock is no reason for one. */
+/* The WAL shares its disk with the extents, so each append waits for a queue of write-back. A queue
+ * is therefore justified only by a lack of room, and not by a slow disk. */
 static void test_a_slow_disk_gets_a_queue_only_for_room(void **state)
 {
     struct store_test t;
-    uint64_t off;
     begin(&t, 10);
     for (unsigned i = 0; i < t.n_extents; i++)
-        sim_disk_timing(t_extent(&t, i * (t.extent_bytes / SLAB_BYTES), &off))->write_ns =
+        sim_disk_timing(t_extent(&t, i))->write_ns =
             (struct sim_range){50 * NS_PER_MS, 50 * NS_PER_MS};
     begin_checkpoint(&t, 12);
     assert_int_equal(deepest(&t, 2 * NS_PER_S), 1);
     fill(&t, 12);
-    assert_int_equal(deepest(&t, NS_PER_S / 5), t.store->options.write_back_depth);
+    assert_int_equal(deepest(&t, NS_PER_S / 5), t.store->env.options.write_back_depth);
     end(&t);
 }
 
-/* Peers keep for a jump what they log meanwhile: it can't wait. */
 static void note(void *user)
 {
     *(bool *)user = true;
 }
 
+/* Peers keep their logs for the beginning of a resync only for a limited time. */
 static void test_a_drain_is_not_throttled(void **state)
 {
     struct store_test t;
@@ -199,7 +189,7 @@ static void test_a_drain_is_not_throttled(void **state)
     begin(&t, 7);
     uint64_t until = begin_checkpoint(&t, 12);
     serve(&t, until, NS_PER_S / 10, &most);
-    assert_int_equal(t.store->checkpoints_done, until - 1);
+    assert_int_equal(t_stats(&t).checkpoints_done, until - 1);
     store_drain(t.store, t.group[0].id, note, &drained);
     serve(&t, until + 1, NS_PER_S / 2, &most);
     assert_true(drained);
@@ -222,7 +212,7 @@ static void test_an_end_is_not_throttled(void **state)
     end(&t);
 }
 
-/* A crash in the middle of a cycle that takes its time is one like any other. */
+/* The process crashes during a throttled write-back. */
 static void test_a_crash_on_the_way(void **state)
 {
     struct store_test t;
@@ -237,12 +227,14 @@ static void test_a_crash_on_the_way(void **state)
     }
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
+    if (argc > 1) /* The name of a test, or a pattern. */
+        cmocka_set_test_filter(argv[1]);
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_at_once_when_nobody_is_there),
+        cmocka_unit_test(test_full_speed_without_clients),
         cmocka_unit_test(test_evenly_while_clients_are_there),
-        cmocka_unit_test(test_the_rest_at_once_when_clients_go),
+        cmocka_unit_test(test_full_speed_after_the_clients_leave),
         cmocka_unit_test(test_never_too_late),
         cmocka_unit_test(test_as_evenly_as_writes_come),
         cmocka_unit_test(test_a_slow_disk_gets_a_queue_only_for_room),

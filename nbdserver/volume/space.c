@@ -1,0 +1,184 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * A full volume: which entries get a slot when the replicas give no credit (P10, and
+ * docs/internals/full-volume.md).
+ *
+ * - A TRIM or ZERO needs no credit, and goes ahead of the writes that wait for credit.
+ * - A write whose blocks all hold data borrows from the replicas' reserve.
+ * - A small write may use the emergency credit, within an allowance.
+ * - Any other write fails with ENOSPC, once the credits are up to date.
+ *
+ * Only the queue's first op is examined, and it stays in the queue meanwhile. No overlapping op can
+ * get ahead of it, so no TRIM frees its blocks between the answer about their status and its slot.
+ */
+#include "base/util/mark.h"
+#include "nbdserver/volume/volume_internal.h"
+
+/*
+ * To delete a file, a file system writes journal and metadata blocks that it may never have written
+ * before. The front end cannot tell those writes from an application's. But an application that
+ * fills the volume does not pause, so it gets the allowance only once.
+ *
+ * That application takes the small allowance below before it sees an error. After the error, the
+ * allowance grows for the deletion that follows. It ends when the remaining emergency credit is
+ * less than the part that was used, so there is always some credit left for another attempt.
+ */
+#define EMERGENCY_WRITE_MAX_BYTES (64u << 10)
+#define EMERGENCY_ALLOWANCE_BLOCKS 64u
+#define EMERGENCY_PAUSE_NS (2 * NS_PER_S)
+/* A write waits for the checkpoints of its volume's trims. Later trims therefore pass it only for
+ * this long, or a steady stream of them would make it wait forever. */
+#define PASSING_NS NS_PER_S
+
+static struct volume_op *op_of(struct list *link)
+{
+    return container_of(link, struct volume_op, link);
+}
+
+/* Returns the link of the list's last op that overlaps `op`, or the list's head. */
+static struct list *last_overlap(struct list *ops, const struct volume_op *op)
+{
+    struct list *p = ops->prev;
+    while (p != ops && (op_of(p)->block >= op->block + op->nblocks ||
+                        op->block >= op_of(p)->block + op_of(p)->nblocks))
+        p = p->prev;
+    return p;
+}
+
+void space_enqueue(struct volume_op *op)
+{
+    struct volume_group *g = op->group;
+    struct list *next = &g->queue;
+    op->queued_ns = io_iteration_now(g->volume->reactor);
+    if (op->kind != ENTRY_WRITE) {
+        next = last_overlap(&g->queue, op)->next;
+        while (next != &g->queue && (op_of(next)->kind != ENTRY_WRITE ||
+                                     op->queued_ns - op_of(next)->queued_ns > PASSING_NS))
+            next = next->next;
+        MARK_IF(next != &g->queue, "volume: trim passes a waiting write");
+    }
+    op->state = OP_QUEUED;
+    op->trim_slot = g->space.trim_slot;
+    list_insert(next->prev, next, &op->link);
+}
+
+/* ---- overwrites ---- */
+
+/*
+ * A block that reads as zeroes does not count, even if this replica has kept its place. Another
+ * replica may have received the block through a resync, as a hole.
+ */
+static void on_status(struct volume_read *read, int error)
+{
+    struct volume_op *op = container_of(read, struct volume_op, read);
+    if (error || read->extent[0].flags != 0)
+        op->needs_space = true;
+    else
+        op->n_held += read->extent[0].nblocks;
+    op->group->volume->pump_again = true;
+}
+
+/* Returns 0 if all blocks hold data, -ENOSPC if not, and -EAGAIN while that is unknown. */
+static int check_overwrite(struct volume_op *op)
+{
+    struct volume_group *g = op->group;
+    if (op->needs_space)
+        return -ENOSPC;
+    if (op->n_held == op->nblocks) {
+        MARK("volume: overwrite borrows from the reserve");
+        return 0;
+    }
+    /* The status reflects only the chosen entries. */
+    if (last_overlap(&g->inflight, op) != &g->inflight)
+        MARK("volume: block status waits for an entry in flight");
+    else if (!op->read.active)
+        volume_block_status_start(g, &op->read, op->block + op->n_held, op->nblocks - op->n_held, 1,
+                                  on_status);
+    return -EAGAIN;
+}
+
+/* ---- emergency space ---- */
+
+/* Returns 0 if the op may use emergency space, which it then takes from the allowance. */
+static int take_emergency_space(struct volume_op *op)
+{
+    struct volume_group *g = op->group;
+    struct volume_space *s = &g->space;
+    uint64_t now = io_iteration_now(g->volume->reactor);
+    if (!op->sub_block && op->request->length > EMERGENCY_WRITE_MAX_BYTES)
+        return -ENOSPC;
+    if (now - s->emergency_wanted_ns >= EMERGENCY_PAUSE_NS)
+        s->emergency_used = 0;
+    s->emergency_wanted_ns = now;
+    bool beyond = s->emergency_used + op->nblocks > EMERGENCY_ALLOWANCE_BLOCKS;
+    if (beyond && !s->is_full) {
+        MARK("volume: emergency allowance used up");
+        return -ENOSPC;
+    }
+    uint32_t needed = entry_charge(op->entry) + (beyond ? s->emergency_used : 0);
+    int rc = proposer_check_credit(g->proposer, now, CREDIT_EMERGENCY, needed);
+    if (rc == 0) {
+        MARK("volume: small write uses emergency space");
+        s->emergency_used += op->nblocks;
+    }
+    return rc;
+}
+
+/* ---- the decision ---- */
+
+/*
+ * The entries before the op may give space back when they are applied. Later trims do not count,
+ * because a steady stream of them would make the op wait forever.
+ */
+static int refuse_or_wait(struct volume_op *op)
+{
+    struct volume_group *g = op->group;
+    uint64_t slot = max_u64(op->trim_slot, g->space.write_slot), last = g->proposer->next - 1;
+    /* A new ballot may have shortened the log (P7). */
+    if (!proposer_refresh_credits(g->proposer, io_now(g->volume->reactor),
+                                  slot < last ? slot : last, &g->sink)) {
+        MARK("volume: refusal waits for newer credits");
+        return -EAGAIN;
+    }
+    if (!g->space.is_full)
+        log_error("volume %s: no space: fewer than a majority of its replicas have free space; "
+                  "writes to unallocated blocks fail until you trim the volume or add space "
+                  "(qbd status gives details)",
+                  g->volume->name);
+    g->space.is_full = true;
+    return -ENOSPC;
+}
+
+int space_propose(struct volume_op *op)
+{
+    struct volume_group *g = op->group;
+    struct entry *e = op->entry;
+    int rc = group_propose(g, e);
+    if (rc == -ENOSPC) {
+        rc = check_overwrite(op);
+        if (rc == -ENOSPC)
+            rc = take_emergency_space(op);
+        if (rc != 0)
+            return rc == -ENOSPC ? refuse_or_wait(op) : rc;
+        e->flags |= ENTRY_FROM_RESERVE;
+        rc = group_propose(g, e);
+    }
+    if (rc != 0)
+        return rc;
+    volume_read_cancel(&op->read); /* Credit may have arrived before the block status. */
+    if (e->kind == ENTRY_TRIM)
+        g->space.trim_slot = e->slot;
+    else if (e->kind == ENTRY_WRITE)
+        g->space.write_slot = e->slot;
+    return 0;
+}
+
+void space_pump(struct volume_group *g)
+{
+    if (!g->space.is_full ||
+        proposer_check_credit(g->proposer, io_iteration_now(g->volume->reactor), CREDIT_ORDINARY,
+                              CHARGE_MAX_BLOCKS) != 0)
+        return;
+    g->space.is_full = false;
+    log_info("volume %s has free space again", g->volume->name);
+}

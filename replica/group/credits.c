@@ -1,0 +1,104 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Keeps the front ends' credits current (protocol.md P10).
+ *
+ * Credits travel with the replies to PREPARE, OPEN, ACCEPT and BEAT. A front end whose credits are
+ * too small for its next write sends no ACCEPT, so it would learn of new space only with its next
+ * BEAT. Such a group is "starved", and the replica repeats its last acknowledgement as soon as the
+ * credits suffice again.
+ */
+#include "replica/replica_internal.h"
+
+#include "base/util/mark.h"
+
+#define STARVED_POLL_NS (5 * NS_PER_MS)
+#define LOG_MIB_PER_STREAM 40u /* See docs/internals/store.md#uncommitted-entries. */
+
+/*
+ * This is only a warning. The log fills only if all front ends fail with the maximum amount of data
+ * in flight.
+ */
+static void warn_of_small_log(struct replica *r)
+{
+    unsigned n = r->n_streams;
+    uint64_t mib = r->superblock.wal_bytes >> 20;
+    if (mib >= (uint64_t)n * LOG_MIB_PER_STREAM || n < 2 * r->warned_streams)
+        return;
+    r->warned_streams = n;
+    log_warning(
+        "shard %u serves %u volumes but has a WAL of only %llu MiB: if their front ends fail under "
+        "load, writes to all of these volumes may wait until some have a front end again; "
+        "rebuild this replica with --wal-size %uM or more, or with more --shards",
+        r->shard, n, (unsigned long long)mib, n * LOG_MIB_PER_STREAM);
+}
+
+static void set_streaming(struct replica_group *g, bool streaming)
+{
+    struct replica *r = g->replica;
+    if (g->streaming == streaming)
+        return;
+    g->streaming = streaming;
+    r->n_streams += streaming ? 1 : -1u;
+    store_set_streams(r->store, r->n_streams);
+    warn_of_small_log(r);
+}
+
+void credits_before_step(struct replica_group *g, const struct acceptor_event *ev)
+{
+    uint16_t type = ev->type == ACCEPTOR_MSG ? ev->msg->type : 0;
+    if (type == MSG_ACCEPT) /* It is acknowledged by a later step. */
+        return;
+    if (type == MSG_OPEN) /* The reply already carries the share of the new stream. */
+        set_streaming(g, true);
+    store_credits(g->replica->store, g->id, &g->acceptor.credits);
+}
+
+static bool suffice(const struct replica_group *g, const struct credits *c)
+{
+    return c->blocks >= CHARGE_MAX_BLOCKS && c->slot_limit > g->acceptor.match;
+}
+
+void credits_after_step(struct replica_group *g)
+{
+    struct replica *r = g->replica;
+    const struct credits *c = &g->acceptor.credits;
+    set_streaming(g, g->acceptor.stream != ACCEPTOR_NO_LINK);
+    /* Without `growing`, writes fail instead of waiting, so the next BEAT is soon enough. */
+    if (!g->streaming || r->closing || suffice(g, c) || !c->growing ||
+        !list_empty(&g->starved_link))
+        return;
+    if (list_empty(&r->starved))
+        timer_set(r->reactor, &r->starved_timer, io_now(r->reactor) + STARVED_POLL_NS);
+    list_push_back(&r->starved, &g->starved_link);
+}
+
+static void on_timer(struct timer *t)
+{
+    struct replica *r = container_of(t, struct replica, starved_timer);
+    list_for_each_safe(l, &r->starved) {
+        struct replica_group *g = container_of(l, struct replica_group, starved_link);
+        struct credits c;
+        store_credits(r->store, g->id, &c);
+        if (g->streaming && !suffice(g, &c) && c.growing)
+            continue;
+        MARK_IF(g->streaming, "replica: a starved front end is sent its new credits");
+        list_remove(l);
+        replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_CREDITS});
+    }
+    if (!list_empty(&r->starved))
+        timer_set(r->reactor, t, io_now(r->reactor) + STARVED_POLL_NS);
+}
+
+void credits_init(struct replica *r)
+{
+    list_init(&r->starved);
+    r->starved_timer.fn = on_timer;
+}
+
+void credits_stop(struct replica_group *g)
+{
+    set_streaming(g, false);
+    list_remove(&g->starved_link);
+    if (list_empty(&g->replica->starved))
+        timer_cancel(g->replica->reactor, &g->replica->starved_timer);
+}

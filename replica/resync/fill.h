@@ -1,0 +1,115 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The state that fill.c and fetch.c share while a resync fetches its data. */
+#ifndef QBD_REPLICA_RESYNC_FILL_H
+#define QBD_REPLICA_RESYNC_FILL_H
+
+#include "replica/replica_internal.h"
+
+#define RESYNC_REQUESTS_MAX 64u /* The limit on the chunks that are fetched at the same time. */
+/* The limit on the bytes requested from one source and not yet received. */
+#define RESYNC_PER_SOURCE_BYTES (4u << 20)
+/*
+ * While clients are active, only this many rounds are in flight, each for at most
+ * RESYNC_SMALL_BLOCKS blocks of data.
+ */
+#define RESYNC_GENTLE_ROUNDS 2u
+#define RESYNC_SMALL_BLOCKS 16u
+/* How long to avoid a source that cannot help at the moment. */
+#define RESYNC_BEHIND_NS (200 * NS_PER_MS)
+#define RESYNC_INCOMPLETE_NS (2 * NS_PER_S)
+/* How long not to count on a source that hangs or needs a resync itself. */
+#define RESYNC_HOPELESS_NS (10 * NS_PER_S)
+
+/* The fetching of one chunk's stale blocks, in rounds. All bitmaps start at c.block. */
+struct resync_request {
+    struct list link; /* In resync_fill.requests. */
+    struct resync_fill *fill;
+    /* In the last two states, a round has begun in the store. */
+    enum { RESYNC_TO_ASK, RESYNC_ASKED, RESYNC_INSTALLING } state;
+    struct store_resync c;
+    uint64_t since; /* From store_stale_next(). */
+    /* A reply has been compared with the local blocks, so those still wanted need their data. */
+    bool compared;
+    /* By peer index: the blocks that were damaged there at or after the start slot. */
+    uint64_t said_bad[CONFIG_REPLICAS_MAX][CHUNK_BLOCKS / 64];
+    uint64_t said_at; /* The lowest slot of the replies that reported such damage, or 0. */
+    /*
+     * A reply was older than damage that has since been found here. The next reply must be as of
+     * this replica's applied position or later.
+     */
+    bool newer;
+    uint64_t exhausted_ns; /* Since when no peer is left to ask, or 0 if a peer is left. */
+    /* The current round. `peer` is NULL if it records blocks that no source has. */
+    struct peer *peer;
+    uint64_t cookie, asked_ns;
+    uint32_t first, nblocks; /* The part of the chunk that was requested. */
+};
+
+struct resync_fill {
+    struct replica_group *group; /* NULL if the fill was stopped while `in_store` was set. */
+    bool in_store;               /* The store is working on `stale` or `delta.chunks`. */
+    /* The pass over the stale chunks. */
+    enum { PASS_DELTAS, PASS_BLOCKS, PASS_OVER } pass;
+    uint64_t cursor; /* A block number. */
+    struct store_stale stale;
+    bool in_walk;
+    bool blocked;         /* A request has to wait, so the pass stops until the next tick. */
+    uint64_t checkpoints; /* The store's checkpoint count when the last pass ended. */
+    struct {
+        enum { DELTA_NONE, DELTA_TO_ASK, DELTA_ASKED } state;
+        struct peer *peer;
+        uint64_t cookie, asked_ns;
+        struct store_chunks chunks;
+    } delta;
+    /* A full disk. */
+    bool skipped;      /* This pass had no space for some chunk. */
+    bool freed;        /* An earlier pass has freed the blocks that can be freed. */
+    uint64_t retry_ns; /* When the next pass begins, or 0 if the wait has not begun. */
+    /* The requests for blocks. */
+    struct list requests;
+    unsigned n_requests, n_rounds;
+    /*
+     * How many blocks of data the next chunk probably needs. A round reserves space for all data
+     * that it asks for, so small rounds let many sparse chunks be in flight.
+     */
+    uint32_t expected_blocks;
+    struct {
+        uint64_t asked_bytes;
+        uint64_t avoid_until_ns;
+        /*
+         * The peer hangs or needs a resync itself. Until this time, no request waits for blocks
+         * that the peer may have later.
+         */
+        uint64_t hopeless_until_ns;
+    } source[CONFIG_REPLICAS_MAX]; /* Indexed like replica.peers. */
+    /* Since when received blocks have waited for slots that are missing here, or 0. */
+    uint64_t ahead_ns;
+    struct log_pos ahead;
+    /* The store's counters at counted_ns, for the rates in the status. */
+    uint64_t counted_ns;
+    struct store_resync_state counted;
+};
+
+/* Returns how long to avoid a source that has replied with this enum source_status. */
+static inline uint64_t resync_avoid_ns(uint32_t status)
+{
+    return status == SOURCE_INCOMPLETE ? RESYNC_INCOMPLETE_NS : RESYNC_BEHIND_NS;
+}
+
+/* fill.c */
+void resync_avoid(struct resync_fill *f, const struct peer *p, uint64_t ns);
+void resync_confirm(const struct replica_group *g, struct log_pos *ret);
+/* It may stop the fill, because catch-up may make the resync begin again. */
+void resync_is_ahead(struct resync_fill *f, const struct log_pos *at);
+
+/* fetch.c */
+/* Creates the request for the chunk that the store has found, and tries to send it. */
+void resync_blocks_want(struct resync_fill *f, const struct store_stale *u);
+/* Begins the request's next round if possible. It sets fill->blocked if new requests should wait.
+ */
+void resync_blocks_ask(struct resync_request *rq);
+void resync_blocks_failed(struct resync_request *rq, uint64_t avoid_ns);
+void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct buf *payload);
+void resync_blocks_abandon(struct resync_request *rq);
+
+#endif

@@ -1,0 +1,64 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See util.h. */
+#include "replica/store/common/util.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+
+#define POOL_KEEP_BYTES (1u << 20)
+
+static void *checked(void *p)
+{
+    if (!p)
+        error_out_of_memory();
+    return p;
+}
+
+void *store_calloc(size_t n, size_t size)
+{
+    return checked(calloc(n ? n : 1, size));
+}
+
+void *store_alloc_pages(size_t n)
+{
+    return memset(checked(aligned_alloc(BLOCK_SIZE, n * BLOCK_SIZE)), 0, n * BLOCK_SIZE);
+}
+
+void *store_reserve(void *array, uint32_t *cap, uint32_t n, size_t size)
+{
+    if (n <= *cap)
+        return array;
+    uint32_t old = *cap;
+    *cap = (uint32_t)max_u64(n, 2 * (uint64_t)old);
+    uint8_t *larger = checked(realloc(array, *cap * size));
+    memset(larger + old * size, 0, (*cap - old) * size);
+    return larger;
+}
+
+void *pool_get(struct pool *p)
+{
+    void *object = p->free;
+    if (!object)
+        return checked(malloc(p->size));
+    memcpy(&p->free, object, sizeof p->free);
+    p->n_free--;
+    return object;
+}
+
+void pool_put(struct pool *p, void *object)
+{
+    if (p->n_free * p->size >= POOL_KEEP_BYTES) {
+        free(object);
+        return;
+    }
+    memcpy(object, &p->free, sizeof p->free);
+    p->free = object;
+    p->n_free++;
+}
+
+void pool_drain(struct pool *p)
+{
+    while (p->free)
+        free(pool_get(p));
+}

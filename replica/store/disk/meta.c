@@ -1,0 +1,364 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Loads and commits the pages of meta (see meta.h, and docs/internals/store.md#recovery).
+ *
+ * If a page is damaged, the store refuses to open. A replica that does not know its promises or the
+ * owners of its blocks must not guess, and has to be rebuilt from its peers. */
+#include "replica/store/disk/meta.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/crc32c.h"
+
+/* The number of pages that one read covers. Both places of each page are read. */
+#define WINDOW_PAGES 128u
+
+static uint32_t root_crc(const struct root *r)
+{
+    static const uint8_t zero[sizeof r->crc];
+    size_t at = offsetof(struct root, crc), after = at + sizeof zero;
+    uint32_t crc = crc32c_extend(crc32c(r, at), zero, sizeof zero);
+    return crc32c_extend(crc, (const uint8_t *)r + after, sizeof *r - after);
+}
+
+void root_seal(struct root *r)
+{
+    r->magic = ROOT_MAGIC;
+    r->version = DISK_VERSION;
+    r->crc = root_crc(r);
+}
+
+static uint32_t dirty_bits(const struct meta *m)
+{
+    return meta_index_pages(&m->geometry) * INDEX_ENTRIES;
+}
+
+void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const struct superblock *sb,
+               unsigned shard, const struct meta_callbacks *cb)
+{
+    assert(dev->size_bytes >= meta_bytes(&sb->meta));
+    *m = (struct meta){.env = env,
+                       .dev = dev,
+                       .geometry = sb->meta,
+                       .identity = sb->identity,
+                       .shard = shard,
+                       .cb = *cb};
+    m->root = store_alloc_pages(1);
+    m->next = store_alloc_pages(1);
+    m->index = store_alloc_pages(meta_index_pages(&m->geometry));
+    m->dirty = store_calloc(dirty_bits(m) / 64, sizeof *m->dirty);
+    m->write_pages = store_alloc_pages(META_IN_FLIGHT);
+}
+
+void meta_free(struct meta *m)
+{
+    free(m->root);
+    free(m->next);
+    free(m->index);
+    free(m->dirty);
+    free(m->write_pages);
+    free(m->window);
+}
+
+/* ---- stored pages ---- */
+
+static uint32_t first_page_position(const struct meta *m)
+{
+    return 1 + meta_index_pages(&m->geometry);
+}
+
+/* Returns false if the page at this position is absent. */
+static bool stored_at(const struct meta *m, uint32_t position, struct meta_stored *ret)
+{
+    *ret = (struct meta_stored){.position = position, .page = UINT32_MAX};
+    if (position == 0) {
+        ret->offset = meta_root_offset(m->root->checkpoint);
+        ret->crc = crc32c(m->root, BLOCK_SIZE);
+        return true;
+    }
+    const struct page_index *index = &m->root->index;
+    uint32_t i = position - 1;
+    if (position >= first_page_position(m)) {
+        ret->page = position - first_page_position(m);
+        index = &m->index[ret->page / INDEX_ENTRIES].index;
+        i = ret->page % INDEX_ENTRIES;
+    }
+    /* The places of the logical pages directly follow those of the index pages. */
+    ret->offset = meta_index_offset(position - 1, bit_get(index->place, i));
+    ret->crc = index->crc[i];
+    return bit_get(index->present, i);
+}
+
+static uint32_t end_position(const struct meta *m)
+{
+    return first_page_position(m) + meta_pages(&m->geometry);
+}
+
+bool meta_next_stored(const struct meta *m, uint32_t from, struct meta_stored *ret)
+{
+    assert(m->state == META_IDLE);
+    for (uint32_t position = from; position < end_position(m); position++)
+        if (stored_at(m, position, ret))
+            return true;
+    return false;
+}
+
+void meta_rewrite(struct meta *m, const struct meta_stored *p)
+{
+    if (p->page != UINT32_MAX)
+        meta_mark_dirty(m, p->page);
+    else if (p->position > 0)
+        bit_set(m->dirty_index, p->position - 1);
+}
+
+/* ---- loading ---- */
+
+PRINTF_LIKE(3, 4) static void refuse(struct meta *m, int err, const char *fmt, ...)
+{
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(m->why, sizeof m->why, fmt, ap);
+    va_end(ap);
+    m->cb.on_loaded(m->cb.user, err, m->why);
+}
+
+/* Returns the position after the last page of the window that begins at m->cursor. */
+static uint32_t window_end(const struct meta *m)
+{
+    return (uint32_t)min_u64(m->cursor + WINDOW_PAGES, end_position(m));
+}
+
+static const char *take_page(struct meta *m, const struct meta_stored *p, const uint8_t *bytes)
+{
+    if (crc32c(bytes, BLOCK_SIZE) != p->crc)
+        return "is damaged or out of date";
+    if (p->page != UINT32_MAX)
+        return m->cb.load_page(m->cb.user, p->page, bytes);
+    memcpy(&m->index[p->position - 1], bytes, BLOCK_SIZE);
+    return NULL;
+}
+
+static void read_window(struct meta *m);
+
+static void on_window(struct salvage *v)
+{
+    struct meta *m = container_of(v, struct meta, salvage);
+    if (v->err) {
+        refuse(m, v->err,
+               "meta: cannot read the checkpoint: %s; if the error persists, replace the disk "
+               "(qbd rebuild --lost)",
+               strerror(-v->err));
+        return;
+    }
+    uint64_t start = meta_index_offset(m->cursor - 1, false);
+    for (uint32_t position = m->cursor; position < window_end(m); position++) {
+        struct meta_stored p;
+        const char *why =
+            stored_at(m, position, &p) ? take_page(m, &p, m->window + (p.offset - start)) : NULL;
+        if (why) {
+            refuse(m, -EBADMSG, "meta: %s %u of checkpoint %llu %s",
+                   p.page == UINT32_MAX ? "index page" : "page",
+                   p.page == UINT32_MAX ? position - 1 : p.page,
+                   (unsigned long long)m->root->checkpoint, why);
+            return;
+        }
+    }
+    m->cursor = window_end(m);
+    read_window(m);
+}
+
+/* An unreadable page does no harm in a place that is not current. */
+static void read_window(struct meta *m)
+{
+    struct meta_stored first;
+    if (!meta_next_stored(m, m->cursor, &first)) {
+        free(m->window);
+        m->window = NULL;
+        m->cb.on_loaded(m->cb.user, 0, NULL);
+        return;
+    }
+    m->cursor = first.position;
+    salvage_read(&m->salvage, m->dev, meta_index_offset(m->cursor - 1, false), m->window,
+                 2 * (uint64_t)(window_end(m) - m->cursor) * BLOCK_SIZE, on_window);
+}
+
+static bool root_is_intact(const struct root *r, unsigned place)
+{
+    return r->magic == ROOT_MAGIC && r->crc == root_crc(r) && r->checkpoint > 0 &&
+           (r->checkpoint & 1) == place;
+}
+
+static const char *root_problem(const struct meta *m, const struct root *r)
+{
+    if (r->version != DISK_VERSION)
+        return "its format version is unknown";
+    if (r->tail_lsn > r->redo_lsn || r->tail_lsn % BLOCK_SIZE || r->redo_lsn % BLOCK_SIZE ||
+        r->tail_seq == 0)
+        return "its WAL positions are invalid";
+    if (!uuid_equal(&r->identity, &m->identity))
+        return "the file belongs to another replica";
+    return r->shard != m->shard ? "the file belongs to another shard" : NULL;
+}
+
+/* If the newer root has rotted, the older root works as long as the WAL has all later records.
+ * Otherwise the WAL's recovery refuses to start, or a page fails its checksum. */
+static void on_roots(struct salvage *v)
+{
+    struct meta *m = container_of(v, struct meta, salvage);
+    if (v->err) {
+        refuse(m, v->err, "meta: cannot read the checkpoint roots: %s", strerror(-v->err));
+        return;
+    }
+    const struct root *best = NULL;
+    for (unsigned place = 0; place < 2; place++) {
+        const struct root *r = (const void *)(m->window + place * BLOCK_SIZE);
+        if (root_is_intact(r, place) && (!best || r->checkpoint > best->checkpoint))
+            best = r;
+    }
+    const char *why = best ? root_problem(m, best) : "both checkpoint roots are damaged";
+    if (why) {
+        refuse(m, -EBADMSG, "meta: no usable checkpoint (%s)", why);
+        return;
+    }
+    *m->root = *best;
+    m->cursor = 1;
+    read_window(m);
+}
+
+static void on_load_flushed(struct io_op *op)
+{
+    struct meta *m = container_of(op, struct meta, op);
+    if (op->result < 0)
+        refuse(m, (int)op->result, "meta: cannot flush the file: %s", strerror((int)-op->result));
+    else
+        salvage_read(&m->salvage, m->dev, 0, m->window, 2 * BLOCK_SIZE, on_roots);
+}
+
+/* A killed daemon may have left a root that is not durable yet. A power cut would undo it, and
+ * later state would then refer to a checkpoint that never existed. So the flush comes first. */
+void meta_load(struct meta *m)
+{
+    m->window = store_alloc_pages(2 * WINDOW_PAGES);
+    m->op.fn = on_load_flushed;
+    dev_flush(m->dev, &m->op);
+}
+
+/* ---- committing ---- */
+
+static void on_written(struct io_op *op)
+{
+    struct meta_write *w = container_of(op, struct meta_write, op);
+    struct meta *m = w->meta;
+    w->busy = false;
+    m->in_flight--;
+    if (op->result < 0)
+        env_fail(m->env, (int)op->result, "cannot write the checkpoint");
+    env_kick(m->env);
+}
+
+/* Returns an unused operation whose iov is its own page. The caller has checked in_flight. */
+static struct meta_write *idle_write(struct meta *m)
+{
+    unsigned i = 0;
+    while (m->write[i].busy)
+        i++;
+    assert(i < META_IN_FLIGHT);
+    m->write[i] = (struct meta_write){
+        .op.fn = on_written, .iov = {m->write_pages + i * BLOCK_SIZE, BLOCK_SIZE}, .meta = m};
+    return &m->write[i];
+}
+
+static struct io_op *begin_write(struct meta_write *w)
+{
+    w->busy = true;
+    w->meta->in_flight++;
+    return &w->op;
+}
+
+/* Makes w's page entry i of the index, and writes it unless it is all zero. `offset` is the first
+ * of its two places. Returns false if the page was absent and stays so. */
+static bool store_page(struct meta_write *w, struct page_index *index, uint32_t i, uint64_t offset)
+{
+    const uint8_t *bytes = w->iov.iov_base;
+    bool present = bytes[0] != 0 || memcmp(bytes, bytes + 1, BLOCK_SIZE - 1) != 0;
+    if (!present && !bit_get(index->present, i))
+        return false;
+    bit_assign(index->present, i, present);
+    index->crc[i] = present ? crc32c(bytes, BLOCK_SIZE) : 0;
+    if (present) {
+        bool place = !bit_get(index->place, i);
+        bit_assign(index->place, i, place);
+        dev_write(w->meta->dev, &w->iov, 1, offset + place * BLOCK_SIZE, 0, begin_write(w));
+    }
+    return true;
+}
+
+/* This function and write_indexes() return true when they have submitted all their writes. */
+static bool write_pages(struct meta *m)
+{
+    while ((m->cursor = bits_next(m->dirty, m->cursor, dirty_bits(m))) < dirty_bits(m)) {
+        if (m->in_flight == META_IN_FLIGHT)
+            return false;
+        uint32_t page = m->cursor++;
+        struct meta_write *w = idle_write(m);
+        bit_clear(m->dirty, page);
+        m->cb.fill_page(m->cb.user, page, memset(w->iov.iov_base, 0, BLOCK_SIZE));
+        if (store_page(w, &m->index[page / INDEX_ENTRIES].index, page % INDEX_ENTRIES,
+                       meta_page_offset(&m->geometry, page, false)))
+            bit_set(m->dirty_index, page / INDEX_ENTRIES);
+    }
+    return true;
+}
+
+static bool write_indexes(struct meta *m)
+{
+    bits_for_each(i, m->dirty_index, INDEX_ENTRIES) {
+        if (m->in_flight == META_IN_FLIGHT)
+            return false;
+        struct meta_write *w = idle_write(m);
+        bit_clear(m->dirty_index, i);
+        memcpy(w->iov.iov_base, &m->index[i], BLOCK_SIZE);
+        store_page(w, &m->next->index, i, meta_index_offset(i, false));
+    }
+    return true;
+}
+
+static void write_root(struct meta *m)
+{
+    struct meta_write *w = idle_write(m);
+    root_seal(m->next);
+    w->iov.iov_base = m->next;
+    dev_write(m->dev, &w->iov, 1, meta_root_offset(m->next->checkpoint), IO_DURABLE,
+              begin_write(w));
+}
+
+struct root *meta_commit_begin(struct meta *m)
+{
+    assert(m->state == META_IDLE && m->in_flight == 0);
+    *m->next = *m->root;
+    m->next->checkpoint++;
+    m->state = META_PAGES;
+    m->cursor = 0;
+    return m->next;
+}
+
+bool meta_commit_advance(struct meta *m)
+{
+    assert(m->state != META_IDLE && !m->env->dead);
+    if (m->state == META_PAGES && write_pages(m))
+        m->state = META_INDEXES;
+    if (m->state == META_INDEXES && write_indexes(m) && m->in_flight == 0) {
+        m->state = META_FLUSH;
+        dev_flush(m->dev, begin_write(idle_write(m)));
+    }
+    if (m->state == META_FLUSH && m->in_flight == 0) {
+        m->state = META_ROOT;
+        write_root(m);
+    }
+    if (m->state != META_ROOT || m->in_flight > 0)
+        return false;
+    *m->root = *m->next;
+    m->state = META_IDLE;
+    return true;
+}

@@ -1,0 +1,234 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See groups.h. */
+#include "replica/store/log/groups.h"
+
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+
+void groups_init(struct groups *all, struct large *large, const struct uuid *identity,
+                 uint32_t n_pages)
+{
+    *all = (struct groups){.large = large, .identity = *identity, .n_pages = n_pages};
+    all->by_page = store_calloc(n_pages, sizeof(struct group *));
+    list_init(&all->active);
+    list_init(&all->resyncing);
+    list_init(&all->dropped);
+}
+
+static void group_free(struct groups *all, struct group *g)
+{
+    for (uint64_t slot = g->log.base.slot + 1; slot <= g->log.last; slot++)
+        group_clear_slot(all, g, slot);
+    slot_index_free(&g->log);
+    free(g->image);
+    free(g);
+}
+
+void groups_free(struct groups *all)
+{
+    for (uint32_t page = 0; page < all->n_pages; page++)
+        if (all->by_page[page])
+            group_free(all, all->by_page[page]);
+    free(all->by_page);
+    hash_free(&all->by_id);
+}
+
+/* ---- creating and dropping ---- */
+
+static struct group *add(struct groups *all, uint32_t page, uint64_t id)
+{
+    assert(id != 0 && !all->by_page[page]);
+    struct group *g = all->by_page[page] = store_calloc(1, sizeof *g);
+    g->id = id;
+    g->page = page;
+    list_init(&g->active_link);
+    list_init(&g->durable_link);
+    list_init(&g->dropped_link);
+    list_init(&g->resync.link);
+    list_init(&g->resync.drain_link);
+    all->n_used++;
+    return g;
+}
+
+struct group *groups_create(struct groups *all, const struct wal_group *created, uint64_t lsn)
+{
+    assert(!groups_find(all, created->group));
+    if (all->n_used == all->n_pages)
+        return NULL;
+    while (all->by_page[all->first_free])
+        all->first_free++;
+    struct group *g = add(all, all->first_free, created->group);
+    hash_put(&all->by_id, g->id, g);
+    g->size_blocks = created->size_blocks;
+    g->created_lsn = lsn;
+    g->committed = created->membership;
+    g->resync.since = GROUP_SINCE_NONE;
+    for (unsigned i = 0; i < g->committed.n_learners && i < MEMBERS_MAX; i++)
+        if (uuid_equal(&g->committed.learner[i], &all->identity))
+            group_set_needs_resync(all, g, true);
+    group_touch(all, g);
+    return g;
+}
+
+static bool page_is_valid(const struct group_page *p)
+{
+    return p->group != 0 && p->committed.n_voters >= 1 && membership_is_valid(&p->committed) &&
+           p->applied.slot <= BIRTH_MAX && p->floor.slot <= p->applied.slot &&
+           p->resync_start <= p->applied.slot && p->n_tail <= GROUP_TAIL_RUNS &&
+           log_history_is_valid(&p->history) && p->divergence.n_peers <= MEMBERS_MAX;
+}
+
+struct group *groups_load(struct groups *all, uint32_t page, const struct group_page *p)
+{
+    bool dropped = p->flags & GROUP_FLAG_DROPPED;
+    if (!page_is_valid(p) || (!dropped && groups_find(all, p->group)))
+        return NULL;
+    struct group *g = add(all, page, p->group);
+    g->size_blocks = p->size_blocks;
+    g->created_lsn = p->created_lsn;
+    g->promised = p->promised;
+    g->max_lease_ns = p->max_lease_ns;
+    g->log = (struct slot_index){.base = p->floor, .last = p->floor.slot};
+    g->applied = p->applied.slot;
+    g->committed = p->committed;
+    g->retired = p->flags & GROUP_FLAG_RETIRED;
+    g->history = p->history;
+    log_history_add(&g->history, &p->applied);
+    g->divergence = p->divergence;
+    g->scrub = (struct store_scrub_place){
+        .next = p->scrub_next, .passes = p->scrub_passes, .done_at = p->scrub_done_at};
+    g->resync.anew = p->flags & GROUP_FLAG_ANEW;
+    g->resync.since = p->since;
+    g->resync.start = p->resync_start;
+    g->dropped = dropped;
+    if (dropped) {
+        slot_index_set_base(&g->log, &p->applied);
+        list_push_back(&all->dropped, &g->dropped_link);
+    } else {
+        hash_put(&all->by_id, g->id, g);
+        group_set_needs_resync(all, g, p->flags & GROUP_FLAG_NEEDS_RESYNC);
+    }
+    return g;
+}
+
+void groups_drop(struct groups *all, struct group *g)
+{
+    assert(!g->dropped);
+    hash_remove(&all->by_id, g->id);
+    g->dropped = true;
+    list_push_back(&all->dropped, &g->dropped_link);
+    group_set_needs_resync(all, g, false);
+    group_cut(all, g, g->log.base.slot + 1);
+    /* The ballot does not matter, because nothing reads this log again. */
+    slot_index_set_base(&g->log, &(struct log_pos){.slot = g->applied});
+    memset(&g->history, 0, sizeof g->history);
+    g->replayed_commit = 0;
+    group_touch(all, g);
+}
+
+void groups_release(struct groups *all, struct group *g)
+{
+    assert(g->dropped && g->users == 0 && list_empty(&g->durable_link));
+    list_remove(&g->active_link);
+    list_remove(&g->dropped_link);
+    all->by_page[g->page] = NULL;
+    all->n_used--;
+    all->first_free = (uint32_t)min_u64(all->first_free, g->page);
+    group_free(all, g);
+}
+
+/* ---- one group ---- */
+
+/* Derives `retired` from the memberships, as the acceptor does. The store keeps the flag so that it
+ * outlives those memberships. */
+void group_set_committed(struct groups *all, struct group *g, const struct membership *m)
+{
+    bool was_voter = membership_has_voter(&g->committed, &all->identity);
+    g->committed = *m;
+    g->retired = !membership_has_voter(m, &all->identity) && (was_voter || g->retired);
+}
+
+void group_set_needs_resync(struct groups *all, struct group *g, bool needed)
+{
+    if (needed && !g->resync.needed)
+        list_push_back(&all->resyncing, &g->resync.link);
+    else if (!needed)
+        list_remove(&g->resync.link);
+    g->resync.needed = needed;
+}
+
+void group_reserve(struct groups *all, struct slot_info *i, uint32_t blocks)
+{
+    assert(blocks <= UINT16_MAX && all->reserved_blocks >= i->reserved);
+    all->reserved_blocks = all->reserved_blocks - i->reserved + blocks;
+    i->reserved = (uint16_t)blocks;
+}
+
+void group_clear_slot(struct groups *all, struct group *g, uint64_t slot)
+{
+    struct slot_info *i = slot_at(&g->log, slot);
+    if (i->large)
+        large_forget(all->large, i->large);
+    g->n_lost -= i->state == SLOT_LOST;
+    group_reserve(all, i, 0);
+    entry_unref(i->entry);
+    *i = (struct slot_info){.state = SLOT_NONE};
+}
+
+void group_cut(struct groups *all, struct group *g, uint64_t slot)
+{
+    slot = max_u64(slot, g->log.base.slot + 1); /* Replay meets cuts below the floor. */
+    for (uint64_t s = slot; s <= g->log.last; s++)
+        group_clear_slot(all, g, s);
+    slot_index_cut(&g->log, slot);
+    /* A cut goes below the commit only when a lost entry is discarded. */
+    g->replayed_commit = min_u64(g->replayed_commit, slot - 1);
+    if (g->uncommitted.slot >= slot)
+        memset(&g->uncommitted, 0, sizeof g->uncommitted);
+}
+
+void group_set_floor(struct groups *all, struct group *g, const struct log_pos *base)
+{
+    assert(base->slot <= g->applied);
+    for (uint64_t s = g->log.base.slot + 1; s <= base->slot && s <= g->log.last; s++)
+        group_clear_slot(all, g, s);
+    slot_index_set_base(&g->log, base);
+}
+
+static void name_tail(const struct group *g, struct group_page *p)
+{
+    for (uint32_t i = 0; i < g->log.n_runs && p->n_tail < GROUP_TAIL_RUNS; i++) {
+        struct run r = g->log.run[i];
+        if (r.last <= g->applied)
+            continue;
+        MARK("checkpoint: names a tail");
+        r.first = max_u64(r.first, g->applied + 1);
+        p->tail[p->n_tail++] = r;
+    }
+}
+
+void group_fill_page(const struct group *g, struct group_page *ret)
+{
+    bool resyncing = g->resync.needed && g->resync.completing != COMPLETE_IN_IMAGE;
+    ret->group = g->id;
+    ret->size_blocks = g->size_blocks;
+    ret->flags = (g->retired ? GROUP_FLAG_RETIRED : 0) | (g->dropped ? GROUP_FLAG_DROPPED : 0) |
+                 (resyncing ? GROUP_FLAG_NEEDS_RESYNC : 0) |
+                 (resyncing && g->resync.anew ? GROUP_FLAG_ANEW : 0);
+    ret->created_lsn = g->created_lsn;
+    ret->promised = g->promised;
+    ret->max_lease_ns = g->max_lease_ns;
+    ret->applied = slot_index_pos(&g->log, g->applied);
+    ret->floor = g->log.base;
+    ret->committed = g->committed;
+    ret->uncommitted = g->uncommitted;
+    name_tail(g, ret);
+    ret->history = g->history;
+    ret->divergence = g->divergence;
+    ret->since = resyncing ? g->resync.since : GROUP_SINCE_NONE;
+    ret->resync_start = g->resync.start;
+    ret->scrub_next = g->scrub.next;
+    ret->scrub_passes = g->scrub.passes;
+    ret->scrub_done_at = g->scrub.done_at;
+}

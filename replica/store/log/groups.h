@@ -1,0 +1,156 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The groups of a shard: the state of each group that is not in the map, and its log.
+ *
+ * Invariants:
+ *  - log.base.slot <= applied <= log.last. A slot above `applied` has its entry in memory or is
+ *    LOST.
+ *  - A group is "active" while it is dirty or its log is not empty. Checkpoints look only at active
+ *    groups, so idle groups cost no time.
+ *  - A group that is not dirty is described by its page in meta, apart from its floor. */
+#ifndef QBD_REPLICA_STORE_LOG_GROUPS_H
+#define QBD_REPLICA_STORE_LOG_GROUPS_H
+
+#include "consensus/paxos.h"
+#include "replica/store/common/requests.h"
+#include "replica/store/log/large.h"
+#include "replica/store/log/slot_index.h"
+
+#define STORE_SLOTS_MAX (1u << 18) /* The limit on the length of a group's log. */
+
+/* A new log position is safe only when both roots have it, because the newest root may rot. */
+enum resync_start_state { RESYNC_START_NONE, RESYNC_START_FIRST_ROOT, RESYNC_START_SECOND_ROOT };
+enum complete_state { COMPLETE_NONE, COMPLETE_WANTED, COMPLETE_IN_IMAGE };
+
+struct callback {
+    void (*fn)(void *user, int err);
+    void *user;
+};
+
+/* The part of a group that the resync module maintains. */
+struct group_resync {
+    bool needed, anew;
+    uint64_t since, start; /* As `since` and `resync_start` in struct group_page. */
+    /* From the drain until the new position is durable, no block is installed. */
+    bool paused;
+    enum resync_start_state starting;
+    enum complete_state completing;
+    void (*on_drained)(void *user);
+    void (*on_started)(void *user);
+    void *user;
+    struct callback on_marked, on_complete;
+    struct list link;       /* In groups.resyncing while `needed`. */
+    struct list drain_link; /* In resync.draining while on_drained is set. */
+    uint32_t n_waiting;     /* Replies from peers that wait for `applied` to reach their slot. */
+    uint64_t resynced_blocks, unchanged_blocks;
+};
+
+struct group_replay;
+
+struct group {
+    uint64_t id;
+    uint32_t page;
+    uint64_t size_blocks; /* At its creation. The store does not limit addresses to it. */
+    uint64_t created_lsn;
+    struct ballot promised;
+    uint64_t max_lease_ns;
+    struct slot_index log;
+    uint32_t n_lost;
+    uint64_t applied;
+    /* The commit that replay found. It is above `applied` if an earlier entry is lost. */
+    uint64_t replayed_commit;
+    uint64_t logged_commit; /* The slot of the last COMMIT record among the appends. */
+    struct membership committed, uncommitted; /* uncommitted.n_voters is 0 if there is none. */
+    uint64_t membership_token;                /* Of the COMMIT record that covers `committed`. */
+    bool retired;
+    struct log_history history; /* It ends at `applied`. */
+    struct divergence_record divergence;
+    struct store_scrub_place scrub;
+    struct group_resync resync;
+    uint32_t n_repairs; /* The repairs that wait for `applied`. */
+
+    bool dirty;
+    struct list active_link;
+    uint64_t durable_seq; /* The highest durable sequence number that is about to be reported. */
+    struct list durable_link;
+    uint64_t awaited_token;  /* The record for which on_marked or on_dropped waits. */
+    uint64_t written_second; /* When the last WRITE arrived, in the seconds of struct budget. */
+    uint64_t trim_epoch;     /* The epoch that follows the last TRIM of written chunks, or 0. */
+
+    bool dropped;
+    struct callback on_dropped;
+    struct list dropped_link;
+    uint32_t users; /* Operations in flight. A dropped group is not freed while there are any. */
+
+    /* The running checkpoint. */
+    struct group_page *image; /* The group at the freeze, or NULL if it was not dirty. */
+    bool releasing;           /* The checkpoint frees this dropped group's page. */
+    uint64_t frozen_applied, next_floor;
+    uint64_t oldest_lsn; /* No applied entry in the log is before this position in the WAL. */
+    uint64_t copied_first, copied_last; /* The slots that were copied forward, or 0. */
+
+    struct group_replay *replay; /* NULL after recovery. */
+};
+
+struct groups {
+    struct large *large;
+    struct uuid identity;   /* This replica's. */
+    struct hash by_id;      /* It does not have dropped groups. */
+    struct group **by_page; /* NULL if the page is free. */
+    uint32_t n_pages, n_used, first_free;
+    struct list active, resyncing, dropped;
+    uint64_t reserved_blocks; /* For all entries that are not applied. */
+};
+
+void groups_init(struct groups *all, struct large *large, const struct uuid *identity,
+                 uint32_t n_pages);
+void groups_free(struct groups *all);
+
+/* Returns NULL if the group is unknown or was dropped. */
+static inline struct group *groups_find(const struct groups *all, uint64_t id)
+{
+    return hash_get(&all->by_id, id);
+}
+
+/* Adds a new, dirty group. Returns NULL if all pages are in use. */
+struct group *groups_create(struct groups *all, const struct wal_group *created, uint64_t lsn);
+/* Adds a group from its page in meta. Its log is empty and ends at the page's floor. Returns NULL
+ * if the page has invalid values. */
+struct group *groups_load(struct groups *all, uint32_t page, const struct group_page *p);
+/* Empties the group's log and hides the group from groups_find(). */
+void groups_drop(struct groups *all, struct group *g);
+/* Frees a dropped group and its page. */
+void groups_release(struct groups *all, struct group *g);
+
+#define groups_for_each_active(g, all)                                                  \
+    for (struct group *g = container_of((all)->active.next, struct group, active_link); \
+         &g->active_link != &(all)->active;                                             \
+         g = container_of(g->active_link.next, struct group, active_link))
+
+/* Records that the next checkpoint must write the group's page. */
+static inline void group_touch(struct groups *all, struct group *g)
+{
+    g->dirty = true;
+    if (list_empty(&g->active_link))
+        list_push_back(&all->active, &g->active_link);
+}
+
+/* The highest slot that is known to be committed. */
+static inline uint64_t group_commit(const struct group *g)
+{
+    return max_u64(g->replayed_commit, g->applied);
+}
+
+void group_set_committed(struct groups *all, struct group *g, const struct membership *m);
+void group_set_needs_resync(struct groups *all, struct group *g, bool needed);
+/* Sets the number of blocks that are reserved for a slot's entry. */
+void group_reserve(struct groups *all, struct slot_info *i, uint32_t blocks);
+/* Releases the slot's entry, slabs and reservation, and leaves it in the state SLOT_NONE. */
+void group_clear_slot(struct groups *all, struct group *g, uint64_t slot);
+/* Removes the slots from `slot` on. */
+void group_cut(struct groups *all, struct group *g, uint64_t slot);
+/* Removes the slots up to base->slot. */
+void group_set_floor(struct groups *all, struct group *g, const struct log_pos *base);
+/* Stores the group's state in *ret, which must be zeroed. */
+void group_fill_page(const struct group *g, struct group_page *ret);
+
+#endif

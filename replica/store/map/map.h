@@ -1,0 +1,122 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The map translates a group's blocks to places (docs/internals/store.md#map). It has three levels:
+ * a row of the region table, which is always in memory, the region's page of heads, and a leaf for
+ * each chunk. A group is named by the number of its page in meta.
+ *
+ * Invariants:
+ *  - Only write-back changes pointers (N4).
+ *  - A row's `present` bits name exactly the chunks whose head is not NEVER.
+ *  - A region exists before an entry or a peer's block for it is accepted, so write-back always
+ *    finds a row. The row is stored only while a chunk is present or stale. */
+#ifndef QBD_REPLICA_STORE_MAP_MAP_H
+#define QBD_REPLICA_STORE_MAP_MAP_H
+
+#include "replica/store/map/page_cache.h"
+
+struct region {
+    struct region_row row;
+    uint64_t changed_at; /* Like row.changed_at, but it includes the overlay. */
+    uint32_t index;      /* The row's index in the table. */
+};
+
+struct region_ref {
+    uint32_t number;
+    struct region *region;
+};
+
+struct map_group {
+    struct region_ref *ref; /* In ascending order. */
+    uint32_t n, cap;
+    uint64_t used_blocks, stale_chunks; /* Totals of the rows. */
+    uint64_t settled_chunks;            /* The stale chunks that are settled in the overlay. */
+};
+
+struct map_callbacks {
+    /* The contents of this page of the region table have changed. */
+    void (*on_dirty)(void *user, uint32_t page);
+    /* The chunk's pointers were lost with a rotten page. They are UNKNOWN now. */
+    void (*on_rotten)(void *user, uint32_t group_page, uint64_t chunk);
+    void *user;
+};
+
+struct map {
+    struct map_callbacks cb;
+    struct page_cache cache;
+    struct map_group *group; /* Indexed by the group's page. */
+    uint32_t n_groups;
+    struct region **table; /* Indexed by the row. NULL if the row is free. */
+    uint32_t n_rows, n_used, first_free;
+    struct list holds;
+};
+
+/* Keeps the pages for a range of chunks in memory. The caller embeds the struct. */
+struct map_hold {
+    /* Set by the caller. All other fields must be zero. */
+    void (*fn)(struct map_hold *h);
+    uint32_t group_page;
+    uint64_t chunk;    /* The first chunk's number in the group. */
+    uint32_t n_chunks; /* 1..REGION_CHUNKS */
+    bool heads_only;   /* Leaves are not needed. */
+    bool with_heads;   /* The heads are needed even if the chunks are not present. */
+    bool once;         /* Pages that this hold had to read are evicted first. */
+    /* Private to the map. */
+    struct map *map;
+    struct list link;
+    struct page_waiter waiter;
+    struct held_page {
+        struct cached_page *page;
+        bool was_read;
+    } * pin, few[4];
+};
+
+void map_init(struct map *m, struct store_env *env, const struct extents *extents,
+              struct prober *prober, const struct meta_geometry *g, const struct map_callbacks *cb);
+/* Frees the map. Holds that are still active must be valid until then. */
+void map_free(struct map *m);
+
+/* Loads a page of the region table, whose groups the caller has checked. Returns NULL, or what is
+ * wrong with the page. Call map_loaded() after the last page. It has the same result. */
+const char *map_load_page(struct map *m, uint32_t page, const struct regions_page *p);
+const char *map_loaded(struct map *m);
+void map_fill_page(const struct map *m, uint32_t page, struct regions_page *ret);
+
+/* ---- Regions. A pointer to a region must not be kept while waiting. ---- */
+
+/* Returns the index in group->ref of the first region at or above `number`. */
+uint32_t map_lower_bound(const struct map_group *group, uint64_t number);
+struct region *map_find_region(const struct map *m, uint32_t group_page, uint64_t number);
+/* Returns the region, which it creates if necessary. Returns NULL if the table is full. */
+struct region *map_make_region(struct map *m, uint32_t group_page, uint64_t number);
+/* Frees a region that has no present or stale chunk. */
+void map_remove_region(struct map *m, struct region *r);
+/* Records a change of the row. */
+void map_mark_dirty(struct map *m, const struct region *r);
+void map_set_stale(struct map *m, struct region *r, unsigned chunk, bool stale);
+void map_add_used(struct map *m, struct region *r, int64_t blocks);
+
+static inline bool region_is_empty(const struct region *r)
+{
+    return !bits_any(r->row.present, REGION_CHUNKS) && !bits_any(r->row.stale, REGION_CHUNKS);
+}
+
+static inline uint32_t map_free_rows(const struct map *m)
+{
+    return m->n_rows - m->n_used;
+}
+
+/* ---- Pointers ---- */
+
+/* Returns true if all pages of the range are in memory now. Otherwise h->fn is called at an instant
+ * at which they are. In both cases the caller must call map_release(). The map can change whenever
+ * the caller returns to the reactor, so it must look at the pointers before that. */
+bool map_hold(struct map *m, struct map_hold *h);
+/* Releases the pages. It does nothing if map_hold() was not called. */
+void map_release(struct map_hold *h);
+
+/* These functions return pages that a hold covers. They return NULL if there is no such page. */
+struct cached_page *map_heads(const struct map *m, const struct region *r);
+struct cached_page *map_leaf(const struct map *m, const struct pointer *head);
+/* Returns the pointer to a chunk that a hold covers. `r` may be NULL. */
+struct pointer map_head(const struct map *m, const struct region *r, unsigned chunk);
+
+#endif

@@ -1,0 +1,241 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See blocks.h. */
+#include "replica/store/read/blocks.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+
+/* ---- looking at a chunk ---- */
+
+static const struct region *region_of(const struct blocks *b, const struct group *g, uint64_t chunk)
+{
+    return map_find_region(b->map, g->page, chunk / REGION_CHUNKS);
+}
+
+void blocks_view(const struct blocks *b, const struct group *g, uint64_t chunk,
+                 struct chunk_view *ret)
+{
+    *ret = (struct chunk_view){.newer = overlay_find_chunk(&b->overlay->active, g->page, chunk),
+                               .older = overlay_find_chunk(&b->overlay->frozen, g->page, chunk),
+                               .damage = damage_find(b->damage, g->page, chunk),
+                               .resync_start = g->resync.start};
+    const struct region *r = b->map->group[g->page].stale_chunks ? region_of(b, g, chunk) : NULL;
+    ret->stale = r && bit_get(r->row.stale, chunk % REGION_CHUNKS) &&
+                 !(ret->newer && ret->newer->settled) && !(ret->older && ret->older->settled);
+}
+
+void blocks_view_map(const struct blocks *b, const struct group *g, uint64_t chunk, bool heads_only,
+                     struct chunk_view *ret)
+{
+    blocks_view(b, g, chunk, ret);
+    ret->head = map_head(b->map, region_of(b, g, chunk), chunk % REGION_CHUNKS);
+    if (!heads_only && ret->head.state == POINTER_DATA)
+        ret->leaf = map_leaf(b->map, &ret->head)->page;
+}
+
+struct block_state view_block(const struct chunk_view *v, unsigned i)
+{
+    struct block_state s = {.pointer = v->leaf ? v->leaf->pointer[i] : v->head};
+    const struct overlay_block *older = overlay_get(v->older, i), *newer = overlay_get(v->newer, i),
+                               *change = newer ? newer : older;
+    if (older)
+        s.pointer = overlay_merge(&s.pointer, older);
+    if (newer)
+        s.pointer = overlay_merge(&s.pointer, newer);
+    if (change && change->buf)
+        s.data = overlay_data(change);
+    bool unknown = s.pointer.state == POINTER_UNKNOWN;
+    if (v->stale && !change && (unknown || s.pointer.birth <= v->resync_start))
+        s.condition = BLOCK_STALE;
+    else if (unknown || damage_is_divergent(v->damage, i))
+        s.condition = BLOCK_BAD;
+    else if (s.pointer.state == POINTER_LOST)
+        s.condition = BLOCK_LOST;
+    return s;
+}
+
+uint64_t view_changed_at(const struct chunk_view *v)
+{
+    return max_u64(v->head.birth, max_u64(v->newer ? v->newer->changed_at : 0,
+                                          v->older ? v->older->changed_at : 0));
+}
+
+bool view_is_one_hole(const struct chunk_view *v, struct pointer *ret)
+{
+    const struct overlay_chunk *c = v->newer ? v->newer : v->older;
+    if (v->stale || v->damage || (c && (!c->filled || bits_any(c->set, CHUNK_BLOCKS))))
+        return false;
+    *ret = c ? c->fill.pointer : v->head;
+    return ret->state == POINTER_NEVER || ret->state == POINTER_HOLE;
+}
+
+/* ---- changes ---- */
+
+/* The overlay counts one page for each block, so a block must not keep a larger buffer alive. */
+static void set_from_payload(struct blocks *b, struct overlay_chunk *c, unsigned i,
+                             const struct entry *e, uint32_t index, struct pointer to)
+{
+    if (e->payload->cap == BLOCK_SIZE) {
+        overlay_set(b->overlay, c, i, &(struct overlay_block){to, e->payload});
+        return;
+    }
+    struct buf *own = buf_alloc_must(b->env->reactor->arena, BLOCK_SIZE);
+    memcpy(own->data, entry_block_data(e, index), BLOCK_SIZE);
+    overlay_set(b->overlay, c, i, &(struct overlay_block){to, own});
+    buf_unref(own);
+}
+
+/* This function and apply_zeroes() apply n blocks from `block` on, within one chunk. */
+static void apply_data(struct blocks *b, const struct group *g, const struct entry *e,
+                       const struct large_value *large, uint64_t block, unsigned n)
+{
+    /* Indexing e->u[0].crc directly would let the compiler assume a shorter array. */
+    const uint32_t *crc = e->u[0].crc;
+    struct overlay_chunk *c = overlay_change(b->overlay, g->page, block / CHUNK_BLOCKS);
+    c->essential = true;
+    for (unsigned k = 0; k < n; k++) {
+        uint32_t index = (uint32_t)(block - e->block) + k;
+        unsigned i = block % CHUNK_BLOCKS + k;
+        struct pointer to = {.state = POINTER_DATA, .birth = e->slot, .crc = crc[index]};
+        if (large) {
+            to.place = large_place(large, index);
+            overlay_set(b->overlay, c, i, &(struct overlay_block){.pointer = to});
+        } else {
+            set_from_payload(b, c, i, e, index, to);
+        }
+    }
+}
+
+/* Returns false if the chunk was never written, so that the entry changes nothing. */
+static bool apply_zeroes(struct blocks *b, struct group *g, const struct entry *e,
+                         const struct region *r, uint64_t block, unsigned n)
+{
+    uint64_t chunk = block / CHUNK_BLOCKS;
+    struct chunk_view v;
+    blocks_view(b, g, chunk, &v);
+    if (!v.stale && !v.newer && !v.older && !bit_get(r->row.present, chunk % REGION_CHUNKS))
+        return false;
+    struct overlay_chunk *c = overlay_change(b->overlay, g->page, chunk);
+    struct pointer to = {.state = e->kind == ENTRY_TRIM ? POINTER_HOLE : POINTER_ZERO,
+                         .birth = e->slot};
+    c->essential |= v.stale;
+    overlay_set_range(b->overlay, c, block % CHUNK_BLOCKS, n, &to);
+    if (e->kind == ENTRY_TRIM) {
+        b->overlay->active.frees_space = true;
+        g->trim_epoch = b->env->epoch + 1;
+    }
+    return true;
+}
+
+void blocks_apply(struct blocks *b, struct group *g, const struct entry *e,
+                  const struct large_value *large)
+{
+    bool write = e->kind == ENTRY_WRITE;
+    for (uint64_t block = e->block, end = block + e->nblocks, n; block < end; block += n) {
+        uint64_t number = block / REGION_BLOCKS;
+        struct region *r = write ? map_make_region(b->map, g->page, number)
+                                 : map_find_region(b->map, g->page, number);
+        n = min_u64(end - block, CHUNK_BLOCKS - block % CHUNK_BLOCKS);
+        if (write && !r) {
+            env_fail(b->env, -ENOSPC,
+                     "the map's region table is full (replace this replica with one that has a "
+                     "larger --capacity)");
+            return;
+        }
+        if (write)
+            apply_data(b, g, e, large, block, (unsigned)n);
+        if (write || (r && apply_zeroes(b, g, e, r, block, (unsigned)n)))
+            r->changed_at = max_u64(r->changed_at, e->slot);
+        damage_clear(b->damage, g->page, block, (unsigned)n);
+    }
+}
+
+struct overlay_chunk *blocks_change(struct blocks *b, const struct group *g, uint64_t chunk)
+{
+    assert(region_of(b, g, chunk));
+    env_note_change(b->env);
+    return overlay_change(b->overlay, g->page, chunk);
+}
+
+void blocks_put(struct blocks *b, const struct group *g, uint64_t block,
+                const struct overlay_block *to)
+{
+    struct overlay_chunk *c = blocks_change(b, g, block / CHUNK_BLOCKS);
+    struct region *r = map_find_region(b->map, g->page, block / REGION_BLOCKS);
+    c->essential = true;
+    overlay_set(b->overlay, c, block % CHUNK_BLOCKS, to);
+    r->changed_at = max_u64(r->changed_at, to->pointer.birth);
+    damage_clear(b->damage, g->page, block, 1);
+}
+
+void blocks_report(struct blocks *b, const struct group *g, uint64_t chunk, const uint64_t *bits)
+{
+    if (blocks_refusal(b, g))
+        return;
+    bits_for_each(i, bits, CHUNK_BLOCKS)
+        damage_mark(b->damage, g->page, chunk * CHUNK_BLOCKS + i, g->applied);
+    for (uint32_t first = bits_next(bits, 0, CHUNK_BLOCKS), end; first < CHUNK_BLOCKS && b->on_bad;
+         first = bits_next(bits, end, CHUNK_BLOCKS)) {
+        for (end = first; end < CHUNK_BLOCKS && bit_get(bits, end);)
+            end++;
+        b->on_bad(b->user, g->id, chunk * CHUNK_BLOCKS + first, end - first);
+    }
+}
+
+void blocks_on_rotten(struct blocks *b, uint32_t group_page, uint64_t chunk)
+{
+    const struct group *g = b->groups->by_page[group_page];
+    uint64_t bits[CHUNK_BLOCKS / 64] = {0};
+    struct chunk_view v;
+    if (blocks_refusal(b, g))
+        return;
+    blocks_view(b, g, chunk, &v);
+    /* The resync fetches the blocks of a stale chunk. */
+    for (unsigned i = 0; i < CHUNK_BLOCKS && !v.stale; i++)
+        bit_assign(bits, i, !view_change(&v, i));
+    blocks_report(b, g, chunk, bits);
+}
+
+/* ---- operations ---- */
+
+void *blocks_op_new(struct blocks *b, struct group *g, size_t size)
+{
+    struct blocks_op *op = malloc(size);
+    if (!op)
+        error_out_of_memory();
+    *op = (struct blocks_op){.blocks = b, .group = g};
+    list_push_back(&b->ops, &op->link);
+    g->users++;
+    env_begin_operation(b->env);
+    return op;
+}
+
+void blocks_op_free(struct blocks_op *op)
+{
+    map_release(&op->hold);
+    list_remove(&op->link);
+    if (--op->group->users == 0 && op->group->dropped)
+        env_kick(op->blocks->env);
+    env_end_operation(op->blocks->env);
+    free(op);
+}
+
+bool blocks_op_hold(struct blocks_op *op, uint64_t chunk, uint32_t n_chunks, unsigned flags,
+                    void (*fn)(struct map_hold *h))
+{
+    map_release(&op->hold);
+    op->hold = (struct map_hold){.fn = fn,
+                                 .group_page = op->group->page,
+                                 .chunk = chunk,
+                                 .n_chunks = n_chunks,
+                                 .heads_only = flags & HOLD_HEADS_ONLY,
+                                 .once = flags & HOLD_ONCE};
+    return map_hold(op->blocks->map, &op->hold);
+}
+
+void blocks_free(struct blocks *b)
+{
+    list_for_each_safe(n, &b->ops)
+        blocks_op_free(container_of(n, struct blocks_op, link));
+}

@@ -1,0 +1,279 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Reads blocks as of the group's applied slot (docs/internals/store.md#3-the-data-path).
+ *
+ * A read first loads the pages of the map that it needs. Then, at one instant, it copies the blocks
+ * that are in the overlay and notes the places and checksums of the other blocks, which it reads
+ * from disk. Those places cannot change before the read ends. Write-back overwrites or releases a
+ * place only for a block in the frozen overlay, and it begins only when all reads from before the
+ * freeze have ended.
+ *
+ * Small client reads go through the host's page cache (docs/internals/store.md#the-page-cache).
+ * Data that fails its checksum there is read again from the disk, and that result decides. */
+#include "base/util/crc32c.h"
+#include "base/util/mark.h"
+#include "replica/store/read/blocks.h"
+
+/* Blocks that are adjacent in the read and on disk. */
+struct fragment {
+    struct io_op op;
+    struct iovec iov;
+    struct reading *reading;
+    uint64_t place;
+    uint32_t first, n; /* A range of the read's blocks. */
+    bool cached;
+    /* The read of the whole fragment has failed, so its blocks are read one by one. */
+    bool single;
+    uint32_t at;
+};
+
+struct reading {
+    struct blocks_op op;
+    struct store_read *r;
+    uint64_t epoch;
+    uint32_t n_fragments, pending;
+    uint32_t n_data; /* The data blocks that have passed the filter. */
+    /* The bad blocks that are not stale. The resync fetches stale blocks, so they are not
+     * reported. */
+    uint64_t damaged[ENTRY_MAX_BLOCKS / 64];
+    struct fragment fragment[];
+};
+static_assert(ENTRY_MAX_BLOCKS <= CHUNK_BLOCKS, "a read touches at most two chunks");
+
+static uint64_t first_chunk(const struct store_read *r)
+{
+    return r->block / CHUNK_BLOCKS;
+}
+
+static uint32_t count_chunks(const struct store_read *r)
+{
+    return (uint32_t)((r->block + r->nblocks - 1) / CHUNK_BLOCKS - first_chunk(r) + 1);
+}
+
+/* ---- the end ---- */
+
+static void report_damage(const struct reading *rd)
+{
+    const struct store_read *r = rd->r;
+    uint64_t bits[2][CHUNK_BLOCKS / 64] = {0};
+    bits_for_each(i, rd->damaged, ENTRY_MAX_BLOCKS) {
+        uint64_t at = r->block % CHUNK_BLOCKS + i;
+        bit_set(bits[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS);
+    }
+    for (uint32_t k = 0; k < count_chunks(r); k++)
+        blocks_report(rd->op.blocks, rd->op.group, first_chunk(r) + k, bits[k]);
+}
+
+/* A block that failed on disk counts as damaged unless it has been replaced in the meantime. Such a
+ * change is still in the overlay, because write-back waits for this read. */
+static void note_failures(struct reading *rd, const struct fragment *f)
+{
+    for (uint32_t i = f->first; i < f->first + f->n; i++) {
+        uint64_t block = rd->r->block + i;
+        struct chunk_view v;
+        if (!bit_get(rd->r->bad, i))
+            continue;
+        blocks_view(rd->op.blocks, rd->op.group, block / CHUNK_BLOCKS, &v);
+        const struct overlay_block *change = view_change(&v, block % CHUNK_BLOCKS);
+        if (!change || (!change->buf && change->pointer.state == POINTER_DATA &&
+                        change->pointer.place == f->place + (i - f->first)))
+            bit_set(rd->damaged, i);
+    }
+}
+
+static void finish(struct reading *rd)
+{
+    struct store_read *r = rd->r;
+    if (bits_any(r->bad, ENTRY_MAX_BLOCKS)) {
+        for (uint32_t k = 0; k < rd->n_fragments; k++)
+            note_failures(rd, &rd->fragment[k]);
+        report_damage(rd);
+        r->err = -EBADMSG;
+    } else if (bits_any(r->lost, ENTRY_MAX_BLOCKS)) {
+        r->err = -EIO;
+    }
+    if (rd->n_fragments > 0)
+        env_end_read(rd->op.blocks->env, rd->epoch);
+    blocks_op_free(&rd->op);
+    r->fn(r);
+}
+
+/* ---- the disk ---- */
+
+static void read_fragment(struct fragment *f)
+{
+    const struct extents *x = f->reading->op.blocks->extents;
+    uint64_t place = f->place + f->at;
+    f->iov = (struct iovec){f->reading->r->buf->data + (size_t)(f->first + f->at) * BLOCK_SIZE,
+                            (size_t)(f->single ? 1 : f->n) * BLOCK_SIZE};
+    (f->cached ? dev_read_cached : dev_read)(extents_dev(x, place), &f->iov, 1,
+                                             extents_offset(x, place), &f->op);
+}
+
+static bool is_intact(const struct store_read *r, uint32_t i)
+{
+    return crc32c(r->buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE) == r->crc[i];
+}
+
+/* This function and on_direct() return true if the fragment is finished. */
+static bool on_cached(struct fragment *f)
+{
+    uint32_t i = 0;
+    while (f->op.result >= 0 && i < f->n && is_intact(f->reading->r, f->first + i))
+        i++;
+    if (i == f->n)
+        return true;
+    MARK("read: the page cache is wrong, so the disk is read");
+    f->cached = false;
+    read_fragment(f);
+    return false;
+}
+
+static bool on_direct(struct fragment *f)
+{
+    struct store_read *r = f->reading->r;
+    bool failed = f->op.result < 0;
+    if (failed && f->n > 1 && !f->single) {
+        f->single = true;
+    } else {
+        for (uint32_t end = f->single ? f->at + 1 : f->n; f->at < end; f->at++)
+            if (failed || !is_intact(r, f->first + f->at))
+                bit_set(r->bad, f->first + f->at);
+    }
+    if (f->at < f->n)
+        read_fragment(f);
+    return f->at == f->n;
+}
+
+static void on_read(struct io_op *op)
+{
+    struct fragment *f = container_of(op, struct fragment, op);
+    if ((f->cached ? on_cached(f) : on_direct(f)) && --f->reading->pending == 0)
+        finish(f->reading);
+}
+
+static void add_to_fragment(struct reading *rd, uint32_t i, uint64_t place)
+{
+    const struct blocks *b = rd->op.blocks;
+    const struct store_read *r = rd->r;
+    struct fragment *last = rd->n_fragments ? &rd->fragment[rd->n_fragments - 1] : NULL;
+    if (last && last->first + last->n == i &&
+        extents_adjacent(b->extents, last->place + last->n - 1, place)) {
+        last->n++;
+        return;
+    }
+    bool cached = r->for_client && (r->nblocks <= READ_CACHED_MAX_BLOCKS || r->to_cache) &&
+                  !b->env->options.direct_reads;
+    rd->fragment[rd->n_fragments++] = (struct fragment){
+        .op.fn = on_read, .reading = rd, .place = place, .first = i, .n = 1, .cached = cached};
+}
+
+/* ---- the instant of the read ---- */
+
+/* Returns true if the filter asks for the data of block i. */
+static bool passes_filter(struct reading *rd, uint32_t i, uint64_t birth)
+{
+    const struct store_read_filter *filter = rd->r->filter;
+    if (filter &&
+        (!bit_get(filter->want, i) || birth <= filter->since || rd->n_data == filter->most))
+        return false;
+    rd->n_data++;
+    return true;
+}
+
+static void take_block(struct reading *rd, uint32_t i, const struct block_state *s)
+{
+    struct store_read *r = rd->r;
+    if (r->filter)
+        r->filter->birth[i] = s->condition == BLOCK_GOOD ? s->pointer.birth : 0;
+    r->crc[i] = s->pointer.crc;
+    if (s->condition == BLOCK_LOST) {
+        bit_set(r->lost, i);
+    } else if (s->condition != BLOCK_GOOD) {
+        bit_set(r->bad, i);
+        bit_assign(rd->damaged, i, s->condition == BLOCK_BAD);
+    } else if (pointer_reads_zero(&s->pointer)) {
+        bit_set(r->zero, i);
+        r->crc[i] = CRC32C_ZERO_BLOCK;
+    } else if (!passes_filter(rd, i, s->pointer.birth)) {
+        bit_set(r->filter->omitted, i);
+    } else if (s->data) {
+        memcpy(r->buf->data + (size_t)i * BLOCK_SIZE, s->data, BLOCK_SIZE);
+    } else {
+        add_to_fragment(rd, i, s->pointer.place);
+    }
+}
+
+static void take(struct reading *rd, const struct chunk_view view[2])
+{
+    struct store_read *r = rd->r;
+    r->applied = rd->op.group->applied;
+    for (uint32_t i = 0, at = r->block % CHUNK_BLOCKS; i < r->nblocks; i++, at++) {
+        struct block_state s = view_block(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS);
+        take_block(rd, i, &s);
+    }
+    map_release(&rd->op.hold);
+    if (rd->n_fragments == 0) {
+        finish(rd);
+        return;
+    }
+    rd->epoch = env_begin_read(rd->op.blocks->env);
+    rd->pending = rd->n_fragments;
+    for (uint32_t k = 0; k < rd->n_fragments; k++)
+        read_fragment(&rd->fragment[k]);
+}
+
+static void on_held(struct map_hold *h)
+{
+    struct reading *rd = container_of(h, struct reading, op.hold);
+    struct store_read *r = rd->r;
+    struct chunk_view view[2];
+    r->err = blocks_refusal(rd->op.blocks, rd->op.group);
+    if (r->err) {
+        buf_unref(r->buf);
+        r->buf = NULL;
+        finish(rd);
+        return;
+    }
+    for (uint32_t k = 0; k < count_chunks(r); k++)
+        blocks_view_map(rd->op.blocks, rd->op.group, first_chunk(r) + k, false, &view[k]);
+    take(rd, view);
+}
+
+static void begin(struct blocks *b, struct group *g, struct store_read *r)
+{
+    struct reading *rd = blocks_op_new(b, g, sizeof *rd + r->nblocks * sizeof *rd->fragment);
+    struct chunk_view view[2];
+    rd->r = r;
+    rd->n_fragments = rd->n_data = 0;
+    memset(rd->damaged, 0, sizeof rd->damaged);
+    for (uint32_t k = 0; k < count_chunks(r); k++)
+        blocks_view(b, g, first_chunk(r) + k, &view[k]);
+    uint32_t at = r->block % CHUNK_BLOCKS, end = at + r->nblocks;
+    while (at < end && view_change(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS))
+        at++;
+    if (at == end) /* The overlay has all blocks, so the map is not needed. */
+        take(rd, view);
+    else if (blocks_op_hold(&rd->op, first_chunk(r), count_chunks(r), 0, on_held))
+        on_held(&rd->op.hold);
+}
+
+void blocks_read(struct blocks *b, struct store_read *r)
+{
+    struct group *g = groups_find(b->groups, r->group);
+    r->buf = NULL;
+    memset(r->zero, 0, sizeof r->zero);
+    memset(r->bad, 0, sizeof r->bad);
+    memset(r->lost, 0, sizeof r->lost);
+    if (r->filter)
+        memset(r->filter->omitted, 0, sizeof r->filter->omitted);
+    r->err = blocks_refusal(b, g);
+    if (!r->err && (r->nblocks == 0 || r->nblocks > ENTRY_MAX_BLOCKS ||
+                    r->block > GROUP_BLOCKS_MAX - r->nblocks))
+        r->err = -EINVAL;
+    if (!r->err && !(r->buf = buf_alloc(b->env->reactor->arena, (size_t)r->nblocks * BLOCK_SIZE)))
+        r->err = -ENOMEM;
+    if (r->err)
+        r->fn(r);
+    else
+        begin(b, g, r);
+}

@@ -1,0 +1,72 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The store's part of a resync (docs/internals/resync.md). store.h describes the functions that
+ * have a counterpart there.
+ *  - resync_begin.c drains the overlay, marks chunks as stale, moves the log, and completes.
+ *  - resync_target.c settles stale chunks with deltas and blocks from a source.
+ *  - resync_source.c answers a target.
+ *
+ * Invariants:
+ *  - A chunk stops being stale only when all its blocks are exact at the applied slot (Invariant
+ *    U), and the root that records this also has those blocks.
+ *  - From a drain until the new position is durable in both roots, nothing is installed.
+ *  - Data that is requested, waiting, or installed but not yet written back takes at most a quarter
+ *    of the overlay. A single request is always allowed. */
+#ifndef QBD_REPLICA_STORE_REPAIR_RESYNC_H
+#define QBD_REPLICA_STORE_REPAIR_RESYNC_H
+
+#include "replica/store/repair/repair.h"
+#include "replica/store/write/checkpoint.h"
+
+struct resyncs {
+    struct blocks *blocks;
+    struct budget *budget;
+    struct checkpoint *checkpoint;
+    struct repairs *repairs;
+    struct list draining; /* Of struct group. */
+    struct list rounds;   /* The rounds that have begun, in that order. */
+    uint64_t requested_bytes;
+};
+
+void resyncs_init(struct resyncs *r, struct checkpoint *checkpoint, struct repairs *repairs);
+/* Releases the rounds' buffers. Call it before blocks_free(). */
+void resyncs_free(struct resyncs *r);
+
+/* ---- resync_begin.c ---- */
+
+void resync_drain(struct resyncs *r, struct group *g, void (*fn)(void *user), void *user);
+void resync_start_cancel(struct resyncs *r, struct group *g);
+int resync_start_check(const struct resyncs *r, const struct group *g,
+                       const struct store_resync_start *j);
+void resync_start(struct resyncs *r, struct group *g, const struct store_resync_start *j,
+                  void (*fn)(void *user), void *user);
+void resync_complete(struct resyncs *r, struct group *g, struct callback done);
+/* Ends a requested completion with -ECANCELED. */
+void resync_cancel_completion(struct group *g);
+/* Ends all work for a group that is about to be dropped. */
+void resync_forget_group(struct resyncs *r, struct group *g);
+/* Ends the drains that are over. Call it when no checkpoint is running, before one starts. */
+void resyncs_poll(struct resyncs *r);
+/* Call it for each group that needs a resync when a root is durable. */
+void resync_on_root(struct resyncs *r, struct group *g);
+void resync_get_state(const struct resyncs *r, const struct group *g,
+                      struct store_resync_state *ret);
+
+/* ---- resync_target.c ---- */
+
+void resync_take_deltas(struct resyncs *r, struct store_chunks *c);
+void resync_stale_next(struct resyncs *r, struct store_stale *u);
+bool resync_round_begin(struct resyncs *r, struct store_resync *c);
+void resync_round_install(struct store_resync *c);
+void resync_round_abandon(struct store_resync *c);
+/* Installs the group's waiting replies whose slot it has reached. */
+void resync_resume_rounds(struct resyncs *r, struct group *g);
+/* Ends the group's rounds with -ECANCELED. The group must be paused. */
+void resync_cancel_rounds(struct resyncs *r, struct group *g);
+
+/* ---- resync_source.c ---- */
+
+uint32_t resync_list_regions(const struct blocks *b, const struct group *g, uint32_t from,
+                             struct listed_region *array, uint32_t cap);
+void resync_get_deltas(struct blocks *b, struct store_chunks *c);
+
+#endif

@@ -1,0 +1,518 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The groups' logs: persistence in the order of the acceptor's effects, durability, apply, room and
+ * values. store.h describes the functions. */
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "replica/store/store_internal.h"
+
+#define COMMIT_EVERY_SLOTS 64u
+/* Credits end this far before a log's limit, for streams that do not depend on them. */
+#define SLOTS_MARGIN 4096u
+
+/* Returns a group that must exist, and records that its page is about to change. */
+static struct group *changed_group(struct store *s, uint64_t id)
+{
+    struct group *g = groups_find(&s->groups, id);
+    assert(g);
+    group_touch(&s->groups, g);
+    env_note_change(&s->env);
+    return g;
+}
+
+/* ---- durability ---- */
+
+static struct awaited_record *awaited_at(const struct store *s, uint64_t i)
+{
+    return &s->awaited.record[i & (s->awaited.cap - 1)];
+}
+
+/* Returns the token for a record whose durability is to be reported. */
+static uint64_t await_record(struct store *s, struct group *g, uint64_t seq)
+{
+    if (s->awaited.tail - s->awaited.head == s->awaited.cap) {
+        uint64_t cap = s->awaited.cap ? 2 * s->awaited.cap : 256;
+        struct awaited_record *ring = store_calloc(cap, sizeof *ring);
+        for (uint64_t i = s->awaited.head; i < s->awaited.tail; i++)
+            ring[i & (cap - 1)] = *awaited_at(s, i);
+        free(s->awaited.record);
+        s->awaited.record = ring;
+        s->awaited.cap = cap;
+    }
+    uint64_t token = env_next_token(&s->env);
+    *awaited_at(s, s->awaited.tail++) = (struct awaited_record){token, seq, g};
+    return token;
+}
+
+static void call_once(struct callback *c)
+{
+    struct callback copy = *c;
+    c->fn = NULL;
+    if (copy.fn)
+        copy.fn(copy.user, 0);
+}
+
+static void report_durable(struct store *s, struct group *g)
+{
+    uint64_t seq = g->durable_seq;
+    g->durable_seq = 0;
+    if (seq > 0 && !g->dropped)
+        s->cb.on_durable(s->cb.user, g->id, seq);
+    if (!s->env.dead && g->awaited_token <= s->env.durable_token)
+        call_once(g->dropped ? &g->on_dropped : &g->resync.on_marked);
+}
+
+void store_on_wal_durable(void *user, uint64_t token)
+{
+    struct store *s = user;
+    struct list changed;
+    list_init(&changed);
+    token = large_on_durable(&s->large, token);
+    if (token <= s->env.durable_token)
+        return;
+    s->env.durable_token = token;
+    env_note_room(&s->env);
+    while (s->awaited.head < s->awaited.tail && awaited_at(s, s->awaited.head)->token <= token) {
+        const struct awaited_record *r = awaited_at(s, s->awaited.head++);
+        if (r->seq > 0)
+            r->group->durable_seq = r->seq;
+        if (list_empty(&r->group->durable_link))
+            list_push_back(&changed, &r->group->durable_link);
+    }
+    for (struct list *n; (n = list_pop_front(&changed));)
+        if (!s->env.dead)
+            report_durable(s, container_of(n, struct group, durable_link));
+}
+
+void store_on_wal_placed(void *user, const struct entry *e, struct wal_place place)
+{
+    struct store *s = user;
+    struct group *g = groups_find(&s->groups, e->group);
+    large_submit(&s->large);
+    /* The entry may have been cut in the meantime. */
+    if (g && e->slot > g->log.base.slot && e->slot <= g->log.last &&
+        slot_at(&g->log, e->slot)->entry == e)
+        slot_at(&g->log, e->slot)->place = place;
+}
+
+void store_on_wal_error(void *user, int err)
+{
+    struct store *s = user;
+    /* The batch of these writes will never be closed, and closing the store waits for them. */
+    large_submit(&s->large);
+    env_fail(&s->env, err, "cannot write the WAL");
+}
+
+void store_on_large_rewritten(void *user, const struct entry *e)
+{
+    struct store *s = user;
+    const struct group *g = groups_find(&s->groups, e->group);
+    struct slot_info *i = slot_at(&g->log, e->slot);
+    assert(i->entry == e && i->large);
+    large_forget(&s->large, i->large);
+    i->large = NULL;
+    store_reserve_entry(s, g, i);
+}
+
+/* ---- groups ---- */
+
+bool store_can_create(const struct store *s, uint64_t group)
+{
+    return group != 0 && !groups_find(&s->groups, group) && s->groups.n_used < s->groups.n_pages;
+}
+
+void store_create_group(struct store *s, const struct wal_group *created, uint64_t seq)
+{
+    if (s->env.dead)
+        return;
+    assert(s->env.ready && store_can_create(s, created->group));
+    struct group *g = groups_create(&s->groups, created, wal_head_lsn(s->wal));
+    wal_append_group(s->wal, await_record(s, g, seq), created);
+    env_note_change(&s->env);
+}
+
+void store_forget_group(struct store *s, struct group *g)
+{
+    groups_drop(&s->groups, g);
+    damage_forget_group(&s->damage, g->page);
+    resync_forget_group(&s->resyncs, g);
+    env_note_change(&s->env);
+    env_note_room(&s->env);
+}
+
+void store_drop_group(struct store *s, uint64_t group, void (*fn)(void *user, int err), void *user)
+{
+    struct group *g = groups_find(&s->groups, group);
+    assert(g || s->env.dead);
+    if (!g)
+        return;
+    g->on_dropped = (struct callback){fn, user};
+    g->awaited_token = await_record(s, g, 0);
+    wal_append_drop(s->wal, g->awaited_token, group);
+    /* A successor with the same id must begin in a later batch (group_page.created_lsn). */
+    wal_cut_position(s->wal);
+    store_forget_group(s, g);
+}
+
+/* ---- persistence ---- */
+
+void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns,
+                   uint64_t seq)
+{
+    if (s->env.dead)
+        return;
+    struct group *g = changed_group(s, group);
+    assert(ballot_compare(b, &g->promised) >= 0);
+    g->promised = *b;
+    g->max_lease_ns = max_u64(g->max_lease_ns, max_lease_ns);
+    wal_append_promise(s->wal, await_record(s, g, seq), group, b, g->max_lease_ns);
+}
+
+void store_cut(struct store *s, uint64_t group, uint64_t slot, uint64_t seq)
+{
+    if (s->env.dead)
+        return;
+    struct group *g = changed_group(s, group);
+    assert(slot > g->applied); /* A4: nothing committed is cut. */
+    assert(g->resync.starting == RESYNC_START_NONE);
+    group_cut(&s->groups, g, slot);
+    wal_append_cut(s->wal, await_record(s, g, seq), group, slot);
+    env_note_room(&s->env);
+}
+
+/* A large write has taken its data blocks already. If the region table is full, applying the entry
+ * will fail. */
+void store_reserve_entry(struct store *s, const struct group *g, struct slot_info *i)
+{
+    const struct entry *e = i->entry;
+    group_reserve(&s->groups, i, budget_charge(e) - (i->large ? e->nblocks : 0));
+    if (e->kind != ENTRY_WRITE)
+        return;
+    map_make_region(&s->map, g->page, e->block / REGION_BLOCKS);
+    map_make_region(&s->map, g->page, (e->block + e->nblocks - 1) / REGION_BLOCKS);
+}
+
+static void append_commit(struct store *s, struct group *g)
+{
+    g->logged_commit = g->applied;
+    wal_append_commit(s->wal, env_next_token(&s->env), g->id, group_commit(g));
+}
+
+static struct slot_info *set_value(struct group *g, struct entry *e)
+{
+    /* Appends wait until the beginning of a resync is durable
+     * (docs/internals/resync.md#3-beginning-a-resync). */
+    assert(g->resync.starting == RESYNC_START_NONE && e->slot <= BIRTH_MAX);
+    struct slot_info *i = slot_at(&g->log, e->slot);
+    *i = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
+    if (e->kind == ENTRY_MEMBER) {
+        g->uncommitted = e->u[0].membership;
+        g->uncommitted.slot = e->slot;
+    }
+    return i;
+}
+
+void store_append(struct store *s, struct entry *e, uint64_t seq)
+{
+    if (s->env.dead)
+        return;
+    struct group *g = changed_group(s, e->group);
+    assert(e->slot == g->log.last + 1);
+    /* After a restart of the whole cluster, a front end must keep in memory all entries above the
+     * highest commit that any replica still knows. So commits are not only logged by checkpoints.
+     */
+    if (g->applied >= g->logged_commit + COMMIT_EVERY_SLOTS)
+        append_commit(s, g);
+    slot_index_extend(&g->log, e->slot);
+    slot_index_add_ballot(&g->log, e->slot, &e->e);
+    struct slot_info *i = set_value(g, e);
+    uint64_t token = await_record(s, g, seq);
+    if (e->kind == ENTRY_WRITE && budget_note_write(&s->budget, g, e))
+        i->large = large_append(&s->large, e, token);
+    MARK_IF(!i->large && e->kind == ENTRY_WRITE && e->nblocks >= SLAB_BLOCKS,
+            "large: no slabs to spare, written twice");
+    if (!i->large)
+        wal_append_entry(s->wal, token, e, false);
+    store_reserve_entry(s, g, i);
+    log_space_note_group(&s->log_space, g);
+    log_space_recount(&s->log_space);
+}
+
+void store_refill(struct store *s, struct entry *e, uint64_t seq)
+{
+    if (s->env.dead)
+        return;
+    struct group *g = changed_group(s, e->group);
+    struct log_pos named = slot_index_pos(&g->log, e->slot);
+    assert(e->slot > g->applied && ballot_equal(&named.e, &e->e) &&
+           slot_at(&g->log, e->slot)->state == SLOT_LOST);
+    g->n_lost--;
+    struct slot_info *i = set_value(g, e);
+    wal_append_entry(s->wal, await_record(s, g, seq), e, true);
+    store_reserve_entry(s, g, i);
+}
+
+void store_needs_resync(struct store *s, uint64_t group, bool on, void (*fn)(void *user, int err),
+                        void *user)
+{
+    if (s->env.dead)
+        return;
+    struct group *g = changed_group(s, group);
+    /* No log can restore the blocks that a resync has marked stale. */
+    on |= g->resync.since != GROUP_SINCE_NONE;
+    group_set_needs_resync(&s->groups, g, on);
+    g->resync.on_marked = (struct callback){fn, user};
+    g->awaited_token = await_record(s, g, 0);
+    wal_append_needs_resync(s->wal, g->awaited_token, group, g->applied + 1, on);
+    if (on)
+        resync_cancel_completion(g);
+}
+
+void store_set_divergence(struct store *s, uint64_t group, const struct divergence_record *d)
+{
+    changed_group(s, group)->divergence = *d;
+    store_checkpoint(s);
+}
+
+/* ---- apply ---- */
+
+static void apply_membership(struct store *s, struct group *g, const struct entry *e)
+{
+    struct membership m = e->u[0].membership;
+    m.slot = e->slot;
+    group_set_committed(&s->groups, g, &m);
+    if (g->uncommitted.slot <= e->slot)
+        memset(&g->uncommitted, 0, sizeof g->uncommitted);
+}
+
+/* A6: applies entries in slot order. The overlay takes over each entry's reservation. */
+void store_apply(struct store *s, struct group *g, uint64_t through)
+{
+    while (g->applied < through && !s->env.dead) {
+        struct slot_info *i = slot_at(&g->log, g->applied + 1);
+        struct entry *e = i->entry;
+        assert(i->state == SLOT_VALUE && e);
+        if (e->kind == ENTRY_MEMBER)
+            apply_membership(s, g, e);
+        else if (e->nblocks > 0)
+            blocks_apply(&s->blocks, g, e, i->large);
+        g->applied++;
+        log_history_add(&g->history, &(struct log_pos){.slot = g->applied, .e = e->e});
+        group_reserve(&s->groups, i, 0);
+        if (i->large)
+            large_applied(&s->large, i->large);
+        if (!i->copied) {
+            i->entry = NULL;
+            entry_unref(e);
+        }
+    }
+}
+
+void store_commit(struct store *s, uint64_t group, uint64_t slot)
+{
+    if (s->env.dead || slot <= store_applied(s, group))
+        return;
+    struct group *g = changed_group(s, group);
+    assert(slot <= g->log.last && g->resync.starting == RESYNC_START_NONE);
+    uint64_t membership = g->committed.slot;
+    store_apply(s, g, slot);
+    /* Log the commit at once. The voter that is being replaced may be gone, and only a commit
+     * replaces it (docs/internals/resync.md#6-membership). */
+    if (g->committed.slot != membership && !s->env.dead) {
+        append_commit(s, g);
+        g->membership_token = s->env.token;
+    }
+    log_space_note_group(&s->log_space, g);
+    env_note_room(&s->env);
+    repairs_resume(&s->repairs, g);
+    resync_resume_rounds(&s->resyncs, g);
+    if (s->cb.on_applied && !s->env.dead && !g->dropped)
+        s->cb.on_applied(s->cb.user, group, g->applied);
+}
+
+uint64_t store_durable_membership(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    bool durable =
+        g && g->resync.starting == RESYNC_START_NONE && g->membership_token <= s->env.durable_token;
+    return durable ? g->committed.slot : 0;
+}
+
+uint64_t store_applied(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g ? g->applied : 0;
+}
+
+const struct log_history *store_history(const struct store *s, uint64_t group)
+{
+    return &groups_find(&s->groups, group)->history;
+}
+
+const struct divergence_record *store_divergence(const struct store *s, uint64_t group)
+{
+    return &groups_find(&s->groups, group)->divergence;
+}
+
+/* ---- room and credits ---- */
+
+static bool is_running(const struct store *s)
+{
+    return s->env.ready && !s->env.dead;
+}
+
+/* Returns `granted`. A refusal makes checkpoints urgent, and leads to on_room. */
+static bool answer(struct store *s, bool granted)
+{
+    if (!granted && !s->env.caller_waits) {
+        s->env.caller_waits = true;
+        env_kick(&s->env);
+    }
+    return granted;
+}
+
+bool store_has_room(struct store *s)
+{
+    const struct arena *a = s->env.reactor->arena;
+    uint64_t overlay = overlay_bytes(&s->overlay);
+    return answer(s, is_running(s) && log_space_has_room(&s->log_space) &&
+                         overlay <= s->env.options.overlay_bytes &&
+                         (overlay == 0 || arena_used_bytes(a) <= arena_limit_bytes(a) / 8 * 7));
+}
+
+bool store_has_reserve(struct store *s, const struct entry *e)
+{
+    return answer(s, is_running(s) && log_space_has_margin(&s->log_space, e));
+}
+
+uint32_t store_can_take(struct store *s, struct entry *const *e, uint32_t n)
+{
+    uint32_t fit = is_running(s) ? budget_admits(&s->budget, e, n) : 0;
+    const struct group *g = fit > 0 ? groups_find(&s->groups, e[0]->group) : NULL;
+    while (g && fit > 0 && e[fit - 1]->slot > g->log.base.slot + STORE_SLOTS_MAX)
+        fit--;
+    answer(s, fit == n);
+    return fit;
+}
+
+bool store_can_take_recovered(struct store *s, struct entry *e)
+{
+    const struct group *g = groups_find(&s->groups, e->group);
+    return (is_running(s) && g && e->slot <= g->log.base.slot + STORE_SLOTS_MAX &&
+            budget_admits_recovered(&s->budget, e)) ||
+           store_can_take(s, &e, 1) == 1;
+}
+
+/* This much space lets a checkpoint copy forward the entries that block the tail, one batch at a
+ * time. */
+bool store_can_promise(const struct store *s)
+{
+    return is_running(s) && wal_left(s->wal) >= wal_reserve(s->wal) / 4 * 3;
+}
+
+bool store_is_out_of_regions(const struct store *s)
+{
+    return budget_is_out_of_rows(&s->budget);
+}
+
+bool store_is_full(const struct store *s)
+{
+    return s->env.ready && !budget_expects_space(&s->budget) &&
+           (store_is_out_of_regions(s) || budget_is_low(&s->budget));
+}
+
+void store_set_streams(struct store *s, uint32_t n)
+{
+    s->budget.n_streams = n;
+    env_kick(&s->env);
+}
+
+void store_credits(struct store *s, uint64_t group, struct credits *ret)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    *ret = (struct credits){0};
+    if (!g)
+        return;
+    budget_credits(&s->budget, g, ret);
+    ret->slot_limit = g->log.base.slot + STORE_SLOTS_MAX - SLOTS_MARGIN;
+}
+
+/* ---- values ---- */
+
+struct value_read {
+    struct blocks_op op;
+    struct store *store;
+    struct log_pos pos;
+    struct entry *entry;
+    void (*fn)(void *user, struct entry *e, int err);
+    void *user;
+};
+
+/* Returns the slot if it still has the entry that was asked for, or NULL. */
+static const struct slot_info *slot_of_read(const struct value_read *v)
+{
+    const struct slot_index *log = &v->op.group->log;
+    struct ballot e;
+    bool same = v->pos.slot > log->base.slot && slot_index_ballot(log, v->pos.slot, &e) &&
+                ballot_equal(&e, &v->pos.e);
+    return same ? slot_at(log, v->pos.slot) : NULL;
+}
+
+static void end_value_read(void *user, int err)
+{
+    struct value_read v = *(struct value_read *)user;
+    const struct slot_info *i = slot_of_read(&v);
+    if (err == -ESTALE && i && i->large) { /* Do not read the slabs again. */
+        MARK("large: a value was overwritten where it stood");
+        large_mark_gone(&v.store->large, i->large);
+    }
+    blocks_op_free(user);
+    if (err)
+        entry_unref(v.entry);
+    v.fn(v.user, err ? NULL : v.entry, err == -ESTALE && !i ? -ENOENT : err);
+}
+
+static void on_record(void *user, struct entry *e, int err)
+{
+    struct value_read *v = user;
+    const struct slot_info *i = slot_of_read(v);
+    v->entry = e;
+    if (err) /* -ESTALE means that the WAL's tail has passed the record. */
+        end_value_read(v, err == -ESTALE ? -ENOENT : err == -ENOMEM ? err : -EIO);
+    else if (e->group != v->op.group->id || e->slot != v->pos.slot ||
+             !ballot_equal(&e->e, &v->pos.e))
+        end_value_read(v, -EIO);
+    else if (e->kind != ENTRY_WRITE || e->payload)
+        end_value_read(v, 0);
+    else if (!i || !i->large || i->large->n != ref_slabs(e->nblocks))
+        end_value_read(v, i ? -EAGAIN : -ENOENT);
+    else if (!large_is_intact(&v->store->large, i->large))
+        end_value_read(v, -ESTALE);
+    else if (!(e->payload = buf_alloc(v->store->env.reactor->arena, entry_payload_bytes(e))))
+        end_value_read(v, -ENOMEM);
+    else
+        large_read(&v->store->large, i->large, e, end_value_read, v);
+}
+
+void store_value(struct store *s, uint64_t group, uint64_t slot,
+                 void (*fn)(void *user, struct entry *e, int err), void *user)
+{
+    struct group *g = groups_find(&s->groups, group);
+    const struct slot_info *i =
+        g && slot > g->log.base.slot && slot <= g->log.last ? slot_at(&g->log, slot) : NULL;
+    if (!i || i->state == SLOT_LOST) {
+        fn(user, NULL, i ? -ENODATA : -ENOENT);
+    } else if (i->entry && (i->entry->payload || !i->large)) {
+        fn(user, entry_ref(i->entry), 0);
+    } else if (i->large && !large_is_intact(&s->large, i->large)) {
+        MARK("large: a value is gone");
+        fn(user, NULL, -ESTALE);
+    } else if (i->copied) { /* The record's new place is not durable yet. */
+        fn(user, NULL, -EAGAIN);
+    } else {
+        struct value_read *v = blocks_op_new(&s->blocks, g, sizeof *v);
+        *v = (struct value_read){
+            .op = v->op, .store = s, .pos = slot_index_pos(&g->log, slot), .fn = fn, .user = user};
+        wal_read_entry(s->wal, i->place, on_record, v);
+    }
+}

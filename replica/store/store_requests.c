@@ -1,0 +1,170 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Passes the requests for reads, repairs, resyncs and scrubs to the store's modules. store.h
+ * describes the functions. */
+#include "replica/store/store_internal.h"
+
+static struct group *existing_group(const struct store *s, uint64_t id)
+{
+    struct group *g = groups_find(&s->groups, id);
+    assert(g);
+    return g;
+}
+
+/* ---- reads and repairs ---- */
+
+void store_read(struct store *s, struct store_read *r)
+{
+    blocks_read(&s->blocks, r);
+}
+
+void store_block_status(struct store *s, struct store_block_status *x)
+{
+    blocks_status(&s->blocks, x);
+}
+
+void store_repair(struct store *s, const struct store_repair *r)
+{
+    repairs_submit(&s->repairs, r);
+}
+
+bool store_mark_divergent(struct store *s, uint64_t group, uint64_t block, uint32_t crc)
+{
+    return repairs_mark_divergent(&s->repairs, group, block, crc);
+}
+
+bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t blocks_slot)
+{
+    return repairs_lose(&s->repairs, group, block, blocks_slot);
+}
+
+/* ---- resync ---- */
+
+uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from,
+                            struct listed_region *array, uint32_t cap)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g ? resync_list_regions(&s->blocks, g, from, array, cap) : 0;
+}
+
+void store_get_deltas(struct store *s, struct store_chunks *c)
+{
+    resync_get_deltas(&s->blocks, c);
+}
+
+void store_drain(struct store *s, uint64_t group, void (*fn)(void *user), void *user)
+{
+    resync_drain(&s->resyncs, existing_group(s, group), fn, user);
+}
+
+void store_resync_start_cancel(struct store *s, uint64_t group)
+{
+    resync_start_cancel(&s->resyncs, existing_group(s, group));
+}
+
+int store_resync_start_check(const struct store *s, uint64_t group,
+                             const struct store_resync_start *j)
+{
+    return resync_start_check(&s->resyncs, groups_find(&s->groups, group), j);
+}
+
+void store_resync_start(struct store *s, uint64_t group, const struct store_resync_start *j,
+                        void (*fn)(void *user), void *user)
+{
+    resync_start(&s->resyncs, existing_group(s, group), j, fn, user);
+}
+
+void store_resync_state(const struct store *s, uint64_t group, struct store_resync_state *ret)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    *ret = (struct store_resync_state){0};
+    if (g)
+        resync_get_state(&s->resyncs, g, ret);
+}
+
+void store_take_deltas(struct store *s, struct store_chunks *c)
+{
+    resync_take_deltas(&s->resyncs, c);
+}
+
+void store_stale_next(struct store *s, struct store_stale *u)
+{
+    resync_stale_next(&s->resyncs, u);
+}
+
+bool store_resync_begin(struct store *s, struct store_resync *c)
+{
+    return resync_round_begin(&s->resyncs, c);
+}
+
+void store_resync_install(struct store *s, struct store_resync *c)
+{
+    resync_round_install(c);
+}
+
+void store_resync_abandon(struct store *s, struct store_resync *c)
+{
+    resync_round_abandon(c);
+}
+
+void store_set_resync_rate(struct store *s, uint64_t bytes_per_s)
+{
+    s->checkpoint.resync_bytes_per_s = bytes_per_s;
+}
+
+void store_resync_complete(struct store *s, uint64_t group, void (*fn)(void *user, int err),
+                           void *user)
+{
+    resync_complete(&s->resyncs, existing_group(s, group), (struct callback){fn, user});
+}
+
+/* ---- scrub ---- */
+
+void store_scrub_place(const struct store *s, uint64_t group, struct store_scrub_place *ret)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    *ret = g ? g->scrub : (struct store_scrub_place){0};
+}
+
+void store_scrub_set_place(struct store *s, uint64_t group, const struct store_scrub_place *place,
+                           bool soon)
+{
+    struct group *g = groups_find(&s->groups, group);
+    if (!g)
+        return;
+    g->scrub = *place;
+    group_touch(&s->groups, g);
+    if (soon)
+        env_note_change(&s->env);
+}
+
+uint64_t store_used_bytes(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g ? s->map.group[g->page].used_blocks * BLOCK_SIZE : 0;
+}
+
+uint32_t store_next_region(const struct store *s, uint64_t group, uint32_t from)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g ? scrub_next_region(&s->blocks, g, from) : UINT32_MAX;
+}
+
+void store_scrub_next(struct store *s, struct store_scrub *c)
+{
+    scrub_next(&s->blocks, c);
+}
+
+void store_scrub_meta_next(struct store *s, struct store_scrub_meta *m)
+{
+    meta_scrub_next(&s->meta_scrub, m);
+}
+
+void store_digest(struct store *s, struct store_digest *d)
+{
+    scrub_digest(&s->blocks, d);
+}
+
+void store_crcs(struct store *s, struct store_crcs *c)
+{
+    scrub_crcs(&s->blocks, c);
+}

@@ -1,0 +1,65 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A batch of write-back: some chunks of the frozen overlay, and the writes that store them. This
+ * module changes the map and the allocator in memory. It is the only one that changes pointers.
+ * write_back.c does the I/O.
+ *
+ * Invariants:
+ *  - A buffered block that has a place is written there. Other blocks and all changed pages of the
+ *    map get places that are free in the current root.
+ *  - Each place is written at most once in a round of writes.
+ *  - A changed page stays pinned until it is written, so readers never look for it on disk. Until
+ *    then they find the changed blocks in the frozen overlay.
+ *  - A place that could not be written is never used again. */
+#ifndef QBD_REPLICA_STORE_WRITE_BATCH_H
+#define QBD_REPLICA_STORE_WRITE_BATCH_H
+
+#include "replica/store/map/map.h"
+#include "replica/store/map/overlay.h"
+
+#define BATCH_CHUNKS_MAX 512u
+
+struct batch_chunk {
+    struct map_hold hold; /* The caller makes it cover the chunk. */
+    struct overlay_region *changes;
+    unsigned index; /* In the region. */
+    /* The changed pages, pinned, or NULL. Only the batch's last chunk of a region has `heads`. */
+    struct cached_page *leaf, *heads;
+    void *user;
+};
+
+struct batch_write {
+    uint64_t place;
+    const uint8_t *data;
+    struct cached_page *page; /* The page of the map that is written, or the block's leaf. */
+    int16_t block;            /* The block's index in its chunk, or -1 for a page of the map. */
+    bool failed;              /* Set by the caller. */
+};
+
+struct batch {
+    struct map *map;
+    struct allocator *allocator;
+    struct batch_chunk chunk[BATCH_CHUNKS_MAX]; /* In the order of their addresses. */
+    uint32_t n_chunks;
+    struct batch_write *write; /* In the order of their places. */
+    uint32_t n_writes, cap_writes;
+    /* The last page of heads that this checkpoint has placed, or UINT64_MAX. If the next batch
+     * continues that region, it writes the page to the same place again. */
+    uint64_t last_heads_place;
+    /* Totals for the root, which the caller resets. */
+    uint64_t retired_blocks;
+    uint32_t replaced_pages;
+    int err;
+};
+
+/* Returns an upper bound for the free blocks that batch_prepare() takes. */
+uint64_t batch_need(const struct batch *b);
+/* Merges the chunks into the map and lists the writes. Returns 0, -ENOSPC, or -EBADMSG if the map
+ * and the bitmap contradict each other. After an error, nothing may be written any more. */
+MUST_USE int batch_prepare(struct batch *b);
+/* Gives the failed writes other places, and lists the writes of the next round. It has the same
+ * results as batch_prepare(). */
+MUST_USE int batch_relocate(struct batch *b);
+/* Releases the pages and the holds, and empties the batch. */
+void batch_clear(struct batch *b);
+
+#endif

@@ -1,0 +1,274 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See budget.h. */
+#include "replica/store/write/budget.h"
+
+/* The reserve must be large enough for the largest entry between any two levels that wait. */
+#define RESERVE_MIN_BLOCKS (4 * MIB_BLOCKS)
+#define RESERVE_BLOCKS (32 * MIB_BLOCKS)
+#define RESERVE_EXTRA_MAX_BLOCKS (4096 * MIB_BLOCKS)
+/* The store provisions this much beyond the reserve, so that credits last while it grows. */
+#define LEAD_BLOCKS (64 * MIB_BLOCKS)
+/* With less, a store would stop growing before a resync finds space beside a client's write. */
+#define LEAD_MIN_BLOCKS (2 * CHARGE_MAX_BLOCKS)
+/* The smallest write is charged this much, and may be the first of its region. */
+#define ROW_CHARGE (1 + CHARGE_MAP_PAGES)
+#define TRIMS_FUTILE_NS (2 * NS_PER_S)
+
+static const struct allocator *allocator_of(const struct budget *b)
+{
+    return b->extents->allocator;
+}
+
+static uint64_t now_of(const struct budget *b)
+{
+    return io_iteration_now(b->env->reactor);
+}
+
+static uint64_t overlay_need(const struct budget *b)
+{
+    return b->overlay->active.need + b->overlay->frozen.need;
+}
+
+uint64_t budget_reserved(const struct budget *b)
+{
+    return b->groups->reserved_blocks + overlay_need(b) + b->resync_reserved;
+}
+
+/* A store with small extents or a small capacity has a smaller reserve. A large store has a larger
+ * one, so that overwrites on a full disk need fewer checkpoints. */
+uint64_t budget_reserve(const struct budget *b)
+{
+    const struct extents *x = b->extents;
+    uint64_t small = min_u64(x->extent_blocks / 2, x->extent_blocks * x->n_max / 8);
+    return max_u64(min_u64(small, RESERVE_BLOCKS), RESERVE_MIN_BLOCKS) +
+           min_u64(allocator_used(allocator_of(b)) / 128, RESERVE_EXTRA_MAX_BLOCKS);
+}
+
+uint64_t budget_spare(const struct budget *b, enum budget_level level)
+{
+    return minus_u64(allocator_available(allocator_of(b)),
+                     budget_reserved(b) + budget_reserve(b) * level / LEVEL_CREDIT);
+}
+
+bool budget_wants_slabs(const struct budget *b)
+{
+    return now_of(b) < b->slabs_wanted_until_ns;
+}
+
+int64_t budget_surplus(const struct budget *b)
+{
+    const struct allocator *a = allocator_of(b);
+    uint64_t lead = max_u64(min_u64(LEAD_BLOCKS, b->extents->extent_blocks), LEAD_MIN_BLOCKS) +
+                    (uint64_t)b->n_streams * 4 * CHARGE_MAX_BLOCKS;
+    int64_t surplus =
+        (int64_t)allocator_available(a) - (int64_t)(budget_reserved(b) + budget_reserve(b) + lead);
+    int64_t slabs = (int64_t)a->free_blocks[FREE_SLABS] - (int64_t)lead;
+    return budget_wants_slabs(b) && slabs < surplus ? slabs : surplus;
+}
+
+/* ---- admission ---- */
+
+static uint64_t count_spanned(const struct entry *e, uint64_t unit_blocks)
+{
+    return (e->block + e->nblocks - 1) / unit_blocks - e->block / unit_blocks + 1;
+}
+
+/* Only the first and the last chunk of a TRIM can need a new leaf. */
+uint32_t budget_charge(const struct entry *e)
+{
+    if (e->kind != ENTRY_TRIM && e->kind != ENTRY_ZERO)
+        return entry_charge(e);
+    uint64_t chunks = count_spanned(e, CHUNK_BLOCKS);
+    return (uint32_t)((e->kind == ENTRY_TRIM ? min_u64(chunks, 2) : chunks) +
+                      count_spanned(e, REGION_BLOCKS));
+}
+
+static bool is_inside_stale_chunk(const struct budget *b, const struct group *g, uint64_t block)
+{
+    if (!g || b->map->group[g->page].stale_chunks == 0 || block % CHUNK_BLOCKS == 0)
+        return false;
+    const struct region *r = map_find_region(b->map, g->page, block / REGION_BLOCKS);
+    return r && bit_get(r->row.stale, block / CHUNK_BLOCKS % REGION_CHUNKS);
+}
+
+static enum budget_level level_of(const struct budget *b, const struct entry *e)
+{
+    if (e->kind != ENTRY_WRITE) {
+        const struct group *g = groups_find(b->groups, e->group);
+        bool lasting = is_inside_stale_chunk(b, g, e->block) ||
+                       is_inside_stale_chunk(b, g, e->block + e->nblocks);
+        return lasting ? LEVEL_LASTING : LEVEL_TRIM;
+    }
+    return e->flags & ENTRY_FROM_RESERVE ? LEVEL_OVERWRITE : LEVEL_WRITE;
+}
+
+static uint32_t count_new_regions(const struct budget *b, const struct entry *e)
+{
+    const struct group *g = groups_find(b->groups, e->group);
+    uint32_t n = 0;
+    for (uint64_t i = 0; g && e->kind == ENTRY_WRITE && i < count_spanned(e, REGION_BLOCKS); i++)
+        n += !map_find_region(b->map, g->page, e->block / REGION_BLOCKS + i);
+    return n;
+}
+
+uint32_t budget_admits(const struct budget *b, struct entry *const *e, uint32_t n)
+{
+    uint64_t blocks = 0, rows = 0;
+    for (uint32_t i = 0; i < n; i++) {
+        uint32_t charge = budget_charge(e[i]);
+        blocks += charge;
+        if (rows + 2 > map_free_rows(b->map) / 2) /* Otherwise the lookups cannot matter. */
+            rows += count_new_regions(b, e[i]);
+        else
+            rows += 2;
+        if (charge > 0 &&
+            (blocks > budget_spare(b, level_of(b, e[i])) || rows > map_free_rows(b->map)))
+            return i;
+    }
+    return n;
+}
+
+bool budget_admits_recovered(const struct budget *b, const struct entry *e)
+{
+    return e->kind == ENTRY_WRITE && budget_charge(e) <= budget_spare(b, LEVEL_LASTING) &&
+           count_new_regions(b, e) <= map_free_rows(b->map);
+}
+
+/* ---- credits ---- */
+
+static void age_writers(struct budget *b)
+{
+    uint64_t second = now_of(b) / NS_PER_S + 2; /* A group that was never written has 0. */
+    if (second == b->second)
+        return;
+    b->n_earlier_writers = second == b->second + 1 ? b->n_writers : 0;
+    b->n_writers = 0;
+    b->second = second;
+}
+
+bool budget_note_write(struct budget *b, struct group *g, const struct entry *e)
+{
+    age_writers(b);
+    b->n_earlier_writers -= g->written_second + 1 == b->second;
+    b->n_writers += g->written_second != b->second;
+    g->written_second = b->second;
+    if (e->nblocks < SLAB_BLOCKS)
+        return false;
+    b->slabs_wanted_until_ns = now_of(b) + EXTENTS_IDLE_NS;
+    return budget_spare(b, LEVEL_CREDIT) >= entry_charge(e) + SLAB_BLOCKS;
+}
+
+static uint64_t least_share(const struct budget *b, uint64_t blocks)
+{
+    return b->n_streams <= 1 ? blocks : blocks / 2 / b->n_streams;
+}
+
+/* Front ends do not know about each other, and may all spend their credits at once. One half is
+ * shared by all streams, and the other half by those that have written recently. */
+static uint64_t share_of(const struct budget *b, const struct group *g, uint64_t blocks)
+{
+    bool writes = b->n_streams > 1 && g->written_second + 1 >= b->second;
+    return least_share(b, blocks) +
+           (writes ? blocks / 2 / (b->n_writers + b->n_earlier_writers) : 0);
+}
+
+/* Credits may have been given twice, so some rows are kept back. */
+static uint64_t spare_rows(const struct budget *b)
+{
+    return minus_u64(map_free_rows(b->map), max_u64(b->map->n_rows / 64, 8));
+}
+
+bool budget_is_out_of_rows(const struct budget *b)
+{
+    return spare_rows(b) * ROW_CHARGE < CHARGE_MAX_BLOCKS;
+}
+
+/* A write rarely needs a row. With many streams, a plain share of the rows would be too small for
+ * one large write, although the table is empty. */
+static uint64_t credit_by_rows(const struct budget *b, const struct group *g)
+{
+    uint64_t blocks = spare_rows(b) * ROW_CHARGE;
+    return max_u64(share_of(b, g, blocks), min_u64(blocks, CHARGE_MAX_BLOCKS));
+}
+
+bool budget_has_rows(const struct budget *b, uint64_t n)
+{
+    return n <= spare_rows(b);
+}
+
+/* Returns budget_spare() after the next roots, if all writes in the overlay are overwrites. */
+static uint64_t best_spare(const struct budget *b, enum budget_level level)
+{
+    const struct allocator *a = allocator_of(b);
+    uint64_t replaced = (uint64_t)(b->large->active.n + b->large->frozen.n) * SLAB_BLOCKS;
+    return minus_u64(allocator_available(a) + a->pending_blocks + replaced,
+                     budget_reserved(b) - overlay_need(b) +
+                         budget_reserve(b) * level / LEVEL_CREDIT);
+}
+
+bool budget_expects_space(const struct budget *b)
+{
+    bool trims = b->overlay->active.frees_space || b->overlay->frozen.frees_space;
+    if (!list_empty(&b->groups->dropped))
+        return true;
+    return !budget_is_out_of_rows(b) &&
+           (extents_can_grow(b->extents) ||
+            least_share(b, best_spare(b, LEVEL_CREDIT)) >= CHARGE_MAX_BLOCKS ||
+            (trims && now_of(b) >= b->trims_futile_until_ns));
+}
+
+/* Overwrites borrow the blocks of the emergency credits until the next root. Front ends then wait
+ * for that root, so that overwrites cannot make a file system's small writes fail. The gap between
+ * the two limits keeps each overwrite from starting a checkpoint. */
+static bool is_emergency_space_lent(const struct budget *b)
+{
+    uint64_t eighth = budget_reserve(b) / LEVEL_CREDIT;
+    uint64_t best = best_spare(b, LEVEL_EMERGENCY);
+    return best > eighth / 4 && budget_spare(b, LEVEL_EMERGENCY) < min_u64(eighth / 2, best / 3);
+}
+
+/* A write that follows a trim of its own volume must get the blocks which that trim frees, even if
+ * earlier trims were futile. The front end limits how long its later trims prolong the wait. */
+static bool has_trim_before_root(const struct budget *b, const struct group *g)
+{
+    bool frozen = g->trim_epoch == b->env->epoch && b->overlay->frozen.frees_space;
+    return (g->trim_epoch > b->env->epoch || frozen) && !budget_is_out_of_rows(b);
+}
+
+void budget_credits(struct budget *b, const struct group *g, struct credits *ret)
+{
+    uint64_t rows = spare_rows(b) * ROW_CHARGE;
+    age_writers(b);
+    ret->blocks = min_u64(share_of(b, g, budget_spare(b, LEVEL_CREDIT)), credit_by_rows(b, g));
+    /* Few volumes use emergency credits at once, and each uses little. So they are not divided. */
+    ret->emergency_blocks = (uint32_t)min_u64(min_u64(budget_spare(b, LEVEL_EMERGENCY), rows),
+                                              budget_reserve(b) / LEVEL_CREDIT);
+    ret->growing =
+        budget_expects_space(b) || is_emergency_space_lent(b) || has_trim_before_root(b, g);
+}
+
+bool budget_is_low(const struct budget *b)
+{
+    return !extents_can_grow(b->extents) &&
+           least_share(b, budget_spare(b, LEVEL_CREDIT)) < CHARGE_MAX_BLOCKS;
+}
+
+/* ---- checkpoints ---- */
+
+/* On a disk that stays full, overwrites must not start a checkpoint each. */
+bool budget_wants_checkpoint(const struct budget *b)
+{
+    const struct overlay_generation *active = &b->overlay->active;
+    if ((active->n_chunks == 0 && b->large->active.n == 0) || !budget_is_low(b))
+        return false;
+    return active->frees_space || b->env->caller_waits || budget_expects_space(b) ||
+           is_emergency_space_lent(b) || active->need > budget_reserve(b) / LEVEL_CREDIT;
+}
+
+/* Writes wait while trims may free space. A stream of trims that free nothing must not make the
+ * writes of other volumes wait forever. */
+void budget_on_root(struct budget *b)
+{
+    if (b->overlay->frozen.frees_space && budget_is_low(b) && now_of(b) >= b->trims_futile_until_ns)
+        b->trims_futile_until_ns = now_of(b) + TRIMS_FUTILE_NS;
+}

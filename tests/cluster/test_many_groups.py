@@ -1,0 +1,125 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""4,000 idle groups and as many idle connections cost a replica little memory and no processor
+time. The tools still see every volume, and dropping the groups frees all their space.
+
+The time of a restart is only printed, because it depends on the machine.
+"""
+import contextlib
+import json
+import resource
+import time
+
+import wire
+from qbdtest import BLOCK, QBD, FrontEnd, is_asleep, main, require, run, say, wait_until
+
+GROUPS = range(1000, 5000)
+NAME = "replica-3"
+GROUPS_MIB = 64
+CONNECTION_KIB = 32
+
+
+def memory_mib(c, field):
+    with open(f"/proc/{c.pid(NAME)}/status") as f:
+        return int(dict(line.split(":", 1) for line in f)[field].split()[0]) / 1024
+
+
+def has_sanitizer(c):
+    """A sanitizer multiplies the memory that a daemon uses."""
+    with open(f"/proc/{c.pid(NAME)}/maps") as f:
+        return "san.so" in f.read()
+
+
+def is_written_back(replica):
+    store = replica.status()["store"]
+    return store["overlay_bytes"] == 0 and not store["checkpointing"]
+
+
+def restart(c, replica, n_groups):
+    """Returns the peak memory in MiB after a crash and a restart."""
+    wait_until("the groups are idle", lambda: is_written_back(replica), 120, 0.2)
+    c.kill(NAME)
+    started = time.monotonic()
+    c.restart(NAME)
+    status = replica.status()
+    say(f"with {n_groups} groups, the restart took {time.monotonic() - started:.2f} s")
+    require(status["group_states"] == {"up to date": n_groups}, f"{status['group_states']}")
+    # The replica compares the histories of its groups with its peers after 10 s.
+    wait_until("the replica has run for 12 s", lambda: replica.status()["uptime_ms"] > 12000, 60, 1)
+    peak = memory_mib(c, "VmHWM")
+    say(f"with {n_groups} groups, the replica has needed {peak:.1f} MiB")
+    say(f"it now uses {memory_mib(c, 'VmRSS'):.1f} MiB")
+    return peak
+
+
+def check_connections(c, replica):
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
+    n = min(len(GROUPS), limit // 2)
+    before = memory_mib(c, "VmRSS")
+    with contextlib.ExitStack() as stack:
+        streams = [stack.enter_context(replica.connect()) for _ in range(n)]
+
+        def are_small():
+            each_kib = (memory_mib(c, "VmRSS") - before) * 1024 / n
+            say(f"each of {n} idle connections takes {each_kib:.1f} KiB")
+            return has_sanitizer(c) or each_kib <= CONNECTION_KIB
+
+        require(are_small(), "that is too much memory")
+        # A burst fills the receive windows. Later, small messages must make them shrink again.
+        release = replica.frame(wire.RELEASE, GROUPS[0])
+        query = replica.frame(wire.QUERY, GROUPS[0])
+        busy = streams[: n // 8]
+        for stream in busy:
+            replica.call(stream, [release * 2000 + query], wire.QUERY_ACK)
+
+        def have_shrunk():
+            for stream in busy:
+                replica.call(stream, [query], wire.QUERY_ACK)
+            return are_small()
+
+        wait_until("the connections return their memory", have_shrunk, 60, 2)
+
+
+def check_tools(t, c, replica):
+    """The replicas' configuration lacks the new volume, so their lists omit it."""
+    front = FrontEnd(t, c, ["late"])
+    status = replica.status()
+    require(100 not in [g["group"] for g in status["groups"]], "the list has the new volume")
+    require(len(status["groups"]) + status["groups_omitted"] == len(GROUPS) + 2, "the sum differs")
+    volumes = json.loads(run([QBD, "status", "--cluster", front.conf, "--json"]).stdout)["volumes"]
+    require([v["up_to_date"] for v in volumes] == [3, 3], f"qbd status says {volumes}")
+
+
+def check_drop(replica):
+    def store():
+        return replica.status()["store"]
+
+    before = store()
+    require(replica.status(GROUPS[-1])["groups"][0]["used_bytes"] == BLOCK, "a group has no data")
+    replica.drop_groups(GROUPS)
+    require(store()["groups"] == before["groups"] - len(GROUPS), "the store still has groups")
+    wait_until("the groups' pages are free", lambda: store()["dropped_groups"] == 0, 60, 0.2)
+    after = store()
+    say(f"the drop has reduced the used bytes from {before['used_bytes']} to {after['used_bytes']}")
+    require(after["regions"] == 0 and after["used_bytes"] == 0, f"the store still has {after}")
+
+
+def scenario(t):
+    c = t.cluster()
+    c.small()
+    replica = wire.replicas_of(c.config())[2]
+    alone = restart(c, replica, 1)
+    wire.create_idle_groups(c.config(), GROUPS)
+    say("the groups exist")
+    more = restart(c, replica, len(GROUPS) + 1) - alone
+    require(has_sanitizer(c) or more <= GROUPS_MIB, f"the groups take {more:.0f} MiB")
+    wait_until(f"{NAME} sleeps", lambda: is_asleep(NAME, c.pid(NAME)))
+    check_connections(c, replica)
+    check_tools(t, c, replica)
+    check_drop(replica)
+    replica.create_used_groups(GROUPS, wire.replicas_of(c.config()))
+    c.tool("bench", "--workload", "mixed", "--overwrite", "--ops", 1000)
+
+
+main(scenario)

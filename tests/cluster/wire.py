@@ -1,0 +1,134 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A small client of the replicas' protocol (docs/internals/formats.md#wire), without TLS.
+
+It manages groups that no configuration names, because a configuration has at most 64 volumes.
+"""
+import configparser
+import functools
+import json
+import os
+import re
+import socket
+import struct
+import uuid
+
+with open(os.path.join(os.path.dirname(__file__), "..", "..", "base", "util", "version.h")) as f:
+    VERSION = int(re.search(r"#define WIRE_VERSION (\d+)", f.read())[1])
+HELLO, REFUSED, QUERY, QUERY_ACK = 1, 2, 16, 17
+OPEN, ACCEPT, ACCEPTED, BEAT, BEAT_ACK, RELEASE = 23, 26, 27, 28, 29, 30
+CREATE, CREATED, STATUS, STATUS_REPLY, DONE, DROP = 80, 81, 82, 83, 86, 89
+ROLE_TOOL, ENTRY_WRITE, MEMBERS_MAX = 3, 1, 7
+HEADER = struct.Struct("<4sIHHIIIQQ16s24s")
+BALLOT = struct.pack("<Q16s", 1, b"\1" * 16)
+BLOCK = b"\x5a" * 4096
+WINDOW = 200  # The number of groups whose requests are sent before the replies are read.
+
+
+def crc_of_byte(crc):
+    for _ in range(8):
+        crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
+    return crc
+
+
+CRC_TABLE = [crc_of_byte(byte) for byte in range(256)]
+
+
+@functools.lru_cache(maxsize=16)
+def crc32c(data):
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc = CRC_TABLE[(crc ^ byte) & 0xFF] ^ crc >> 8
+    return crc ^ 0xFFFFFFFF
+
+
+def replicas_of(config_path):
+    """Returns a Replica for each replica in the configuration."""
+    config = configparser.ConfigParser(interpolation=None)
+    config.read(config_path)
+    cluster = uuid.UUID(config["cluster"]["id"]).bytes
+    return [
+        Replica(cluster, uuid.UUID(section["identity"]).bytes, section["address"])
+        for name, section in config.items()
+        if name.startswith("replica ")
+    ]
+
+
+class Replica:
+    """A replica with one shard. Every method uses its own connection."""
+
+    def __init__(self, cluster, identity, address):
+        self.cluster, self.identity, self.address = cluster, identity, address
+
+    def frame(self, kind, group=0, body=b"", payload=b""):
+        fields = kind, 0, len(body), len(payload), crc32c(body), 0, group, self.identity, BALLOT
+        crc = crc32c(HEADER.pack(b"QBD1", 0, *fields))
+        return HEADER.pack(b"QBD1", crc, *fields) + body + payload
+
+    def connect(self):
+        if self.address.startswith("unix:"):
+            s = socket.socket(socket.AF_UNIX)
+            s.connect(self.address.removeprefix("unix:"))
+        else:
+            s = socket.create_connection(self.address.rsplit(":", 1))
+        s.settimeout(120)
+        with s:
+            stream = s.makefile("rwb")
+        hello = struct.pack("<IIII16s16s64s", VERSION, ROLE_TOOL, 0, 0, self.cluster, b"", b"test")
+        self.call(stream, [self.frame(HELLO, 0, hello)], HELLO)
+        return stream
+
+    def call(self, stream, requests, reply):
+        """Sends the requests, and returns the bodies of as many replies of this type."""
+        stream.write(b"".join(requests))
+        stream.flush()
+        bodies = []
+        while len(bodies) < len(requests):
+            _, _, kind, _, body_len, *_ = HEADER.unpack(stream.read(HEADER.size))
+            body = stream.read(body_len)
+            if kind == REFUSED:
+                raise ConnectionError(body.rstrip(b"\0").decode())
+            if kind == reply:
+                bodies.append(body)
+        return bodies
+
+    def for_each(self, groups, *steps):
+        """Runs the steps for all groups. A step is a function that returns a request for a group,
+        and the type of the reply."""
+        with self.connect() as stream:
+            for i in range(0, len(groups), WINDOW):
+                for request, reply in steps:
+                    bodies = self.call(stream, [request(g) for g in groups[i : i + WINDOW]], reply)
+                    errors = {struct.unpack_from("<i", body)[0] for body in bodies}
+                    if reply in (CREATED, DONE) and errors != {0}:
+                        raise RuntimeError(f"{self.address} replies with the errors {errors}")
+
+    def create_used_groups(self, groups, voters):
+        """Creates groups of 1 GiB, and commits a write of one block in each."""
+        members = b"".join(v.identity for v in voters).ljust(2 * MEMBERS_MAX * 16, b"\0")
+        create = struct.pack("<QQB7x", 1 << 18, 0, len(voters)) + members
+        beat = struct.pack("<QQQ24s", 0, 0, 1, BALLOT)
+
+        def write(group):
+            entry = struct.pack("<QQ24sQIB3xI", group, 1, BALLOT, 0, 1, ENTRY_WRITE, crc32c(BLOCK))
+            stream = self.frame(OPEN, group, bytes(96))
+            return stream + self.frame(ACCEPT, group, bytes(8) + entry, BLOCK)
+
+        self.for_each(
+            groups,
+            (lambda group: self.frame(CREATE, group, create), CREATED),
+            (write, ACCEPTED),
+            (lambda group: self.frame(BEAT, group, beat), BEAT_ACK),
+        )
+
+    def drop_groups(self, groups):
+        self.for_each(groups, (lambda group: self.frame(DROP, group), DONE))
+
+    def status(self, group=0):
+        with self.connect() as stream:
+            return json.loads(self.call(stream, [self.frame(STATUS, group)], STATUS_REPLY)[0])
+
+
+def create_idle_groups(config_path, groups):
+    replicas = replicas_of(config_path)
+    for replica in replicas:
+        replica.create_used_groups(groups, replicas)

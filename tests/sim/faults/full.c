@@ -1,0 +1,161 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See full.h. Block numbers count from the first block of the workload's large cells. */
+#include "tests/sim/faults/full.h"
+
+#include <errno.h>
+
+#include "base/util/mark.h"
+#include "replica/replica_internal.h"
+#include "tests/sim/checks/image.h"
+#include "tests/sim/workload/workload_internal.h"
+
+#define EXTENT_BYTES (2 * SIM_MIB)
+/* The free space that an idle store may keep: its reserve, its lead for one stream, and one step of
+ * allocation (docs/internals/store.md#provisioning). */
+#define KEPT_BYTES (4 * SIM_MIB + EXTENT_BYTES + 5 * SIM_MIB + EXTENT_BYTES)
+#define RETURN_NS (60 * NS_PER_S)
+#define REJOIN_NS (60 * NS_PER_S)
+/* The overwrites take more than the whole reserve, so they need checkpoints to return it. */
+#define OVERWRITTEN_BLOCKS 1200u
+
+void full_draw(struct faults *f, struct fault_rng *g)
+{
+    struct scale *s = &f->run->scale;
+    struct cluster_sizes *z = &s->sizes;
+    uint64_t first = fault_draw(g, 0, SIM_REPLICAS - 1), n = fault_draw(g, 1, SIM_REPLICAS + 1);
+    for (uint64_t i = 0; i < n && i < SIM_REPLICAS; i++) {
+        uint64_t *limit = fault_chance(g, 2) ? z->capacity_bytes : z->host_bytes;
+        limit[(first + i) % SIM_REPLICAS] =
+            fault_draw(g, 16, limit == z->host_bytes ? 19 : 17) * SIM_MIB +
+            fault_draw(g, 0, UNIT_BLOCKS - 1) * BLOCK_SIZE;
+    }
+    z->extent_bytes = EXTENT_BYTES;
+    z->volume_bytes = 18 * SIM_MIB;
+    z->wal_bytes = SIM_MIB << fault_draw(g, 2, 3);
+    z->inflight_bytes = z->wal_bytes >> fault_draw(g, 2, 4);
+    z->overlay_bytes = 256 * SIM_KIB << fault_draw(g, 0, 5);
+    s->request_max_bytes = (uint32_t)(z->wal_bytes / 32);
+    s->scattered = s->fills = true;
+    s->side_groups = fault_chance(g, 2);
+    s->requests = (uint32_t)fault_draw(g, 400, 1000);
+    s->fault_ns = fault_draw(g, 2, 25) * NS_PER_S;
+    f->run->may_be_full = true;
+}
+
+static bool is_limited(const struct cluster_sizes *z, unsigned node)
+{
+    return z->capacity_bytes[node] || z->host_bytes[node];
+}
+
+static bool majority_is_limited(const struct trial *r)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < SIM_REPLICAS; i++)
+        n += is_limited(&r->scale.sizes, i);
+    return n > SIM_REPLICAS / 2;
+}
+
+static const struct cell_area *area_of(const struct trial *r)
+{
+    return &r->workload->cells.area[0];
+}
+
+static uint32_t piece_at(const struct trial *r, uint32_t block)
+{
+    return (uint32_t)min_u64(r->scale.request_max_bytes / BLOCK_SIZE, area_of(r)->n_blocks - block);
+}
+
+static void require(struct trial *r, uint16_t type, uint32_t block, uint32_t n, const char *what)
+{
+    if (workload_run_request(r, type, block, n) == ENOSPC)
+        cluster_fail(r->cluster, "space: %s gets ENOSPC (%u blocks at block %u)", what, n,
+                     area_of(r)->block + block);
+}
+
+/* Returns the number of blocks from the start that have been written. While a replica with enough
+ * space is still catching up, the volume depends on the full replica. */
+static uint32_t fill(struct trial *r)
+{
+    uint64_t deadline_ns = sim_now(r->world) + REJOIN_NS;
+    uint32_t block = 0;
+    while (block < area_of(r)->n_blocks && !r->cluster->broken) {
+        if (workload_run_request(r, NBD_CMD_WRITE, block, piece_at(r, block)) != ENOSPC)
+            block += piece_at(r, block);
+        else if (majority_is_limited(r))
+            break;
+        else if (sim_now(r->world) < deadline_ns)
+            sim_run_for(r->world, NS_PER_S);
+        else
+            cluster_fail(r->cluster, "space: only one disk is full, and writes get ENOSPC");
+    }
+    return block;
+}
+
+static void use_full_volume(struct trial *r, uint32_t written)
+{
+    MARK("full: the volume is full");
+    for (uint32_t left = OVERWRITTEN_BLOCKS, n; written > 0 && left > 0 && !r->cluster->broken;
+         left -= (uint32_t)min_u64(left, n + CHARGE_MAP_PAGES)) {
+        uint32_t block = (uint32_t)draw(r, 0, written - 1);
+        n = (uint32_t)draw(r, 1, min_u64(piece_at(r, block), written - block));
+        require(r, NBD_CMD_WRITE, block, n, "an overwrite of data on a full volume");
+    }
+    for (uint64_t i = draw(r, 0, 20); i > 0; i--)
+        require(r, NBD_CMD_TRIM, (uint32_t)draw(r, 0, area_of(r)->n_blocks - 1), 1, "a trim");
+}
+
+/* After this restart, the older root may still refer to most of the free space. */
+static void restart_and_rest(struct trial *r)
+{
+    struct node *n = &r->cluster->node[draw(r, 0, SIM_REPLICAS - 1)];
+    sim_run_for(r->world, draw(r, 0, 3000) * NS_PER_MS);
+    MARK("full: a replica restarts after a trim of everything");
+    cluster_crash_node(n, draw(r, 0, 1) ? SIM_KILL : SIM_POWER);
+    cluster_start_node(n);
+    sim_run_for(r->world, draw(r, 5, 25) * NS_PER_S);
+}
+
+void full_play(struct trial *r)
+{
+    if (r->faults->scenario_kind != SCENARIO_FULL)
+        return;
+    uint32_t written = fill(r), all = area_of(r)->n_blocks;
+    MARK_IF(written == all, "full: the volume does not notice one full disk");
+    if (written < all)
+        use_full_volume(r, written);
+    sim_run_for(r->world, draw(r, 0, 1) ? 0 : draw(r, 0, 15) * NS_PER_S);
+    require(r, NBD_CMD_TRIM, 0, all, "a trim of the whole volume");
+    if (draw(r, 0, 2) == 0 && !r->cluster->broken)
+        restart_and_rest(r);
+    for (uint32_t block = all - UNIT_BLOCKS; block < all; block += piece_at(r, block))
+        require(r, NBD_CMD_WRITE, block, piece_at(r, block), "a write after a trim of everything");
+}
+
+/* Returns the allocated bytes of the extents, without the units that have a used block. */
+static uint64_t surplus_bytes(const struct node *n)
+{
+    const struct root *root = image_root(sim_dir_find(n->dir, "meta"));
+    const struct bitmap_page *bitmap =
+        image_meta_page(n, root, meta_bitmap_page0(&n->cluster->geometry));
+    uint64_t bytes = 0;
+    for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d));)
+        bytes += image_is_extent(d) ? sim_disk_allocated_bytes(d) : 0;
+    for (uint32_t block = 0; block < ZONE_BLOCKS; block += UNIT_BLOCKS)
+        if (bits_any((const void *)&bitmap->slab[block / SLAB_BLOCKS], UNIT_BLOCKS))
+            bytes -= UNIT_BYTES;
+    return bytes;
+}
+
+void full_finish(struct trial *r)
+{
+    uint64_t deadline_ns = sim_now(r->world) + RETURN_NS;
+    for (unsigned i = 0; i < SIM_REPLICAS && r->faults->scenario_kind == SCENARIO_FULL; i++) {
+        const struct node *n = &r->cluster->node[i];
+        while (!r->cluster->broken && surplus_bytes(n) > KEPT_BYTES &&
+               sim_now(r->world) < deadline_ns)
+            sim_run_for(r->world, NS_PER_S);
+        if (surplus_bytes(n) > KEPT_BYTES)
+            cluster_fail(r->cluster, "space: %s keeps %llu free bytes a minute after a trim",
+                         n->host, (unsigned long long)surplus_bytes(n));
+    }
+}

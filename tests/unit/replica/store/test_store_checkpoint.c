@@ -1,0 +1,1006 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Checkpoints and recovery: a crash at every I/O operation, pages that are torn at every sector,
+ * entries that stay uncommitted while the WAL wraps around, lost values, and rot in the roots and
+ * in the newest batches. */
+#include "tests/lib/store/store_harness.h"
+
+#include <errno.h>
+
+static void begin_with_wal(struct store_test *t, uint64_t seed, uint64_t wal_bytes)
+{
+    t_init(t, seed);
+    if (wal_bytes) {
+        t->wal_bytes = wal_bytes;
+        t_set_extents(t, 2, wal_bytes); /* Uncommitted entries reserve space. */
+    }
+    t_format(t);
+    t_start_ok(t);
+    t_create(t, 3000);
+    t_create(t, 600);
+    t_settle(t);
+}
+
+static void begin(struct store_test *t, uint64_t seed)
+{
+    begin_with_wal(t, seed, 0);
+}
+
+/* Checks that the store works after a recovery, and that its disks pass the audit. */
+static void continue_and_audit(struct store_test *t)
+{
+    for (unsigned g = 0; g < t->n_groups; g++) {
+        t_append(t, g, ENTRY_WRITE, 5, 60);
+        t_append(t, g, ENTRY_TRIM, 16, 32);
+    }
+    t_commit_all(t);
+    t_stop(t);
+    assert_int_equal(t->fatal, 0);
+    t_audit_clean(t);
+    t_start_ok(t);
+    t_stop(t);
+}
+
+/* ---- a crash at every event ---- */
+
+/* Three checkpoints that place, overwrite, free and reuse blocks, together with uncommitted
+ * entries, promises, a cut and a membership. */
+static void history(struct store_test *t)
+{
+    t_promise(t, 0, 3);
+    t_append(t, 0, ENTRY_WRITE, 0, 40);
+    t_append(t, 1, ENTRY_WRITE, 500, 30);
+    t_append(t, 0, ENTRY_WRITE, 1000, 64);
+    t_commit_all(t);
+    t_append(t, 0, ENTRY_WRITE, 3, 3); /* It stays uncommitted. */
+    t_append(t, 1, ENTRY_MEMBER, 0, 0);
+    t_settle(t);
+    t_checkpoint(t);
+    t_append(t, 0, ENTRY_TRIM, 1000, 40);
+    t_append(t, 0, ENTRY_ZERO, 20, 10);
+    t_append(t, 0, ENTRY_WRITE, 10, 3);
+    t_append(t, 0, ENTRY_WRITE, 1490, 60); /* It needs another leaf. */
+    t_append(t, 1, ENTRY_TRIM, 0, 600);
+    t_append(t, 1, ENTRY_WRITE, 515, 1);
+    t_commit_all(t);
+    t_append(t, 0, ENTRY_WRITE, 11, 60);
+    t_promise(t, 1, 5);
+    t_settle(t);
+    if (!t->crashed)
+        t_cut(t, 0, t->group[0].last);
+    t_append(t, 0, ENTRY_SESSION, 0, 0);
+    t_settle(t);
+    t_checkpoint(t);
+    t_append(t, 0, ENTRY_WRITE, 1000, 16); /* It may get freed blocks. */
+    t_append(t, 1, ENTRY_WRITE, 100, 16);
+    t_commit_all(t);
+    t_checkpoint(t);
+}
+
+static void crash_everywhere(enum sim_crash how, uint64_t seed, uint64_t step)
+{
+    unsigned crashes = 0;
+    for (uint64_t at = 1;; at += step) {
+        struct store_test t;
+        begin(&t, seed + at);
+        t.crash_how = how;
+        t.events = 0;
+        t.crash_at = at;
+        history(&t);
+        bool crashed = t.crashed;
+        t.crash_at = 0;
+        crashes += crashed;
+        t_crash(&t, how);
+        t_audit_clean(&t);
+        t_start_ok(&t);
+        continue_and_audit(&t);
+        t_free(&t);
+        if (!crashed)
+            break;
+    }
+    assert_true(crashes > 60 / step);
+}
+
+static void test_kill_at_every_other_event(void **state)
+{
+    crash_everywhere(SIM_KILL, 1000, 2);
+}
+
+static void test_power_cut_at_every_event(void **state)
+{
+    crash_everywhere(SIM_POWER, 3000, 1);
+}
+
+/* The process crashes again while it recovers from a crash in the second checkpoint. */
+static void test_crash_while_recovering(void **state)
+{
+    for (uint64_t at = 1;; at++) {
+        struct store_test t;
+        begin(&t, 5000 + at);
+        t.events = 0;
+        t.crash_at = 50;
+        history(&t);
+        assert_true(t.crashed);
+        t_crash(&t, SIM_POWER);
+        t.events = 0;
+        t.count_reads = true;
+        t.crash_at = at;
+        int err = t_start(&t);
+        t.crash_at = 0;
+        t.count_reads = false;
+        assert_true(err == 0 || err == -ECANCELED);
+        t_crash(&t, SIM_POWER);
+        t_start_ok(&t);
+        continue_and_audit(&t);
+        t_free(&t);
+        if (err == 0)
+            break;
+    }
+}
+
+/* ---- torn at every sector ---- */
+
+enum stage { STAGE_FLUSH, STAGE_META, STAGE_ROOT };
+
+struct tear {
+    unsigned sector; /* Within each page. */
+    bool only;       /* If true, only that sector is written. Otherwise all others are. */
+};
+
+static bool landed(void *user, struct sim_disk *d, uint64_t nth, uint64_t off)
+{
+    const struct tear *t = user;
+    return (off / 512 % 8 == t->sector) == t->only;
+}
+
+static bool is_at_stage(const struct store *s, enum stage stage)
+{
+    if (stage == STAGE_FLUSH)
+        return s->checkpoint.state == CHECKPOINT_FLUSH;
+    return s->meta.state == (stage == STAGE_META ? META_FLUSH : META_ROOT);
+}
+
+static void to_stage(struct store_test *t, enum stage stage)
+{
+    store_checkpoint(t->store);
+    sim_wake(t->sim);
+    while (!is_at_stage(t->store, stage))
+        assert_true(sim_step(t->world));
+}
+
+/* Sets sim_disk_set_landing() for meta and the extents. */
+static void set_landing(struct store_test *t,
+                        bool (*fn)(void *user, struct sim_disk *d, uint64_t nth, uint64_t off),
+                        void *user)
+{
+    sim_disk_set_landing(t->meta, fn, user);
+    for (uint32_t i = 0; i < t->n_extents; i++)
+        sim_disk_set_landing(t_extent(t, i), fn, user);
+}
+
+static void test_torn_at_every_sector(void **state)
+{
+    for (unsigned stage = STAGE_FLUSH; stage <= STAGE_ROOT; stage++) {
+        for (unsigned i = 0; i < 16; i++) {
+            struct tear tear = {.sector = i / 2, .only = i & 1};
+            struct store_test t;
+            begin(&t, 7000 + stage * 16 + i);
+            history(&t);
+            t_append(&t, 0, ENTRY_WRITE, 2, 63);
+            t_append(&t, 0, ENTRY_TRIM, 1490, 60);
+            t_commit_all(&t);
+            to_stage(&t, stage);
+            set_landing(&t, landed, &tear);
+            t_crash(&t, SIM_POWER);
+            set_landing(&t, NULL, NULL);
+            t_audit_clean(&t);
+            t_start_ok(&t);
+            assert_int_equal(t.bad_reported, 0);
+            continue_and_audit(&t);
+            t_free(&t);
+        }
+    }
+}
+
+/* ---- long tails ---- */
+
+/* Group 1 moves the WAL's head forward, while the entries of group 0 stay uncommitted. At least
+ * half of the data goes to the WAL. */
+static void advance_wal(struct store_test *t, unsigned entries)
+{
+    bool always = t->write_twice;
+    for (unsigned i = 0; i < entries; i++) {
+        t->write_twice = always || i % 2;
+        t_append(t, 1, ENTRY_WRITE, (i * 37) % 536, 64);
+        t_settle(t);
+        t_commit(t, 1, t->group[1].last);
+    }
+    t->write_twice = always;
+}
+
+static void test_uncommitted_tail_over_laps(void **state)
+{
+    for (unsigned variant = 0; variant < 4; variant++) {
+        struct store_test t;
+        begin(&t, 8000 + variant);
+        t.write_twice = true;
+        t_append(&t, 0, ENTRY_WRITE, 0, 8);
+        t_commit_all(&t);
+        t_append(&t, 0, ENTRY_WRITE, 4, 8); /* It stays uncommitted. */
+        t_append(&t, 0, ENTRY_MEMBER, 0, 0);
+        t_append(&t, 0, ENTRY_TRIM, 2, 4);
+        advance_wal(&t, 40);
+        uint64_t head = wal_head_lsn(t.store->wal);
+        assert_true(t_stats(&t).checkpoints_done > 3 && head > 2 * t.wal_bytes);
+        if (variant & 1) { /* The copies must not replace the entries after the cut. */
+            t_cut(&t, 0, 2);
+            t_append(&t, 0, ENTRY_WRITE, 5, 2);
+            t_append(&t, 0, ENTRY_ZERO, 0, 1);
+            t_settle(&t);
+        }
+        if (variant & 2)
+            advance_wal(&t, 40);
+        t_crash(&t, SIM_POWER);
+        t_start_ok(&t);
+        if (variant & 1)
+            assert_int_equal(t.group[0].last, 3);
+        t_commit_all(&t);
+        t_check_image(&t, 0);
+        advance_wal(&t, 10);
+        continue_and_audit(&t);
+        t_free(&t);
+    }
+}
+
+/* Small uncommitted entries leave room for other groups until they take half of the WAL. */
+static void test_a_long_tail_leaves_room(void **state)
+{
+    static const unsigned entries[] = {2000, 2000, 7000}; /* They take 8, 8 and 29 MiB of 64. */
+    for (unsigned variant = 0; variant < ARRAY_LEN(entries); variant++) {
+        struct store_test t;
+        begin_with_wal(&t, 8100 + variant, 64u << 20);
+        t.write_twice = true;
+        t.room_comes_by_itself = true;
+        for (unsigned i = 0; i < entries[variant]; i++) {
+            t_append(&t, 0, ENTRY_WRITE, i % 3000, 1);
+            if (variant != 1 || i % 50 == 0)
+                t_settle(&t); /* An entry in its own batch takes twice the room. */
+        }
+        advance_wal(&t, 1000);
+        assert_true(wal_head_lsn(t.store->wal) > 4 * t.wal_bytes);
+        for (unsigned i = 0; i < 10; i++) { /* Only some of the entries have been copied forward. */
+            t_crash(&t, SIM_POWER);
+            t_start_ok(&t);
+            assert_int_equal(t.group[0].last, entries[variant]);
+            advance_wal(&t, 50 + (unsigned)(sim_rand(t.world) % 50));
+        }
+        t_commit_all(&t);
+        t_check_image(&t, 0);
+        continue_and_audit(&t);
+        t_free(&t);
+    }
+}
+
+/* If too many entries are uncommitted, no checkpoint helps, and the store does not keep trying. The
+ * WAL still has room for any number of attempts to start the session that commits them. */
+static void test_tails_that_are_too_long(void **state)
+{
+    struct store_test t;
+    begin_with_wal(&t, 8200, 64u << 20);
+    t.write_twice = true;
+    while (store_has_room(t.store)) {
+        t_append_anyway(&t, 0, ENTRY_WRITE, t.group[0].last * 16 % 2900, 16);
+        t_settle(&t);
+        if (!store_has_room(t.store))
+            t_run(&t, 100 * NS_PER_S);
+    }
+    uint64_t done = t_stats(&t).checkpoints_done;
+    t_run(&t, 1000 * NS_PER_S);
+    assert_true(!store_has_room(t.store) && t_stats(&t).checkpoints_done == done);
+    for (uint64_t round = 1; round < 20000; round++) {
+        t_promise(&t, 1, round);
+        t_settle(&t);
+        assert_true(wal_room(t.store->wal) >
+                    t.wal_bytes / 64); /* The margin for the start of a session. */
+    }
+    for (unsigned i = 0; i < 5; i++) {
+        t_crash(&t, SIM_POWER);
+        t_start_ok(&t);
+        t_run(&t, 20 * NS_PER_S);
+    }
+    t.room_comes_by_itself = true;
+    t_commit_all(&t);
+    advance_wal(&t, 300);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* ---- lost values ---- */
+
+static void flip_payload(struct store_test *t, const struct wal_place *p)
+{
+    sim_disk_flip(t->wal, p->payload_lsn % t->wal_bytes + 123, 4);
+}
+
+static void test_lost_uncommitted_slot(void **state)
+{
+    struct store_test t;
+    begin(&t, 9000);
+    for (unsigned i = 0; i < 5; i++) {
+        t_append(&t, 0, ENTRY_WRITE, 10 * i, 10);
+        t_settle(&t);
+    }
+    t_commit(&t, 0, 1);
+    struct wal_place place = t_slot(&t, 0, 3)->place;
+    t_crash(&t, SIM_KILL);
+    flip_payload(&t, &place);
+    t.may_lose = true;
+    t_start_ok(&t);
+    assert_int_equal(t.group[0].n_lost, 1);
+    assert_int_equal(t.group[0].lost[0], 3);
+    t_commit(&t, 0, 1);
+    t_commit(&t, 0, 2);
+    /* The log still has the slot after the WAL has been overwritten. */
+    advance_wal(&t, 40);
+    assert_true(place.desc_lsn < t.store->meta.root->tail_lsn);
+    t_crash(&t, SIM_POWER);
+    t_start_ok(&t);
+    assert_int_equal(t.group[0].n_lost, 1);
+    assert_int_equal(t.group[0].lost[0], 3);
+    assert_int_equal(t.group[0].last, 5);
+    t_refill(&t, 0, 3);
+    t_settle(&t);
+    t.may_lose = false;
+    t_crash(&t, SIM_POWER);
+    t_start_ok(&t);
+    t_commit_all(&t);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* An entry is committed and partly written back, but in no checkpoint, when its value rots. Apply
+ * stops before it. The checksums reveal the blocks that already have later data. */
+static void test_lost_committed_slot(void **state)
+{
+    struct store_test t;
+    begin(&t, 9100);
+    t.write_twice = true;
+    for (unsigned i = 0; i < 3; i++) {
+        t_append(&t, 0, ENTRY_WRITE, 16 * i, 16);
+        t_settle(&t);
+    }
+    t_commit_all(&t);
+    t_checkpoint(&t);
+    for (unsigned i = 0; i < 3; i++) {
+        t_append(&t, 0, ENTRY_WRITE, 16 * i, 16);
+        t_settle(&t);
+    }
+    t_commit_all(&t);
+    struct wal_place place = t_slot(&t, 0, 5)->place;
+    to_stage(&t, STAGE_META);
+    t_crash(&t, SIM_KILL);
+    flip_payload(&t, &place);
+    t.may_lose = true;
+    assert_int_equal(t_start(&t), 0);
+    assert_int_equal(store_applied(t.store, 1), 4);
+    assert_int_equal(t.group[0].n_lost, 1);
+    struct store_read r;
+    t_read_now(&t, 0, 0, 16, &r);
+    assert_int_equal(r.err, 0);
+    buf_unref(r.buf);
+    t_read_now(&t, 0, 16, 16, &r);
+    assert_int_equal(r.err, -EBADMSG); /* The data is newer than slot 4. */
+    buf_unref(r.buf);
+    t_refill(&t, 0, 5);
+    t_settle(&t);
+    store_commit(t.store, 1, 6);
+    t.may_lose = false;
+    t_check_image(&t, 0);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* A value that was copied forward is in the WAL twice until the next root, so the loss of the copy
+ * does no harm. */
+static void test_lost_copy(void **state)
+{
+    struct store_test t;
+    begin(&t, 9150);
+    t.write_twice = true;
+    t_append(&t, 0, ENTRY_WRITE, 4, 8); /* It stays uncommitted. */
+    t_settle(&t);
+    struct wal_place original = t_slot(&t, 0, 1)->place;
+    t_set_meta_write_ns(&t, 2 * NS_PER_S);
+    while (!t_slot(&t, 0, 1)->copied)
+        advance_wal(&t, 1);
+    advance_wal(&t, 2); /* These batches confirm that the copy was durable. */
+    struct wal_place copy = t_slot(&t, 0, 1)->place;
+    assert_true(copy.desc_lsn > original.desc_lsn &&
+                t.store->meta.root->tail_lsn <= original.desc_lsn);
+    t_crash(&t, SIM_KILL);
+    t_set_meta_write_ns(&t, NS_PER_MS);
+    flip_payload(&t, &copy);
+    t_start_ok(&t);
+    t_commit_all(&t);
+    t_check_image(&t, 0);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* The copy rots after the redo position has passed the original. Recovery uses the original, which
+ * holds back the WAL's tail until there is a new copy. */
+static void test_lost_copy_behind_a_root(void **state)
+{
+    struct store_test t;
+    begin_with_wal(&t, 9170, 64u << 20); /* A large WAL keeps more for peers. */
+    t.write_twice = true;
+    t_append(&t, 0, ENTRY_WRITE, 4, 256); /* It stays uncommitted. */
+    t_settle(&t);
+    struct wal_place original = t_slot(&t, 0, 1)->place;
+    while (t.store->meta.root->redo_lsn <= original.desc_lsn)
+        advance_wal(&t, 1);
+    struct wal_place copy = t_slot(&t, 0, 1)->place;
+    assert_true(copy.desc_lsn > original.desc_lsn &&
+                t.store->meta.root->tail_lsn <= original.desc_lsn);
+    /* Leave too little room for a checkpoint to copy the entry. */
+    t_set_meta_write_ns(&t, 1000 * NS_PER_S);
+    store_checkpoint(t.store);
+    while (log_space_has_room(&t.store->log_space)) {
+        t_append_anyway(&t, 0, ENTRY_WRITE, t.group[0].last * 16 % 2900, 64);
+        t_settle(&t);
+    }
+    for (uint64_t round = 1; wal_left(t.store->wal) > 3u << 19; round++) {
+        t_promise(&t, 1, round);
+        t_settle(&t);
+    }
+    t_crash(&t, SIM_KILL);
+    t_set_meta_write_ns(&t, NS_PER_MS);
+    flip_payload(&t, &copy);
+    t_start_ok(&t);
+    uint64_t redo = t.store->meta.root->redo_lsn, done = t_stats(&t).checkpoints_done;
+    assert_true(original.desc_lsn < redo);
+    for (unsigned i = 0; i < 10; i++) {
+        t_checkpoint(&t);
+        assert_int_equal(t.fatal, 0);
+        assert_int_equal(t_slot(&t, 0, 1)->place.desc_lsn, original.desc_lsn);
+        assert_true(t.store->meta.root->tail_lsn <= original.desc_lsn &&
+                    t.store->meta.root->redo_lsn >= redo);
+    }
+    assert_true(t_stats(&t).checkpoints_done >= done + 10);
+    t_crash(&t, SIM_POWER);
+    t_start_ok(&t);
+    t_commit_all(&t);
+    advance_wal(&t, 20);
+    t_check_image(&t, 0);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* Only peers need a value that the checkpoint has applied, so its loss raises the floor. */
+static void test_lost_old_value(void **state)
+{
+    struct store_test t;
+    begin(&t, 9200);
+    for (unsigned i = 0; i < 5; i++) {
+        t_append(&t, 0, ENTRY_WRITE, 10 * i, 10);
+        t_settle(&t);
+    }
+    t_commit_all(&t);
+    struct wal_place place = t_slot(&t, 0, 3)->place;
+    t_stop(&t);
+    flip_payload(&t, &place);
+    t_start_ok(&t);
+    assert_int_equal(t.group[0].floor, 3);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* ---- rot ---- */
+
+static void crash_and_rot_newest(struct store_test *t, unsigned batches)
+{
+    uint64_t lsn = wal_cut_position(t->store->wal).prev_lsn, tail = t->store->meta.root->tail_lsn;
+    t_crash(t, SIM_KILL);
+    while (batches-- > 0 && lsn > tail) {
+        struct wal_batch b;
+        sim_disk_peek(t->wal, lsn % t->wal_bytes, &b, sizeof b);
+        sim_disk_flip(t->wal, lsn % t->wal_bytes + 30, 1);
+        lsn = b.prev_lsn;
+    }
+}
+
+/* The newest batches of an idle store rot. They look like torn writes, but the checkpoint knows
+ * their contents. */
+static void test_rot_of_newest_batch(void **state)
+{
+    for (unsigned uncommitted = 0; uncommitted < 2; uncommitted++) {
+        struct store_test t;
+        begin(&t, 9300);
+        t_append(&t, 0, ENTRY_WRITE, 0, 10);
+        t_commit_all(&t);
+        t_promise(&t, 0, 9);
+        if (uncommitted)
+            t_append(&t, 0, ENTRY_WRITE, 3, 3);
+        t_checkpoint(&t);
+        t_settle(&t);
+        crash_and_rot_newest(&t, 2); /* The batches of the commit and of the entry. */
+        t.may_lose = true;
+        t_start_ok(&t);
+        assert_int_equal(t.group[0].found_promised, 9);
+        assert_int_equal(store_applied(t.store, 1), 1);
+        if (uncommitted) {
+            assert_int_equal(t.group[0].n_lost, 1);
+            t_refill(&t, 0, 2);
+        }
+        t.may_lose = false;
+        t_commit_all(&t);
+        t_checkpoint(&t);
+        advance_wal(&t, 30);
+        continue_and_audit(&t);
+        t_free(&t);
+    }
+}
+
+/* The rotten batches held a cut and the entry that was chosen instead. The entries that were cut
+ * must not come back. */
+static void test_rot_of_a_cut(void **state)
+{
+    for (unsigned more = 0; more < 3; more++) {
+        struct store_test t;
+        begin(&t, 9350 + more);
+        t_append(&t, 0, ENTRY_WRITE, 100, 10);
+        t_commit_all(&t);
+        for (unsigned i = 0; i < 1 + more; i++)
+            t_append(&t, 0, ENTRY_WRITE, 10 * i, 10);
+        t_settle(&t);
+        t_cut(&t, 0, 2);
+        t_append(&t, 0, ENTRY_WRITE, 3, 3);
+        t_commit_all(&t);
+        t_checkpoint(&t);
+        crash_and_rot_newest(&t, 2); /* The batches of the commit and of the cut. */
+        t_start_ok(&t);
+        assert_int_equal(t.group[0].last, 2);
+        t_append(&t, 0, ENTRY_WRITE, 20, 1);
+        t_settle(&t);
+        t_crash(&t, SIM_POWER);
+        t_start_ok(&t);
+        assert_int_equal(t.group[0].last, 3);
+        continue_and_audit(&t);
+        t_free(&t);
+    }
+}
+
+/* The WAL has the cut but not the entry that followed it. The checkpoint names that entry. */
+static void test_rot_behind_a_cut(void **state)
+{
+    struct store_test t;
+    begin(&t, 9360);
+    t_append(&t, 0, ENTRY_WRITE, 0, 10);
+    t_commit_all(&t);
+    t_append(&t, 0, ENTRY_WRITE, 0, 10);
+    t_settle(&t);
+    t_cut(&t, 0, 2);
+    t_settle(&t);
+    t_append(&t, 0, ENTRY_WRITE, 3, 3);
+    t_settle(&t);
+    t_checkpoint(&t);
+    crash_and_rot_newest(&t, 2);
+    t.may_lose = true;
+    t_start_ok(&t);
+    assert_int_equal(t.group[0].n_lost, 1);
+    assert_int_equal(t.group[0].lost[0], 2);
+    t_refill(&t, 0, 2);
+    t_settle(&t);
+    t.may_lose = false;
+    t_commit_all(&t);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* Random operations, a checkpoint, and rot in some of the newest batches, several times over. No
+ * durable operation is forgotten, and no entry that was cut comes back. */
+static void test_rot_of_newest_batches_at_random(void **state)
+{
+    for (uint64_t seed = 9500; seed < 9540; seed++) {
+        struct store_test t;
+        begin(&t, seed);
+        if (seed & 1)
+            t.write_twice = true;
+        for (unsigned run = 0; run < 6; run++) {
+            for (uint64_t i = sim_rand(t.world) % 60; i > 0; i--)
+                t_random(&t, 64);
+            t_read_settle(&t);
+            t_settle(&t);
+            if (sim_rand(t.world) % 4) {
+                t_checkpoint(&t);
+                crash_and_rot_newest(&t, (unsigned)(sim_rand(t.world) % 12));
+            } else {
+                t_crash(&t, SIM_POWER);
+            }
+            t.may_lose = true;
+            t_start_ok(&t);
+            for (unsigned g = 0; g < t.n_groups; g++)
+                for (uint64_t i = 0; i < t.group[g].n_lost; i++)
+                    t_refill(&t, g, t.group[g].lost[i]);
+            t_settle(&t);
+            for (unsigned g = 0; g < t.n_groups; g++)
+                store_commit(t.store, t.group[g].id, t.group[g].committed);
+            t.may_lose = false;
+            for (unsigned g = 0; g < t.n_groups; g++)
+                t_check_image(&t, g);
+        }
+        continue_and_audit(&t);
+        t_free(&t);
+    }
+}
+
+/* After rot, the WAL ends before the checkpoint's redo position. A new batch then spans that
+ * position, so replay can no longer begin there. */
+static void test_a_batch_across_the_old_position(void **state)
+{
+    unsigned across = 0;
+    for (unsigned rotten = 2; rotten < 5; rotten++) {
+        for (unsigned more = 0; more < rotten; more++) {
+            struct store_test t;
+            begin(&t, 9600);
+            t_append(&t, 0, ENTRY_WRITE, 0, 10);
+            t_commit_all(&t);
+            for (unsigned i = 1; i < 6; i++) {
+                t_promise(&t, 0, i);
+                t_settle(&t);
+            }
+            t_checkpoint(&t);
+            uint64_t redo = t.store->meta.root->redo_lsn;
+            crash_and_rot_newest(&t, rotten);
+            t.may_lose = true;
+            t_start_ok(&t);
+            for (unsigned i = 0; i < more; i++) {
+                t_promise(&t, 0, 6 + i);
+                t_settle(&t);
+            }
+            uint64_t from = wal_head_lsn(t.store->wal);
+            for (unsigned i = 0; i < 120; i++)
+                t_append(&t, 0, ENTRY_WRITE, 20 + i, 1);
+            t_settle(&t);
+            across += from < redo && t_slot(&t, 0, 121)->place.desc_lsn >= redo;
+            t_crash(&t, SIM_POWER);
+            t_start_ok(&t);
+            t_promise(&t, 0, 20);
+            t_checkpoint(&t);
+            t_crash(&t, SIM_POWER);
+            t_start_ok(&t);
+            t.may_lose = false;
+            t_commit_all(&t);
+            continue_and_audit(&t);
+            t_free(&t);
+        }
+    }
+    assert_true(across > 0);
+}
+
+/* The operator discards a lost value and all later entries. The old commit must not apply to the
+ * entries that take their slots. */
+static void test_a_commit_that_was_discarded(void **state)
+{
+    struct store_test t;
+    begin(&t, 9700);
+    for (unsigned i = 0; i < 70; i++) /* The store logs a commit after 64 slots. */
+        t_append(&t, 0, ENTRY_WRITE, i, 1);
+    t_commit_all(&t);
+    t_append(&t, 0, ENTRY_WRITE, 0, 1);
+    t_settle(&t);
+    uint64_t value = t_slot(&t, 0, 40)->place.payload_lsn;
+    t_crash(&t, SIM_KILL);
+    sim_disk_flip(t.wal, value % t.wal_bytes + 123, 4);
+    t.may_lose = true;
+    assert_int_equal(t_start(&t), 0);
+    assert_int_equal(store_applied(t.store, 1), 39);
+    assert_int_equal(t.group[0].n_lost, 1);
+    t.group[0].committed = 39;
+    t_cut(&t, 0, 40);
+    for (unsigned i = 0; i < 40; i++)
+        t_append(&t, 0, ENTRY_WRITE, 100 + i, 1);
+    t_settle(&t);
+    for (unsigned i = 9; i < 11; i++) {
+        t_promise(&t, 0, i);
+        t_settle(&t);
+    }
+    struct wal_position newest = wal_cut_position(t.store->wal);
+    struct wal_batch b;
+    t_crash(&t, SIM_KILL);
+    sim_disk_peek(t.wal, newest.prev_lsn % t.wal_bytes, &b, sizeof b);
+    sim_disk_flip(t.wal, b.prev_lsn % t.wal_bytes + 30, 1); /* The next batch has its summary. */
+    assert_int_equal(t_start(&t), 0);
+    assert_int_equal(t.group[0].found_promised, 10);
+    assert_int_equal(t.group[0].last, 79);
+    assert_int_equal(store_applied(t.store, 1), 39);
+    t_free(&t);
+}
+
+/* After the newest root has rotted, the store either refuses to open or recovers everything from
+ * the older root. */
+static void test_rot_of_newest_root(void **state)
+{
+    unsigned started = 0, refused = 0;
+    for (uint64_t seed = 9400; seed < 9464; seed++) {
+        struct store_test t;
+        begin(&t, seed);
+        t.write_twice = true;
+        history(&t);
+        advance_wal(&t, (unsigned)(sim_rand(t.world) % 30));
+        for (unsigned i = (unsigned)(sim_rand(t.world) % 3); i > 0; i--)
+            t_checkpoint(&t);
+        t_append(&t, 0, ENTRY_WRITE, 0, (uint32_t)(1 + sim_rand(t.world) % 64));
+        t_settle(&t);
+        uint64_t place = t.store->meta.root->checkpoint & 1;
+        t_crash(&t, SIM_POWER);
+        sim_disk_flip(t.meta, place * BLOCK_SIZE + 300, 2);
+        int err = t_start(&t);
+        if (err == 0) {
+            t_crash(&t, SIM_KILL);
+            t.may_be_bad = true; /* Pages of the older map may have been reused. */
+            t_start_ok(&t);
+            started++;
+        } else {
+            refused++;
+        }
+        t_free(&t);
+    }
+    assert_true(started > 0 && refused > 0);
+}
+
+/* ---- order ---- */
+
+static bool nothing_landed(void *user, struct sim_disk *d, uint64_t nth, uint64_t off)
+{
+    return false;
+}
+
+/* The WAL wraps around, and the crash loses every write that is not durable. If the store relied on
+ * a root too early, the older root would find its WAL overwritten. */
+static void test_only_what_is_durable_counts(void **state)
+{
+    for (uint64_t seed = 9800; seed < 9816; seed++) {
+        struct store_test t;
+        begin(&t, seed);
+        set_landing(&t, nothing_landed, NULL);
+        sim_disk_set_landing(t.wal, nothing_landed, NULL);
+        advance_wal(&t, 40 + (unsigned)(sim_rand(t.world) % 20));
+        t_crash(&t, SIM_POWER);
+        t_start_ok(&t);
+        continue_and_audit(&t);
+        t_free(&t);
+    }
+}
+
+static bool full(struct store_test *t)
+{
+    t_append(t, 0, ENTRY_WRITE, 0, 60);
+    t_settle(t);
+    return !store_has_room(t->store);
+}
+
+/* One root moves the tail far. The ring then fills up while no further root is written, which
+ * overwrites the WAL that the older root needs. */
+static void test_root_is_durable_before_the_wal_is_overwritten(void **state)
+{
+    struct store_test t;
+    begin(&t, 9820);
+    while (!full(&t))
+        ;
+    t_commit_all(&t);
+    t_checkpoint(&t);
+    uint64_t tail = t.store->meta.root->tail_lsn;
+    t_set_meta_write_ns(&t, 1000 * NS_PER_S);
+    while (!full(&t))
+        ;
+    assert_true(t.store->meta.root->tail_lsn == tail && tail > t.wal_bytes / 4);
+    assert_true(wal_head_lsn(t.store->wal) > t.wal_bytes);
+    sim_disk_set_landing(t.meta, nothing_landed, NULL);
+    t_crash(&t, SIM_POWER);
+    t_set_meta_write_ns(&t, NS_PER_MS);
+    t_start_ok(&t);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* A slow read began before the freeze, and the checkpoint overwrites its blocks in place. The read
+ * must end first, which the simulated disk asserts. */
+static void test_slow_reads_delay_write_back(void **state)
+{
+    struct store_test t;
+    begin(&t, 9900);
+    t_append(&t, 0, ENTRY_WRITE, 0, 64);
+    t_commit_all(&t);
+    t_checkpoint(&t);
+    uint64_t off;
+    struct sim_disk *d = t_find_data(&t, 0, 3, &off);
+    sim_disk_timing(d)->read_ns = (struct sim_range){NS_PER_S, NS_PER_S};
+    t_read(&t, 0, 3, 20);
+    t_run(&t, 20 * NS_PER_MS);
+    t_append(&t, 0, ENTRY_WRITE, 0, 30);
+    t_commit_all(&t);
+    store_checkpoint(t.store);
+    t_run(&t, 500 * NS_PER_MS);
+    assert_int_equal(t.reads, 1);
+    assert_int_equal(t.store->checkpoint.state, CHECKPOINT_COMMIT);
+    /* A later read finds the changed blocks in the frozen overlay. */
+    t_read(&t, 0, 0, 64);
+    t_read_settle(&t);
+    t_checkpoint(&t);
+    t_check_image(&t, 0);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* Trimmed blocks become free only when the root is durable. */
+static void test_pending_free(void **state)
+{
+    struct store_test t;
+    begin(&t, 9950);
+    t_append(&t, 0, ENTRY_WRITE, 0, 64);
+    t_commit_all(&t);
+    t_checkpoint(&t);
+    struct store_stats before, during, after;
+    store_get_stats(t.store, &before);
+    t_append(&t, 0, ENTRY_TRIM, 0, CHUNK_BLOCKS);
+    t_commit_all(&t);
+    to_stage(&t, STAGE_ROOT);
+    store_get_stats(t.store, &during);
+    assert_int_equal(during.pending_bytes, (64 + 2) * BLOCK_SIZE);
+    /* The trim needs a new page of heads, and no leaf. */
+    assert_int_equal(during.free_bytes, before.free_bytes - BLOCK_SIZE);
+    t_checkpoint(&t);
+    store_get_stats(t.store, &after);
+    assert_int_equal(after.pending_bytes, 0);
+    assert_int_equal(after.free_bytes, before.free_bytes + (64 + 1) * BLOCK_SIZE);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* ---- groups and memberships ---- */
+
+static void test_creation_during_a_checkpoint(void **state)
+{
+    for (unsigned stage = STAGE_FLUSH; stage <= STAGE_ROOT; stage++) {
+        struct store_test t;
+        begin(&t, 9500 + stage);
+        t_append(&t, 0, ENTRY_WRITE, 0, 10);
+        t_commit_all(&t);
+        store_checkpoint(t.store);
+        sim_wake(t.sim);
+        while (t.store->checkpoint.state == CHECKPOINT_IDLE)
+            assert_true(sim_step(t.world));
+        t_create(&t, 100);
+        /* It takes a row while the region table is about to be written. */
+        t_append(&t, 2, ENTRY_WRITE, 7, 7);
+        t_settle(&t);
+        t_commit(&t, 2, 1);
+        if (t.store->checkpoint.state != CHECKPOINT_IDLE && stage != STAGE_ROOT)
+            to_stage(&t, stage);
+        else
+            t_run(&t, NS_PER_S);
+        t_crash(&t, SIM_POWER);
+        t_start_ok(&t);
+        continue_and_audit(&t);
+        t_free(&t);
+    }
+}
+
+static void test_membership(void **state)
+{
+    struct store_test t;
+    begin(&t, 9600);
+    t_append(&t, 0, ENTRY_MEMBER, 0, 0);
+    t_commit_all(&t);
+    t_append(&t, 0, ENTRY_MEMBER, 0, 0);
+    t_settle(&t);
+    for (unsigned i = 0; i < 2; i++) {
+        struct group *g = t_store_group(&t, 0);
+        assert_int_equal(g->committed.slot, 1);
+        assert_int_equal(g->uncommitted.slot, 2);
+        assert_int_equal(g->uncommitted.n_voters, 1);
+        if (i == 0) {
+            t_checkpoint(&t);
+            t_crash(&t, SIM_POWER);
+            t_start_ok(&t);
+        }
+    }
+    t_cut(&t, 0, 2);
+    assert_int_equal(t_store_group(&t, 0)->uncommitted.n_voters, 0);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* The log has two memberships and no commit. The second proves that the first was committed (P9).
+ */
+static void test_a_membership_confirms_its_predecessor(void **state)
+{
+    struct store_test t;
+    begin(&t, 9605);
+    t_append(&t, 0, ENTRY_WRITE, 0, 1);
+    t_append(&t, 0, ENTRY_MEMBER, 0, 0);
+    t_append(&t, 0, ENTRY_WRITE, 0, 1);
+    t_append(&t, 0, ENTRY_MEMBER, 0, 0);
+    t_settle(&t);
+    t_crash(&t, SIM_POWER);
+    t_start_ok(&t);
+    assert_int_equal(t.group[0].found_commit, 0);
+    assert_int_equal(t.group[0].found_committed.slot, 2);
+    assert_int_equal(t.group[0].found_uncommitted.slot, 4);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* The commit of a membership survives a crash without a checkpoint or a later entry. The voters
+ * that it replaces may be gone, and an uncommitted membership would still need them. */
+static void test_a_committed_membership_is_logged_at_once(void **state)
+{
+    struct store_test t;
+    begin(&t, 9610);
+    t_append(&t, 0, ENTRY_WRITE, 0, 1);
+    t_commit_all(&t);
+    t_append(&t, 0, ENTRY_MEMBER, 0, 0);
+    t_commit_all(&t);
+    uint64_t slot = t.group[0].last;
+    assert_int_equal(t_store_group(&t, 0)->committed.slot, slot);
+    t_run(&t, 20 * NS_PER_MS);
+    t_crash(&t, SIM_POWER);
+    t_start_ok(&t);
+    assert_true(t.group[0].found_commit >= slot);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+/* An idle store writes one checkpoint. */
+static void test_idle_checkpoint(void **state)
+{
+    struct store_test t;
+    begin(&t, 9700);
+    t_append(&t, 0, ENTRY_WRITE, 0, 10);
+    t_commit_all(&t);
+    t_run(&t, 30 * NS_PER_S);
+    assert_int_equal(t_stats(&t).checkpoints_done, 1);
+    t_run(&t, 300 * NS_PER_S);
+    assert_int_equal(t_stats(&t).checkpoints_done, 1);
+    assert_int_equal(t_stats(&t).overlay_bytes, 0);
+    t_check_image(&t, 0);
+    continue_and_audit(&t);
+    t_free(&t);
+}
+
+int main(int argc, char **argv)
+{
+    if (argc > 1) /* The name of a test, or a pattern. */
+        cmocka_set_test_filter(argv[1]);
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_kill_at_every_other_event),
+        cmocka_unit_test(test_power_cut_at_every_event),
+        cmocka_unit_test(test_crash_while_recovering),
+        cmocka_unit_test(test_torn_at_every_sector),
+        cmocka_unit_test(test_uncommitted_tail_over_laps),
+        cmocka_unit_test(test_a_long_tail_leaves_room),
+        cmocka_unit_test(test_tails_that_are_too_long),
+        cmocka_unit_test(test_lost_uncommitted_slot),
+        cmocka_unit_test(test_lost_committed_slot),
+        cmocka_unit_test(test_lost_copy),
+        cmocka_unit_test(test_lost_copy_behind_a_root),
+        cmocka_unit_test(test_lost_old_value),
+        cmocka_unit_test(test_rot_of_newest_batch),
+        cmocka_unit_test(test_rot_of_a_cut),
+        cmocka_unit_test(test_rot_behind_a_cut),
+        cmocka_unit_test(test_rot_of_newest_batches_at_random),
+        cmocka_unit_test(test_a_batch_across_the_old_position),
+        cmocka_unit_test(test_a_commit_that_was_discarded),
+        cmocka_unit_test(test_rot_of_newest_root),
+        cmocka_unit_test(test_only_what_is_durable_counts),
+        cmocka_unit_test(test_root_is_durable_before_the_wal_is_overwritten),
+        cmocka_unit_test(test_slow_reads_delay_write_back),
+        cmocka_unit_test(test_pending_free),
+        cmocka_unit_test(test_creation_during_a_checkpoint),
+        cmocka_unit_test(test_membership),
+        cmocka_unit_test(test_a_membership_confirms_its_predecessor),
+        cmocka_unit_test(test_a_committed_membership_is_logged_at_once),
+        cmocka_unit_test(test_idle_checkpoint),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,361 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The budget: the levels of the reserve, the charges of entries, and the credits. */
+#include "tests/lib/store/module_rig.h"
+
+#include "replica/store/write/budget.h"
+
+#define GROUPS 16u
+
+static struct rig rig;
+static struct overlay overlay;
+static struct map map;
+static struct large large;
+static struct groups groups;
+static struct budget budget;
+
+static void on_stop(struct rig *r)
+{
+    groups_free(&groups);
+    large_free(&large);
+    overlay_free(&overlay);
+    map_free(&map);
+}
+
+/* The store has 64 MiB, which are not provisioned yet. Its groups have the ids 1 to GROUPS. */
+static int begin_growing(void **state)
+{
+    rig_init(&rig, &(struct rig_config){1, 64, 64, GROUPS, 1024});
+    rig.on_stop = on_stop;
+    overlay_init(&overlay);
+    map_init(&map, &rig.env, &rig.extents, &rig.prober, &rig.sb.meta, &(struct map_callbacks){0});
+    large_init(&large, &rig.env, NULL, 0, &rig.extents, &rig.prober, NULL, NULL);
+    groups_init(&groups, &large, &rig.sb.identity, GROUPS);
+    for (uint64_t id = 1; id <= GROUPS; id++)
+        groups_create(&groups, &(struct wal_group){.group = id}, 0);
+    budget = (struct budget){.env = &rig.env,
+                             .extents = &rig.extents,
+                             .overlay = &overlay,
+                             .groups = &groups,
+                             .map = &map,
+                             .large = &large};
+    return 0;
+}
+
+static int begin(void **state)
+{
+    begin_growing(state);
+    rig_provision(&rig);
+    return 0;
+}
+
+static int end(void **state)
+{
+    rig_free(&rig);
+    return 0;
+}
+
+#define ENTRY(k, first, n) (&(struct entry){.group = 1, .kind = k, .block = first, .nblocks = n})
+
+static bool admits(struct entry *e)
+{
+    return budget_admits(&budget, &e, 1) == 1;
+}
+
+static uint64_t eighths(unsigned n)
+{
+    return budget_reserve(&budget) * n / 8;
+}
+
+/* Reserves all blocks except these, in a way that no checkpoint undoes. */
+static void leave(uint64_t blocks)
+{
+    budget.resync_reserved = 0;
+    budget.resync_reserved = budget_spare(&budget, LEVEL_FREEING) - blocks;
+}
+
+static struct credits credits_of(uint64_t id)
+{
+    struct credits c = {0};
+    budget_credits(&budget, groups_find(&groups, id), &c);
+    return c;
+}
+
+/* ---- admission ---- */
+
+static void each_kind_of_entry_stops_at_its_level(void **state)
+{
+    struct entry *overwrite = ENTRY(ENTRY_WRITE, 250, 10);
+    overwrite->flags = ENTRY_FROM_RESERVE;
+    const struct {
+        struct entry *e;
+        unsigned level, charge;
+    } cases[] = {{ENTRY(ENTRY_WRITE, 0, 10), 6, 12},
+                 {overwrite, 2, 14},
+                 {ENTRY(ENTRY_TRIM, 1, 16384), 1, 3},
+                 {ENTRY(ENTRY_ZERO, REGION_BLOCKS - 1, 16384), 1, 67}};
+    for (unsigned i = 0; i < ARRAY_LEN(cases); i++) {
+        leave(eighths(cases[i].level) + cases[i].charge);
+        assert_true(admits(cases[i].e));
+        leave(eighths(cases[i].level) + cases[i].charge - 1);
+        assert_false(admits(cases[i].e));
+    }
+    leave(0);
+    assert_true(admits(ENTRY(ENTRY_SESSION, 0, 0)));
+}
+
+static void a_recovered_write_leaves_space_for_overwrites(void **state)
+{
+    leave(eighths(3) + 12);
+    assert_true(budget_admits_recovered(&budget, ENTRY(ENTRY_WRITE, 0, 10)));
+    assert_false(budget_admits_recovered(&budget, ENTRY(ENTRY_WRITE, 0, 11)));
+}
+
+/* Such a trim takes a leaf even if the chunk has no data here, and no root returns that leaf. */
+static void partial_trims_of_stale_chunks_leave_space_for_overwrites(void **state)
+{
+    bit_set(map_make_region(&map, 0, 0)->row.stale, 1);
+    map.group[0].stale_chunks = 1;
+    leave(eighths(3) + 2);
+    assert_true(admits(ENTRY(ENTRY_TRIM, CHUNK_BLOCKS, 1)));
+    leave(eighths(3));
+    assert_false(admits(ENTRY(ENTRY_TRIM, CHUNK_BLOCKS, 1)));
+    assert_false(admits(ENTRY(ENTRY_ZERO, CHUNK_BLOCKS + 1, CHUNK_BLOCKS)));
+    assert_true(admits(ENTRY(ENTRY_TRIM, 1, 2 * CHUNK_BLOCKS)));
+    assert_true(admits(ENTRY(ENTRY_TRIM, CHUNK_BLOCKS, CHUNK_BLOCKS)));
+}
+
+static void the_entries_of_one_call_share_the_space(void **state)
+{
+    struct entry *e[] = {ENTRY(ENTRY_WRITE, 0, 8), ENTRY(ENTRY_WRITE, 8, 8),
+                         ENTRY(ENTRY_TRIM, 0, 8), ENTRY(ENTRY_WRITE, 0, 1),
+                         ENTRY(ENTRY_SESSION, 0, 0)};
+    leave(eighths(6) + 22);
+    assert_int_equal(budget_admits(&budget, e, ARRAY_LEN(e)), 3);
+    groups.reserved_blocks = 3;
+    assert_int_equal(budget_admits(&budget, e, ARRAY_LEN(e)), 1);
+}
+
+/* The overlay takes over an entry's reservation when the entry is applied. */
+static void no_entry_needs_more_than_its_charge(void **state)
+{
+    static const uint8_t kinds[] = {ENTRY_WRITE, ENTRY_TRIM, ENTRY_ZERO};
+    struct damage damage = {0};
+    struct blocks blocks = {
+        .env = &rig.env, .groups = &groups, .map = &map, .overlay = &overlay, .damage = &damage};
+    struct buf *payload = buf_alloc_must(rig.env.reactor->arena, ENTRY_MAX_BYTES);
+    for (unsigned number = 0; number < 2; number++)
+        memset(map_make_region(&map, 0, number)->row.present, 0xff, REGION_CHUNKS / 8);
+    for (uint64_t slot = 1; slot < 1000; slot++) {
+        uint8_t kind = kinds[rig_random(&rig, ARRAY_LEN(kinds))];
+        uint32_t n = 1 + (uint32_t)rig_random(&rig, kind == ENTRY_WRITE ? 256 : 2000);
+        struct entry *e =
+            entry_new(rig.env.reactor->arena, kind, REGION_BLOCKS - 1500 + rig_random(&rig, 2000),
+                      n, kind == ENTRY_WRITE ? buf_ref(payload) : NULL, 0);
+        e->slot = slot;
+        uint64_t before = budget_reserved(&budget);
+        blocks_apply(&blocks, groups_find(&groups, 1), e, NULL);
+        assert_true(budget_reserved(&budget) <= before + budget_charge(e));
+        entry_unref(e);
+        if (rig_random(&rig, 2)) {
+            overlay_free(&overlay);
+            overlay_init(&overlay);
+        }
+    }
+    buf_unref(payload);
+}
+
+static void a_full_region_table_refuses_only_new_regions(void **state)
+{
+    uint64_t n = 0;
+    for (; !budget_is_out_of_rows(&budget); n++)
+        assert_non_null(map_make_region(&map, 0, n));
+    assert_true(credits_of(1).blocks < CHARGE_MAX_BLOCKS && !credits_of(1).growing);
+    assert_true(admits(ENTRY(ENTRY_WRITE, n * REGION_BLOCKS, 1))); /* It may have had credit. */
+    assert_false(budget_has_rows(&budget, map_free_rows(&map)));
+    while (map_make_region(&map, 0, n))
+        n++;
+    assert_int_equal(credits_of(1).blocks + credits_of(1).emergency_blocks, 0);
+    assert_true(admits(ENTRY(ENTRY_WRITE, n * REGION_BLOCKS - 2, 2)));
+    assert_false(admits(ENTRY(ENTRY_WRITE, n * REGION_BLOCKS - 1, 2)));
+    assert_true(admits(ENTRY(ENTRY_TRIM, n * REGION_BLOCKS, 1)));
+}
+
+/* ---- credits ---- */
+
+static void all_credits_together_stay_above_the_reserve(void **state)
+{
+    budget.n_streams = GROUPS;
+    for (unsigned step = 0; step < 2000; step++) {
+        uint64_t spare = rig_random(&rig, 10000), sum = 0, id = 1 + rig_random(&rig, GROUPS);
+        leave(eighths(8) + spare);
+        rig_sleep(&rig, rig_random(&rig, rig_random(&rig, 10) ? NS_PER_S / 4 : 3 * NS_PER_S));
+        bool writes = rig_random(&rig, 4) > 0;
+        if (writes)
+            budget_note_write(&budget, groups_find(&groups, id), ENTRY(ENTRY_WRITE, 0, 1));
+        for (uint64_t k = 1; k <= GROUPS; k++) {
+            assert_true(credits_of(k).blocks >= spare / 2 / GROUPS);
+            sum += credits_of(k).blocks;
+        }
+        assert_in_range(sum, writes ? minus_u64(spare, 2 * GROUPS + 1) : 0, spare);
+    }
+}
+
+static void a_recent_writer_gets_half_of_the_space(void **state)
+{
+    leave(eighths(8) + 6400);
+    assert_int_equal(credits_of(1).blocks, 6400);
+    budget.n_streams = GROUPS;
+    budget_note_write(&budget, groups_find(&groups, 1), ENTRY(ENTRY_WRITE, 0, 1));
+    rig_sleep(&rig, NS_PER_S * 9 / 10);
+    assert_int_equal(credits_of(1).blocks, 3200 + 200);
+    assert_int_equal(credits_of(2).blocks, 200);
+    rig_sleep(&rig, 2 * NS_PER_S);
+    assert_int_equal(credits_of(1).blocks, 200);
+}
+
+static void emergency_credits_end_at_their_level(void **state)
+{
+    leave(eighths(7));
+    assert_int_equal(credits_of(1).blocks, 0);
+    assert_int_equal(credits_of(1).emergency_blocks, eighths(1));
+    leave(eighths(5) + 7);
+    assert_int_equal(credits_of(1).emergency_blocks, 7);
+}
+
+static void large_writes_go_to_slabs_only_above_the_reserve(void **state)
+{
+    struct group *g = groups_find(&groups, 1);
+    assert_false(budget_note_write(&budget, g, ENTRY(ENTRY_WRITE, 0, SLAB_BLOCKS - 1)));
+    assert_false(budget_wants_slabs(&budget));
+    assert_true(budget_note_write(&budget, g, ENTRY(ENTRY_WRITE, 3, SLAB_BLOCKS)));
+    leave(eighths(8) + 2 * SLAB_BLOCKS - 1); /* This write takes two whole slabs. */
+    assert_false(budget_note_write(&budget, g, ENTRY(ENTRY_WRITE, 0, SLAB_BLOCKS + 1)));
+    assert_true(budget_wants_slabs(&budget));
+    rig_sleep(&rig, EXTENTS_IDLE_NS);
+    assert_false(budget_wants_slabs(&budget));
+}
+
+/* ---- waiting for space ---- */
+
+static void a_growing_store_is_never_low(void **state)
+{
+    struct credits c = credits_of(1);
+    assert_true(c.blocks == 0 && c.growing && !budget_is_low(&budget));
+    assert_true(budget_surplus(&budget) < 0);
+}
+
+/* Otherwise a write could wait for a store that has stopped growing. */
+static void a_store_without_a_deficit_has_credit_for_every_stream(void **state)
+{
+    struct allocator *a = &rig.allocator;
+    for (budget.n_streams = 0; budget.n_streams <= GROUPS_MAX;
+         budget.n_streams += 1 + budget.n_streams) {
+        for (uint64_t extent_mib = 1; extent_mib <= 65536; extent_mib *= 16) {
+            rig.extents.extent_blocks = extent_mib * MIB_BLOCKS;
+            /* The budget looks only at the counters. */
+            a->units[UNIT_PROVISIONED] = 64u << 20;
+            a->free_blocks[FREE_SLABS] = UINT64_C(1) << 28;
+            a->free_blocks[FREE_SLABS] -= (uint64_t)budget_surplus(&budget);
+            assert_int_equal(budget_surplus(&budget), 0);
+            assert_true(credits_of(1).blocks >= CHARGE_MAX_BLOCKS);
+        }
+    }
+}
+
+static void pending_blocks_and_dropped_groups_are_worth_waiting_for(void **state)
+{
+    uint64_t place;
+    leave(eighths(8) + CHARGE_MAX_BLOCKS);
+    assert_false(budget_is_low(&budget));
+    assert_int_equal(allocator_take(&rig.allocator, STREAM_BLOCKS, 1, &place), 1);
+    assert_true(budget_is_low(&budget) && !budget_expects_space(&budget));
+    assert_true(allocator_release(&rig.allocator, place));
+    assert_true(budget_is_low(&budget) && budget_expects_space(&budget));
+    leave(0);
+    assert_false(budget_expects_space(&budget));
+    groups_drop(&groups, groups_find(&groups, 2));
+    assert_true(credits_of(1).growing);
+}
+
+static void trims_that_free_nothing_do_not_make_writes_wait_forever(void **state)
+{
+    leave(eighths(7));
+    rig.env.epoch = 5;
+    overlay.active.frees_space = overlay.frozen.frees_space = true;
+    unsigned waiting = 0;
+    for (unsigned i = 0; i < 100; i++) {
+        waiting += credits_of(1).growing;
+        budget_on_root(&budget);
+        rig_sleep(&rig, NS_PER_S / 10);
+    }
+    assert_in_range(waiting, 2, 10);
+
+    /* The volume that has trimmed waits until that trim's root. */
+    budget_on_root(&budget);
+    groups_find(&groups, 2)->trim_epoch = 6;
+    for (; rig.env.epoch <= 7; rig.env.epoch++)
+        assert_true(credits_of(2).growing == (rig.env.epoch < 7) && !credits_of(1).growing);
+}
+
+static void overwrites_on_a_full_disk_share_a_checkpoint(void **state)
+{
+    struct overlay_block b = {{.state = POINTER_DATA},
+                              buf_alloc_must(rig.env.reactor->arena, BLOCK_SIZE)};
+    unsigned n = 0;
+    leave(eighths(8));
+    for (; !budget_wants_checkpoint(&budget); n++)
+        overlay_set(&overlay, overlay_change(&overlay, 0, n / 256), n % 256, &b);
+    assert_in_range(n, eighths(1) - 4, eighths(1));
+    budget.resync_reserved = 0;
+    assert_false(budget_wants_checkpoint(&budget));
+    buf_unref(b.buf);
+}
+
+static void overwrites_do_not_hide_the_last_emergency_space(void **state)
+{
+    leave(eighths(5) + eighths(1) / 2);
+    assert_false(credits_of(1).growing);
+    overlay.active.need = eighths(1) / 2;
+    struct credits c = credits_of(1);
+    overlay.active.need = 0;
+    assert_true(c.emergency_blocks == 0 && c.growing);
+}
+
+static void a_trim_or_a_waiting_entry_on_a_full_disk_starts_a_checkpoint(void **state)
+{
+    leave(eighths(8));
+    rig.env.caller_waits = true;
+    assert_false(budget_wants_checkpoint(&budget)); /* It would free nothing. */
+    overlay_change(&overlay, 0, 0);
+    assert_true(budget_wants_checkpoint(&budget));
+    rig.env.caller_waits = false;
+    assert_false(budget_wants_checkpoint(&budget));
+    overlay.active.frees_space = true;
+    assert_true(budget_wants_checkpoint(&budget));
+}
+
+#define TEST(fn) cmocka_unit_test_setup_teardown(fn, begin, end)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(each_kind_of_entry_stops_at_its_level),
+        TEST(a_recovered_write_leaves_space_for_overwrites),
+        TEST(partial_trims_of_stale_chunks_leave_space_for_overwrites),
+        TEST(the_entries_of_one_call_share_the_space),
+        TEST(no_entry_needs_more_than_its_charge),
+        TEST(a_full_region_table_refuses_only_new_regions),
+        TEST(all_credits_together_stay_above_the_reserve),
+        TEST(a_recent_writer_gets_half_of_the_space),
+        TEST(emergency_credits_end_at_their_level),
+        TEST(large_writes_go_to_slabs_only_above_the_reserve),
+        cmocka_unit_test_setup_teardown(a_growing_store_is_never_low, begin_growing, end),
+        TEST(a_store_without_a_deficit_has_credit_for_every_stream),
+        TEST(pending_blocks_and_dropped_groups_are_worth_waiting_for),
+        TEST(trims_that_free_nothing_do_not_make_writes_wait_forever),
+        TEST(overwrites_on_a_full_disk_share_a_checkpoint),
+        TEST(overwrites_do_not_hide_the_last_emergency_space),
+        TEST(a_trim_or_a_waiting_entry_on_a_full_disk_starts_a_checkpoint),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,148 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Credits, and streams that meet a full disk. */
+#include "tests/lib/replica/replica_harness.h"
+
+#define WRITE_BLOCKS 64u
+
+static struct rr *begin(uint64_t seed)
+{
+    struct rr *rr = rr_new(seed);
+    rr_start_ok(rr);
+    return rr;
+}
+
+static struct rr_probe *open_stream(struct rr *rr, uint64_t group)
+{
+    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
+    p->group = group;
+    rr_create(rr, p);
+    rr_prepare(p, 3, NS_PER_S);
+    rr_open(p, 3, (struct log_pos){0});
+    return p;
+}
+
+static struct entry *without_data(struct rr *rr, uint64_t slot, uint64_t round,
+                                  enum entry_kind kind, uint32_t nblocks)
+{
+    struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, kind, 0, nblocks, NULL, 0);
+    e->group = RR_GROUP;
+    e->slot = slot;
+    e->e = rr_ballot(round);
+    return e;
+}
+
+static struct credits await_accepted(struct rr_probe *p, uint64_t slot)
+{
+    const struct rr_got *g;
+    do
+        g = rr_take(p, MSG_ACCEPTED);
+    while (g->m.u.accepted.through < slot);
+    return g->m.u.accepted.credits;
+}
+
+static uint64_t credit_of(struct rr_probe *p)
+{
+    rr_beat(p, 3, 0);
+    return rr_take(p, MSG_BEAT_ACK)->m.u.beat_ack.credits.blocks;
+}
+
+/* Writes regardless of credits until an entry does not fit. Returns that entry's slot. */
+static uint64_t overfill(struct rr *rr, struct rr_probe *p)
+{
+    uint64_t slot = 0;
+    while (rr->replica->backlog_bytes == 0) {
+        slot++;
+        rr_accept(p, 3, rr_entry(rr, slot, 3, slot * WRITE_BLOCKS, WRITE_BLOCKS, 1), slot - 1);
+        rr_run(rr, 10 * NS_PER_S);
+    }
+    assert_true(store_is_full(rr->replica->store));
+    return slot;
+}
+
+static void only_open_streams_share_the_credits(void **state)
+{
+    struct rr *rr = begin(1);
+    struct rr_probe *p = open_stream(rr, RR_GROUP), *tool = rr_greet(rr, ROLE_TOOL);
+    uint64_t alone = credit_of(p);
+    for (tool->group = 100; tool->group < 130; tool->group++)
+        rr_create(rr, tool);
+    assert_int_equal(credit_of(p), alone);
+    struct rr_probe *q = open_stream(rr, 100);
+    uint64_t opened = q->got[q->next - 1].m.u.opened.credits.blocks;
+    assert_true(opened > 0 && opened + credit_of(p) <= alone);
+    wire_peer_close(&q->peer);
+    rr_run(rr, NS_PER_S);
+    assert_int_equal(credit_of(p), alone);
+    rr_free(rr);
+}
+
+static void a_starved_front_end_gets_credits_without_asking(void **state)
+{
+    struct rr *rr = begin(2);
+    struct rr_probe *p = open_stream(rr, RR_GROUP);
+    uint64_t slot = 0;
+    for (; !store_is_full(rr->replica->store); slot++) {
+        rr_accept(p, 3, rr_entry(rr, slot + 1, 3, slot * WRITE_BLOCKS, WRITE_BLOCKS, 1), slot);
+        rr_run(rr, 10 * NS_PER_S);
+    }
+    slot++;
+    rr_accept(p, 3, without_data(rr, slot, 3, ENTRY_TRIM, RR_BLOCKS), slot - 1);
+    assert_true(await_accepted(p, slot).blocks < CHARGE_MAX_BLOCKS);
+    rr_beat(p, 3, slot);
+    rr_beat(p, 3, slot);
+    rr_take(p, MSG_BEAT_ACK);
+    struct credits told = rr_take(p, MSG_BEAT_ACK)->m.u.beat_ack.credits;
+    assert_true(told.blocks < CHARGE_MAX_BLOCKS && told.growing);
+    assert_true(await_accepted(p, slot).blocks >= CHARGE_MAX_BLOCKS);
+    assert_true(list_empty(&rr->replica->starved));
+    rr_free(rr);
+}
+
+/* The waiting write is not chosen, so the stream stays. A successor can free space. */
+static void a_full_replica_takes_sessions_and_trims(void **state)
+{
+    struct rr *rr = begin(3);
+    struct rr_probe *p = open_stream(rr, RR_GROUP), *q = rr_greet(rr, ROLE_FRONTEND);
+    uint64_t slot = overfill(rr, p);
+    rr_run(rr, 10 * FULL_WAIT_NS);
+    assert_true(rr_group(rr)->streaming && rr->replica->backlog_bytes > 0);
+    rr_prepare(q, 5, NS_PER_S);
+    rr_open(q, 5, (struct log_pos){.slot = slot - 1, .e = rr_ballot(3)});
+    rr_accept(q, 5, without_data(rr, slot, 5, ENTRY_SESSION, 0), slot - 1);
+    rr_accept(q, 5, without_data(rr, slot + 1, 5, ENTRY_TRIM, RR_BLOCKS), slot);
+    rr_accept(q, 5, rr_entry(rr, slot + 2, 5, 0, ENTRY_MAX_BLOCKS, 1), slot + 1);
+    await_accepted(q, slot + 2);
+    assert_int_equal(rr->replica->backlog_bytes, 0);
+    rr_free(rr);
+}
+
+/* The peers cannot be reached, so the replica stays in catch-up. */
+static void a_chosen_entry_that_does_not_fit_ends_the_stream(void **state)
+{
+    struct rr *rr = begin(4);
+    struct rr_probe *p = open_stream(rr, RR_GROUP);
+    uint64_t slot = overfill(rr, p);
+    struct msg open = {.type = MSG_OPEN,
+                       .ballot = rr_ballot(3),
+                       .u.open.at = {.slot = slot - 1, .e = rr_ballot(3)}};
+    rr_beat(p, 3, slot);
+    rr_run(rr, FULL_WAIT_NS);
+    assert_int_equal(rr->replica->backlog_bytes, 0);
+    assert_int_equal(status_note_state(rr_group(rr)), GROUP_BEHIND);
+    rr_beat(p, 3, slot);
+    rr_take(p, MSG_NACK); /* The front end learns that it has no stream. */
+    rr_say(p, open);
+    assert_int_equal(rr_take(p, MSG_NACK)->m.u.holder.full, 1);
+    rr_free(rr);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(only_open_streams_share_the_credits),
+        cmocka_unit_test(a_starved_front_end_gets_credits_without_asking),
+        cmocka_unit_test(a_full_replica_takes_sessions_and_trims),
+        cmocka_unit_test(a_chosen_entry_that_does_not_fit_ends_the_stream),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
