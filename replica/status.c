@@ -174,9 +174,7 @@ static json_t *replica_problems(const struct replica *r)
     const char *grow_error = store_grow_error(r->store);
     if (grow_error)
         problem_add(problems, "cannot_grow",
-                    "Remove the cause before the existing extent files are full. The replica tries "
-                    "again every 30 seconds.",
-                    "%s", grow_error);
+                    "Remove the cause. The replica tries again every 5 seconds.", "%s", grow_error);
     if (r->listener && r->listener->error)
         problem_add(problems, "cannot_accept",
                     "Raise the limit and restart the replica. Until then, front ends and peers "
