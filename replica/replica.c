@@ -510,11 +510,11 @@ void replica_recover_group(struct connection *s, struct replica_group *g, const 
                                            : acceptor_may_recover(&g->acceptor, now);
     if (!why && !store_has_room(r->store))
         why = "its log is full; try again";
-    struct entry *e = why ? NULL : entry_new(r->reactor->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
-    if (!e) {
-        answer_recover(g, s, m, why ? EPERM : ENOMEM, why ? why : "out of memory");
+    if (why) {
+        answer_recover(g, s, m, EPERM, why);
         return;
     }
+    struct entry *e = entry_new(r->reactor->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
     e->group = g->id;
     e->u[0].membership = (struct membership){.n_voters = 1, .voter = {r->superblock.identity}};
     uint64_t was = paxos_log_last(&g->acceptor.log).slot, lost = g->acceptor.n_lost;

@@ -100,7 +100,9 @@ struct entry *entry_new(struct arena *a, enum entry_kind kind, uint64_t block, u
         assert(payload_off % BLOCK_SIZE == 0);
         assert(payload_off <= payload->cap && nblocks * BLOCK_SIZE <= payload->cap - payload_off);
     }
-    struct buf *meta = buf_alloc(a, meta_bytes(kind, nblocks));
+    size_t bytes = meta_bytes(kind, nblocks);
+    bool must = kind == ENTRY_SESSION || kind == ENTRY_MEMBER;
+    struct buf *meta = must ? buf_alloc_must(a, bytes) : buf_alloc(a, bytes);
     return meta ? make(meta, kind, block, nblocks, payload, payload_off) : NULL;
 }
 

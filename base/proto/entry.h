@@ -47,7 +47,10 @@ struct entry {
 
 /* Returns a new entry with one reference, or NULL if the arena is at its limit. Fields without an
  * argument are zero. On success, the entry takes over the caller's reference to payload. On
- * failure, the caller keeps that reference. */
+ * failure, the caller keeps that reference.
+ *
+ * SESSION and MEMBER ignore the limit, so they never fail. Recovered entries may fill the arena,
+ * and are released only after a session start is chosen. */
 MUST_USE struct entry *entry_new(struct arena *a, enum entry_kind kind, uint64_t block,
                                  uint32_t nblocks, struct buf *payload, uint32_t payload_off);
 

@@ -290,8 +290,6 @@ static void propose(struct volume *v)
     struct member_change *c = &v->change;
     struct volume_group *g = &v->group[0];
     struct entry *e = entry_new(v->reactor->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
-    if (!e)
-        return; /* Out of memory. The next tick tries again. */
     e->u[0].membership = wanted(v);
     int rc = group_propose(g, e);
     if (rc == 0) {

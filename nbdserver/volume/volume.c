@@ -99,8 +99,6 @@ int group_propose(struct volume_group *g, struct entry *e)
 static void group_give_session_entry(struct volume_group *g)
 {
     struct entry *e = entry_new(g->volume->reactor->arena, ENTRY_SESSION, 0, 0, NULL, 0);
-    if (!e)
-        return; /* Out of memory. The next tick tries again. */
     e->group = g->id;
     g->want_session = false;
     volume_group_step(g, (struct proposer_event){.type = PROPOSER_SESSION_ENTRY, .entry = e});

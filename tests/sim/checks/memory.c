@@ -125,10 +125,25 @@ static void sample_node(struct checks *ck, const struct node *n)
     acceptor_check(&g->acceptor);
 }
 
+/* A new session must fetch its predecessor's uncommitted entries regardless of the arena's limit,
+ * and a simulated arena may be smaller than those entries. Returns the size of their buffers. */
+static uint64_t recovered_bytes(const struct frontend *f)
+{
+    const struct proposer *p = f->volume ? f->volume->group[0].proposer : NULL;
+    uint64_t bytes = BLOCK_SIZE; /* The session start and a membership ignore the limit too. */
+    for (uint64_t slot = p ? p->floor + 1 : 0; p && slot < p->next; slot++) {
+        const struct entry *e = p->params.ring[slot & (p->params.ring_slots - 1)].entry;
+        if (e && e->payload && !uuid_equal(&e->e.proposer, &p->params.id))
+            bytes += e->payload->cap;
+    }
+    return bytes;
+}
+
 static void sample_frontend(struct checks *ck, const struct frontend *f)
 {
     struct reactor *r = sim_reactor_io(f->reactor);
-    if (arena_used_bytes(r->arena) > arena_limit_bytes(r->arena))
+    if (arena_used_bytes(r->arena) > arena_limit_bytes(r->arena) &&
+        arena_used_bytes(r->arena) > arena_limit_bytes(r->arena) + recovered_bytes(f))
         CK_FAIL(ck, "%s: its buffers hold %llu bytes, and %llu are its limit", f->host,
                 LLU(arena_used_bytes(r->arena)), LLU(arena_limit_bytes(r->arena)));
     for (uint32_t i = 0; f->volume && i < f->volume->n_groups; i++) {

@@ -97,6 +97,9 @@ static void test_new_at_the_limit_leaves_the_payload(void **state)
     struct buf *payload = buf_alloc(small, BLOCK_SIZE);
     assert_null(entry_new(small, ENTRY_WRITE, 0, 1, payload, 0));
     assert_int_equal(payload->refs, 1);
+    struct entry *start = entry_new(small, ENTRY_SESSION, 0, 0, NULL, 0);
+    assert_non_null(start);
+    entry_unref(start);
     buf_unref(payload);
     arena_free(small);
 }
