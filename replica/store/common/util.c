@@ -31,7 +31,7 @@ void *store_reserve(void *array, uint32_t *cap, uint32_t n, size_t size)
         return array;
     uint32_t old = *cap;
     *cap = (uint32_t)max_u64(n, 2 * (uint64_t)old);
-    uint8_t *larger = checked(realloc(array, *cap * size));
+    uint8_t *larger = realloc_must(array, *cap * size);
     memset(larger + old * size, 0, (*cap - old) * size);
     return larger;
 }
