@@ -631,7 +631,7 @@ static void creator_open(struct wire_peer *p)
     wire_peer_send(p, &m);
 }
 
-/* Gives the first shard a group that nobody uses, with this replica as its only voter. */
+/* Gives the first shard a group that no client uses, with this replica as its only voter. */
 static void create_idle(struct wire_peer *p, const struct uuid *identity)
 {
     struct msg m = {

@@ -80,7 +80,7 @@ static const struct told replica_rows[] = {
           "Largest size of the overlay since the daemon started. With several shards, this is the "
           "sum of their peaks."),
     GAUGE("qbd_replica_map_cache_bytes", "store.map_cache_bytes", PLAIN,
-          "Memory used to cache the leaves of the map."),
+          "Memory that caches the pages of the map."),
     GAUGE("qbd_replica_memory_bytes", "counters.memory_bytes", PLAIN,
           "Buffer memory in use for the overlay, log entries, messages and reads."),
     GAUGE("qbd_replica_memory_reserved_bytes", "counters.memory_reserved_bytes", PLAIN,

@@ -635,9 +635,9 @@ bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g)
     }
 }
 
-/* What an unreadable page of the map pointed to is used by nobody for ever
- * (docs/guide/troubleshooting.md "Effects of failures"). Beyond, all such pages of a tiny store are
- * hit again and again. */
+/* The blocks that an unreadable page of the map pointed to stay allocated and unused
+ * (docs/guide/troubleshooting.md "Effects of failures"). With --beyond, all such pages of a tiny
+ * store are hit again and again. */
 static bool is_out_of_space(const struct faults *f, const struct node *n, bool refused, int err)
 {
     return f->run->options->beyond && !refused && err == -ENOSPC &&

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica of four shards on two threads: each group lives in one of them, whoever connects comes
- * to where his group is, and operators see one replica. */
+/* Tests a replica with four shards on two threads. Each group belongs to one shard, a connection
+ * moves to the shard of its group, and operators see a single replica. */
 #include <errno.h>
 #include <jansson.h>
 
