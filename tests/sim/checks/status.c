@@ -36,6 +36,7 @@ struct status_check {
     uint64_t attached;  /* sessions that had begun at the last look */
     struct {
         uint64_t since_ns, last_ns;
+        unsigned start; /* A new process cannot report the failures of its predecessor. */
     } failing[SIM_FRONTENDS];
     uint64_t paused_ns[SIM_FRONTENDS]; /* when it was last seen to be paused */
     uint64_t written_ns;               /* when the newest write that succeeded was sent */
@@ -110,8 +111,10 @@ void status_note_reply(struct trial *r, const struct frontend *f, uint64_t began
     /* A request beyond the end of a volume that shrank is the client's mistake. */
     if (error != NBD_EIO && (error != NBD_ENOSPC || r->resizes))
         return;
-    if (s->failing[f->index].last_ns == 0 || now - s->failing[f->index].last_ns > FAILURE_GAP_NS)
+    if (s->failing[f->index].start != f->starts ||
+        now - s->failing[f->index].last_ns > FAILURE_GAP_NS)
         s->failing[f->index].since_ns = now;
+    s->failing[f->index].start = f->starts;
     s->failing[f->index].last_ns = now;
 }
 
@@ -167,7 +170,8 @@ static void look(void *user)
         require_said(s, f, "waited");
     for (unsigned i = 0; i < SIM_FRONTENDS; i++)
         if (s->failing[i].last_ns - s->failing[i].since_ns > LIMIT_NS &&
-            now - s->failing[i].last_ns < FAILURE_GAP_NS && c->frontend[i].session)
+            now - s->failing[i].last_ns < FAILURE_GAP_NS && c->frontend[i].session &&
+            s->failing[i].start == c->frontend[i].starts)
             require_said(s, &c->frontend[i], "failed");
     /* A session may begin and end between two looks. The session of `qbd rebuild` has a unit test
      * of its own. */
