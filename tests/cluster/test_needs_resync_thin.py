@@ -65,8 +65,15 @@ def content(block, version):
 
 
 def is_written_back(c, name):
-    store = c.component(name)["status"]["store"]
-    return store["overlay_bytes"] == 0 and not store["checkpointing"]
+    """The overlay is also empty between a checkpoint and the next entry, so compare the slots."""
+    last = max(c.component(f"replica-{i}")["status"]["groups"][0]["last"] for i in (1, 2, 3))
+    status = c.component(name)["status"]
+    store = status["store"]
+    return (
+        status["groups"][0]["applied"] == last
+        and store["overlay_bytes"] == 0
+        and not store["checkpointing"]
+    )
 
 
 def scenario(t):
