@@ -227,7 +227,7 @@ void checks_damage(struct checks *ck, unsigned node)
     if (!ck)
         return;
     struct ck_view *v = ck_view_of(ck, node);
-    ck_view_advance(v);
+    ck_look_at_root(v); /* The damage may hit a root that the checker has not seen yet. */
     v->damaged = true;
 }
 
